@@ -19,7 +19,7 @@ struct EntryPoint {
     main: Main,
 }
 
-static ENTRY_POINTS: [EntryPoint; 8] = [
+static ENTRY_POINTS: [EntryPoint; 9] = [
     EntryPoint {
         subcommand: "cni",
         accepts_arguments: false,
@@ -59,6 +59,11 @@ static ENTRY_POINTS: [EntryPoint; 8] = [
         subcommand: cri_socket::COMMAND,
         accepts_arguments: true,
         main: |arguments| cri_socket::standalone_main(&arguments[2..]),
+    },
+    EntryPoint {
+        subcommand: engenho_volume_backup::job::COMMAND,
+        accepts_arguments: true,
+        main: |arguments| engenho_volume_backup::job::main(&arguments[2..]),
     },
 ];
 

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::access::{AccessLists, AccessReply, AccessRequest};
 use super::keys::{KeysRequest, KeysStatus};
 use super::kubernetes::{KubernetesRequest, KubernetesStatus, KubernetesUpgrade};
+use super::volumes::VolumeBackup;
 
 /// The output of `engenho status -o json`: the state of the cluster and of this member. Scripts rely on its fields.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -51,7 +52,7 @@ pub struct FullStatus {
     pub pod_encryption: Option<PodEncryption>,
 }
 
-/// The response to a status request: the fields of [`FullStatus`], and `kubernetes`.
+/// The response to a status request: the fields of [`FullStatus`], `kubernetes` and `volumeBackups`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct StatusReply {
@@ -61,6 +62,9 @@ pub struct StatusReply {
     /// `None` from older releases.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub kubernetes: Option<KubernetesStatus>,
+    /// The backup state of claims.
+    #[serde(rename = "volumeBackups", skip_serializing_if = "Vec::is_empty", default)]
+    pub volume_backups: Vec<VolumeBackup>,
 }
 
 /// Names of the members that run pods, grouped by their `--pod-encryption`.
@@ -327,6 +331,11 @@ pub trait AdminApi: Send + Sync + 'static {
 
     /// Starts or stops an upgrade, or raises the format level.
     async fn upgrade(&self, request: UpgradeRequest) -> Result<(), Failure>;
+
+    /// Returns the backup state of claims.
+    fn volume_backups(&self) -> Vec<VolumeBackup> {
+        Vec::new()
+    }
 
     /// Returns the cluster's Kubernetes version and settings.
     fn kubernetes(&self) -> Option<KubernetesStatus> {

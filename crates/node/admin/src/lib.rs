@@ -12,9 +12,10 @@ pub mod kubernetes;
 pub mod remote;
 mod server;
 mod socket;
+pub mod volumes;
 mod wire;
 
 pub use caller::caller;
 pub use client::{Client, ClientError, Target};
 pub use server::{ServeError, open as open_socket, serve};
-pub use socket::{SOCKET_NAME, is_answered};
+pub use socket::{SOCKET_NAME, ShortPath, is_answered};

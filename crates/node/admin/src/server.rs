@@ -284,6 +284,7 @@ pub(crate) async fn route(method: &Method, path: &str, body: &[u8], api: &dyn Ad
         ("GET", wire::STATUS) => write(&StatusReply {
             status: api.status().await,
             kubernetes: api.kubernetes(),
+            volume_backups: api.volume_backups(),
         }),
         ("POST", wire::EXPLAIN) => {
             let ExplainBody { pod } = read(body)?;

@@ -46,6 +46,15 @@ pub fn client(deps: &KubeletDeps, who: Identity, metrics: &ClientMetrics) -> kub
     kube::Client::new(service, "default")
 }
 
+/// Returns a client with the kubelet's identity, and one with the read-only identity of the network components.
+pub fn node_clients(deps: &KubeletDeps) -> anyhow::Result<(kube::Client, kube::Client)> {
+    let metrics = ClientMetrics::new()?;
+    Ok((
+        client(deps, node(&deps.name), &metrics),
+        client(deps, network(&deps.member), &metrics),
+    ))
+}
+
 /// Returns the identity of a node's kubelet.
 pub fn node(name: &str) -> Identity {
     Identity {

@@ -50,6 +50,7 @@ use rustls::server::ResolvesServerCert;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+pub use self::client::node_clients;
 pub use self::config::NetworkConfig;
 pub use self::dialer::EgressDialer;
 pub use self::encryption::pod_key;

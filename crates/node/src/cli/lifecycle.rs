@@ -12,6 +12,7 @@ use revoada_core::format;
 use super::OutputFlag;
 use super::cluster_flags::ClusterFlags;
 use super::values::Seconds;
+use super::volume_backup::VolumeBackupFlags;
 use crate::output::CommandError;
 
 /// Subcommands of `snapshot`.
@@ -83,10 +84,10 @@ pub struct SnapshotFileArgs {
 pub struct S3ServerFlags {
     /// S3 endpoint URL [default: $AWS_ENDPOINT_URL, $AWS_ENDPOINT_URL_S3, or Amazon S3]
     #[arg(long, value_name = "URL")]
-    s3_endpoint: Option<String>,
+    pub(super) s3_endpoint: Option<String>,
     /// S3 region [default: $AWS_REGION, $AWS_DEFAULT_REGION, or us-east-1]
     #[arg(long, value_name = "REGION")]
-    s3_region: Option<String>,
+    pub(super) s3_region: Option<String>,
 }
 
 impl S3ServerFlags {
@@ -194,9 +195,9 @@ pub enum UpgradeCommand {
 
 /// A duration, or `off`.
 #[derive(Debug, Clone, Copy)]
-struct Interval(Option<Duration>);
+pub(super) struct Interval(pub(super) Option<Duration>);
 
-fn interval(text: &str) -> Result<Interval, String> {
+pub(super) fn interval(text: &str) -> Result<Interval, String> {
     match text {
         "off" | "0" => Ok(Interval(None)),
         _ => text
@@ -241,9 +242,17 @@ pub struct LifecycleFlags {
 
     #[command(flatten)]
     pub cluster: ClusterFlags,
+
+    #[command(flatten)]
+    volume_backup: VolumeBackupFlags,
 }
 
 impl LifecycleFlags {
+    /// Returns the settings of volume backups.
+    pub fn volume_backups(&self) -> Result<engenho_volume_backup::BackupConfig, CommandError> {
+        self.volume_backup.config(&self.s3.server)
+    }
+
     /// Returns the settings of automatic snapshots.
     pub fn snapshots(self, data_dir: &Path) -> Result<SnapshotConfig, CommandError> {
         if let Some(file) = &self.snapshot_passphrase_file {

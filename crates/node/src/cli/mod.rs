@@ -22,6 +22,7 @@ mod parse;
 mod traffic_flags;
 pub mod values;
 mod volume;
+mod volume_backup;
 
 use std::path::PathBuf;
 
@@ -42,6 +43,7 @@ pub use otlp_flags::{OtlpFlags, SAMPLE_RATIO_KEY};
 pub use parse::{CONFIG_FILE, ParseError, command, parse, variable};
 use values::ReplicaCount;
 pub use volume::VolumeCommand;
+pub use volume_backup::{RepositoryFlags, VolumeBackupArgs, VolumeBackupsArgs, VolumeForgetArgs, VolumeRestoreArgs};
 
 #[allow(deprecated)]
 pub use crate::compat::{Effective, Key, Stop};
@@ -220,7 +222,7 @@ pub enum Command {
         #[command(subcommand)]
         command: ImageCommand,
     },
-    /// Manage the local-path volumes on this machine
+    /// List, back up and restore the local-path volumes on this machine
     #[command(after_help = "Examples:\n  engenho volume list")]
     Volume {
         #[command(subcommand)]

@@ -444,6 +444,7 @@ impl NodeFlags {
             encrypted_resources: self.store.encrypt_resources.clone(),
             format_level: self.lifecycle.format_level,
             no_self_upgrade: self.lifecycle.no_self_upgrade,
+            volume_backups: self.lifecycle.volume_backups()?,
             snapshots: self.lifecycle.snapshots(data_dir)?,
             timing: revoada::Timing {
                 lease_reads: self.store.lease_reads,

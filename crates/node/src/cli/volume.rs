@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 
-use super::OutputFlag;
+use super::{OutputFlag, VolumeBackupArgs, VolumeBackupsArgs, VolumeForgetArgs, VolumeRestoreArgs};
 
 /// Subcommands of `volume`.
 #[derive(Debug, Subcommand)]
@@ -25,4 +25,22 @@ pub enum VolumeCommand {
         #[arg(short, long)]
         yes: bool,
     },
+    /// Back up a claim to a restic repository, which is created if it is missing
+    #[command(after_help = "Examples:\n  \
+        engenho volume backup shop/data --repository /mnt/backups --passphrase-file passphrase\n  \
+        engenho volume backup --all --repository /mnt/backups --passphrase-file passphrase")]
+    Backup(VolumeBackupArgs),
+    /// List the backups in a repository
+    #[command(after_help = "Examples:\n  \
+        engenho volume backups shop/data --repository /mnt/backups --passphrase-file passphrase")]
+    Backups(VolumeBackupsArgs),
+    /// Restore a claim from a backup onto this machine
+    #[command(after_help = "Examples:\n  \
+        engenho volume restore shop/data --repository /mnt/backups --passphrase-file passphrase\n  \
+        engenho volume restore --all --repository /mnt/backups --passphrase-file passphrase")]
+    Restore(VolumeRestoreArgs),
+    /// Delete backups from a repository
+    #[command(after_help = "Examples:\n  \
+        engenho volume forget 4f2a9c1e --repository /mnt/backups --passphrase-file passphrase")]
+    Forget(VolumeForgetArgs),
 }

@@ -1,6 +1,6 @@
 //! Fallback hints, by command, for errors that carry no advice of their own.
 
-use crate::cli::{Command, ImageCommand, SnapshotCommand};
+use crate::cli::{Command, ImageCommand, SnapshotCommand, VolumeCommand};
 
 /// Returns the next step after `command` has failed, or `None` if its `--help` is the best place to look.
 pub(super) fn fallback(command: &Command) -> Option<&'static str> {
@@ -15,7 +15,10 @@ pub(super) fn fallback(command: &Command) -> Option<&'static str> {
         Command::Dev(_) => "run again with --logs to see the members' logs",
         Command::Explain { .. } => "check the pod with `kubectl get pods -A`, and the leader with `engenho status`",
         Command::Binary { .. } => "run `engenho binary list` to see which members have which binary",
-        Command::Volume { .. } => "run `engenho volume list` to see this machine's volumes",
+        Command::Volume {
+            command: VolumeCommand::List(_) | VolumeCommand::Delete { .. },
+        } => "run `engenho volume list` to see this machine's volumes",
+        Command::Volume { .. } => "check the claim, --repository and --passphrase-file",
         Command::Image { command } => match command {
             ImageCommand::Import(_) => "pass a `docker save` archive or an OCI image layout that the member can read",
             ImageCommand::Pull(_) => "check the image reference, and the registry's CA and credentials in --registries",

@@ -35,6 +35,7 @@ mod ui;
 mod upgrade;
 mod upgrade_kubernetes;
 mod volume;
+mod volume_backup;
 
 use std::future::Future;
 use std::io::{BufRead, IsTerminal, Write};
@@ -88,7 +89,7 @@ fn dispatch(cli: Cli) -> Result<(), CommandError> {
         Command::Explain { command } => block_on(explain::explain(command, target)),
         Command::Binary { command } => block_on(binary::binary(command, target)),
         Command::Image { command } => block_on(image::image(command, target)),
-        Command::Volume { command } => volume::volume(command, data_dir),
+        Command::Volume { command } => volume::volume(command, data_dir, target),
         Command::Formation { command } => block_on(formation::formation(command, target)),
         Command::Promote(args) => block_on(role::promote(args, target)),
         Command::Demote(args) => block_on(role::demote(args, target)),

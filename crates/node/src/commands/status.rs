@@ -72,13 +72,20 @@ async fn next(client: &Client) -> Result<StatusReply, CommandError> {
 }
 
 fn as_table(reply: &StatusReply, wide: bool) -> String {
-    status_table_with(&reply.status, reply.kubernetes.as_ref(), wide, now_ms())
+    let text = status_table_with(&reply.status, reply.kubernetes.as_ref(), wide, now_ms());
+    match reply.volume_backups.as_slice() {
+        [] => text,
+        records => format!("{}\n\n{}", text.trim_end(), super::volume_backup::status_table(records)),
+    }
 }
 
 fn as_json(reply: &StatusReply) -> Result<Value, CommandError> {
     let mut value = status_json(&reply.status).map_err(|error| unencodable(&error))?;
     if let Some(kubernetes) = &reply.kubernetes {
         value["kubernetes"] = json!(kubernetes);
+    }
+    if !reply.volume_backups.is_empty() {
+        value["volumeBackups"] = json!(reply.volume_backups);
     }
     Ok(value)
 }

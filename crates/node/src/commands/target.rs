@@ -3,7 +3,7 @@
 use engenho_admin::Target;
 use engenho_admin::remote::KubeContext;
 
-use crate::cli::{Cli, Command, Origin};
+use crate::cli::{Cli, Command, Origin, VolumeCommand};
 use crate::output::CommandError;
 
 /// Returns a context of the kubeconfig that kubectl would use.
@@ -24,6 +24,13 @@ pub fn of(cli: &Cli) -> Result<Target, CommandError> {
     };
     match (context, &cli.command) {
         (None, _) => Ok(Target::Member(cli.common.data_dir.clone())),
+        // A member of the class node has no credentials that can bind a claim.
+        (
+            Some(context),
+            Volume {
+                command: VolumeCommand::Restore(_),
+            },
+        ) => Ok(Target::Cluster(context)),
         (
             _,
             Up(_)

@@ -2,32 +2,36 @@
 
 use std::path::Path;
 
+use engenho_admin::Target;
+use engenho_admin::volumes::VolumeBackup;
 use engenho_engine::volumes::local_path::{DEFAULT_ROOT, LocalVolume, VolumeState};
 use engenho_host::failure::FailureKind;
 use engenho_host::paths::Paths;
 use serde_json::json;
 
-use super::{confirm, print_json};
+use super::{confirm, print_json, volume_backup};
 use crate::cli::{Output, VolumeCommand};
 use crate::output::{CommandError, clean, print, table};
 
 /// Runs a subcommand of `volume`.
-pub fn volume(command: VolumeCommand, data_dir: &Path) -> Result<(), CommandError> {
-    if !rustix::process::geteuid().is_root() {
+pub fn volume(command: VolumeCommand, data_dir: &Path, target: &Target) -> Result<(), CommandError> {
+    let is_local = !matches!(command, VolumeCommand::Backups(_) | VolumeCommand::Forget(_));
+    if is_local && !rustix::process::geteuid().is_root() {
         return Err(CommandError::usage(
             "managing volumes requires root",
             "run the command with sudo",
         ));
     }
     let inventory = engenho_pods::volume_inventory(&Paths::new(data_dir));
-    let volumes = inventory.list(&[DEFAULT_ROOT.into()]);
+    let volumes = || inventory.list(&[DEFAULT_ROOT.into()]);
     match command {
-        VolumeCommand::List(output) if output.output == Output::Json => print_json(&json!({ "volumes": volumes })),
-        VolumeCommand::List(_) => print(&table(
-            &["VOLUME", "STATE", "CLAIM", "PATH"],
-            volumes.iter().map(row).collect(),
-        )),
+        VolumeCommand::List(output) => list(&volumes(), data_dir, output.output),
+        VolumeCommand::Backup(args) => volume_backup::backup(&args, data_dir, &inventory),
+        VolumeCommand::Backups(args) => volume_backup::backups(&args),
+        VolumeCommand::Restore(args) => volume_backup::restore(&args, data_dir, target, inventory.clone()),
+        VolumeCommand::Forget(args) => volume_backup::forget(&args),
         VolumeCommand::Delete { name, yes } => {
+            let volumes = volumes();
             let volume = orphan(&volumes, &name)?;
             let path = clean(&volume.path.to_string_lossy());
             if !yes {
@@ -40,12 +44,30 @@ pub fn volume(command: VolumeCommand, data_dir: &Path) -> Result<(), CommandErro
     }
 }
 
-fn row(volume: &LocalVolume) -> Vec<String> {
+fn list(volumes: &[LocalVolume], data_dir: &Path, output: Output) -> Result<(), CommandError> {
+    let records = engenho_volume_backup::saved_records(data_dir);
+    let volumes = volumes
+        .iter()
+        .map(|volume| (volume, records.iter().find(|record| record.volume == volume.name)));
+    if output != Output::Json {
+        let rows = volumes.map(|(volume, record)| row(volume, record)).collect();
+        return print(&table(&["VOLUME", "STATE", "CLAIM", "PATH", "LAST BACKUP"], rows));
+    }
+    let values = volumes.map(|(volume, record)| {
+        let mut value = json!(volume);
+        value["backup"] = json!(record);
+        value
+    });
+    print_json(&json!({ "volumes": Vec::from_iter(values) }))
+}
+
+fn row(volume: &LocalVolume, backup: Option<&VolumeBackup>) -> Vec<String> {
     vec![
         clean(&volume.name),
         format!("{:?}", volume.state),
         clean(volume.claim.as_deref().unwrap_or("-")),
         clean(&volume.path.to_string_lossy()),
+        volume_backup::age(backup),
     ]
 }
 

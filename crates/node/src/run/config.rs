@@ -94,6 +94,8 @@ pub struct RunConfig {
     pub encrypted_resources: Vec<String>,
     /// Automatic snapshots.
     pub snapshots: engenho_backup::SnapshotConfig,
+    /// Backups of volumes.
+    pub volume_backups: engenho_volume_backup::BackupConfig,
     /// Format level. Used only when the cluster is created.
     pub format_level: u32,
     /// Prevents `engenho upgrade` from replacing this binary.

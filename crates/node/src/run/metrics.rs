@@ -7,6 +7,7 @@ mod gateway;
 mod images;
 mod lifecycle;
 mod network;
+mod volumes;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -43,6 +44,7 @@ pub struct Metrics {
     content: Arc<ImageService>,
     kubelet: Arc<KubeletSlot>,
     snapshots: Arc<engenho_backup::Snapshots>,
+    volume_backups: Arc<engenho_volume_backup::VolumeBackups>,
     attestation: Arc<Attestation>,
     data_dir: std::path::PathBuf,
 }
@@ -63,6 +65,7 @@ impl Metrics {
             content: Arc::clone(&pods.images),
             kubelet: Arc::clone(&cx.kubelet),
             snapshots: Arc::clone(&maintenance.snapshots),
+            volume_backups: Arc::clone(&pods.volume_backups),
             attestation: Arc::clone(&control_plane.attestation),
             data_dir: cx.data_dir.path().to_owned(),
         })
@@ -102,6 +105,7 @@ impl Metrics {
         }
         lifecycle::collect(&mut out, &status, &self.snapshots.last(), &self.attestation.alarms());
         lifecycle::collect_task_panics(&mut out);
+        volumes::collect(&mut out, &self.volume_backups.records());
         if let Some(parts) = self.kubelet.get() {
             network::collect_dns(&mut out, parts.dns.map(|dns| dns.read()).unwrap_or_default());
             network::collect_proxy(&mut out, parts.proxy.stats());

@@ -6,6 +6,7 @@ mod keys;
 mod pod_encryption;
 mod recovery;
 mod remote;
+mod volume_backups;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,6 +21,7 @@ use engenho_admin::api::{
 };
 use engenho_admin::keys::{KeysRequest, KeysStatus};
 use engenho_admin::kubernetes::{KubernetesRequest, KubernetesStatus, KubernetesUpgrade};
+use engenho_admin::volumes::{VolumeBackup, latest_by_claim};
 use engenho_backup::{Manifest, Snapshots};
 use engenho_host::announcer::Announcer;
 use engenho_host::warnings::Warnings;
@@ -80,6 +82,8 @@ pub struct AdminService {
     pub content: Arc<ImageService>,
     /// Snapshot service.
     pub snapshots: Arc<Snapshots>,
+    /// Returns the backup state of this member's claims.
+    pub volume_backups: Box<dyn Fn() -> Vec<VolumeBackup> + Send + Sync>,
     /// Upgrade service.
     pub upgrades: Arc<Upgrades>,
     /// Cosignatures, receipts and the compliance scan.
@@ -237,6 +241,11 @@ impl AdminApi for AdminService {
             pod_encryption: pod_encryption::summary(&self.member),
             pods_not_ready: self.announcer.extra().agent.and_then(|agent| agent.not_ready),
         }
+    }
+
+    fn volume_backups(&self) -> Vec<VolumeBackup> {
+        let published = volume_backups::published(&self.member, &self.stores);
+        latest_by_claim([(self.volume_backups)(), published].concat())
     }
 
     fn diagnostics(&self) -> Diagnostics {

@@ -27,6 +27,7 @@ impl AdminSocket {
     ) -> Result<Self> {
         let (leave, metrics) = (Arc::new(LeaveState::default()), Arc::clone(metrics));
         let host = Arc::clone(&cx.host);
+        let volume_backups = Arc::clone(&pods.volume_backups);
         let service = AdminService {
             member: cx.member.clone(),
             stores: Arc::clone(&cx.stores),
@@ -35,6 +36,7 @@ impl AdminSocket {
             leave: Arc::clone(&leave),
             content: Arc::clone(&pods.images),
             snapshots: Arc::clone(&maintenance.snapshots),
+            volume_backups: Box::new(move || volume_backups.records()),
             upgrades: Arc::clone(&maintenance.upgrades),
             attestation: Arc::clone(&control_plane.attestation),
             rotator: Arc::clone(&credentials.rotator),

@@ -1,4 +1,4 @@
-//! The image store and the kubelet.
+//! The image store, the kubelet and volume backups.
 
 use std::sync::Arc;
 
@@ -6,6 +6,7 @@ use engenho_engine::peers::Socket;
 use engenho_host::runtime::Runtime;
 use engenho_images::{ImageService, ImageServiceOptions};
 use engenho_pods::{KubeletDeps, PortDeps};
+use engenho_volume_backup::{NodeAccess, VolumeBackups};
 use revoada_mesh::QuicMesh;
 use rustls::server::ResolvesServerCert;
 use tokio::runtime::Handle;
@@ -16,6 +17,8 @@ use super::{Context, Credentials, Endpoint};
 pub struct Pods {
     /// Runs on every member, with or without a container runtime.
     pub images: Arc<ImageService>,
+    /// The backup state of this member's volumes.
+    pub volume_backups: Arc<VolumeBackups>,
 }
 
 impl Pods {
@@ -33,7 +36,8 @@ impl Pods {
         let images = ImageService::start(&cx.member, options);
         let ignored = engenho_admin_service::ignored_labels(&cx.member, &cx.config.labels);
         cx.warnings.set("labels", ignored);
-        Self { images }
+        let volume_backups = Arc::new(VolumeBackups::new(cx.data_dir.path(), cx.config.volume_backups.clone()));
+        Self { images, volume_backups }
     }
 
     /// Starts keeping Services and host ports off the members' ports, unless this member runs no pods.
@@ -82,7 +86,30 @@ impl Pods {
             certificates: Arc::clone(&endpoint.serving.certificate) as Arc<dyn ResolvesServerCert>,
             slot: Arc::clone(&cx.kubelet),
         };
+        if let Err(error) = self.start_volume_backups(cx, &deps) {
+            cx.warnings.set(
+                "volume backups",
+                vec![format!("failed to start volume backups: {error:#}")],
+            );
+        }
         cx.member
             .supervise("kubelet", engenho_pods::run(deps, cx.ending.clone()));
+    }
+
+    fn start_volume_backups(&self, cx: &Context<'_>, deps: &KubeletDeps) -> anyhow::Result<()> {
+        let (client, reader) = engenho_pods::node_clients(deps)?;
+        let node = NodeAccess {
+            cluster: cx.member.cluster().to_string(),
+            name: cx.name.to_owned(),
+            client,
+            reader,
+            inventory: engenho_pods::volume_inventory(&cx.paths),
+            warnings: Arc::clone(&cx.warnings),
+        };
+        let kubelet = Arc::clone(&cx.kubelet);
+        let runtime = move || kubelet.get().map(|parts| parts.runtime);
+        let running = Arc::clone(&self.volume_backups).run(node, runtime, cx.ending.clone());
+        cx.member.supervise("volume backups", running);
+        Ok(())
     }
 }

@@ -11,9 +11,10 @@ use super::Context;
 use crate::cli::{self, EffectiveConfig};
 
 /// Settings that name a file. Members of every version must know each role, so the closest one is used.
-const SETTINGS: [(FileRole, &str); 12] = [
+const SETTINGS: [(FileRole, &str); 13] = [
     (FileRole::KubeletConfig, "kubelet-config"),
     (FileRole::Keys, "snapshot-passphrase-file"),
+    (FileRole::Keys, "volume-backup-passphrase-file"),
     (FileRole::Keys, "ticket-file"),
     (FileRole::Keys, "token-auth-file"),
     (FileRole::Keys, "authentication-token-webhook-config-file"),

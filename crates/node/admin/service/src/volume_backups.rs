@@ -1,0 +1,31 @@
+//! The backup state of other members' claims, from the Nodes in the local replica. It needs no quorum.
+
+use engenho_admin::volumes::{NODE_ANNOTATION, VolumeBackup};
+use engenho_member::api::Stores;
+use revoada::Member;
+use serde_json::Value;
+
+/// Returns the records that the members have published; none without a replica.
+pub(super) fn published(member: &Member, stores: &Stores) -> Vec<VolumeBackup> {
+    let Some(store) = stores.current() else {
+        return Vec::new();
+    };
+    let of_node = |name: &str| -> Option<Vec<VolumeBackup>> {
+        let stored = store.get(format!("/registry/core/nodes/{name}").as_bytes())?;
+        let text = str::from_utf8(&stored.value)
+            .ok()
+            .filter(|text| text.contains(NODE_ANNOTATION))?;
+        let node: Value = serde_json::from_str(text).ok()?;
+        let mut records: Vec<VolumeBackup> =
+            serde_json::from_str(node["metadata"]["annotations"][NODE_ANNOTATION].as_str()?).ok()?;
+        records.retain(|record| record.node == name);
+        Some(records)
+    };
+    member
+        .status()
+        .members
+        .iter()
+        .filter_map(|peer| of_node(&peer.name))
+        .flatten()
+        .collect()
+}

@@ -1,0 +1,272 @@
+//! The backups in a repository: their restic tags, the choice of one to restore, and retention.
+
+use anyhow::{Result, bail, ensure};
+use engenho_restic::{Repository, Retention, Snapshot};
+use serde::{Deserialize, Serialize};
+
+use crate::{ClaimName, Keep, unix_ms};
+
+/// The content of a backup that is a volume's directory tree. Backups of other content are ignored.
+const CONTENT: &str = "files";
+
+/// The volume that a backup was made of.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Source {
+    /// The cluster id.
+    pub cluster: String,
+    /// The claim.
+    pub claim: ClaimName,
+    /// UID of the claim.
+    pub claim_uid: String,
+    /// Name of the PersistentVolume.
+    pub volume: String,
+    /// Changes when the volume's directory is replaced, such as by a restore or by an empty one.
+    pub generation: String,
+    /// The node that held the volume.
+    pub node: String,
+    /// The volume's StorageClass.
+    pub storage_class: String,
+    /// The volume's capacity, as a quantity.
+    pub capacity: String,
+    /// The volume's first access mode.
+    pub access_mode: String,
+}
+
+impl Source {
+    pub(crate) fn tags(&self, is_scheduled: bool) -> Vec<String> {
+        vec![
+            format!("engenho={CONTENT}"),
+            format!("cluster={}", self.cluster),
+            format!("claim={}", self.claim),
+            format!("claim-uid={}", self.claim_uid),
+            format!("volume={}", self.volume),
+            format!("generation={}", self.generation),
+            format!("storage-class={}", self.storage_class),
+            format!("capacity={}", self.capacity),
+            format!("access-mode={}", self.access_mode),
+            format!("scheduled={is_scheduled}"),
+        ]
+    }
+
+    /// Returns whether backups of both are versions of the same data.
+    pub(crate) fn is_same_series(&self, other: &Self) -> bool {
+        (&self.cluster, &self.claim, &self.volume, &self.generation)
+            == (&other.cluster, &other.claim, &other.volume, &other.generation)
+    }
+}
+
+/// One backup of a claim.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Backup {
+    /// ID of the restic snapshot.
+    pub id: String,
+    /// Start of the backup, in milliseconds since the Unix epoch.
+    pub time_ms: u64,
+    /// The volume.
+    #[serde(flatten)]
+    pub source: Source,
+    /// True if a schedule made the backup, so that retention may delete it.
+    pub scheduled: bool,
+    /// Total size of the files.
+    pub bytes: u64,
+}
+
+impl Backup {
+    /// Returns `None` for a snapshot that is not the backup of a claim.
+    pub(crate) fn of(snapshot: &Snapshot) -> Option<Self> {
+        let tag = |key: &str| {
+            let value = snapshot
+                .tags
+                .iter()
+                .find_map(|tag| tag.strip_prefix(key)?.strip_prefix('='));
+            value.map(str::to_owned)
+        };
+        tag("engenho").filter(|content| content == CONTENT)?;
+        Some(Self {
+            id: snapshot.id.clone(),
+            time_ms: unix_ms(snapshot.time),
+            source: Source {
+                cluster: tag("cluster")?,
+                claim: tag("claim")?.parse().ok()?,
+                claim_uid: tag("claim-uid")?,
+                volume: tag("volume")?,
+                generation: tag("generation")?,
+                node: snapshot.host.clone(),
+                storage_class: tag("storage-class")?,
+                capacity: tag("capacity")?,
+                access_mode: tag("access-mode")?,
+            },
+            scheduled: tag("scheduled").as_deref() == Some("true"),
+            bytes: snapshot.size_bytes,
+        })
+    }
+}
+
+/// Returns the backups of all claims, oldest first. Blocks.
+pub fn list(repository: &Repository) -> Result<Vec<Backup>> {
+    Ok(repository.list()?.iter().filter_map(Backup::of).collect())
+}
+
+/// Returns the backup whose ID starts with `prefix`.
+pub fn by_id<'a>(backups: &'a [Backup], prefix: &str) -> Result<&'a Backup> {
+    let mut found = backups
+        .iter()
+        .filter(|backup| !prefix.is_empty() && backup.id.starts_with(prefix));
+    match (found.next(), found.next()) {
+        (Some(backup), None) => Ok(backup),
+        (None, _) => bail!("the repository has no backup {prefix:?}: run `engenho volume backups` to list them"),
+        _ => bail!("the IDs of several backups start with {prefix}: give more digits"),
+    }
+}
+
+/// Returns the backup of `claim` with this ID, or else its newest. Another cluster's is chosen only if there is no doubt.
+pub fn choose<'a>(backups: &'a [Backup], cluster: &str, claim: &ClaimName, id: Option<&str>) -> Result<&'a Backup> {
+    if let Some(id) = id {
+        let backup = by_id(backups, id)?;
+        let owner = &backup.source.claim;
+        ensure!(
+            owner == claim,
+            "backup {id} is of the claim {owner}, not {claim}: pass --from {owner} to use it"
+        );
+        return Ok(backup);
+    }
+    let mut found: Vec<&Backup> = backups.iter().filter(|backup| backup.source.claim == *claim).collect();
+    if found.iter().any(|backup| backup.source.cluster == cluster) {
+        found.retain(|backup| backup.source.cluster == cluster);
+    }
+    let Some(&newest) = found.last() else {
+        bail!("the repository has no backup of {claim}: run `engenho volume backups` to list them");
+    };
+    let advice = format!("run `engenho volume backups {claim}`, and choose one with --backup");
+    ensure!(
+        found
+            .iter()
+            .all(|backup| backup.source.cluster == newest.source.cluster),
+        "several clusters have backups of {claim}: {advice}"
+    );
+    let has_earlier_data = found
+        .iter()
+        .any(|backup| backup.bytes > 0 && !backup.source.is_same_series(&newest.source));
+    ensure!(
+        newest.bytes > 0 || !has_earlier_data,
+        "the newest backup of {claim} is empty, unlike those of its earlier volume: {advice}"
+    );
+    Ok(newest)
+}
+
+/// Returns the IDs of the scheduled backups that `latest` makes obsolete.
+pub(crate) fn expired(mut snapshots: Vec<Snapshot>, latest: &Backup, keep: Keep) -> Vec<String> {
+    // Backups from the future, after a clock was set back, must not take the places of current ones.
+    let counts = |backup: Backup| {
+        backup.scheduled && backup.source.is_same_series(&latest.source) && backup.time_ms <= latest.time_ms
+    };
+    snapshots.retain(|snapshot| Backup::of(snapshot).is_some_and(counts));
+    let Keep {
+        last,
+        daily,
+        weekly,
+        monthly,
+    } = keep;
+    let mut ids = Retention {
+        last,
+        daily,
+        weekly,
+        monthly,
+        ..Retention::default()
+    }
+    .expired(&snapshots);
+    let last_with_data = snapshots.iter().rfind(|snapshot| snapshot.size_bytes > 0);
+    ids.retain(|id| *id != latest.id && last_with_data.is_none_or(|kept| kept.id != *id));
+    ids
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    pub(crate) fn source() -> Source {
+        Source {
+            cluster: "c".into(),
+            claim: "shop/data".parse().unwrap(),
+            claim_uid: "u".into(),
+            volume: "pvc-u".into(),
+            generation: "1".into(),
+            node: "n1".into(),
+            storage_class: "local-path".into(),
+            capacity: "1Gi".into(),
+            access_mode: "ReadWriteOnce".into(),
+        }
+    }
+
+    /// Returns a scheduled backup in which `tag` overrides one of the usual tags.
+    fn snapshot(second: i64, size_bytes: u64, tag: &str) -> Snapshot {
+        Snapshot {
+            id: second.to_string(),
+            time: jiff::Timestamp::from_second(second).unwrap(),
+            host: "n1".into(),
+            paths: Vec::new(),
+            tags: [vec![tag.to_owned()], source().tags(true)].concat(),
+            files: 1,
+            size_bytes,
+            added_bytes: 0,
+        }
+    }
+
+    #[test]
+    fn retention_deletes_only_older_scheduled_backups_of_the_series() {
+        let keep = Keep {
+            last: 1,
+            ..Keep::default()
+        };
+        let latest = Backup::of(&snapshot(3, 1, "")).unwrap();
+        for tag in [
+            "cluster=d",
+            "claim=a/b",
+            "volume=v",
+            "generation=2",
+            "scheduled=false",
+            "engenho=image",
+        ] {
+            let all = vec![
+                snapshot(1, 1, tag),
+                snapshot(2, 1, ""),
+                snapshot(3, 1, ""),
+                snapshot(9, 1, ""),
+            ];
+            assert_eq!(expired(all, &latest, keep), ["2"], "{tag}");
+        }
+        let emptied = vec![snapshot(1, 1, ""), snapshot(2, 0, ""), snapshot(3, 0, "")];
+        assert_eq!(expired(emptied, &latest, keep), ["2"]);
+    }
+
+    #[test]
+    fn newest_backup_is_chosen_unless_there_is_doubt() {
+        for (size, tag, cluster, id, expected) in [
+            (1, "", "c", None, Some("2")),
+            (1, "", "c", Some("1"), Some("1")),
+            (1, "", "c", Some(""), None),
+            (1, "", "new", None, Some("2")),
+            (1, "cluster=d", "c", None, Some("1")),
+            (1, "cluster=d", "new", None, None),
+            (1, "claim=a/b", "c", Some("2"), None),
+            (0, "volume=v", "c", None, None),
+        ] {
+            let all = [snapshot(1, 1, ""), snapshot(2, size, tag)].map(|snapshot| Backup::of(&snapshot).unwrap());
+            let chosen = choose(&all, cluster, &source().claim, id).ok();
+            assert_eq!(
+                chosen.map(|backup| backup.id.as_str()),
+                expected,
+                "{tag} {cluster} {id:?}"
+            );
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn tags_round_trip_beside_foreign_ones(tag in "(claim|volume|)_.*") {
+            assert_eq!(Backup::of(&snapshot(1, 1, &tag)).unwrap().source, source());
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! The operator's settings: repository, schedule and retention.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use engenho_restic::{Bucket, Location, Repository, Server};
+use engenho_snapshot::Passphrase;
+use serde::{Deserialize, Serialize};
+
+/// Time that a backup waits for a prune. It is short, because the pre hooks have already run.
+const LOCK_WAIT: Duration = Duration::from_secs(120);
+
+/// A member's settings for volume backups.
+#[derive(Debug, Clone)]
+pub struct BackupConfig {
+    /// `None` if the member makes no backups by itself.
+    pub schedule: Option<Schedule>,
+    /// Time limit of one volume's backup.
+    pub timeout: Duration,
+}
+
+/// Settings of scheduled backups.
+#[derive(Debug, Clone)]
+pub struct Schedule {
+    /// The repository.
+    pub repository: RepositoryConfig,
+    /// Time between two backups of a volume.
+    pub interval: Duration,
+    /// The retention policy.
+    pub keep: Keep,
+}
+
+/// Numbers of scheduled backups to keep of each volume, as with `restic forget`.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub struct Keep {
+    /// The most recent backups.
+    pub last: u32,
+    /// Days of which the last backup is kept.
+    pub daily: u32,
+    /// Weeks of which the last backup is kept.
+    pub weekly: u32,
+    /// Months of which the last backup is kept.
+    pub monthly: u32,
+}
+
+/// The address of a repository. It holds no secret.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct RepositoryConfig {
+    /// A directory, or `s3://BUCKET/FOLDER`.
+    pub location: String,
+    /// The file that holds the passphrase.
+    pub passphrase_file: PathBuf,
+    /// The S3 endpoint, unless the environment names it.
+    pub s3_endpoint: Option<String>,
+    /// The S3 region, unless the environment names it.
+    pub s3_region: Option<String>,
+}
+
+impl RepositoryConfig {
+    /// Parses the location, without accessing it.
+    pub fn parse_location(&self) -> Result<Location> {
+        let text = self.location.as_str();
+        if text.starts_with("s3://") {
+            let server = Server {
+                endpoint: self.s3_endpoint.clone(),
+                region: self.s3_region.clone(),
+            };
+            return Ok(Location::S3(Bucket::new(text, &server)?));
+        }
+        // restic's own forms, such as `sftp:host:/path`, must not become local directories.
+        let has_scheme = text.split('/').next().is_some_and(|first| first.contains(':'));
+        ensure!(
+            !has_scheme,
+            "unsupported kind of repository: use a directory, or s3://BUCKET/FOLDER with --s3-endpoint"
+        );
+        let path = std::path::absolute(text).context("invalid repository: use a directory or s3://BUCKET/FOLDER")?;
+        Ok(Location::Directory(path))
+    }
+
+    /// Opens an existing repository. Blocks.
+    pub fn open(&self) -> Result<Repository> {
+        let passphrase = Passphrase::read(&self.passphrase_file)?;
+        Ok(Repository::open(self.parse_location()?, passphrase.text())?)
+    }
+
+    /// Opens the repository for backups, and creates it if it is missing. Blocks.
+    pub fn open_or_create(&self) -> Result<Repository> {
+        let passphrase = Passphrase::read(&self.passphrase_file)?;
+        Ok(Repository::open_or_create(self.parse_location()?, passphrase.text())?.with_lock_wait(LOCK_WAIT))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_scheme_is_not_taken_for_a_directory() {
+        for (text, is_valid) in [
+            ("/a:b", true),
+            ("a/b", true),
+            ("", false),
+            ("sftp:h:/a", false),
+            ("s3:h/b", false),
+        ] {
+            let config = RepositoryConfig {
+                location: text.into(),
+                ..RepositoryConfig::default()
+            };
+            assert_eq!(config.parse_location().is_ok(), is_valid, "{text}");
+        }
+    }
+}

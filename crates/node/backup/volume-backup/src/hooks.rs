@@ -1,0 +1,204 @@
+//! Backup hooks: the commands that a pod's annotations name, in Velero's format.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
+use kube::ResourceExt;
+use serde::{Deserialize, Serialize};
+
+/// Annotation prefixes, of which the first with a command wins. Velero's oldest form has no phase.
+const PRE: &[&str] = &[
+    "pre.hook.backup.engenho.io",
+    "pre.hook.backup.velero.io",
+    "hook.backup.velero.io",
+];
+const POST: &[&str] = &["post.hook.backup.engenho.io", "post.hook.backup.velero.io"];
+
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
+/// Limit of one hook's timeout. The hooks of a claim's pods run concurrently.
+const TIMEOUT_MAX: Duration = Duration::from_secs(30 * 60);
+const COMMAND_BYTES_MAX: usize = 16 << 10;
+
+/// A command to run in a container.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Hook {
+    pub pod: String,
+    pub pod_uid: String,
+    pub container: String,
+    /// `None` if the container is not running.
+    pub container_id: Option<String>,
+    pub command: Vec<String>,
+    pub timeout: Duration,
+    /// False with `on-error: Continue`.
+    pub is_required: bool,
+}
+
+/// The hooks of all pods that use a claim.
+#[derive(Debug, Default)]
+pub(crate) struct Hooks {
+    pub pre: Vec<Hook>,
+    pub post: Vec<Hook>,
+}
+
+impl Hooks {
+    /// Returns the hooks of the running pods that use `claim`. `pods` are of the claim's namespace.
+    pub fn of(pods: &[Pod], claim: &str) -> Result<Self> {
+        let mut hooks = Self::default();
+        for pod in pods
+            .iter()
+            .filter(|pod| uses(pod, claim) && running(pod).next().is_some())
+        {
+            let invalid = || format!("pod {} has an invalid backup hook", pod.name_any());
+            hooks.pre.extend(parse(pod, PRE).with_context(invalid)?);
+            hooks.post.extend(parse(pod, POST).with_context(invalid)?);
+        }
+        Ok(hooks)
+    }
+}
+
+fn uses(pod: &Pod, claim: &str) -> bool {
+    let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    volumes.any(|volume| match &volume.persistent_volume_claim {
+        Some(source) => source.claim_name == claim,
+        None => volume.ephemeral.is_some() && format!("{}-{}", pod.name_any(), volume.name) == claim,
+    })
+}
+
+fn running(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
+    let lists = pod
+        .status
+        .iter()
+        .flat_map(|status| status.container_statuses.iter().chain(&status.init_container_statuses));
+    lists
+        .flatten()
+        .filter(|status| status.state.as_ref().is_some_and(|state| state.running.is_some()))
+}
+
+/// Returns the runtime's ID of a running container.
+pub(crate) fn container_id(pod: &Pod, container: &str) -> Option<String> {
+    let id = running(pod)
+        .find(|status| status.name == container)?
+        .container_id
+        .as_deref()?;
+    Some(id.split_once("://").map_or(id, |(_, id)| id).to_owned())
+}
+
+fn parse(pod: &Pod, prefixes: &[&str]) -> Result<Option<Hook>> {
+    let get = |prefix: &str, key: &str| {
+        let value = pod.annotations().get(&format!("{prefix}/{key}"));
+        value.map(|value| value.trim()).filter(|value| !value.is_empty())
+    };
+    let Some((prefix, command)) = prefixes
+        .iter()
+        .find_map(|&prefix| Some((prefix, get(prefix, "command")?)))
+    else {
+        return Ok(None);
+    };
+    let command = parse_command(command)
+        .with_context(|| format!("{prefix}/command must be a program or a JSON array of strings, of at most 16 KiB"))?;
+    let is_required = match get(prefix, "on-error") {
+        None | Some("Fail") => true,
+        Some("Continue") => false,
+        Some(_) => bail!("{prefix}/on-error must be Fail or Continue"),
+    };
+    let timeout = match get(prefix, "timeout").map(engenho_apimachinery::duration::parse) {
+        None | Some(Some(0)) => TIMEOUT_DEFAULT,
+        Some(Some(ns @ 1..)) => Duration::from_nanos(ns.unsigned_abs()).clamp(Duration::from_secs(1), TIMEOUT_MAX),
+        Some(_) => bail!("{prefix}/timeout must be a duration such as 90s or 5m"),
+    };
+    let containers = pod
+        .spec
+        .iter()
+        .flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
+    let names: Vec<&str> = containers.map(|container| container.name.as_str()).collect();
+    let container = get(prefix, "container").or(names.first().copied()).unwrap_or_default();
+    ensure!(
+        names.contains(&container),
+        "{prefix}/container must name a container of the pod"
+    );
+    Ok(Some(Hook {
+        pod: pod.name_any(),
+        pod_uid: pod.uid().unwrap_or_default(),
+        container: container.to_owned(),
+        container_id: container_id(pod, container),
+        command,
+        timeout,
+        is_required,
+    }))
+}
+
+fn parse_command(text: &str) -> Option<Vec<String>> {
+    match text.starts_with('[') {
+        _ if text.len() > COMMAND_BYTES_MAX => None,
+        true => serde_json::from_str::<Vec<String>>(text)
+            .ok()
+            .filter(|words| !words.is_empty()),
+        false => Some(vec![text.to_owned()]),
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    pub(crate) fn pod(annotations: Value) -> Pod {
+        let pod = json!({
+            "metadata": {"name": "db", "uid": "p", "annotations": annotations},
+            "spec": {
+                "containers": [{"name": "main"}],
+                "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}],
+            },
+            "status": {"containerStatuses": [{"name": "main", "containerID": "engenho://c1", "state": {"running": {}}}]},
+        });
+        serde_json::from_value(pod).unwrap()
+    }
+
+    #[test]
+    fn own_annotations_win_over_veleros_and_have_its_defaults() {
+        let mut pods = [pod(json!({
+            "pre.hook.backup.engenho.io/command": "ours",
+            "pre.hook.backup.velero.io/command": "theirs",
+            "post.hook.backup.velero.io/command": r#"["a", "b"]"#,
+            "post.hook.backup.velero.io/on-error": "Continue",
+            "post.hook.backup.velero.io/timeout": "100h",
+        }))];
+        let Hooks { pre, post } = Hooks::of(&pods, "data").unwrap();
+        assert_eq!(pre[0].command, ["ours"]);
+        assert_eq!(pre[0].container_id.as_deref(), Some("c1"));
+        assert_eq!((pre[0].timeout, pre[0].is_required), (TIMEOUT_DEFAULT, true));
+        assert_eq!(post[0].command, ["a", "b"]);
+        assert_eq!((post[0].timeout, post[0].is_required), (TIMEOUT_MAX, false));
+        assert!(Hooks::of(&pods, "other").unwrap().pre.is_empty());
+        pods[0].status = None;
+        assert!(Hooks::of(&pods, "data").unwrap().pre.is_empty());
+    }
+
+    #[test]
+    fn invalid_hook_annotation_is_named() {
+        for (key, value) in [
+            ("command", "['a']"),
+            ("command", "[]"),
+            ("timeout", "-1s"),
+            ("on-error", "x"),
+            ("container", "x"),
+        ] {
+            let key = format!("post.hook.backup.velero.io/{key}");
+            let mut annotations = json!({"post.hook.backup.velero.io/command": "a"});
+            annotations[&key] = json!(value);
+            let error = Hooks::of(&[pod(annotations)], "data").unwrap_err();
+            assert!(format!("{error:#}").contains(&key), "{error:#}");
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn json_commands_round_trip(words in proptest::collection::vec(".{0,20}", 1..5)) {
+            let parsed = parse_command(&json!(words).to_string());
+            assert_eq!(parsed, Some(words));
+        }
+    }
+}

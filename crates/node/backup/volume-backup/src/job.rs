@@ -1,0 +1,127 @@
+//! The child process that does one step of the schedule, so that its memory is not the member's.
+
+use std::ffi::OsString;
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::process::{ExitCode, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use foundation::helper::Helper;
+use foundation::task::Thread;
+use serde::{Deserialize, Serialize};
+
+use crate::transfer::{self, Transfer};
+use crate::{ClaimName, Keep, RepositoryConfig, catalog};
+
+/// The hidden subcommand.
+pub const COMMAND: &str = "volume-backup-job";
+
+const HELPER: Helper = Helper {
+    subcommand: COMMAND,
+    process_name: c"engenho-backup",
+    reaper_name: "backup reaper",
+};
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Job {
+    /// Backs up a claim and applies the retention policy.
+    Backup {
+        repository: RepositoryConfig,
+        data_dir: PathBuf,
+        claim: ClaimName,
+        keep: Keep,
+    },
+    Prune(RepositoryConfig),
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Report {
+    /// True if the job left unused data in the repository.
+    pub needs_prune: bool,
+    pub warnings: Vec<String>,
+    /// The failure of a post hook.
+    pub error: Option<String>,
+}
+
+impl Job {
+    /// Runs the job in a child, which inherits the S3 credentials in the environment. Dropping the future kills it.
+    pub(crate) async fn run_in_child(&self, timeout: Duration) -> Result<Report> {
+        let mut command = tokio::process::Command::from(HELPER.command());
+        command.arg(serde_json::to_string(self)?).kill_on_drop(true);
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        let mut child = command.spawn().context("failed to start the backup process")?;
+        // The child exits when this pipe closes.
+        let _stdin = child.stdin.take();
+        let Ok(output) = tokio::time::timeout(timeout, child.wait_with_output()).await else {
+            bail!("the backup process timed out: check the repository, or raise --volume-backup-timeout");
+        };
+        let output = output?;
+        match String::from_utf8_lossy(&output.stderr).trim() {
+            _ if output.status.success() => Ok(serde_json::from_slice(&output.stdout)?),
+            "" => bail!(
+                "the backup process ended with {}: check the machine's free memory",
+                output.status
+            ),
+            reason => bail!("{reason}"),
+        }
+    }
+
+    pub(crate) fn run(&self) -> Result<Report> {
+        match self {
+            Self::Backup {
+                repository,
+                data_dir,
+                claim,
+                keep,
+            } => {
+                let transfer = Transfer::open(data_dir, repository)?;
+                let done = transfer.back_up(claim, true)?;
+                let expired = catalog::expired(transfer.repository.list()?, &done.backup, *keep);
+                let needs_prune = !expired.is_empty();
+                if needs_prune {
+                    transfer
+                        .repository
+                        .forget(&expired)
+                        .context("failed to delete expired backups")?;
+                }
+                Ok(Report {
+                    needs_prune,
+                    warnings: done.warnings,
+                    error: done.error,
+                })
+            }
+            Self::Prune(repository) => Ok(Report {
+                needs_prune: !transfer::prune(&repository.open()?)?,
+                ..Report::default()
+            }),
+        }
+    }
+}
+
+/// Runs the job in `arguments`, which follow the subcommand.
+pub fn main(arguments: &[OsString]) -> ExitCode {
+    let run = || -> Result<()> {
+        let job = arguments
+            .first()
+            .context("only a member starts this command: use `engenho volume backup`")?;
+        let job: Job = serde_json::from_slice(job.as_encoded_bytes())?;
+        // Pods come first, for memory and for the CPU.
+        let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
+        let _ = rustix::process::nice(10);
+        Thread::isolated("member watch").spawn(exit_with_member)?;
+        Ok(writeln!(io::stdout(), "{}", serde_json::to_string(&job.run()?)?)?)
+    };
+    HELPER.main(
+        || run().map_err(|error| io::Error::other(format!("{error:#}"))),
+        |error| error.to_string(),
+    )
+}
+
+fn exit_with_member() {
+    let _ = io::copy(&mut io::stdin(), &mut io::sink());
+    std::process::exit(1);
+}

@@ -1,0 +1,28 @@
+//! Backup and restore of PersistentVolumeClaims, in restic repositories.
+//!
+//! The member never transfers data. A command, or a [`job`] of the schedule, opens a session with the member's
+//! [`VolumeBackups`], which runs the pods' hooks, names the directory to read, and records the result.
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
+mod api;
+pub mod catalog;
+mod claim;
+mod config;
+mod hooks;
+pub mod job;
+mod protocol;
+pub mod restore;
+mod service;
+pub mod transfer;
+
+pub use claim::ClaimName;
+pub use config::{BackupConfig, Keep, RepositoryConfig, Schedule};
+pub use service::{NodeAccess, VolumeBackups, saved_records};
+
+fn unix_ms(time: jiff::Timestamp) -> u64 {
+    u64::try_from(time.as_millisecond()).unwrap_or(0)
+}
+
+fn now_ms() -> u64 {
+    unix_ms(jiff::Timestamp::now())
+}

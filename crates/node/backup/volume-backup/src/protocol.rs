@@ -1,0 +1,74 @@
+//! Messages of a backup session, as lines of JSON on a Unix socket of the member.
+//!
+//! The client sends [`Begin`], receives a [`Grant`], sends an [`Outcome`] and receives a [`Verdict`]. The member's
+//! messages are each wrapped in a `Result`. A session lasts no longer than its connection, so the post hooks also run
+//! when the client is killed.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+
+use anyhow::{Context, Result, ensure};
+use engenho_admin::volumes::LastBackup;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::ClaimName;
+use crate::catalog::Source;
+
+/// The socket's name in the data directory.
+pub(crate) const SOCKET_NAME: &str = "volume-backup.sock";
+pub(crate) const LINE_BYTES_MAX: u64 = 1 << 20;
+/// Time that a session waits for another one in the same namespace.
+pub(crate) const QUEUE_DEADLINE: Duration = Duration::from_secs(3600);
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Begin {
+    pub claim: ClaimName,
+    pub is_scheduled: bool,
+}
+
+/// The pre hooks have run, and `directory` may be read.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Grant {
+    pub source: Source,
+    pub directory: PathBuf,
+}
+
+/// The result of the transfer.
+pub(crate) type Outcome = Result<LastBackup, String>;
+
+/// The backup is valid. Without this message, the client deletes it.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Verdict {
+    /// Failures of hooks with `on-error: Continue`.
+    pub warnings: Vec<String>,
+    /// The failure of another post hook.
+    pub error: Option<String>,
+}
+
+pub(crate) fn encode(message: &impl Serialize) -> Result<Vec<u8>> {
+    let mut line = serde_json::to_vec(message)?;
+    line.push(b'\n');
+    Ok(line)
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(line: &str) -> Result<T> {
+    ensure!(line.ends_with('\n'), "the backup was interrupted: run it again");
+    serde_json::from_str(line).context("failed to decode a message: use the same version of engenho as the member")
+}
+
+/// Returns [`Source::generation`] of a directory: its birth time, or else its inode. Blocks.
+pub(crate) fn generation(directory: &Path) -> Result<String> {
+    let metadata = std::fs::symlink_metadata(directory)
+        .with_context(|| format!("failed to read {}: check that its disk is mounted", directory.display()))?;
+    let born = metadata
+        .created()
+        .ok()
+        .and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    let born = born.filter(|born| !born.is_zero());
+    Ok(born
+        .map_or(u128::from(metadata.ino()), |born| born.as_nanos())
+        .to_string())
+}

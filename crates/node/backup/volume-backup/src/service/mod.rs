@@ -1,0 +1,241 @@
+//! The member's side of volume backups. It needs only a node's credentials.
+
+mod exec;
+mod schedule;
+mod session;
+mod state;
+#[cfg(test)]
+mod tests;
+mod volumes;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use engenho_admin::volumes::{LastBackup, NODE_ANNOTATION, VolumeBackup};
+use engenho_cri::Runtime;
+use engenho_host::warnings::Warnings;
+use engenho_mounts::local_path::Inventory;
+use futures_util::future::{BoxFuture, join3};
+use k8s_openapi::api::core::v1::Node;
+use kube::Api;
+use kube::api::{Patch, PatchParams};
+use parking_lot::Mutex;
+use serde_json::json;
+use tokio::sync::{Mutex as AsyncMutex, Notify};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use self::state::State;
+use crate::api::{self, ClaimEvents};
+use crate::catalog::Source;
+use crate::{BackupConfig, now_ms};
+
+/// Period of the checks for new, deleted and due volumes.
+const PERIOD: Duration = Duration::from_secs(30);
+/// An unchanged annotation is written again after this time, because the Node may have been replaced.
+const REPUBLISH: Duration = Duration::from_secs(600);
+
+/// The parts of a running member that backups use.
+pub struct NodeAccess {
+    /// The cluster id.
+    pub cluster: String,
+    /// Name of the Node.
+    pub name: String,
+    /// A client with the kubelet's identity.
+    pub client: kube::Client,
+    /// A client that may list PersistentVolumes and pods.
+    pub reader: kube::Client,
+    /// The volumes on this machine.
+    pub inventory: Inventory,
+    /// Sink for failures.
+    pub warnings: Arc<Warnings>,
+}
+
+/// The backup state of a member's volumes.
+pub struct VolumeBackups {
+    data_dir: PathBuf,
+    config: BackupConfig,
+    state: Mutex<State>,
+}
+
+/// Returns the records that the member in `data_dir` has saved. It need not be running.
+pub fn saved_records(data_dir: &Path) -> Vec<VolumeBackup> {
+    State::load(data_dir)
+        .volumes
+        .into_values()
+        .map(|entry| entry.record)
+        .collect()
+}
+
+impl VolumeBackups {
+    /// Loads the saved state.
+    pub fn new(data_dir: &Path, config: BackupConfig) -> Self {
+        Self {
+            data_dir: data_dir.to_owned(),
+            config,
+            state: Mutex::new(State::load(data_dir)),
+        }
+    }
+
+    /// Returns the record of each claim that has a backup or a schedule.
+    pub fn records(&self) -> Vec<VolumeBackup> {
+        self.state.lock().records()
+    }
+
+    /// Serves backup sessions and runs the schedule until `stop`. `runtime` returns `None` while the kubelet is down.
+    pub fn run(
+        self: Arc<Self>,
+        node: NodeAccess,
+        runtime: impl Fn() -> Option<Arc<dyn Runtime>> + Send + Sync + 'static,
+        stop: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
+        Service::new(self, node, exec::through(runtime), stop).run()
+    }
+}
+
+struct Service {
+    backups: Arc<VolumeBackups>,
+    node: NodeAccess,
+    exec: exec::Exec,
+    stop: CancellationToken,
+    /// The content of the state file.
+    saved: AsyncMutex<State>,
+    changed: Notify,
+    namespaces: Mutex<BTreeMap<String, Weak<AsyncMutex<()>>>>,
+}
+
+impl Service {
+    fn new(backups: Arc<VolumeBackups>, node: NodeAccess, exec: exec::Exec, stop: CancellationToken) -> Arc<Self> {
+        let saved = AsyncMutex::new(backups.state.lock().clone());
+        Arc::new(Self {
+            backups,
+            node,
+            exec,
+            stop,
+            saved,
+            changed: Notify::new(),
+            namespaces: Mutex::default(),
+        })
+    }
+
+    fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let loops = join3(
+                Box::pin(self.run_schedule()),
+                Box::pin(self.publish()),
+                Box::pin(self.resume_post_hooks()),
+            );
+            tokio::join!(Box::pin(self.listen()), self.stop.run_until_cancelled(loops));
+        })
+    }
+
+    fn with_state<T>(&self, access: impl FnOnce(&mut State) -> T) -> T {
+        access(&mut self.backups.state.lock())
+    }
+
+    /// Returns the lock of a namespace's sessions. Two claims can share a pod, whose hooks must not interleave.
+    fn namespace_lock(&self, namespace: &str) -> Arc<AsyncMutex<()>> {
+        let mut locks = self.namespaces.lock();
+        locks.retain(|_, lock| lock.strong_count() > 0);
+        let lock: Arc<AsyncMutex<()>> = locks.get(namespace).and_then(Weak::upgrade).unwrap_or_default();
+        locks.insert(namespace.to_owned(), Arc::downgrade(&lock));
+        lock
+    }
+
+    /// Writes the state file if it is out of date.
+    async fn save(&self) -> Result<()> {
+        let mut saved = self.saved.lock().await;
+        let current = self.with_state(|state| state.clone());
+        if current != *saved {
+            let (path, content) = (
+                self.backups.data_dir.join(state::FILE_NAME),
+                serde_json::to_vec(&current)?,
+            );
+            let written = tokio::task::spawn_blocking(move || foundation::file::replace(&path, content, 0o600)).await?;
+            written.with_context(|| format!("failed to write {} in the data directory", state::FILE_NAME))?;
+            *saved = current;
+        }
+        Ok(())
+    }
+
+    /// Changes, saves and publishes the state.
+    async fn update(&self, change: impl FnOnce(&mut State) + Send) {
+        self.with_state(change);
+        let describe = |record: &VolumeBackup| {
+            Some(format!(
+                "the latest backup of claim {} failed: {}",
+                record.claim,
+                record.error.as_ref()?
+            ))
+        };
+        let mut warnings: Vec<String> = self
+            .save()
+            .await
+            .err()
+            .iter()
+            .map(|error| format!("{error:#}"))
+            .collect();
+        warnings.extend(self.backups.records().iter().filter_map(describe));
+        self.node.warnings.set("volume backups", warnings);
+        self.changed.notify_one();
+    }
+
+    /// Records the result of an attempt.
+    async fn record(&self, volume: &str, claim: &str, result: Result<LastBackup, String>) {
+        self.update(|state| {
+            let record = &mut state.entry(&self.node.name, volume, claim, now_ms()).record;
+            record.attempt_ms = now_ms();
+            match result {
+                Ok(last) => (record.last, record.error) = (Some(last), None),
+                Err(reason) => record.error = Some(api::shorten(&reason)),
+            }
+        })
+        .await;
+    }
+
+    async fn record_failure(&self, source: &Source, reason: String) {
+        self.record(&source.volume, &source.claim.to_string(), Err(reason))
+            .await;
+        // The reason can name the repository, which is not the namespace's business.
+        let message = format!("The backup failed; `engenho status` on node {} shows why", source.node);
+        self.events(source).record("Warning", "BackupFailed", &message).await;
+    }
+
+    fn events<'a>(&'a self, source: &'a Source) -> ClaimEvents<'a> {
+        ClaimEvents {
+            client: &self.node.client,
+            node: &self.node.name,
+            claim: &source.claim,
+            uid: &source.claim_uid,
+        }
+    }
+
+    /// Keeps the Node's annotation current. Each period's [`Self::update`] retries a failure.
+    async fn publish(&self) {
+        let nodes = Api::<Node>::all(self.node.client.clone());
+        let mut published = self.with_state(|state| state.annotation());
+        let mut stale_at = Instant::now();
+        loop {
+            self.changed.notified().await;
+            let value = self.with_state(|state| state.annotation());
+            if value == published && (value.is_none() || Instant::now() < stale_at) {
+                continue;
+            }
+            let patch = Patch::Merge(json!({"metadata": {"annotations": {NODE_ANNOTATION: value}}}));
+            match api::call(
+                "annotate the Node",
+                nodes.patch_metadata(&self.node.name, &PatchParams::default(), &patch),
+            )
+            .await
+            {
+                Ok(_) => (published, stale_at) = (value, Instant::now() + REPUBLISH),
+                Err(error) => {
+                    tracing::warn!(error = %format!("{error:#}"), "failed to publish the state of volume backups")
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,125 @@
+use std::convert::Infallible;
+
+use engenho_cri::v1::ExecSyncResponse;
+use futures_util::FutureExt;
+use tokio::io::{AsyncWriteExt, BufReader};
+use tokio::net::UnixStream;
+use tokio::task::JoinHandle;
+
+use super::session::{Connection, receive};
+use super::*;
+use crate::protocol::{self, Begin, Grant, Outcome, Verdict};
+
+/// The commands that have run. The command `false` fails.
+type Commands = Arc<Mutex<Vec<String>>>;
+
+/// Returns a service with one volume, whose pod has the hooks `pre` and `thaw`.
+fn service(dir: &Path, pre: &str, commands: &Commands) -> Arc<Service> {
+    let (path, records) = (dir.join("pvc-u"), dir.join("records"));
+    std::fs::create_dir_all(&path).unwrap();
+    std::fs::create_dir_all(&records).unwrap();
+    let record = json!({"path": path, "isDeleted": false, "claim": "shop/data"});
+    std::fs::write(records.join("pvc-u.json"), record.to_string()).unwrap();
+    let pod = crate::hooks::tests::pod(json!({
+        "pre.hook.backup.velero.io/command": pre,
+        "post.hook.backup.velero.io/command": "thaw",
+    }));
+    let on_node = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["n1"]}]});
+    let volume = json!({"metadata": {"name": "pvc-u"}, "status": {"phase": "Bound"}, "spec": {
+        "claimRef": {"namespace": "shop", "name": "data"}, "capacity": {"storage": "1Gi"},
+        "accessModes": ["ReadWriteOnce"], "nodeAffinity": {"required": {"nodeSelectorTerms": [on_node]}},
+    }});
+    let server = tower::service_fn(move |request: http::Request<kube::client::Body>| {
+        let body = match request.uri().path().rsplit('/').next() {
+            Some("pvc-u") => volume.clone(),
+            Some("pods") => json!({"apiVersion": "v1", "kind": "PodList", "metadata": {}, "items": [pod]}),
+            _ => json!({"metadata": {"name": "n1", "labels": {"kubernetes.io/hostname": "n1"}}}),
+        };
+        let body = kube::client::Body::from(body.to_string().into_bytes());
+        std::future::ready(Ok::<_, Infallible>(http::Response::new(body)))
+    });
+    let client = kube::Client::new(server, "default");
+    let node = NodeAccess {
+        cluster: "c".into(),
+        name: "n1".into(),
+        reader: client.clone(),
+        client,
+        inventory: Inventory::new(&dir.join("kubelet"), &records),
+        warnings: Arc::default(),
+    };
+    let commands = Arc::clone(commands);
+    let exec: exec::Exec = Box::new(move |_, command: Vec<String>, _| {
+        let exit_code = i32::from(command == ["false"]);
+        commands.lock().extend(command);
+        std::future::ready(Ok(ExecSyncResponse {
+            exit_code,
+            ..ExecSyncResponse::default()
+        }))
+        .boxed()
+    });
+    let config = BackupConfig {
+        schedule: None,
+        timeout: Duration::from_secs(600),
+    };
+    Service::new(
+        Arc::new(VolumeBackups::new(dir, config)),
+        node,
+        exec,
+        CancellationToken::new(),
+    )
+}
+
+async fn begin(service: Arc<Service>) -> (Connection, JoinHandle<()>, Result<Grant, String>) {
+    let (client, server) = UnixStream::pair().unwrap();
+    let (mut client, session) = (BufReader::new(client), tokio::spawn(service.serve(server)));
+    let begin = Begin {
+        claim: "shop/data".parse().unwrap(),
+        is_scheduled: false,
+    };
+    client.write_all(&protocol::encode(&begin).unwrap()).await.unwrap();
+    let grant = receive(&mut client).await.unwrap();
+    (client, session, grant)
+}
+
+#[tokio::test]
+async fn backup_between_hooks_counts_only_if_its_volume_remains() {
+    for is_deleted in [false, true] {
+        let (dir, commands) = (tempfile::tempdir().unwrap(), Commands::default());
+        let (mut client, _, grant) = begin(service(dir.path(), "freeze", &commands)).await;
+        assert_eq!(*commands.lock(), ["freeze"], "{grant:?}");
+        if is_deleted {
+            std::fs::remove_dir(grant.unwrap().directory).unwrap();
+        }
+        let outcome: Outcome = Ok(LastBackup::default());
+        client.write_all(&protocol::encode(&outcome).unwrap()).await.unwrap();
+        let verdict: Result<Verdict, String> = receive(&mut client).await.unwrap();
+        assert_eq!(verdict.is_err(), is_deleted);
+        assert_eq!(*commands.lock(), ["freeze", "thaw"]);
+        assert_eq!(saved_records(dir.path())[0].last.is_none(), is_deleted);
+    }
+}
+
+#[tokio::test]
+async fn post_hook_runs_after_a_failed_pre_hook_or_a_killed_client() {
+    for (pre, reason) in [("false", "pre hook of pod db"), ("freeze", "interrupted")] {
+        let (dir, commands) = (tempfile::tempdir().unwrap(), Commands::default());
+        let (client, session, _) = begin(service(dir.path(), pre, &commands)).await;
+        drop(client);
+        session.await.unwrap();
+        assert_eq!(*commands.lock(), [pre, "thaw"]);
+        assert!(saved_records(dir.path())[0].error.as_ref().unwrap().contains(reason));
+    }
+}
+
+#[tokio::test]
+async fn post_hook_runs_once_after_a_crash_of_the_member() {
+    let (dir, commands) = (tempfile::tempdir().unwrap(), Commands::default());
+    let (_client, session, _) = begin(service(dir.path(), "freeze", &commands)).await;
+    session.abort();
+    session.await.unwrap_err();
+    assert_eq!(*commands.lock(), ["freeze"]);
+    for _ in 0..2 {
+        service(dir.path(), "freeze", &commands).run_post_hooks("shop").await;
+        assert_eq!(*commands.lock(), ["freeze", "thaw"]);
+    }
+}

@@ -1,0 +1,140 @@
+//! The client of a backup session, which copies the volume to the repository. Everything here blocks.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::time::Instant;
+
+use anyhow::{Context, Result, ensure};
+use engenho_admin::ShortPath;
+use engenho_admin::volumes::LastBackup;
+use engenho_restic::{BackupRequest, Repository};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::catalog::{self, Backup};
+use crate::protocol::{self, Begin, Grant, LINE_BYTES_MAX, Outcome, QUEUE_DEADLINE, SOCKET_NAME, Verdict};
+use crate::{ClaimName, RepositoryConfig};
+
+/// A backup that is in the repository.
+pub struct Completed {
+    /// The backup.
+    pub backup: Backup,
+    /// Skipped mounts, files that changed meanwhile, and failures of optional hooks.
+    pub warnings: Vec<String>,
+    /// The failure of a post hook.
+    pub error: Option<String>,
+}
+
+/// Backs up the claims of the member in a data directory.
+pub struct Transfer<'a> {
+    data_dir: &'a Path,
+    config: &'a RepositoryConfig,
+    pub(crate) repository: Repository,
+}
+
+impl<'a> Transfer<'a> {
+    /// Checks that the member runs, and opens or creates the repository.
+    pub fn open(data_dir: &'a Path, config: &'a RepositoryConfig) -> Result<Self> {
+        connect(data_dir)?;
+        Ok(Self {
+            data_dir,
+            config,
+            repository: config.open_or_create()?,
+        })
+    }
+
+    /// Backs up one claim between its hooks.
+    pub fn back_up(&self, claim: &ClaimName, is_scheduled: bool) -> Result<Completed> {
+        let earlier = catalog::list(&self.repository)?;
+        let mut member = connect(self.data_dir)?;
+        let grant: Grant = exchange(
+            &mut member,
+            &Begin {
+                claim: claim.clone(),
+                is_scheduled,
+            },
+        )?;
+        let started = Instant::now();
+        let copied = self.copy(&grant, &earlier, is_scheduled);
+        let outcome: Outcome = match &copied {
+            Ok((backup, _)) => Ok(LastBackup {
+                id: backup.id.clone(),
+                time_ms: backup.time_ms,
+                bytes: backup.bytes,
+                duration_ms: started.elapsed().as_millis() as u64,
+            }),
+            Err(error) => Err(format!("{error:#}")),
+        };
+        let verdict: Result<Verdict> = exchange(&mut member, &outcome);
+        let (backup, warnings) = copied?;
+        match verdict {
+            Ok(verdict) => Ok(Completed {
+                backup,
+                warnings: [warnings, verdict.warnings].concat(),
+                error: verdict.error,
+            }),
+            Err(error) => {
+                // The post hooks may have run early, or the volume was being deleted.
+                let id = &backup.id;
+                self.repository.forget(std::slice::from_ref(id)).with_context(|| {
+                    format!("failed to delete the unreliable backup {id:.8}: run `engenho volume forget {id:.8}`")
+                })?;
+                Err(error)
+            }
+        }
+    }
+
+    fn copy(&self, grant: &Grant, earlier: &[Backup], is_scheduled: bool) -> Result<(Backup, Vec<String>)> {
+        let Grant { source, directory } = grant;
+        if let (Ok(repository), Ok(volume)) = (std::fs::canonicalize(&self.config.location), directory.canonicalize()) {
+            ensure!(
+                !repository.starts_with(volume),
+                "the repository is inside the volume: choose another directory"
+            );
+        }
+        let parent = earlier.iter().rfind(|backup| backup.source.is_same_series(source));
+        let request = BackupRequest {
+            host: source.node.clone(),
+            path: format!("/{}", source.claim),
+            tags: source.tags(is_scheduled),
+            parent: parent.map(|backup| backup.id.clone()),
+        };
+        let saved = self.repository.backup(directory, &request)?;
+        Ok((
+            Backup::of(&saved.snapshot).context("the new backup lacks its tags")?,
+            saved.warnings,
+        ))
+    }
+}
+
+/// Frees the space of deleted backups. Returns false if the repository is in use.
+pub fn prune(repository: &Repository) -> Result<bool> {
+    match repository.prune() {
+        Ok(()) => Ok(true),
+        Err(engenho_restic::Error::Locked { .. }) => Ok(false),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn connect(data_dir: &Path) -> Result<BufReader<UnixStream>> {
+    let stream = ShortPath::new(data_dir, SOCKET_NAME).and_then(|socket| UnixStream::connect(socket.path()));
+    let stream = stream.with_context(|| {
+        format!(
+            "no member with a kubelet answers in {}: start the member, with this version of engenho",
+            data_dir.display()
+        )
+    })?;
+    // The member's own limits, for the queue and the hooks, are shorter.
+    stream.set_read_timeout(Some(QUEUE_DEADLINE * 3))?;
+    Ok(BufReader::new(stream))
+}
+
+fn exchange<T: DeserializeOwned>(member: &mut BufReader<UnixStream>, message: &impl Serialize) -> Result<T> {
+    // If the member has ended the session, its reason is still there to read.
+    let _ = member.get_mut().write_all(&protocol::encode(message)?);
+    let mut line = String::new();
+    let read = member.by_ref().take(LINE_BYTES_MAX).read_line(&mut line);
+    read.context("lost the connection to the member: check `engenho status`")?;
+    protocol::decode::<Result<T, String>>(&line)?.map_err(anyhow::Error::msg)
+}

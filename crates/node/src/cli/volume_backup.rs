@@ -1,0 +1,184 @@
+//! Arguments of the commands for volume backups, and the member's flags for their schedule.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use engenho_backup::Passphrase;
+use engenho_volume_backup::{BackupConfig, ClaimName, Keep, RepositoryConfig, Schedule};
+
+use super::OutputFlag;
+use super::lifecycle::{Interval, S3ServerFlags, interval};
+use super::values::Seconds;
+use crate::output::CommandError;
+
+/// Flags that name a repository.
+#[derive(Debug, Args)]
+pub struct RepositoryFlags {
+    /// restic repository: a directory, or s3://BUCKET/FOLDER
+    #[arg(long, value_name = "LOCATION")]
+    repository: String,
+    /// File that contains the repository's passphrase
+    #[arg(long, value_name = "FILE")]
+    passphrase_file: PathBuf,
+    #[command(flatten)]
+    s3: S3ServerFlags,
+}
+
+impl RepositoryFlags {
+    /// Returns the repository's address.
+    pub fn config(&self) -> Result<RepositoryConfig, CommandError> {
+        repository(&self.repository, self.passphrase_file.clone(), &self.s3)
+    }
+}
+
+fn repository(location: &str, passphrase_file: PathBuf, s3: &S3ServerFlags) -> Result<RepositoryConfig, CommandError> {
+    let config = RepositoryConfig {
+        location: location.to_owned(),
+        passphrase_file,
+        s3_endpoint: s3.s3_endpoint.clone(),
+        s3_region: s3.s3_region.clone(),
+    };
+    config.parse_location().map_err(|error| {
+        let error = CommandError::from(error);
+        CommandError::usage(error.message, error.hint)
+    })?;
+    Ok(config)
+}
+
+/// Arguments of `volume backup`.
+#[derive(Debug, Args)]
+pub struct VolumeBackupArgs {
+    /// Claim to back up
+    #[arg(value_name = "NAMESPACE/CLAIM", required_unless_present = "all")]
+    pub claim: Option<ClaimName>,
+    /// Back up every claim on this machine
+    #[arg(long, conflicts_with = "claim")]
+    pub all: bool,
+    #[command(flatten)]
+    pub repository: RepositoryFlags,
+    #[command(flatten)]
+    pub output: OutputFlag,
+}
+
+/// Arguments of `volume backups`.
+#[derive(Debug, Args)]
+pub struct VolumeBackupsArgs {
+    /// Claim whose backups to list [default: all claims]
+    #[arg(value_name = "NAMESPACE/CLAIM")]
+    pub claim: Option<ClaimName>,
+    #[command(flatten)]
+    pub repository: RepositoryFlags,
+    #[command(flatten)]
+    pub output: OutputFlag,
+}
+
+/// Arguments of `volume restore`.
+#[derive(Debug, Args)]
+pub struct VolumeRestoreArgs {
+    /// Claim to restore; it is created if it does not exist
+    #[arg(value_name = "NAMESPACE/CLAIM", required_unless_present = "all")]
+    pub claim: Option<ClaimName>,
+    /// Restore every claim whose data is lost; never replaces data
+    #[arg(long, conflicts_with_all = ["claim", "backup", "from"])]
+    pub all: bool,
+    /// With --all, restore only the claims that were last backed up on this node
+    #[arg(long, value_name = "NAME", conflicts_with = "claim")]
+    pub from_node: Option<String>,
+    /// Backup to restore, as printed by `engenho volume backups` [default: the newest]
+    #[arg(long, value_name = "ID")]
+    pub backup: Option<String>,
+    /// Restore a backup of this other claim
+    #[arg(long, value_name = "NAMESPACE/CLAIM")]
+    pub from: Option<ClaimName>,
+    /// Replace the data that the claim has now
+    #[arg(short, long)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub repository: RepositoryFlags,
+    #[command(flatten)]
+    pub output: OutputFlag,
+}
+
+/// Arguments of `volume forget`.
+#[derive(Debug, Args)]
+pub struct VolumeForgetArgs {
+    /// Backups to delete, as printed by `engenho volume backups`
+    #[arg(value_name = "ID", required = true)]
+    pub ids: Vec<String>,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub repository: RepositoryFlags,
+}
+
+/// Member flags for volume backups.
+#[derive(Debug, Clone, Args)]
+#[command(next_help_heading = "Volume backups")]
+pub struct VolumeBackupFlags {
+    /// restic repository for scheduled backups of this member's volumes: an absolute path, or s3://BUCKET/FOLDER
+    #[arg(long, value_name = "LOCATION")]
+    volume_backup_repository: Option<String>,
+    /// File that contains the passphrase of --volume-backup-repository
+    #[arg(long, value_name = "FILE")]
+    volume_backup_passphrase_file: Option<PathBuf>,
+    /// Interval between scheduled backups of a volume, or `off`
+    #[arg(long, value_name = "DURATION", value_parser = interval, default_value = "24h")]
+    volume_backup_interval: Interval,
+    /// Number of recent scheduled backups to keep of each volume
+    #[arg(long, value_name = "N", default_value_t = 7, value_parser = clap::value_parser!(u16).range(1..))]
+    volume_backup_keep: u16,
+    /// Number of days of which to also keep the last backup
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    volume_backup_keep_daily: u16,
+    /// Number of weeks of which to also keep the last backup
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    volume_backup_keep_weekly: u16,
+    /// Number of months of which to also keep the last backup
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    volume_backup_keep_monthly: u16,
+    /// Time limit of one volume's backup, scheduled or manual
+    #[arg(long, value_name = "DURATION", default_value = "4h")]
+    volume_backup_timeout: Seconds,
+}
+
+impl VolumeBackupFlags {
+    pub(super) fn config(&self, s3: &S3ServerFlags) -> Result<BackupConfig, CommandError> {
+        Ok(BackupConfig {
+            schedule: self.schedule(s3)?,
+            timeout: Duration::from_secs(self.volume_backup_timeout.0.max(1)),
+        })
+    }
+
+    fn schedule(&self, s3: &S3ServerFlags) -> Result<Option<Schedule>, CommandError> {
+        let (Some(location), Some(interval)) = (&self.volume_backup_repository, self.volume_backup_interval.0) else {
+            return Ok(None);
+        };
+        if !location.starts_with('/') && !location.starts_with("s3://") {
+            return Err(CommandError::usage(
+                "invalid --volume-backup-repository",
+                "use an absolute path, or s3://BUCKET/FOLDER",
+            ));
+        }
+        let Some(file) = &self.volume_backup_passphrase_file else {
+            return Err(CommandError::usage(
+                "--volume-backup-repository requires a passphrase",
+                "set --volume-backup-passphrase-file, and keep a copy of that file off the cluster",
+            ));
+        };
+        Passphrase::read(file).map_err(|error| {
+            CommandError::bad_file("--volume-backup-passphrase-file", "a non-empty passphrase", error)
+        })?;
+        Ok(Some(Schedule {
+            repository: repository(location, file.clone(), s3)?,
+            interval: interval.max(Duration::from_secs(1)),
+            keep: Keep {
+                last: self.volume_backup_keep.into(),
+                daily: self.volume_backup_keep_daily.into(),
+                weekly: self.volume_backup_keep_weekly.into(),
+                monthly: self.volume_backup_keep_monthly.into(),
+            },
+        }))
+    }
+}

@@ -1,0 +1,232 @@
+//! `engenho volume backup`, `backups`, `restore` and `forget`.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::Context;
+use engenho_admin::remote::KubeContext;
+use engenho_admin::volumes::VolumeBackup;
+use engenho_admin::{Client, Target};
+use engenho_engine::volumes::local_path::{Inventory, VolumeState};
+use engenho_volume_backup::ClaimName;
+use engenho_volume_backup::catalog::{self, Backup};
+use engenho_volume_backup::restore::Recovery;
+use engenho_volume_backup::transfer::{self, Transfer};
+use serde_json::json;
+
+use super::snapshot::note;
+use super::{block_on, confirm, now_ms, print_json};
+use crate::cli::{Output, VolumeBackupArgs, VolumeBackupsArgs, VolumeForgetArgs, VolumeRestoreArgs};
+use crate::output::{CommandError, bytes, clean, duration, plural, print, rfc3339, table};
+
+pub(super) fn backup(args: &VolumeBackupArgs, data_dir: &Path, inventory: &Inventory) -> Result<(), CommandError> {
+    let config = args.repository.config()?;
+    let volumes = inventory
+        .list(&[])
+        .into_iter()
+        .filter(|volume| volume.state != VolumeState::Orphaned);
+    let mut claims: BTreeSet<ClaimName> = volumes.filter_map(|volume| volume.claim?.parse().ok()).collect();
+    if let Some(claim) = &args.claim {
+        claims.retain(|found| found == claim);
+        if claims.is_empty() {
+            return Err(CommandError::failed(
+                format!("this machine has no local-path volume of the claim {claim}"),
+                "run the command on the node of the claim's pods; `engenho volume list` shows a node's claims",
+            ));
+        }
+    }
+    let transfer = Transfer::open(data_dir, &config)?;
+    let (mut saved, mut failures) = (Vec::new(), Vec::new());
+    for claim in claims {
+        match transfer.back_up(&claim, false) {
+            Ok(done) => {
+                for warning in done.warnings {
+                    note(&format!("warning: {claim}: {}", clean(&warning)));
+                }
+                saved.push(done.backup);
+                failures.extend(
+                    done.error
+                        .map(|error| (claim, anyhow::anyhow!("{error}; check the pod"))),
+                );
+            }
+            Err(error) => failures.push((claim, error)),
+        }
+    }
+    if !saved.is_empty() || failures.is_empty() {
+        print_backups(&saved, args.output.output)?;
+    }
+    report(failures, args.all)
+}
+
+pub(super) fn backups(args: &VolumeBackupsArgs) -> Result<(), CommandError> {
+    let mut backups = catalog::list(&args.repository.config()?.open()?)?;
+    backups.retain(|backup| args.claim.as_ref().is_none_or(|claim| *claim == backup.source.claim));
+    print_backups(&backups, args.output.output)
+}
+
+pub(super) fn forget(args: &VolumeForgetArgs) -> Result<(), CommandError> {
+    let repository = args.repository.config()?.open()?;
+    let (backups, mut ids) = (catalog::list(&repository)?, BTreeSet::new());
+    for prefix in &args.ids {
+        ids.insert(catalog::by_id(&backups, prefix)?.id.clone());
+    }
+    let count = plural(ids.len(), "backup");
+    if !args.yes {
+        confirm(
+            "deleting backups",
+            &format!("This permanently deletes {count}."),
+            "type `yes` to delete them",
+        )?;
+    }
+    repository.forget(&Vec::from_iter(ids)).map_err(anyhow::Error::from)?;
+    print(&format!("deleted {count}"))?;
+    if !transfer::prune(&repository)? {
+        note("the repository is in use, so the next prune will free the space");
+    }
+    Ok(())
+}
+
+pub(super) fn restore(
+    args: &VolumeRestoreArgs,
+    data_dir: &Path,
+    target: &Target,
+    inventory: Inventory,
+) -> Result<(), CommandError> {
+    // Opened and dropped outside the async runtime, because it blocks.
+    let repository = Arc::new(args.repository.config()?.open()?);
+    let backups = catalog::list(&repository)?;
+    block_on(Box::pin(async {
+        let status = Client::new(data_dir).status().await?.cluster;
+        let node = &status
+            .members
+            .first()
+            .context("this member has not joined a cluster")?
+            .name;
+        let cluster = status.cluster_id.to_string();
+        let recovery = Recovery::new(&kubeconfig(target)?, node, inventory, Arc::clone(&repository)).await?;
+        let (mut restored, mut failures) = (Vec::new(), Vec::new());
+        for (claim, backup) in select(args, &recovery, &backups, &cluster).await? {
+            match Box::pin(recovery.restore(&claim, &backup, args.yes && args.claim.is_some())).await {
+                Ok(path) if args.output.output == Output::Json => {
+                    restored.push(json!({"claim": claim, "backup": backup, "path": path.to_string_lossy()}));
+                }
+                Ok(_) => print(&format!(
+                    "restored {claim} from backup {:.8} of {} ({})",
+                    backup.id,
+                    rfc3339(backup.time_ms),
+                    bytes(backup.bytes)
+                ))?,
+                Err(error) => failures.push((claim, error)),
+            }
+        }
+        if args.output.output == Output::Json {
+            print_json(&json!({ "restored": restored }))?;
+        }
+        report(failures, args.all)
+    }))
+}
+
+/// Returns the claims to restore, each with its backup.
+async fn select(
+    args: &VolumeRestoreArgs,
+    recovery: &Recovery,
+    backups: &[Backup],
+    cluster: &str,
+) -> anyhow::Result<Vec<(ClaimName, Backup)>> {
+    if let Some(claim) = &args.claim {
+        let backup = catalog::choose(
+            backups,
+            cluster,
+            args.from.as_ref().unwrap_or(claim),
+            args.backup.as_deref(),
+        )?;
+        return Ok(vec![(claim.clone(), backup.clone())]);
+    }
+    let mut lost = Box::pin(recovery.lost_claims(backups, cluster)).await?;
+    for (claim, reason) in &lost.skipped {
+        note(&format!("skipping {claim}: {}", clean(reason)));
+    }
+    lost.backups
+        .retain(|backup| args.from_node.as_ref().is_none_or(|node| *node == backup.source.node));
+    note(&format!("restoring {}", plural(lost.backups.len(), "claim")));
+    Ok(lost
+        .backups
+        .into_iter()
+        .map(|backup| (backup.source.claim.clone(), backup))
+        .collect())
+}
+
+fn kubeconfig(target: &Target) -> Result<KubeContext, CommandError> {
+    match target {
+        Target::Cluster(context) => Ok(context.clone()),
+        Target::Member(data_dir) => match data_dir.join("admin.kubeconfig") {
+            path if path.exists() => Ok(KubeContext { path, name: None }),
+            _ => Err(CommandError::usage(
+                "a restore needs an administrator's credentials, which this member does not have",
+                "pass --kubeconfig with a file from `engenho kubeconfig` on a control member",
+            )),
+        },
+    }
+}
+
+/// Returns the error of a single claim, or prints those of all claims.
+fn report(mut failures: Vec<(ClaimName, anyhow::Error)>, is_all: bool) -> Result<(), CommandError> {
+    if !is_all || failures.is_empty() {
+        return failures.pop().map_or(Ok(()), |(_, error)| Err(error.into()));
+    }
+    for (claim, error) in &failures {
+        note(&clean(&format!("{claim}: {error:#}")));
+    }
+    Err(CommandError::failed(
+        format!("{} failed", plural(failures.len(), "claim")),
+        "fix the errors above, and repeat the command",
+    ))
+}
+
+fn print_backups(backups: &[Backup], output: Output) -> Result<(), CommandError> {
+    if output == Output::Json {
+        return print_json(&json!({ "backups": backups }));
+    }
+    let row = |backup: &Backup| {
+        vec![
+            format!("{:.8}", backup.id),
+            backup.source.claim.to_string(),
+            rfc3339(backup.time_ms),
+            bytes(backup.bytes),
+            if backup.scheduled { "scheduled" } else { "manual" }.to_owned(),
+            backup.source.node.clone(),
+            format!("{:.12}", backup.source.volume),
+            format!("{:.8}", backup.source.cluster),
+        ]
+    };
+    print(&table(
+        &["BACKUP", "CLAIM", "TIME", "SIZE", "KIND", "NODE", "VOLUME", "CLUSTER"],
+        backups.iter().map(row).collect(),
+    ))
+}
+
+/// Returns the age of a claim's last backup.
+pub(super) fn age(record: Option<&VolumeBackup>) -> String {
+    match record.and_then(|record| record.last.as_ref()) {
+        Some(last) => format!("{} ago", duration(now_ms().saturating_sub(last.time_ms))),
+        None => "never".to_owned(),
+    }
+}
+
+/// Returns the section of `engenho status` on volume backups.
+pub(super) fn status_table(records: &[VolumeBackup]) -> String {
+    let row = |record: &VolumeBackup| {
+        let state = match &record.error {
+            Some(error) => format!("failed: {error}"),
+            None if record.excluded => "excluded".to_owned(),
+            None if record.interval_seconds == 0 => "not scheduled".to_owned(),
+            None => format!("every {}", duration(record.interval_seconds.saturating_mul(1_000))),
+        };
+        vec![record.claim.clone(), record.node.clone(), age(Some(record)), state]
+    };
+    table(
+        &["CLAIM", "NODE", "LAST BACKUP", "STATE"],
+        records.iter().map(row).collect(),
+    )
+}
