@@ -6,11 +6,10 @@
 use std::path::Path;
 
 use engenho_host::text::rfc3339;
+use engenho_snapshot::EXTENSION;
 use engenho_snapshot::SnapshotFile;
 use revoada::MembershipView;
 use revoada_core::{ClusterId, Hash32};
-
-pub(super) const EXTENSION: &str = "snapshot";
 
 /// Returns the snapshots in `dir`, oldest first.
 pub fn list(dir: &Path) -> std::io::Result<Vec<SnapshotFile>> {

@@ -1,278 +1,43 @@
-//! S3 storage of snapshots. `rusty-s3` signs the requests.
-
-mod listing;
-mod refusal;
-mod settings;
-mod xml;
+//! S3 storage of snapshots.
 
 use std::path::Path;
-use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use engenho_host::escape::clean;
-use foundation::Backoff;
+pub use engenho_s3::{Bucket, Object, Page, Server, parse_listing, split_url};
 use futures_util::future::BoxFuture;
-use parking_lot::Mutex;
-use reqwest::header::HeaderMap;
-use reqwest::{Certificate, Client, Method, Response, StatusCode, Url};
 use revoada_core::ClusterId;
-use rusty_s3::{Bucket, Credentials, S3Action};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 
-pub use self::listing::{Object, Page, parse_listing};
-use self::refusal::Refusal;
-use self::settings::Settings;
-use self::xml::element;
 use super::envelope::{self, HEAD_BYTES};
 use super::{Passphrases, target};
-
-const SCHEME: &str = "s3://";
-
-/// Part size of a multipart upload. One part is in memory at a time, and S3 allows 10,000 parts.
-const PART_BYTES: u64 = 8 << 20;
-
-/// Maximum size of a response that is read into memory.
-const RESPONSE_BYTES_MAX: usize = 8 << 20;
-
-/// Maximum number of pages in a listing, of 1,000 objects each.
-const PAGES_MAX: usize = 100;
-
-/// Maximum number of snapshots in a listing.
-const OBJECTS_MAX: usize = 50_000;
 
 /// Length of the beginning of an object that is read for its manifest.
 const MANIFEST_BYTES_MAX: usize = 2 << 20;
 
-/// Validity of a signed request.
-const SIGNED_FOR: Duration = Duration::from_secs(15 * 60);
-
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Timeout for the start of a response, which includes sending a part, and between its chunks.
-const READ_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// Timeout for a whole body that is read into memory. S3 sends whitespace while it completes an upload.
-const BODY_TIMEOUT: Duration = Duration::from_secs(10 * 60);
-
-/// Number of attempts after a network or server error, when throttled, and at most with `AWS_MAX_ATTEMPTS`.
-const ATTEMPTS: u32 = 3;
-const THROTTLED_ATTEMPTS: u32 = 6;
-const ATTEMPTS_MAX: u32 = 10;
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(8));
-
-/// Maximum sum of the pauses between the attempts of one request. A longer `Retry-After` fails it at once.
-const PAUSES_MAX: Duration = Duration::from_secs(60);
-
-/// Returns a request's signed URL. Each attempt is signed anew, because the region can change.
-type Sign<'a> = &'a (dyn Fn(&Bucket, Option<&Credentials>) -> Url + Sync);
-
-/// The S3 endpoint and region.
-#[derive(Debug, Clone, Default)]
-pub struct Server {
-    /// Endpoint URL. Defaults to `AWS_ENDPOINT_URL`, `AWS_ENDPOINT_URL_S3`, then to AWS.
-    pub endpoint: Option<String>,
-    /// Defaults to `AWS_REGION`, `AWS_DEFAULT_REGION`, then to `us-east-1`.
-    pub region: Option<String>,
-}
-
-/// Client for one folder (key prefix) of a bucket.
+/// The snapshots in one folder (key prefix) of a bucket.
 #[derive(Debug)]
-pub struct S3 {
-    /// The bucket in the configured region.
-    bucket: Bucket,
-    /// The address and region with which the last request succeeded.
-    confirmed: Mutex<Option<Bucket>>,
-    /// Empty, or ends with a slash.
-    folder: String,
-    settings: Settings,
-    client: Client,
-}
-
-/// Splits `s3://BUCKET/FOLDER/NAME` into the folder's URL and the name. Returns `None` for a local path.
-pub fn split_url(path: &Path) -> Option<(&str, &str)> {
-    let url = path.to_str().filter(|url| url.starts_with(SCHEME))?;
-    Some(
-        url.rsplit_once('/')
-            .filter(|(folder, _)| folder.starts_with(SCHEME))
-            .unwrap_or((url, "")),
-    )
-}
+pub struct S3(Bucket);
 
 impl S3 {
     /// Creates a client for `s3://BUCKET[/FOLDER]`, with credentials from the environment. Sends no request.
     pub fn new(url: &str, server: &Server) -> Result<Self> {
-        let location = url.strip_prefix(SCHEME).unwrap_or_default().trim_end_matches('/');
-        let (bucket, folder) = location.split_once('/').unwrap_or((location, ""));
-        let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
-        ensure!(
-            !bucket.is_empty() && bucket.bytes().all(is_name),
-            "{url:?} is not an S3 location: use the form s3://BUCKET/FOLDER"
-        );
-        Self::with_settings(
-            bucket,
-            folder,
-            Settings::resolve(server, &|name| std::env::var(name).ok())?,
-        )
-    }
-
-    fn with_settings(bucket: &str, folder: &str, settings: Settings) -> Result<Self> {
-        // This fails only if a provider is already installed.
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let builder = || {
-            let builder = Client::builder().redirect(reqwest::redirect::Policy::none());
-            builder.connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT)
-        };
-        let trusting = |roots: Vec<Certificate>| {
-            let merged = builder().tls_certs_merge(roots.clone()).build();
-            // A machine without CA certificates can still use plain HTTP.
-            merged.or_else(|_| builder().tls_certs_only(roots).build())
-        };
-        let with_bundle = |path: &str| {
-            let roots = Certificate::from_pem_bundle(settings::read_text(path)?.as_bytes())?;
-            ensure!(!roots.is_empty(), "{path} has no certificate in PEM");
-            anyhow::Ok(trusting(roots)?)
-        };
-        // The variable may be meant for another program, so it must not keep a member from starting.
-        let client = settings
-            .ca_bundle
-            .as_deref()
-            .map(with_bundle)
-            .transpose()
-            .unwrap_or_else(|error| {
-                tracing::warn!(error = format!("{error:#}"), "failed to load AWS_CA_BUNDLE");
-                None
-            });
-        Ok(Self {
-            bucket: settings.bucket(bucket, &settings.region, false)?,
-            confirmed: Mutex::default(),
-            folder: if folder.is_empty() {
-                String::new()
-            } else {
-                format!("{folder}/")
-            },
-            settings,
-            client: client.map_or_else(|| trusting(Vec::new()), Ok)?,
-        })
+        Bucket::new(url, server).map(Self)
     }
 
     /// Returns the URL of `name` in the folder.
     pub fn url(&self, name: &str) -> String {
-        format!("{SCHEME}{}/{}", self.bucket.name(), self.key(name))
-    }
-
-    fn key(&self, name: &str) -> String {
-        format!("{}{name}", self.folder)
+        self.0.url(name)
     }
 
     /// Returns the snapshots whose names begin with `prefix`, oldest first.
     pub fn list<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<Object>>> {
-        Box::pin(async move {
-            // The cursor is the query parameter that selects the next page.
-            let (mut objects, mut cursor) = (Vec::<Object>::new(), None::<(&'static str, String)>);
-            for _ in 0..PAGES_MAX {
-                let current = cursor.take();
-                let sign: Sign<'_> = &|bucket, keys| {
-                    let mut action = bucket.list_objects_v2(keys);
-                    action.with_prefix(self.key(prefix));
-                    action.with_delimiter("/");
-                    if let Some((parameter, value)) = current.clone() {
-                        action.query_mut().insert(parameter, value);
-                    }
-                    action.sign(SIGNED_FOR)
-                };
-                let answer = self.send("list", "", Method::GET, sign, Bytes::new()).await?;
-                let (page, marker) = listing::parse(&text(answer).await?, self.bucket.name(), &self.folder)?;
-                objects.extend(page.objects);
-                let token = page.next.map(|token| ("continuation-token", token));
-                cursor = token.or(marker.map(|marker| ("marker", marker)));
-                if cursor.is_some() && cursor == current {
-                    return Err(not_s3("the listing repeats a page"));
-                }
-                if objects.len() > OBJECTS_MAX {
-                    break;
-                }
-                if cursor.is_none() {
-                    // An object that is listed twice would count twice towards the number to keep.
-                    objects.sort_by(|a, b| a.name.cmp(&b.name));
-                    objects.dedup_by(|a, b| a.name == b.name);
-                    objects.sort_by(|a, b| (a.saved.created_ms, &a.name).cmp(&(b.saved.created_ms, &b.name)));
-                    return Ok(objects);
-                }
-            }
-            bail!("{} has too many objects: use a folder only for snapshots", self.url(""))
-        })
+        self.0.list_snapshots(prefix)
     }
 
     /// Uploads a file. The object appears only once it is complete.
     pub fn upload<'a>(&'a self, name: &'a str, path: &'a Path) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move {
-            let file = tokio::fs::File::open(path).await;
-            let file = file.with_context(|| format!("failed to open {}", path.display()))?;
-            let key = self.key(name);
-            let sign: Sign<'_> = &|bucket, keys| bucket.create_multipart_upload(keys, &key).sign(SIGNED_FOR);
-            let answer = self.send("upload", name, Method::POST, sign, Bytes::new()).await?;
-            let answer = text(answer).await?;
-            let id = element(&answer, "UploadId").ok_or_else(|| not_s3("no upload ID"))?;
-            let uploaded = self.upload_parts(name, &id, file).await;
-            if uploaded.is_err() {
-                let abort: Sign<'_> = &|bucket, keys| bucket.abort_multipart_upload(keys, &key, &id).sign(SIGNED_FOR);
-                // Report the upload's error, not that of the abort.
-                let _ = self.send("abort", name, Method::DELETE, abort, Bytes::new()).await;
-            }
-            uploaded
-        })
-    }
-
-    async fn upload_parts(&self, name: &str, id: &str, mut file: tokio::fs::File) -> Result<()> {
-        let (key, mut etags) = (self.key(name), Vec::<String>::new());
-        for number in 1..u16::MAX {
-            let mut part = Vec::new();
-            if (&mut file).take(PART_BYTES).read_to_end(&mut part).await? == 0 {
-                break;
-            }
-            let sign: Sign<'_> = &|bucket, keys| bucket.upload_part(keys, &key, number, id).sign(SIGNED_FOR);
-            let answer = self.send("upload", name, Method::PUT, sign, part.into()).await?;
-            let etag = answer
-                .headers()
-                .get(reqwest::header::ETAG)
-                .and_then(|etag| etag.to_str().ok());
-            etags.push(etag.ok_or_else(|| not_s3("a part has no ETag"))?.to_owned());
-        }
-        let body = self
-            .bucket
-            .complete_multipart_upload(None, &key, id, etags.iter().map(String::as_str))
-            .body();
-        let sign: Sign<'_> = &|bucket, keys| {
-            // The signature does not cover the body.
-            bucket
-                .complete_multipart_upload(keys, &key, id, std::iter::empty::<&str>())
-                .sign(SIGNED_FOR)
-        };
-        let mut attempt = 1;
-        loop {
-            let answer = text(
-                self.send("upload", name, Method::POST, sign, body.clone().into())
-                    .await?,
-            )
-            .await?;
-            // CompleteMultipartUpload can fail with status 200.
-            if element(&answer, "ETag").is_some() && element(&answer, "Code").is_none() {
-                return Ok(());
-            }
-            let refusal = Refusal::new(StatusCode::OK, &HeaderMap::new(), &answer);
-            if attempt == ATTEMPTS || !refusal.is_transient() {
-                return Err(refusal.error(&self.failed("upload", name)));
-            }
-            tokio::time::sleep(BACKOFF.delay(attempt)).await;
-            attempt += 1;
-        }
-    }
-
-    async fn get(&self, failed: &str, name: &str) -> Result<Result<Response, Refusal>> {
-        let key = self.key(name);
-        let sign: Sign<'_> = &|bucket, keys| bucket.get_object(keys, &key).sign(SIGNED_FOR);
-        self.exchange(failed, Method::GET, sign, Bytes::new()).await
+        self.0.upload(name, path)
     }
 
     /// Fails if the object exists and is not known to be a snapshot of `cluster`. Credentials that may not read it pass.
@@ -283,15 +48,10 @@ impl S3 {
         passphrases: &'a Passphrases,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let failed = self.failed("upload", name);
-            let mut answer = match self.get(&failed, name).await? {
-                Ok(answer) => answer,
-                Err(refusal) if matches!(refusal.status, StatusCode::NOT_FOUND | StatusCode::FORBIDDEN) => {
-                    return Ok(());
-                }
-                Err(refusal) => return Err(refusal.error(&failed)),
+            let Some(mut answer) = self.0.get_before_upload(name).await? else {
+                return Ok(());
             };
-            let head = read_past(&mut answer, MANIFEST_BYTES_MAX).await?;
+            let head = answer.read_past(MANIFEST_BYTES_MAX).await?;
             ensure!(
                 head.is_empty() || target::is_of_cluster(std::io::Cursor::new(head), cluster, passphrases),
                 "{} exists, and is not a snapshot of this cluster with this passphrase: choose another name",
@@ -304,11 +64,7 @@ impl S3 {
     /// Downloads a snapshot to `path`. Stops at the beginning of another kind of object, and before the disk is full.
     pub fn download<'a>(&'a self, name: &'a str, path: &'a Path) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let action = self.failed("download", name);
-            let mut answer = self
-                .get(&action, name)
-                .await?
-                .map_err(|refusal| refusal.error(&action))?;
+            let mut answer = self.0.get(name).await?;
             let failed = || {
                 format!(
                     "failed to download {}: check the network, and the free space of TMPDIR",
@@ -316,7 +72,7 @@ impl S3 {
                 )
             };
             let announced = answer.content_length().unwrap_or(0);
-            let head = read_past(&mut answer, HEAD_BYTES).await.with_context(failed)?;
+            let head = answer.read_past(HEAD_BYTES).await.with_context(failed)?;
             ensure!(
                 envelope::work_factor(&head).is_some(),
                 "{} is truncated, damaged or not a snapshot: use an object written by `engenho snapshot save`",
@@ -332,7 +88,7 @@ impl S3 {
                         "the object is larger than the free space"
                     );
                     file.write_all(&chunk).await?;
-                    next = answer.chunk().await.map_err(reqwest::Error::without_url)?;
+                    next = answer.chunk().await?;
                 }
                 anyhow::Ok(file.flush().await?)
             };
@@ -342,149 +98,6 @@ impl S3 {
 
     /// Deletes an object, if it exists.
     pub async fn delete(&self, name: &str) -> Result<()> {
-        let (key, failed) = (self.key(name), self.failed("delete", name));
-        let sign: Sign<'_> = &|bucket, keys| bucket.delete_object(keys, &key).sign(SIGNED_FOR);
-        match self.exchange(&failed, Method::DELETE, sign, Bytes::new()).await? {
-            // For a missing object, AWS answers 204, and Google Cloud Storage 404.
-            Err(refusal) if !refusal.is_missing_object() => Err(refusal.error(&failed)),
-            _ => Ok(()),
-        }
-    }
-
-    fn failed(&self, verb: &str, name: &str) -> String {
-        format!("failed to {verb} {}", self.url(name))
-    }
-
-    /// Sends a request, and fails unless it succeeds.
-    async fn send(&self, verb: &str, name: &str, method: Method, sign: Sign<'_>, body: Bytes) -> Result<Response> {
-        let failed = self.failed(verb, name);
-        let answer = self.exchange(&failed, method, sign, body).await?;
-        answer.map_err(|refusal| refusal.error(&failed))
-    }
-
-    /// Sends a request, and repeats it if the server wants another region or form of address.
-    async fn exchange(
-        &self,
-        failed: &str,
-        method: Method,
-        sign: Sign<'_>,
-        body: Bytes,
-    ) -> Result<Result<Response, Refusal>> {
-        let confirmed = self.confirmed.lock().clone();
-        let fallback = self.settings.fallback_region.filter(|_| confirmed.is_none());
-        let mut bucket = confirmed.unwrap_or_else(|| self.bucket.clone());
-        let mut answer = self.retry(failed, &bucket, &method, sign, &body).await?;
-        let other = match &answer {
-            Err(refusal) => self.other_address(&bucket, refusal, fallback),
-            Ok(_) => None,
-        };
-        if let Some((other, is_guess)) = other {
-            match self.retry(failed, &other, &method, sign, &body).await {
-                // The guess was wrong, so the first refusal has the cause.
-                Err(_) if is_guess => {}
-                Ok(Err(refusal)) if is_guess && refusal.may_be_misaddressed() => {}
-                second => (answer, bucket) = (second?, other),
-            }
-        }
-        if answer.is_ok() {
-            *self.confirmed.lock() = Some(bucket);
-        }
-        Ok(answer)
-    }
-
-    /// Returns the address to try after `tried` was refused, and true if the server has not asked for it.
-    fn other_address(&self, tried: &Bucket, refusal: &Refusal, fallback: Option<&str>) -> Option<(Bucket, bool)> {
-        if !refusal.may_be_misaddressed() && refusal.status != StatusCode::FORBIDDEN {
-            return None;
-        }
-        let is_guess = refusal.region.is_none() && !refusal.wants_virtual_host();
-        let region = if is_guess {
-            fallback?
-        } else {
-            refusal.region.as_deref().unwrap_or(tried.region())
-        };
-        let is_virtual = refusal.wants_virtual_host() || tried.base_url() != self.bucket.base_url();
-        let other = self.settings.bucket(tried.name(), region, is_virtual).ok()?;
-        (other != *tried).then_some((other, is_guess))
-    }
-
-    /// Sends a request, with retries. Errors never include its URL, because the signature is a credential.
-    async fn retry(
-        &self,
-        failed: &str,
-        bucket: &Bucket,
-        method: &Method,
-        sign: Sign<'_>,
-        body: &Bytes,
-    ) -> Result<Result<Response, Refusal>> {
-        let (mut attempt, mut paused) = (1, Duration::ZERO);
-        loop {
-            let mut request = self
-                .client
-                .request(method.clone(), sign(bucket, Some(&self.settings.credentials)));
-            if matches!(*method, Method::PUT | Method::POST) {
-                request = request
-                    .header(reqwest::header::CONTENT_LENGTH, body.len())
-                    .body(body.clone());
-            }
-            let failure = match request.send().await {
-                Ok(answer) if answer.status().is_success() => return Ok(Ok(answer)),
-                Ok(answer) => {
-                    let (status, headers) = (answer.status(), answer.headers().clone());
-                    Ok(Refusal::new(status, &headers, &text(answer).await.unwrap_or_default()))
-                }
-                Err(error) => Err(error.without_url()),
-            };
-            let attempts = |usual: u32| self.settings.attempts.unwrap_or(usual).clamp(ATTEMPTS, ATTEMPTS_MAX);
-            let (attempts, asked) = match &failure {
-                Ok(refusal) if refusal.is_throttled() => (attempts(THROTTLED_ATTEMPTS), refusal.retry_after),
-                Ok(refusal) if refusal.is_transient() => (attempts(ATTEMPTS), refusal.retry_after),
-                Ok(_) => (1, Duration::ZERO),
-                Err(_) => (attempts(ATTEMPTS), Duration::ZERO),
-            };
-            let pause = BACKOFF.delay(attempt).max(asked);
-            paused = paused.saturating_add(pause);
-            if attempt >= attempts || paused > PAUSES_MAX {
-                let server = bucket.base_url().origin().ascii_serialization();
-                return failure
-                    .map(Err)
-                    .with_context(|| format!("{failed}: check that {server} can be reached"));
-            }
-            attempt += 1;
-            tokio::time::sleep(pause).await;
-        }
+        self.0.delete(name).await
     }
 }
-
-/// Reads the body until it has more than `bytes` or ends.
-async fn read_past(answer: &mut Response, bytes: usize) -> Result<Vec<u8>> {
-    let read = async {
-        let mut body = Vec::new();
-        while body.len() <= bytes
-            && let Some(chunk) = answer.chunk().await.map_err(reqwest::Error::without_url)?
-        {
-            body.extend_from_slice(&chunk);
-        }
-        Ok(body)
-    };
-    let read = tokio::time::timeout(BODY_TIMEOUT, read).await;
-    read.map_err(|_| not_s3("the body does not end"))?
-}
-
-async fn text(mut answer: Response) -> Result<String> {
-    let body = read_past(&mut answer, RESPONSE_BYTES_MAX).await?;
-    if body.len() > RESPONSE_BYTES_MAX {
-        return Err(not_s3("the body is too large"));
-    }
-    Ok(String::from_utf8_lossy(&body).into_owned())
-}
-
-fn not_s3(error: impl std::fmt::Display) -> anyhow::Error {
-    anyhow!(
-        "invalid S3 response ({}): check --s3-endpoint",
-        clean(&error.to_string().chars().take(200).collect::<String>())
-    )
-}
-
-#[cfg(test)]
-mod tests;

@@ -27,6 +27,7 @@ const RENAMED: &[(&str, &str)] = &[
         "engenho_apiserver::handlers::usage",
         "engenho_apiserver::handlers::resource_metrics",
     ),
+    ("engenho_backup::s3", "engenho_s3"),
     ("engenho_cni::foreign", "engenho_cni::external"),
     ("engenho_cni::kernel::changes", "engenho_cni::kernel::monitor"),
     ("engenho_cni::pods::collect", "engenho_cni::pods::gc"),

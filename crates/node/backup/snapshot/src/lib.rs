@@ -13,6 +13,9 @@ pub use manifest::{LostWrites, Manifest};
 pub use passphrase::{Passphrase, read_passphrase_file};
 pub use saved::{LastSnapshot, SnapshotFile};
 
+/// File name extension of snapshots.
+pub const EXTENSION: &str = "snapshot";
+
 /// Saves automatic snapshots of a member's replica, for example before an upgrade.
 pub trait SnapshotSaver: Send + Sync + 'static {
     /// Returns whether this member has a replica and the cluster's keys.

@@ -3,12 +3,11 @@
 use std::path::PathBuf;
 
 use anyhow::Result;
+use engenho_snapshot::{EXTENSION, SnapshotFile};
 use jiff::Timestamp;
 use percent_encoding::percent_decode_str;
 
 use super::{SCHEME, not_s3, xml};
-use crate::SnapshotFile;
-use crate::retention::EXTENSION;
 
 /// Maximum length of an object key, as in S3.
 const KEY_BYTES_MAX: usize = 1024;
@@ -30,19 +29,30 @@ pub struct Page {
 }
 
 #[derive(Default)]
-struct Entry {
-    key: String,
+pub(super) struct Entry {
+    pub key: String,
     modified: Option<Timestamp>,
-    bytes: Option<u64>,
+    pub bytes: Option<u64>,
+}
+
+/// One page of a listing, with objects of any kind.
+pub(super) struct Listing {
+    pub entries: Vec<Entry>,
+    pub token: Option<String>,
+    /// Names the next page if the server has answered with version 1 of the listing.
+    pub marker: Option<String>,
 }
 
 /// Parses a `ListObjectsV2` response. `folder` is empty, or ends with a slash.
 pub fn parse_listing(document: &str, bucket: &str, folder: &str) -> Result<Page> {
-    parse(document, bucket, folder).map(|(page, _)| page)
+    let listing = parse(document)?;
+    Ok(Page {
+        objects: snapshots(listing.entries, bucket, folder),
+        next: listing.token,
+    })
 }
 
-/// Also returns the marker of the next page, if the server has answered with version 1 of the listing.
-pub(super) fn parse(document: &str, bucket: &str, folder: &str) -> Result<(Page, Option<String>)> {
+pub(super) fn parse(document: &str) -> Result<Listing> {
     let (mut entries, mut entry) = (Vec::<Entry>::new(), Entry::default());
     let (mut is_listing, mut is_encoded, mut is_truncated) = (false, false, None);
     let (mut token, mut marker) = (None, None);
@@ -78,8 +88,20 @@ pub(super) fn parse(document: &str, bucket: &str, folder: &str) -> Result<(Page,
     } else {
         None
     };
+    for found in &mut entries {
+        found.key = decode(std::mem::take(&mut found.key));
+    }
+    Ok(Listing {
+        entries,
+        token: token.filter(|_| is_truncated != Some(false)),
+        marker,
+    })
+}
+
+/// Returns the snapshots that are directly in `folder`.
+pub(super) fn snapshots(entries: Vec<Entry>, bucket: &str, folder: &str) -> Vec<Object> {
     let objects = entries.into_iter().filter_map(|found| {
-        let key = decode(found.key);
+        let key = found.key;
         // A name from a listing is deleted later, so it must not lead out of the folder.
         let name = key
             .strip_prefix(folder)
@@ -92,11 +114,7 @@ pub(super) fn parse(document: &str, bucket: &str, folder: &str) -> Result<(Page,
         };
         (key.len() <= KEY_BYTES_MAX && saved.path.extension()? == EXTENSION).then_some(Object { name, saved })
     });
-    let page = Page {
-        objects: objects.collect(),
-        next: token.filter(|_| is_truncated != Some(false)),
-    };
-    Ok((page, marker))
+    objects.collect()
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Tests of the client against a server with scripted responses.
 
-use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 
 use super::settings::tests::{KEYS, resolve};
@@ -9,12 +9,12 @@ use super::*;
 const EMPTY: (u16, &str) = (200, "<ListBucketResult/>");
 
 /// Runs `client`, which must use up `responses`, and returns its request lines.
-async fn requests(variables: &str, responses: &[(u16, &str)], client: impl AsyncFnOnce(S3)) -> Vec<String> {
+async fn requests(variables: &str, responses: &[(u16, &str)], client: impl AsyncFnOnce(Bucket)) -> Vec<String> {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let port = address.port();
     let settings = resolve(&format!("{KEYS} AWS_ENDPOINT_URL=http://s3.test:{port} {variables}")).unwrap();
-    let mut s3 = S3::with_settings("b", "", settings).unwrap();
+    let mut s3 = Bucket::with_settings("b", "", settings).unwrap();
     let builder = Client::builder()
         .resolve("s3.test", address)
         .resolve("b.s3.test", address);
@@ -46,8 +46,8 @@ async fn listing_survives_throttling_and_keeps_the_servers_region() {
         (200, page),
         EMPTY,
     ];
-    let seen = requests("", &responses, async |s3: S3| {
-        assert!(s3.list("").await.unwrap().is_empty())
+    let seen = requests("", &responses, async |s3: Bucket| {
+        assert!(s3.list_snapshots("").await.unwrap().is_empty())
     })
     .await;
     assert!(seen[1].contains("us-east-1") && seen[3].contains("garage") && seen[3].contains("marker=m"));
@@ -55,7 +55,7 @@ async fn listing_survives_throttling_and_keeps_the_servers_region() {
 
 #[tokio::test]
 async fn refused_default_region_falls_back_and_a_missing_object_counts_as_deleted() {
-    let delete = async |s3: S3| s3.delete("a").await.unwrap();
+    let delete = async |s3: Bucket| s3.delete("a").await.unwrap();
     let seen = requests("AWS_DEFAULT_REGION=eu-west-1", &[(400, ""), (404, "")], delete).await;
     assert!(seen[0].contains("eu-west-1") && seen[1].contains("us-east-1"));
 }
@@ -73,7 +73,7 @@ async fn completion_that_fails_with_status_200_is_repeated() {
         ),
         (200, "<R><ETag>&quot;1&quot;</ETag></R>"),
     ];
-    let seen = requests("", &responses, async |s3: S3| {
+    let seen = requests("", &responses, async |s3: Bucket| {
         s3.upload("a", file.path()).await.unwrap()
     })
     .await;
@@ -87,8 +87,8 @@ async fn bucket_moves_into_the_host_name_if_the_server_asks() {
         EMPTY,
         (204, ""),
     ];
-    let client = async |s3: S3| {
-        assert!(s3.list("").await.unwrap().is_empty());
+    let client = async |s3: Bucket| {
+        assert!(s3.list_snapshots("").await.unwrap().is_empty());
         s3.delete("a").await.unwrap();
     };
     let seen = requests("AWS_DEFAULT_REGION=ap-tokyo", &responses, client).await;
@@ -103,11 +103,45 @@ async fn denial_and_missing_bucket_are_not_hidden() {
         (400, ""),
         (404, "<Error><Code>NoSuchBucket</Code></Error>"),
     ];
-    let client = async |s3: S3| {
+    let client = async |s3: Bucket| {
         for code in ["AccessDenied", "NoSuchBucket"] {
             let error = s3.delete("a").await.unwrap_err().to_string();
             assert!(error.contains(code), "{error}");
         }
     };
     requests("AWS_DEFAULT_REGION=eu-west-1", &responses, client).await;
+}
+
+#[tokio::test]
+async fn range_is_read_even_if_the_server_ignores_it() {
+    let client = async |s3: Bucket| {
+        for expected in [Some("cd"), Some("cd"), None] {
+            assert_eq!(s3.read("a", Some(2..4)).await.unwrap(), expected.map(Bytes::from));
+        }
+        assert!(s3.read("a", None).await.is_err());
+    };
+    requests("", &[(206, "cd"), (200, "abcdef"), (404, ""), (403, "")], client).await;
+}
+
+#[tokio::test]
+async fn conditional_write_yields_to_an_object_and_falls_back_if_unsupported() {
+    let client = async |s3: Bucket| {
+        for name in ["a", "b"] {
+            s3.write_if_absent(name, Bytes::new()).await.unwrap();
+        }
+    };
+    let seen = requests("", &[(412, ""), (501, ""), (200, "")], client).await;
+    assert!(seen[1].starts_with("PUT /b/b?") && seen[2].starts_with("PUT /b/b?"));
+}
+
+#[tokio::test]
+async fn recursive_listing_never_drops_an_object() {
+    let page = |size: &str| format!("<ListBucketResult><Contents><Key>a/b</Key>{size}</Contents></ListBucketResult>");
+    let (good, bad) = (page("<Size>3</Size>"), page(""));
+    let client = async |s3: Bucket| {
+        assert_eq!(s3.list("a/", 9).await.unwrap(), [("a/b".to_owned(), 3)]);
+        assert!(s3.list("a/", 9).await.is_err());
+    };
+    let seen = requests("", &[(200, good.as_str()), (200, bad.as_str())], client).await;
+    assert!(!seen[0].contains("delimiter"));
 }

@@ -1,0 +1,1 @@
+//! Backups of directories in restic's repository format.
