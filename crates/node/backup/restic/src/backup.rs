@@ -1,0 +1,155 @@
+//! Backup of a directory. The snapshot file is written only after everything that it needs is found in the repository.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use rustic_core::repofile::SnapshotFile;
+use rustic_core::{BackupOptions, FileType, Id, ParentOptions, TreeId};
+
+use crate::error::{Error, Result};
+use crate::lock::{Access, Lock};
+use crate::metadata::pin_directory;
+use crate::repository::{Indexed, Repository, Snapshot};
+use crate::storage::file_name;
+use crate::walk::{Report, Source};
+
+/// The labels of a new snapshot, and its parent.
+#[derive(Clone, Debug, Default)]
+pub struct BackupRequest {
+    pub host: String,
+    /// Absolute path that the directory has in the snapshot.
+    pub path: String,
+    pub tags: Vec<String>,
+    /// ID of an earlier snapshot of the directory. Files that have not changed since then are not read.
+    pub parent: Option<String>,
+}
+
+/// A completed backup.
+#[derive(Clone, Debug)]
+pub struct Backup {
+    pub snapshot: Snapshot,
+    /// The first mount points that were skipped, and files that changed meanwhile.
+    pub warnings: Vec<String>,
+}
+
+impl Repository {
+    /// Backs up `directory`, without following links or entering mounts. Fails if any file cannot be read.
+    pub fn backup(&self, directory: &Path, request: &BackupRequest) -> Result<Backup> {
+        if request
+            .path
+            .strip_prefix('/')
+            .is_none_or(|path| path.split('/').any(|name| matches!(name, "" | "." | "..")))
+        {
+            return Err(Error::InvalidInput(
+                "the path in a backup must be absolute and normalised",
+            ));
+        }
+        if request.tags.iter().any(|tag| tag.contains(',')) {
+            return Err(Error::InvalidInput("the tags of a backup must not contain commas"));
+        }
+        let lock = self.lock(Access::Shared)?;
+        let root = Arc::new(pin_directory(directory).map_err(|error| Error::file("back up", directory, error))?);
+        // In one run, rustic_core may store only one of a tree and a file with the same bytes. A second run adds the other.
+        for parent in [request.parent.clone(), None] {
+            if let Some(backup) = self.try_backup(&lock, &root, request, parent)? {
+                return Ok(backup);
+            }
+        }
+        Err(Error::Format("data that the backup needs is missing".to_owned()))
+    }
+
+    /// Returns `None` if the backup turns out to be incomplete.
+    fn try_backup(
+        &self,
+        lock: &Lock,
+        root: &Arc<File>,
+        request: &BackupRequest,
+        parent: Option<String>,
+    ) -> Result<Option<Backup>> {
+        let mut snapshot = SnapshotFile {
+            hostname: request.host.clone(),
+            ..SnapshotFile::default()
+        };
+        for tag in &request.tags {
+            snapshot.tags.add(tag.clone());
+        }
+        // rustic_core 0.13 compares inode numbers only if it is told to ignore them.
+        let parents = ParentOptions::default()
+            .ignore_inode(true)
+            .force(parent.is_none())
+            .parents(Vec::<String>::from_iter(parent));
+        let options = BackupOptions::default().no_scan(true).parent_opts(parents);
+        let path = Path::new(&request.path);
+        let (snapshot, content, report) = self.operate(Some(lock), |opened, backend| {
+            let report = Arc::new(Report {
+                failure: backend.failure.clone(),
+                ..Report::default()
+            });
+            let source = Source {
+                root: root.clone(),
+                path: path.to_owned(),
+                report,
+            };
+            let snapshot =
+                opened
+                    .to_indexed_ids()?
+                    .archive(&options, &source, snapshot, std::slice::from_ref(&source.path))?;
+            Ok((snapshot, backend.withheld(FileType::Snapshot)?, source.report))
+        })?;
+        if root.metadata().is_ok_and(|status| status.nlink() == 0) {
+            return Err(Error::file("back up", path, "the directory was removed meanwhile"));
+        }
+        let stored = self.operate(Some(lock), |opened, _| {
+            self.count_stored(&opened.to_indexed()?, snapshot.tree)
+        })?;
+        let ancestors = request.path.matches('/').count() as u64 - 1;
+        if stored != Some(ancestors + report.entries.load(Ordering::Relaxed)) {
+            return Ok(None);
+        }
+        let name = file_name(FileType::Snapshot, &snapshot.id);
+        lock.lease.check()?;
+        if let Err(error) = self.storage.write(&name, content).and_then(|()| lock.lease.check()) {
+            // Report the first error, not that of the removal.
+            let _ = self.storage.remove(&name);
+            return Err(error);
+        }
+        let warnings = report.warnings.lock().clone();
+        Ok(Some(Backup {
+            snapshot: Snapshot::new(snapshot),
+            warnings,
+        }))
+    }
+
+    /// Returns the number of nodes below `root`, or `None` if a blob or its pack is missing.
+    fn count_stored(&self, indexed: &Indexed, root: TreeId) -> Result<Option<u64>> {
+        let packs: BTreeSet<Id> = self
+            .storage
+            .list(FileType::Pack.dirname())?
+            .into_iter()
+            .map(|(id, _)| id)
+            .collect();
+        let (mut count, mut trees) = (0, vec![root]);
+        while let Some(tree) = trees.pop() {
+            if indexed.get_index_entry(&tree).is_err() {
+                return Ok(None);
+            }
+            for node in indexed.get_tree(&tree)?.nodes {
+                for blob in node.content.iter().flatten() {
+                    if !indexed
+                        .get_index_entry(blob)
+                        .is_ok_and(|entry| packs.contains(&entry.pack.into_inner()))
+                    {
+                        return Ok(None);
+                    }
+                }
+                trees.extend(node.subtree);
+                count += 1;
+            }
+        }
+        Ok(Some(count))
+    }
+}

@@ -1,0 +1,76 @@
+//! Errors of repositories, backups and restores.
+
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+
+use rustic_core::RusticError;
+
+pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// The first error of an operation, which rustic_core may only log, or replace by a later one.
+pub(crate) type Failure = Arc<OnceLock<Error>>;
+
+/// The failure of an operation on a repository. The message includes the cause.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    #[error("there is no backup repository at {location}: check the location")]
+    NoRepository { location: String },
+    #[error("{location} is not empty: use an empty directory")]
+    NotEmpty { location: String },
+    #[error("wrong passphrase for the backup repository {location}: use the one that it was created with")]
+    WrongPassphrase { location: String },
+    #[error("the backup repository is locked by {holder}: try again later")]
+    Locked { holder: String },
+    #[error("the lock on the backup repository expired or was removed: check the clocks, and try again")]
+    LockLost,
+    #[error("no single backup has the ID {id:?}: check the list of backups")]
+    NoSnapshot { id: String },
+    #[error("{0}")]
+    InvalidInput(&'static str),
+    /// The repository's directory or bucket cannot be read or written.
+    #[error("{0}")]
+    Storage(String),
+    /// A file of the volume cannot be read or written.
+    #[error("failed to {verb} {path:?}: {cause}")]
+    File {
+        verb: &'static str,
+        path: PathBuf,
+        cause: String,
+    },
+    #[error("failed to use the backup repository: {0}; run `restic check` on it")]
+    Format(String),
+    #[error("failed to {verb}: {cause}")]
+    System { verb: &'static str, cause: String },
+}
+
+impl Error {
+    pub(crate) fn file(verb: &'static str, path: &Path, cause: impl Display) -> Self {
+        Self::File {
+            verb,
+            path: path.to_owned(),
+            cause: cause.to_string(),
+        }
+    }
+
+    pub(crate) fn system(verb: &'static str, cause: impl Display) -> Self {
+        Self::System {
+            verb,
+            cause: cause.to_string(),
+        }
+    }
+}
+
+impl From<Box<RusticError>> for Error {
+    fn from(error: Box<RusticError>) -> Self {
+        let text = error.display_log();
+        Self::Format(
+            text.trim_start_matches("Error: ")
+                .lines()
+                .next()
+                .unwrap_or_default()
+                .to_owned(),
+        )
+    }
+}

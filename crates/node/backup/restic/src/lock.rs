@@ -1,0 +1,208 @@
+//! restic's lock files. A process writes its own, and holds the lock if it then finds no conflicting one.
+
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
+use std::time::{Duration, Instant};
+
+use foundation::Backoff;
+use foundation::task::Thread;
+use jiff::Timestamp;
+use parking_lot::Mutex;
+use rustic_core::Id;
+use rustic_core::repofile::MasterKey;
+use serde::{Deserialize, Serialize};
+
+use crate::cipher;
+use crate::error::{Error, Result};
+use crate::storage::{Storage, hash, hex};
+
+const FOLDER: &str = "locks";
+const REFRESH: Duration = Duration::from_secs(2 * 60);
+/// Age at which others remove a lock, as in restic.
+const STALE_SECONDS: i64 = 30 * 60;
+/// Age at which the holder gives up. The rest is a margin for clocks and for requests in flight.
+const VALID_SECONDS: i64 = 15 * 60;
+const LISTINGS_MAX: usize = 20;
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(15));
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    Shared,
+    Exclusive,
+}
+
+#[derive(Serialize, Deserialize)]
+struct LockFile {
+    time: Timestamp,
+    exclusive: bool,
+    #[serde(default)]
+    hostname: String,
+    #[serde(default)]
+    pid: u32,
+}
+
+fn file_name(id: &Id) -> String {
+    format!("{FOLDER}/{}", hex(id))
+}
+
+fn age_seconds(time: Timestamp) -> i64 {
+    Timestamp::now().as_second() - time.as_second()
+}
+
+/// The state of a lock, which its users share with the thread that refreshes it.
+pub(crate) struct Lease {
+    storage: Arc<dyn Storage>,
+    key: MasterKey,
+    access: Access,
+    /// The current file and its time.
+    held: Mutex<Option<(Id, Timestamp)>>,
+}
+
+impl Lease {
+    /// Fails unless the lock has been held without a gap.
+    pub fn check(&self) -> Result<()> {
+        let held = self.held.lock();
+        self.confirm(*held).map(drop)
+    }
+
+    fn confirm(&self, held: Option<(Id, Timestamp)>) -> Result<Id> {
+        match held {
+            Some((id, time)) if self.storage.exists(&file_name(&id))? && age_seconds(time) < VALID_SECONDS => Ok(id),
+            _ => Err(Error::LockLost),
+        }
+    }
+
+    fn write(&self) -> Result<(Id, Timestamp)> {
+        let file = LockFile {
+            time: Timestamp::now(),
+            exclusive: self.access == Access::Exclusive,
+            hostname: rustix::system::uname().nodename().to_string_lossy().into_owned(),
+            pid: std::process::id(),
+        };
+        let content = cipher::encrypt(&self.key, &file)?;
+        let id = hash(&content);
+        self.storage.write(&file_name(&id), content)?;
+        Ok((id, file.time))
+    }
+
+    fn discard(&self, id: &Id) {
+        if let Err(error) = self.storage.remove(&file_name(id)) {
+            tracing::warn!(%error, "failed to remove repository lock");
+        }
+    }
+
+    pub fn refresh(&self) -> Result<()> {
+        let mut held = self.held.lock();
+        if held.is_none() {
+            return Ok(());
+        }
+        let new = self.write()?;
+        let old = self.confirm(*held).inspect_err(|_| self.discard(&new.0))?;
+        *held = Some(new);
+        self.discard(&old);
+        Ok(())
+    }
+
+    fn release(&self) {
+        let held = self.held.lock().take();
+        if let Some((id, _)) = held {
+            self.discard(&id);
+        }
+    }
+
+    /// Fails if another lock conflicts. Removes stale locks, so that a holder that still runs notices its loss.
+    fn check_others(&self, own: Option<Id>) -> Result<()> {
+        let mut seen = Vec::from_iter(own);
+        // A listing can miss both files of a lock that is being refreshed, so the last one must show nothing new.
+        for listing in 0..LISTINGS_MAX {
+            let known = seen.len();
+            for (id, bytes) in self.storage.list(FOLDER)? {
+                // restic ignores the empty files of interrupted uploads too.
+                if bytes > 0 && !seen.contains(&id) {
+                    seen.push(id);
+                    self.check_other(&file_name(&id))?;
+                }
+            }
+            if listing > 0 && seen.len() == known {
+                return Ok(());
+            }
+        }
+        Err(Error::Locked {
+            holder: "many processes".to_owned(),
+        })
+    }
+
+    fn check_other(&self, name: &str) -> Result<()> {
+        let Some(content) = self.storage.read(name, None)? else {
+            return Ok(());
+        };
+        let other = cipher::decrypt::<LockFile>(&self.key, &content)
+            .ok_or_else(|| Error::Format(format!("{name} is damaged")))?;
+        if age_seconds(other.time) > STALE_SECONDS {
+            return self.storage.remove(name);
+        }
+        if other.exclusive || self.access == Access::Exclusive {
+            return Err(Error::Locked {
+                holder: format!("process {} on {:?}", other.pid, other.hostname),
+            });
+        }
+        Ok(())
+    }
+
+    fn try_acquire(&self) -> Result<()> {
+        self.check_others(None)?;
+        let own = self.write()?;
+        *self.held.lock() = Some(own);
+        self.check_others(Some(own.0)).inspect_err(|_| self.release())
+    }
+}
+
+/// A lock, which is refreshed until it is dropped.
+pub(crate) struct Lock {
+    pub lease: Arc<Lease>,
+    _stop: SyncSender<()>,
+}
+
+impl Lock {
+    pub fn acquire(storage: Arc<dyn Storage>, key: MasterKey, access: Access, wait: Duration) -> Result<Self> {
+        let lease = Arc::new(Lease {
+            storage,
+            key,
+            access,
+            held: Mutex::new(None),
+        });
+        let (started, mut backoff) = (Instant::now(), BACKOFF);
+        while let Err(error) = lease.try_acquire() {
+            let left = wait.saturating_sub(started.elapsed());
+            if left.is_zero() || !matches!(error, Error::Locked { .. }) {
+                return Err(error);
+            }
+            if backoff.failures() == 0 {
+                tracing::info!(%error, "waiting for repository lock");
+            }
+            std::thread::sleep(backoff.next_delay().mul_f64(0.5 + fastrand::f64()).min(left));
+        }
+        let (stop, stopped) = mpsc::sync_channel::<()>(0);
+        let lock = Self {
+            lease: lease.clone(),
+            _stop: stop,
+        };
+        let refresh = move || {
+            while stopped.recv_timeout(REFRESH) == Err(RecvTimeoutError::Timeout) {
+                if let Err(error) = lease.refresh() {
+                    tracing::warn!(%error, "failed to refresh repository lock");
+                }
+            }
+        };
+        Thread::isolated("repository lock refresh")
+            .spawn(refresh)
+            .map_err(|error| Error::system("start a thread", error))?;
+        Ok(lock)
+    }
+}
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        self.lease.release();
+    }
+}

@@ -1,0 +1,53 @@
+//! The interface to a repository's files, and their names.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use rustic_core::{FileType, Id};
+use sha2::{Digest, Sha256};
+
+use crate::error::Result;
+
+pub(crate) const CONFIG: &str = "config";
+
+/// Files by their paths below the repository's root. Writes are atomic and durable.
+pub(crate) trait Storage: Send + Sync {
+    fn location(&self) -> String;
+    fn is_empty(&self) -> Result<bool>;
+    /// Returns the ID and size of every file below `folder` that is named after an ID.
+    fn list(&self, folder: &str) -> Result<Vec<(Id, u64)>>;
+    /// Reads a file, or as much of `range` as it has. Returns `None` if it does not exist.
+    fn read(&self, name: &str, range: Option<Range<usize>>) -> Result<Option<Bytes>>;
+    fn write(&self, name: &str, content: Bytes) -> Result<()>;
+    /// Creates the root, and writes a file in it unless the file exists.
+    fn write_if_absent(&self, name: &str, content: Bytes) -> Result<()>;
+    /// Removes a file, if it exists.
+    fn remove(&self, name: &str) -> Result<()>;
+
+    /// Removes the temporary files of killed writers.
+    fn remove_leftovers(&self) -> Result<()> {
+        Ok(())
+    }
+
+    fn exists(&self, name: &str) -> Result<bool> {
+        Ok(self.read(name, None)?.is_some())
+    }
+}
+
+pub(crate) fn hash(content: &[u8]) -> Id {
+    Id::new(Sha256::digest(content).into())
+}
+
+/// Returns the whole ID, which `Display` shortens.
+pub(crate) fn hex(id: &Id) -> String {
+    id.to_hex().as_str().to_owned()
+}
+
+pub(crate) fn file_name(kind: FileType, id: &Id) -> String {
+    let id = hex(id);
+    match kind {
+        FileType::Config => CONFIG.to_owned(),
+        FileType::Pack => format!("data/{}/{id}", &id[..2]),
+        _ => format!("{}/{id}", kind.dirname()),
+    }
+}
