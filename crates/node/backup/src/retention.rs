@@ -6,8 +6,7 @@
 use std::path::Path;
 
 use engenho_host::text::rfc3339;
-use engenho_snapshot::EXTENSION;
-use engenho_snapshot::SnapshotFile;
+use engenho_snapshot::{EXTENSION, SnapshotFile};
 use revoada::MembershipView;
 use revoada_core::{ClusterId, Hash32};
 
