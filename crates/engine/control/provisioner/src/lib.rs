@@ -1,0 +1,1 @@
+//! Controllers that provision, attach, grow and repair volumes.

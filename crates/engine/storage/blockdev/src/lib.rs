@@ -1,0 +1,1 @@
+//! Block devices that are served from user space.

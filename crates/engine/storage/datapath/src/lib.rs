@@ -1,0 +1,1 @@
+//! The helper process that serves and replicates volumes.

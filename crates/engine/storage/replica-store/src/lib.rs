@@ -1,0 +1,1 @@
+//! A volume's replica and snapshots on a local disk.

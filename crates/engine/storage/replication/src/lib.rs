@@ -1,0 +1,1 @@
+//! The replication protocol of volumes, as pure state machines.

@@ -1,0 +1,1 @@
+//! The Volume object, and the names and parameters of the volume provisioner.

@@ -1,0 +1,1 @@
+//! Runs a node's volumes: the CSI node service and the data path's supervisor.

@@ -1,0 +1,1 @@
+//! Deterministic simulation of volume replication, reproducible by seed.
