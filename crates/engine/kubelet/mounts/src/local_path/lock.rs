@@ -15,6 +15,9 @@ use crate::mounting::{GROUP_MAY_ENTER, make_dir};
 const TRIES_MAX: usize = 10;
 const PAUSE: Duration = Duration::from_millis(50);
 
+/// Locked from the creation of a claim for a restore until its volume, whose name is not known before, has a hold.
+pub(super) const NEW_CLAIM: &str = "_new-claim";
+
 /// A lock on a volume, released on drop or when the process ends.
 #[derive(Debug)]
 pub struct VolumeLock(File);

@@ -11,8 +11,8 @@ mod staging;
 pub(crate) use inventory::remove_data;
 pub use inventory::{Inventory, LocalVolume, VolumeState};
 pub use lock::VolumeLock;
-pub use relocate::is_on;
 pub(crate) use relocate::moved_to;
+pub use relocate::{is_on, replace_volume};
 pub use restore::{Placement, Restore, Restorer, Target};
 
 use std::path::Path;

@@ -76,9 +76,22 @@ pub(super) async fn relocate(
     new: &PersistentVolume,
     journal: PathBuf,
 ) -> Result<(), VolumeError> {
-    let (name, saved, params) = (old.name_any(), json!(old).to_string(), PatchParams::default());
+    let saved = json!(old).to_string();
     blocking(move || foundation::file::replace(&journal, saved, 0o600).map_err(VolumeError::io("write", &journal)))
         .await?;
+    replace_volume(api, old, new).await
+}
+
+/// Deletes the PV `old` if it still exists, without releasing its data, and creates `new` under the same name.
+///
+/// # Errors
+/// A request failed, or `old` has a finalizer that `new` lacks, other than that of the protection controller.
+pub async fn replace_volume(
+    api: &Api<PersistentVolume>,
+    old: &PersistentVolume,
+    new: &PersistentVolume,
+) -> Result<(), VolumeError> {
+    let (name, params) = (old.name_any(), PatchParams::default());
     // The UID is immutable, so each write fails on a PV that another machine has created meanwhile.
     if with_timeout(api.get_opt(&name)).await?.is_some() {
         let retain = json!({"metadata": {"uid": old.uid()}, "spec": {"persistentVolumeReclaimPolicy": "Retain"}});
@@ -93,10 +106,16 @@ pub(super) async fn relocate(
         with_timeout(api.delete(&name, &only)).await?;
     }
     if let Some(mut left) = with_timeout(api.get_opt(&name)).await? {
-        left.finalizers_mut().retain(|finalizer| finalizer != PROTECTION);
+        left.finalizers_mut()
+            .retain(|finalizer| finalizer != PROTECTION && !new.finalizers().contains(finalizer));
         let release = json!({"metadata": {"uid": old.uid(), "finalizers": left.finalizers()}});
-        with_timeout(api.patch(&name, &params, &Patch::Merge(release))).await?;
-        if let Some(other) = left.finalizers().first() {
+        let released = with_timeout(api.patch(&name, &params, &Patch::Merge(release)))
+            .await
+            .map(drop);
+        // A controller may have removed the last finalizer meanwhile.
+        if with_timeout(api.get_opt(&name)).await?.is_some() {
+            released?;
+            let other = left.finalizers().join(", ");
             return Err(VolumeError::Invalid(format!(
                 "PersistentVolume {name} has the finalizer {other}: repeat the restore when it is gone"
             )));

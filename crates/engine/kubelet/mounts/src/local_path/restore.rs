@@ -8,13 +8,14 @@ use std::time::Duration;
 use foundation::Wait;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
-use kube::api::{ListParams, Patch, PatchParams};
+use kube::api::{ListParams, Patch, PatchParams, PostParams};
 use kube::{Api, Client, ResourceExt};
 use serde_json::json;
 
+use super::lock::NEW_CLAIM;
 use super::records::is_absent;
 use super::relocate::{HOSTNAME, hostnames, is_on, relocate, successor};
-use super::set_up::{CREATED, DIRECTORY, LocalPath};
+use super::set_up::{CREATED, DIRECTORY, LocalPath, PENDING};
 use super::staging::{Staging, has_data};
 use super::{Inventory, VolumeLock, directory_of};
 use crate::VolumeError;
@@ -24,6 +25,7 @@ use crate::claims::is_for;
 use crate::layout::is_component;
 
 const PROVISIONERS: [&str; 2] = ["engenho.io/local-path", "rancher.io/local-path"];
+const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 const PROVISIONING_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The location of a claim's volume.
@@ -53,6 +55,17 @@ pub struct Target {
 }
 
 impl Target {
+    /// Returns whether a pod has used the volume, so that it should have a directory.
+    pub fn was_used(&self) -> bool {
+        let is_pending = |volume: &PersistentVolume| {
+            volume
+                .annotations()
+                .get(DIRECTORY)
+                .is_some_and(|state| state == PENDING)
+        };
+        self.bound.as_ref().is_some_and(|(volume, _)| !is_pending(volume))
+    }
+
     /// Returns the PV and its directory, if this node may restore the volume with this name.
     fn restorable(self, name: &str) -> Result<(Box<PersistentVolume>, PathBuf), VolumeError> {
         if let Placement::Elsewhere(node) = &self.placement {
@@ -99,6 +112,23 @@ impl Restorer {
         Api::namespaced(self.client.clone(), namespace)
     }
 
+    /// Creates a claim for this node. Its pods, which may already exist, wait until a restore succeeds.
+    ///
+    /// # Errors
+    /// The claim exists, or a request or system call failed.
+    pub async fn create_claim(&self, mut claim: PersistentVolumeClaim) -> Result<PersistentVolumeClaim, VolumeError> {
+        let records = self.inventory.live.clone();
+        let _lock = blocking(move || VolumeLock::take(&records, NEW_CLAIM, File::try_lock)).await?;
+        claim
+            .annotations_mut()
+            .insert(SELECTED_NODE.into(), self.node_name.clone());
+        let claims = self.claims(&claim.namespace().unwrap_or_default());
+        let claim = with_timeout(claims.create(&PostParams::default(), &claim)).await?;
+        let (records, name) = (self.inventory.live.clone(), new_volume_name(&claim));
+        blocking(move || records.hold(&name)).await?;
+        Ok(claim)
+    }
+
     /// Finds a claim's volume, and changes nothing.
     ///
     /// # Errors
@@ -118,9 +148,8 @@ impl Restorer {
             if !PROVISIONERS.contains(&class.provisioner.as_str()) {
                 return Err(refused("does not have a local-path StorageClass"));
             }
-            let volume = format!("pvc-{}", claim.uid().unwrap_or_default());
             return Ok(Target {
-                volume,
+                volume: new_volume_name(&claim),
                 placement: Placement::Unprovisioned,
                 has_data: false,
                 claim,
@@ -203,7 +232,7 @@ impl Restorer {
         blocking(move || records.hold(&name)).await?;
         let claims = &self.claims(namespace);
         let select = json!({"metadata": {"uid": target.claim.metadata.uid,
-            "annotations": {"volume.kubernetes.io/selected-node": self.node_name}}});
+            "annotations": {SELECTED_NODE: self.node_name}}});
         with_timeout(claims.patch(claim, &PatchParams::default(), &Patch::Merge(select))).await?;
         let wait = Wait::new(format!("claim {namespace}/{claim} to be bound"), PROVISIONING_TIMEOUT);
         let bound = wait
@@ -214,6 +243,11 @@ impl Restorer {
             .map(drop)
             .map_err(|error| VolumeError::Timeout(format!("{error}: see the claim's Events")))
     }
+}
+
+/// Returns the name that the provisioner gives a claim's volume.
+fn new_volume_name(claim: &PersistentVolumeClaim) -> String {
+    format!("pvc-{}", claim.uid().unwrap_or_default())
 }
 
 fn volume_name(claim: &PersistentVolumeClaim) -> Option<String> {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 
-use super::lock::require_no_restore;
+use super::lock::{NEW_CLAIM, require_no_restore};
 use super::records::{Record, Records, is_absent};
 use super::{claim_of, has_delete_policy, moved_to};
 use crate::VolumeError;
@@ -17,7 +17,7 @@ use crate::mounting::{GROUP_MAY_ENTER, OPEN_TO_ALL, bind, detach, make_dir};
 
 /// PV annotation that the provisioner sets to [`PENDING`], and changes once a pod has started with the volume.
 pub(super) const DIRECTORY: &str = "engenho.io/local-path-directory";
-const PENDING: &str = "pending";
+pub(super) const PENDING: &str = "pending";
 pub(super) const CREATED: &str = "created";
 
 /// A local-path volume of a pod.
@@ -63,6 +63,8 @@ impl LocalPath {
     pub fn set_up(&self, name: &str, records: &Records) -> Result<(), VolumeError> {
         let mounts = mountinfo::read()?;
         if is_absent(&self.path) {
+            require_no_restore(records, NEW_CLAIM)
+                .map_err(|_| VolumeError::Invalid(format!("volume {name} waits for a restore to begin")))?;
             if !self.is_new || records.file(name).exists() || records.hold_file(name).exists() {
                 return Err(self.lost(name));
             }
@@ -139,7 +141,7 @@ pub(super) fn require_mounted(path: &Path, records: &Records, mounts: &[Mount]) 
         None => Ok(()),
         Some(point) => Err(VolumeError::Invalid(format!(
             "refusing to create {path}: the other volumes there are on {}, which is not mounted; mount it, or run \
-                 `mkdir -p -m 777 {path}` on the node to use the file system below it",
+             `mkdir -p -m 777 {path}` on the node to use the file system below it",
             point.display(),
             path = path.display(),
         ))),
