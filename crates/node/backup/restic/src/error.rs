@@ -21,7 +21,9 @@ pub enum Error {
     NotEmpty { location: String },
     #[error("wrong passphrase for the backup repository {location}: use the one that it was created with")]
     WrongPassphrase { location: String },
-    #[error("the backup repository is locked by {holder}: try again later")]
+    #[error(
+        "the backup repository is locked by {holder}: try again later; the lock of a lost machine expires after 30 minutes"
+    )]
     Locked { holder: String },
     #[error("the lock on the backup repository expired or was removed: check the clocks, and try again")]
     LockLost,

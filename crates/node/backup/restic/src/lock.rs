@@ -10,6 +10,8 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 use rustic_core::Id;
 use rustic_core::repofile::MasterKey;
+use rustix::io::Errno;
+use rustix::process::{Pid, test_kill_process};
 use serde::{Deserialize, Serialize};
 
 use crate::cipher;
@@ -39,6 +41,25 @@ struct LockFile {
     hostname: String,
     #[serde(default)]
     pid: u32,
+    /// The [`pid_scope`] of the holder. restic ignores it.
+    #[serde(default)]
+    pid_scope: Option<String>,
+}
+
+impl LockFile {
+    /// Returns whether the lock is old, or its holder is known to have ended.
+    fn is_stale(&self) -> bool {
+        let pid = i32::try_from(self.pid).ok().and_then(Pid::from_raw);
+        let is_local = self.pid_scope.is_some() && self.pid_scope == pid_scope();
+        age_seconds(self.time) > STALE_SECONDS || (is_local && pid.map(test_kill_process) == Some(Err(Errno::SRCH)))
+    }
+}
+
+/// Identifies this boot and PID namespace. A host name would not do, because machines can share one.
+pub(crate) fn pid_scope() -> Option<String> {
+    let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    let namespace = std::fs::read_link("/proc/self/ns/pid").ok()?;
+    Some(format!("{} {}", boot.trim(), namespace.display()))
 }
 
 fn file_name(id: &Id) -> String {
@@ -78,6 +99,7 @@ impl Lease {
             exclusive: self.access == Access::Exclusive,
             hostname: rustix::system::uname().nodename().to_string_lossy().into_owned(),
             pid: std::process::id(),
+            pid_scope: pid_scope(),
         };
         let content = cipher::encrypt(&self.key, &file)?;
         let id = hash(&content);
@@ -138,7 +160,7 @@ impl Lease {
         };
         let other = cipher::decrypt::<LockFile>(&self.key, &content)
             .ok_or_else(|| Error::Format(format!("{name} is damaged")))?;
-        if age_seconds(other.time) > STALE_SECONDS {
+        if other.is_stale() {
             return self.storage.remove(name);
         }
         if other.exclusive || self.access == Access::Exclusive {

@@ -34,10 +34,12 @@ pub(crate) fn pin(directory: impl AsFd, name: &OsStr) -> io::Result<File> {
     Ok(rustix::fs::openat(directory, name, flags, Mode::empty())?.into())
 }
 
-/// Returns a handle of the directory at `path`, which must not be a link.
+/// Returns a handle of the directory at `path`, which must not be a link. `LINK/.` names the link's target.
 pub(crate) fn pin_directory(path: &Path) -> io::Result<File> {
     // With a trailing slash, the kernel would follow a link.
-    let handle = pin(CWD, path.components().as_path().as_os_str())?;
+    let is_inside = path.as_os_str().as_bytes().ends_with(b"/.");
+    let name = if is_inside { path } else { path.components().as_path() };
+    let handle = pin(CWD, name.as_os_str())?;
     if !handle.metadata()?.is_dir() {
         return Err(Errno::NOTDIR.into());
     }

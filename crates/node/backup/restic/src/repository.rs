@@ -17,8 +17,8 @@ use crate::s3::S3;
 use crate::storage::{CONFIG, Storage, file_name, hex};
 use crate::{cipher, create};
 
-/// Outlasts the lock of a killed prune.
-const LOCK_WAIT: Duration = Duration::from_secs(31 * 60);
+/// Default time to wait for a prune.
+const LOCK_WAIT: Duration = Duration::from_secs(30);
 
 pub(crate) type Opened = rustic_core::Repository<OpenStatus>;
 pub(crate) type Indexed = rustic_core::Repository<IndexedFullStatus>;
@@ -168,10 +168,11 @@ impl Repository {
         Lock::acquire(self.storage.clone(), self.key.clone(), access, wait)
     }
 
-    /// Takes a shared lock for an operation that is safe without one, and must work on read-only or full storage.
+    /// Takes a shared lock for an operation that is safe without one. It must work on read-only or full storage, and
+    /// after a machine was lost during a prune.
     pub(crate) fn lock_if_possible(&self) -> Result<Option<Lock>> {
         match self.lock(Access::Shared) {
-            Err(error @ (Error::Storage(_) | Error::Format(_))) => {
+            Err(error @ (Error::Storage(_) | Error::Format(_) | Error::Locked { .. })) => {
                 tracing::warn!(%error, "failed to lock backup repository; continuing without a lock");
                 Ok(None)
             }

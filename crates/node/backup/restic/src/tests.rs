@@ -279,6 +279,21 @@ fn locks_exclude_prunes_until_they_are_released_or_stale() {
 }
 
 #[test]
+fn lock_of_a_killed_prune_blocks_no_restore_and_no_backup_on_its_machine() {
+    let fixture = Fixture::new();
+    let snapshot = fixture.backup(None).unwrap();
+    for (scope, is_local) in [(crate::lock::pid_scope(), true), (Some("other".to_owned()), false)] {
+        let now = jiff::Timestamp::now();
+        let lock = serde_json::json!({"time": now, "exclusive": true, "pid": i32::MAX, "pid_scope": scope});
+        let lock = cipher::encrypt(&fixture.repository.key, &lock).unwrap();
+        let name = format!("locks/{}", hex(&hash(&lock)));
+        fixture.repository.storage.write(&name, lock).unwrap();
+        assert_eq!(fixture.backup(None).is_ok(), is_local);
+        fixture.assert_restores(&snapshot);
+    }
+}
+
+#[test]
 fn retention_keeps_the_newest_of_each_period() {
     // The 4th is a Monday.
     let series = ["02T10", "03T10", "04T10", "05T09", "05T10"].map(|id| Snapshot {
