@@ -25,6 +25,7 @@ command -v containerd >/dev/null && command -v runc >/dev/null || helpful+=(cont
 command -v etcd >/dev/null && command -v etcdctl >/dev/null || helpful+=(etcd-server etcd-client)
 command -v docker-registry >/dev/null || helpful+=(docker-registry)
 command -v pebble >/dev/null || helpful+=(pebble)
+command -v restic >/dev/null || helpful+=(restic)
 command -v nsenter >/dev/null || helpful+=(util-linux)
 command -v ip >/dev/null || helpful+=(iproute2)
 command -v mkfs.ext4 >/dev/null || helpful+=(e2fsprogs)
