@@ -79,7 +79,7 @@ pub(super) async fn relocate(
     let saved = json!(old).to_string();
     blocking(move || foundation::file::replace(&journal, saved, 0o600).map_err(VolumeError::io("write", &journal)))
         .await?;
-    replace_volume(api, old, new).await
+    Box::pin(replace_volume(api, old, new)).await
 }
 
 /// Deletes the PV `old` if it still exists, without releasing its data, and creates `new` under the same name.
