@@ -13,7 +13,7 @@ const KEPT_MAX: usize = 2048;
 
 /// An Event to record.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct PlannedEvent {
+pub struct PlannedEvent {
     /// The involved object.
     pub about: ObjectReference,
     /// Normal or Warning.
@@ -25,13 +25,14 @@ pub(crate) struct PlannedEvent {
 }
 
 /// Records Events, deduplicated within a time window.
-pub(crate) struct DedupRecorder {
+pub struct DedupRecorder {
     recorder: EventRecorder,
     /// Time of the last recording, by object UID, reason and message.
     recorded: Mutex<BTreeMap<(String, &'static str, String), u64>>,
 }
 
 impl DedupRecorder {
+    /// Wraps a recorder.
     pub fn new(recorder: EventRecorder) -> Self {
         Self {
             recorder,

@@ -11,14 +11,14 @@
 mod attach;
 mod binder;
 mod ephemeral;
-mod events;
+pub mod events;
 mod expand;
 mod index;
 mod local;
 mod migrated;
 mod step;
-mod storage;
-mod users;
+pub mod storage;
+pub mod users;
 
 use engenho_controller_runtime::Manager;
 

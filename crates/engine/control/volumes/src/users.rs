@@ -9,7 +9,7 @@ use crate::index::Index;
 use crate::storage::{is_terminating, name};
 
 /// Returns the claim name of a Pod's volume. A generic ephemeral volume's claim is named `POD-VOLUME`.
-pub(crate) fn claim_of(pod: &Pod, volume: &Volume) -> Option<String> {
+pub fn claim_of(pod: &Pod, volume: &Volume) -> Option<String> {
     if let Some(claim) = &volume.persistent_volume_claim {
         return Some(claim.claim_name.clone());
     }
@@ -18,20 +18,20 @@ pub(crate) fn claim_of(pod: &Pod, volume: &Volume) -> Option<String> {
 }
 
 /// Returns a Pod's volumes.
-pub(crate) fn volumes(pod: &Pod) -> &[Volume] {
+pub fn volumes(pod: &Pod) -> &[Volume] {
     let volumes = pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref());
     volumes.unwrap_or_default()
 }
 
 /// Returns the keys of the claims that a Pod uses.
-pub(crate) fn claims(pod: &Pod) -> impl Iterator<Item = Key> {
+pub fn claims(pod: &Pod) -> impl Iterator<Item = Key> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let names = volumes(pod).iter().filter_map(|volume| claim_of(pod, volume));
     names.map(|name| Key::new(namespace, &name))
 }
 
 /// Returns whether none of a Pod's containers will run again.
-pub(crate) fn is_terminated(pod: &Pod) -> bool {
+pub fn is_terminated(pod: &Pod) -> bool {
     let Some(status) = &pod.status else { return false };
     let mut containers = status.container_statuses.iter().flatten();
     matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"))
@@ -44,7 +44,7 @@ pub(crate) fn is_terminated(pod: &Pod) -> bool {
 
 /// Pods by the claims that they use.
 #[derive(Default)]
-pub(crate) struct ClaimUsers {
+pub struct ClaimUsers {
     by_claim: Index<Key>,
 }
 
