@@ -23,7 +23,9 @@ mod resources;
 mod schedule_one;
 
 pub use cluster::devices::Devices;
-pub use cluster::storage::{ClassInfo as StorageClassInfo, PvInfo, PvcInfo, SELECTED_NODE, Storage};
+pub use cluster::storage::{
+    ClassInfo as StorageClassInfo, PvInfo, PvcInfo, REPLICA_LABEL_PREFIX, SELECTED_NODE, Storage,
+};
 pub use cluster::{Cluster, NodeInfo, OwnerKind, Owners, key_of};
 #[allow(deprecated)]
 pub use compat::{ClaimRow, Figures, NodeRow, Point, Queue, Refusal, StorageClassRow, VolumeRow};

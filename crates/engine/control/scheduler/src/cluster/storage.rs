@@ -15,6 +15,11 @@ use crate::resources;
 const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 /// PVC annotation that names the node to provision a volume for.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+/// Prefix of the PV labels that name the nodes with an in-sync replica.
+pub const REPLICA_LABEL_PREFIX: &str = "replica.storage.engenho.io/";
+/// The built-in provisioner and its CSI driver, whose name cannot have a slash.
+const BUILT_IN_PROVISIONER: &str = "engenho.io/volume";
+const BUILT_IN_DRIVER: &str = "volume.engenho.io";
 /// Zone and region labels of volumes and nodes.
 pub const ZONE_LABELS: [&str; 4] = [
     "failure-domain.beta.kubernetes.io/zone",
@@ -281,12 +286,24 @@ impl Storage {
         self.capacities.remove(key);
     }
 
+    /// Returns the nodes that hold an in-sync replica of a claim's volume. `claim` is `namespace/name`.
+    pub(crate) fn replica_nodes(&self, claim: &str) -> Vec<String> {
+        let volume = self.claims.get(claim).and_then(|claim| self.volumes.get(&claim.volume));
+        let labels = volume.into_iter().flat_map(|volume| volume.labels.keys());
+        let nodes = labels.filter_map(|key| key.strip_prefix(REPLICA_LABEL_PREFIX));
+        nodes.map(str::to_owned).collect()
+    }
+
     /// Returns whether a volume of this size can be provisioned for a node with these labels. Always true for a driver
     /// that does not publish its capacity.
     pub fn has_room(&self, class: &str, provisioner: &str, bytes: i64, labels: &Labels) -> bool {
         let fits = |row: &CapacityInfo| {
             row.class == class && row.largest.is_some_and(|largest| largest >= bytes) && row.nodes.matches(labels)
         };
-        !self.measured.contains(provisioner) || self.capacities.values().any(fits)
+        let driver = match provisioner {
+            BUILT_IN_PROVISIONER => BUILT_IN_DRIVER,
+            other => other,
+        };
+        !self.measured.contains(driver) || self.capacities.values().any(fits)
     }
 }

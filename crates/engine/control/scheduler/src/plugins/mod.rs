@@ -64,7 +64,7 @@ pub(crate) fn pre_score(
 ) -> Option<Box<dyn Score>> {
     match plugin {
         Plugin::TaintToleration => Some(taint_toleration::pre_score(pod)),
-        Plugin::NodeAffinity => node_affinity::pre_score(pod, args),
+        Plugin::NodeAffinity => node_affinity::pre_score(cluster, pod, args),
         Plugin::NodeResourcesFit => Some(node_resources::pre_score(cluster, pod, nodes, args)),
         Plugin::NodeResourcesBalancedAllocation => node_resources::balance(cluster, pod, nodes, args),
         Plugin::PodTopologySpread => pod_topology_spread::pre_score(cluster, pod, nodes, args),

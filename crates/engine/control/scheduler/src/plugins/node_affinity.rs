@@ -110,10 +110,17 @@ impl Filter for Required {
     }
 }
 
-/// Terms with their weights.
-struct Preferred(Vec<(i64, NodeTerm)>);
+/// A replica of one of the pod's volumes counts as a preferred term of this weight, because reads are local there.
+const REPLICA_WEIGHT: i64 = 50;
 
-pub fn pre_score(pod: &IncomingPod<'_>, args: &Args) -> Option<Box<dyn Score>> {
+struct Preferred {
+    /// Terms with their weights.
+    terms: Vec<(i64, NodeTerm)>,
+    /// The node of each replica.
+    replicas: Vec<String>,
+}
+
+pub fn pre_score(cluster: &Cluster, pod: &IncomingPod<'_>, args: &Args) -> Option<Box<dyn Score>> {
     let affinity = pod.pod.spec.as_ref().and_then(|spec| spec.affinity.as_ref());
     let own = affinity.and_then(|affinity| affinity.node_affinity.as_ref());
     let own = own.and_then(|own| own.preferred_during_scheduling_ignored_during_execution.as_ref());
@@ -121,13 +128,19 @@ pub fn pre_score(pod: &IncomingPod<'_>, args: &Args) -> Option<Box<dyn Score>> {
     let terms: Vec<_> = terms
         .filter_map(|term| Some((i64::from(term.weight), node_term!(&term.preference)?)))
         .collect();
-    (!terms.is_empty()).then(|| Box::new(Preferred(terms)) as Box<dyn Score>)
+    let claims = pod.claims.iter().map(|claim| pod.claim_key(&claim.name));
+    let replicas: Vec<_> = claims.flat_map(|claim| cluster.storage.replica_nodes(&claim)).collect();
+    (!terms.is_empty() || !replicas.is_empty()).then(|| Box::new(Preferred { terms, replicas }) as Box<dyn Score>)
 }
 
 impl Score for Preferred {
     fn score(&self, _cluster: &Cluster, node: &NodeInfo) -> i64 {
-        let met = self.0.iter().filter(|(_, term)| term.matches(&node.name, &node.labels));
-        met.map(|(weight, _)| weight).sum()
+        let met = self
+            .terms
+            .iter()
+            .filter(|(_, term)| term.matches(&node.name, &node.labels));
+        let replicas = self.replicas.iter().filter(|name| ***name == *node.name).count();
+        met.map(|(weight, _)| weight).sum::<i64>() + REPLICA_WEIGHT * replicas as i64
     }
 
     fn normalize(&self, _nodes: &[NodeId], scores: &mut [i64]) {

@@ -151,6 +151,24 @@ fn provisioning_requires_storage_capacity() {
 }
 
 #[test]
+fn built_in_provisioner_needs_the_capacity_of_its_driver() {
+    let mut storage = engenho_scheduler::Storage::default();
+    storage.measured.insert("volume.engenho.io".to_owned());
+    assert!(!storage.has_room("sized", "engenho.io/volume", 1, &Default::default()));
+}
+
+#[test]
+fn node_with_a_replica_is_preferred() {
+    for holder in ["a", "b"] {
+        let mut world = world().volume("v", "a", json!({})).claim("c", bound("v"));
+        let volume = world.cluster.storage.volumes.get_mut("v").unwrap();
+        volume.nodes = None;
+        volume.labels = [(format!("replica.storage.engenho.io/{holder}"), String::new())].into();
+        assert_eq!(volumes(&mut world, &using("p", &["c"])).0, holder);
+    }
+}
+
+#[test]
 fn csi_attach_limit_is_enforced() {
     let csi = |handle: &str| json!({"spec": {"csi": {"driver": "csi.example.com", "volumeHandle": handle}}});
     let mut world = world()
