@@ -91,6 +91,7 @@ pub fn authorize_node_for_version(
             ("coordination.k8s.io", "leases") => return lease(node, attributes),
             ("storage.k8s.io", "csinodes") => return csi_node(node, attributes),
             ("resource.k8s.io", "resourceslices") => return resource_slice(node, attributes, related),
+            ("storage.engenho.io", "volumes") => return built_in_volume(attributes),
             ("", "nodes") => return own_node(node, attributes),
             ("", "pods") => return pod(node, attributes, related),
             _ => {}
@@ -205,6 +206,14 @@ fn resource_slice(node: &str, attributes: &Attributes, related: Related<'_>) -> 
     }
 }
 
+fn built_in_volume(attributes: &Attributes) -> Decision {
+    match (attributes.subresource.as_str(), attributes.verb.as_str()) {
+        // The kind's admission plugin limits a node to its own report.
+        ("", "get" | "list" | "watch") | ("status", "get" | "update" | "patch") => Decision::allow(""),
+        _ => no("can only read Volumes and update their status"),
+    }
+}
+
 fn own_node(node: &str, attributes: &Attributes) -> Decision {
     match (attributes.subresource.as_str(), attributes.verb.as_str()) {
         // The NodeRestriction admission plugin limits a node to its own Node object.
@@ -269,6 +278,17 @@ mod tests {
     /// Authorizes a request from a node that has no pods.
     fn authorize_without_pods(attributes: &Attributes) -> Decision {
         authorize_node(attributes, &|_, _, _| false)
+    }
+
+    #[test]
+    fn node_can_write_only_the_status_of_built_in_volumes() {
+        let may = |verb, resource| {
+            authorize_without_pods(&ask("system:node:n1", verb, "storage.engenho.io", resource, "", "v")).allowed()
+        };
+        assert!(may("watch", "volumes") && may("update", "volumes/status"));
+        for verb in ["create", "update", "patch", "delete", "deletecollection"] {
+            assert!(!may(verb, "volumes"), "{verb}");
+        }
     }
 
     #[test]
