@@ -1,1 +1,47 @@
 //! The Volume object, and the names and parameters of the volume provisioner.
+//!
+//! | Part of a [`Volume`] | Writer |
+//! |---|---|
+//! | `spec`, except the record | The leader's controllers, and an administrator's commands |
+//! | `spec.record` | The leader's volume controller, with the planner's result |
+//! | `status.nodes.NAME` | That node |
+//! | The rest of `status` | The leader's volume controller |
+//!
+//! A PersistentVolume refers to its Volume by `csi.volumeHandle`. The names may differ: a restore from a backup creates
+//! a new Volume from an imported [`Source`], and then replaces the PersistentVolume. Pods wait meanwhile, because a
+//! Volume that has lost all its copies never starts again empty.
+
+mod class;
+mod copies;
+mod node;
+mod persistent_volume;
+mod snapshot;
+mod volume;
+
+pub use class::{ParameterError, Parameters, SIZE_BYTES_MAX};
+pub use node::NodeStorage;
+pub use persistent_volume::{handle_of, persistent_volume, quantity};
+pub use snapshot::{SnapshotHandle, SnapshotRequest, SnapshotState};
+pub use volume::{ClaimRef, NodeStatus, Source, Volume, VolumeSpec, VolumeStatus};
+
+/// The provisioner name in StorageClasses.
+pub const PROVISIONER: &str = "engenho.io/volume";
+/// The CSI driver name in PersistentVolumes.
+pub const DRIVER: &str = "volume.engenho.io";
+/// API group of [`Volume`].
+pub const GROUP: &str = "storage.engenho.io";
+/// API path of the collection of Volumes.
+pub const PATH: &str = "/apis/storage.engenho.io/v1alpha1/volumes";
+/// The definition of [`Volume`], as a bundled kind of the API server.
+pub const KINDS: &str = include_str!("kinds.yaml");
+/// Format level from which Volumes may exist.
+pub const FORMAT_LEVEL: u32 = 5;
+/// Finalizer of Volumes and their PersistentVolumes.
+pub const FINALIZER: &str = "storage.engenho.io/data";
+/// The Node label that node affinity and storage capacity refer to. Its value is the Node's name.
+pub const TOPOLOGY_KEY: &str = "kubernetes.io/hostname";
+
+/// Returns whether a StorageClass's provisioner or a VolumeSnapshotClass's driver is the built-in one.
+pub fn is_ours(name: &str) -> bool {
+    name == PROVISIONER || name == DRIVER
+}

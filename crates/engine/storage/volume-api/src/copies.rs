@@ -1,0 +1,123 @@
+//! Queries about the copies of a volume and of its snapshots.
+
+use engenho_replication::{Phase, Record, ReplicaState, SnapshotState as Stage};
+
+use crate::{SnapshotState, Volume};
+
+impl Volume {
+    fn record(&self) -> Option<&Record> {
+        self.spec.record.as_ref()
+    }
+
+    /// Returns whether a node must run its data path for the volume, and report on it.
+    pub fn concerns(&self, node: &str) -> bool {
+        self.spec.attached_node.as_deref() == Some(node)
+            || self.record().is_some_and(|record| record.mentions(node))
+            || self.spec.first_node == node && !self.is_populated() && !self.is_deleted()
+    }
+
+    /// Returns the nodes that have every flushed write.
+    pub fn in_sync_nodes(&self) -> Vec<&str> {
+        self.record().into_iter().flat_map(Record::in_sync).collect()
+    }
+
+    /// Returns the nodes with a replica that is not being removed.
+    pub fn replica_nodes(&self) -> Vec<&str> {
+        let replicas = self.record().into_iter().flat_map(|record| &record.replicas);
+        let staying = replicas.filter(|(_, replica)| replica.state != ReplicaState::Removing);
+        staying.map(|(node, _)| node.as_str()).collect()
+    }
+
+    /// Returns the size that the replicas have reached.
+    pub fn usable_bytes(&self) -> u64 {
+        self.record().map_or(0, |record| record.ready_bytes)
+    }
+
+    /// Returns whether the first copy was completed.
+    pub fn is_populated(&self) -> bool {
+        self.usable_bytes() > 0
+    }
+
+    /// Returns whether the deletion of the replicas has begun. Snapshots may remain.
+    pub fn is_deleted(&self) -> bool {
+        self.record().is_some_and(|record| record.phase == Phase::Deleting)
+    }
+
+    /// Returns the progress of a snapshot.
+    pub fn snapshot_state(&self, id: &str) -> SnapshotState {
+        let stored = self.record().and_then(|record| record.snapshots.get(id));
+        let failed = |reason: &str| SnapshotState::Failed(reason.to_owned());
+        match (self.spec.snapshots.contains_key(id), stored) {
+            (false, None) => SnapshotState::Absent,
+            (false, Some(_)) => SnapshotState::Deleting,
+            (true, None) if self.is_deleted() => failed("its volume was deleted first"),
+            (true, None) => SnapshotState::Pending,
+            (true, Some(stored)) => match stored.state {
+                Stage::Pending => SnapshotState::Pending,
+                Stage::Deleting => SnapshotState::Deleting,
+                Stage::Ready if stored.holders.is_empty() => failed("all its copies are lost"),
+                Stage::Ready => SnapshotState::Ready {
+                    size_bytes: stored.size_bytes,
+                    nodes: stored.holders.iter().cloned().collect(),
+                },
+            },
+        }
+    }
+
+    /// Returns whether the volume would have no good copy on a node that is up, if it lost the one on `node`.
+    pub fn holds_last_good_copy(&self, node: &str, is_up: impl Fn(&str) -> bool) -> bool {
+        let Some(record) = self.record().filter(|_| !self.is_deleted()) else {
+            return false;
+        };
+        // The primary may know of a fault that the record does not show yet.
+        let primary = record
+            .primary
+            .as_ref()
+            .and_then(|name| self.status.nodes.get(name)?.report.as_ref()?.primary.as_ref());
+        let is_good = |other: &str| is_up(other) && primary.is_none_or(|primary| !primary.faults.contains_key(other));
+        record.is_last_copy(node)
+            || record.state_of(node) == Some(ReplicaState::InSync)
+                && !record.in_sync().any(|other| other != node && is_good(other))
+    }
+
+    /// Returns the IDs of the desired snapshots that `node` has, and no other node that is up.
+    pub fn last_snapshot_copies(&self, node: &str, is_up: impl Fn(&str) -> bool) -> Vec<&str> {
+        let stored = self.record().into_iter().flat_map(|record| &record.snapshots);
+        let last = stored.filter(|(id, snapshot)| {
+            self.spec.snapshots.contains_key(*id)
+                && snapshot.holders.contains(node)
+                && !snapshot.holders.iter().any(|other| other != node && is_up(other))
+        });
+        last.map(|(id, _)| id.as_str()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn copy_is_the_last_unless_another_is_in_sync_up_and_without_fault() {
+        let volume = |phase: &str, other: &str, faults| -> Volume {
+            let replicas = json!({"a": {"state": "InSync"}, "b": {"state": other}});
+            let record = json!({"phase": phase, "primary": "a", "replicas": replicas});
+            let nodes = json!({"a": {"report": {"primary": {"faults": faults}}}});
+            serde_json::from_value(json!({"metadata": {}, "spec": {"record": record}, "status": {"nodes": nodes}}))
+                .unwrap()
+        };
+        for (phase, other, faults, is_up, is_last) in [
+            ("Active", "InSync", json!({}), true, false),
+            ("Active", "InSync", json!({}), false, true),
+            ("Active", "InSync", json!({"b": "DiskError"}), true, true),
+            ("Active", "Syncing", json!({}), true, true),
+            ("Recovering", "InSync", json!({}), true, true),
+            ("Deleting", "Away", json!({}), true, false),
+        ] {
+            let volume = volume(phase, other, faults);
+            assert_eq!(volume.holds_last_good_copy("a", |_| is_up), is_last, "{volume:?}");
+            assert!(!volume.holds_last_good_copy("c", |_| is_up));
+        }
+    }
+}

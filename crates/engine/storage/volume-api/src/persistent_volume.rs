@@ -1,0 +1,86 @@
+//! The PersistentVolume of a Volume.
+
+use engenho_apimachinery::quantity::canonical;
+use k8s_openapi::api::core::v1::{
+    CSIPersistentVolumeSource, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, ObjectReference,
+    PersistentVolume, PersistentVolumeSpec, TopologySelectorTerm, VolumeNodeAffinity,
+};
+use k8s_openapi::api::storage::v1::StorageClass;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+use crate::{DRIVER, FINALIZER, TOPOLOGY_KEY, Volume, VolumeSpec};
+
+/// Returns the name of a PersistentVolume's Volume, or `None` if it has another driver.
+pub fn handle_of(volume: &PersistentVolume) -> Option<&str> {
+    let csi = volume.spec.as_ref()?.csi.as_ref()?;
+    (csi.driver == DRIVER).then_some(&csi.volume_handle)
+}
+
+/// Returns a size, rounded down to whole KiB, as a canonical quantity such as `5Gi`.
+pub fn quantity(bytes: u64) -> Quantity {
+    let text = format!("{}Ki", bytes >> 10);
+    Quantity(canonical(&text).unwrap_or(text))
+}
+
+/// Builds the PersistentVolume of a Volume, pre-bound to its claim.
+pub fn persistent_volume(volume: &Volume, class: &StorageClass, access_modes: &[String]) -> PersistentVolume {
+    let spec = &volume.spec;
+    PersistentVolume {
+        metadata: ObjectMeta {
+            name: Some(spec.persistent_volume.clone()),
+            annotations: Some([("pv.kubernetes.io/provisioned-by".to_owned(), DRIVER.to_owned())].into()),
+            finalizers: Some(vec![FINALIZER.to_owned()]),
+            ..ObjectMeta::default()
+        },
+        spec: Some(PersistentVolumeSpec {
+            access_modes: Some(access_modes.to_vec()),
+            capacity: Some([("storage".to_owned(), quantity(spec.size_bytes))].into()),
+            claim_ref: spec.claim.clone().map(|claim| ObjectReference {
+                api_version: Some("v1".to_owned()),
+                kind: Some("PersistentVolumeClaim".to_owned()),
+                namespace: Some(claim.namespace),
+                name: Some(claim.name),
+                uid: Some(claim.uid).filter(|uid| !uid.is_empty()),
+                ..ObjectReference::default()
+            }),
+            csi: Some(CSIPersistentVolumeSource {
+                driver: DRIVER.to_owned(),
+                volume_handle: volume.name().to_owned(),
+                fs_type: spec.fs_type.clone(),
+                ..CSIPersistentVolumeSource::default()
+            }),
+            mount_options: class.mount_options.clone(),
+            node_affinity: node_affinity(spec),
+            persistent_volume_reclaim_policy: class.reclaim_policy.clone(),
+            storage_class_name: class.metadata.name.clone(),
+            volume_mode: Some(if spec.fs_type.is_some() { "Filesystem" } else { "Block" }.to_owned()),
+            ..PersistentVolumeSpec::default()
+        }),
+        status: None,
+    }
+}
+
+fn node_affinity(spec: &VolumeSpec) -> Option<VolumeNodeAffinity> {
+    let one_of = |key: &str, values: Vec<String>| NodeSelectorRequirement {
+        key: key.to_owned(),
+        operator: "In".to_owned(),
+        values: Some(values),
+    };
+    let all_of = |requirements| NodeSelectorTerm {
+        match_expressions: Some(requirements),
+        match_fields: None,
+    };
+    let allowed = |term: &TopologySelectorTerm| {
+        let labels = term.match_label_expressions.iter().flatten();
+        all_of(labels.map(|label| one_of(&label.key, label.values.clone())).collect())
+    };
+    let node_selector_terms = match spec.replicas {
+        1 => vec![all_of(vec![one_of(TOPOLOGY_KEY, vec![spec.first_node.clone()])])],
+        _ if spec.allowed_topologies.is_empty() => return None,
+        _ => spec.allowed_topologies.iter().map(allowed).collect(),
+    };
+    Some(VolumeNodeAffinity {
+        required: Some(NodeSelector { node_selector_terms }),
+    })
+}
