@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use engenho_cri::{Runtime, v1};
-use engenho_mounts::Volumes;
+use engenho_mounts::{VolumeError, Volumes};
 use engenho_podspec::NodeSettings;
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::Node;
@@ -171,6 +171,19 @@ impl KubeletHandle {
     /// Confirms that the Node's `volumesInUse` now lists these volumes. Attachable volumes are mounted only after that.
     pub fn reported_in_use(&self, names: &[String]) {
         self.volumes.reported_in_use(names);
+    }
+
+    /// Returns the UIDs of the pods in whose directories a CSI volume is mounted.
+    ///
+    /// # Errors
+    /// The pods' directories or the mount table cannot be read.
+    pub async fn pods_with_volume(&self, driver: &str, handle: &str) -> Result<Vec<String>, VolumeError> {
+        self.volumes.pods_with(driver, handle).await
+    }
+
+    /// Restarts a pod on new mounts of a CSI driver's volumes, in the background. A pod that cannot restart fails.
+    pub fn remount(&self, pod_uid: &str, driver: &str) {
+        self.shutdown.workers.remount(pod_uid, driver);
     }
 
     /// Returns the current node settings.

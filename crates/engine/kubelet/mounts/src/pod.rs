@@ -83,6 +83,13 @@ impl PodState {
         self.ready.clone().filter(|_| is_same)
     }
 
+    /// Makes the next setup include the volumes of a CSI driver.
+    pub fn forget_driver(&mut self, driver: &str) {
+        self.ready = None;
+        self.up
+            .retain(|_, up| !matches!(&up.planned.kind, Kind::Csi(volume) if volume.driver == driver));
+    }
+
     /// Sets up the volumes that the pod uses, and refreshes its downward API files.
     pub async fn set_up(
         &mut self,

@@ -4,12 +4,13 @@
 use std::path::{Path, PathBuf};
 
 use crate::blocking::blocking;
+use crate::csi::data::VolumeData;
 use crate::inner::Inner;
 use crate::kinds::nfs;
-use crate::layout::{CSI, PodLayout};
+use crate::layout::{CSI, Layout, PodLayout};
 use crate::mountinfo::{self, Mount};
 use crate::tree::remove_tree;
-use crate::{VolumeError, mounting};
+use crate::{VolumeError, mounting, stats};
 
 /// One teardown step.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,6 +78,73 @@ pub(crate) async fn tear_down(inner: &Inner, uid: &str) -> Result<(), VolumeErro
         Ok(steps(&found, &mountinfo::read()?, &volumes, &devices))
     })
     .await?;
+    run(inner, uid, steps).await
+}
+
+/// Tears down a pod's subPath mounts and its volumes of one CSI driver.
+pub(crate) async fn release_driver(inner: &Inner, uid: &str, driver: &str) -> Result<(), VolumeError> {
+    let (layout, pod, driver) = (inner.layout.clone(), inner.layout.pod(uid), driver.to_owned());
+    let steps = blocking(move || {
+        let is_selected = |data: &VolumeData| data.driver_name == driver;
+        let [volumes, devices] = [false, true].map(|is_device| csi_entries(&layout, &pod, is_device, is_selected));
+        Ok(partial_steps(&pod, &mountinfo::read()?, &volumes, &devices))
+    });
+    run(inner, uid, steps.await?).await
+}
+
+/// Returns the [`steps`] that concern only subPaths and the given CSI entries.
+fn partial_steps(pod: &PodLayout, mounts: &[Mount], volumes: &[PathBuf], devices: &[PathBuf]) -> Vec<Step> {
+    let mut steps = steps(pod, mounts, volumes, devices);
+    steps.retain(|step| match step {
+        Step::Unmount { path, .. } | Step::Remove(path) => {
+            path.starts_with(pod.sub_paths()) || volumes.iter().any(|volume| path.starts_with(volume))
+        }
+        Step::Driver { .. } => true,
+    });
+    steps
+}
+
+/// Returns the pods whose target path of a CSI volume is mounted. Blocking.
+pub(crate) fn pods_with(inner: &Inner, driver: &str, handle: &str) -> Result<Vec<String>, VolumeError> {
+    let (layout, mounts) = (&inner.layout, mountinfo::read()?);
+    let is_selected = |data: &VolumeData| data.driver_name == driver && data.volume_handle == handle;
+    let has = |uid: &str, is_device| {
+        let entries = csi_entries(layout, &layout.pod(uid), is_device, is_selected);
+        let mut targets = entries
+            .iter()
+            .map(|entry| inner.csi.target(uid, spec_name(entry), is_device));
+        targets.any(|target| mountinfo::at(&mounts, &target).is_some())
+    };
+    let mut uids = stats::pods_on_disk(layout.pods())?;
+    uids.retain(|uid| has(uid, false) || has(uid, true));
+    Ok(uids)
+}
+
+/// Returns a pod's CSI directories, or its device symlinks, by their `vol_data.json`.
+fn csi_entries(
+    layout: &Layout,
+    pod: &PodLayout,
+    is_device: bool,
+    is_selected: impl Fn(&VolumeData) -> bool,
+) -> Vec<PathBuf> {
+    let parent = if is_device { pod.devices() } else { pod.volumes() };
+    let mut found = entries(&parent.join(CSI));
+    found.retain(|entry| {
+        let dir = if is_device {
+            layout.device_data(spec_name(entry))
+        } else {
+            entry.clone()
+        };
+        matches!(VolumeData::load(&dir), Ok(Some(data)) if is_selected(&data))
+    });
+    found
+}
+
+fn spec_name(entry: &Path) -> &str {
+    entry.file_name().and_then(|name| name.to_str()).unwrap_or_default()
+}
+
+async fn run(inner: &Inner, uid: &str, steps: Vec<Step>) -> Result<(), VolumeError> {
     let mut first = None;
     for step in steps {
         let done = match step {
@@ -116,7 +184,6 @@ pub fn reset(root: &Path) -> Result<(), VolumeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::layout::Layout;
 
     #[test]
     fn nested_mounts_are_unmounted_first() {
@@ -135,6 +202,7 @@ mod tests {
             mount("/k/pods/other/volumes/kubernetes.io~nfs/n", "nfs4"),
         ];
         let volume = PathBuf::from("/k/pods/u/volumes/kubernetes.io~csi/c");
+        let partial = partial_steps(&pod, &mounts, std::slice::from_ref(&volume), &[]);
         let steps = steps(&pod, &mounts, std::slice::from_ref(&volume), &[]);
         let unmount = |path: &str, is_remote| Step::Unmount {
             path: path.into(),
@@ -155,5 +223,6 @@ mod tests {
             remove("/k/pods/u/plugins"),
         ];
         assert_eq!(steps, expected);
+        assert_eq!(partial, [0, 1, 2, 4].map(|index| expected[index].clone()));
     }
 }

@@ -235,6 +235,31 @@ impl Volumes {
         }
     }
 
+    /// Returns the UIDs of the pods to which a CSI volume is published. It does not access the volume.
+    ///
+    /// # Errors
+    /// The pods' directories or the mount table cannot be read.
+    pub async fn pods_with(&self, driver: &str, handle: &str) -> Result<Vec<String>, VolumeError> {
+        let (inner, driver, handle) = (self.inner.clone(), driver.to_owned(), handle.to_owned());
+        blocking(move || teardown::pods_with(&inner, &driver, &handle)).await
+    }
+
+    /// Tears down a stopped pod's subPath mounts and its volumes of one CSI driver. The next [`Volumes::set_up`] mounts
+    /// them anew. Idempotent and cancel-safe.
+    ///
+    /// # Errors
+    /// A volume remains.
+    pub async fn release_driver(&self, pod_uid: &str, driver: &str) -> Result<(), VolumeError> {
+        if !is_component(pod_uid) {
+            return Err(VolumeError::Invalid(format!("invalid pod UID {pod_uid:?}")));
+        }
+        let slot = self.inner.pod(pod_uid);
+        let mut state = slot.state.lock().await;
+        state.forget_driver(driver);
+        *slot.ready.lock() = state.up.values().cloned().collect();
+        Box::pin(teardown::release_driver(&self.inner, pod_uid, driver)).await
+    }
+
     /// Removes the rest of a pod's directory, such as its hosts file.
     ///
     /// # Errors

@@ -359,6 +359,13 @@ impl PodWorkers {
         }
     }
 
+    /// Restarts a pod on new mounts of a CSI driver's volumes.
+    pub fn remount(&self, uid: &str, driver: &str) {
+        if let Some(worker) = self.workers.lock().get(uid) {
+            worker.wakeup.set_remount(Some(driver));
+        }
+    }
+
     /// Returns true once [`PodWorkers::suspend`] has taken effect.
     pub fn is_suspended(&self, uid: &str) -> bool {
         self.workers

@@ -43,11 +43,23 @@ pub(crate) struct Wakeup {
     has_runtime_changed: AtomicBool,
     is_capacity_freed: AtomicBool,
     is_suspended: AtomicBool,
+    remount: parking_lot::Mutex<Option<String>>,
     /// Notified when the worker has evaluated its deferred resize after [`Wakeup::capacity_freed`].
     pub resize_evaluated: Notify,
 }
 
 impl Wakeup {
+    /// Returns the CSI driver whose volumes must be mounted anew.
+    pub fn remount(&self) -> Option<String> {
+        self.remount.lock().clone()
+    }
+
+    /// Requests a remount, or records that it is done.
+    pub fn set_remount(&self, driver: Option<&str>) {
+        *self.remount.lock() = driver.map(str::to_owned);
+        self.notify.notify_one();
+    }
+
     /// Records that the worker has suspended its pod.
     pub fn mark_suspended(&self) {
         self.is_suspended.store(true, Ordering::Release);

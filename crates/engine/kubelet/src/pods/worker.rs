@@ -3,6 +3,7 @@
 //! Each sync refreshes the runtime status, applies the latest pod update, publishes the pod status, and executes the
 //! actions from `plan`. This file has only the order of those steps and the handling of interruptions.
 
+mod remount;
 mod restart_all;
 mod suspend;
 mod terminate;
@@ -168,6 +169,11 @@ impl PodWorker {
             && !self.termination.is_terminating()
         {
             return Box::pin(self.suspend(grace_s)).await;
+        }
+        if let Some(driver) = self.inbox.wakeup().remount()
+            && !self.termination.is_terminating()
+        {
+            return Ok(Box::pin(self.remount(&driver)).await);
         }
         self.refresh_volumes().await;
         self.sync_resize();

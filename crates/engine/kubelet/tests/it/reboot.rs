@@ -47,3 +47,25 @@ async fn pods_stop_gracefully_and_run_again_after_a_reboot() {
     assert!(fixture.runtime.running().contains_key("web#1"));
     kubelet.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn remount_restarts_pods_and_fails_those_that_cannot_restart() {
+    let Some(fixture) = Fixture::new() else { return };
+    let kubelet = fixture.start();
+    for (name, policy) in [("web", "Always"), ("once", "Never")] {
+        let spec = json!({"restartPolicy": policy, "containers": [{"name": name, "image": "a"}]});
+        fixture.api.put("pods", pod(name, spec));
+        until("the pod is ready", || fixture.is_ready(name)).await;
+    }
+    for view in kubelet.handle().pods() {
+        kubelet
+            .handle()
+            .remount(view.pod.metadata.uid.as_deref().unwrap(), "csi.example.com");
+    }
+    until("the pod runs again", || {
+        fixture.runtime.running().contains_key("web#1") && fixture.is_ready("web")
+    })
+    .await;
+    until("the other pod has failed", || fixture.phase("once") == "Failed").await;
+    kubelet.stop().await;
+}

@@ -30,7 +30,7 @@ use crate::api::with_timeout;
 use crate::blocking::blocking;
 use crate::error::ATTACH_LIMIT;
 use crate::layout::{CSI, Layout};
-use crate::mounting::{GROUP_MAY_ENTER, make_dir};
+use crate::mounting::{GROUP_MAY_ENTER, is_mounted, make_dir};
 use crate::plan::{CsiVolume, Owners};
 use crate::tokens::Tokens;
 use crate::tree::apply_ownership;
@@ -41,6 +41,9 @@ use crate::{VolumeError, pods};
 const ATTACH_MAX: Duration = Duration::from_secs(60);
 const ATTACH_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MOUNT: &str = "mount";
+/// Marks that `fsGroup` was applied to the mount beside it. A restarted kubelet must not walk a volume that is in use:
+/// that changes the modes of a running pod's files, and blocks if the volume is stalled.
+const GROUP_APPLIED: &str = "fs-group-applied";
 
 /// Manager of the CSI volumes of all drivers.
 pub(crate) struct Csi {
@@ -327,8 +330,12 @@ impl Csi {
             volume_context: attributes,
         };
         token_destination(&mut publish, driver_spec).extend(tokens);
+        let mark = target.with_file_name(GROUP_APPLIED);
+        if mark.exists() && !is_mounted(&target)? {
+            std::fs::remove_file(&mark).map_err(VolumeError::io("remove", &mark))?;
+        }
         driver.publish(publish).await?;
-        let takes_group = capability::takes_group(volume, driver_spec.fs_group_policy.as_deref());
+        let takes_group = capability::takes_group(volume, driver_spec.fs_group_policy.as_deref()) && !mark.exists();
         let ownership = request.owners.ownership(volume.is_read_only);
         if let Some(ownership) =
             ownership.filter(|_| takes_group && !request.is_republish && !driver.can(NodeCapability::VolumeMountGroup))
@@ -339,12 +346,13 @@ impl Csi {
                 .map_err(|error| {
                     VolumeError::Invalid(format!("applyFSGroup failed for vol {}: {error}", volume.handle))
                 })?;
+            std::fs::write(&mark, "").map_err(VolumeError::io("create", &mark))?;
         }
         Ok(target)
     }
 
     /// Returns a volume's NodePublishVolume target path for a pod.
-    pub(super) fn target(&self, pod_uid: &str, spec_name: &str, is_device: bool) -> PathBuf {
+    pub fn target(&self, pod_uid: &str, spec_name: &str, is_device: bool) -> PathBuf {
         match is_device {
             true => self.layout.device_publish(spec_name, pod_uid),
             false => self.layout.pod(pod_uid).volume(CSI, spec_name).join(MOUNT),

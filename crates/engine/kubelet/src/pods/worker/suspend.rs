@@ -11,14 +11,29 @@ use crate::pods::plan::Termination;
 impl PodWorker {
     /// Stops the pod within `grace_s`. It replaces every further sync, unless the pod terminates.
     pub(super) async fn suspend(&mut self, grace_s: u32) -> Result<Next, RuntimeError> {
-        let status = self.runtime.status().clone();
-        let policy = self.pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref());
-        if policy == Some("Never") && !status.containers.is_empty() {
-            // It cannot run again. Publish first, so that a pod that has just completed keeps its result.
+        if self.cannot_run_again() {
+            // Publish first, so that a pod that has just completed keeps its result.
             self.publish();
             self.terminate(Termination::for_shutdown(grace_s));
             return Ok(Next::Sync);
         }
+        if self.stop_for_restart(grace_s).await? {
+            self.publish();
+            self.save_checkpoint().await;
+            self.inbox.wakeup().mark_suspended();
+        }
+        Ok(Next::Wait(None))
+    }
+
+    /// Returns true if the restart policy allows the pod no second sandbox.
+    pub(super) fn cannot_run_again(&self) -> bool {
+        let policy = self.pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref());
+        policy == Some("Never") && !self.runtime.status().containers.is_empty()
+    }
+
+    /// Stops the containers and the sandbox without completing the pod. Returns false if the kubelet stops first.
+    pub(super) async fn stop_for_restart(&mut self, grace_s: u32) -> Result<bool, RuntimeError> {
+        let status = self.runtime.status().clone();
         if status.is_alive() {
             self.probes.stop_startup_and_liveness();
             let running = status.containers.iter().filter(|instance| instance.may_run());
@@ -31,7 +46,7 @@ impl PodWorker {
                 .killer
                 .kill_pod(self.pod.clone(), status, Deadline::after(grace_s.into()));
             let Some(killed) = deps.stop.run_until_cancelled(Box::pin(killing)).await else {
-                return Ok(Next::Wait(None));
+                return Ok(false);
             };
             killed?;
             self.refresh().await?;
@@ -41,10 +56,7 @@ impl PodWorker {
             self.runtime.remove_for_restart(&unfinished).await?;
             self.refresh().await?;
         }
-        self.publish();
-        self.save_checkpoint().await;
-        self.inbox.wakeup().mark_suspended();
-        Ok(Next::Wait(None))
+        Ok(true)
     }
 
     /// Returns the IDs of the `OnFailure` containers that answered the stop signal with exit code 0. If they stayed in
