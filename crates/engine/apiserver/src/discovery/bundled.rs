@@ -6,7 +6,7 @@ use engenho_crd::Definition;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-/// The API version of all bundled kinds.
+/// The API version of the bundled kinds in engenho's own groups.
 pub const VERSION: &str = "v1alpha1";
 
 /// The writer of a kind's objects.
@@ -41,11 +41,18 @@ impl Access {
 }
 
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
 struct Kind {
     group: String,
+    /// Defaults to [`VERSION`].
+    version: Option<String>,
     kind: String,
     plural: String,
+    #[serde(default)]
+    short_names: Vec<String>,
+    /// Lets a stored CRD of the same name take the kind's place, for an API that users also install themselves.
+    #[serde(default)]
+    replaceable: bool,
     /// `Cluster` or `Namespaced`.
     scope: String,
     #[serde(default)]
@@ -57,6 +64,9 @@ struct Kind {
     columns: Vec<Value>,
     /// Schema of `spec`.
     spec: Value,
+    /// Puts the fields of `spec` at the top level, as in a StorageClass.
+    #[serde(default)]
+    inline: bool,
     /// Schemas of the fields of `status`.
     status: Option<Value>,
     /// Adds the standard `status.conditions`, and columns for `Ready`.
@@ -64,23 +74,34 @@ struct Kind {
     conditions: bool,
 }
 
+/// A compiled kind.
+pub(super) struct Bundled {
+    pub definition: Definition,
+    pub access: Access,
+    pub is_replaceable: bool,
+}
+
 /// Compiles a YAML list of kinds that is part of the binary.
-pub(super) fn compile(yaml: &str) -> impl Iterator<Item = (Definition, Access)> {
+pub(super) fn compile(yaml: &str) -> impl Iterator<Item = Bundled> {
     let list = engenho_yaml::decode(yaml.as_bytes())
         .expect("bundled kinds are valid YAML")
         .value;
     let kinds: Vec<Kind> = serde_json::from_value(list).expect("bundled kinds have the expected fields");
-    kinds.into_iter().map(|kind| {
-        (
-            Definition::compile(&crd(&kind)).expect("the names are accepted"),
-            kind.access,
-        )
+    kinds.into_iter().map(|kind| Bundled {
+        definition: Definition::compile(&crd(&kind)).expect("the names are accepted"),
+        access: kind.access,
+        is_replaceable: kind.replaceable,
     })
 }
 
 fn crd(kind: &Kind) -> Value {
     let text = json!({"type": "string"});
-    let mut properties = json!({"apiVersion": text, "kind": text, "metadata": {"type": "object"}, "spec": kind.spec});
+    let (mut properties, required) = match kind.inline {
+        true => (kind.spec["properties"].clone(), kind.spec["required"].clone()),
+        false => (json!({"spec": kind.spec}), json!(["spec"])),
+    };
+    (properties["apiVersion"], properties["kind"]) = (text.clone(), text.clone());
+    properties["metadata"] = json!({"type": "object"});
     let (mut columns, mut subresources) = (kind.columns.clone(), json!({}));
     if let Some(fields) = &kind.status {
         properties["status"] = json!({"type": "object", "description": "The observed state.", "properties": fields});
@@ -104,13 +125,14 @@ fn crd(kind: &Kind) -> Value {
     }
     columns.push(json!({"name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp"}));
     let names = json!({
-        "kind": kind.kind, "listKind": format!("{}List", kind.kind),
+        "kind": kind.kind, "listKind": format!("{}List", kind.kind), "shortNames": kind.short_names,
         "plural": kind.plural, "singular": kind.kind.to_ascii_lowercase(), "categories": kind.categories,
     });
     let schema =
-        json!({"type": "object", "description": kind.description, "required": ["spec"], "properties": properties});
+        json!({"type": "object", "description": kind.description, "required": required, "properties": properties});
     let version = json!({
-        "name": VERSION, "served": true, "storage": true, "schema": {"openAPIV3Schema": schema},
+        "name": kind.version.as_deref().unwrap_or(VERSION),
+        "served": true, "storage": true, "schema": {"openAPIV3Schema": schema},
         "subresources": subresources, "additionalPrinterColumns": columns,
     });
     json!({

@@ -14,7 +14,7 @@ use engenho_store::{KeyRange, KeyValue, RangeRequest, Store};
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use super::bundled::{self, Access};
+use super::bundled::{self, Access, Bundled};
 use super::documents::Documents;
 use crate::base::{object, random};
 use crate::outbound::Egress;
@@ -135,7 +135,8 @@ impl ServedApis {
             for mut resource in definition.resources() {
                 compiled.bundled.unwrap_or_default().restrict(&mut resource);
                 let (group, version, plural) = (&*resource.group, &*resource.version, &*resource.plural);
-                if builtin.resource(group, version, plural).is_some() {
+                let is_replaced = compiled.is_replaceable && catalog.resource(group, version, plural).is_some();
+                if is_replaced || builtin.resource(group, version, plural).is_some() {
                     continue;
                 }
                 if let Some(at) = definition.versions.iter().position(|have| have.name == version) {
@@ -224,6 +225,8 @@ struct Compiled {
     /// Hash of the CRD's spec and accepted names.
     form: blake3::Hash,
     bundled: Option<Access>,
+    /// True for a bundled kind that is served only while no stored CRD serves its resource.
+    is_replaceable: bool,
 }
 
 impl Compiled {
@@ -237,16 +240,18 @@ impl Compiled {
             definition: Definition::compile_for_version(&crd, kubernetes).ok().map(Arc::new),
             form: blake3::hash(form.as_bytes()),
             bundled: None,
+            is_replaceable: false,
         }
     }
 
-    fn bundled((definition, access): (Definition, Access)) -> Self {
+    fn bundled(kind: Bundled) -> Self {
         Self {
             revision: 0,
             deleted: false,
-            definition: Some(Arc::new(definition)),
+            definition: Some(Arc::new(kind.definition)),
             form: blake3::hash(b""),
-            bundled: Some(access),
+            bundled: Some(kind.access),
+            is_replaceable: kind.is_replaceable,
         }
     }
 }
