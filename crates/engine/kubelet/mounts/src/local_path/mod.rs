@@ -13,7 +13,7 @@ pub use inventory::{Inventory, LocalVolume, VolumeState};
 pub use lock::VolumeLock;
 pub(crate) use relocate::moved_to;
 pub use relocate::{is_on, replace_volume};
-pub use restore::{Placement, Restore, Restorer, Target};
+pub use restore::{PROVISIONERS, Placement, Restore, Restorer, Target};
 
 use std::path::Path;
 

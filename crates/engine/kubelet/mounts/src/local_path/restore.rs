@@ -24,7 +24,8 @@ use crate::blocking::blocking;
 use crate::claims::is_for;
 use crate::layout::is_component;
 
-const PROVISIONERS: [&str; 2] = ["engenho.io/local-path", "rancher.io/local-path"];
+/// The provisioners of the StorageClasses whose claims can be restored.
+pub const PROVISIONERS: [&str; 2] = ["engenho.io/local-path", "rancher.io/local-path"];
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 const PROVISIONING_TIMEOUT: Duration = Duration::from_secs(60);
 
