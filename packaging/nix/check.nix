@@ -25,6 +25,8 @@ let
     iptables = "iptables";
     nftables = "nftables";
     util-linux = "util-linux";
+    e2fsprogs = "e2fsprogs";
+    xfsprogs = "xfsprogs";
   };
   flake = (import ../../flake.nix).outputs {
     self.packages.x86_64-linux.default = "/package";

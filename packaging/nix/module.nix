@@ -61,6 +61,7 @@ in
       allowedTCPPorts = lib.optionals cfg.openFirewall [
         6443
         10250
+        10271
       ];
       allowedUDPPorts = lib.optionals cfg.openFirewall [
         7443
@@ -85,6 +86,8 @@ in
         pkgs.iptables
         pkgs.nftables
         pkgs.util-linux
+        pkgs.e2fsprogs
+        pkgs.xfsprogs
       ];
       serviceConfig = {
         # Not `notify`: nixos-rebuild would wait for a quorum.

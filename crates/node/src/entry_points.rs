@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use engenho_engine::{network, runtime};
 use engenho_pods::{cri_socket, dns};
 use engenho_upgrade::trial;
+use engenho_volume_agent::datapath;
 
 /// Runs an entry point with the whole command line.
 type Main = fn(&[OsString]) -> ExitCode;
@@ -19,7 +20,7 @@ struct EntryPoint {
     main: Main,
 }
 
-static ENTRY_POINTS: [EntryPoint; 9] = [
+static ENTRY_POINTS: [EntryPoint; 11] = [
     EntryPoint {
         subcommand: "cni",
         accepts_arguments: false,
@@ -64,6 +65,16 @@ static ENTRY_POINTS: [EntryPoint; 9] = [
         subcommand: engenho_volume_backup::job::COMMAND,
         accepts_arguments: true,
         main: |arguments| engenho_volume_backup::job::main(&arguments[2..]),
+    },
+    EntryPoint {
+        subcommand: datapath::COMMAND,
+        accepts_arguments: true,
+        main: |arguments| datapath::main(&arguments[2..]),
+    },
+    EntryPoint {
+        subcommand: datapath::KEEPER_COMMAND,
+        accepts_arguments: true,
+        main: |arguments| datapath::keeper_main(&arguments[2..]),
     },
 ];
 

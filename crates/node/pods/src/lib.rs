@@ -24,6 +24,7 @@ pub mod runtime_classes;
 mod slot;
 mod startup;
 mod tokens;
+mod volume_agent;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,6 +62,7 @@ pub use self::node_shutdown::graceful_node_shutdown;
 pub use self::ports::{PortDeps, reserve_ports};
 pub use self::reset::reset;
 pub use self::slot::{KubeletHandles, KubeletSlot};
+pub use self::volume_agent::run_volume_agent;
 
 /// Delay before a restart after a failure.
 const RETRY: Duration = Duration::from_secs(10);

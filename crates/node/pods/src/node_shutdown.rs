@@ -18,10 +18,16 @@ const OPENRC_RUNLEVEL: &str = "/run/openrc/softlevel";
 /// pods keep running.
 pub fn graceful_node_shutdown(slot: &KubeletSlot) -> LocalBoxFuture<'_, ()> {
     Box::pin(async move {
-        let Some(handles) = slot.get() else { return };
-        if is_host_shutting_down().await {
+        let (handles, volumes) = (slot.get(), slot.volume_agent());
+        if (handles.is_none() && volumes.is_none()) || !is_host_shutting_down().await {
+            return;
+        }
+        if let Some(handles) = handles {
             tracing::info!("the host is shutting down; stopping pods");
             with_extended_timeout(handles.kubelet.shutdown()).await;
+        }
+        if let Some(volumes) = volumes {
+            with_extended_timeout(volumes.shut_down()).await;
         }
     })
 }

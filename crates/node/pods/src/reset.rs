@@ -9,6 +9,7 @@ use engenho_engine::cri::{Client, Runtime as _};
 use engenho_engine::dns::StandIn;
 use engenho_engine::{kubelet, network, podspec, proxy, runtime, volumes};
 use engenho_host::paths::Paths;
+use engenho_volume_agent::{Directories, Reset};
 use futures_util::future::LocalBoxFuture;
 
 use super::{ExternalComponents, protected_paths, volume_inventory};
@@ -36,6 +37,7 @@ pub fn reset(data_dir: &Path, keep_images: bool) -> LocalBoxFuture<'_, Result<()
                 "another member runs pods on this machine, and they would lose their network: stop that member first"
             )
         })?;
+        let data_path = Reset::begin(&Directories::of(&paths))?;
         let mut first = match &used.runtime {
             Some(socket) => remove_sandboxes(socket).await.with_context(|| {
                 format!(
@@ -49,6 +51,10 @@ pub fn reset(data_dir: &Path, keep_images: bool) -> LocalBoxFuture<'_, Result<()
         first =
             first.and(runtime::reset(&paths.containers, &pods, &paths.runtime_cgroup).context("failed to remove pods"));
         first = first.and(volumes::reset(&paths.kubelet).context("failed to unmount pod volumes"));
+        // A pod that is left could reach the next volume that gets its loop device.
+        if let Some(data_path) = data_path.filter(|_| first.is_ok()) {
+            first = data_path.finish().await;
+        }
         first = first.and(
             StandIn::dismiss(&paths.dns())
                 .await

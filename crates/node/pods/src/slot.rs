@@ -2,12 +2,13 @@
 
 use std::net::IpAddr;
 use std::os::unix::net::UnixDatagram;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use engenho_engine::cri::Runtime as PodRuntime;
 use engenho_engine::dns::Counters;
 use engenho_engine::kubelet::{KubeletHandle, Server};
 use engenho_engine::proxy::{Proxy, Reserved};
+use engenho_volume_agent::Agent;
 use ipnet::IpNet;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
@@ -44,6 +45,7 @@ pub struct KubeletSlot {
     claim: Mutex<Option<UnixDatagram>>,
     network: Mutex<ClusterNetwork>,
     reserved: watch::Sender<Arc<Reserved>>,
+    volume_agent: Mutex<Weak<Agent>>,
 }
 
 impl KubeletSlot {
@@ -54,6 +56,15 @@ impl KubeletSlot {
 
     pub(super) fn set(&self, handles: Option<KubeletHandles>) {
         *self.handles.write() = handles;
+    }
+
+    /// Returns the volume agent, while it is running.
+    pub fn volume_agent(&self) -> Option<Arc<Agent>> {
+        self.volume_agent.lock().upgrade()
+    }
+
+    pub(super) fn set_volume_agent(&self, agent: &Arc<Agent>) {
+        *self.volume_agent.lock() = Arc::downgrade(agent);
     }
 
     /// Makes this member the only one that runs pods in its network namespace, unless it already is.

@@ -21,7 +21,7 @@ const SNAPSHOTS: &str = "snapshots";
 const PASSPHRASE_PREFIX: &str = "snapshot.passphrase";
 const ARCHIVE_PREFIX: &str = "archive-";
 /// Directories with the member's state, which an archive takes.
-const STATE_DIRS: [&str; 13] = [
+const STATE_DIRS: [&str; 14] = [
     RAFT,
     "audit",
     "certs.d",
@@ -35,6 +35,7 @@ const STATE_DIRS: [&str; 13] = [
     SNAPSHOTS,
     "superseded",
     "upgrade",
+    "volume-state",
 ];
 /// Directories that remain useful to the next member on this machine.
 const MACHINE_DIRS: [&str; 4] = ["addons", "images", "local-volumes", "manifests"];

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod control;
+mod data_path;
 mod families;
 mod gateway;
 mod images;
@@ -106,6 +107,9 @@ impl Metrics {
         lifecycle::collect(&mut out, &status, &self.snapshots.last(), &self.attestation.alarms());
         lifecycle::collect_task_panics(&mut out);
         volumes::collect(&mut out, &self.volume_backups.records());
+        if let Some(metrics) = self.kubelet.volume_agent().and_then(|agent| agent.metrics()) {
+            data_path::collect(&mut out, &metrics);
+        }
         if let Some(parts) = self.kubelet.get() {
             network::collect_dns(&mut out, parts.dns.map(|dns| dns.read()).unwrap_or_default());
             network::collect_proxy(&mut out, parts.proxy.stats());

@@ -86,6 +86,10 @@ impl Pods {
             certificates: Arc::clone(&endpoint.serving.certificate) as Arc<dyn ResolvesServerCert>,
             slot: Arc::clone(&cx.kubelet),
         };
+        match engenho_pods::run_volume_agent(deps.clone(), !config.control.without_volumes) {
+            Ok(agent) => cx.supervise("volume agent", agent),
+            Err(error) => tracing::error!(%error, "failed to start the volume agent"),
+        }
         if let Err(error) = self.start_volume_backups(cx, &deps) {
             cx.warnings.set(
                 "volume backups",

@@ -50,7 +50,7 @@ const SECTIONS: [Section; 17] = [
         title: "Store and snapshots",
         served_at: MEMBER,
         paths: NODE,
-        names: &["engenho_store_", "engenho_snapshot_", "engenho_volume_backup_"],
+        names: &["engenho_store_", "engenho_snapshot_", "engenho_volume_"],
     },
     Section {
         title: "Controllers and scheduler",

@@ -1,0 +1,74 @@
+//! Startup of the volume agent. It is independent of the kubelet's restarts, because other nodes' pods use this node's
+//! replicas.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use engenho_volume_agent::{Agent, DRIVER, Directories, FORMAT_LEVEL, Host, Options, PORT};
+use futures_util::future::BoxFuture;
+use k8s_openapi::api::core::v1::Node;
+
+use crate::{KubeletDeps, RETRY, node_clients};
+
+/// Interval at which the first start checks for the kubelet.
+const POLL: Duration = Duration::from_secs(1);
+
+#[async_trait::async_trait]
+impl Host for KubeletDeps {
+    fn address(&self) -> Option<IpAddr> {
+        self.announcer.extra().ips.first().copied()
+    }
+
+    fn node(&self) -> Option<Arc<Node>> {
+        self.slot.get()?.kubelet.node().borrow().clone()
+    }
+
+    async fn restart_pods(&self, volume: &str) -> Result<usize> {
+        let kubelet = self.slot.get().context("the kubelet is not running")?.kubelet;
+        let pods = kubelet.pods_with_volume(DRIVER, volume).await?;
+        for uid in &pods {
+            kubelet.remount(uid, DRIVER);
+        }
+        Ok(pods.len())
+    }
+}
+
+/// Returns the task that runs this node's volumes. A node that already has some serves them at once, even if it is not
+/// `is_enabled`.
+///
+/// # Errors
+/// The API client cannot be created.
+pub fn run_volume_agent(deps: KubeletDeps, is_enabled: bool) -> Result<BoxFuture<'static, ()>> {
+    let directories = Directories::of(&deps.paths);
+    let has_volumes = directories.has_assignments();
+    let agent = Agent::new(Options {
+        node: deps.name.clone(),
+        client: node_clients(&deps)?.0,
+        data_path: directories.client(),
+        directories,
+        port: PORT,
+        kubelet_dir: deps.paths.kubelet.clone(),
+        host: Arc::new(deps.clone()),
+        warnings: Arc::clone(&deps.warnings),
+    });
+    Ok(Box::pin(async move {
+        if !has_volumes {
+            let mut views = deps.member.watch_membership_view();
+            // The member holds the sender, so this cannot fail.
+            let _ = views
+                .wait_for(|view| is_enabled && view.state().level() >= FORMAT_LEVEL)
+                .await;
+            while deps.node().is_none() {
+                deps.member.tick(POLL).await;
+            }
+        }
+        // The kubelet reports it if another member owns this host's ports.
+        while deps.slot.claim().is_err() {
+            tokio::time::sleep(RETRY).await;
+        }
+        deps.slot.set_volume_agent(&agent);
+        agent.run().await;
+    }))
+}

@@ -1,0 +1,176 @@
+//! The agent's shared state, its tasks and its metrics.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::Result;
+use engenho_datapath::{Client, Device, Info, Statistics, Status};
+use engenho_host::warnings::Warnings;
+use engenho_sync::KeyedMutex;
+use engenho_volume_api::{ClaimRef, Volume};
+use futures_util::future::BoxFuture;
+use k8s_openapi::api::core::v1::Node;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use crate::{Directories, Space, csi, objects, offer, release, supervisor, worker};
+
+/// The agent's view of the member and its kubelet.
+#[async_trait::async_trait]
+pub trait Host: Send + Sync {
+    /// Returns the address at which peers reach this node.
+    fn address(&self) -> Option<IpAddr>;
+    /// Returns the Node, as the kubelet last saw it.
+    fn node(&self) -> Option<Arc<Node>>;
+    /// Begins to restart the pods that have the volume mounted, and returns their number.
+    async fn restart_pods(&self, volume: &str) -> Result<usize>;
+}
+
+/// The agent's dependencies.
+pub struct Options {
+    /// Name of the Node.
+    pub node: String,
+    /// A client with the node's identity.
+    pub client: kube::Client,
+    /// The client of the data path.
+    pub data_path: Client,
+    /// The data path's directories.
+    pub directories: Directories,
+    /// The data path's TCP port.
+    pub port: u16,
+    /// Root directory of the kubelet.
+    pub kubelet_dir: PathBuf,
+    /// The member.
+    pub host: Arc<dyn Host>,
+    /// Sink for warnings.
+    pub warnings: Arc<Warnings>,
+}
+
+/// Runs the volumes of one node.
+pub struct Agent {
+    pub(crate) options: Options,
+    /// All Volumes by name; `None` until they are first listed.
+    pub(crate) volumes: watch::Sender<Option<BTreeMap<String, Arc<Volume>>>>,
+    /// The data path's status; `None` while it does not answer.
+    pub(crate) status: watch::Sender<Option<Status>>,
+    /// The identity of the last data path that answered.
+    pub(crate) info: watch::Sender<Option<Info>>,
+    pub(crate) space: Mutex<Option<Space>>,
+    /// Serialises the operations on a volume's device and mounts.
+    pub(crate) locks: KeyedMutex<String>,
+    /// Unstaged volumes whose devices are still to be closed.
+    pub(crate) closing: watch::Sender<BTreeSet<String>>,
+    /// Cancelled when the host shuts down. Nothing is staged or started afterwards.
+    pub(crate) shutdown: CancellationToken,
+}
+
+/// The metrics of a node that has volumes.
+#[derive(Debug, Clone)]
+pub struct Metrics {
+    /// Whether the data path answers.
+    pub is_up: bool,
+    /// The disk that holds the images.
+    pub space: Option<Space>,
+    /// The volumes that are placed on this node or attached to it.
+    pub volumes: Vec<VolumeMetrics>,
+}
+
+/// The metrics of one volume.
+#[derive(Debug, Clone)]
+pub struct VolumeMetrics {
+    /// Name of the Volume.
+    pub name: String,
+    /// Its last claim.
+    pub claim: ClaimRef,
+    /// Desired number of replicas.
+    pub replicas_desired: u8,
+    /// Number of replicas that have every flushed write.
+    pub replicas_in_sync: usize,
+    /// False in the state `Unavailable`.
+    pub is_available: bool,
+    /// Whether this node's device fails all I/O.
+    pub is_device_failed: bool,
+    /// The counters of this node's data path.
+    pub statistics: Statistics,
+}
+
+impl Agent {
+    /// Creates an agent that does nothing until it [runs](Self::run).
+    pub fn new(options: Options) -> Arc<Self> {
+        Arc::new(Self {
+            options,
+            volumes: watch::Sender::default(),
+            status: watch::Sender::default(),
+            info: watch::Sender::default(),
+            space: Mutex::default(),
+            locks: KeyedMutex::default(),
+            closing: watch::Sender::default(),
+            shutdown: CancellationToken::new(),
+        })
+    }
+
+    /// Runs until the future is dropped. The data path and the mounts stay.
+    pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            tokio::join!(
+                Box::pin(objects::watch(&self)),
+                Box::pin(supervisor::run(&self)),
+                Box::pin(worker::dispatch(&self)),
+                Box::pin(offer::run(&self)),
+                Box::pin(csi::serve(&self)),
+            );
+        })
+    }
+
+    /// Unmounts all volumes and stops the data path, within a minute. Call it when the host shuts down, after the pods
+    /// have stopped, and keep the agent running meanwhile.
+    pub fn shut_down(&self) -> BoxFuture<'_, ()> {
+        Box::pin(release::shut_down(self))
+    }
+
+    /// Returns the metrics, or `None` if this node has no volumes.
+    pub fn metrics(&self) -> Option<Metrics> {
+        let (status, own) = (self.status.borrow().clone(), self.own_volumes());
+        let of = |volume: &Arc<Volume>| {
+            let local = status.as_ref().and_then(|status| status.volumes.get(volume.name()));
+            VolumeMetrics {
+                name: volume.name().to_owned(),
+                claim: volume.spec.claim.clone().unwrap_or_default(),
+                replicas_desired: volume.spec.replicas,
+                replicas_in_sync: volume.in_sync_nodes().len(),
+                is_available: volume.status.state != "Unavailable",
+                is_device_failed: local
+                    .and_then(|local| local.device.as_ref())
+                    .is_some_and(|device| device.failed),
+                statistics: local.map(|local| local.statistics).unwrap_or_default(),
+            }
+        };
+        let live = own.iter().filter(|volume| volume.metadata.deletion_timestamp.is_none());
+        (status.is_some() || !own.is_empty()).then(|| Metrics {
+            is_up: status.is_some(),
+            space: *self.space.lock(),
+            volumes: live.map(of).collect(),
+        })
+    }
+
+    /// Returns the Volumes that concern this node.
+    pub(crate) fn own_volumes(&self) -> Vec<Arc<Volume>> {
+        let volumes = self.volumes.borrow();
+        let all = volumes.iter().flat_map(BTreeMap::values);
+        all.filter(|volume| volume.concerns(&self.options.node))
+            .cloned()
+            .collect()
+    }
+
+    /// Asks the data path for a volume's open device.
+    pub(crate) async fn device(&self, name: &str) -> Result<Option<Device>> {
+        match self.options.data_path.watch(0).await {
+            Ok(mut status) => Ok(status.volumes.remove(name).and_then(|volume| volume.device)),
+            Err(error) if error.is_absent() && !self.options.directories.has_assignments() => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! Host directories of a member's volumes.
+
+use std::path::{Path, PathBuf};
+
+use engenho_datapath::Client;
+use engenho_host::paths::Paths;
+
+/// The directories of a member's data path.
+#[derive(Debug, Clone)]
+pub struct Directories {
+    /// Root of the replica store. It survives `reset` and `uninstall`.
+    pub store: PathBuf,
+    /// The key and the last records. They are part of the member's state.
+    pub state: PathBuf,
+    /// The control socket.
+    pub run: PathBuf,
+}
+
+impl Directories {
+    /// Returns the directories of the member with this data directory.
+    pub fn new(data_dir: &Path) -> Self {
+        Self::of(&Paths::new(data_dir))
+    }
+
+    /// Returns the directories of the member with these paths.
+    pub fn of(paths: &Paths) -> Self {
+        Self {
+            store: paths.images.with_file_name("volume-images"),
+            state: paths.images.with_file_name("volume-state"),
+            run: paths.run.join("volumes"),
+        }
+    }
+
+    /// Returns a client of the data path. It starts nothing.
+    pub fn client(&self) -> Client {
+        Client::new(&self.run)
+    }
+
+    /// Returns whether the data path has stored the record of a volume.
+    pub fn has_assignments(&self) -> bool {
+        engenho_datapath::has_assignments(&self.state)
+    }
+}

@@ -1,0 +1,191 @@
+//! mkfs, fsck, mounting and growth of ext4 and XFS.
+
+use std::path::Path;
+
+use anyhow::{Context, Result, bail};
+use rustix::thread::{CapabilitySet, capabilities};
+
+use crate::program::{self, Program};
+use crate::superblock::{BLOCK_BYTES, Content, Kind};
+
+/// The lowest exit code with which e2fsck leaves a file system unrepaired or unchecked.
+const FSCK_UNCORRECTED: i32 = 4;
+
+impl Kind {
+    /// Parses an `fsType`. The default is ext4.
+    pub(crate) fn parse(fs_type: &str) -> Result<Self> {
+        match fs_type {
+            "" | "ext4" => Ok(Self::Ext4),
+            "xfs" => Ok(Self::Xfs),
+            _ => bail!("the file system {fs_type:?} is not supported; use ext4 or xfs"),
+        }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Ext4 => "ext4",
+            Self::Xfs => "xfs",
+        }
+    }
+
+    fn mkfs(self, path: &Path) -> Result<Program> {
+        let program = match self {
+            // The defaults for small file systems, such as 1 KiB blocks, would stay when the volume grows.
+            Self::Ext4 => Program::new("mkfs.ext4", &["-q", "-F", "-m0", "-b4096", "-T", "default"]),
+            Self::Xfs => Program::new("mkfs.xfs", &["-q", "-f"]),
+        };
+        Ok(program?.arg(path))
+    }
+}
+
+/// Returns the programs that volumes with this file system need and the host lacks.
+pub fn missing_programs(fs_type: &str) -> Vec<&'static str> {
+    let own: &[&str] = match fs_type {
+        "xfs" => &["mkfs.xfs", "xfs_growfs"],
+        _ => &["mkfs.ext4", "e2fsck", "resize2fs"],
+    };
+    let all = own.iter().copied().chain(["mount", "umount", "head", "rmdir", "sync"]);
+    all.filter(|name| program::find(name).is_none()).collect()
+}
+
+/// Creates a file system in a device or a regular file, in place of any content. Blocking.
+///
+/// # Errors
+/// The type is not supported, or its program is missing or fails.
+pub fn mkfs(fs_type: &str, path: &Path) -> Result<()> {
+    Kind::parse(fs_type)?.mkfs(path)?.blocking_exit()?.output().map(drop)
+}
+
+async fn content(device: &Path) -> Result<Content> {
+    let read = Program::new("head", &["-c", &BLOCK_BYTES.to_string()])?.arg(device);
+    let block = read.exit().await?.output()?;
+    Ok(Content::of(
+        block[..]
+            .try_into()
+            .context("failed to read the volume's first block")?,
+    ))
+}
+
+/// Makes sure that the device has a durable file system of this kind. Only an empty device that `is_new` is formatted.
+pub(crate) async fn ensure(device: &Path, kind: Kind, is_new: bool) -> Result<()> {
+    match content(device).await? {
+        Content::FileSystem { kind: found, .. } if found == kind => {}
+        Content::FileSystem { kind: found, .. } => {
+            bail!(
+                "the volume contains {}, not {}; use a StorageClass with that fsType",
+                found.name(),
+                kind.name()
+            )
+        }
+        Content::Empty if is_new => kind.mkfs(device)?.run().await?,
+        Content::Empty | Content::Unknown => {
+            bail!(
+                "the volume is not new, but has no valid superblock; repair {} or restore a backup",
+                device.display()
+            )
+        }
+    }
+    Program::new("sync", &[])?.arg(device).run().await
+}
+
+/// Checks and mounts a file system, and grows it to `size_bytes`. A failure to grow leaves it usable.
+pub(crate) async fn mount(device: &Path, size_bytes: u64, kind: Kind, options: &[String], target: &Path) -> Result<()> {
+    let mut options: Vec<&str> = options.iter().flat_map(|options| options.split(',')).collect();
+    let is_writable = !options.contains(&"ro");
+    let mut must_grow = is_writable && is_smaller(device, size_bytes).await?;
+    if kind == Kind::Ext4 && is_writable {
+        check(device, "-p").await?;
+        // Growing a mounted file system is preferred, because that is journaled.
+        if must_grow && !can_grow_ext4_online() && program::find("resize2fs").is_some() {
+            check(device, "-pf").await?;
+            Program::new("resize2fs", &[])?.arg(device).run().await?;
+            must_grow = false;
+        }
+    }
+    let default = match kind {
+        Kind::Ext4 => "errors=remount-ro",
+        // A clone has the UUID of its source.
+        Kind::Xfs => "nouuid",
+    };
+    options.insert(0, default);
+    std::fs::create_dir_all(target)?;
+    Program::new("mount", &["-t", kind.name(), "-o", &options.join(",")])?
+        .arg(device)
+        .arg(target)
+        .run()
+        .await?;
+    if must_grow && let Err(error) = grow(device, size_bytes, kind, target).await {
+        tracing::warn!(device = %device.display(), %error, "failed to grow file system to the size of its volume");
+    }
+    Ok(())
+}
+
+/// Grows a mounted file system to the size of its device.
+pub(crate) async fn grow(device: &Path, size_bytes: u64, kind: Kind, mounted_at: &Path) -> Result<()> {
+    if !is_smaller(device, size_bytes).await? {
+        return Ok(());
+    }
+    match kind {
+        Kind::Xfs => Program::new("xfs_growfs", &["-d"])?.arg(mounted_at).run().await,
+        Kind::Ext4 => match Program::new("resize2fs", &[])?.arg(device).run().await {
+            Err(_) if !can_grow_ext4_online() => {
+                bail!("growing a mounted ext4 needs CAP_SYS_RESOURCE; restart the pod to grow it")
+            }
+            grown => grown,
+        },
+    }
+}
+
+async fn is_smaller(device: &Path, wanted_bytes: u64) -> Result<bool> {
+    Ok(matches!(content(device).await?, Content::FileSystem { size_bytes, .. } if size_bytes < wanted_bytes))
+}
+
+fn can_grow_ext4_online() -> bool {
+    capabilities(None).map_or(true, |sets| sets.effective.contains(CapabilitySet::SYS_RESOURCE))
+}
+
+/// Replays the journal, and makes the repairs that need no decision.
+async fn check(device: &Path, flags: &str) -> Result<()> {
+    let exit = Program::new("e2fsck", &[flags])?.arg(device).exit().await?;
+    match (exit.status.code(), exit.output()) {
+        (Some(..FSCK_UNCORRECTED), _) | (_, Ok(_)) => Ok(()),
+        (Some(FSCK_UNCORRECTED), Err(error)) => bail!("{error}; run `e2fsck {}` on the node", device.display()),
+        // As upstream, leave the verdict to the kernel: e2fsck may be older than another node's mkfs.
+        (_, Err(error)) => {
+            tracing::warn!(device = %device.display(), %error, "failed to check file system");
+            Ok(())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::FileExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_new_and_empty_volume_is_formatted() {
+        if !missing_programs("ext4").is_empty() {
+            return println!("skipped: e2fsprogs is not installed");
+        }
+        let image = tempfile::NamedTempFile::new().unwrap();
+        let (path, kind, size_bytes) = (image.path(), Kind::Ext4, 16 << 20);
+        assert!(ensure(path, kind, true).await.is_err(), "a short read is not emptiness");
+        image.as_file().set_len(size_bytes).unwrap();
+        assert!(ensure(path, kind, false).await.is_err());
+        assert_eq!(content(path).await.unwrap(), Content::Empty);
+
+        ensure(path, kind, true).await.unwrap();
+        assert_eq!(content(path).await.unwrap(), Content::FileSystem { kind, size_bytes });
+        // A restore of the cluster can make a used volume look new.
+        let formatted = std::fs::read(path).unwrap();
+        ensure(path, kind, true).await.unwrap();
+        assert!(ensure(path, Kind::Xfs, true).await.is_err());
+        assert!(std::fs::read(path).unwrap() == formatted);
+
+        image.as_file().write_all_at(&[0; 128], 1024).unwrap();
+        assert!(ensure(path, kind, true).await.is_err());
+        assert_eq!(content(path).await.unwrap(), Content::Unknown);
+    }
+}

@@ -1,0 +1,97 @@
+//! The informer of Volumes, and writes of this node's status in them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use engenho_volume_api::{NodeStatus, Volume};
+use foundation::Backoff;
+use futures_util::StreamExt;
+use kube::Api;
+use kube::api::PostParams;
+use kube::runtime::watcher::{self, Event};
+
+use crate::Agent;
+
+/// Timeout of an API request.
+const REQUEST_MAX: Duration = Duration::from_secs(5);
+/// Maximum number of attempts on write conflicts.
+const TRIES_MAX: u32 = 8;
+/// Delays after a failure. They are short, because a volume's I/O may be waiting.
+pub(crate) const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+
+fn api(agent: &Agent) -> Api<Volume> {
+    Api::all(agent.options.client.clone())
+}
+
+/// Awaits an API request with a timeout.
+pub(crate) async fn request<T>(request: impl Future<Output = kube::Result<T>>) -> Result<T> {
+    let answer = tokio::time::timeout(REQUEST_MAX, Box::pin(request)).await;
+    Ok(answer.context("the API server did not answer")??)
+}
+
+/// Keeps the agent's Volumes current. Never returns.
+pub(crate) async fn watch(agent: &Agent) {
+    let mut events = watcher::watcher(api(agent), watcher::Config::default()).boxed();
+    let (mut listed, mut retry) = (BTreeMap::new(), RETRY);
+    let insert = |all: &mut BTreeMap<_, _>, mut volume: Volume| {
+        volume.metadata.managed_fields = None;
+        all.insert(volume.name().to_owned(), Arc::new(volume));
+    };
+    while let Some(event) = events.next().await {
+        match event {
+            Ok(Event::Init) => listed.clear(),
+            Ok(Event::InitApply(volume)) => insert(&mut listed, volume),
+            Ok(Event::InitDone) => agent
+                .volumes
+                .send_modify(|all| *all = Some(std::mem::take(&mut listed))),
+            Ok(Event::Apply(volume)) => {
+                retry.reset();
+                agent
+                    .volumes
+                    .send_modify(|all| insert(all.get_or_insert_default(), volume));
+            }
+            Ok(Event::Delete(volume)) => agent
+                .volumes
+                .send_modify(|all| drop(all.get_or_insert_default().remove(volume.name()))),
+            Err(error) => {
+                tracing::debug!(%error, "failed to watch Volumes");
+                tokio::time::sleep(retry.next_delay()).await;
+            }
+        }
+    }
+}
+
+/// Reads the latest version of a Volume, past the informer.
+pub(crate) async fn get(agent: &Agent, name: &str) -> Result<Option<Volume>> {
+    request(api(agent).get_opt(name)).await
+}
+
+/// Changes this node's status in the latest version of a Volume, and returns the result. Writes only a difference.
+pub(crate) async fn update(
+    agent: &Agent,
+    name: &str,
+    change: &(dyn Fn(&Volume, &mut NodeStatus) -> Result<()> + Sync),
+) -> Result<Volume> {
+    let (node, mut tries) = (&agent.options.node, 0);
+    let is_conflict =
+        |error: &anyhow::Error| matches!(error.downcast_ref(), Some(kube::Error::Api(status)) if status.code == 409);
+    loop {
+        tries += 1;
+        let mut volume = get(agent, name)
+            .await?
+            .with_context(|| format!("the Volume {name} does not exist"))?;
+        let before = volume.status.nodes.get(node).cloned().unwrap_or_default();
+        let mut own = before.clone();
+        change(&volume, &mut own)?;
+        if own == before {
+            return Ok(volume);
+        }
+        volume.status.nodes.insert(node.clone(), own);
+        match request(api(agent).replace_status(name, &PostParams::default(), &volume)).await {
+            Err(error) if is_conflict(&error) && tries < TRIES_MAX => {}
+            written => return written.with_context(|| format!("failed to update the status of the Volume {name}")),
+        }
+    }
+}

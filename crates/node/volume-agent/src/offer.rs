@@ -1,0 +1,113 @@
+//! The node's offer of storage in its Node, and the warning of a full disk.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use engenho_replica_store::Store;
+use engenho_volume_api::NodeStorage;
+use k8s_openapi::api::core::v1::Node;
+use kube::Api;
+use kube::api::{Patch, PatchParams};
+use serde_json::json;
+
+use crate::{Agent, missing_programs, objects};
+
+/// Interval between checks of the host.
+const INTERVAL: Duration = Duration::from_secs(10);
+/// Free space below which the disk counts as full, unless that is more than a twentieth of it.
+const LOW_BYTES: u64 = 1 << 30;
+
+/// The file system that holds the images.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Space {
+    /// Its size, without the host's reserve.
+    pub capacity_bytes: u64,
+    /// The space that images may still take.
+    pub free_bytes: u64,
+}
+
+impl Space {
+    /// Returns whether writes to volumes fail, or are about to.
+    pub fn is_full(&self) -> bool {
+        self.free_bytes < LOW_BYTES.min(self.capacity_bytes / 20)
+    }
+
+    fn of(store: &Path) -> Result<Self> {
+        let found = Store::new(store).space()?;
+        Ok(Self {
+            capacity_bytes: found.capacity_bytes,
+            free_bytes: found.free_bytes,
+        })
+    }
+}
+
+/// Keeps the annotation and the warning current. Never returns.
+pub(crate) async fn run(agent: &Agent) {
+    let (mut info, mut retry, mut problem) = (agent.info.subscribe(), objects::RETRY, host_problem().await);
+    loop {
+        let delay = match publish(agent, problem.clone()).await {
+            Ok(()) => INTERVAL,
+            Err(error) => {
+                tracing::debug!(%error, "failed to publish the node's storage");
+                retry.next_delay()
+            }
+        };
+        let _ = tokio::time::timeout(delay, info.changed()).await;
+        if problem.is_some() {
+            problem = host_problem().await;
+        }
+    }
+}
+
+/// Returns the reason why this host cannot run volumes.
+async fn host_problem() -> Option<String> {
+    let find = || match engenho_blockdev::probe().into_iter().find(|lack| lack.is_fatal) {
+        Some(lack) => Some(format!("{}; {}", lack.problem, lack.advice)),
+        None => {
+            let missing = missing_programs("ext4")
+                .into_iter()
+                .find(|program| *program != "resize2fs");
+            missing.map(crate::program::not_found)
+        }
+    };
+    engenho_sync::run_blocking(find).await.flatten()
+}
+
+async fn publish(agent: &Agent, problem: Option<String>) -> Result<()> {
+    let (options, store) = (&agent.options, agent.options.directories.store.clone());
+    let measured = engenho_sync::try_blocking(move || Space::of(&store), Into::into).await;
+    let space = measured.as_ref().ok().copied();
+    *agent.space.lock() = space;
+    let is_full = space.is_some_and(|space| space.is_full()) && options.directories.has_assignments();
+    let store = options.directories.store.display();
+    let warning =
+        is_full.then(|| format!("the disk of {store} is almost full, so writes to volumes can fail: free some space"));
+    options.warnings.set("volume disk", Vec::from_iter(warning));
+
+    let published = NodeStorage::of(&*options.host.node().context("the Node is not known yet")?);
+    // A data path that is not running has the same key at its next start, unless a reset has removed it.
+    let kept = published.clone().filter(|_| options.directories.state.exists());
+    let running = agent.info.borrow().as_ref().map(|info| (info.key.clone(), info.port));
+    let (key, port) = running
+        .or(kept.and_then(|kept| Some((kept.key?, kept.address?.port()))))
+        .unzip();
+    let Space {
+        capacity_bytes,
+        free_bytes,
+    } = space.unwrap_or_default();
+    let offer = NodeStorage {
+        capacity_bytes,
+        free_bytes,
+        key,
+        address: options.host.address().zip(port).map(SocketAddr::from),
+        problem: problem.or(measured.err().map(|error| format!("{error:#}"))),
+    };
+    if published.is_none_or(|published| offer.supersedes(&published)) {
+        let patch = json!({"metadata": {"annotations": {NodeStorage::ANNOTATION: serde_json::to_string(&offer)?}}});
+        let nodes: Api<Node> = Api::all(options.client.clone());
+        objects::request(nodes.patch(&options.node, &PatchParams::default(), &Patch::Merge(patch))).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,80 @@
+//! Recognition of a device's content by its first block. Unlike blkid, it tells an empty device from a damaged one.
+
+/// Size of a block in our file systems. The first one holds the superblock, which mkfs completes last.
+pub(crate) const BLOCK_BYTES: usize = 4096;
+
+const EXT4_BLOCKS_LOW: usize = 0x404;
+const EXT4_LOG_BLOCK_SIZE: usize = 0x418;
+const EXT4_MAGIC: usize = 0x438;
+const EXT4_BLOCKS_HIGH: usize = 0x550;
+const XFS_BLOCK_SIZE: usize = 4;
+const XFS_BLOCKS: usize = 8;
+const XFS_IN_PROGRESS: usize = 126;
+
+/// A supported file system.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Ext4,
+    Xfs,
+}
+
+/// The content of a device.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Content {
+    /// Nothing, or the work of an interrupted mkfs.
+    Empty,
+    FileSystem {
+        kind: Kind,
+        size_bytes: u64,
+    },
+    Unknown,
+}
+
+impl Content {
+    pub fn of(block: &[u8; BLOCK_BYTES]) -> Self {
+        let word = |at: usize| [block[at], block[at + 1], block[at + 2], block[at + 3]];
+        let little = |at| u32::from_le_bytes(word(at));
+        let big = |at| u64::from(u32::from_be_bytes(word(at)));
+        let is_xfs = block.starts_with(b"XFSB");
+        if block.iter().all(|byte| *byte == 0) || is_xfs && block[XFS_IN_PROGRESS] == 1 {
+            Self::Empty
+        } else if is_xfs {
+            let blocks = big(XFS_BLOCKS) << 32 | big(XFS_BLOCKS + 4);
+            Self::FileSystem {
+                kind: Kind::Xfs,
+                size_bytes: blocks.saturating_mul(big(XFS_BLOCK_SIZE)),
+            }
+        } else if block[EXT4_MAGIC..].starts_with(&[0x53, 0xef]) {
+            let blocks = u64::from(little(EXT4_BLOCKS_HIGH)) << 32 | u64::from(little(EXT4_BLOCKS_LOW));
+            Self::FileSystem {
+                kind: Kind::Ext4,
+                size_bytes: blocks.saturating_mul(1024 << little(EXT4_LOG_BLOCK_SIZE).min(6)),
+            }
+        } else {
+            Self::Unknown
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn one_set_byte_makes_a_device_not_empty(at in 0..BLOCK_BYTES, byte in 1..=u8::MAX) {
+            let mut block = [0; BLOCK_BYTES];
+            block[at] = byte;
+            assert_eq!(Content::of(&block), Content::Unknown);
+        }
+
+        #[test]
+        fn damaged_superblock_is_still_a_file_system(fill in 2..=u8::MAX) {
+            for (at, magic) in [(0, &b"XFSB"[..]), (EXT4_MAGIC, &[0x53, 0xef])] {
+                let mut block = [fill; BLOCK_BYTES];
+                block[at..][..magic.len()].copy_from_slice(magic);
+                assert!(matches!(Content::of(&block), Content::FileSystem { .. }));
+            }
+        }
+    }
+}
