@@ -1,0 +1,93 @@
+//! The controller that creates the default VolumeSnapshotClass and the aggregated ClusterRoles, once in each term.
+
+use std::time::Duration;
+
+use engenho_controller_runtime::{ControlError, Controller, ControllerContext, Requeue, TypedClient};
+use engenho_volume_api::{DRIVER, FORMAT_LEVEL};
+use engenho_volumes::storage::{annotate, name};
+use serde_json::json;
+
+use crate::api::{BUILT_IN_CLASS, Class, GROUP, IS_DEFAULT, VOLUMES};
+use crate::external;
+
+const RBAC: &str = "rbac.authorization.k8s.io";
+/// Interval of the check whether the objects are due. The format level cannot be watched.
+const POLL: Duration = Duration::from_secs(5);
+
+pub struct Defaults {
+    context: ControllerContext,
+    client: TypedClient,
+}
+
+impl Defaults {
+    pub fn new(context: &ControllerContext) -> Self {
+        context.cache.register::<Class>();
+        Self {
+            context: context.clone(),
+            client: context.privileged_client(Self::NAME),
+        }
+    }
+
+    async fn create_class(&self) -> Result<(), ControlError> {
+        self.context.cache.wait_for_sync().await?;
+        let classes = self.context.cache.all::<Class>();
+        if classes
+            .iter()
+            .any(|class| class.is_ours() || name(&class.metadata) == BUILT_IN_CLASS)
+        {
+            return Ok(());
+        }
+        let mut class = Class {
+            driver: DRIVER.into(),
+            deletion_policy: "Delete".into(),
+            ..Class::default()
+        };
+        class.metadata.name = Some(BUILT_IN_CLASS.to_owned());
+        annotate(&mut class.metadata, IS_DEFAULT, "true");
+        self.client.create(&class).await.map(drop)
+    }
+
+    /// Adds verbs on VolumeSnapshots to the ClusterRole `target`. An administrator's changes are kept.
+    async fn create_role(&self, target: &str, verbs: &[&str]) -> Result<(), ControlError> {
+        let (client, name) = (
+            self.client.client(),
+            format!("system:engenho:volume-snapshots-{target}"),
+        );
+        if client
+            .revision_of(&format!("/registry/{RBAC}/clusterroles/{name}"))
+            .is_none()
+        {
+            let role = json!({
+                "apiVersion": format!("{RBAC}/v1"),
+                "kind": "ClusterRole",
+                "metadata": {"name": name, "labels": {format!("{RBAC}/aggregate-to-{target}"): "true"}},
+                "rules": [{"apiGroups": [GROUP], "resources": ["volumesnapshots"], "verbs": verbs}],
+            });
+            client.create(&format!("/apis/{RBAC}/v1/clusterroles"), &role).await?;
+        }
+        Ok(())
+    }
+}
+
+impl Controller for Defaults {
+    const NAME: &'static str = "snapshot-defaults";
+
+    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
+        let client = self.client.client();
+        // The roles also cover other drivers, so a cluster with its own snapshot setup gets them with its first Volume.
+        if self.context.deps.members.format_level() < FORMAT_LEVEL
+            || (external::has_crds(client) && client.stored(VOLUMES)?.is_empty())
+        {
+            return Ok(Requeue::After(POLL));
+        }
+        match self.create_class().await {
+            // The API server does not serve `v1` of the kind. The periodic resync tries again.
+            Err(error) if error.is_not_found() => return Ok(Requeue::OnChange),
+            created => created?,
+        }
+        self.create_role("view", &["get", "list", "watch"]).await?;
+        self.create_role("edit", &["create", "delete", "deletecollection", "patch", "update"])
+            .await?;
+        Ok(Requeue::Done)
+    }
+}

@@ -1,0 +1,47 @@
+//! Limits on new snapshots. A snapshot outlives its claim, so a quota on claims does not bound them.
+
+use engenho_controller_runtime::{Cache, Key};
+use engenho_volume_api::{NodeStorage, Volume};
+use engenho_volumes::storage::annotation;
+use k8s_openapi::api::core::v1::{Namespace, Node};
+use serde_json::Value;
+
+/// Namespace annotation that replaces [`NAMESPACE_SNAPSHOTS_MAX`].
+const LIMIT_ANNOTATION: &str = "storage.engenho.io/snapshots-max";
+const NAMESPACE_SNAPSHOTS_MAX: usize = 256;
+
+/// Checks that `volume` may get another snapshot. The count is taken from all `volumes`, which a tenant cannot edit.
+pub fn check(cache: &Cache, volume: &Volume, volumes: &[Value]) -> Result<(), String> {
+    if let Some(namespace) = volume.spec.claim.as_ref().map(|claim| claim.namespace.as_str()) {
+        let object = cache.get::<Namespace>(&Key::new("", namespace));
+        let limit = object
+            .as_ref()
+            .and_then(|object| annotation(&object.metadata, LIMIT_ANNOTATION));
+        let limit = limit
+            .map_or(Ok(NAMESPACE_SNAPSHOTS_MAX), str::parse)
+            .map_err(|_| format!("the annotation {LIMIT_ANNOTATION} of the namespace {namespace} is not a number"))?;
+        let own = volumes
+            .iter()
+            .filter(|volume| volume["spec"]["claim"]["namespace"] == namespace);
+        if own
+            .filter_map(|volume| volume["spec"]["snapshots"].as_object())
+            .flatten()
+            .count()
+            >= limit
+        {
+            return Err(format!(
+                "the namespace {namespace} has reached its limit of {limit} snapshots; delete one, or raise its annotation {LIMIT_ANNOTATION}"
+            ));
+        }
+    }
+    for node in volume.in_sync_nodes() {
+        let storage = cache
+            .get::<Node>(&Key::new("", node))
+            .and_then(|node| NodeStorage::of(&node));
+        // Images are sparse, so a copy may fit although the volume's size does not.
+        if storage.is_some_and(|storage| storage.free_bytes < volume.spec.size_bytes.min(storage.capacity_bytes / 10)) {
+            return Err(format!("the disk of the node {node} is nearly full; free some space"));
+        }
+    }
+    Ok(())
+}

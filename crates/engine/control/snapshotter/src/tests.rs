@@ -1,0 +1,391 @@
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use engenho_apiserver::extension::Extensions;
+use engenho_controller_runtime::testing::{Term, World};
+use engenho_volume_api::DRIVER;
+use serde_json::{Value, json};
+
+use crate::api::{API_VERSION, BEING_DELETED, CLAIM_FINALIZER, GROUP, IS_DEFAULT, text};
+
+const SNAPSHOTS: &str = "/apis/snapshot.storage.k8s.io/v1/namespaces/shop/volumesnapshots";
+const CONTENTS: &str = "/apis/snapshot.storage.k8s.io/v1/volumesnapshotcontents";
+const CLASSES: &str = "/apis/snapshot.storage.k8s.io/v1/volumesnapshotclasses";
+const CLAIMS: &str = "/api/v1/namespaces/shop/persistentvolumeclaims";
+const VOLUMES: &str = engenho_volume_api::PATH;
+
+/// The controllers, and the claim `data` with its Volume. Each write waits until the controllers are idle.
+struct Cluster {
+    world: World,
+    term: Term,
+}
+
+fn object(kind: &str, name: &str, spec: Value) -> Value {
+    json!({"apiVersion": API_VERSION, "kind": kind, "metadata": {"name": name}, "spec": spec})
+}
+
+fn claim_spec() -> Value {
+    json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}})
+}
+
+#[track_caller]
+fn assert_fails(object: &Value, part: &str) {
+    assert!(text(&object["status"]["error"]["message"]).contains(part), "{object}");
+    assert_eq!(object["status"]["readyToUse"], false);
+}
+
+impl Cluster {
+    async fn new() -> Self {
+        let kinds = vec![crate::KINDS, engenho_volume_api::KINDS];
+        let world = World::with_extensions(
+            Vec::new(),
+            Extensions {
+                kinds,
+                ..Extensions::default()
+            },
+        );
+        for name in ["default", "kube-system", "shop"] {
+            world
+                .create("/api/v1/namespaces", json!({"metadata": {"name": name}}))
+                .await;
+        }
+        let cluster = Self {
+            term: world.run(1, crate::add),
+            world,
+        };
+        let spec = json!({"sizeBytes": 1 << 30, "replicas": 1, "firstNode": "n1", "claim": {"namespace": "shop", "name": "data"}});
+        let mut volume = object("Volume", "data", spec);
+        volume["apiVersion"] = "storage.engenho.io/v1alpha1".into();
+        cluster.create(VOLUMES, volume).await;
+        cluster
+            .bound_claim("data", json!({"csi": {"driver": DRIVER, "volumeHandle": "data"}}))
+            .await;
+        cluster
+    }
+
+    async fn get(&self, path: &str, name: &str) -> Value {
+        self.world.get(&format!("{path}/{name}")).await.unwrap_or_default()
+    }
+
+    async fn send(&self, method: &str, path: &str, body: Value) {
+        let (code, response) = Box::pin(self.world.send(method, path, body)).await;
+        assert!(code < 300, "{response}");
+        self.world.settled(&self.term).await;
+    }
+
+    async fn create(&self, path: &str, object: Value) -> Value {
+        self.send("POST", path, object.clone()).await;
+        self.get(path, text(&object["metadata"]["name"])).await
+    }
+
+    async fn edit(&self, path: &str, name: &str, change: impl FnOnce(&mut Value)) {
+        let mut object = self.get(path, name).await;
+        change(&mut object);
+        self.send("PUT", &format!("{path}/{name}"), object).await;
+    }
+
+    async fn delete(&self, path: &str, name: &str) {
+        self.send("DELETE", &format!("{path}/{name}"), json!({})).await;
+    }
+
+    async fn bound_claim(&self, name: &str, mut volume: Value) {
+        volume["accessModes"] = json!(["ReadWriteOnce"]);
+        volume["capacity"] = json!({"storage": "1Gi"});
+        volume["claimRef"] = json!({"namespace": "shop", "name": name});
+        self.create(
+            "/api/v1/persistentvolumes",
+            json!({"metadata": {"name": name}, "spec": volume}),
+        )
+        .await;
+        let mut spec = claim_spec();
+        spec["volumeName"] = name.into();
+        self.create(CLAIMS, json!({"metadata": {"name": name}, "spec": spec}))
+            .await;
+        self.edit(CLAIMS, &format!("{name}/status"), |claim| {
+            claim["status"]["phase"] = "Bound".into()
+        })
+        .await;
+    }
+
+    async fn snapshot(&self, name: &str, claim: &str) -> Value {
+        self.create(
+            SNAPSHOTS,
+            object(
+                "VolumeSnapshot",
+                name,
+                json!({"source": {"persistentVolumeClaimName": claim}}),
+            ),
+        )
+        .await
+    }
+
+    async fn requests(&self) -> Vec<String> {
+        let volume = self.get(VOLUMES, "data").await;
+        volume["spec"]["snapshots"]
+            .as_object()
+            .into_iter()
+            .flatten()
+            .map(|(id, _)| id.clone())
+            .collect()
+    }
+
+    /// Records the requested snapshots as finished, as the volume controller does.
+    async fn finish(&self) {
+        let ready = json!({"state": "Ready", "sizeBytes": 1 << 30, "holders": ["n1"]});
+        let snapshots: Value = self
+            .requests()
+            .await
+            .into_iter()
+            .map(|id| (id, ready.clone()))
+            .collect();
+        self.edit(VOLUMES, "data", |volume| {
+            volume["spec"]["record"] = json!({"phase": "Active", "snapshots": snapshots})
+        })
+        .await;
+    }
+
+    /// Takes a snapshot of `data`, and returns the name of its content.
+    async fn ready_snapshot(&self, name: &str) -> String {
+        let snapshot = self.snapshot(name, "data").await;
+        self.finish().await;
+        text(&snapshot["status"]["boundVolumeSnapshotContentName"]).to_owned()
+    }
+
+    async fn pass_time(&self) {
+        self.world.clock.0.fetch_add(200_000, Ordering::SeqCst);
+        tokio::time::sleep(Duration::from_secs(200)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn snapshot_protects_its_claim_until_ready_and_is_deleted_with_its_data() {
+    let cluster = Cluster::new().await;
+    let is_protected = async || {
+        cluster.get(CLAIMS, "data").await["metadata"]["finalizers"]
+            .to_string()
+            .contains(CLAIM_FINALIZER)
+    };
+    let pending = cluster.snapshot("s", "data").await;
+    let content = format!("snapcontent-{}", text(&pending["metadata"]["uid"]));
+    assert_eq!(pending["spec"]["volumeSnapshotClassName"], "engenho");
+    assert_eq!(
+        pending["status"],
+        json!({"boundVolumeSnapshotContentName": content, "readyToUse": false})
+    );
+    assert!(is_protected().await);
+    cluster.finish().await;
+    let status = &cluster.get(SNAPSHOTS, "s").await["status"];
+    assert!(
+        status["readyToUse"] == true && status["restoreSize"] == "1Gi",
+        "{status}"
+    );
+    assert!(!is_protected().await);
+    let revision = cluster.world.settled(&cluster.term).await;
+    cluster.pass_time().await;
+    assert_eq!(cluster.world.settled(&cluster.term).await, revision);
+    cluster.delete(SNAPSHOTS, "s").await;
+    assert!(cluster.get(SNAPSHOTS, "s").await.is_null() && cluster.get(CONTENTS, &content).await.is_null());
+    assert!(cluster.requests().await.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn retained_snapshot_binds_only_to_the_snapshot_that_its_new_content_names() {
+    let cluster = Cluster::new().await;
+    let content = cluster.ready_snapshot("s").await;
+    cluster
+        .edit(CONTENTS, &content, |content| {
+            content["spec"]["deletionPolicy"] = "Retain".into()
+        })
+        .await;
+    cluster.delete(SNAPSHOTS, "s").await;
+    let handle = cluster.get(CONTENTS, &content).await["status"]["snapshotHandle"].take();
+    cluster.delete(CONTENTS, &content).await;
+    assert!(cluster.get(SNAPSHOTS, "s").await.is_null() && cluster.get(CONTENTS, &content).await.is_null());
+    let spec = json!({
+        "driver": "engenho.io/volume", "deletionPolicy": "Delete", "source": {"snapshotHandle": handle},
+        "volumeSnapshotRef": {"namespace": "shop", "name": "right"},
+    });
+    cluster
+        .create(CONTENTS, object("VolumeSnapshotContent", "c", spec))
+        .await;
+    let named = |name| {
+        object(
+            "VolumeSnapshot",
+            name,
+            json!({"source": {"volumeSnapshotContentName": "c"}}),
+        )
+    };
+    assert_fails(&cluster.create(SNAPSHOTS, named("wrong")).await, "belongs to another");
+    cluster.delete(SNAPSHOTS, "wrong").await;
+    assert_eq!(
+        cluster.create(SNAPSHOTS, named("right")).await["status"]["readyToUse"],
+        true
+    );
+    cluster.delete(SNAPSHOTS, "right").await;
+    assert!(cluster.requests().await.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn data_stays_while_a_snapshot_or_a_restore_needs_it() {
+    let cluster = Cluster::new().await;
+    let content = cluster.ready_snapshot("s").await;
+    let mut spec = claim_spec();
+    spec["dataSource"] = json!({"apiGroup": GROUP, "kind": "VolumeSnapshot", "name": "s"});
+    cluster
+        .create(CLAIMS, json!({"metadata": {"name": "copy"}, "spec": spec}))
+        .await;
+    cluster.delete(CONTENTS, &content).await;
+    cluster.delete(SNAPSHOTS, "s").await;
+    assert_eq!(cluster.requests().await.len(), 1);
+    cluster
+        .edit(CLAIMS, "copy/status", |claim| claim["status"]["phase"] = "Bound".into())
+        .await;
+    assert!(cluster.requests().await.is_empty() && cluster.get(SNAPSHOTS, "s").await.is_null());
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_snapshot_is_reported_and_never_taken_again() {
+    let cluster = Cluster::new().await;
+    cluster.ready_snapshot("s").await;
+    cluster
+        .edit(VOLUMES, "data", |volume| volume["spec"]["snapshots"] = json!({}))
+        .await;
+    cluster.finish().await;
+    assert_fails(&cluster.get(SNAPSHOTS, "s").await, "does not exist");
+    assert!(cluster.requests().await.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn unusable_source_is_explained_and_other_drivers_are_left_alone() {
+    let cluster = Cluster::new().await;
+    assert_fails(&cluster.snapshot("s", "plain").await, "does not exist");
+    cluster
+        .bound_claim("plain", json!({"hostPath": {"path": "/data"}}))
+        .await;
+    assert_fails(&cluster.get(SNAPSHOTS, "s").await, "sized or replicated");
+    assert!(
+        cluster
+            .get("/api/v1/namespaces/shop", "events")
+            .await
+            .to_string()
+            .contains("SnapshotContentCreationFailed")
+    );
+    cluster
+        .bound_claim(
+            "other",
+            json!({"csi": {"driver": "example.org", "volumeHandle": "data"}}),
+        )
+        .await;
+    let mut other = cluster.snapshot("other", "other").await;
+    assert!(other["status"].is_null() && other["metadata"]["finalizers"].is_null());
+    other["spec"]["source"]["persistentVolumeClaimName"] = "data".into();
+    assert_eq!(
+        cluster.world.send("PUT", &format!("{SNAPSHOTS}/other"), other).await.0,
+        422
+    );
+    assert_eq!(
+        cluster
+            .world
+            .send(
+                "POST",
+                SNAPSHOTS,
+                object("VolumeSnapshot", "none", json!({"source": {}}))
+            )
+            .await
+            .0,
+        422
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn users_default_class_wins_and_two_are_an_error() {
+    let cluster = Cluster::new().await;
+    let class = |name| {
+        json!({
+            "apiVersion": API_VERSION, "kind": "VolumeSnapshotClass", "driver": DRIVER, "deletionPolicy": "Retain",
+            "metadata": {"name": name, "annotations": {IS_DEFAULT: "true"}},
+        })
+    };
+    cluster.create(CLASSES, class("a")).await;
+    assert_eq!(
+        cluster.snapshot("s", "data").await["spec"]["volumeSnapshotClassName"],
+        "a"
+    );
+    cluster.create(CLASSES, class("b")).await;
+    assert_fails(&cluster.snapshot("t", "data").await, "2 default");
+}
+
+#[tokio::test(start_paused = true)]
+async fn snapshot_over_the_namespace_limit_waits_for_a_deletion() {
+    let cluster = Cluster::new().await;
+    let limit = json!({"storage.engenho.io/snapshots-max": "1"});
+    cluster
+        .edit("/api/v1/namespaces", "shop", |namespace| {
+            namespace["metadata"]["annotations"] = limit
+        })
+        .await;
+    cluster.ready_snapshot("s").await;
+    assert_fails(&cluster.snapshot("t", "data").await, "limit of 1");
+    cluster.delete(SNAPSHOTS, "s").await;
+    cluster.finish().await;
+    let status = &cluster.get(SNAPSHOTS, "t").await["status"];
+    assert!(status["readyToUse"] == true && status["error"].is_null(), "{status}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_sidecar_acts_while_an_administrators_controller_runs() {
+    let cluster = Cluster::new().await;
+    let lease = json!({"metadata": {"name": "snapshot-controller-leader"}, "spec": {"renewTime": "2023-11-14T22:13:20.000000Z"}});
+    cluster
+        .create("/apis/coordination.k8s.io/v1/namespaces/shop/leases", lease.clone())
+        .await;
+    let content = cluster.ready_snapshot("s").await;
+    cluster
+        .create("/apis/coordination.k8s.io/v1/namespaces/kube-system/leases", lease)
+        .await;
+    assert!(cluster.snapshot("t", "data").await["status"].is_null());
+    cluster.delete(SNAPSHOTS, "s").await;
+    assert_eq!(cluster.requests().await.len(), 1);
+    cluster
+        .edit(CONTENTS, &content, |content| {
+            content["metadata"]["annotations"] = json!({BEING_DELETED: "yes"})
+        })
+        .await;
+    cluster.delete(CONTENTS, &content).await;
+    assert!(cluster.requests().await.is_empty() && cluster.get(SNAPSHOTS, "s").await.is_object());
+    cluster.pass_time().await;
+    assert!(cluster.requests().await.len() == 1 && cluster.get(SNAPSHOTS, "s").await.is_null());
+}
+
+#[tokio::test(start_paused = true)]
+async fn users_crd_replaces_the_bundled_kind_and_keeps_its_objects() {
+    let cluster = Cluster::new().await;
+    let (crds, name) = (
+        "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
+        format!("volumesnapshotclasses.{GROUP}"),
+    );
+    let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+    let crd = json!({
+        "metadata": {"name": name, "annotations": {"api-approved.kubernetes.io": "unapproved"}},
+        "spec": {
+            "group": GROUP, "scope": "Cluster", "names": {"kind": "VolumeSnapshotClass", "plural": "volumesnapshotclasses"},
+            "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}],
+        },
+    });
+    cluster.create(crds, crd).await;
+    assert_eq!(cluster.get(CLASSES, "engenho").await["driver"], DRIVER);
+    cluster
+        .edit(crds, &format!("{name}/status"), |crd| {
+            crd["status"]["acceptedNames"] = crd["spec"]["names"].clone();
+            crd["status"]["conditions"] = json!([{"type": "Established", "status": "True"}]);
+        })
+        .await;
+    cluster
+        .edit(CLASSES, "engenho", |class| class["newer"] = true.into())
+        .await;
+    assert_eq!(cluster.get(CLASSES, "engenho").await["newer"], true);
+    assert_eq!(
+        cluster.snapshot("s", "data").await["spec"]["volumeSnapshotClassName"],
+        "engenho"
+    );
+}
