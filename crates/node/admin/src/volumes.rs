@@ -25,7 +25,7 @@ pub struct VolumeBackup {
     pub last: Option<LastBackup>,
     /// The reason why the latest attempt failed, if it did.
     pub error: Option<String>,
-    /// True if the schedule skips the volume, because it has opted out or is not bound.
+    /// True if the schedule skips the volume, because it has opted out, is not bound or is backed up by another node.
     pub excluded: bool,
 }
 

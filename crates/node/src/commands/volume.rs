@@ -26,7 +26,7 @@ pub fn volume(command: VolumeCommand, data_dir: &Path, target: &Target) -> Resul
     let volumes = || inventory.list(&[DEFAULT_ROOT.into()]);
     match command {
         VolumeCommand::List(output) => list(&volumes(), data_dir, output.output),
-        VolumeCommand::Backup(args) => volume_backup::backup(&args, data_dir, &inventory),
+        VolumeCommand::Backup(args) => volume_backup::backup(&args, data_dir),
         VolumeCommand::Backups(args) => volume_backup::backups(&args),
         VolumeCommand::Restore(args) => volume_backup::restore(&args, data_dir, target, inventory.clone()),
         VolumeCommand::Forget(args) => volume_backup::forget(&args),

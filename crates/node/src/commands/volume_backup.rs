@@ -8,7 +8,7 @@ use anyhow::Context;
 use engenho_admin::remote::KubeContext;
 use engenho_admin::volumes::VolumeBackup;
 use engenho_admin::{Client, Target};
-use engenho_engine::volumes::local_path::{Inventory, VolumeState};
+use engenho_engine::volumes::local_path::Inventory;
 use engenho_volume_backup::ClaimName;
 use engenho_volume_backup::catalog::{self, Backup};
 use engenho_volume_backup::restore::Recovery;
@@ -20,22 +20,9 @@ use super::{block_on, confirm, now_ms, print_json};
 use crate::cli::{Output, VolumeBackupArgs, VolumeBackupsArgs, VolumeForgetArgs, VolumeRestoreArgs};
 use crate::output::{CommandError, bytes, clean, duration, plural, print, rfc3339, table};
 
-pub(super) fn backup(args: &VolumeBackupArgs, data_dir: &Path, inventory: &Inventory) -> Result<(), CommandError> {
+pub(super) fn backup(args: &VolumeBackupArgs, data_dir: &Path) -> Result<(), CommandError> {
     let config = args.repository.config()?;
-    let volumes = inventory
-        .list(&[])
-        .into_iter()
-        .filter(|volume| volume.state != VolumeState::Orphaned);
-    let mut claims: BTreeSet<ClaimName> = volumes.filter_map(|volume| volume.claim?.parse().ok()).collect();
-    if let Some(claim) = &args.claim {
-        claims.retain(|found| found == claim);
-        if claims.is_empty() {
-            return Err(CommandError::failed(
-                format!("this machine has no local-path volume of the claim {claim}"),
-                "run the command on the node of the claim's pods; `engenho volume list` shows a node's claims",
-            ));
-        }
-    }
+    let claims = transfer::claims(data_dir, args.claim.clone())?;
     let transfer = Transfer::open(data_dir, &config)?;
     let (mut saved, mut failures) = (Vec::new(), Vec::new());
     for claim in claims {
@@ -104,12 +91,12 @@ pub(super) fn restore(
             .context("this member has not joined a cluster")?
             .name;
         let cluster = status.cluster_id.to_string();
-        let recovery = Recovery::new(&kubeconfig(target)?, node, inventory, Arc::clone(&repository)).await?;
+        let recovery = Recovery::new(&kubeconfig(target)?, node, data_dir, inventory, Arc::clone(&repository)).await?;
         let (mut restored, mut failures) = (Vec::new(), Vec::new());
-        for (claim, backup) in select(args, &recovery, &backups, &cluster).await? {
+        for (claim, backup) in select(args, &recovery, &backups, &cluster, &mut failures).await? {
             match Box::pin(recovery.restore(&claim, &backup, args.yes && args.claim.is_some())).await {
-                Ok(path) if args.output.output == Output::Json => {
-                    restored.push(json!({"claim": claim, "backup": backup, "path": path.to_string_lossy()}));
+                Ok(volume) if args.output.output == Output::Json => {
+                    restored.push(json!({"claim": claim, "backup": backup, "volume": volume}));
                 }
                 Ok(_) => print(&format!(
                     "restored {claim} from backup {:.8} of {} ({})",
@@ -127,12 +114,13 @@ pub(super) fn restore(
     }))
 }
 
-/// Returns the claims to restore, each with its backup.
+/// Returns the claims to restore, each with its backup. Lost ones that cannot be restored go to `failures`.
 async fn select(
     args: &VolumeRestoreArgs,
     recovery: &Recovery,
     backups: &[Backup],
     cluster: &str,
+    failures: &mut Vec<(ClaimName, anyhow::Error)>,
 ) -> anyhow::Result<Vec<(ClaimName, Backup)>> {
     if let Some(claim) = &args.claim {
         let backup = catalog::choose(
@@ -143,12 +131,11 @@ async fn select(
         )?;
         return Ok(vec![(claim.clone(), backup.clone())]);
     }
-    let mut lost = Box::pin(recovery.lost_claims(backups, cluster)).await?;
+    let lost = Box::pin(recovery.lost_claims(backups, cluster, args.from_node.as_deref())).await?;
     for (claim, reason) in &lost.skipped {
         note(&format!("skipping {claim}: {}", clean(reason)));
     }
-    lost.backups
-        .retain(|backup| args.from_node.as_ref().is_none_or(|node| *node == backup.source.node));
+    failures.extend(lost.failed);
     note(&format!("restoring {}", plural(lost.backups.len(), "claim")));
     Ok(lost
         .backups

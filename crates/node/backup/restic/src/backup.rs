@@ -39,8 +39,19 @@ pub struct Backup {
 impl Repository {
     /// Backs up `directory`, without following links or entering mounts. Fails if any file cannot be read.
     pub fn backup(&self, directory: &Path, request: &BackupRequest) -> Result<Backup> {
-        if request
-            .path
+        let root = pin_directory(directory).map_err(|error| Error::file("back up", directory, error))?;
+        self.archive(Arc::new(root), &request.path, request)
+    }
+
+    /// Backs up a directory that holds nothing but `file`, under `name`.
+    pub fn backup_file(&self, file: &Path, name: &str, request: &BackupRequest) -> Result<Backup> {
+        let root = File::open(file).map_err(|error| Error::file("back up", file, error))?;
+        self.archive(Arc::new(root), &format!("{}/{name}", request.path), request)
+    }
+
+    /// Backs up `root`, which has `path` in the snapshot.
+    fn archive(&self, root: Arc<File>, path: &str, request: &BackupRequest) -> Result<Backup> {
+        if path
             .strip_prefix('/')
             .is_none_or(|path| path.split('/').any(|name| matches!(name, "" | "." | "..")))
         {
@@ -52,10 +63,9 @@ impl Repository {
             return Err(Error::InvalidInput("the tags of a backup must not contain commas"));
         }
         let lock = self.lock(Access::Shared)?;
-        let root = Arc::new(pin_directory(directory).map_err(|error| Error::file("back up", directory, error))?);
         // In one run, rustic_core may store only one of a tree and a file with the same bytes. A second run adds the other.
         for parent in [request.parent.clone(), None] {
-            if let Some(backup) = self.try_backup(&lock, &root, request, parent)? {
+            if let Some(backup) = self.try_backup(&lock, &root, Path::new(path), request, parent)? {
                 return Ok(backup);
             }
         }
@@ -67,6 +77,7 @@ impl Repository {
         &self,
         lock: &Lock,
         root: &Arc<File>,
+        path: &Path,
         request: &BackupRequest,
         parent: Option<String>,
     ) -> Result<Option<Backup>> {
@@ -83,7 +94,6 @@ impl Repository {
             .force(parent.is_none())
             .parents(Vec::<String>::from_iter(parent));
         let options = BackupOptions::default().no_scan(true).parent_opts(parents);
-        let path = Path::new(&request.path);
         let (snapshot, content, report) = self.operate(Some(lock), |opened, backend| {
             let report = Arc::new(Report {
                 failure: backend.failure.clone(),
@@ -97,7 +107,7 @@ impl Repository {
             let snapshot =
                 opened
                     .to_indexed_ids()?
-                    .archive(&options, &source, snapshot, std::slice::from_ref(&source.path))?;
+                    .archive(&options, &source, snapshot, &[request.path.as_str().into()])?;
             Ok((snapshot, backend.withheld(FileType::Snapshot)?, source.report))
         })?;
         if root.metadata().is_ok_and(|status| status.nlink() == 0) {
@@ -106,7 +116,7 @@ impl Repository {
         let stored = self.operate(Some(lock), |opened, _| {
             self.count_stored(&opened.to_indexed()?, snapshot.tree)
         })?;
-        let ancestors = request.path.matches('/').count() as u64 - 1;
+        let ancestors = path.components().count() as u64 - 2;
         if stored != Some(ancestors + report.entries.load(Ordering::Relaxed)) {
             return Ok(None);
         }

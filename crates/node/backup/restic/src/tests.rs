@@ -166,6 +166,20 @@ fn incremental_backup_is_restored_identically_after_a_prune() {
 }
 
 #[test]
+fn single_file_is_restored_under_its_given_name() {
+    let fixture = Fixture::new();
+    let (file, target) = (fixture.volume.join("file"), TempDir::new().unwrap());
+    fs::write(&file, "blocks").unwrap();
+    let request = BackupRequest {
+        path: "/shop/data".to_owned(),
+        ..BackupRequest::default()
+    };
+    let backup = fixture.repository.backup_file(&file, "image", &request).unwrap();
+    fixture.repository.restore(&backup.snapshot.id, target.path()).unwrap();
+    assert_same(&file, &target.path().join("image"));
+}
+
+#[test]
 fn file_with_the_text_of_a_tree_survives_prunes() {
     let fixture = Fixture::new();
     fs::write(fixture.volume.join("graph.json"), "{\"nodes\":[]}\n").unwrap();

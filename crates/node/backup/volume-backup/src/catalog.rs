@@ -6,8 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ClaimName, Keep, unix_ms};
 
-/// The content of a backup that is a volume's directory tree. Backups of other content are ignored.
-const CONTENT: &str = "files";
+/// The content of a backup that is a volume's directory tree. Backups of unknown content are ignored.
+const FILES: &str = "files";
+/// The content of a backup that is a raw block volume, in the file [`BLOCK_FILE`].
+const BLOCK: &str = "block";
+pub(crate) const BLOCK_FILE: &str = "volume.img";
 
 /// The volume that a backup was made of.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,7 +24,7 @@ pub struct Source {
     pub claim_uid: String,
     /// Name of the PersistentVolume.
     pub volume: String,
-    /// Changes when the volume's directory is replaced, such as by a restore or by an empty one.
+    /// Changes when the volume's directory or image is replaced, such as by a restore or by an empty one.
     pub generation: String,
     /// The node that held the volume.
     pub node: String,
@@ -31,12 +34,14 @@ pub struct Source {
     pub capacity: String,
     /// The volume's first access mode.
     pub access_mode: String,
+    /// True for a raw block volume.
+    pub block: bool,
 }
 
 impl Source {
     pub(crate) fn tags(&self, is_scheduled: bool) -> Vec<String> {
         vec![
-            format!("engenho={CONTENT}"),
+            format!("engenho={}", if self.block { BLOCK } else { FILES }),
             format!("cluster={}", self.cluster),
             format!("claim={}", self.claim),
             format!("claim-uid={}", self.claim_uid),
@@ -83,7 +88,7 @@ impl Backup {
                 .find_map(|tag| tag.strip_prefix(key)?.strip_prefix('='));
             value.map(str::to_owned)
         };
-        tag("engenho").filter(|content| content == CONTENT)?;
+        let content = tag("engenho").filter(|content| content == FILES || content == BLOCK)?;
         Some(Self {
             id: snapshot.id.clone(),
             time_ms: unix_ms(snapshot.time),
@@ -97,6 +102,7 @@ impl Backup {
                 storage_class: tag("storage-class")?,
                 capacity: tag("capacity")?,
                 access_mode: tag("access-mode")?,
+                block: content == BLOCK,
             },
             scheduled: tag("scheduled").as_deref() == Some("true"),
             bytes: snapshot.size_bytes,
@@ -197,6 +203,7 @@ pub(crate) mod tests {
             storage_class: "local-path".into(),
             capacity: "1Gi".into(),
             access_mode: "ReadWriteOnce".into(),
+            block: false,
         }
     }
 

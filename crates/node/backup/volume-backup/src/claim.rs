@@ -18,12 +18,16 @@ fn is_label(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(is_allowed) && !text.starts_with('-') && !text.ends_with('-')
 }
 
+pub(crate) fn is_subdomain(text: &str) -> bool {
+    text.len() <= 253 && text.split('.').all(is_label)
+}
+
 impl FromStr for ClaimName {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (namespace, name) = text.split_once('/').unwrap_or_default();
-        match namespace.len() <= 63 && is_label(namespace) && name.len() <= 253 && name.split('.').all(is_label) {
+        match namespace.len() <= 63 && is_label(namespace) && is_subdomain(name) {
             true => Ok(Self {
                 namespace: namespace.to_owned(),
                 name: name.to_owned(),

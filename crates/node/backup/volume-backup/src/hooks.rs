@@ -58,7 +58,7 @@ impl Hooks {
     }
 }
 
-fn uses(pod: &Pod, claim: &str) -> bool {
+pub(crate) fn uses(pod: &Pod, claim: &str) -> bool {
     let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     volumes.any(|volume| match &volume.persistent_volume_claim {
         Some(source) => source.claim_name == claim,

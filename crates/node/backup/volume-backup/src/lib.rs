@@ -1,7 +1,7 @@
 //! Backup and restore of PersistentVolumeClaims, in restic repositories.
 //!
 //! The member never transfers data. A command, or a [`job`] of the schedule, opens a session with the member's
-//! [`VolumeBackups`], which runs the pods' hooks, names the directory to read, and records the result.
+//! [`VolumeBackups`], which runs the pods' hooks, names the directory or snapshot to read, and records the result.
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 mod api;
@@ -10,6 +10,7 @@ mod claim;
 mod config;
 mod hooks;
 pub mod job;
+mod mount;
 mod protocol;
 pub mod restore;
 mod service;

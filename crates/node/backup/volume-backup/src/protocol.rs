@@ -1,6 +1,6 @@
 //! Messages of a backup session, as lines of JSON on a Unix socket of the member.
 //!
-//! The client sends [`Begin`], receives a [`Grant`], sends an [`Outcome`] and receives a [`Verdict`]. The member's
+//! The client sends a [`Request`], receives a [`Grant`], sends an [`Outcome`] and receives a [`Verdict`]. The member's
 //! messages are each wrapped in a `Result`. A session lasts no longer than its connection, so the post hooks also run
 //! when the client is killed.
 
@@ -22,18 +22,33 @@ pub(crate) const LINE_BYTES_MAX: u64 = 1 << 20;
 /// Time that a session waits for another one in the same namespace.
 pub(crate) const QUEUE_DEADLINE: Duration = Duration::from_secs(3600);
 
+/// The client's first message.
 #[derive(Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct Begin {
-    pub claim: ClaimName,
-    pub is_scheduled: bool,
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub(crate) enum Request {
+    /// Asks for the claims that this node backs up, or whether this is one. The reply ends the session.
+    List(Option<ClaimName>),
+    Begin {
+        claim: ClaimName,
+        is_scheduled: bool,
+    },
 }
 
-/// The pre hooks have run, and `directory` may be read.
+/// The pre hooks have run, and `data` may be read.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Grant {
     pub source: Source,
-    pub directory: PathBuf,
+    pub data: Data,
+}
+
+/// The data of a volume.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub(crate) enum Data {
+    /// A directory that pods may be writing to.
+    Directory(PathBuf),
+    /// A temporary snapshot. That of a raw block volume has no `fs_type`.
+    Image { path: PathBuf, fs_type: Option<String> },
 }
 
 /// The result of the transfer.
@@ -44,7 +59,7 @@ pub(crate) type Outcome = Result<LastBackup, String>;
 pub(crate) struct Verdict {
     /// Failures of hooks with `on-error: Continue`.
     pub warnings: Vec<String>,
-    /// The failure of another post hook.
+    /// The failure of another hook.
     pub error: Option<String>,
 }
 

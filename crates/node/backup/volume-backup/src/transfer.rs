@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use engenho_admin::ShortPath;
@@ -12,9 +12,13 @@ use engenho_restic::{BackupRequest, Repository};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::catalog::{self, Backup};
-use crate::protocol::{self, Begin, Grant, LINE_BYTES_MAX, Outcome, QUEUE_DEADLINE, SOCKET_NAME, Verdict};
+use crate::catalog::{self, BLOCK_FILE, Backup};
+use crate::mount::MountedImage;
+use crate::protocol::{self, Data, Grant, LINE_BYTES_MAX, Outcome, Request, SOCKET_NAME, Verdict};
 use crate::{ClaimName, RepositoryConfig};
+
+/// Guards against a member that hangs. Its own limits, for the queue, the hooks and a snapshot, are shorter.
+const REPLY_DEADLINE: Duration = Duration::from_secs(24 * 3600);
 
 /// A backup that is in the repository.
 pub struct Completed {
@@ -50,7 +54,7 @@ impl<'a> Transfer<'a> {
         let mut member = connect(self.data_dir)?;
         let grant: Grant = exchange(
             &mut member,
-            &Begin {
+            &Request::Begin {
                 claim: claim.clone(),
                 is_scheduled,
             },
@@ -86,26 +90,47 @@ impl<'a> Transfer<'a> {
     }
 
     fn copy(&self, grant: &Grant, earlier: &[Backup], is_scheduled: bool) -> Result<(Backup, Vec<String>)> {
-        let Grant { source, directory } = grant;
-        if let (Ok(repository), Ok(volume)) = (std::fs::canonicalize(&self.config.location), directory.canonicalize()) {
-            ensure!(
-                !repository.starts_with(volume),
-                "the repository is inside the volume: choose another directory"
-            );
-        }
-        let parent = earlier.iter().rfind(|backup| backup.source.is_same_series(source));
-        let request = BackupRequest {
+        let Grant { source, data } = grant;
+        let mut request = BackupRequest {
             host: source.node.clone(),
             path: format!("/{}", source.claim),
             tags: source.tags(is_scheduled),
-            parent: parent.map(|backup| backup.id.clone()),
+            // In a snapshot, a file can have the times of a write whose data it lacks, so times prove nothing.
+            parent: None,
         };
-        let saved = self.repository.backup(directory, &request)?;
+        let saved = match data {
+            Data::Directory(directory) => {
+                if let (Ok(repository), Ok(volume)) =
+                    (std::fs::canonicalize(&self.config.location), directory.canonicalize())
+                {
+                    ensure!(
+                        !repository.starts_with(volume),
+                        "the repository is inside the volume: choose another directory"
+                    );
+                }
+                let parent = earlier.iter().rfind(|backup| backup.source.is_same_series(source));
+                request.parent = parent.map(|backup| backup.id.clone());
+                self.repository.backup(directory, &request)?
+            }
+            Data::Image { path, fs_type: None } => self.repository.backup_file(path, BLOCK_FILE, &request)?,
+            Data::Image {
+                path,
+                fs_type: Some(fs_type),
+            } => {
+                let mounted = MountedImage::new(path, fs_type, &["ro"])?;
+                self.repository.backup(&mounted.root(), &request)?
+            }
+        };
         Ok((
             Backup::of(&saved.snapshot).context("the new backup lacks its tags")?,
             saved.warnings,
         ))
     }
+}
+
+/// Returns the bound claims that the member in `data_dir` backs up. With `only`, fails unless that is one.
+pub fn claims(data_dir: &Path, only: Option<ClaimName>) -> Result<Vec<ClaimName>> {
+    exchange(&mut connect(data_dir)?, &Request::List(only))
 }
 
 /// Frees the space of deleted backups. Returns false if the repository is in use.
@@ -125,8 +150,7 @@ fn connect(data_dir: &Path) -> Result<BufReader<UnixStream>> {
             data_dir.display()
         )
     })?;
-    // The member's own limits, for the queue and the hooks, are shorter.
-    stream.set_read_timeout(Some(QUEUE_DEADLINE * 3))?;
+    stream.set_read_timeout(Some(REPLY_DEADLINE))?;
     Ok(BufReader::new(stream))
 }
 

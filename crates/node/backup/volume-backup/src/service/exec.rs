@@ -42,6 +42,21 @@ pub(super) struct HookFailure {
     is_transient: bool,
 }
 
+impl HookFailure {
+    /// Returns the failure of a hook whose pod runs on a node that cannot back the volume up.
+    pub fn remote(hook: Hook, node: &str) -> Self {
+        let message = format!(
+            "the backup ran without a hook of pod {}, whose node {node} has no replica in sync",
+            hook.pod
+        );
+        Self {
+            hook,
+            message,
+            is_transient: false,
+        }
+    }
+}
+
 impl Service {
     /// Runs hooks concurrently, and returns the failures.
     pub(super) async fn run_hooks(&self, phase: &str, namespace: &str, hooks: Vec<Hook>) -> Vec<HookFailure> {
@@ -59,7 +74,7 @@ impl Service {
             .is_err_and(|error| !matches!(error, RuntimeError::Timeout(_) | RuntimeError::Unavailable(_)))
         {
             // The container may have restarted.
-            let pods = self.pods(namespace).await.unwrap_or_default();
+            let pods = self.pods(namespace, &self.node.name).await.unwrap_or_default();
             let pod = pods.iter().find(|pod| pod.metadata.uid.as_ref() == Some(&hook.pod_uid));
             let id = pod.and_then(|pod| hooks::container_id(pod, &hook.container));
             if id != hook.container_id {

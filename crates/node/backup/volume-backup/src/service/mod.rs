@@ -3,6 +3,7 @@
 mod exec;
 mod schedule;
 mod session;
+mod snapshot;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -123,6 +124,9 @@ impl Service {
 
     fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
+            for handle in self.with_state(|state| state.snapshots.clone()) {
+                self.stop.run_until_cancelled(self.drop_snapshot(&handle)).await;
+            }
             let loops = join3(
                 Box::pin(self.run_schedule()),
                 Box::pin(self.publish()),

@@ -39,18 +39,18 @@ impl Service {
         if interval.is_none() && self.with_state(|state| state.volumes.is_empty()) {
             return self.changed.notify_one();
         }
-        let Ok(volumes) = self.local_volumes().await else {
+        let Ok(volumes) = self.held().await else {
             return;
         };
         self.update(|state| {
             state
                 .volumes
-                .retain(|name, _| volumes.iter().any(|volume| volume.name == *name));
-            for volume in &volumes {
-                if let Some(claim) = &volume.claim
-                    && (interval.is_some() || state.volumes.contains_key(&volume.name))
-                {
-                    let record = &mut state.entry(&self.node.name, &volume.name, claim, now_ms()).record;
+                .retain(|name, _| volumes.iter().any(|held| held.volume == *name));
+            for held in &volumes {
+                if (interval.is_some() && self.backs_up(held)) || state.volumes.contains_key(&held.volume) {
+                    let record = &mut state
+                        .entry(&self.node.name, &held.volume, &held.claim.to_string(), now_ms())
+                        .record;
                     record.interval_seconds = interval.filter(|_| !record.excluded).unwrap_or_default().as_secs();
                 }
             }
@@ -72,8 +72,8 @@ impl Service {
     /// Returns whether a backup was saved, or `None` if the volume is excluded.
     async fn back_up(&self, schedule: &Schedule, record: &VolumeBackup) -> Option<bool> {
         let claim: ClaimName = record.claim.parse().ok()?;
-        let source = match self.bound(&record.volume, &claim).await {
-            Ok(Some(bound)) if !bound.opts_out => {
+        let source = match self.find(&claim).await {
+            Ok(Some((held, bound))) if held.volume == record.volume && self.backs_up(&held) && !bound.opts_out => {
                 let opts_out = self.claim_opts_out(&claim).await.unwrap_or(record.excluded);
                 (!opts_out).then_some(bound.source)
             }

@@ -1,5 +1,6 @@
 //! The server of backup sessions: pre hooks, the client's transfer, post hooks, and the record of the result.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,9 +14,12 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
 use super::exec::HookFailure;
+use super::volumes::{Held, Storage};
 use super::{PERIOD, Service};
+use crate::ClaimName;
+use crate::catalog::Source;
 use crate::hooks::Hooks;
-use crate::protocol::{self, Begin, Grant, LINE_BYTES_MAX, Outcome, QUEUE_DEADLINE, SOCKET_NAME, Verdict};
+use crate::protocol::{self, Data, Grant, LINE_BYTES_MAX, Outcome, QUEUE_DEADLINE, Request, SOCKET_NAME, Verdict};
 
 const SESSIONS_MAX: usize = 64;
 const BEGIN_DEADLINE: Duration = Duration::from_secs(30);
@@ -30,13 +34,17 @@ pub(super) async fn receive<T: DeserializeOwned>(connection: &mut Connection) ->
     protocol::decode(&line)
 }
 
+fn reply(result: Result<impl serde::Serialize>) -> Result<Vec<u8>> {
+    protocol::encode(&result.map_err(|error| format!("{error:#}")))
+}
+
 fn is_trusted(stream: &UnixStream) -> bool {
     let own = rustix::process::geteuid().as_raw();
     stream.peer_cred().is_ok_and(|peer| [0, own].contains(&peer.uid()))
 }
 
-async fn generation(grant: &Grant) -> Result<String> {
-    let directory = grant.directory.clone();
+async fn generation(directory: &Path) -> Result<String> {
+    let directory = directory.to_owned();
     spawn_blocking(move || protocol::generation(&directory)).await?
 }
 
@@ -68,31 +76,41 @@ impl Service {
 
     pub(super) async fn serve(self: Arc<Self>, stream: UnixStream) {
         let mut connection = BufReader::new(stream);
-        let verdict = Box::pin(self.session(&mut connection))
-            .await
-            .map_err(|error| format!("{error:#}"));
-        if let Ok(line) = protocol::encode(&verdict) {
+        let line = match timeout(BEGIN_DEADLINE, receive(&mut connection)).await {
+            Ok(Ok(Request::List(Some(claim)))) => {
+                reply(Box::pin(self.find_own(&claim)).await.map(|(held, _)| [held.claim]))
+            }
+            Ok(Ok(Request::List(None))) => reply(Box::pin(self.own_claims()).await),
+            Ok(Ok(Request::Begin { claim, is_scheduled })) => {
+                reply(Box::pin(self.session(&mut connection, claim, is_scheduled)).await)
+            }
+            Ok(Err(error)) => reply(Err::<(), _>(error)),
+            Err(_) => return,
+        };
+        if let Ok(line) = line {
             let _ = timeout(BEGIN_DEADLINE, connection.write_all(&line)).await;
         }
     }
 
-    async fn session(&self, connection: &mut Connection) -> Result<Verdict> {
-        let Begin { claim, is_scheduled } = timeout(BEGIN_DEADLINE, receive::<Begin>(connection)).await??;
+    async fn session(&self, connection: &mut Connection, claim: ClaimName, is_scheduled: bool) -> Result<Verdict> {
         let queued = timeout(QUEUE_DEADLINE, self.namespace_lock(&claim.namespace).lock_owned());
         let _lock = tokio::select! {
             lock = queued => lock.context("another backup in this namespace is still running: try again later")?,
             _ = connection.fill_buf() => bail!("the backup was interrupted"),
         };
-        let mut grant = self.find(&claim).await?;
+        let (held, source) = self.find_own(&claim).await?;
         self.run_post_hooks(&claim.namespace).await;
 
         let mut failures = Vec::new();
-        let transfer = Box::pin(self.transfer(connection, &mut grant, &mut failures));
+        let transfer = Box::pin(self.transfer(connection, &held, source.clone(), &mut failures));
         let transferred = self.stop.run_until_cancelled(transfer).await;
         failures.extend(self.run_post_hooks(&claim.namespace).await);
+        if let Storage::Replica(volume) = &held.storage {
+            self.drop_snapshot(volume.name()).await;
+        }
         let result = transferred.context("the member is stopping: run the backup again once it has started")?;
 
-        let (source, mut verdict) = (&grant.source, Verdict::default());
+        let (source, mut verdict) = (&source, Verdict::default());
         for failure in failures {
             self.events(source)
                 .record("Warning", "BackupHookFailed", &failure.message)
@@ -126,24 +144,92 @@ impl Service {
     async fn transfer(
         &self,
         connection: &mut Connection,
-        grant: &mut Grant,
+        held: &Held,
+        mut source: Source,
         failures: &mut Vec<HookFailure>,
     ) -> Result<LastBackup> {
-        let (inventory, volume) = (self.node.inventory.clone(), grant.source.volume.clone());
-        let _restores_excluded = spawn_blocking(move || inventory.lock_for_backup(&volume)).await??;
-        grant.source.generation = generation(grant).await?;
-        let grant = &*grant;
-        let claim = &grant.source.claim;
-        let Hooks { pre, post } = match Hooks::of(&self.pods(&claim.namespace).await?, &claim.name) {
-            Ok(hooks) => hooks,
-            Err(error) => {
-                let message = format!("{error:#}");
-                self.events(&grant.source)
-                    .record("Warning", "BackupHookFailed", &message)
-                    .await;
-                return Err(error);
+        match &held.storage {
+            Storage::Directory(directory) => {
+                let (inventory, volume) = (self.node.inventory.clone(), held.volume.clone());
+                let _restores_excluded = spawn_blocking(move || inventory.lock_for_backup(&volume)).await??;
+                source.generation = generation(directory).await?;
+                self.run_pre_hooks(&source, failures).await?;
+                let last = self
+                    .grant(connection, &source, async { Ok(Data::Directory(directory.clone())) })
+                    .await?;
+                // A volume that was being removed looks like one with few files.
+                let is_released = matches!(self.bound(held).await, Ok(None));
+                let is_same = generation(directory).await? == source.generation;
+                ensure!(
+                    is_same && !is_released,
+                    "the volume was deleted or replaced during the backup"
+                );
+                Ok(last)
             }
+            Storage::Replica(volume) => {
+                source.generation = volume.name().to_owned();
+                self.run_pre_hooks(&source, failures).await?;
+                self.take_snapshot(volume.name(), held.volume.clone()).await?;
+                failures.extend(self.run_post_hooks(&held.claim.namespace).await);
+                if let Some(node) = &volume.spec.attached_node
+                    && *node != self.node.name
+                {
+                    let Hooks { pre, post } = self.hooks(&source, node).await?;
+                    failures.extend(pre.into_iter().chain(post).map(|hook| HookFailure::remote(hook, node)));
+                }
+                let image = async {
+                    let path = self.snapshot_image(volume.name()).await?;
+                    Ok(Data::Image {
+                        path,
+                        fs_type: volume.spec.fs_type.clone(),
+                    })
+                };
+                self.grant(connection, &source, Box::pin(image)).await
+            }
+        }
+    }
+
+    /// Hands the data to the client once it is ready, and waits for the outcome.
+    async fn grant(
+        &self,
+        connection: &mut Connection,
+        source: &Source,
+        data: impl Future<Output = Result<Data>>,
+    ) -> Result<LastBackup> {
+        let exchange = async {
+            let data = tokio::select! {
+                data = data => data?,
+                _ = connection.fill_buf() => bail!("the backup was interrupted"),
+            };
+            connection
+                .write_all(&reply(Ok(Grant {
+                    source: source.clone(),
+                    data,
+                }))?)
+                .await?;
+            receive::<Outcome>(connection).await
         };
+        let Ok(outcome) = timeout(self.backups.config.timeout, exchange).await else {
+            bail!("the backup timed out: raise the member's --volume-backup-timeout");
+        };
+        outcome?.map_err(anyhow::Error::msg)
+    }
+
+    /// Returns the hooks of the claim's pods on a node.
+    async fn hooks(&self, source: &Source, node: &str) -> Result<Hooks> {
+        let hooks = Hooks::of(&self.pods(&source.claim.namespace, node).await?, &source.claim.name);
+        if let Err(error) = &hooks {
+            self.events(source)
+                .record("Warning", "BackupHookFailed", &format!("{error:#}"))
+                .await;
+        }
+        hooks
+    }
+
+    /// Saves the post hooks, and then runs the pre hooks.
+    async fn run_pre_hooks(&self, source: &Source, failures: &mut Vec<HookFailure>) -> Result<()> {
+        let claim = &source.claim;
+        let Hooks { pre, post } = self.hooks(source, &self.node.name).await?;
         if !post.is_empty() {
             ensure!(
                 self.with_state(|state| !state.post_hooks.contains_key(&claim.namespace)),
@@ -156,21 +242,6 @@ impl Service {
         if let Some(failure) = failures.iter().find(|failure| failure.hook.is_required) {
             bail!("{}; fix the hook, or set its on-error to Continue", failure.message);
         }
-
-        connection
-            .write_all(&protocol::encode(&Ok::<_, String>(grant))?)
-            .await?;
-        let Ok(outcome) = timeout(self.backups.config.timeout, receive::<Outcome>(connection)).await else {
-            bail!("the backup timed out: raise the member's --volume-backup-timeout");
-        };
-        let last = outcome?.map_err(anyhow::Error::msg)?;
-        // A volume that was being removed looks like one with few files.
-        let is_released = matches!(self.bound(&grant.source.volume, claim).await, Ok(None));
-        let is_same = generation(grant).await? == grant.source.generation;
-        ensure!(
-            is_same && !is_released,
-            "the volume was deleted or replaced during the backup"
-        );
-        Ok(last)
+        Ok(())
     }
 }

@@ -1,6 +1,6 @@
 //! The member's saved state of volume backups, and the order of its schedule.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
@@ -25,6 +25,8 @@ pub(super) struct State {
     pub volumes: BTreeMap<String, Entry>,
     /// Post hooks that have yet to run, by namespace. They are saved before a pre hook starts.
     pub post_hooks: BTreeMap<String, Vec<Hook>>,
+    /// The Volumes that may have a temporary snapshot.
+    pub snapshots: BTreeSet<String>,
     pub needs_prune: bool,
     pub next_prune_ms: u64,
 }

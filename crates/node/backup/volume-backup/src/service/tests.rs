@@ -8,7 +8,7 @@ use tokio::task::JoinHandle;
 
 use super::session::{Connection, receive};
 use super::*;
-use crate::protocol::{self, Begin, Grant, Outcome, Verdict};
+use crate::protocol::{self, Grant, Outcome, Request, Verdict};
 
 /// The commands that have run. The command `false` fails.
 type Commands = Arc<Mutex<Vec<String>>>;
@@ -72,7 +72,7 @@ fn service(dir: &Path, pre: &str, commands: &Commands) -> Arc<Service> {
 async fn begin(service: Arc<Service>) -> (Connection, JoinHandle<()>, Result<Grant, String>) {
     let (client, server) = UnixStream::pair().unwrap();
     let (mut client, session) = (BufReader::new(client), tokio::spawn(service.serve(server)));
-    let begin = Begin {
+    let begin = Request::Begin {
         claim: "shop/data".parse().unwrap(),
         is_scheduled: false,
     };
@@ -88,7 +88,7 @@ async fn backup_between_hooks_counts_only_if_its_volume_remains() {
         let (mut client, _, grant) = begin(service(dir.path(), "freeze", &commands)).await;
         assert_eq!(*commands.lock(), ["freeze"], "{grant:?}");
         if is_deleted {
-            std::fs::remove_dir(grant.unwrap().directory).unwrap();
+            std::fs::remove_dir(dir.path().join("pvc-u")).unwrap();
         }
         let outcome: Outcome = Ok(LastBackup::default());
         client.write_all(&protocol::encode(&outcome).unwrap()).await.unwrap();

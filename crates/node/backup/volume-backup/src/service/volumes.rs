@@ -1,14 +1,16 @@
 //! Lookup of the volumes on this node, their claims and their pods.
 
+use std::path::PathBuf;
+
 use anyhow::{Result, bail};
-use engenho_mounts::local_path::{LocalVolume, VolumeState, is_on};
+use engenho_mounts::local_path::{VolumeState, is_on};
+use engenho_volume_api::{Volume, handle_of};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
 
 use super::Service;
 use crate::catalog::Source;
-use crate::protocol::Grant;
 use crate::{ClaimName, api};
 
 /// With the value `false` on a claim or a PersistentVolume, the schedule skips the volume.
@@ -21,6 +23,19 @@ fn opts_out(object: &impl ResourceExt) -> bool {
         .is_some_and(|value| value == "false")
 }
 
+/// A volume that should have data on this node.
+pub(super) struct Held {
+    /// Name of the PersistentVolume.
+    pub volume: String,
+    pub claim: ClaimName,
+    pub storage: Storage,
+}
+
+pub(super) enum Storage {
+    Directory(PathBuf),
+    Replica(Box<Volume>),
+}
+
 /// A PersistentVolume that is bound to its claim.
 pub(super) struct Bound {
     /// Its generation is still empty.
@@ -28,28 +43,82 @@ pub(super) struct Bound {
     pub opts_out: bool,
 }
 
+/// Returns the one node that backs up a volume. It is that of the pods if possible, because it can run their hooks.
+fn backup_node(volume: &Volume) -> Option<&str> {
+    let in_sync = volume.in_sync_nodes();
+    let primary = volume.spec.record.as_ref()?.primary.as_deref();
+    let mut preferred = [volume.spec.attached_node.as_deref(), primary, in_sync.first().copied()]
+        .into_iter()
+        .flatten();
+    let is_blank = volume.spec.fs_type.is_some() && volume.may_format();
+    preferred.find(|node| in_sync.contains(node) && !is_blank)
+}
+
 impl Service {
-    /// Returns the volumes that should have data here.
-    pub(super) async fn local_volumes(&self) -> Result<Vec<LocalVolume>> {
+    /// Returns the local-path volumes on this node.
+    async fn directories_held(&self) -> Result<Vec<Held>> {
         let inventory = self.node.inventory.clone();
         let mut volumes = tokio::task::spawn_blocking(move || inventory.list(&[])).await?;
         volumes.retain(|volume| matches!(volume.state, VolumeState::Present | VolumeState::Missing));
-        Ok(volumes)
+        let held = volumes.into_iter().filter_map(|volume| {
+            Some(Held {
+                claim: volume.claim?.parse().ok()?,
+                volume: volume.name,
+                storage: Storage::Directory(volume.path),
+            })
+        });
+        Ok(held.collect())
     }
 
-    /// Returns the PersistentVolume with this name, if it is bound to `claim`.
-    pub(super) async fn bound(&self, name: &str, claim: &ClaimName) -> Result<Option<Bound>> {
+    /// Returns the volumes of both kinds on this node.
+    pub(super) async fn held(&self) -> Result<Vec<Held>> {
+        let (mut held, state) = (self.directories_held().await?, self.directories().state);
+        if !tokio::task::spawn_blocking(move || engenho_datapath::has_assignments(&state)).await? {
+            return Ok(held);
+        }
+        let volumes = Api::<Volume>::all(self.node.client.clone());
+        for volume in api::call("list the Volumes", volumes.list(&ListParams::default())).await? {
+            if let Some(claim) = &volume.spec.claim
+                && let Ok(claim) = format!("{}/{}", claim.namespace, claim.name).parse()
+                && volume.replica_nodes().contains(&self.node.name.as_str())
+            {
+                held.push(Held {
+                    volume: volume.spec.persistent_volume.clone(),
+                    claim,
+                    storage: Storage::Replica(Box::new(volume)),
+                });
+            }
+        }
+        Ok(held)
+    }
+
+    /// Returns whether a volume's backups are this node's job.
+    pub(super) fn backs_up(&self, held: &Held) -> bool {
+        match &held.storage {
+            Storage::Directory(_) => true,
+            Storage::Replica(volume) => backup_node(volume) == Some(&self.node.name),
+        }
+    }
+
+    /// Returns a volume's PersistentVolume, if it is bound to the claim and still refers to the data here.
+    pub(super) async fn bound(&self, held: &Held) -> Result<Option<Bound>> {
         let volumes = Api::<PersistentVolume>::all(self.node.reader.clone());
-        let Some(volume) = api::call("read the PersistentVolume", volumes.get_opt(name))
+        let Some(volume) = api::call("read the PersistentVolume", volumes.get_opt(&held.volume))
             .await?
             .map(Box::new)
         else {
             return Ok(None);
         };
         let nodes = Api::<Node>::all(self.node.reader.clone());
-        let node = api::call("read the Node", nodes.get(&self.node.name)).await?;
         // A node that returns after its volume was restored elsewhere has a stale copy.
-        let source = self.source(&volume, claim).filter(|_| is_on(&volume, &node));
+        let is_current = match &held.storage {
+            Storage::Directory(_) => {
+                let node = api::call("read the Node", nodes.get(&self.node.name)).await?;
+                is_on(&volume, &node)
+            }
+            Storage::Replica(replica) => handle_of(&volume) == Some(replica.name()),
+        };
+        let source = self.source(&volume, &held.claim).filter(|_| is_current);
         Ok(source.map(|source| Bound {
             source,
             opts_out: opts_out(&*volume),
@@ -72,23 +141,48 @@ impl Service {
             storage_class: spec.storage_class_name.clone().unwrap_or_default(),
             capacity: spec.capacity.as_ref()?.get("storage")?.0.clone(),
             access_mode: spec.access_modes.as_ref()?.first()?.clone(),
+            block: spec.volume_mode.as_deref() == Some("Block"),
         })
     }
 
     /// Returns the volume of a claim. Retained volumes of earlier claims can have the same claim name.
-    pub(super) async fn find(&self, claim: &ClaimName) -> Result<Grant> {
-        let wanted = Some(claim.to_string());
-        for volume in self.local_volumes().await? {
-            if volume.claim == wanted
-                && let Some(bound) = self.bound(&volume.name, claim).await?
+    pub(super) async fn find(&self, claim: &ClaimName) -> Result<Option<(Held, Bound)>> {
+        for held in self.held().await? {
+            if held.claim == *claim
+                && let Some(bound) = self.bound(&held).await?
             {
-                return Ok(Grant {
-                    source: bound.source,
-                    directory: volume.path,
-                });
+                return Ok(Some((held, bound)));
             }
         }
-        bail!("{claim} is not bound to a local-path volume on this machine: run the command on the node of its pods")
+        Ok(None)
+    }
+
+    /// As [`Self::find`], but fails unless this node backs the volume up.
+    pub(super) async fn find_own(&self, claim: &ClaimName) -> Result<(Held, Source)> {
+        let Some((held, bound)) = self.find(claim).await? else {
+            bail!("{claim} is not bound to a volume on this machine: run the command on the node of its pods");
+        };
+        if let Storage::Replica(volume) = &held.storage
+            && !self.backs_up(&held)
+        {
+            match backup_node(volume) {
+                Some(node) => bail!("node {node} backs up {claim}: run the command there"),
+                None => bail!("the volume of {claim} has no data yet: start a pod that uses it"),
+            }
+        }
+        Ok((held, bound.source))
+    }
+
+    /// Returns the bound claims that this node backs up.
+    pub(super) async fn own_claims(&self) -> Result<Vec<ClaimName>> {
+        let mut claims = Vec::new();
+        for held in self.held().await? {
+            if self.backs_up(&held) && self.bound(&held).await?.is_some() {
+                claims.push(held.claim);
+            }
+        }
+        claims.sort();
+        Ok(claims)
     }
 
     /// Returns whether a claim has opted out. A node can tell only while one of its pods refers to the claim.
@@ -99,10 +193,26 @@ impl Service {
         ))
     }
 
-    /// Returns a namespace's pods on this node.
-    pub(super) async fn pods(&self, namespace: &str) -> Result<Vec<Pod>> {
+    /// Returns a namespace's pods on a node.
+    pub(super) async fn pods(&self, namespace: &str, node: &str) -> Result<Vec<Pod>> {
         let pods = Api::<Pod>::namespaced(self.node.reader.clone(), namespace);
-        let params = ListParams::default().fields(&format!("spec.nodeName={}", self.node.name));
+        let params = ListParams::default().fields(&format!("spec.nodeName={node}"));
         Ok(api::call("list the claim's pods", pods.list(&params)).await?.items)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_of_the_pods_backs_up_a_volume_only_with_a_current_replica() {
+        for (attached, is_blank, expected) in [("c", false, Some("c")), ("a", false, Some("b")), ("c", true, None)] {
+            let replicas = serde_json::json!({"a": {}, "b": {"state": "InSync"}, "c": {"state": "InSync"}});
+            let volume = serde_json::json!({"metadata": {}, "spec": {
+                "attachedNode": attached, "fsType": "ext4", "blank": is_blank, "record": {"replicas": replicas},
+            }});
+            assert_eq!(backup_node(&serde_json::from_value(volume).unwrap()), expected);
+        }
     }
 }

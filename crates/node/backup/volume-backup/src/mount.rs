@@ -1,0 +1,60 @@
+//! Mount of the file system in an image. It has no mount point, so it ends with the process, even a killed one.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use engenho_blockdev::LoopFile;
+use rustix::mount::{
+    FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsconfig_reconfigure, fsconfig_set_flag,
+    fsconfig_set_string, fsmount, fsopen,
+};
+
+/// A mounted image. Every method blocks, and so does dropping it.
+pub(crate) struct MountedImage {
+    mount: OwnedFd,
+    context: OwnedFd,
+    _device: LoopFile,
+    image: File,
+}
+
+impl MountedImage {
+    /// Mounts an image with options such as `ro`. The replay of its journal writes to it in any case.
+    pub fn new(path: &Path, fs_type: &str, options: &[&str]) -> Result<Self> {
+        let mount = || -> io::Result<Self> {
+            let image = File::options().read(true).write(true).open(path)?;
+            let device = LoopFile::attach(&image)?;
+            let context = fsopen(fs_type, FsOpenFlags::FSOPEN_CLOEXEC)?;
+            fsconfig_set_string(&context, "source", device.path())?;
+            // A snapshot has the UUID of its volume, which may be mounted too.
+            for option in options.iter().copied().chain((fs_type == "xfs").then_some("nouuid")) {
+                fsconfig_set_flag(&context, option)?;
+            }
+            fsconfig_create(&context)?;
+            let attributes = MountAttrFlags::MOUNT_ATTR_NODEV | MountAttrFlags::MOUNT_ATTR_NOSUID;
+            let mount = fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, attributes)?;
+            Ok(Self {
+                mount,
+                context,
+                _device: device,
+                image,
+            })
+        };
+        mount().with_context(|| format!("failed to mount {} as {fs_type}: check `dmesg`", path.display()))
+    }
+
+    /// Returns a path to the root directory, for this process only.
+    pub fn root(&self) -> PathBuf {
+        format!("/proc/self/fd/{}/.", self.mount.as_raw_fd()).into()
+    }
+
+    /// Leaves a clean file system on the disk. Unlike dropping, it reports errors.
+    pub fn finish(self) -> io::Result<()> {
+        rustix::fs::syncfs(File::open(self.root())?)?;
+        fsconfig_set_flag(&self.context, "ro")?;
+        fsconfig_reconfigure(&self.context)?;
+        self.image.sync_all()
+    }
+}

@@ -1,0 +1,75 @@
+//! Restore of local-path volumes.
+
+use std::sync::Arc;
+
+use anyhow::{Context, Result, bail, ensure};
+use engenho_mounts::local_path::{Placement, VolumeState};
+use k8s_openapi::api::core::v1::Node;
+
+use super::{Binding, Condition, HAS_DATA, Recovery, in_use, refusal};
+use crate::ClaimName;
+use crate::catalog::Backup;
+
+impl Recovery {
+    pub(super) async fn directory_condition(&self, claim: &ClaimName) -> Result<Condition> {
+        let target = Box::pin(self.restorer.locate(&claim.namespace, &claim.name)).await?;
+        let mut volumes = self.inventory.list(&[]).into_iter();
+        let is_present = volumes.any(|volume| volume.name == target.volume && volume.state == VolumeState::Present);
+        Ok(match &target.placement {
+            Placement::Elsewhere(node) => {
+                let status = self.get::<Node>(node).await?.and_then(|node| node.status);
+                let conditions = status.and_then(|status| status.conditions).unwrap_or_default();
+                ensure!(
+                    conditions
+                        .iter()
+                        .any(|one| one.type_ == "Ready" && one.status == "True"),
+                    elsewhere(node)
+                );
+                Condition::Intact(elsewhere(node))
+            }
+            Placement::NodeGone if target.has_data => {
+                bail!("its node is gone, but this machine has data of it: restore it by name with --yes")
+            }
+            Placement::Here if target.has_data => Condition::Intact("it has data on this machine".to_owned()),
+            Placement::Here if is_present || !target.was_used() => Condition::Empty,
+            Placement::Unprovisioned => Condition::Empty,
+            Placement::Here | Placement::NodeGone => Condition::Lost,
+        })
+    }
+
+    pub(super) async fn restore_directory(
+        &self,
+        binding: &mut Binding,
+        backup: &Backup,
+        may_replace: bool,
+    ) -> Result<String> {
+        let claim = &binding.name;
+        match binding.claim.metadata.uid {
+            Some(_) => Box::pin(self.check_directory(claim, may_replace)).await?,
+            None => *binding.claim = Box::pin(self.restorer.create_claim((*binding.claim).clone())).await?,
+        }
+        let restore = Box::pin(self.restorer.begin(&claim.namespace, &claim.name, may_replace)).await?;
+        let (volume, staging) = (restore.volume().to_owned(), restore.staging().to_owned());
+        let (repository, id) = (Arc::clone(&self.repository), backup.id.clone());
+        let copied = tokio::task::spawn_blocking(move || repository.restore(&id, &staging)).await?;
+        copied.with_context(|| format!("failed to restore {claim}, whose data is unchanged"))?;
+        Box::pin(restore.commit()).await?;
+        Ok(volume)
+    }
+
+    /// Refuses early, with the right exit code. The restorer checks the same under its lock.
+    async fn check_directory(&self, claim: &ClaimName, may_replace: bool) -> Result<()> {
+        let target = Box::pin(self.restorer.locate(&claim.namespace, &claim.name)).await?;
+        let reason = match (&target.placement, self.inventory.user_of(&target.volume)) {
+            (Placement::Elsewhere(node), _) => elsewhere(node),
+            (_, Some(user)) if target.has_data => in_use(&user),
+            _ if target.has_data && !may_replace => HAS_DATA.to_owned(),
+            _ => return Ok(()),
+        };
+        Err(refusal(claim, &reason))
+    }
+}
+
+fn elsewhere(node: &str) -> String {
+    format!("its volume is on node {node}; run the command there, or `engenho expel {node}` if that machine is lost")
+}
