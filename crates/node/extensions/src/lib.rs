@@ -20,6 +20,8 @@ pub struct ChainKinds {
 
 /// Returns the extensions of `member`'s API server.
 pub fn all(member: &Member, images: Arc<dyn ImageAccess>, chain: ChainKinds) -> Extensions {
+    let own = member.clone();
+    let format_level = Box::new(move || own.membership_view().state().level());
     Extensions {
         kinds: vec![
             chain.kinds,
@@ -27,12 +29,14 @@ pub fn all(member: &Member, images: Arc<dyn ImageAccess>, chain: ChainKinds) -> 
             engenho_tameshi::KINDS,
             engenho_cofre::KINDS,
             engenho_caixa::KINDS,
+            engenho_volume_api::KINDS,
         ],
         admitters: vec![
             Arc::new(ImageAdmission::new(images)),
             Arc::new(engenho_cofre::SecretReferences),
             chain.admitter,
             Arc::new(engenho_caixa::Validation),
+            Arc::new(engenho_provisioner::Admission(format_level)),
             // After the others, so that an invalid object changes nothing.
             Arc::new(level::RequiredLevel(member.clone())),
         ],

@@ -77,6 +77,8 @@ pub enum Component {
     /// Node, namespace, ServiceAccount, quota and ClusterRole aggregation controllers; only for API server tests
     #[value(hide = true)]
     CoreControllers,
+    /// The StorageClasses sized and replicated, their provisioner and their snapshots
+    Volumes,
 }
 
 impl std::fmt::Display for Component {
@@ -461,6 +463,7 @@ impl NodeFlags {
                 without_load_balancer: self.disable.contains(&Component::LoadBalancer),
                 without_dns: self.disable.contains(&Component::Dns),
                 without_local_path: self.disable.contains(&Component::LocalPath),
+                without_volumes: self.disable.contains(&Component::Volumes),
                 ..Settings::default()
             },
             without_metrics_api: self.disable.contains(&Component::MetricsApi),

@@ -113,10 +113,15 @@ impl ControlPlane {
             .traffic
             .extension(cx.member.clone(), !config.traffic.without_gateway, has_load_balancer);
         let own = (!controllers.without_core_controllers).then(|| Arc::clone(&attestation));
+        let volumes = (!controllers.without_volumes && !controllers.without_controllers).then(|| cx.member.clone());
         controllers.extension = Extension(Some(Arc::new(move |manager| {
             traffic.0.iter().for_each(|add| add(manager));
             manager.add_controller(engenho_pods::runtime_classes::Installer(manager.context().clone()));
             own.iter().for_each(|own| own.add_controllers(manager));
+            if let Some(member) = volumes.clone() {
+                engenho_provisioner::add(manager, move || incarnation(&member));
+                engenho_snapshotter::add(manager);
+            }
         })));
         if let Err(error) = quarantine::install(&cx.data_dir.join("crashes")) {
             tracing::warn!(%error, "failed to set up crash reports; a reconcile that crashes this member is not quarantined");
@@ -219,4 +224,14 @@ fn observers(cx: &Context<'_>) -> Result<Observers> {
         observers.audit = Some(AuditLog::open(policy, &cx.data_dir.join("audit"), Rotation::default())?);
     }
     Ok(observers)
+}
+
+/// Returns a text that changes with each restore and recovery, or `None` while one is not committed yet. The epoch
+/// would not do: it recurs when a snapshot is restored twice.
+fn incarnation(member: &revoada::Member) -> Option<String> {
+    let view = member.membership_view();
+    (view.chain().epoch() == member.epoch()).then(|| match view.last_recovery() {
+        Some(block) => block.hash().to_string(),
+        None => member.cluster().to_string(),
+    })
 }
