@@ -95,11 +95,12 @@ pub async fn replace_volume(
     // The UID is immutable, so each write fails on a PV that another machine has created meanwhile.
     if with_timeout(api.get_opt(&name)).await?.is_some() {
         let retain = json!({"metadata": {"uid": old.uid()}, "spec": {"persistentVolumeReclaimPolicy": "Retain"}});
-        let retained = with_timeout(api.patch(&name, &params, &Patch::Merge(retain))).await?;
+        with_timeout(api.patch(&name, &params, &Patch::Merge(retain))).await?;
         let only = DeleteParams {
             preconditions: Some(Preconditions {
                 uid: old.uid(),
-                resource_version: retained.resource_version(),
+                // Controllers write the PV in response to its new policy.
+                resource_version: None,
             }),
             ..DeleteParams::default()
         };
