@@ -72,3 +72,46 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: "{{ $labels.instance }} received image data that does not match its digest."
+  - alert: EngenhoVolumeBackupFailing
+    expr: engenho_volume_backup_failed == 1
+    for: 1h
+    labels: {severity: warning}
+    annotations:
+      summary: "The last backup of {{ $labels.namespace }}/{{ $labels.persistentvolumeclaim }} failed. `engenho status` shows the error."
+  - alert: EngenhoVolumeBackupOverdue
+    expr: |
+      time() - max by (job, namespace, persistentvolumeclaim) (engenho_volume_backup_last_success_timestamp_seconds)
+        > 2 * max by (job, namespace, persistentvolumeclaim) (engenho_volume_backup_interval_seconds > 0)
+    for: 1h
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.namespace }}/{{ $labels.persistentvolumeclaim }} has no backup from the last two intervals of its schedule."
+  - alert: EngenhoVolumeDegraded
+    expr: max by (job, volume, namespace, persistentvolumeclaim) (engenho_volume_replicas_desired - engenho_volume_replicas_in_sync) > 0
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.namespace }}/{{ $labels.persistentvolumeclaim }} has too few replicas in sync."
+  - alert: EngenhoVolumeUnavailable
+    expr: min by (job, volume, namespace, persistentvolumeclaim) (engenho_volume_available) == 0
+    for: 5m
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $labels.namespace }}/{{ $labels.persistentvolumeclaim }} has no usable replica."
+  - alert: EngenhoVolumeCorruption
+    expr: increase(engenho_volume_checksum_errors_total[1h]) > 0
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $labels.instance }} found corrupt data in the volume {{ $labels.volume }}. Check its disk."
+  - alert: EngenhoVolumeDiskFull
+    expr: engenho_volume_store_full == 1
+    for: 1m
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $labels.instance }} has no space left for its volumes."
+  - alert: EngenhoVolumeDataPathDown
+    expr: engenho_volume_data_path_up == 0
+    for: 5m
+    labels: {severity: critical}
+    annotations:
+      summary: "The process that serves the volumes of {{ $labels.instance }} does not answer."

@@ -14,9 +14,9 @@ const ALLOWED: &str = r"(?x)^(
   | POST\ /engenho/v1/explain
   | GET\ /api/v1/namespaces/[a-z0-9-]+/pods/[a-z0-9][a-z0-9.-]*/log
   | GET\ /apis/metrics\.k8s\.io/v1beta1/(namespaces/[a-z0-9-]+/)?(nodes|pods)
-  | GET\ /(api/v1|apis/(apps|batch|(storage|(gateway\.)?networking)\.k8s\.io)/v1|apis/caixa\.engenho\.io/v1alpha1)/
+  | GET\ /(api/v1|apis/(apps|batch|(storage|(gateway\.)?networking)\.k8s\.io)/v1|apis/(caixa|storage)\.engenho\.io/v1alpha1)/
     (namespaces/[a-z0-9-]+/)?
-    ( nodes|pods|events|services|configmaps|persistentvolume(claim)?s|storageclasses|aplicacoes
+    ( nodes|pods|events|services|configmaps|persistentvolume(claim)?s|storageclasses|volumes|aplicacoes
     | deployments|(stateful|daemon|replica)sets|(cron)?jobs|ingresses|gateways|(http|grpc|tls|tcp|udp)routes
     )(/[a-z0-9][a-z0-9.-]*)?
 )$";

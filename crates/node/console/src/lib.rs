@@ -57,8 +57,8 @@ fn asset(path: &str) -> Option<(&'static str, &'static str)> {
         };
     }
     Some(assets!(
-        "api" "applications" "blake3" "borsh" "chain" "compliance" "dom" "health" "images" "kinds" "main" "members"
-        "metrics" "object" "pod" "problems" "resources" "table" "usage" "verify"
+        "api" "applications" "backups" "blake3" "borsh" "chain" "compliance" "dom" "health" "images" "kinds" "main"
+        "members" "metrics" "object" "pod" "problems" "resources" "table" "usage" "verify"
     ))
 }
 

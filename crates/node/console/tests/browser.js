@@ -6,6 +6,7 @@ import { existsSync } from "node:fs";
 import { delimiter, join } from "node:path";
 import { chromium } from "playwright-core";
 
+import { backupProblems } from "../web/backups.js";
 import { diagnose, isSuperseded } from "../web/health.js";
 import { quantity } from "../web/metrics.js";
 import { blockHash } from "../web/verify.js";
@@ -106,6 +107,8 @@ function rules() {
     ["Pod", { phase: "Succeeded", ...having("Ready", "False") }, []],
     ["Pod", { containerStatuses: [{ name: "a", state: { waiting: { reason: "CrashLoopBackOff" } } }] }, ["Container a: CrashLoopBackOff"]],
     ["Job", having("Failed", "True", "DeadlineExceeded"), ["Failed is True: DeadlineExceeded"]],
+    ["Volume", { state: "Healthy" }, []],
+    ["Volume", { state: "Degraded", message: "n2 is away" }, ["Degraded: n2 is away"]],
     ["DaemonSet", { desiredNumberScheduled: 0 }, []],
     ["Job", having("Suspended", "False"), []],
     ["Deployment", { readyReplicas: 1, ...having("Progressing", "Unknown", "DeploymentPaused") }, []],
@@ -113,6 +116,17 @@ function rules() {
     ["HTTPRoute", { parents: [{ parentRef: { name: "a" }, ...having("Accepted", "False") }] }, ["Accepted (parent a) is False"]],
   ]) {
     assert.deepEqual(diagnose(kind, { status }).reasons, expected);
+  }
+  const node = (name, record) => {
+    const records = [{ claim: "a/b", node: name, intervalSeconds: 60, sinceMs: 0, attemptMs: 0, ...record }];
+    return { metadata: { name, annotations: { "engenho.io/volume-backups": JSON.stringify(records) } } };
+  };
+  for (const [nodes, expected] of [
+    [[node("n1", {})], ["Overdue"]],
+    [[node("n1", { error: "full" })], ["Failed: full"]],
+    [[node("n2", { attemptMs: 1, last: { timeMs: Date.now() } }), node("n1", { error: "full" })], []],
+  ]) {
+    assert.deepEqual(backupProblems(nodes).flatMap(({ reasons }) => reasons), expected);
   }
   assert.deepEqual(diagnose("Deployment", { spec: { replicas: 0 } }).reasons, []);
   for (const [deletionTimestamp, expected] of [["2999-01-01T00:00:00Z", true], ["2001-01-01T00:00:00Z", false], [undefined, false]]) {
@@ -160,6 +174,8 @@ async function trouble(markup) {
   await fits("yaml");
   await page.getByLabel("Managed fields").check();
   await sees("fieldsV1");
+  await open("Backups");
+  await row(/data never.*Not scheduled/);
   await open("Volumes");
   await open("data");
   await sees("Not bound to a volume");

@@ -85,9 +85,9 @@ export function state(text) {
   const [, ready, wanted] = /^(\d+)\/(\d+)$/.exec(text)?.map(Number) ?? [];
   if (ready < wanted) return h("span", { class: ready ? "warn" : "bad" }, text);
   const tones = {
-    good: /^(alive|pass|Ready|Running|Completed?|Succeeded|Bound|True)$/,
-    warn: /^(suspect|manual|Pending|Warning|Terminating|ContainerCreating|PodInitializing|Released|Unknown)$|^Init:\d|^Ready,/,
-    bad: /^(dead|fail|Failed|False|Lost|Evicted)$|NotReady|OOMKilled|Invalid|Err|BackOff/,
+    good: /^(alive|pass|Ready|Running|Completed?|Succeeded|Bound|Healthy|True)$/,
+    warn: /^(suspect|manual|Pending|Warning|Terminating|ContainerCreating|PodInitializing|Released|Degraded|Unknown)$|^Init:\d|^Ready,/,
+    bad: /^(dead|fail|Failed|False|Lost|Unavailable|Evicted)$|NotReady|OOMKilled|Invalid|Err|BackOff/,
   };
   return h("span", { class: Object.entries(tones).find(([, pattern]) => pattern.test(text))?.[0] ?? "" }, text);
 }

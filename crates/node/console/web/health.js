@@ -97,6 +97,10 @@ export const containerFaults = (pod) =>
  */
 export function diagnose(kind, object) {
   const { spec = {}, status = {} } = object;
+  if (kind === "Volume" && ["Degraded", "Unavailable"].includes(status.state ?? "")) {
+    const claim = spec.claim && `Claim ${spec.claim.namespace}/${spec.claim.name}`;
+    return { tone: status.state === "Degraded" ? "warn" : "bad", reasons: [sentence(claim, status.state, status.message)] };
+  }
   const [count, faults] = [replicas(kind, object), containerFaults(object)];
   const hasEnded = status.phase === "Failed" || status.phase === "Lost";
   // These two only repeat Ready and Failed.

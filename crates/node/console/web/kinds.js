@@ -20,6 +20,7 @@ export const KINDS = [
   define("Pods", CORE, "Pod"),
   define("Volumes", CORE, "PersistentVolumeClaim"),
   define("Volumes", CORE, "PersistentVolume", { isNamespaced: false }),
+  define("Volumes", "apis/storage.engenho.io/v1alpha1", "Volume", { title: "Sized volumes", plural: "volumes", isNamespaced: false }),
   define("Volumes", "apis/storage.k8s.io/v1", "StorageClass", { isNamespaced: false, isScanned: false }),
   define("Volumes", CORE, "ConfigMap", { isScanned: false }),
   define("Events", CORE, "Event", { isScanned: false }),

@@ -2,6 +2,7 @@
 
 import { takeToken } from "./api.js";
 import { applications } from "./applications.js";
+import { backups } from "./backups.js";
 import { chain } from "./chain.js";
 import { compliance } from "./compliance.js";
 import { h, update } from "./dom.js";
@@ -25,6 +26,7 @@ const VIEWS = {
   Workloads: resources,
   Pods: resources,
   Volumes: resources,
+  Backups: backups,
   Events: resources,
   Images: images,
   Traffic: resources,

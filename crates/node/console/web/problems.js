@@ -1,6 +1,7 @@
 // The scan for problems, the banner above every page, and the list of all problems.
 
 import { errorText, isOutOfReach, json, listAll, repeat } from "./api.js";
+import { backupProblems } from "./backups.js";
 import { h, notice, update } from "./dom.js";
 import { clusterProblems, counted, diagnose, isSuperseded } from "./health.js";
 import { fullName, KINDS, pageUrl } from "./kinds.js";
@@ -28,6 +29,7 @@ async function scanKind(kind) {
     if (!reasons.length || isSuperseded(kind.name, object, items)) return [];
     return [{ tone, reasons, subject: `${kind.name} ${fullName(object.metadata)}`, href: pageUrl(kind, object.metadata) }];
   });
+  if (kind.name === "Node") problems.push(...backupProblems(items));
   return { problems, gap: namespace && "other namespaces" };
 }
 

@@ -34,6 +34,7 @@ interface Kind { view: string; api: string; name: string; title: string; plural:
 interface Reference { apiVersion?: string; kind?: string; namespace?: string; name?: string; uid?: string }
 interface Metadata {
   name: string; namespace?: string; uid: string; creationTimestamp: string; deletionTimestamp?: string; resourceVersion: string; ownerReferences?: Reference[];
+  annotations?: Record<string, string>;
 }
 interface TableRow { cells: unknown[]; object: { metadata: Metadata; lastTimestamp?: string; involvedObject?: Reference } }
 interface Table { metadata: { resourceVersion: string }; columnDefinitions: { name: string; priority: number }[]; rows: TableRow[] | null }
@@ -58,15 +59,20 @@ interface KubeObject {
     nodeName: string; containers: Container[]; initContainers: Container[]; volumes: Volume[]; resources: { limits?: Resources };
     replicas: number; schedule: string; unschedulable: boolean; type: string; clusterIP: string;
     selector: { matchLabels?: Record<string, string>; matchExpressions?: { key: string; operator: string; values?: string[] }[] };
-    capacity: Resources; storageClassName: string; volumeName: string; claimRef: Reference;
+    capacity: Resources; storageClassName: string; volumeName: string; claimRef: Reference; claim: Reference;
   }>;
   status?: Partial<{
-    phase: string; reason: string; message: string; conditions: Condition[];
+    phase: string; state: string; reason: string; message: string; conditions: Condition[];
     podIP: string; containerStatuses: ContainerStatus[]; initContainerStatuses: ContainerStatus[];
     readyReplicas: number; numberReady: number; desiredNumberScheduled: number;
     capacity: Resources; allocatable: Resources; loadBalancer: { ingress?: object[] };
     listeners: { name: string; conditions?: Condition[] }[]; parents: { parentRef: Reference; conditions?: Condition[] }[];
   }>;
+}
+
+interface VolumeBackup {
+  claim: string; volume: string; node: string; intervalSeconds: number; sinceMs: number; attemptMs: number; excluded: boolean;
+  last: { timeMs: number; bytes: number } | null; error: string | null;
 }
 
 interface Control { id: string; title: string; status: string; evidence: string[]; remedy: string; nist: string[] }
