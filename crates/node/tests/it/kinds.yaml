@@ -735,6 +735,14 @@ metadata:
   annotations: {stage: before-edit}
 spec: {url: "http://absent.verbs.svc", key: example.org/w+e0c6fb98+BHWCuqJ0wqWQg0A/TTVXZAkRD77zoP3OibZyglbBPKhb}
 ---
+apiVersion: storage.engenho.io/v1alpha1
+kind: Volume
+metadata:
+  name: verbs-volume
+  labels: {verbs: test}
+  annotations: {stage: before-edit}
+spec: {sizeBytes: 1048576, replicas: 1, firstNode: absent}
+---
 apiVersion: sekiban.engenho.io/v1alpha1
 kind: ImagePolicy
 metadata:

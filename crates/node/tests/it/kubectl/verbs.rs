@@ -17,7 +17,7 @@ const KINDS: [&str; 3] = [
     include_str!("../gateway_kinds.yaml"),
 ];
 /// Kinds that need `kubectl replace --force`, because fields that the server filled in are immutable.
-const REPLACED_BY_FORCE: [&str; 2] = ["Job", "Pod"];
+const REPLACED_BY_FORCE: [&str; 3] = ["Job", "Pod", "Volume"];
 const SCALED: [&str; 4] = ["Deployment", "ReplicaSet", "ReplicationController", "StatefulSet"];
 
 /// One object from [`KINDS`].
