@@ -26,6 +26,8 @@ pub struct FuseLoop {
     keeper: Keeper,
     prefix: String,
     entries: Mutex<BTreeMap<String, Entry>>,
+    /// Detached devices that were still open. A later detach deletes them.
+    lingering: Mutex<Vec<Number>>,
 }
 
 #[derive(Clone)]
@@ -141,6 +143,7 @@ impl FuseLoop {
             keeper,
             prefix,
             entries: Mutex::new(entries),
+            lingering: Mutex::default(),
         })
     }
 
@@ -259,6 +262,9 @@ impl Frontend for FuseLoop {
         }
         self.keeper.forget(&entry.label);
         self.entries.lock().remove(name);
+        let mut lingering = self.lingering.lock();
+        lingering.push(entry.number);
+        lingering.retain(|number| number.lingers());
         Ok(())
     }
 }

@@ -103,6 +103,15 @@ impl Number {
         bind().inspect_err(|_| self.remove(Duration::ZERO))
     }
 
+    /// Deletes the device if it is unused. Returns whether it still exists.
+    pub(crate) fn lingers(self) -> bool {
+        // Removing a bound device would take its lock, whose holder may wait for a server.
+        if self.label().is_none() {
+            self.remove(Duration::ZERO);
+        }
+        self.attribute("dev").is_ok()
+    }
+
     /// Deletes the device. The kernel refuses that while it is bound or open.
     fn remove(self, timeout: Duration) {
         let is_busy = || {
