@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::access::{AccessLists, AccessReply, AccessRequest};
 use super::keys::{KeysRequest, KeysStatus};
 use super::kubernetes::{KubernetesRequest, KubernetesStatus, KubernetesUpgrade};
+use super::replicas::{Removal, VolumeRequest, VolumeRow};
 use super::volumes::VolumeBackup;
 
 /// The output of `engenho status -o json`: the state of the cluster and of this member. Scripts rely on its fields.
@@ -52,7 +53,7 @@ pub struct FullStatus {
     pub pod_encryption: Option<PodEncryption>,
 }
 
-/// The response to a status request: the fields of [`FullStatus`], `kubernetes` and `volumeBackups`.
+/// The response to a status request: the fields of [`FullStatus`], `kubernetes`, `volumeBackups` and `volumes`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct StatusReply {
@@ -65,6 +66,9 @@ pub struct StatusReply {
     /// The backup state of claims.
     #[serde(rename = "volumeBackups", skip_serializing_if = "Vec::is_empty", default)]
     pub volume_backups: Vec<VolumeBackup>,
+    /// The sized and replicated volumes; empty on a member without a replica of the store.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub volumes: Vec<VolumeRow>,
 }
 
 /// Names of the members that run pods, grouped by their `--pod-encryption`.
@@ -331,6 +335,29 @@ pub trait AdminApi: Send + Sync + 'static {
 
     /// Starts or stops an upgrade, or raises the format level.
     async fn upgrade(&self, request: UpgradeRequest) -> Result<(), Failure>;
+
+    /// Returns the volumes in the local replica of the store. They may be stale.
+    fn stored_volumes(&self) -> Vec<VolumeRow> {
+        Vec::new()
+    }
+
+    /// Returns the volumes, by a linearizable read.
+    async fn volumes(&self) -> Result<Vec<VolumeRow>, Failure> {
+        Ok(Vec::new())
+    }
+
+    /// Records an operator's request, and returns the volumes that it changed.
+    async fn change_volumes(&self, _request: VolumeRequest) -> Result<Vec<VolumeRow>, Failure> {
+        Err(Failure {
+            kind: FailureKind::Refused,
+            message: "this member cannot change volumes".to_owned(),
+        })
+    }
+
+    /// Fails if the operation would remove the last good copy of a volume. It precedes each that is not forced.
+    async fn check_removal(&self, _removal: Removal<'_>) -> Result<(), Failure> {
+        Ok(())
+    }
 
     /// Returns the backup state of claims.
     fn volume_backups(&self) -> Vec<VolumeBackup> {

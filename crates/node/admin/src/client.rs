@@ -25,8 +25,9 @@ use super::caller;
 use super::keys::{KeysRequest, KeysStatus};
 use super::kubernetes::{KubernetesRequest, KubernetesUpgrade};
 use super::remote::{self, KubeContext};
+use super::replicas::{VolumeRequest, VolumeRow};
 use super::socket::{SOCKET_NAME, ShortPath};
-use super::wire::{self, ExpelBody, ExplainBody, KubeconfigBody, RESPONSE_BYTES_MAX, RecoverBody, RoleBody};
+use super::wire::{self, ExpelBody, ExplainBody, KubeconfigBody, LeaveBody, RESPONSE_BYTES_MAX, RecoverBody, RoleBody};
 
 /// Timeout of read-only requests.
 const READ_DEADLINE: Duration = Duration::from_secs(10);
@@ -301,9 +302,19 @@ impl Client {
 
     /// See [`super::api::AdminApi::role`].
     pub fn role<'a>(&'a self, member: &'a str, request: RoleRequest) -> LocalBoxFuture<'a, Result<(), ClientError>> {
+        self.role_with(member, request, false)
+    }
+
+    /// Like [`Self::role`]. `force` skips the check for last copies of volumes.
+    pub fn role_with<'a>(
+        &'a self,
+        member: &'a str,
+        request: RoleRequest,
+        force: bool,
+    ) -> LocalBoxFuture<'a, Result<(), ClientError>> {
         Box::pin(async move {
             let member = member.to_owned();
-            self.post(wire::ROLE, &RoleBody { member, request }).await
+            self.post(wire::ROLE, &RoleBody { member, request, force }).await
         })
     }
 
@@ -385,14 +396,42 @@ impl Client {
 
     /// See [`super::api::AdminApi::leave`].
     pub fn leave(&self) -> LocalBoxFuture<'_, Result<(), ClientError>> {
-        Box::pin(async move { self.post(wire::LEAVE, &()).await })
+        self.leave_with(false)
+    }
+
+    /// Like [`Self::leave`]. `force` skips the check for last copies of volumes.
+    pub fn leave_with(&self, force: bool) -> LocalBoxFuture<'_, Result<(), ClientError>> {
+        Box::pin(async move { self.post(wire::LEAVE, &LeaveBody { force }).await })
+    }
+
+    /// See [`super::api::AdminApi::volumes`].
+    pub fn volumes(&self) -> LocalBoxFuture<'_, Result<Vec<VolumeRow>, ClientError>> {
+        Box::pin(async move { self.get(wire::VOLUMES).await })
+    }
+
+    /// See [`super::api::AdminApi::change_volumes`].
+    pub fn change_volumes<'a>(
+        &'a self,
+        request: &'a VolumeRequest,
+    ) -> LocalBoxFuture<'a, Result<Vec<VolumeRow>, ClientError>> {
+        Box::pin(async move { self.post(wire::VOLUMES, request).await })
     }
 
     /// See [`super::api::AdminApi::expel`].
     pub fn expel<'a>(&'a self, member: &'a str, reason: &'a str) -> LocalBoxFuture<'a, Result<(), ClientError>> {
+        self.expel_with(member, reason, false)
+    }
+
+    /// Like [`Self::expel`]. `force` skips the check for last copies of volumes.
+    pub fn expel_with<'a>(
+        &'a self,
+        member: &'a str,
+        reason: &'a str,
+        force: bool,
+    ) -> LocalBoxFuture<'a, Result<(), ClientError>> {
         Box::pin(async move {
             let (member, reason) = (member.to_owned(), reason.to_owned());
-            self.post(wire::EXPEL, &ExpelBody { member, reason }).await
+            self.post(wire::EXPEL, &ExpelBody { member, reason, force }).await
         })
     }
 

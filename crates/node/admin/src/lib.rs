@@ -10,6 +10,7 @@ mod client;
 pub mod keys;
 pub mod kubernetes;
 pub mod remote;
+pub mod replicas;
 mod server;
 mod socket;
 pub mod volumes;

@@ -23,10 +23,11 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::api::{AdminApi, Failure, FailureKind, ImageRequest, StatusReply};
+use super::api::{AdminApi, Failure, FailureKind, ImageRequest, RoleRequest, StatusReply};
 use super::caller;
+use super::replicas::Removal;
 use super::socket::{SOCKET_NAME, ShortPath};
-use super::wire::{self, ExpelBody, ExplainBody, KubeconfigBody, REQUEST_BYTES_MAX, RecoverBody, RoleBody};
+use super::wire::{self, ExpelBody, ExplainBody, KubeconfigBody, LeaveBody, REQUEST_BYTES_MAX, RecoverBody, RoleBody};
 
 /// Maximum number of concurrent connections. Further ones wait in the backlog.
 const CONNECTIONS_MAX: usize = 64;
@@ -285,7 +286,10 @@ pub(crate) async fn route(method: &Method, path: &str, body: &[u8], api: &dyn Ad
             status: api.status().await,
             kubernetes: api.kubernetes(),
             volume_backups: api.volume_backups(),
+            volumes: api.stored_volumes(),
         }),
+        ("GET", wire::VOLUMES) => write(&api.volumes().await?),
+        ("POST", wire::VOLUMES) => write(&api.change_volumes(read(body)?).await?),
         ("POST", wire::EXPLAIN) => {
             let ExplainBody { pod } = read(body)?;
             write(&api.explain(&pod).await?)
@@ -300,16 +304,27 @@ pub(crate) async fn route(method: &Method, path: &str, body: &[u8], api: &dyn Ad
         ("GET", wire::FORMATION) => write(&api.formation()),
         ("PUT", wire::FORMATION) => write(&api.set_formation(read(body)?).await?),
         ("POST", wire::ROLE) => {
-            let RoleBody { member, request } = read(body)?;
+            let RoleBody { member, request, force } = read(body)?;
+            if request == RoleRequest::Drain && !force {
+                api.check_removal(Removal::Drain(&member)).await?;
+            }
             write(&api.role(&member, request).await?)
         }
         ("GET", wire::IMAGES) => write(&api.images().await?),
         ("GET", wire::DIAGNOSTICS) => write(&api.diagnostics()),
         ("GET", wire::BINARIES) => write(&api.binaries().await?),
         ("POST", wire::IMAGE_PEERS) => write(&api.image_peers(&read::<String>(body)?).await?),
-        ("POST", wire::LEAVE) => write(&api.leave().await?),
+        ("POST", wire::LEAVE) => {
+            if !matches!(read(body), Ok(LeaveBody { force: true })) {
+                api.check_removal(Removal::Leave).await?;
+            }
+            write(&api.leave().await?)
+        }
         ("POST", wire::EXPEL) => {
-            let ExpelBody { member, reason } = read(body)?;
+            let ExpelBody { member, reason, force } = read(body)?;
+            if !force {
+                api.check_removal(Removal::Expel(&member)).await?;
+            }
             write(&api.expel(&member, &reason).await?)
         }
         ("GET", wire::CHAIN) => api.chain()?.to_json().map(Bytes::from).map_err(|error| Failure {

@@ -37,7 +37,9 @@ pub const IMAGE_PEERS: &str = "/v1/images/peers";
 pub const DIAGNOSTICS: &str = "/v1/diagnostics";
 /// `GET`: a list of [`super::api::BinaryRow`].
 pub const BINARIES: &str = "/v1/binaries";
-/// `POST`.
+/// `GET`: a list of [`super::replicas::VolumeRow`]. `POST` [`super::replicas::VolumeRequest`]: the changed ones.
+pub const VOLUMES: &str = "/v1/volumes";
+/// `POST`, optionally with a [`LeaveBody`].
 pub const LEAVE: &str = "/v1/leave";
 /// `POST` [`ExpelBody`].
 pub const EXPEL: &str = "/v1/expel";
@@ -81,6 +83,16 @@ pub struct RoleBody {
     pub member: String,
     /// The requested change.
     pub request: RoleRequest,
+    /// Skips the check for last copies of volumes. Older members reject the field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
+}
+
+/// Request to leave the cluster.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct LeaveBody {
+    /// Skips the check for last copies of volumes.
+    pub force: bool,
 }
 
 /// Request to expel a member.
@@ -91,6 +103,9 @@ pub struct ExpelBody {
     pub member: String,
     /// The operator's reason, which is recorded in the chain.
     pub reason: String,
+    /// Skips the check for last copies of volumes. Older members reject the field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
 }
 
 /// Request to plan or run a recovery.

@@ -4,6 +4,7 @@ mod network;
 mod pods;
 mod storage;
 mod system;
+mod volumes;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -99,6 +100,7 @@ pub fn run(options: &CheckOptions) -> Vec<Check> {
     checks.extend(storage::checks(&options.data_dir, options.runtime != Runtime::None));
     checks.extend(network::checks(options));
     checks.extend(pods::checks(options));
+    checks.extend(volumes::checks(options));
     checks
 }
 
@@ -124,6 +126,7 @@ mod tests {
             is_encrypted: false,
         };
         checks.extend(pods::checks(&options(Runtime::Embedded)));
+        checks.extend(volumes::checks(&options(Runtime::Embedded)));
         let lacking = pods::checks(&options(Runtime::Cri("/no/such.sock".into())));
         assert!(lacking[0].level == Level::Warn && lacking[0].found.contains("/no/such.sock"));
         checks.extend(lacking);

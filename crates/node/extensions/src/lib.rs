@@ -29,6 +29,7 @@ pub fn all(member: &Member, images: Arc<dyn ImageAccess>, chain: ChainKinds) -> 
             engenho_tameshi::KINDS,
             engenho_cofre::KINDS,
             engenho_caixa::KINDS,
+            engenho_snapshotter::KINDS,
             engenho_volume_api::KINDS,
         ],
         admitters: vec![

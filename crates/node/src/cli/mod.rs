@@ -23,6 +23,7 @@ mod traffic_flags;
 pub mod values;
 mod volume;
 mod volume_backup;
+mod volume_replicas;
 
 use std::path::PathBuf;
 
@@ -44,6 +45,7 @@ pub use parse::{CONFIG_FILE, ParseError, command, parse, variable};
 use values::ReplicaCount;
 pub use volume::VolumeCommand;
 pub use volume_backup::{RepositoryFlags, VolumeBackupArgs, VolumeBackupsArgs, VolumeForgetArgs, VolumeRestoreArgs};
+pub use volume_replicas::ReplicaCommand;
 
 #[allow(deprecated)]
 pub use crate::compat::{Effective, Key, Stop};
@@ -222,7 +224,7 @@ pub enum Command {
         #[command(subcommand)]
         command: ImageCommand,
     },
-    /// List, back up and restore the local-path volumes on this machine
+    /// List, back up, restore and repair volumes
     #[command(after_help = "Examples:\n  engenho volume list")]
     Volume {
         #[command(subcommand)]
@@ -258,7 +260,7 @@ pub enum Command {
         kubectl drain n2 --ignore-daemonsets  # evict the pods\n\n\
         The member becomes a worker until `engenho release n2`. This command does not evict pods or cordon the Node.\n\
         Before maintenance, run `kubectl drain` as well.")]
-    Drain(MemberArgs),
+    Drain(DrainArgs),
     /// Undo promote, demote or drain, so that the cluster chooses the member's role again
     #[command(after_help = "Examples:\n  engenho release n2")]
     Release(MemberArgs),
@@ -356,7 +358,7 @@ pub enum Command {
         engenho reset               # the member can be started again afterwards\n  \
         engenho reset --archive     # prepare the machine to join with a new ticket\n  \
         engenho reset --data --yes  # also delete the member's key and Raft log\n\n\
-        Stop the member first. Local-path volumes and mounted file systems are kept.")]
+        Stop the member first. Volumes and mounted file systems are kept.")]
     Reset(ResetArgs),
     /// Run a disposable multi-member cluster on this machine, for development
     #[command(after_help = "Examples:\n  \
@@ -582,9 +584,22 @@ pub struct MemberArgs {
     pub output: OutputFlag,
 }
 
+/// Arguments of `drain`.
+#[derive(Debug, Args)]
+pub struct DrainArgs {
+    #[command(flatten)]
+    pub member: MemberArgs,
+    /// Drain the member even if it has the last good copy of a volume
+    #[arg(long)]
+    pub force: bool,
+}
+
 /// Arguments of `leave`.
 #[derive(Debug, Args)]
 pub struct LeaveArgs {
+    /// Leave even if this member has the last good copy of a volume
+    #[arg(long)]
+    pub force: bool,
     #[command(flatten)]
     pub output: OutputFlag,
 }
@@ -598,6 +613,9 @@ pub struct ExpelArgs {
     /// Reason to record in the chain
     #[arg(long, value_name = "TEXT", default_value = "expelled by an operator")]
     pub reason: String,
+    /// Expel the member even if it has the last good copy of a volume
+    #[arg(long)]
+    pub force: bool,
     #[command(flatten)]
     pub output: OutputFlag,
 }

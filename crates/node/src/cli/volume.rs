@@ -2,12 +2,12 @@
 
 use clap::Subcommand;
 
-use super::{OutputFlag, VolumeBackupArgs, VolumeBackupsArgs, VolumeForgetArgs, VolumeRestoreArgs};
+use super::{OutputFlag, ReplicaCommand, VolumeBackupArgs, VolumeBackupsArgs, VolumeForgetArgs, VolumeRestoreArgs};
 
 /// Subcommands of `volume`.
 #[derive(Debug, Subcommand)]
 pub enum VolumeCommand {
-    /// List the local-path volumes on this machine, including orphaned ones
+    /// List the volumes and replicas on this machine, including orphaned ones
     #[command(
         alias = "ls",
         after_help = "Examples:\n  engenho volume list\n  engenho volume list -o json"
@@ -43,4 +43,6 @@ pub enum VolumeCommand {
     #[command(after_help = "Examples:\n  \
         engenho volume forget 4f2a9c1e --repository /mnt/backups --passphrase-file passphrase")]
     Forget(VolumeForgetArgs),
+    #[command(flatten)]
+    Replicas(ReplicaCommand),
 }

@@ -18,6 +18,9 @@ pub(super) fn fallback(command: &Command) -> Option<&'static str> {
         Command::Volume {
             command: VolumeCommand::List(_) | VolumeCommand::Delete { .. },
         } => "run `engenho volume list` to see this machine's volumes",
+        Command::Volume {
+            command: VolumeCommand::Replicas(_),
+        } => "see `engenho status` and `engenho volume status`, and try again",
         Command::Volume { .. } => "check the claim, --repository and --passphrase-file",
         Command::Image { command } => match command {
             ImageCommand::Import(_) => "pass a `docker save` archive or an OCI image layout that the member can read",

@@ -36,6 +36,8 @@ mod upgrade;
 mod upgrade_kubernetes;
 mod volume;
 mod volume_backup;
+mod volume_images;
+mod volume_replicas;
 
 use std::future::Future;
 use std::io::{BufRead, IsTerminal, Write};

@@ -6,7 +6,7 @@ use engenho_admin::is_answered;
 use engenho_host::paths::Paths;
 
 use super::data_dir::{archive, describe_kept, is_data_dir, remove};
-use super::{block_on, confirm, now_ms};
+use super::{block_on, confirm, now_ms, volume_images};
 use crate::cli::ResetArgs;
 use crate::output::{CommandError, print};
 
@@ -34,6 +34,9 @@ pub fn reset(args: &ResetArgs, data_dir: &Path) -> Result<(), CommandError> {
             "removing pods requires root",
             "run the command with sudo",
         ));
+    }
+    if args.data && !args.force {
+        volume_images::check_reset(data_dir)?;
     }
     if !args.yes {
         let dir = data_dir.display();

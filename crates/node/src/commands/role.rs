@@ -7,33 +7,39 @@ use revoada_core::chain::{Bundle, Event};
 use serde_json::{Value, json};
 
 use super::print_json;
-use crate::cli::{ExpelArgs, LeaveArgs, MemberArgs, Output};
+use crate::cli::{DrainArgs, ExpelArgs, LeaveArgs, MemberArgs, Output};
 use crate::output::{ChainNames, CommandError, clean, print};
 
 /// Prefers a member as a voter.
 pub async fn promote(args: MemberArgs, target: &Target) -> Result<(), CommandError> {
-    request_role(args, RoleRequest::Promote, "is now preferred as a voter", target).await
+    request_role(args, RoleRequest::Promote, false, "is now preferred as a voter", target).await
 }
 
 /// Demotes a voter to standby, or a standby to worker.
 pub async fn demote(args: MemberArgs, target: &Target) -> Result<(), CommandError> {
-    request_role(args, RoleRequest::Demote, "is being demoted by one role", target).await
+    request_role(args, RoleRequest::Demote, false, "is being demoted by one role", target).await
 }
 
 /// Removes a member's replica role. Its pods are not evicted.
-pub async fn drain(args: MemberArgs, target: &Target) -> Result<(), CommandError> {
+pub async fn drain(args: DrainArgs, target: &Target) -> Result<(), CommandError> {
     let done = "is drained of its replica role, but its pods are not evicted (`kubectl drain` does that)";
-    request_role(args, RoleRequest::Drain, done, target).await
+    request_role(args.member, RoleRequest::Drain, args.force, done, target).await
 }
 
 /// Removes the hold that `promote`, `demote` or `drain` set.
 pub async fn release(args: MemberArgs, target: &Target) -> Result<(), CommandError> {
-    request_role(args, RoleRequest::Release, "can take any role again", target).await
+    request_role(args, RoleRequest::Release, false, "can take any role again", target).await
 }
 
-async fn request_role(args: MemberArgs, request: RoleRequest, done: &str, target: &Target) -> Result<(), CommandError> {
+async fn request_role(
+    args: MemberArgs,
+    request: RoleRequest,
+    force: bool,
+    done: &str,
+    target: &Target,
+) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
-    client.role(&args.member, request).await?;
+    client.role_with(&args.member, request, force).await?;
     let words = format!(
         "{} {done}; `engenho status --watch` shows role changes",
         clean(&args.member)
@@ -48,7 +54,7 @@ async fn request_role(args: MemberArgs, request: RoleRequest, done: &str, target
 /// Removes this member from the cluster.
 pub async fn leave(args: LeaveArgs, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
-    client.leave().await?;
+    client.leave_with(args.force).await?;
     print_result(
         args.output.output,
         &json!({ "left": true }),
@@ -60,7 +66,7 @@ pub async fn leave(args: LeaveArgs, target: &Target) -> Result<(), CommandError>
 pub async fn expel(args: ExpelArgs, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
     let before = client.chain().await?;
-    client.expel(&args.member, &args.reason).await?;
+    client.expel_with(&args.member, &args.reason, args.force).await?;
     let had_keys = had_keys(&before, &args.member);
     let mut words = format!(
         "{} is expelled: its key, and the kubeconfigs and tickets that it issued, are rejected from now on",

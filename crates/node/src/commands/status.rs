@@ -87,5 +87,8 @@ fn as_json(reply: &StatusReply) -> Result<Value, CommandError> {
     if !reply.volume_backups.is_empty() {
         value["volumeBackups"] = json!(reply.volume_backups);
     }
+    if !reply.volumes.is_empty() {
+        value["volumes"] = json!(reply.volumes);
+    }
     Ok(value)
 }

@@ -28,7 +28,7 @@ pub fn of(cli: &Cli) -> Result<Target, CommandError> {
         (
             Some(context),
             Volume {
-                command: VolumeCommand::Restore(_),
+                command: VolumeCommand::Restore(_) | VolumeCommand::Replicas(_),
             },
         ) => Ok(Target::Cluster(context)),
         (

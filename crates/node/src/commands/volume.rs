@@ -1,4 +1,4 @@
-//! `engenho volume`: the local-path volumes on this machine.
+//! `engenho volume`: the volumes on this machine.
 
 use std::path::Path;
 
@@ -9,13 +9,16 @@ use engenho_host::failure::FailureKind;
 use engenho_host::paths::Paths;
 use serde_json::json;
 
-use super::{confirm, print_json, volume_backup};
+use super::{block_on, confirm, print_json, volume_backup, volume_images, volume_replicas};
 use crate::cli::{Output, VolumeCommand};
 use crate::output::{CommandError, clean, print, table};
 
 /// Runs a subcommand of `volume`.
 pub fn volume(command: VolumeCommand, data_dir: &Path, target: &Target) -> Result<(), CommandError> {
-    let is_local = !matches!(command, VolumeCommand::Backups(_) | VolumeCommand::Forget(_));
+    let is_local = !matches!(
+        command,
+        VolumeCommand::Backups(_) | VolumeCommand::Forget(_) | VolumeCommand::Replicas(_)
+    );
     if is_local && !rustix::process::geteuid().is_root() {
         return Err(CommandError::usage(
             "managing volumes requires root",
@@ -30,15 +33,23 @@ pub fn volume(command: VolumeCommand, data_dir: &Path, target: &Target) -> Resul
         VolumeCommand::Backups(args) => volume_backup::backups(&args),
         VolumeCommand::Restore(args) => volume_backup::restore(&args, data_dir, target, inventory.clone()),
         VolumeCommand::Forget(args) => volume_backup::forget(&args),
+        VolumeCommand::Replicas(command) => block_on(volume_replicas::run(command, target)),
         VolumeCommand::Delete { name, yes } => {
-            let volumes = volumes();
-            let volume = orphan(&volumes, &name)?;
+            let (volumes, images) = (volumes(), volume_images::list(data_dir)?);
+            let image = images.iter().find(|image| image.volume.name == name);
+            let volume = match image {
+                Some(image) => image.check_orphaned().map(|()| &image.volume)?,
+                None => orphan(&volumes, &name)?,
+            };
             let path = clean(&volume.path.to_string_lossy());
             if !yes {
                 let question = format!("This permanently deletes all data in {path}.");
                 confirm("deleting a volume", &question, "type `yes` to delete it")?;
             }
-            inventory.delete(volume).map_err(anyhow::Error::from)?;
+            match image {
+                Some(_) => volume_images::delete(data_dir, &name)?,
+                None => inventory.delete(volume).map_err(anyhow::Error::from)?,
+            }
             print(&format!("deleted {path}"))
         }
     }
@@ -46,16 +57,25 @@ pub fn volume(command: VolumeCommand, data_dir: &Path, target: &Target) -> Resul
 
 fn list(volumes: &[LocalVolume], data_dir: &Path, output: Output) -> Result<(), CommandError> {
     let records = engenho_volume_backup::saved_records(data_dir);
+    let backup = |name: &str| records.iter().find(|record| record.volume == name);
+    let images = volume_images::list(data_dir)?;
+    let images = images
+        .iter()
+        .map(|image| (&image.volume, backup(image.persistent_volume()), Some(image)));
     let volumes = volumes
         .iter()
-        .map(|volume| (volume, records.iter().find(|record| record.volume == volume.name)));
+        .map(|volume| (volume, backup(&volume.name), None))
+        .chain(images);
     if output != Output::Json {
-        let rows = volumes.map(|(volume, record)| row(volume, record)).collect();
+        let rows = volumes.map(|(volume, record, _)| row(volume, record)).collect();
         return print(&table(&["VOLUME", "STATE", "CLAIM", "PATH", "LAST BACKUP"], rows));
     }
-    let values = volumes.map(|(volume, record)| {
+    let values = volumes.map(|(volume, record, image)| {
         let mut value = json!(volume);
         value["backup"] = json!(record);
+        if let Some(image) = image {
+            value["image"] = image.details();
+        }
         value
     });
     print_json(&json!({ "volumes": Vec::from_iter(values) }))
@@ -75,7 +95,7 @@ fn row(volume: &LocalVolume, backup: Option<&VolumeBackup>) -> Vec<String> {
 fn orphan<'a>(volumes: &'a [LocalVolume], name: &str) -> Result<&'a LocalVolume, CommandError> {
     let Some(volume) = volumes.iter().find(|volume| volume.name == name) else {
         return Err(CommandError::failed(
-            format!("this machine has no local-path volume {name}"),
+            format!("this machine has no volume {name}"),
             "run `engenho volume list` on the node that holds the data",
         ));
     };

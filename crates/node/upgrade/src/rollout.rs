@@ -46,6 +46,7 @@ pub struct Upgrades {
     /// Held while binaries are staged for a new rollout, so that the cleanup of the previous rollout does not remove
     /// them.
     starting: tokio::sync::Mutex<()>,
+    restart_obstacle: Box<dyn Fn(&str) -> Option<String> + Send + Sync>,
 }
 
 impl Upgrades {
@@ -57,7 +58,15 @@ impl Upgrades {
             data_dir: data_dir.to_owned(),
             own_hash: OnceCell::new(),
             starting: tokio::sync::Mutex::default(),
+            restart_obstacle: Box::new(|_| None),
         }
+    }
+
+    /// Sets a check that returns the reason why the named member must not restart yet. Such a reason refuses a new
+    /// rollout, and makes a running one wait.
+    pub fn with_restart_obstacle(mut self, check: impl Fn(&str) -> Option<String> + Send + Sync + 'static) -> Self {
+        self.restart_obstacle = Box::new(check);
+        self
     }
 
     /// Returns the latest upgrade.
@@ -174,6 +183,10 @@ impl Upgrades {
         // A wrong file is reported without a wait.
         let architectures: Result<Vec<_>> = paths.iter().map(|path| binary::architecture(path)).collect();
         let (architectures, members) = (architectures?, self.healthy_members().await?);
+        let mut restarting = members.iter().filter(|member| member.architecture.is_some());
+        if let Some(reason) = restarting.find_map(|member| (self.restart_obstacle)(&member.name)) {
+            bail!(reason);
+        }
         let mut needed: Vec<&str> = members
             .iter()
             .filter_map(|member| member.architecture.as_deref())
@@ -278,6 +291,9 @@ impl Upgrades {
                 let next = match plan::next(&rollout, &self.candidates(), self.member.id(), in_transition) {
                     // A witness has no keys, so another leader has to save the snapshot.
                     Next::Record(..) if rollout.done.is_empty() && !self.snapshots.is_possible() => Next::HandOver,
+                    next @ Next::Record(UpgradeStep::Restart { member, .. }, _) => {
+                        (self.restart_obstacle)(&member_name(&self.member, &member)).map_or(next, Next::Wait)
+                    }
                     next => next,
                 };
                 match next {

@@ -7,6 +7,7 @@ mod pod_encryption;
 mod recovery;
 mod remote;
 mod volume_backups;
+mod volumes;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,6 +22,7 @@ use engenho_admin::api::{
 };
 use engenho_admin::keys::{KeysRequest, KeysStatus};
 use engenho_admin::kubernetes::{KubernetesRequest, KubernetesStatus, KubernetesUpgrade};
+use engenho_admin::replicas::{Removal, VolumeRequest, VolumeRow};
 use engenho_admin::volumes::{VolumeBackup, latest_by_claim};
 use engenho_backup::{Manifest, Snapshots};
 use engenho_host::announcer::Announcer;
@@ -45,6 +47,7 @@ use tokio_util::sync::CancellationToken;
 pub use self::access::ignored_labels;
 use self::controllers::Explained;
 pub use self::remote::RemoteAdmin;
+pub use self::volumes::restart_obstacle;
 
 /// Maximum lifetime of a ticket.
 const TICKET_LIFE_MAX_S: u64 = 365 * 24 * 3600;
@@ -237,7 +240,12 @@ impl AdminApi for AdminService {
             halted: self.member.watch_halted().borrow().clone(),
             snapshot,
             upgrade: self.upgrades.status(),
-            warnings: [self.warnings.all(&self.member), recovery::warnings(&self.member)].concat(),
+            warnings: [
+                self.warnings.all(&self.member),
+                recovery::warnings(&self.member),
+                volumes::warnings(&self.stored_rows()),
+            ]
+            .concat(),
             pod_encryption: pod_encryption::summary(&self.member),
             pods_not_ready: self.announcer.extra().agent.and_then(|agent| agent.not_ready),
         }
@@ -246,6 +254,22 @@ impl AdminApi for AdminService {
     fn volume_backups(&self) -> Vec<VolumeBackup> {
         let published = volume_backups::published(&self.member, &self.stores);
         latest_by_claim([(self.volume_backups)(), published].concat())
+    }
+
+    fn stored_volumes(&self) -> Vec<VolumeRow> {
+        self.stored_rows()
+    }
+
+    async fn volumes(&self) -> Result<Vec<VolumeRow>, Failure> {
+        self.current_rows().await
+    }
+
+    async fn change_volumes(&self, request: VolumeRequest) -> Result<Vec<VolumeRow>, Failure> {
+        self.request_change(request).await
+    }
+
+    async fn check_removal(&self, removal: Removal<'_>) -> Result<(), Failure> {
+        self.guard_copies(removal).await
     }
 
     fn diagnostics(&self) -> Diagnostics {

@@ -10,7 +10,7 @@ use super::service::OPENRC_LOG;
 use super::settings::Configuration;
 use crate::cli::{CONFIG_FILE, EffectiveConfig, Init, Origin, UninstallArgs};
 use crate::commands::data_dir::{describe_kept, is_data_dir, remove};
-use crate::commands::{block_on, confirm, reset};
+use crate::commands::{block_on, confirm, reset, volume_images};
 use crate::output::{CommandError, print};
 
 /// Runs the command. It can be retried after a failure, because the configuration and the binary are removed last.
@@ -19,6 +19,9 @@ pub fn uninstall(args: &UninstallArgs, given: &EffectiveConfig) -> Result<(), Co
     let installed = root.read(CONFIG_FILE)?;
     let data_dir = data_dir(installed.as_deref(), given)?;
     let stored = root.path(&data_dir);
+    if args.data && !args.force {
+        volume_images::check_reset(&stored)?;
+    }
     if args.data && !args.yes {
         let question = format!(
             "This deletes the member's data in {}. If it is the last member, the cluster is lost.",

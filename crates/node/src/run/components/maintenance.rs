@@ -26,11 +26,10 @@ impl Maintenance {
             cx.data_dir.path(),
             cx.config.snapshots.clone(),
         ));
-        let upgrades = Arc::new(Upgrades::new(
-            cx.member.clone(),
-            Arc::clone(&snapshots),
-            cx.data_dir.path(),
-        ));
+        let (member, stores) = (cx.member.clone(), Arc::clone(&cx.stores));
+        let obstacle = move |name: &str| engenho_admin_service::restart_obstacle(&member, &stores, name);
+        let upgrades = Upgrades::new(cx.member.clone(), Arc::clone(&snapshots), cx.data_dir.path());
+        let upgrades = Arc::new(upgrades.with_restart_obstacle(obstacle));
         let both = join(Arc::clone(&snapshots).run(), Arc::clone(&upgrades).lead());
         cx.supervise("snapshots and upgrades", both.map(drop).boxed());
         cx.supervise("undone revocations", cx.member.clone().follow_superseded());

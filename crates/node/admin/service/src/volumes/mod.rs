@@ -1,0 +1,196 @@
+//! Volumes in the admin API: their status, operators' requests, and the guard of last copies.
+
+mod plan;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use engenho_admin::api::{Failure, FailureKind};
+use engenho_admin::replicas::{Removal, VolumeRequest, VolumeRow};
+use engenho_apiserver::{Identity, body, send_as};
+use engenho_member::api::{ApiRouter, MeshApi, Stores, member_name};
+use engenho_store::{KeyRange, RangeRequest};
+use engenho_volume_api::{FORMAT_LEVEL, GROUP, PATH, Volume};
+use http::{Method, Request, header};
+use revoada::Member;
+use revoada_core::Class;
+use revoada_core::consensus::ProposeError;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep, timeout};
+
+pub(crate) use self::plan::warnings;
+use crate::{AdminService, failed};
+
+/// Timeout of a request to the API server, and the time for which a list is retried, as during an election.
+const API_DEADLINE: Duration = Duration::from_secs(4);
+const RETRY: Duration = Duration::from_millis(200);
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
+
+/// Returns the Volumes of the local replica, which needs no quorum; `None` if they cannot be read there.
+fn stored(stores: &Stores) -> Option<Vec<Volume>> {
+    let range = RangeRequest::new(KeyRange::prefix(format!("/registry/{GROUP}/volumes/")));
+    let read = stores.current()?.range(&range).ok()?;
+    read.kvs
+        .iter()
+        .map(|kv| serde_json::from_slice(&kv.value).ok())
+        .collect()
+}
+
+fn alive(member: &Member) -> BTreeSet<String> {
+    let members = member.status().members.into_iter();
+    members
+        .filter(|peer| peer.state == "alive")
+        .map(|peer| peer.name)
+        .collect()
+}
+
+fn refused(message: String) -> Failure {
+    Failure {
+        kind: FailureKind::Refused,
+        message,
+    }
+}
+
+/// Returns the reason why an upgrade must not restart the member `name` yet.
+pub fn restart_obstacle(member: &Member, stores: &Stores, name: &str) -> Option<String> {
+    let volumes = stored(stores).filter(|volumes| !volumes.is_empty())?;
+    plan::check_restart(&volumes, name, &alive(member)).err()
+}
+
+impl AdminService {
+    /// Sends a request to any replica's API server, which limits a member of the class node to its kubelet's rights.
+    async fn call_api(&self, method: Method, path: &str, sent: String) -> Result<Value, Failure> {
+        let router = ApiRouter::new(Arc::clone(&self.local), Arc::new(MeshApi::new(self.member.clone())));
+        let user = Identity {
+            user: "system:engenho:volume-commands".into(),
+            groups: vec!["system:masters".into()],
+            ..Identity::default()
+        };
+        let request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header(header::CONTENT_TYPE, "application/merge-patch+json");
+        let request = request.body(body::full(sent)).map_err(failed)?;
+        let exchange = async {
+            let (head, received) = send_as(&router, request, user).await.into_parts();
+            let received = body::read(received, RESPONSE_BYTES_MAX).await.map_err(failed)?;
+            let value: Value = serde_json::from_slice(&received).map_err(failed)?;
+            match head.status.is_success() {
+                true => Ok(value),
+                false => Err(failed(value["message"].as_str().unwrap_or(head.status.as_str()))),
+            }
+        };
+        timeout(API_DEADLINE, exchange)
+            .await
+            .map_err(|_| failed("the API server did not answer"))?
+    }
+
+    /// Returns the Volumes by a linearizable read.
+    async fn current_volumes(&self) -> Result<Vec<Volume>, Failure> {
+        if self.member.membership_view().state().level() < FORMAT_LEVEL {
+            return Ok(Vec::new());
+        }
+        let deadline = Instant::now() + API_DEADLINE;
+        let error = loop {
+            match self.call_api(Method::GET, PATH, String::new()).await {
+                Ok(mut list) => return serde_json::from_value(list["items"].take()).map_err(failed),
+                Err(error) if Instant::now() >= deadline => break error,
+                Err(_) => sleep(RETRY).await,
+            }
+        };
+        let status = self.member.status();
+        if status.quorum {
+            return Err(failed(format!("failed to list the volumes: {error}")));
+        }
+        Err(self.propose_failure(ProposeError::NoQuorum {
+            missing: self.member.missing_voters(),
+            voters: status.members.iter().filter(|peer| peer.role.votes()).count(),
+        }))
+    }
+
+    fn rows(&self, volumes: &[Volume]) -> Vec<VolumeRow> {
+        if volumes.is_empty() {
+            return Vec::new();
+        }
+        let alive = alive(&self.member);
+        volumes.iter().map(|volume| plan::row(volume, &alive)).collect()
+    }
+
+    pub(crate) fn stored_rows(&self) -> Vec<VolumeRow> {
+        self.rows(&stored(&self.stores).unwrap_or_default())
+    }
+
+    pub(crate) async fn current_rows(&self) -> Result<Vec<VolumeRow>, Failure> {
+        Ok(self.rows(&self.current_volumes().await?))
+    }
+
+    pub(crate) async fn guard_copies(&self, removal: Removal<'_>) -> Result<(), Failure> {
+        let id = match removal {
+            Removal::Drain(member) | Removal::Expel(member) => self.find(member)?,
+            Removal::Leave => self.member.id(),
+        };
+        // A witness holds no volume, and may remove no other member.
+        let is_witness = |id| self.member.membership_view().chain().class(&id) == Some(Class::Witness);
+        // A cluster without volumes must be repairable while its API server fails.
+        let has_none = || stored(&self.stores).is_some_and(|volumes| volumes.is_empty());
+        if is_witness(id) || is_witness(self.member.id()) || (!self.member.status().quorum && has_none()) {
+            return Ok(());
+        }
+        let name = member_name(&self.member, &id);
+        match self.current_volumes().await {
+            Ok(volumes) if volumes.iter().any(|volume| volume.concerns(&name)) => {}
+            Err(error) if !has_none() => return Err(error),
+            _ => return Ok(()),
+        }
+        self.member.wait_for_failure_detector().await;
+        let volumes = self.current_volumes().await?;
+        plan::check_removal(&volumes, &name, &alive(&self.member), removal).map_err(refused)
+    }
+
+    pub(crate) async fn request_change(&self, request: VolumeRequest) -> Result<Vec<VolumeRow>, Failure> {
+        self.require_control()?;
+        let volumes = self.current_volumes().await?;
+        let find = |name: &str| {
+            let found = volumes
+                .iter()
+                .find(|volume| volume.name() == name && !volume.is_deleted());
+            found.ok_or_else(|| failed(format!("volume {name} has no replicas; see `engenho volume status`")))
+        };
+        let changes = match &request {
+            VolumeRequest::Scrub { volume } => {
+                let volume = find(volume)?;
+                vec![(volume, plan::scrub(volume, self.member.clock().unix_ms()))]
+            }
+            VolumeRequest::Recover { volume, node, epoch } => {
+                let volume = find(volume)?;
+                vec![(
+                    volume,
+                    plan::recover(volume, node, *epoch, &alive(&self.member)).map_err(refused)?,
+                )]
+            }
+            VolumeRequest::Evacuate { member, cancel } => {
+                let node = member_name(&self.member, &self.find(member)?);
+                volumes
+                    .iter()
+                    .filter_map(|volume| Some((volume, plan::evacuate(volume, &node, *cancel)?)))
+                    .collect()
+            }
+            _ => return Err(failed("this member does not support the request")),
+        };
+        let mut changed = Vec::new();
+        for (volume, spec) in changes {
+            let mut patch = json!({"spec": spec});
+            // A decision discards data, so the reports that allowed it must still hold.
+            if matches!(request, VolumeRequest::Recover { .. }) {
+                patch["metadata"] = json!({"resourceVersion": volume.metadata.resource_version});
+            }
+            let written = self
+                .call_api(Method::PATCH, &format!("{PATH}/{}", volume.name()), patch.to_string())
+                .await?;
+            tracing::info!(volume = volume.name(), caller = %engenho_admin::caller(), ?request, "recorded a request for a volume");
+            changed.push(serde_json::from_value(written).map_err(failed)?);
+        }
+        Ok(self.rows(&changed))
+    }
+}

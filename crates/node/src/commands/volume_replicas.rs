@@ -1,0 +1,187 @@
+//! `engenho volume status`, `scrub`, `evacuate` and `recover`.
+
+use engenho_admin::replicas::{CopyRow, VolumeRequest, VolumeRow};
+use engenho_admin::{Client, Target};
+use serde_json::json;
+
+use super::confirm;
+use super::role::print_result;
+use crate::cli::ReplicaCommand;
+use crate::output::{CommandError, bytes, clean, escape_line, plural, rfc3339, table};
+
+/// Runs the command.
+pub async fn run(command: ReplicaCommand, target: &Target) -> Result<(), CommandError> {
+    let client = Client::open(target).await?;
+    let rows = client.volumes().await?;
+    let (output, words, rows) = match command {
+        ReplicaCommand::Status { volume: None, output } => (output, overview(&rows), rows),
+        ReplicaCommand::Status {
+            volume: Some(name),
+            output,
+        } => {
+            let row = find(&rows, &name)?;
+            (output, details(row), vec![row.clone()])
+        }
+        ReplicaCommand::Scrub { volume, output } => {
+            let volume = find(&rows, &volume)?.name.clone();
+            let words = format!(
+                "requested a scrub; `engenho volume status {}` shows its result",
+                clean(&volume)
+            );
+            (
+                output,
+                words,
+                client.change_volumes(&VolumeRequest::Scrub { volume }).await?,
+            )
+        }
+        ReplicaCommand::Evacuate { member, cancel, output } => {
+            let changed = client
+                .change_volumes(&VolumeRequest::Evacuate { member, cancel })
+                .await?;
+            let count = plural(changed.len(), "replica");
+            let words = match cancel {
+                true => format!("cancelled the move of {count}"),
+                false => format!(
+                    "moving {count}, as `engenho volume status` shows; snapshots and volumes with one replica stay"
+                ),
+            };
+            (output, words, changed)
+        }
+        ReplicaCommand::Recover {
+            volume,
+            from,
+            yes,
+            output,
+        } => {
+            let row = find(&rows, &volume)?;
+            if !yes {
+                confirm(
+                    "recovering a volume",
+                    &recovery_question(row, &from),
+                    "type `yes` to recover it",
+                )?;
+            }
+            let words = format!(
+                "chose the copy on {}; `engenho volume status` shows when the volume is available",
+                clean(&from)
+            );
+            let request = VolumeRequest::Recover {
+                volume: row.name.clone(),
+                node: from,
+                epoch: row.epoch,
+            };
+            (output, words, client.change_volumes(&request).await?)
+        }
+    };
+    print_result(output.output, &json!({ "volumes": rows }), &words)
+}
+
+/// Finds a volume by its name or its claim. Retained volumes can share a claim's name with the current one.
+fn find<'a>(rows: &'a [VolumeRow], wanted: &str) -> Result<&'a VolumeRow, CommandError> {
+    let matching = rows
+        .iter()
+        .filter(|row| row.name == wanted || (row.title() == wanted && !row.is_deleted()));
+    match Vec::from_iter(matching)[..] {
+        [row] => Ok(row),
+        [] => Err(CommandError::usage(
+            format!("there is no sized or replicated volume {wanted}"),
+            "pass a claim as NAMESPACE/NAME, or a name from `engenho volume status`",
+        )),
+        _ => Err(CommandError::usage(
+            format!("several volumes have had the claim {wanted}"),
+            "pass a name from `engenho volume status`",
+        )),
+    }
+}
+
+fn recovery_question(row: &VolumeRow, node: &str) -> String {
+    let mut question = format!(
+        "{} continues from the copy on {node}. Writes that only other copies have are lost for good.",
+        row.title()
+    );
+    let chosen = row
+        .copies
+        .iter()
+        .find(|copy| copy.node == node)
+        .map_or(0, |copy| copy.data_epoch);
+    for copy in row.copies.iter().filter(|copy| copy.data_epoch > chosen) {
+        question += &format!(" The copy on {} is newer.", copy.node);
+    }
+    question
+}
+
+fn overview(rows: &[VolumeRow]) -> String {
+    let cells = |row: &VolumeRow| {
+        let copies = Vec::from_iter(
+            row.copies
+                .iter()
+                .map(|copy| format!("{}:{}", clean(&copy.node), clean(&copy.state))),
+        );
+        vec![
+            clean(&row.name),
+            clean(row.claim.as_deref().unwrap_or("-")),
+            bytes(row.size_bytes),
+            clean(&row.state),
+            clean(row.attached_node.as_deref().unwrap_or("-")),
+            row.snapshots.to_string(),
+            copies.join(","),
+        ]
+    };
+    table(
+        &["VOLUME", "CLAIM", "SIZE", "STATE", "ATTACHED", "SNAPSHOTS", "COPIES"],
+        rows.iter().map(cells).collect(),
+    )
+}
+
+fn details(row: &VolumeRow) -> String {
+    let word = |holds| if holds { "yes" } else { "no" }.to_owned();
+    let cells = |copy: &CopyRow| {
+        vec![
+            clean(&copy.node),
+            clean(&copy.state),
+            word(copy.reporting),
+            word(copy.complete),
+            copy.data_epoch.to_string(),
+            copy.repaired_regions.to_string(),
+        ]
+    };
+    let scrub = match row.scrub_ms {
+        _ if row.scrubbing => "in progress".to_owned(),
+        Some(at) => format!(
+            "{}, {} left damaged",
+            rfc3339(at),
+            plural(row.unrepaired_regions as usize, "region")
+        ),
+        None => "never".to_owned(),
+    };
+    let state = format!("{}: {}", row.state, row.message);
+    format!(
+        "Volume  {}\nClaim   {}\nState   {}\nScrub   {scrub}\n\n{}",
+        clean(&row.name),
+        clean(row.claim.as_deref().unwrap_or("-")),
+        escape_line(state.trim_end_matches(": ")),
+        table(
+            &["NODE", "STATE", "REPORTING", "COMPLETE", "DATA EPOCH", "REPAIRED"],
+            row.copies.iter().map(cells).collect()
+        )
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn claim_must_name_exactly_one_volume_with_replicas() {
+        let rows = [("a", "SnapshotsOnly"), ("b", "Healthy"), ("c", "Unavailable")].map(|(name, state)| VolumeRow {
+            name: name.into(),
+            state: state.into(),
+            claim: Some("shop/db".into()),
+            ..VolumeRow::default()
+        });
+        assert_eq!(find(&rows[..2], "shop/db").unwrap().name, "b");
+        assert_eq!(find(&rows, "a").unwrap().name, "a");
+        assert!(find(&rows, "shop/db").unwrap_err().message.starts_with("several"));
+        assert_eq!(find(&rows, "db").unwrap_err().exit_code(), 2);
+    }
+}
