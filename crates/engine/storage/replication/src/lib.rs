@@ -1,1 +1,42 @@
 //! The replication protocol of volumes, as pure state machines.
+//!
+//! [`plan`] computes a volume's [`Record`] from the nodes' [`Report`]s. On each node, a [`Replica`] applies the record
+//! and the primary's [`Request`]s to a [`Disk`]. On one node, a [`Primary`] turns a device's [`Io`] into requests.
+//! `docs/VOLUME-PROTOCOL.md` explains why this is safe, and `sim/volumes` drives all three.
+
+/// Evaluates to true if the simulation has enabled the named bug.
+macro_rules! mutated {
+    ($name:literal) => {{
+        #[cfg(feature = "mutations")]
+        let enabled = $crate::mutation::is($name);
+        #[cfg(not(feature = "mutations"))]
+        let enabled = false;
+        enabled
+    }};
+}
+
+mod disk;
+mod metadata;
+#[cfg(feature = "mutations")]
+pub mod mutation;
+mod planner;
+mod primary;
+mod record;
+mod regions;
+mod replica;
+mod report;
+mod tuning;
+mod wire;
+
+pub use disk::{Disk, DiskError};
+pub use metadata::describe;
+pub use planner::input::{Cluster, Decision, NodeFacts, Obstacle, Plan, Wish};
+pub use planner::plan;
+pub use primary::device::{DeviceFailure, DeviceState, IoError};
+pub use primary::{Output, Primary};
+pub use record::{Peer, Phase, Placement, Record, ReplicaState, Seed, Snapshot, SnapshotState, Verdict};
+pub use regions::Regions;
+pub use replica::Replica;
+pub use report::{Fault, PrimaryReport, ReplicaReport, Report, SnapshotReport};
+pub use tuning::{IO_BYTES_MAX, MESSAGE_BYTES_MAX, REGION_BYTES, Tuning, VOLUME_BYTES_MAX};
+pub use wire::{Io, Request, Response, WireError};

@@ -1,0 +1,88 @@
+//! Inputs and outputs of the planner.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Record, Seed};
+
+/// The desired state of a volume.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Wish {
+    /// A multiple of 4096, at most [`crate::VOLUME_BYTES_MAX`]. A volume never shrinks.
+    pub size_bytes: u64,
+    pub replicas: usize,
+    /// The node that needs the device. A change fences the previous node at once.
+    pub attached: Option<String>,
+    /// The best node for a replica. A volume with one replica is created there, or moved there from its seed.
+    pub preferred: Option<String>,
+    pub seed: Option<Seed>,
+    /// The nodes that hold the seed. Keep that snapshot while the phase is `Creating`.
+    pub seed_holders: BTreeSet<String>,
+    /// The snapshots to take or keep. Any other in the record is deleted. An id is never used twice.
+    pub snapshots: BTreeSet<String>,
+    /// Deletes the replicas for good, once no snapshot is pending. Wanted snapshots stay.
+    pub deleted: bool,
+    /// A higher number, such as the current time, starts a scrub.
+    pub scrub: u64,
+    pub decision: Option<Decision>,
+}
+
+/// The operator's choice of the copy to continue from. All other copies are overwritten.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Decision {
+    /// A node that reports a complete replica.
+    pub node: String,
+    /// The record's current epoch. The decision is void in any other, so it applies at most once.
+    pub epoch: u64,
+}
+
+/// The state of the cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Cluster {
+    /// A text that changes whenever committed records may have been rewound, as by a restore, and never recurs.
+    pub incarnation: String,
+    /// Unix time.
+    pub now_ms: u64,
+    /// How long a replica may be away before it is rebuilt elsewhere.
+    pub rebuild_after_ms: u64,
+    /// Every node that exists. Any other has left the cluster.
+    pub nodes: BTreeMap<String, NodeFacts>,
+}
+
+/// The state of a node.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct NodeFacts {
+    pub alive: bool,
+    /// Whether a new replica may be placed here: the node is capable, not cordoned, and in the allowed topology.
+    pub eligible: bool,
+    /// Whether replicas must move away. Each is deleted only after its replacement is in sync.
+    pub evacuate: bool,
+    pub zone: String,
+    pub free_bytes: u64,
+    pub peer: crate::Peer,
+}
+
+/// The planner's result.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Plan {
+    /// The next record. If it differs, write it by compare-and-swap on the object that the inputs came from.
+    pub record: Record,
+    pub obstacle: Option<Obstacle>,
+    /// When to plan again although no input changed.
+    pub requeue_after_ms: Option<u64>,
+}
+
+/// The reason that a volume cannot reach its desired state.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Obstacle {
+    #[error("no eligible node has room for a replica; add a node or free disk space")]
+    NoNode,
+    #[error("no node that holds the source snapshot is available and has room for the volume")]
+    NoSeed,
+    #[error("no in-sync replica is available; start one of the nodes {0:?}, or choose an older copy")]
+    Unavailable(Vec<String>),
+    #[error("the cluster was restored, and the nodes {0:?} may have newer data; start them, or choose a copy")]
+    Undecided(Vec<String>),
+}

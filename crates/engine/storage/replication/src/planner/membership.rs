@@ -1,0 +1,163 @@
+//! Changes to the replicas of an active volume: dropping, resyncing, rebuilding and retiring.
+
+use super::Planner;
+use crate::ReplicaState::{Away, InSync, Removing, Syncing};
+use crate::{Fault, Obstacle, PrimaryReport};
+
+/// The number of drops in a row after which a replica is rebuilt elsewhere.
+const FAILURES_MAX: u32 = 5;
+/// The first and the longest delay before a dropped replica is tried again. A failed attempt stalls I/O.
+const RETRY_MS: (u64, u64) = (1_000, 300_000);
+
+impl Planner<'_> {
+    pub(super) fn maintain(&mut self) {
+        self.next.scrub = self.next.scrub.max(self.wish.scrub);
+        self.promote_joined();
+        let primary = self.primary_report();
+        if let Some(primary) = primary {
+            if primary.verdict.scrub > self.old.scrubbed.as_ref().map_or(0, |verdict| verdict.scrub) {
+                self.next.scrubbed = Some(primary.verdict.clone());
+            }
+            self.drop_faulty(primary);
+            if primary.serving && self.next.write_set().eq(self.old.write_set()) {
+                self.next.ready_bytes = self.old.size_bytes;
+                self.start_resyncs();
+                self.retire(primary);
+            }
+        }
+        let lost = |node: &str| match primary {
+            Some(primary) if primary.faults.get(node) >= Some(&Fault::Unreachable) => true,
+            _ => !self.is_alive(node),
+        };
+        if self.next.in_sync().all(lost) {
+            self.obstacle = Some(Obstacle::Unavailable(self.next.in_sync().map(str::to_owned).collect()));
+        } else {
+            self.rebuild();
+        }
+    }
+
+    fn promote_joined(&mut self) {
+        for node in self.old.nodes_in(Syncing) {
+            let placement = &self.old.replicas[node];
+            if let Some(replica) = self.replica_of(node)
+                && replica.instance == placement.instance
+                && replica.complete
+                && (replica.joined == placement.since || mutated!("promote-early"))
+            {
+                self.admit(node, InSync, replica);
+            }
+        }
+    }
+
+    /// Drops the replicas that the primary asks for, provided that one remains which it has just seen with the data.
+    fn drop_faulty(&mut self, primary: &PrimaryReport) {
+        let fault = |node: &str| primary.faults.get(node).copied();
+        let good = |node: &&str| primary.answering.contains(*node) && fault(node) < Some(Fault::Unreachable);
+        let survivor = self
+            .next
+            .in_sync()
+            .filter(good)
+            .min_by_key(|node| fault(node))
+            .map(str::to_owned);
+        if survivor.is_none() && !mutated!("drop-last-copy") {
+            return;
+        }
+        for node in self
+            .old
+            .write_set()
+            .filter(|node| fault(node).is_some() && survivor.as_deref() != Some(node))
+        {
+            if fault(node) == Some(Fault::Unreachable) && self.may_stay(node) {
+                continue;
+            }
+            self.set_state(node, Away);
+            if let Some(placement) = self.next.replicas.get_mut(node) {
+                placement.failures = placement.failures.saturating_add(1);
+            }
+        }
+    }
+
+    fn start_resyncs(&mut self) {
+        let mut away: Vec<_> = self.old.nodes_in(Away).collect();
+        away.sort_by_key(|node| self.old.replicas[*node].failures);
+        for node in away {
+            let delay_ms = match self.old.replicas[node].failures {
+                0 => 0,
+                failures => (RETRY_MS.0 << (2 * (failures - 1).min(16))).min(RETRY_MS.1),
+            };
+            // A node that is being evacuated still counts as long as nothing replaces it.
+            let counted = self
+                .next
+                .write_set()
+                .filter(|other| self.is_leaving(node) || !self.is_leaving(other));
+            if counted.count() < self.wanted()
+                && self.is_alive(node)
+                && self.old.nodes.get(node).is_some_and(|peer| !peer.key.is_empty())
+                && let Some(replica) = self.replica_of(node)
+                && self.has_waited(node, delay_ms)
+            {
+                self.admit(node, Syncing, replica);
+            }
+        }
+    }
+
+    fn rebuild(&mut self) {
+        let mut useful = Vec::new();
+        for (node, placement) in self.next.replicas.clone() {
+            let expected = placement.state == Away
+                && self.exists(&node)
+                && placement.failures < FAILURES_MAX
+                && !self.has_waited(&node, self.cluster.rebuild_after_ms.max(super::placement::CREATE_MS));
+            if (expected || placement.state.is_written()) && !self.is_leaving(&node) {
+                useful.push(node);
+            }
+        }
+        while useful.len() < self.wanted() {
+            let Some(node) = self.choose_node(&useful, |_| true) else {
+                self.obstacle = Some(Obstacle::NoNode);
+                return;
+            };
+            self.set_state(&node, Away);
+            useful.push(node);
+        }
+    }
+
+    /// Removes surplus replicas in two steps, so that the others serve an epoch alone before any data is deleted.
+    fn retire(&mut self, primary: &PrimaryReport) {
+        let sound = |node: &&str| self.is_alive(node) && !primary.faults.contains_key(*node) && !self.is_leaving(node);
+        let damaged = primary.verdict.unrepaired > 0;
+        if (damaged || self.old.in_sync().filter(sound).count() < self.wanted()) && !mutated!("remove-early") {
+            return;
+        }
+        let surplus = self.old.in_sync().min_by_key(|node| {
+            let neighbours = self
+                .old
+                .in_sync()
+                .filter(|other| self.zone_of(other) == self.zone_of(node));
+            (
+                sound(node),
+                neighbours.count() == 1,
+                self.wish.preferred.as_deref() == Some(node),
+                self.old.is_primary(node),
+            )
+        });
+        match surplus.filter(|_| self.old.in_sync().count() > self.wanted()) {
+            Some(node) => self.set_state(node, Away),
+            None => self.old.nodes_in(Away).for_each(|node| self.set_state(node, Removing)),
+        }
+    }
+
+    /// Returns true while an unreachable replica delays nothing. It then misses no write, and remains a good copy.
+    fn may_stay(&mut self, node: &str) -> bool {
+        let idle = self.wish.attached.is_none()
+            && self.next.ready_bytes == self.next.size_bytes
+            && !self.next.snapshots.keys().any(|id| self.next.awaits_snapshot(id))
+            && self.next.replicas.values().all(|placement| placement.state == InSync);
+        if !idle || !self.exists(node) {
+            return false;
+        }
+        let since_ms = self.old.stalled_since_ms.unwrap_or(self.cluster.now_ms);
+        self.next.stalled_since_ms = Some(since_ms);
+        !self.has_passed(since_ms, self.cluster.rebuild_after_ms)
+    }
+}

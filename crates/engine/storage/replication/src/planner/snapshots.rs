@@ -1,0 +1,64 @@
+//! The life cycle of snapshots in the record.
+
+use super::Planner;
+use crate::{Phase, Snapshot, SnapshotState};
+
+impl Planner<'_> {
+    pub(super) fn plan_snapshots(&mut self) {
+        let revision = self.next.revision;
+        for (id, old) in &self.old.snapshots {
+            let mut snapshot = old.clone();
+            if old.state == SnapshotState::Deleting {
+                if self.is_deleted_everywhere(id, old.since) {
+                    self.next.snapshots.remove(id);
+                }
+                continue;
+            }
+            if self.wish.snapshots.contains(id) {
+                self.find_holders(id, &mut snapshot);
+            } else {
+                snapshot.state = SnapshotState::Deleting;
+                snapshot.since = revision;
+            }
+            self.next.snapshots.insert(id.clone(), snapshot);
+        }
+        if self.old.phase == Phase::Active {
+            for id in &self.wish.snapshots {
+                let new = Snapshot {
+                    since: revision,
+                    created_ms: self.cluster.now_ms,
+                    ..Snapshot::default()
+                };
+                self.next.snapshots.entry(id.clone()).or_insert(new);
+            }
+        }
+    }
+
+    /// The first finished copy defines the snapshot. A copy from another barrier is never used.
+    fn find_holders(&self, id: &str, snapshot: &mut Snapshot) {
+        for node in self.old.nodes.keys() {
+            let Some(report) = self.report_since(node, 0) else {
+                continue;
+            };
+            let held = report.snapshots.iter().find(|held| held.id == id && held.finished);
+            if let Some(held) = held.filter(|_| snapshot.state == SnapshotState::Pending) {
+                snapshot.state = SnapshotState::Ready;
+                snapshot.since = self.next.revision;
+                snapshot.cut = held.cut;
+                snapshot.size_bytes = held.size_bytes;
+            }
+            if held.is_some_and(|held| held.cut == snapshot.cut) {
+                snapshot.holders.insert(node.clone());
+            } else {
+                snapshot.holders.remove(node);
+            }
+        }
+    }
+
+    fn is_deleted_everywhere(&self, id: &str, since: u64) -> bool {
+        self.old.nodes.keys().filter(|node| self.exists(node)).all(|node| {
+            self.report_since(node, since)
+                .is_some_and(|report| report.snapshots.iter().all(|held| held.id != id))
+        })
+    }
+}

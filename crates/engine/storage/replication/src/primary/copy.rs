@@ -1,0 +1,399 @@
+//! Comparing and copying regions: reconciliation at the start of a session, resyncs and scrubs.
+//!
+//! Each job asks for a region's digests, fetches the right copy, and replaces the others. The digests have the same
+//! place among the writes on every connection. Writes to the region wait only while it is fetched.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::device::DeviceFailure;
+use super::{Primary, Purpose, Stage};
+use crate::wire::{Command, Reply};
+use crate::{Regions, Verdict};
+
+/// Jobs in flight while I/O waits for them.
+const RECONCILE_JOBS_MAX: usize = 4;
+/// Jobs in flight beside I/O.
+const BACKGROUND_JOBS_MAX: usize = 2;
+/// The unused time that the rate limit carries over.
+const BURST_US: u64 = 50_000;
+
+/// The work on one region.
+#[derive(Default)]
+pub(super) struct Job {
+    region: u64,
+    /// The resync targets that need the region.
+    targets: Vec<String>,
+    /// Whether the region came from `Copies::suspect`.
+    suspect: bool,
+    /// The members that were asked for a digest, and later those whose copy is wrong.
+    members: Vec<usize>,
+}
+
+/// The progress of one resync. It outlives a session unless a replica may have lost writes.
+#[derive(Default)]
+struct Resync {
+    since: u64,
+    /// Whether the bitmaps do not suffice, and the allocated regions are still to be added.
+    needs_survey: bool,
+    left: Regions,
+    /// Regions that no source could read. The target keeps its own content and cannot join.
+    unreadable: Regions,
+    retry_at_ms: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Copies {
+    /// Regions in which the complete replicas may differ after a crash.
+    unequal: Regions,
+    /// Regions to scrub.
+    suspect: Regions,
+    resyncs: BTreeMap<String, Resync>,
+    /// The source's changes at the start of the session, and the epoch that they reach back to.
+    missed: (Regions, u64),
+    jobs: usize,
+    locked: Vec<u64>,
+    surveying: bool,
+    /// The time until which the rate limit is used up.
+    paced_until_us: u64,
+    running_scrub: Option<u64>,
+    finished_scrub: u64,
+    repaired: BTreeMap<String, u64>,
+    unrepaired: Regions,
+}
+
+impl Copies {
+    pub fn verdict(&self) -> Verdict {
+        Verdict {
+            scrub: self.finished_scrub,
+            repaired: self.repaired.clone(),
+            unrepaired: self.unrepaired.len(),
+        }
+    }
+
+    pub fn locks(&self, regions: &Range<u64>) -> bool {
+        self.locked.iter().any(|region| regions.contains(region))
+    }
+
+    pub fn suspect(&mut self, regions: Range<u64>) {
+        self.suspect.extend(regions);
+    }
+
+    pub fn copy_again(&mut self, regions: Range<u64>) {
+        self.resyncs
+            .values_mut()
+            .for_each(|resync| resync.left.extend(regions.clone()));
+    }
+
+    pub fn put_back(&mut self, job: &Job) {
+        self.jobs -= 1;
+        if job.suspect {
+            self.suspect.insert(job.region);
+        }
+        self.resyncs_of(job).for_each(|resync| resync.left.insert(job.region));
+    }
+
+    pub fn interrupt(&mut self) {
+        self.locked.clear();
+        self.surveying = false;
+    }
+
+    fn resyncs_of(&mut self, job: &Job) -> impl Iterator<Item = &mut Resync> {
+        self.resyncs
+            .iter_mut()
+            .filter(|(node, _)| job.targets.contains(node))
+            .map(|(_, resync)| resync)
+    }
+
+    fn next_region(&self) -> Option<u64> {
+        let needed = self.resyncs.values().find_map(|resync| resync.left.iter().next());
+        needed.or_else(|| self.suspect.iter().next())
+    }
+
+    fn take_job(&mut self, region: u64) -> Job {
+        let mut job = Job {
+            region,
+            suspect: self.suspect.contains(region),
+            ..Job::default()
+        };
+        self.suspect.remove(region);
+        for (node, resync) in self
+            .resyncs
+            .iter_mut()
+            .filter(|(_, resync)| resync.left.contains(region))
+        {
+            resync.left.remove(region);
+            job.targets.push(node.clone());
+        }
+        job
+    }
+}
+
+impl Primary {
+    /// Returns how much the running resyncs have yet to compare.
+    pub fn resync_bytes_left(&self) -> u64 {
+        let regions = self
+            .copies
+            .resyncs
+            .values()
+            .map(|resync| resync.left.len() + resync.unreadable.len());
+        regions.sum::<u64>() * self.tuning.region_bytes
+    }
+
+    /// Changes the rate of resyncs and scrubs, so that a node's volumes can share one limit.
+    pub fn set_copy_rate(&mut self, bytes_per_second: u64) {
+        self.tuning.copy_bytes_per_second = bytes_per_second;
+    }
+
+    /// Sets up a session's work from `marked`, the union of the complete members' bitmaps.
+    pub(super) fn plan_copies(&mut self, marked: Regions, unequal: bool) {
+        let opened = || {
+            self.members
+                .iter()
+                .filter_map(|member| Some((member, member.opened.as_ref()?)))
+        };
+        let Some((_, source)) = opened().find(|(member, _)| member.complete) else {
+            return;
+        };
+        let mut missed = source.missed.clone();
+        missed.merge(&marked);
+        let mut earlier = std::mem::take(&mut self.copies.resyncs);
+        for (member, target) in opened().filter(|(member, _)| !member.complete) {
+            let since = self
+                .record
+                .replicas
+                .get(&member.node)
+                .map_or(0, |placement| placement.since);
+            let valid = (self.equal && target.intact) || mutated!("keep-resync-progress");
+            let resync = earlier
+                .remove(&member.node)
+                .filter(|resync| valid && resync.since == since)
+                .unwrap_or_else(|| {
+                    let mut left = missed.clone();
+                    if !mutated!("source-bitmap-only") {
+                        left.merge(&target.marked);
+                        left.merge(&target.missed);
+                    }
+                    let covered = target.active >= source.missed_since.max(self.record.floor).max(1);
+                    Resync {
+                        since,
+                        needs_survey: !covered && !mutated!("never-survey"),
+                        left,
+                        ..Resync::default()
+                    }
+                });
+            self.copies.resyncs.insert(member.node.clone(), resync);
+        }
+        self.copies.missed = (missed, source.missed_since);
+        self.copies.unequal = if unequal { marked } else { Regions::default() };
+    }
+
+    pub(super) fn reconcile(&mut self) {
+        while self.copies.jobs < RECONCILE_JOBS_MAX {
+            let Some(region) = self.copies.unequal.iter().next() else {
+                break;
+            };
+            self.copies.unequal.remove(region);
+            self.start(Job {
+                region,
+                ..Job::default()
+            });
+        }
+        if self.copies.jobs == 0 {
+            self.activate();
+        }
+    }
+
+    /// Advances resyncs and scrubs.
+    pub(super) fn copy(&mut self) {
+        if self.copies.surveying {
+            return;
+        }
+        if self.wants_scrub() || self.copies.resyncs.values().any(|resync| resync.needs_survey) {
+            self.copies.surveying = true;
+            return self.call_all(Command::Survey, Purpose::Survey);
+        }
+        for resync in self
+            .copies
+            .resyncs
+            .values_mut()
+            .filter(|resync| resync.retry_at_ms <= self.now_ms)
+        {
+            resync.left.merge(&std::mem::take(&mut resync.unreadable));
+        }
+        while self.copies.jobs < BACKGROUND_JOBS_MAX
+            && let Some(region) = self.copies.next_region()
+            && self.is_due(self.copies.paced_until_us / 1000)
+        {
+            let cost_us = self.tuning.region_bytes * 1_000_000 / self.tuning.copy_bytes_per_second.max(1);
+            let start_us = self
+                .copies
+                .paced_until_us
+                .max((self.now_ms * 1000).saturating_sub(BURST_US));
+            self.copies.paced_until_us = start_us + cost_us;
+            let job = self.copies.take_job(region);
+            self.start(job);
+        }
+        for target in self.select(|member| !member.complete && !member.joining) {
+            self.join(target);
+        }
+        if self.copies.jobs == 0
+            && self.copies.suspect.is_empty()
+            && let Some(scrub) = self.copies.running_scrub.take()
+        {
+            self.copies.finished_scrub = scrub;
+        }
+    }
+
+    fn wants_scrub(&self) -> bool {
+        let recorded = self.record.scrubbed.as_ref().map_or(0, |verdict| verdict.scrub);
+        self.copies.running_scrub.is_none() && self.record.scrub > recorded.max(self.copies.finished_scrub)
+    }
+
+    pub(super) fn surveyed(&mut self, replies: &[(usize, Reply)]) {
+        let mut allocated = Regions::default();
+        for (_, reply) in replies {
+            if let Reply::Regions(regions) = reply {
+                allocated.merge(regions);
+            }
+        }
+        self.copies.surveying = false;
+        for resync in self.copies.resyncs.values_mut().filter(|resync| resync.needs_survey) {
+            resync.needs_survey = false;
+            resync.left.merge(&allocated);
+        }
+        if self.wants_scrub() {
+            self.copies.running_scrub = Some(self.record.scrub);
+            self.copies.repaired.clear();
+            self.copies.suspect.merge(&allocated);
+            self.copies.suspect.merge(&self.copies.unrepaired);
+        }
+    }
+
+    fn start(&mut self, mut job: Job) {
+        if job.region >= self.record.size_bytes.div_ceil(self.tuning.region_bytes) {
+            return;
+        }
+        self.copies.jobs += 1;
+        job.members = self.select(|member| member.complete || job.targets.contains(&member.node));
+        self.call(
+            job.members.clone(),
+            Command::Digest { region: job.region },
+            Purpose::Digest(job),
+        );
+    }
+
+    /// Chooses the right copy of a region. A member without a digest failed to read or verify its own.
+    pub(super) fn compare(&mut self, mut job: Job, digests: &[(usize, Reply)]) {
+        let readable: Vec<_> = digests
+            .iter()
+            .filter(|(member, _)| self.members[*member].complete)
+            .collect();
+        // After a crash every copy has the flushed writes, but only an intact one has all that a live device has seen.
+        let intact = readable
+            .iter()
+            .find(|(member, _)| self.members[*member].is_intact() || mutated!("any-source"));
+        if self.stage == Stage::Reconciling && intact.is_none() && self.has_live_device() {
+            self.copies.put_back(&job);
+            return self.fail_device(DeviceFailure::WritesLost);
+        }
+        let Some(first) = readable.first() else {
+            return self.give_up(&job);
+        };
+        let right = if self.stage == Stage::Reconciling {
+            intact.or(Some(first))
+        } else {
+            let votes = |digest: &Reply| readable.iter().filter(|(_, other)| other == digest).count();
+            readable.iter().find(|(_, digest)| votes(digest) * 2 > readable.len())
+        };
+        if right.is_some() {
+            self.copies.unrepaired.remove(job.region);
+        } else {
+            // Nothing tells which copy is right. Both stay, and targets get the one that the device reads.
+            self.copies.unrepaired.insert(job.region);
+            job.members.retain(|member| !self.members[*member].complete);
+        }
+        let (source, digest) = right.unwrap_or(first);
+        job.members.retain(|member| {
+            !digests
+                .iter()
+                .any(|(other, theirs)| other == member && theirs == digest)
+        });
+        if job.members.is_empty() || (mutated!("scrub-no-repair") && job.suspect && job.targets.is_empty()) {
+            self.copies.jobs -= 1;
+            return;
+        }
+        self.copies.locked.push(job.region);
+        self.call(
+            vec![*source],
+            Command::Fetch { region: job.region },
+            Purpose::Fetch(job),
+        );
+    }
+
+    fn give_up(&mut self, job: &Job) {
+        self.copies.jobs -= 1;
+        self.copies.unrepaired.insert(job.region);
+        for resync in self.copies.resyncs_of(job) {
+            resync.unreadable.insert(job.region);
+            resync.retry_at_ms = self.now_ms + self.tuning.retry_ms;
+        }
+    }
+
+    pub(super) fn fetched(&mut self, job: Job, data: Option<Bytes>) {
+        let region = job.region;
+        if let Some(lock) = self.copies.locked.iter().position(|locked| *locked == region) {
+            self.copies.locked.swap_remove(lock);
+        }
+        let Some(data) = data else {
+            if self.stage == Stage::Reconciling {
+                self.copies.unequal.insert(region);
+            }
+            return self.copies.put_back(&job);
+        };
+        self.checkpoints.note_written(region..region + 1);
+        self.call(
+            job.members.clone(),
+            Command::Replace { region, data },
+            Purpose::Replace(job),
+        );
+    }
+
+    pub(super) fn replaced(&mut self, job: &Job) {
+        self.copies.jobs -= 1;
+        for member in job.members.iter().map(|member| &self.members[*member]) {
+            if member.complete && self.stage == Stage::Serving {
+                *self.copies.repaired.entry(member.node.clone()).or_default() += 1;
+            }
+        }
+    }
+
+    fn join(&mut self, target: usize) {
+        let node = &self.members[target].node;
+        let Some(resync) = self.copies.resyncs.get(node) else {
+            return;
+        };
+        let copies_to_it = |call: &super::Call| match &call.purpose {
+            Purpose::Digest(job) | Purpose::Fetch(job) | Purpose::Replace(job) => job.targets.contains(node),
+            _ => false,
+        };
+        if resync.left.is_empty() && resync.unreadable.is_empty() && !self.calls.values().any(copies_to_it) {
+            let (missed, missed_since) = self.copies.missed.clone();
+            let command = Command::Join {
+                since: resync.since,
+                missed,
+                missed_since,
+            };
+            self.members[target].joining = true;
+            self.call(vec![target], command, Purpose::Join);
+        }
+    }
+
+    pub(super) fn joined(&mut self, target: usize) {
+        self.members[target].complete = true;
+        self.copies.resyncs.remove(&self.members[target].node);
+        self.checkpoints.request();
+    }
+}

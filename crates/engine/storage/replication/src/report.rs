@@ -1,0 +1,80 @@
+//! A node's report on a volume. It does not change while the volume is healthy, whatever the I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::Verdict;
+
+/// One node's state of a volume. A new report replaces the old one as a whole.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Report {
+    /// The revision of the record that the node holds.
+    pub revision: u64,
+    /// The incarnation in that record.
+    pub incarnation: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replica: Option<ReplicaReport>,
+    pub snapshots: Vec<SnapshotReport>,
+    /// Why the node could not carry out the record. A missing replica or snapshot then proves nothing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub primary: Option<PrimaryReport>,
+    /// Whether a request from the primary arrived recently. The driver sets it, and the planner does not use it.
+    pub hears_primary: bool,
+}
+
+/// The durable state of a replica.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ReplicaReport {
+    pub instance: u64,
+    pub size_bytes: u64,
+    /// Whether the image is a state that the volume once had. False during a resync.
+    pub complete: bool,
+    /// The highest epoch that opened the replica. Lower ones are refused.
+    pub fence: u64,
+    /// The last epoch in which the replica had all data. The highest marks the newest copy.
+    pub active: u64,
+    /// The write set of that epoch, with each replica's instance.
+    pub write_set: BTreeMap<String, u64>,
+    /// The [`since`](crate::Placement::since) of the last finished resync.
+    pub joined: u64,
+}
+
+/// A node's copy of a snapshot.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct SnapshotReport {
+    pub id: String,
+    pub cut: u64,
+    pub size_bytes: u64,
+    /// Whether the copy is durable and independent of the replica.
+    pub finished: bool,
+}
+
+/// The primary's view of the write set.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct PrimaryReport {
+    pub epoch: u64,
+    /// Whether the whole write set has stored the epoch, and I/O proceeds.
+    pub serving: bool,
+    /// The replicas that answered the latest attempt to open them, and have the data.
+    pub answering: BTreeSet<String>,
+    /// The replicas that the primary asks to drop.
+    pub faults: BTreeMap<String, Fault>,
+    pub verdict: Verdict,
+}
+
+/// The reason to drop a replica, from the mildest to the worst.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Fault {
+    DiskFull,
+    DiskError,
+    Unreachable,
+    /// The node does not have the image that the record names.
+    Missing,
+}
