@@ -10,11 +10,12 @@ use engenho_harness::{Cluster, Kubectl, eventually};
 use crate::support::{SETTLED, binary, side_by_side};
 
 const NAMESPACE: &str = "verbs";
-/// One object of each kind: the built-in ones, and the custom resources of Gateway API.
-const KINDS: [&str; 3] = [
+/// One object of each kind: the built-in ones, and the custom resources of Gateway API and of volume snapshots.
+const KINDS: [&str; 4] = [
     include_str!("../kinds.yaml"),
     include_str!("../newer_kinds.yaml"),
     include_str!("../gateway_kinds.yaml"),
+    include_str!("../snapshot_kinds.yaml"),
 ];
 /// Kinds that need `kubectl replace --force`, because fields that the server filled in are immutable.
 const REPLACED_BY_FORCE: [&str; 3] = ["Job", "Pod", "Volume"];
@@ -161,7 +162,9 @@ async fn verbs(kubectl: &Kubectl, member: &engenho_harness::MemberProcess, objec
     ];
     for (kind, patch) in patches {
         // Custom resources and engenho's own kinds have no strategic merge patch.
-        let is_custom = object.api_version.contains(".engenho.io/") || object.api_version.starts_with("gateway.");
+        let is_custom = [".engenho.io/", "gateway.", "snapshot."]
+            .iter()
+            .any(|part| object.api_version.contains(part));
         let is_unsupported = kind == "--type=strategic" && is_custom;
         let kind = if is_unsupported { "--type=merge" } else { kind };
         on(&["patch"], &[kind, "-p", patch]).await?;
