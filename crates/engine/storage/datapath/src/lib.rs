@@ -1,1 +1,26 @@
-//! The helper process that serves and replicates volumes.
+//! The helper process that serves and replicates volumes, and its [`Client`].
+//!
+//! Every decision about data is made by the state machines of `engenho-replication`. This crate connects them to block
+//! devices, images and peers. Volumes share no thread, queue or connection, so a slow one delays no other.
+//!
+//! | Thread | Count | Work |
+//! |---|---|---|
+//! | Device | One for an attached volume | Submits requests to the primary, and runs fast local reads |
+//! | Replica | One for a volume | Runs the replica's requests in order, and copies snapshots between them |
+//! | Timer | One for a volume | Drives the primary's timeouts, resyncs and scrubs |
+//! | Link | Two at each end, for a volume's remote replica | Read and write the connection |
+//! | Control | One for a request | Answers the member |
+
+mod assignments;
+mod client;
+mod control;
+mod hello;
+mod host;
+mod registry;
+mod server;
+mod volume;
+
+pub use assignments::{has_assignments, stored_record};
+pub use client::Client;
+pub use control::{COMMAND, Config, Device, Error, Info, KEEPER_COMMAND, Refusal, Statistics, Status, VolumeStatus};
+pub use server::{keeper_main, main};

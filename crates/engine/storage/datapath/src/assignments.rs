@@ -1,0 +1,164 @@
+//! The last record of each volume on disk, from which the data path starts without the control plane.
+
+use std::fs::{self, DirBuilder};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use engenho_replication::Record;
+use foundation::file;
+use serde::{Deserialize, Serialize};
+
+const DIRECTORY: &str = "assignments";
+const VERSION: u32 = 1;
+/// The longest name of a volume, which is also its device's.
+pub(crate) const NAME_BYTES_MAX: usize = 160;
+/// A file whose space is given up to store a record on a full disk. That record may be the one that frees the disk.
+const RESERVE: &str = ".reserve";
+const RESERVE_BYTES: usize = 256 << 10;
+
+#[derive(Serialize, Deserialize)]
+struct Stored<R> {
+    version: u32,
+    record: R,
+}
+
+/// Returns whether the data path with this [state directory](crate::Config::state) has volumes to serve. Blocks.
+pub fn has_assignments(state: &Path) -> bool {
+    Assignments {
+        dir: state.join(DIRECTORY),
+    }
+    .names()
+    .is_ok_and(|names| !names.is_empty())
+}
+
+/// Returns the last record of a volume that the data path with this state directory received. Blocks.
+pub fn stored_record(state: &Path, volume: &str) -> io::Result<Record> {
+    let dir = state.join(DIRECTORY);
+    Assignments { dir }.load(volume)
+}
+
+/// Returns whether `name` can name a volume's files and device.
+pub(crate) fn is_valid_name(name: &str) -> bool {
+    name.len() <= NAME_BYTES_MAX
+        && name.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
+}
+
+/// A directory with one file for each volume.
+pub(crate) struct Assignments {
+    dir: PathBuf,
+}
+
+impl Assignments {
+    pub fn open(state: &Path) -> io::Result<Self> {
+        let dir = state.join(DIRECTORY);
+        DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+        state.ancestors().take(2).try_for_each(file::sync_directory)?;
+        file::remove_leftovers(&dir)?;
+        // The last process may have died between a rename and its sync.
+        file::sync_directory(&dir)?;
+        Ok(Self { dir })
+    }
+
+    pub fn names(&self) -> io::Result<Vec<String>> {
+        let mut names = Vec::new();
+        for entry in fs::read_dir(&self.dir)? {
+            let file = entry?.file_name();
+            let name = file.to_str().and_then(|file| file.strip_suffix(".json"));
+            names.extend(name.filter(|name| is_valid_name(name)).map(str::to_owned));
+        }
+        Ok(names)
+    }
+
+    pub fn load(&self, volume: &str) -> io::Result<Record> {
+        match serde_json::from_slice(&fs::read(self.path(volume))?)? {
+            Stored {
+                version: VERSION,
+                record,
+            } => Ok(record),
+            Stored { version, .. } => Err(io::Error::other(format!("unknown format version {version}"))),
+        }
+    }
+
+    pub fn save(&self, volume: &str, record: &Record) -> io::Result<()> {
+        let content = serde_json::to_vec(&Stored {
+            version: VERSION,
+            record,
+        })?;
+        let replace = || file::replace(&self.path(volume), &content, 0o600);
+        let reserve = self.dir.join(RESERVE);
+        let saved = replace().or_else(|error| match error.kind() {
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
+                let _ = fs::remove_file(&reserve);
+                file::sync_directory(&self.dir)?;
+                replace()
+            }
+            _ => Err(error),
+        });
+        if !reserve.metadata().is_ok_and(|file| file.len() == RESERVE_BYTES as u64) {
+            // Random bytes take space on a compressing file system too. A part of the reserve is better than none.
+            let mut filler = vec![0; RESERVE_BYTES];
+            fastrand::fill(&mut filler);
+            let _ = fs::write(reserve, filler);
+        }
+        saved
+    }
+
+    pub fn remove(&self, volume: &str) -> io::Result<()> {
+        match fs::remove_file(self.path(volume)) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+            _ => file::sync_directory(&self.dir),
+        }
+    }
+
+    fn path(&self, volume: &str) -> PathBuf {
+        self.dir.join(format!("{volume}.json"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const VERSION_1: &str = r#"{"version":1,"record":{"revision":7,"epoch":5,"phase":"Active","sizeBytes":4096,
+        "primary":"a","attached":true,"replicas":{"a":{"state":"InSync","instance":9}}}}"#;
+
+    #[test]
+    fn version_1_loads_and_other_versions_are_refused() {
+        let state = tempfile::tempdir().unwrap();
+        let assignments = Assignments::open(state.path()).unwrap();
+        fs::write(assignments.path("v"), VERSION_1).unwrap();
+        let record = assignments.load("v").unwrap();
+        assert_eq!((record.revision, record.epoch, record.size_bytes), (7, 5, 4096));
+        assert!(record.is_primary("a") && record.is_last_copy("a"));
+        fs::write(assignments.path("v"), VERSION_1.replace(":1,", ":2,")).unwrap();
+        assert_eq!(
+            assignments.load("v").unwrap_err().to_string(),
+            "unknown format version 2"
+        );
+    }
+
+    #[test]
+    fn only_saved_records_count_as_assignments() {
+        let state = tempfile::tempdir().unwrap();
+        assert!(!has_assignments(state.path()));
+        let assignments = Assignments::open(state.path()).unwrap();
+        assignments.save("v", &Record::default()).unwrap();
+        assert!(has_assignments(state.path()));
+        assignments.remove("v").unwrap();
+        assert!(!has_assignments(state.path()));
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn valid_name_is_one_visible_path_component(name in "[a./\\x00-]{0,5}") {
+            if is_valid_name(&name) {
+                assert_eq!(Path::new(&name).file_name().unwrap(), name.as_str());
+                assert!(!name.starts_with('.') && !name.contains('\0'));
+            }
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! The facilities that all volumes of a node share.
+
+use std::io;
+use std::path::Path;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use engenho_blockdev::{Frontend, FuseLoop, Keeper};
+use engenho_peer_link::Identity;
+use engenho_replica_store::Store;
+use engenho_replication::MESSAGE_BYTES_MAX;
+use parking_lot::{Condvar, Mutex};
+
+use crate::assignments::Assignments;
+use crate::control::Config;
+
+pub(crate) struct Host {
+    pub config: Config,
+    pub boot_id: String,
+    pub identity: Identity,
+    pub links: engenho_peer_link::Config,
+    pub assignments: Assignments,
+    pub store: Store,
+    pub frontend: Box<dyn Frontend>,
+    pub revision: Revision,
+    /// The number of volumes that share the node's rate for resyncs and scrubs.
+    pub copying: AtomicU64,
+}
+
+impl Host {
+    pub fn new(config: Config, keeper: Keeper, run_dir: &Path) -> io::Result<Self> {
+        let assignments = Assignments::open(&config.state).map_err(about(&config.state))?;
+        let boot_id = Path::new("/proc/sys/kernel/random/boot_id");
+        Ok(Self {
+            boot_id: std::fs::read_to_string(boot_id)
+                .map_err(about(boot_id))?
+                .trim()
+                .to_owned(),
+            identity: Identity::load_or_create(&config.state.join("key")).map_err(io::Error::other)?,
+            links: engenho_peer_link::Config {
+                frame_bytes_max: MESSAGE_BYTES_MAX,
+                ..Default::default()
+            },
+            assignments,
+            store: Store::new(&config.store),
+            frontend: Box::new(FuseLoop::new(keeper, run_dir).map_err(io::Error::other)?),
+            revision: Revision {
+                value: Mutex::new(random()?),
+                changed: Condvar::new(),
+            },
+            copying: AtomicU64::new(0),
+            config,
+        })
+    }
+}
+
+/// The revision of the status, on which watches wait.
+pub(crate) struct Revision {
+    value: Mutex<u64>,
+    changed: Condvar,
+}
+
+impl Revision {
+    /// Wakes the watches. Call it after the change.
+    pub fn advance(&self) {
+        *self.value.lock() += 1;
+        self.changed.notify_all();
+    }
+
+    /// Returns the revision once it is not `seen`, or after `timeout`.
+    pub fn after(&self, seen: u64, timeout: Duration) -> u64 {
+        let mut value = self.value.lock();
+        self.changed.wait_while_for(&mut value, |value| *value == seen, timeout);
+        *value
+    }
+}
+
+/// Returns a random positive number that fits into an integer of the Kubernetes API.
+pub(crate) fn random() -> io::Result<u64> {
+    let random = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
+    Ok((random >> 2) + 1)
+}
+
+/// Returns a function that adds `path` to an error.
+pub(crate) fn about(path: &Path) -> impl FnOnce(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}

@@ -1,0 +1,250 @@
+//! The helper's entry points, its two listeners, and its exit.
+
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::{self, Read as _, Write as _};
+use std::net::SocketAddr;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::Path;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use engenho_blockdev::Keeper;
+use engenho_peer_link::{Link, Listener, PublicKey};
+use foundation::helper::{self, ControlSocket};
+use foundation::task::Thread;
+use foundation::{Wait, file};
+use parking_lot::Mutex;
+use serde::Serialize;
+
+use crate::control::{
+    CONFIG_FILE, Info, PROCESSES, PROTOCOL, Refusal, Request, Response, SOCKET, Status, WATCH_MAX, failed_to,
+};
+use crate::hello;
+use crate::host::{Host, about};
+use crate::registry::Registry;
+
+const REQUEST_BYTES_MAX: u64 = 4 << 20;
+const REQUESTS_MAX: usize = 512;
+/// Time allowed to a client for each read and write.
+const CLIENT_MAX: Duration = Duration::from_secs(30);
+/// The time without volumes and requests after which the helper exits.
+const UNUSED_MAX: Duration = Duration::from_secs(60);
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(2);
+const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// Time allowed for each step of a stop, and for an earlier process to finish its exit.
+const STOP_STEP_MAX: Duration = Duration::from_secs(10);
+
+/// Runs [`KEEPER_COMMAND`](crate::KEEPER_COMMAND). The keeper passes its arguments on to the data path.
+pub fn keeper_main(_arguments: &[OsString]) -> ExitCode {
+    PROCESSES.keeper.main(
+        || PROCESSES.keep(),
+        |error| format!("the volume keeper failed: {error}"),
+    )
+}
+
+/// Runs [`COMMAND`](crate::COMMAND). The first argument is the directory of the control socket.
+pub fn main(arguments: &[OsString]) -> ExitCode {
+    PROCESSES.server.main(
+        || run(arguments),
+        |error| format!("the volume data path failed: {error}"),
+    )
+}
+
+struct Server {
+    host: Arc<Host>,
+    registry: Arc<Registry>,
+    keeper: Keeper,
+    socket: ControlSocket,
+    /// A taken port is not fatal, because local volumes do not need it.
+    peers: Mutex<Result<Listener, engenho_peer_link::Error>>,
+    asked_at: Mutex<Instant>,
+}
+
+fn run(arguments: &[OsString]) -> io::Result<()> {
+    let keeper = PROCESSES.serve()?;
+    let run_dir = Path::new(
+        arguments
+            .first()
+            .ok_or_else(|| io::Error::other("no directory was given"))?,
+    );
+    let listener = UnixListener::from(helper::stdin()?);
+    let socket = ControlSocket::new(run_dir, SOCKET);
+    socket.record(std::process::id());
+    let config = run_dir.join(CONFIG_FILE);
+    let config = serde_json::from_slice(&fs::read(&config).map_err(about(&config))?)?;
+    let host = Arc::new(Host::new(config, keeper.clone(), run_dir)?);
+    let _only_process = lock(&host.config.state).map_err(about(&host.config.state))?;
+    let registry = Arc::new(Registry::resume(host.clone())?);
+    let server = Arc::new(Server {
+        peers: Mutex::new(listen(&host, &registry)),
+        asked_at: Mutex::new(Instant::now()),
+        host,
+        registry,
+        keeper,
+        socket,
+    });
+    let upkeep = server.clone();
+    Thread::critical("volume upkeep").spawn(move || upkeep.keep_up())?;
+    loop {
+        match listener.accept() {
+            Ok((stream, _)) if Arc::strong_count(&server) < REQUESTS_MAX => {
+                let server = server.clone();
+                // A request drives the state machines, which must not go on after a panic.
+                let _ = Thread::critical("volume control").spawn(move || server.serve(&stream));
+            }
+            Ok((stream, _)) => respond::<()>(&stream, Err(Refusal::Busy.because("too many requests are waiting"))),
+            Err(_) => std::thread::sleep(ACCEPT_RETRY_INTERVAL),
+        }
+    }
+}
+
+fn lock(state: &Path) -> io::Result<File> {
+    let directory = File::open(state)?;
+    let wait = Wait::new("the exit of another data path", STOP_STEP_MAX);
+    wait.block_until(|| directory.try_lock()).map_err(io::Error::other)?;
+    Ok(directory)
+}
+
+fn listen(host: &Host, registry: &Arc<Registry>) -> Result<Listener, engenho_peer_link::Error> {
+    let bind = |address| {
+        let (known, served) = (registry.clone(), registry.clone());
+        let is_known = move |key: &PublicKey| known.all().iter().any(|volume| volume.admits(key));
+        let serve = move |mut link: Link| match hello::requested(&mut link).map(|name| served.get(&name)) {
+            Some(Ok(volume)) => volume.serve_link(link),
+            _ => hello::refuse(link),
+        };
+        Listener::bind(address, &host.identity, &host.links, is_known, serve)
+    };
+    let address = host.config.listen;
+    if address.port() != 0 {
+        return bind(address);
+    }
+    let path = host.config.state.join("port");
+    let last = fs::read_to_string(&path).ok().and_then(|port| port.parse().ok());
+    let listener = bind(SocketAddr::new(address.ip(), last.unwrap_or(0))).or_else(|_| bind(address))?;
+    let _ = file::replace_volatile(&path, listener.local_addr().port().to_string(), 0o600);
+    Ok(listener)
+}
+
+fn respond<T: Serialize>(mut stream: &UnixStream, response: Response<T>) {
+    if let Ok(response) = serde_json::to_vec(&response) {
+        let _ = stream.write_all(&response);
+    }
+}
+
+impl Server {
+    fn keep_up(&self) {
+        loop {
+            std::thread::sleep(UPKEEP_INTERVAL);
+            if self.peers.lock().is_err()
+                && let Ok(listener) = listen(&self.host, &self.registry)
+            {
+                *self.peers.lock() = Ok(listener);
+                self.host.revision.advance();
+            }
+            if self.asked_at.lock().elapsed() >= UNUSED_MAX {
+                self.registry.if_unused(|| self.exit());
+            }
+        }
+    }
+
+    fn serve(&self, stream: &UnixStream) -> io::Result<()> {
+        stream.set_read_timeout(Some(CLIENT_MAX))?;
+        stream.set_write_timeout(Some(CLIENT_MAX))?;
+        let mut request = Vec::new();
+        // An empty request is the watchdog's probe.
+        if stream.take(REQUEST_BYTES_MAX).read_to_end(&mut request)? > 0 {
+            *self.asked_at.lock() = Instant::now();
+            let request = serde_json::from_slice(&request).map_err(|error| {
+                Refusal::Invalid.because(format!("invalid request for control protocol {PROTOCOL}: {error}"))
+            });
+            if let Err(refused) = request.and_then(|request| self.answer(request, stream)) {
+                respond::<()>(stream, Err(refused));
+            }
+        }
+        Ok(())
+    }
+
+    fn answer(&self, request: Request, stream: &UnixStream) -> Response<()> {
+        let registry = &self.registry;
+        match request {
+            Request::Info => respond(stream, Ok(self.info())),
+            Request::Watch { seen } => respond(stream, Ok(self.watch(seen))),
+            Request::Assign { volume, record } => respond(stream, registry.assign(&volume, record)),
+            Request::Forget { volume } => respond(stream, registry.forget(&volume)),
+            Request::OpenDevice { volume } => respond(stream, registry.get(&volume)?.open_device()),
+            Request::CloseDevice { volume } => {
+                respond(
+                    stream,
+                    registry.get(&volume).map_or(Ok(()), |volume| volume.close_device()),
+                );
+            }
+            Request::TakeExport { volume, id } => respond(stream, registry.get(&volume)?.take_export(&id)),
+            Request::Export { volume, id } => respond(stream, registry.get(&volume)?.export(&id)),
+            Request::DropExport { volume, id } => {
+                respond(
+                    stream,
+                    registry.get(&volume).map_or(Ok(()), |volume| volume.drop_export(&id)),
+                );
+            }
+            Request::Restart { program } => {
+                self.keeper
+                    .restart_from(&program)
+                    .map_err(failed_to("replace the volume data path"))?;
+                respond(stream, Ok(()));
+                std::process::exit(0);
+            }
+            Request::StopIfUnused => {
+                registry.if_unused(|| self.exit());
+                respond(stream, Ok(false));
+            }
+            Request::Stop => {
+                registry.for_each_within(STOP_STEP_MAX, |volume| drop(volume.close_device()));
+                registry.for_each_within(STOP_STEP_MAX, |volume| volume.shut_down());
+                self.exit();
+            }
+        }
+        Ok(())
+    }
+
+    fn info(&self) -> Info {
+        let config = self.host.config.clone();
+        Info {
+            protocol: PROTOCOL,
+            pid: std::process::id(),
+            binary: helper::binary(),
+            key: self.host.identity.public_key().to_string(),
+            port: self
+                .peers
+                .lock()
+                .as_ref()
+                .map_or(config.listen, Listener::local_addr)
+                .port(),
+            config,
+        }
+    }
+
+    fn watch(&self, seen: u64) -> Status {
+        let revision = self.host.revision.after(seen, WATCH_MAX);
+        let unreachable = self.peers.lock().as_ref().err().map(ToString::to_string);
+        let volumes = self.registry.all().into_iter().map(|volume| {
+            let mut status = volume.status();
+            status.problem = status.problem.or_else(|| unreachable.clone());
+            (volume.name.clone(), status)
+        });
+        Status {
+            revision,
+            volumes: volumes.collect(),
+        }
+    }
+
+    /// Exits. The keeper does too, unless a device is left.
+    fn exit(&self) -> ! {
+        if self.host.frontend.devices().is_empty() {
+            let _ = self.socket.remove();
+        }
+        std::process::exit(0)
+    }
+}

@@ -1,0 +1,264 @@
+//! A volume's connections. The primary dials its write set, and a replica admits only the primary in its record.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use engenho_peer_link::{Link, PublicKey, Receiver, Sender, connect};
+use engenho_replication::{Peer, Request, Response, WireError};
+use foundation::Backoff;
+
+use super::Volume;
+use super::inbox::{Caller, Job};
+use super::primary::Driver;
+use crate::hello::{self, HelloError};
+
+const REDIAL: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
+/// A shorter outage is not reported. It is usual while a peer restarts, or has yet to get a new record.
+const OUTAGE_GRACE: Duration = Duration::from_secs(3);
+/// The time after a start in which the primary counts as linked, because it may not have dialled yet.
+const START_GRACE: Duration = Duration::from_secs(8);
+
+#[derive(Debug, thiserror::Error)]
+enum DialError {
+    #[error("the node has not published a valid key and address")]
+    Unpublished,
+    #[error("the record has changed")]
+    Cancelled,
+    #[error(transparent)]
+    Link(#[from] engenho_peer_link::Error),
+    #[error(transparent)]
+    Hello(#[from] HelloError),
+    #[error(transparent)]
+    Wire(#[from] WireError),
+}
+
+/// The link to one remote replica. Dropping it ends its thread.
+pub(super) struct Outgoing {
+    dialler: u64,
+    peer: Peer,
+    pub sender: Option<Sender>,
+    pub problem: Option<String>,
+}
+
+impl Drop for Outgoing {
+    fn drop(&mut self) {
+        self.sender.iter().for_each(Sender::close);
+    }
+}
+
+/// The link from a remote primary. There is at most one.
+pub(super) struct Incoming {
+    caller: Option<Arc<Caller>>,
+    connections: u64,
+    grace_until: Instant,
+    pub is_linked: bool,
+}
+
+impl Incoming {
+    pub fn new() -> Self {
+        Self {
+            caller: None,
+            connections: 0,
+            grace_until: Instant::now() + START_GRACE,
+            is_linked: false,
+        }
+    }
+}
+
+/// The arguments of a thread that keeps one [`Outgoing`] link up.
+struct Dialler {
+    id: u64,
+    node: String,
+    peer: Peer,
+}
+
+impl Dialler {
+    /// Returns the link, unless the record no longer asks for it.
+    fn link<'a>(&self, driver: &'a mut Driver) -> Option<&'a mut Outgoing> {
+        driver
+            .outgoing
+            .get_mut(&self.node)
+            .filter(|link| link.dialler == self.id)
+    }
+}
+
+impl Volume {
+    /// Queues a message. A failure closes the link, which its reader then notices.
+    pub(super) fn send(&self, sender: &Sender, message: Vec<u8>) {
+        self.statistics.lock().sent_bytes += message.len() as u64;
+        let _ = sender.send(Bytes::new(), message.into());
+    }
+
+    fn receive(&self, receiver: &mut Receiver) -> Result<Bytes, engenho_peer_link::Error> {
+        receiver
+            .recv()
+            .inspect(|message| self.statistics.lock().received_bytes += message.len() as u64)
+    }
+
+    /// Starts and ends diallers, so that they match the record.
+    pub(super) fn review_outgoing(self: &Arc<Self>, driver: &mut Driver) {
+        let (record, own) = (self.record(), &self.host.config.node);
+        let remote = || {
+            record
+                .write_set()
+                .filter(|node| node != own && record.is_primary(own) && !self.is_retired())
+        };
+        let wanted = || remote().filter_map(|node| record.nodes.get_key_value(node));
+        driver.outgoing.retain(|node, link| {
+            let is_wanted = wanted().any(|wanted| wanted == (node, &link.peer));
+            if !is_wanted {
+                driver.machine.disconnected(node);
+                self.publish(&mut link.problem, None);
+            }
+            is_wanted
+        });
+        for (node, peer) in wanted() {
+            if driver.outgoing.contains_key(node) {
+                continue;
+            }
+            let dialler = Dialler {
+                id: driver.next_id(),
+                node: node.clone(),
+                peer: peer.clone(),
+            };
+            let link = Outgoing {
+                dialler: dialler.id,
+                peer: peer.clone(),
+                sender: None,
+                problem: None,
+            };
+            if self
+                .spawn("volume dialler", move |volume| volume.keep_linked(&dialler))
+                .is_ok()
+            {
+                driver.outgoing.insert(node.clone(), link);
+            }
+        }
+    }
+
+    fn keep_linked(&self, dialler: &Dialler) {
+        let Dialler { node, peer, .. } = dialler;
+        let (mut backoff, mut down_since) = (REDIAL, Instant::now());
+        while dialler.link(&mut self.primary.lock()).is_some() {
+            let dialled = Instant::now();
+            let Err(error) = self.run_link(dialler);
+            self.drive(|driver| {
+                let Some(link) = dialler.link(driver) else { return };
+                if link.sender.take().is_some() && dialled.elapsed() >= OUTAGE_GRACE {
+                    (backoff, down_since) = (REDIAL, Instant::now());
+                }
+                if down_since.elapsed() >= OUTAGE_GRACE {
+                    let problem = format!("failed to reach the replica on {node} at {}: {error}", peer.address);
+                    self.publish(&mut link.problem, Some(problem));
+                }
+                driver.machine.disconnected(node);
+            });
+            std::thread::sleep(backoff.next_delay());
+        }
+    }
+
+    fn run_link(&self, dialler: &Dialler) -> Result<Infallible, DialError> {
+        let (Ok(address), Ok(key)) = (dialler.peer.address.parse(), dialler.peer.key.parse()) else {
+            return Err(DialError::Unpublished);
+        };
+        let mut link = connect(&self.host.identity, address, key, &self.host.links)?;
+        hello::request(&mut link, &self.name)?;
+        let mut outcome = Err(DialError::Cancelled);
+        self.drive(|driver| {
+            if let Some(outgoing) = dialler.link(driver) {
+                outgoing.sender = Some(link.sender.clone());
+                self.publish(&mut outgoing.problem, None);
+                driver.machine.connected(&dialler.node);
+                outcome = Ok(());
+            }
+        });
+        outcome?;
+        loop {
+            let response = Response::decode(&self.receive(&mut link.receiver)?)?;
+            self.drive(|driver| {
+                if dialler.link(driver).is_some() {
+                    driver.machine.receive(&dialler.node, response);
+                }
+            });
+        }
+    }
+
+    /// Returns the name and the key of the one node that may connect.
+    fn remote_primary(&self) -> Option<(String, String)> {
+        let (record, own) = (self.record(), &self.host.config.node);
+        let primary = record
+            .primary
+            .as_ref()
+            .filter(|node| *node != own && record.mentions(own) && !self.is_retired())?;
+        Some((primary.clone(), record.nodes.get(primary)?.key.clone()))
+    }
+
+    pub fn admits(&self, key: &PublicKey) -> bool {
+        self.remote_primary()
+            .is_some_and(|(_, admitted)| admitted == key.to_string())
+    }
+
+    /// Closes a link that the record no longer admits, and reports whether the primary is linked.
+    pub(super) fn review_incoming(&self) {
+        let mut incoming = self.incoming.lock();
+        let primary = self.remote_primary();
+        let is_admitted = |caller: &Caller| {
+            primary
+                .as_ref()
+                .is_some_and(|(node, key)| (node, key) == (&caller.node, &caller.key))
+        };
+        if let Some(caller) = incoming.caller.take_if(|caller| !is_admitted(caller)) {
+            caller.sender.close();
+        }
+        let is_linked = primary.is_some() && (incoming.caller.is_some() || Instant::now() < incoming.grace_until);
+        self.publish(&mut incoming.is_linked, is_linked);
+    }
+
+    /// Passes the requests of an accepted link to the replica, until the link ends.
+    pub fn serve_link(&self, mut link: Link) {
+        let Some(caller) = self.admit(&link) else {
+            return hello::refuse(link);
+        };
+        hello::admit(&link);
+        while self.inbox.await_room()
+            && let Ok(message) = self.receive(&mut link.receiver)
+            && let Ok(request) = Request::decode(&message)
+        {
+            self.inbox.push(
+                Job {
+                    caller: Some(caller.clone()),
+                    request,
+                },
+                message.len(),
+            );
+            self.inbox.wake();
+        }
+        let mut incoming = self.incoming.lock();
+        if incoming
+            .caller
+            .take_if(|current| Arc::ptr_eq(current, &caller))
+            .is_some()
+        {
+            incoming.grace_until = Instant::now() + OUTAGE_GRACE;
+        }
+    }
+
+    fn admit(&self, link: &Link) -> Option<Arc<Caller>> {
+        let mut incoming = self.incoming.lock();
+        let (node, key) = self.remote_primary().filter(|(_, key)| *key == link.peer.to_string())?;
+        incoming.connections += 1;
+        let caller = Arc::new(Caller {
+            node,
+            key,
+            connection: incoming.connections,
+            sender: link.sender.clone(),
+        });
+        if let Some(earlier) = incoming.caller.replace(caller.clone()) {
+            earlier.sender.close();
+        }
+        self.publish(&mut incoming.is_linked, true);
+        Some(caller)
+    }
+}

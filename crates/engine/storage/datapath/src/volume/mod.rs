@@ -1,0 +1,188 @@
+//! One volume on this node: its record, its status and its life cycle.
+//!
+//! Locks are taken in the order of [`Volume`]'s fields. Only the first three are held during I/O.
+
+mod device;
+mod inbox;
+mod links;
+mod primary;
+mod replica;
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use engenho_replication::{Record, Report};
+use foundation::task::Thread;
+use parking_lot::{Condvar, Mutex, MutexGuard};
+
+use crate::control::{Refusal, Response, Statistics, VolumeStatus, failed_to};
+use crate::host::Host;
+
+/// How long a control request waits for an earlier operation on the same volume.
+const TURN_MAX: Duration = Duration::from_secs(20);
+
+pub(crate) struct Volume {
+    pub name: String,
+    host: Arc<Host>,
+    /// Held while the device is created, grown or removed.
+    device_turn: Mutex<()>,
+    /// Held while the assignment on disk changes.
+    assignment_turn: Mutex<()>,
+    /// `None` until the store is open, and after the volume is retired.
+    replica: Mutex<Option<replica::Machine>>,
+    primary: Mutex<primary::Driver>,
+    /// Signals a new state of the device, or an earlier deadline.
+    primary_changed: Condvar,
+    incoming: Mutex<links::Incoming>,
+    inbox: inbox::Inbox,
+    /// The newest record that is on disk.
+    record: Mutex<Arc<Record>>,
+    replica_status: Mutex<replica::ReplicaStatus>,
+    statistics: Mutex<Statistics>,
+    reads: replica::ReadSpeed,
+    retired: AtomicBool,
+}
+
+impl Volume {
+    /// Starts the threads, with the record and the device of the last process. Does no I/O.
+    pub fn start(
+        host: &Arc<Host>,
+        name: &str,
+        record: Option<Record>,
+        device: Option<&engenho_blockdev::Device>,
+    ) -> io::Result<Arc<Self>> {
+        let resumed = device.and_then(device::token_of);
+        let volume = Arc::new(Self {
+            name: name.to_owned(),
+            host: host.clone(),
+            device_turn: Mutex::default(),
+            assignment_turn: Mutex::default(),
+            replica: Mutex::default(),
+            primary: Mutex::new(primary::Driver::new(&host.config.node, resumed)?),
+            primary_changed: Condvar::new(),
+            incoming: Mutex::new(links::Incoming::new()),
+            inbox: inbox::Inbox::default(),
+            record: Mutex::default(),
+            replica_status: Mutex::default(),
+            statistics: Mutex::default(),
+            reads: replica::ReadSpeed::default(),
+            retired: AtomicBool::new(false),
+        });
+        let started = volume.spawn("volume replica", |volume| volume.run_replica());
+        started
+            .and_then(|()| volume.spawn("volume timer", Self::run_timer))
+            .inspect_err(|_| volume.end_threads())?;
+        if let Some(device) = device {
+            volume.serve_device(device).map_err(io::Error::other)?;
+        }
+        if let Some(record) = record {
+            volume.apply(record);
+        }
+        Ok(volume)
+    }
+
+    /// Stores and applies a record. An older one is ignored: the report then shows the planner that it was rewound.
+    pub fn assign(self: &Arc<Self>, record: Record) -> Response<()> {
+        let _turn = self.turn(&self.assignment_turn)?;
+        if record.supersedes(&self.record()) {
+            self.host
+                .assignments
+                .save(&self.name, &record)
+                .map_err(failed_to("store the volume's record"))?;
+            self.apply(record);
+        }
+        Ok(())
+    }
+
+    fn apply(self: &Arc<Self>, record: Record) {
+        let record = Arc::new(record);
+        *self.record.lock() = record.clone();
+        self.inbox.request_apply();
+        self.review_incoming();
+        self.drive(|driver| {
+            driver.machine.apply(&record);
+            self.review_outgoing(driver);
+        });
+    }
+
+    pub fn status(&self) -> VolumeStatus {
+        // The primary applies a record first, so its part is read last.
+        let replica = self.replica_status.lock().clone();
+        let driver = self.primary.lock();
+        let hears_primary = self.incoming.lock().is_linked;
+        VolumeStatus {
+            report: replica.report.map(|report| Report {
+                primary: driver.machine.report(),
+                hears_primary,
+                ..report
+            }),
+            device: driver.device.clone(),
+            problem: replica.problem.or_else(|| driver.problem()),
+            statistics: *self.statistics.lock(),
+        }
+    }
+
+    /// Removes the assignment, closes the images and ends the threads.
+    pub fn retire(&self) -> Response<()> {
+        let _turns = (self.turn(&self.device_turn)?, self.turn(&self.assignment_turn)?);
+        if self.primary.lock().device.is_some() {
+            return Err(Refusal::Busy.because(format!("volume {} has a block device; close it first", self.name)));
+        }
+        let mut replica = self.turn(&self.replica)?;
+        self.host
+            .assignments
+            .remove(&self.name)
+            .map_err(failed_to("remove the volume's record"))?;
+        self.end_threads();
+        replica::close(&mut replica);
+        Ok(())
+    }
+
+    /// Fails and removes the device, and syncs the replica, before the process exits.
+    pub fn shut_down(&self) {
+        self.fail_device(&mut self.primary.lock());
+        let _ = self.close_device();
+        self.end_threads();
+        replica::close(&mut self.replica.lock());
+    }
+
+    fn end_threads(&self) {
+        self.retired.store(true, Ordering::SeqCst);
+        self.inbox.close();
+        self.primary.lock().outgoing.clear();
+        self.review_incoming();
+    }
+
+    fn is_retired(&self) -> bool {
+        self.retired.load(Ordering::SeqCst)
+    }
+
+    fn record(&self) -> Arc<Record> {
+        self.record.lock().clone()
+    }
+
+    /// Takes a lock for a control request.
+    fn turn<'a, T>(&self, lock: &'a Mutex<T>) -> Response<MutexGuard<'a, T>> {
+        match lock.try_lock_for(TURN_MAX) {
+            None => Err(Refusal::Busy.because(format!("volume {} is waiting for a disk or a peer", self.name))),
+            Some(_) if self.is_retired() => Err(Refusal::NotReady.because(format!("volume {} is stopping", self.name))),
+            Some(guard) => Ok(guard),
+        }
+    }
+
+    /// Starts a thread. A panic ends the process, because the next one starts from a consistent state.
+    fn spawn(self: &Arc<Self>, name: &'static str, work: impl FnOnce(&Arc<Self>) + Send + 'static) -> io::Result<()> {
+        let volume = self.clone();
+        Thread::critical(name).spawn(move || work(&volume)).map(drop)
+    }
+
+    /// Sets a part of the status, and wakes the watches if it changed.
+    fn publish<T: PartialEq>(&self, part: &mut T, value: T) {
+        if *part != value {
+            *part = value;
+            self.host.revision.advance();
+        }
+    }
+}

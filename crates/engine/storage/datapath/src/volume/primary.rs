@@ -1,0 +1,181 @@
+//! The driver of a volume's primary. Whichever thread has an input also carries out the outputs.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use engenho_blockdev::{Fault, Reply};
+use engenho_replication::{DeviceState, IoError, Output, Primary, PrimaryReport, Tuning};
+
+use super::Volume;
+use super::inbox::Job;
+use super::links::Outgoing;
+use crate::control::Device;
+use crate::host::random;
+
+/// The longest sleep of the timer, which also repeats the driver's own failed work.
+const TICK_MAX: Duration = Duration::from_secs(1);
+
+pub(super) struct Driver {
+    pub machine: Primary,
+    /// The token that the machine has for the device.
+    pub token: Option<u64>,
+    pub device: Option<Device>,
+    pub is_growing: bool,
+    pub growth_problem: Option<String>,
+    /// The device's unanswered requests by tag.
+    pub replies: BTreeMap<u64, Reply>,
+    pub outgoing: BTreeMap<String, Outgoing>,
+    last_id: u64,
+    published: (Option<PrimaryReport>, DeviceState),
+    started: Instant,
+    wake_at: Instant,
+}
+
+impl Driver {
+    pub fn new(node: &str, resumed: Option<u64>) -> io::Result<Self> {
+        let mut machine = Primary::new(node, random()?, resumed, Tuning::default());
+        machine.connected(node);
+        Ok(Self {
+            machine,
+            token: resumed,
+            device: None,
+            is_growing: false,
+            growth_problem: None,
+            replies: BTreeMap::new(),
+            outgoing: BTreeMap::new(),
+            last_id: 0,
+            published: (None, DeviceState::None),
+            started: Instant::now(),
+            wake_at: Instant::now(),
+        })
+    }
+
+    /// Returns a new number for a request or a dialler.
+    pub fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
+    }
+
+    pub fn problem(&self) -> Option<String> {
+        match self.machine.device() {
+            DeviceState::Failed(failure) if self.device.is_some() => {
+                Some(format!("the block device has failed: {failure}"))
+            }
+            _ => self
+                .outgoing
+                .values()
+                .find_map(|link| link.problem.clone())
+                .or_else(|| self.growth_problem.clone()),
+        }
+    }
+}
+
+impl Volume {
+    /// Gives the primary an input, and carries out its outputs. Never waits for a disk or a peer.
+    pub(super) fn drive(&self, input: impl FnOnce(&mut Driver)) {
+        if self.advance(input) {
+            self.inbox.wake();
+        }
+    }
+
+    /// [`Self::drive`] that leaves the local replica asleep. Returns whether that has new jobs.
+    pub(super) fn advance(&self, input: impl FnOnce(&mut Driver)) -> bool {
+        let mut guard = self.primary.lock();
+        let driver = &mut *guard;
+        input(driver);
+        let now = Instant::now();
+        let outputs = driver.machine.poll((now - driver.started).as_millis() as u64);
+        let device = driver.machine.device();
+        // The failure must outlive this process before anything follows from it.
+        if matches!(device, DeviceState::Failed(_)) {
+            self.fail_device(driver);
+        }
+        let (mut answers, mut has_jobs) = (Vec::new(), false);
+        for output in outputs {
+            let sender = |node: &str| driver.outgoing.get(node).and_then(|link| link.sender.as_ref());
+            match output {
+                Output::Send { to, request } if to == self.host.config.node => {
+                    self.inbox.push(Job { caller: None, request }, 0);
+                    has_jobs = true;
+                }
+                Output::Send { to, request } => {
+                    if let Some(sender) = sender(&to) {
+                        self.send(sender, request.encode());
+                    }
+                }
+                Output::Reconnect { node } => {
+                    if let Some(sender) = sender(&node) {
+                        sender.close();
+                    }
+                }
+                Output::Done { tag, result } => {
+                    answers.extend(driver.replies.remove(&tag).map(|reply| (reply, result)))
+                }
+            }
+        }
+        let pause_ms = if device == driver.published.1 {
+            driver.machine.poll_after_ms()
+        } else {
+            0
+        };
+        let wake_at = now + Duration::from_millis(pause_ms);
+        if wake_at < driver.wake_at || pause_ms == 0 {
+            driver.wake_at = wake_at;
+            self.primary_changed.notify_all();
+        }
+        self.publish(&mut driver.published, (driver.machine.report(), device));
+        drop(guard);
+        for (reply, result) in answers {
+            reply.send(result.as_deref().map_err(|error| {
+                self.statistics.lock().io_errors += 1;
+                if *error == IoError::NoSpace {
+                    Fault::NoSpace
+                } else {
+                    Fault::Io
+                }
+            }));
+        }
+        has_jobs
+    }
+
+    pub(super) fn run_timer(self: &Arc<Self>) {
+        let mut is_counted = false;
+        while !self.is_retired() {
+            self.review_incoming();
+            self.drive(|driver| {
+                driver.wake_at = Instant::now() + TICK_MAX;
+                self.review_outgoing(driver);
+                self.review_size(driver);
+                let sharers = self.count_as_copying(&mut is_counted, self.is_copying(driver));
+                driver
+                    .machine
+                    .set_copy_rate(Tuning::default().copy_bytes_per_second / sharers.max(1));
+            });
+            let mut driver = self.primary.lock();
+            while let Some(pause) = driver.wake_at.checked_duration_since(Instant::now()) {
+                self.primary_changed.wait_for(&mut driver, pause);
+            }
+        }
+        self.count_as_copying(&mut is_counted, false);
+    }
+
+    fn is_copying(&self, driver: &Driver) -> bool {
+        let record = self.record();
+        let is_scrubbing = record.scrub > record.scrubbed.as_ref().map_or(0, |verdict| verdict.scrub);
+        let is_serving = driver.published.0.as_ref().is_some_and(|report| report.serving);
+        is_serving && (is_scrubbing || driver.machine.resync_bytes_left() > 0)
+    }
+
+    /// Updates the node's number of copying volumes, and returns it.
+    fn count_as_copying(&self, is_counted: &mut bool, is_copying: bool) -> u64 {
+        let copying = &self.host.copying;
+        match (std::mem::replace(is_counted, is_copying), is_copying) {
+            (false, true) => copying.fetch_add(1, Relaxed) + 1,
+            (true, false) => copying.fetch_sub(1, Relaxed) - 1,
+            _ => copying.load(Relaxed),
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! The thread that runs a volume's replica, and exports for backups.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use engenho_replica_store::VolumeDisk;
+use engenho_replication::{Disk as _, DiskError, Io, Replica, Report, Tuning};
+use parking_lot::MutexGuard;
+
+use super::Volume;
+use super::inbox::Job;
+use crate::control::{Refusal, Response, failed_to};
+use crate::host::random;
+
+pub(super) type Machine = Replica<VolumeDisk>;
+
+/// The pause before a record that could not be carried out is applied again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(3);
+/// The longest pause between two steps of background work.
+const WORK_PAUSE_MAX: Duration = Duration::from_millis(100);
+/// A read that takes longer has probably waited for the disk.
+const CACHED_READ_MAX: Duration = Duration::from_micros(40);
+
+#[derive(Clone, Default, PartialEq)]
+pub(super) struct ReplicaStatus {
+    pub report: Option<Report>,
+    pub problem: Option<String>,
+}
+
+/// One bit for each of the last 32 reads, set if it was slow.
+#[derive(Default)]
+pub(super) struct ReadSpeed(AtomicU32);
+
+impl ReadSpeed {
+    fn note(&self, took: Duration) {
+        self.0
+            .store(self.0.load(Relaxed) << 1 | u32::from(took > CACHED_READ_MAX), Relaxed);
+    }
+
+    fn is_cached(&self) -> bool {
+        self.0.load(Relaxed).count_ones() < 2
+    }
+}
+
+/// Syncs and closes the images. The protocol does not rely on the sync.
+pub(super) fn close(replica: &mut Option<Machine>) {
+    if let Some(mut machine) = replica.take() {
+        let _ = machine.disk_mut().flush();
+    }
+}
+
+impl Volume {
+    pub(super) fn run_replica(&self) {
+        let (mut retry_at, mut work_at) = (None, None);
+        let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= Instant::now());
+        loop {
+            self.inbox.await_work(retry_at.into_iter().chain(work_at).min());
+            let mut replica = self.replica.lock();
+            if self.is_retired() {
+                return;
+            }
+            let machine = match self.open_store(&mut replica) {
+                Ok(machine) => machine,
+                Err(error) => {
+                    drop(replica);
+                    self.publish_unopened(&error);
+                    std::thread::sleep(RETRY_INTERVAL);
+                    continue;
+                }
+            };
+            let mut batch = self.inbox.take();
+            if is_due(work_at) {
+                let started = Instant::now();
+                batch.apply |= machine.disk_mut().work();
+                // Requests get as much time as the step took.
+                work_at = Some(Instant::now() + started.elapsed().min(WORK_PAUSE_MAX));
+            }
+            if batch.apply || is_due(retry_at) {
+                machine.apply(&self.record());
+                retry_at = machine.report().problem.map(|_| Instant::now() + RETRY_INTERVAL);
+                self.publish_replica(machine);
+            }
+            self.run_jobs(machine, batch.jobs);
+            work_at = machine.disk().has_work().then(|| work_at.unwrap_or_else(Instant::now));
+            MutexGuard::unlock_fair(replica);
+        }
+    }
+
+    fn open_store<'a>(&self, replica: &'a mut Option<Machine>) -> io::Result<&'a mut Machine> {
+        let host = &self.host;
+        Ok(match replica {
+            Some(machine) => machine,
+            None => {
+                let disk = host.store.open(&self.name).map_err(io::Error::other)?;
+                replica.insert(Replica::new(
+                    disk,
+                    &host.config.node,
+                    &host.boot_id,
+                    random()?,
+                    Tuning::default(),
+                ))
+            }
+        })
+    }
+
+    fn run_jobs(&self, machine: &mut Machine, jobs: Vec<Job>) {
+        if jobs.len() > 1 {
+            for run in jobs.chunk_by(|left, right| left.connection() == right.connection()) {
+                machine.prepare(run[0].connection(), run.iter().map(|job| &job.request));
+            }
+            // The disk then works on all of the reads at once.
+            for job in &jobs {
+                if let Some(Io::Read { offset, length }) = job.request.io() {
+                    machine.disk().prefetch(*offset, *length);
+                }
+            }
+        }
+        jobs.into_iter().for_each(|job| self.run_job(machine, job));
+    }
+
+    /// Has the queued jobs run. A read that is likely to hit the page cache runs on this thread, which saves a switch.
+    pub(super) fn dispatch_jobs(&self, is_read: bool) {
+        if is_read
+            && self.reads.is_cached()
+            && let Some(mut replica) = self.replica.try_lock()
+            && let Some(machine) = replica.as_mut()
+            && let Some(job) = self.inbox.take_lone_read()
+        {
+            return self.run_job(machine, job);
+        }
+        self.inbox.wake();
+    }
+
+    fn run_job(&self, machine: &mut Machine, job: Job) {
+        let from = job
+            .caller
+            .as_ref()
+            .map_or(&self.host.config.node, |caller| &caller.node);
+        let (is_io, read_since) = (job.request.io().is_some(), job.is_read().then(Instant::now));
+        let response = machine.handle(from, job.connection(), job.request);
+        if let Some(since) = read_since {
+            self.reads.note(since.elapsed());
+        }
+        match response.disk_error() {
+            Some(DiskError::Full) => self.statistics.lock().no_space_errors += 1,
+            Some(DiskError::Corrupt) => self.statistics.lock().checksum_errors += 1,
+            _ => {}
+        }
+        if !is_io || response.disk_error().is_some() {
+            self.publish_replica(machine);
+        }
+        match &job.caller {
+            Some(caller) => self.send(&caller.sender, response.encode()),
+            None => self.drive(|driver| driver.machine.receive(from, response)),
+        }
+    }
+
+    fn publish_replica(&self, machine: &Machine) {
+        let report = machine.report();
+        let problem = report
+            .problem
+            .as_deref()
+            .or(machine.disk().snapshot_problem())
+            .map(str::to_owned);
+        self.publish(
+            &mut *self.replica_status.lock(),
+            ReplicaStatus {
+                report: Some(report),
+                problem,
+            },
+        );
+    }
+
+    fn publish_unopened(&self, error: &io::Error) {
+        let (record, problem) = (self.record(), Some(error.to_string()));
+        let report = Report {
+            revision: record.revision,
+            incarnation: record.incarnation.clone(),
+            problem: problem.clone(),
+            ..Report::default()
+        };
+        self.publish(
+            &mut *self.replica_status.lock(),
+            ReplicaStatus {
+                report: Some(report),
+                problem,
+            },
+        );
+    }
+
+    pub fn take_export(&self, id: &str) -> Response<()> {
+        let mut replica = self.turn(&self.replica)?;
+        let Some(machine) = replica.as_mut().filter(|machine| machine.is_current()) else {
+            return Err(Refusal::NotReady.because(format!("this node has no in-sync replica of volume {}", self.name)));
+        };
+        // This wakes the replica's thread, which makes the copy.
+        self.inbox.request_apply();
+        machine
+            .disk_mut()
+            .take_export(id)
+            .map_err(failed_to("start a temporary snapshot"))
+    }
+
+    pub fn export(&self, id: &str) -> Response<Option<PathBuf>> {
+        match &*self.turn(&self.replica)? {
+            Some(machine) => machine
+                .disk()
+                .export(id)
+                .map_err(failed_to("take a temporary snapshot")),
+            None => Err(Refusal::Failed.because("the temporary snapshot was lost in a restart of the data path")),
+        }
+    }
+
+    pub fn drop_export(&self, id: &str) -> Response<()> {
+        match &mut *self.turn(&self.replica)? {
+            Some(machine) => machine
+                .disk_mut()
+                .drop_export(id)
+                .map_err(failed_to("delete a temporary snapshot")),
+            None => Ok(()),
+        }
+    }
+}

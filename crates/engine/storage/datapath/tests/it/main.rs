@@ -1,0 +1,9 @@
+//! Real data path processes under the planner, without Kubernetes. The tests need root, FUSE and loop devices.
+
+#![allow(clippy::disallowed_methods)]
+
+mod cluster;
+mod contents;
+mod failures;
+mod lifecycle;
+mod workload;
