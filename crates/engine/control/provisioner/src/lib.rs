@@ -1,1 +1,46 @@
 //! Controllers that provision, attach, grow and repair volumes.
+//!
+//! | module | controller |
+//! |---|---|
+//! | `install` | creates the CSIDriver and the StorageClasses `sized` and `replicated` |
+//! | `capacity` | publishes free space as CSIStorageCapacity objects |
+//! | `claims` | creates a Volume and then a PersistentVolume for a claim |
+//! | `volume` | attaches a Volume, and writes the planner's record |
+//! | `persistent_volumes` | applies the reclaim policy, and reports expansion and replica nodes |
+//! | `failover` | force-deletes the pods of a dead machine |
+
+mod admission;
+mod cached;
+mod capacity;
+mod claims;
+mod cluster;
+mod failover;
+mod install;
+mod liveness;
+mod persistent_volumes;
+mod volume;
+
+use std::sync::Arc;
+
+use engenho_controller_runtime::Manager;
+
+pub use admission::Admission;
+pub use cached::CachedVolume;
+
+/// Adds the controllers of this crate.
+///
+/// `incarnation` returns a text that changes with each restore or recovery of the cluster, or `None` while it is not
+/// known. The planner distrusts a record of another incarnation.
+pub fn add(manager: &mut Manager, incarnation: impl Fn() -> Option<String> + Send + Sync + 'static) {
+    let cluster = Arc::new(cluster::Cluster::new(manager.context()));
+    manager.add_controller(liveness::Tracker(cluster.liveness.clone()));
+    manager.add_reconciler(install::Install(cluster.clone()));
+    manager.add_reconciler(capacity::Capacity(cluster.clone()));
+    manager.add_reconciler(claims::Claims(cluster.clone()));
+    manager.add_reconciler(volume::Volumes {
+        cluster: cluster.clone(),
+        incarnation: Box::new(incarnation),
+    });
+    manager.add_reconciler(persistent_volumes::PersistentVolumes(cluster.clone()));
+    manager.add_reconciler(failover::Failover::new(cluster));
+}

@@ -1,0 +1,116 @@
+//! Admission of Volumes: only the leader writes a record, and a node writes only its own report.
+
+use async_trait::async_trait;
+use engenho_apiserver::Status;
+use engenho_apiserver::extension::{Admitter, Write};
+use engenho_apiserver::storage::TxnExtras;
+use engenho_volume_api::{FORMAT_LEVEL, GROUP, Parameters, SnapshotHandle, Volume, VolumeSpec};
+use serde::Deserialize;
+use serde_json::Value;
+
+/// User of the leader's privileged client.
+const CONTROLLER: &str = "system:engenho:control";
+/// Maximum size of one node's report, so that the record always has room.
+const REPORT_BYTES_MAX: usize = 64 << 10;
+
+/// The admission plugin. Its function returns the cluster's format level.
+pub struct Admission(pub Box<dyn Fn() -> u32 + Send + Sync>);
+
+#[async_trait]
+impl Admitter for Admission {
+    fn handles(&self, group: &str, _: &str, _: &str) -> bool {
+        group == GROUP
+    }
+
+    async fn validate(&self, write: &Write<'_>, object: &Value) -> Result<TxnExtras, Status> {
+        let checked = if write.old.is_none() && self.0() < FORMAT_LEVEL {
+            Err(format!(
+                "Volumes need format level {FORMAT_LEVEL}; run `engenho upgrade finalize`"
+            ))
+        } else {
+            check(&write.user().user, object, write.old)
+        };
+        checked
+            .map(|()| TxnExtras::default())
+            .map_err(|reason| write.forbidden(object, &reason))
+    }
+}
+
+fn require(holds: bool, otherwise: &str) -> Result<(), String> {
+    if holds { Ok(()) } else { Err(otherwise.to_owned()) }
+}
+
+fn check(user: &str, object: &Value, old: Option<&Value>) -> Result<(), String> {
+    // Informers skip an object that they cannot decode.
+    let decode = |object| Volume::deserialize(object).map_err(|error| format!("failed to decode the Volume: {error}"));
+    let (new, old) = (decode(object)?, old.map(decode).transpose()?);
+    if let Some(node) = user.strip_prefix("system:node:") {
+        require(
+            object["status"]["nodes"][node].to_string().len() <= REPORT_BYTES_MAX,
+            "the report is too large",
+        )?;
+        return check_report(node, new, old.ok_or("a node cannot create a Volume")?);
+    }
+    let spec = &new.spec;
+    let ids = spec
+        .snapshots
+        .keys()
+        .chain(spec.source.iter().map(|source| &source.snapshot));
+    require(
+        ids.map(String::as_str).chain([new.name()]).all(SnapshotHandle::is_name),
+        "the name and the IDs of snapshots must be DNS labels",
+    )?;
+    require(
+        spec.snapshots.len() <= Volume::SNAPSHOTS_MAX,
+        "spec.snapshots has too many entries",
+    )?;
+    let size = Parameters::size_for(spec.size_bytes, spec.fs_type.as_deref()).map_err(|error| error.to_string())?;
+    require(
+        size == spec.size_bytes,
+        &format!("spec.sizeBytes must be rounded up to {size}"),
+    )?;
+    require(
+        spec.replicas > 1 || spec.evict.is_empty(),
+        "the only replica of a volume cannot move; use a clone or a backup",
+    )?;
+    let unset = VolumeSpec::default();
+    let before = old.as_ref().map_or(&unset, |old| &old.spec);
+    require(
+        user == CONTROLLER
+            || (&spec.record, &spec.attached_node, spec.provisioning)
+                == (&before.record, &before.attached_node, before.provisioning),
+        "only the volume controller can set spec.record, spec.attachedNode and spec.provisioning",
+    )?;
+    if old.is_none() {
+        return Ok(());
+    }
+    require(spec.size_bytes >= before.size_bytes, "a volume cannot shrink")?;
+    require(before.blank || !spec.blank, "spec.blank cannot be set again")?;
+    require(
+        (spec.replicas == 1) == (before.replicas == 1),
+        "spec.replicas cannot change from or to 1, because node affinity depends on it; use a clone in another class",
+    )?;
+    require(
+        (&spec.fs_type, &spec.source, &spec.first_node) == (&before.fs_type, &before.source, &before.first_node),
+        "spec.fsType, spec.source and spec.firstNode are immutable",
+    )
+}
+
+fn check_report(node: &str, mut new: Volume, mut old: Volume) -> Result<(), String> {
+    let (now, before) = (new.status.nodes.remove(node), old.status.nodes.remove(node));
+    require(
+        new.spec == old.spec && new.status == old.status,
+        &format!("node {node:?} can change only its own entry in status.nodes"),
+    )?;
+    let Some(now) = now else { return Ok(()) };
+    require(
+        before.is_some() || old.concerns(node),
+        &format!("the volume is not placed on node {node:?}"),
+    )?;
+    let before = before.unwrap_or_default();
+    let begins_use = now.in_use && !before.in_use || now.formatted && !before.formatted;
+    require(
+        !begins_use || old.spec.attached_node.as_deref() == Some(node),
+        &format!("the volume is not attached to node {node:?}"),
+    )
+}

@@ -1,0 +1,102 @@
+//! Validation of a claim, and the choice of its first node.
+
+use engenho_volume_api::{Parameters, VolumeSpec, quantity};
+use engenho_volumes::storage::{amount, claim_access_modes, claim_spec, uid};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::storage::v1::StorageClass;
+
+use crate::cluster::{StorageNodes, claim_reference, requested_bytes};
+
+/// Returns the name of a claim's Volume and PersistentVolume.
+pub(super) fn volume_name_for(claim: &PersistentVolumeClaim) -> String {
+    format!("pvc-{}", uid(&claim.metadata))
+}
+
+/// Returns the spec of an empty volume for a claim, without its node, or the reason for an Event.
+pub(super) fn spec(claim: &PersistentVolumeClaim, class: &StorageClass) -> Result<VolumeSpec, String> {
+    let asked = claim_spec(claim);
+    if let Some(mode) = claim_access_modes(claim)
+        .iter()
+        .find(|mode| !mode.starts_with("ReadWriteOnce"))
+    {
+        return Err(format!(
+            "the access mode {mode} is not supported, because a volume is attached to one node at a time; \
+             use ReadWriteOnce, or NFS to share files between nodes"
+        ));
+    }
+    if asked.selector.is_some() {
+        return Err("claim.Spec.Selector is not supported".to_owned());
+    }
+    if asked.volume_attributes_class_name.is_some_and(|name| !name.is_empty()) {
+        return Err("volumeAttributesClassName is not supported".to_owned());
+    }
+    let parameters = Parameters::parse(class.parameters.as_ref()).map_err(|error| error.to_string())?;
+    let fs_type = (asked.volume_mode.as_deref() != Some("Block")).then_some(parameters.fs_type);
+    let size_bytes =
+        Parameters::size_for(requested_bytes(claim), fs_type.as_deref()).map_err(|error| error.to_string())?;
+    let limit = amount(asked.resources.and_then(|resources| resources.limits).as_ref()).value();
+    if limit > 0 && limit.unsigned_abs() < size_bytes {
+        return Err(format!(
+            "the volume needs {}, which is above the claim's limit",
+            quantity(size_bytes).0
+        ));
+    }
+    Ok(VolumeSpec {
+        size_bytes,
+        replicas: parameters.replicas,
+        blank: fs_type.is_some(),
+        fs_type,
+        persistent_volume: volume_name_for(claim),
+        claim: Some(claim_reference(claim)),
+        provisioning: true,
+        allowed_topologies: class.allowed_topologies.clone().unwrap_or_default(),
+        ..VolumeSpec::default()
+    })
+}
+
+/// Checks that a new volume can hold `source_bytes` of the volume `source`.
+pub(super) fn check_source(new: &VolumeSpec, source: &VolumeSpec, source_bytes: u64) -> Result<(), String> {
+    match (&new.fs_type, &source.fs_type) {
+        // A user could otherwise make the host's kernel mount bytes of their choice.
+        (Some(_), None) | (None, Some(_)) => {
+            Err("the volume mode cannot be converted; use the source's volumeMode".to_owned())
+        }
+        (Some(new), Some(old)) if new != old => Err(format!(
+            "the source has {old}, not {new}; use a StorageClass with {old}"
+        )),
+        _ if new.size_bytes < source_bytes => Err(format!(
+            "the claim is smaller than its source; request at least {}",
+            quantity(source_bytes).0
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the scheduler's node if it fits. Without one, prefers `holders` of the source, and then the most space.
+pub(super) fn first_node(
+    spec: &VolumeSpec,
+    selected: Option<&str>,
+    holders: &[String],
+    nodes: &StorageNodes,
+) -> Result<String, String> {
+    let fitting = nodes.iter().filter(|(name, node)| {
+        selected.map_or(!node.is_cordoned(), |selected| selected == *name)
+            && node.is_usable()
+            && node.is_within(&spec.allowed_topologies)
+            && node.available_bytes >= spec.size_bytes
+    });
+    if let Some((name, _)) = fitting.max_by_key(|(name, node)| (holders.contains(name), node.available_bytes)) {
+        return Ok(name.clone());
+    }
+    let size = quantity(spec.size_bytes).0;
+    let problem = nodes
+        .iter()
+        .find_map(|(name, node)| Some(format!(" (node {name}: {})", node.storage.problem.as_ref()?)));
+    Err(match selected {
+        Some(node) => format!("node {node} does not have {size} available for volumes"),
+        None => format!(
+            "no allowed node has {size} available for volumes{}; check the nodes with `engenho doctor`",
+            problem.unwrap_or_default()
+        ),
+    })
+}

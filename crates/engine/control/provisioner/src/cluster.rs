@@ -1,0 +1,265 @@
+//! Lookups that the controllers share: the nodes' storage, and the way from pods to Volumes and back.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use engenho_controller_runtime::{
+    Cache, ControlError, ControllerContext, Delete, EventKind, Key, Kind, TypedClient, Watches, controller_of,
+    reference,
+};
+use engenho_scheduler::StorageClassInfo;
+use engenho_volume_api::{ClaimRef, FINALIZER, FORMAT_LEVEL, NodeStorage, SIZE_BYTES_MAX, Volume, handle_of};
+use engenho_volumes::events::{DedupRecorder, PlannedEvent};
+use engenho_volumes::storage::{claim_ref, name, referred, uid, volume_name};
+use engenho_volumes::users::{ClaimUsers, claim_of, is_terminated, volumes};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, TopologySelectorTerm};
+use k8s_openapi::api::storage::v1::StorageClass;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+use crate::cached::CachedVolume;
+use crate::liveness::{Liveness, Presence};
+
+/// Source of Events, and field manager.
+const COMPONENT: &str = "volume-controller";
+
+/// The cache, client and recorder of all controllers of this crate.
+pub(crate) struct Cluster {
+    pub context: ControllerContext,
+    pub cache: Arc<Cache>,
+    pub objects: TypedClient,
+    pub liveness: Arc<Liveness>,
+    recorder: DedupRecorder,
+    users: Arc<ClaimUsers>,
+}
+
+/// A node that offers storage.
+pub(crate) struct StorageNode {
+    pub node: Arc<Node>,
+    pub storage: NodeStorage,
+    pub presence: Presence,
+    /// Space that is both free and not promised to a replica.
+    pub available_bytes: u64,
+}
+
+impl StorageNode {
+    pub fn is_usable(&self) -> bool {
+        self.presence == Presence::Up && self.storage.problem.is_none()
+    }
+
+    pub fn is_cordoned(&self) -> bool {
+        self.node
+            .spec
+            .as_ref()
+            .is_some_and(|spec| spec.unschedulable == Some(true))
+    }
+
+    /// Returns whether the node is within a StorageClass's `allowedTopologies`.
+    pub fn is_within(&self, topologies: &[TopologySelectorTerm]) -> bool {
+        let class = StorageClass {
+            allowed_topologies: Some(topologies.to_vec()),
+            ..StorageClass::default()
+        };
+        topologies.is_empty()
+            || self
+                .node
+                .metadata
+                .labels
+                .as_ref()
+                .is_some_and(|labels| StorageClassInfo::new(&class).serves(labels))
+    }
+}
+
+/// The nodes that offer storage, by name.
+pub(crate) type StorageNodes = BTreeMap<String, StorageNode>;
+
+/// Returns the key of a cluster-scoped object.
+pub(crate) fn named(name: &str) -> Key {
+    Key::new("", name)
+}
+
+/// Returns the size that a claim requests.
+pub(crate) fn requested_bytes(claim: &PersistentVolumeClaim) -> u64 {
+    let requested = engenho_volumes::storage::requested(claim);
+    if requested.approximate() > SIZE_BYTES_MAX as f64 {
+        return u64::MAX;
+    }
+    requested.value().try_into().unwrap_or(0)
+}
+
+pub(crate) fn claim_reference(claim: &PersistentVolumeClaim) -> ClaimRef {
+    ClaimRef {
+        namespace: claim.metadata.namespace.clone().unwrap_or_default(),
+        name: name(&claim.metadata).to_owned(),
+        uid: uid(&claim.metadata).to_owned(),
+    }
+}
+
+/// Returns the PersistentVolumes that refer to a Volume.
+pub(crate) fn persistent_volumes_of(cache: &Cache, volume: &str) -> Vec<Arc<PersistentVolume>> {
+    let mut all = cache.all::<PersistentVolume>();
+    all.retain(|found| handle_of(found) == Some(volume));
+    all
+}
+
+/// Returns the claim that a PersistentVolume is reserved for.
+pub(crate) fn claim_of_volume(cache: &Cache, volume: &PersistentVolume) -> Option<Arc<PersistentVolumeClaim>> {
+    let wanted = claim_ref(volume)?;
+    let claim = cache.get::<PersistentVolumeClaim>(&referred(wanted))?;
+    let is_for_it = ["", name(&volume.metadata)].contains(&volume_name(&claim));
+    (is_for_it && claim.metadata.uid == wanted.uid).then_some(claim)
+}
+
+/// Returns the Volume of a claim. Users can set `volumeName`, so the PersistentVolume must refer back to the claim.
+pub(crate) fn volume_of_claim(cache: &Cache, claim: &Key) -> Option<Arc<CachedVolume>> {
+    let claim = cache.get::<PersistentVolumeClaim>(claim)?;
+    let bound = cache.get::<PersistentVolume>(&named(volume_name(&claim)))?;
+    let volume = cache.get::<CachedVolume>(&named(handle_of(&bound)?))?;
+    (claim_ref(&bound)?.uid == claim.metadata.uid).then_some(volume)
+}
+
+/// Returns whether a pod was deleted without a grace period, and only finalizers keep its object.
+pub(crate) fn is_force_deleted(pod: &Pod) -> bool {
+    pod.metadata.deletion_grace_period_seconds == Some(0)
+}
+
+/// Adds or removes the driver's finalizer.
+pub(crate) fn set_finalizer(metadata: &mut ObjectMeta, is_wanted: bool) {
+    match (
+        metadata.finalizers.iter().flatten().position(|name| name == FINALIZER),
+        is_wanted,
+    ) {
+        (None, true) => metadata.finalizers.get_or_insert_default().push(FINALIZER.to_owned()),
+        (Some(at), false) => drop(metadata.finalizers.get_or_insert_default().remove(at)),
+        _ => {}
+    }
+}
+
+impl Cluster {
+    pub fn new(context: &ControllerContext) -> Self {
+        let cache = context.cache.clone();
+        cache.register::<CachedVolume>();
+        cache.register::<Node>();
+        cache.register::<PersistentVolume>();
+        cache.register::<PersistentVolumeClaim>();
+        Self {
+            context: context.clone(),
+            objects: context.privileged_client(COMPONENT),
+            liveness: Arc::new(Liveness::new(context.deps.members.clone())),
+            recorder: DedupRecorder::new(context.privileged_recorder(COMPONENT)),
+            users: ClaimUsers::follow(&cache),
+            cache,
+        }
+    }
+
+    pub fn has_format_level(&self) -> bool {
+        self.context.deps.members.format_level() >= FORMAT_LEVEL
+    }
+
+    pub fn volume(&self, name: &str) -> Option<Arc<CachedVolume>> {
+        self.cache.get(&named(name))
+    }
+
+    pub fn claim(&self, claim: &ClaimRef) -> Option<Arc<PersistentVolumeClaim>> {
+        let found = self
+            .cache
+            .get::<PersistentVolumeClaim>(&Key::new(&claim.namespace, &claim.name));
+        found.filter(|found| uid(&found.metadata) == claim.uid)
+    }
+
+    /// Returns the scheduled pods that need a Volume, oldest first.
+    pub fn pods_of(&self, volume: &Volume) -> Vec<Arc<Pod>> {
+        let mut pods = Vec::new();
+        for bound in persistent_volumes_of(&self.cache, volume.name()) {
+            let Some(claim) = claim_of_volume(&self.cache, &bound) else {
+                continue;
+            };
+            let owner = controller_of(&claim.metadata).map(|owner| &owner.uid);
+            let may_use = |pod: &Arc<Pod>| {
+                volumes(pod).iter().any(|used| {
+                    claim_of(pod, used) == claim.metadata.name
+                        && (used.ephemeral.is_none() || owner == pod.metadata.uid.as_ref())
+                })
+            };
+            pods.extend(
+                self.users
+                    .of(&Key::of(&*claim), &self.cache)
+                    .into_iter()
+                    .filter(may_use),
+            );
+        }
+        pods.retain(|pod| pod.index_value().is_some() && !is_terminated(pod) && !is_force_deleted(pod));
+        pods.sort_by_key(|pod| pod.metadata.creation_timestamp.clone());
+        pods
+    }
+
+    /// Returns the nodes that offer storage. The Volume called `except` does not count against their space.
+    pub fn storage_nodes(&self, except: &str) -> StorageNodes {
+        let all = self.cache.all::<CachedVolume>();
+        let mut promised: BTreeMap<&str, u64> = BTreeMap::new();
+        for volume in all
+            .iter()
+            .filter(|volume| volume.name() != except && !volume.is_deleted())
+        {
+            let mut nodes = volume.replica_nodes();
+            if nodes.is_empty() {
+                nodes.push(&volume.spec.first_node);
+            }
+            for node in nodes {
+                *promised.entry(node).or_default() += volume.spec.size_bytes;
+            }
+        }
+        let offer = |node: Arc<Node>| {
+            let (name, storage) = (node.metadata.name.clone()?, NodeStorage::of(&node)?);
+            let unpromised = storage
+                .capacity_bytes
+                .saturating_sub(promised.get(&*name).copied().unwrap_or(0));
+            let (presence, available_bytes) = (self.liveness.of(&name), unpromised.min(storage.free_bytes));
+            Some((
+                name,
+                StorageNode {
+                    node,
+                    storage,
+                    presence,
+                    available_bytes,
+                },
+            ))
+        };
+        self.cache.all::<Node>().into_iter().filter_map(offer).collect()
+    }
+
+    /// Enqueues `keys` when a node's liveness, storage, labels or spec change.
+    pub fn watch_nodes(&self, on: &Watches, keys: fn(&Cache) -> Vec<Key>) {
+        on.watches::<Node>(move |change, cache| match (&change.before, &change.after) {
+            (Some(old), Some(new))
+                if old.spec == new.spec
+                    && old.metadata.labels == new.metadata.labels
+                    && NodeStorage::of(old) == NodeStorage::of(new) =>
+            {
+                Vec::new()
+            }
+            _ => keys(cache),
+        });
+        let (queue, cache) = (on.queue().clone(), self.cache.clone());
+        self.liveness
+            .subscribe(move || keys(&cache).into_iter().for_each(|key| queue.add(key)));
+    }
+
+    /// Deletes an object, unless it has changed since it was read.
+    pub async fn delete<T: Kind>(&self, object: &T) -> Result<(), ControlError> {
+        let unchanged = Delete {
+            resource_version: object.metadata().resource_version.as_deref(),
+            ..Delete::default()
+        };
+        self.objects.delete::<T>(&Key::of(object), &unchanged).await
+    }
+
+    pub fn event<T: Kind>(&self, about: &T, kind: EventKind, reason: &'static str, message: impl Into<String>) {
+        let event = PlannedEvent {
+            about: reference(about),
+            kind,
+            reason,
+            message: message.into(),
+        };
+        self.recorder.record(event, self.context.now_unix_ms());
+    }
+}

@@ -1,0 +1,113 @@
+//! The planner's inputs, from the API objects.
+
+use engenho_replication::{NodeFacts, Peer, Record, Seed, Wish};
+use engenho_volume_api::Volume;
+use engenho_volumes::storage::is_terminating;
+
+use crate::cached::CachedVolume;
+use crate::cluster::{Cluster, persistent_volumes_of};
+use crate::liveness::Presence;
+
+/// Time for which a replica may be away before it is rebuilt elsewhere. It covers a reboot.
+const REBUILD_AFTER_MS: u64 = 10 * 60 * 1000;
+const SCRUB_INTERVAL_MS: u64 = 7 * 24 * 3600 * 1000;
+const ZONE: &str = "topology.kubernetes.io/zone";
+
+/// Returns the time of the last periodic scrub, or 0. Periods count from the creation, which spreads the scrubs.
+fn periodic_scrub_ms(volume: &Volume, now_ms: u64) -> u64 {
+    let created = volume.metadata.creation_timestamp.as_ref();
+    let created_ms = created.map_or(now_ms, |time| time.0.as_millisecond().unsigned_abs());
+    match now_ms.saturating_sub(created_ms) / SCRUB_INTERVAL_MS {
+        0 => 0,
+        periods => created_ms + periods * SCRUB_INTERVAL_MS,
+    }
+}
+
+pub(super) fn wish(cluster: &Cluster, volume: &Volume, record: &Record) -> Wish {
+    let spec = &volume.spec;
+    let copying = cluster.cache.by_index::<CachedVolume>(volume.name());
+    let copied = copying
+        .iter()
+        .filter_map(|other| Some(&other.spec.source.as_ref()?.snapshot));
+    let kept = copied.filter(|id| record.snapshots.contains_key(*id));
+    let seed_holders = spec.source.as_ref().and_then(|source| match &source.volume {
+        None => Some([spec.first_node.clone()].into()),
+        Some(name) => Some(
+            cluster
+                .volume(name)?
+                .spec
+                .record
+                .as_ref()?
+                .snapshots
+                .get(&source.snapshot)?
+                .holders
+                .clone(),
+        ),
+    });
+    Wish {
+        size_bytes: spec.size_bytes,
+        replicas: spec.replicas.into(),
+        attached: spec.attached_node.clone(),
+        preferred: Some(spec.attached_node.as_ref().unwrap_or(&spec.first_node).clone()),
+        seed: spec.source.clone().map(|source| Seed {
+            volume: source.volume.unwrap_or_default(),
+            snapshot: source.snapshot,
+        }),
+        seed_holders: seed_holders.unwrap_or_default(),
+        snapshots: spec.snapshots.keys().chain(kept).cloned().collect(),
+        deleted: volume.is_deleted()
+            || is_terminating(&volume.metadata)
+                && spec.attached_node.is_none()
+                && persistent_volumes_of(&cluster.cache, volume.name()).is_empty(),
+        scrub: periodic_scrub_ms(volume, cluster.context.now_unix_ms()).max(spec.scrub_ms.unwrap_or(0)),
+        decision: spec.decision.clone(),
+    }
+}
+
+/// Returns the facts about every member. A member without a Node or its annotation still has its data.
+pub(super) fn facts(
+    cluster: &Cluster,
+    volume: &Volume,
+    record: &Record,
+    incarnation: String,
+) -> engenho_replication::Cluster {
+    let (spec, offers) = (&volume.spec, cluster.storage_nodes(volume.name()));
+    let of_member = |name: String| {
+        let mut facts = NodeFacts {
+            alive: cluster.liveness.of(&name) == Presence::Up,
+            evacuate: spec.evict.contains(&name),
+            peer: record.nodes.get(&name).cloned().unwrap_or_default(),
+            ..NodeFacts::default()
+        };
+        if let Some(offer) = offers.get(&name) {
+            // The node of a volume's only replica is fixed by the PersistentVolume's node affinity.
+            let is_allowed = match spec.replicas {
+                1 => name == spec.first_node,
+                _ => !offer.is_cordoned() && offer.is_within(&spec.allowed_topologies),
+            };
+            facts.eligible = is_allowed && offer.storage.problem.is_none() && !facts.evacuate;
+            facts.zone = offer
+                .node
+                .metadata
+                .labels
+                .as_ref()
+                .and_then(|labels| labels.get(ZONE))
+                .cloned()
+                .unwrap_or_default();
+            facts.free_bytes = offer.available_bytes;
+            if let (Some(key), Some(address)) = (&offer.storage.key, offer.storage.address) {
+                facts.peer = Peer {
+                    key: key.clone(),
+                    address: address.to_string(),
+                };
+            }
+        }
+        (name, facts)
+    };
+    engenho_replication::Cluster {
+        incarnation,
+        now_ms: cluster.context.now_unix_ms(),
+        rebuild_after_ms: REBUILD_AFTER_MS,
+        nodes: cluster.liveness.members().into_iter().map(of_member).collect(),
+    }
+}

@@ -1,0 +1,241 @@
+//! The volume controller: the only writer of records. It also attaches each volume to the node of its oldest pod.
+//!
+//! Every write is a compare-and-swap on the object that has the reports, so a decision never rests on an older report.
+
+mod inputs;
+mod summary;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use engenho_controller_runtime::EventKind::Warning;
+use engenho_controller_runtime::{ControlError, Key, Kind, Reconciler, Requeue, Watches};
+use engenho_volume_api::{Volume, handle_of};
+use engenho_volumes::storage::{is_terminating, name, volume_name};
+use engenho_volumes::users::claims;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+
+use crate::cached::CachedVolume;
+use crate::cluster::{
+    Cluster, claim_of_volume, claim_reference, named, persistent_volumes_of, set_finalizer, volume_of_claim,
+};
+use crate::failover::plan::time_to_fence;
+use crate::liveness::Presence;
+
+/// Longest interval between two reconciles. It bounds the delay of a periodic scrub.
+const RESYNC: Duration = Duration::from_secs(3600);
+/// Interval at which a volume with an obstacle is planned again, since other volumes may have freed space.
+const OBSTACLE_RETRY: Duration = Duration::from_secs(10);
+/// Interval between checks whether the membership is known.
+const MEMBERSHIP_RETRY: Duration = Duration::from_millis(500);
+
+pub(crate) struct Volumes {
+    pub cluster: Arc<Cluster>,
+    pub incarnation: Box<dyn Fn() -> Option<String> + Send + Sync>,
+}
+
+impl Volumes {
+    /// Updates the parts of the spec that follow other objects and the reports.
+    fn follow(&self, volume: &mut Volume) {
+        let cluster = &*self.cluster;
+        volume.spec.blank = volume.may_format();
+        for bound in persistent_volumes_of(&cluster.cache, volume.name()) {
+            volume.spec.provisioning = false;
+            if let Some(claim) = claim_of_volume(&cluster.cache, &bound) {
+                volume.spec.persistent_volume = name(&bound.metadata).to_owned();
+                volume.spec.claim = Some(claim_reference(&claim));
+            }
+        }
+        let is_pending = |claim| {
+            cluster
+                .claim(&claim)
+                .is_some_and(|claim| volume_name(&claim).is_empty())
+        };
+        volume
+            .spec
+            .snapshots
+            .retain(|_, request| request.clone.clone().is_none_or(is_pending));
+        let record = volume.spec.record.as_ref();
+        volume
+            .spec
+            .evict
+            .retain(|node| record.is_some_and(|record| record.replicas.contains_key(node)));
+        let epoch = record.map(|record| record.epoch);
+        volume.spec.decision.take_if(|decision| Some(decision.epoch) != epoch);
+    }
+
+    /// Returns whether a volume that never had a PersistentVolume, and so no writer, will not get one.
+    fn is_abandoned(&self, volume: &Volume) -> bool {
+        let spec = &volume.spec;
+        let claim = spec.claim.as_ref().and_then(|claim| self.cluster.claim(claim));
+        let is_awaited = claim.is_some_and(|claim| ["", &spec.persistent_volume].contains(&volume_name(&claim)));
+        spec.provisioning && (!is_awaited || self.cluster.liveness.of(&spec.first_node) == Presence::Gone)
+    }
+
+    /// Updates the attached node. Returns the time after which a dead node loses the attachment, if it is waited for.
+    fn attach(&self, volume: &mut Volume) -> Option<Duration> {
+        let cluster = &*self.cluster;
+        let (pods, mut wait) = (cluster.pods_of(volume), None);
+        if let Some(node) = volume.spec.attached_node.as_deref()
+            && !pods.iter().any(|pod| pod.index_value() == Some(node))
+        {
+            wait = match volume.status.nodes.get(node) {
+                Some(status) if status.in_use => time_to_fence(volume, node, |node| cluster.liveness.of(node)),
+                _ => Some(Duration::ZERO),
+            };
+            if wait.take_if(|wait| wait.is_zero()).is_some() {
+                volume.spec.attached_node = None;
+            }
+        }
+        for pod in pods {
+            let node = pod.index_value().unwrap_or_default();
+            let refusal = match &volume.spec.attached_node {
+                Some(attached) if attached == node => None,
+                Some(attached) => Some(format!(
+                    "Multi-Attach error for volume {:?}: it is still attached to node {attached}",
+                    volume.name()
+                )),
+                None => self.refusal(volume, node),
+            };
+            match refusal {
+                Some(message) => cluster.event(&*pod, Warning, "FailedAttachVolume", message),
+                None => volume.spec.attached_node = Some(node.to_owned()),
+            }
+        }
+        wait
+    }
+
+    /// Returns the reason that a detached volume cannot be attached to a node. A pod can bypass the scheduler.
+    fn refusal(&self, volume: &Volume, node: &str) -> Option<String> {
+        let (spec, offers) = (&volume.spec, self.cluster.storage_nodes(""));
+        let reason = match offers.get(node) {
+            _ if volume.is_deleted() => "it was deleted",
+            None => "the node does not support these volumes",
+            Some(offer) if offer.presence != Presence::Up => "the node is down",
+            Some(_) if spec.replicas == 1 && node != spec.first_node => "its only replica is on another node",
+            Some(offer) if spec.replicas > 1 && !offer.is_within(&spec.allowed_topologies) => {
+                "the node is outside its allowed topologies"
+            }
+            Some(offer) => offer.storage.problem.as_deref()?,
+        };
+        Some(format!(
+            "failed to attach volume {:?} to node {node}: {reason}",
+            volume.name()
+        ))
+    }
+
+    /// Records an Event on a volume's claim, or on the Volume if it has none.
+    fn notify(&self, volume: &CachedVolume, (kind, reason, message): summary::Notice) {
+        match volume.spec.claim.as_ref().and_then(|claim| self.cluster.claim(claim)) {
+            Some(claim) => self.cluster.event(&*claim, kind, reason, message),
+            None => self.cluster.event(volume, kind, reason, message),
+        }
+    }
+
+    async fn sync(&self, stored: &CachedVolume, incarnation: String) -> Result<Requeue, ControlError> {
+        let (cluster, mut next) = (&*self.cluster, stored.clone());
+        self.follow(&mut next);
+        if !is_terminating(&stored.metadata) && self.is_abandoned(&next) {
+            cluster.delete(stored).await?;
+            return Ok(Requeue::OnChange);
+        }
+        let detach_after = self.attach(&mut next);
+        let record = stored.spec.record.clone().unwrap_or_default();
+        let reports = stored
+            .status
+            .nodes
+            .iter()
+            .filter_map(|(node, status)| Some((node.clone(), status.report.clone()?)));
+        let (wish, facts) = (
+            inputs::wish(cluster, &next, &record),
+            inputs::facts(cluster, &next, &record, incarnation),
+        );
+        let plan = engenho_replication::plan(&record, &reports.collect(), &wish, &facts);
+        next.spec.record = Some(plan.record.clone());
+        if !is_terminating(&stored.metadata) {
+            set_finalizer(&mut next.metadata, true);
+        } else if plan.record.is_deleted() {
+            set_finalizer(&mut next.metadata, false);
+        }
+        if next != *stored {
+            cluster.objects.replace(&next).await?;
+            summary::of_scrub(&record, &plan.record)
+                .into_iter()
+                .for_each(|notice| self.notify(&next, notice));
+            return Ok(Requeue::OnChange);
+        }
+        next.status = summary::status(stored, &record, plan.obstacle.as_ref(), |node| {
+            cluster.liveness.of(node) == Presence::Up
+        });
+        if next.status != stored.status {
+            cluster.objects.set_status(&next).await?;
+            if let Some(notice) = summary::of_status(&stored.status, &next.status) {
+                self.notify(&next, notice);
+            }
+        }
+        let waits = [
+            detach_after,
+            plan.requeue_after_ms.map(Duration::from_millis),
+            plan.obstacle.map(|_| OBSTACLE_RETRY),
+        ];
+        Ok(Requeue::After(waits.into_iter().flatten().fold(RESYNC, Duration::min)))
+    }
+}
+
+impl Reconciler for Volumes {
+    const NAME: &'static str = "volume-controller";
+
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.for_kind::<CachedVolume>();
+        on.watches::<CachedVolume>(|change, cache| {
+            let sources = change.states().filter_map(|volume| volume.index_value()).map(named);
+            let copies = cache.by_index::<CachedVolume>(&change.key.name);
+            sources.chain(copies.iter().map(|copy| named(copy.name()))).collect()
+        });
+        on.watches::<PersistentVolume>(|change, _| {
+            change
+                .states()
+                .filter_map(|bound| handle_of(bound))
+                .map(named)
+                .collect()
+        });
+        on.watches::<PersistentVolumeClaim>(|change, cache| {
+            let mut volumes = cache.all::<CachedVolume>();
+            volumes.retain(|volume| {
+                let clones = volume
+                    .spec
+                    .snapshots
+                    .values()
+                    .filter_map(|request| request.clone.as_ref());
+                clones
+                    .chain(&volume.spec.claim)
+                    .any(|claim| *claim.name == *change.key.name && *claim.namespace == *change.key.namespace)
+            });
+            volumes.iter().map(|volume| named(volume.name())).collect()
+        });
+        on.watches::<Pod>(|change, cache| {
+            let used = change.states().flat_map(|pod| claims(pod));
+            used.filter_map(|claim| volume_of_claim(cache, &claim))
+                .map(|volume| named(volume.name()))
+                .collect()
+        });
+        self.cluster.watch_nodes(on, |cache| {
+            cache
+                .all::<CachedVolume>()
+                .iter()
+                .map(|volume| named(volume.name()))
+                .collect()
+        });
+    }
+
+    async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
+        let Some(stored) = self.cluster.volume(&key.name) else {
+            return Ok(Requeue::OnChange);
+        };
+        // The planner gives up the replicas of a node that is not a member.
+        match (self.incarnation)().filter(|_| !self.cluster.liveness.members().is_empty()) {
+            Some(incarnation) => Box::pin(self.sync(&stored, incarnation)).await,
+            None => Ok(Requeue::After(MEMBERSHIP_RETRY)),
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! The status of a Volume that `kubectl get` shows, and the Events for its changes.
+
+use engenho_controller_runtime::EventKind::{self, Normal, Warning};
+use engenho_replication::{Obstacle, Phase, Record};
+use engenho_volume_api::{Volume, VolumeStatus, quantity};
+use engenho_volumes::storage::is_terminating;
+
+/// An Event's type, reason and message.
+pub(super) type Notice = (EventKind, &'static str, String);
+
+/// Returns the status with a new summary, and without the reports of the nodes that the volume has left.
+pub(super) fn status(
+    volume: &Volume,
+    record: &Record,
+    obstacle: Option<&Obstacle>,
+    is_up: impl Fn(&str) -> bool,
+) -> VolumeStatus {
+    let (good, desired) = (
+        record.in_sync().filter(|node| is_up(node)).count(),
+        usize::from(volume.spec.replicas),
+    );
+    let state = match record.phase {
+        Phase::Creating => "Creating",
+        Phase::Deleting if record.replicas.is_empty() && !volume.spec.snapshots.is_empty() => "SnapshotsOnly",
+        Phase::Deleting => "Deleting",
+        Phase::Recovering => "Unavailable",
+        Phase::Active if good == 0 || matches!(obstacle, Some(Obstacle::Unavailable(_))) => "Unavailable",
+        Phase::Active if good < desired => "Degraded",
+        Phase::Active => "Healthy",
+    };
+    let mut nodes = volume.status.nodes.clone();
+    nodes.retain(|node, _| volume.concerns(node));
+    let mut causes = Vec::from_iter(obstacle.map(Obstacle::to_string));
+    for node in record.nodes.keys() {
+        if !is_up(node) {
+            causes.push(format!("node {node} is down"));
+        } else if let Some(problem) = nodes
+            .get(node)
+            .and_then(|status| status.report.as_ref()?.problem.as_ref())
+        {
+            causes.push(format!("node {node}: {problem:.300}"));
+        } else if state == "Degraded"
+            && volume.replica_nodes().contains(&&**node)
+            && !volume.in_sync_nodes().contains(&&**node)
+        {
+            causes.push(format!("the replica on node {node} is not in sync yet"));
+        }
+    }
+    if is_terminating(&volume.metadata) && !volume.is_deleted() {
+        causes.push(
+            "the deletion waits until no PersistentVolume, pod or unfinished snapshot needs the volume".to_owned(),
+        );
+    }
+    VolumeStatus {
+        state: state.to_owned(),
+        message: causes.join("; "),
+        in_sync: format!("{good}/{desired}"),
+        size: quantity(volume.spec.size_bytes).0,
+        nodes,
+    }
+}
+
+/// Returns the Event for a change of the summary.
+pub(super) fn of_status(before: &VolumeStatus, now: &VolumeStatus) -> Option<Notice> {
+    if (&before.state, &before.message) == (&now.state, &now.message) {
+        return None;
+    }
+    let count = format!("{} replicas are in sync", now.in_sync);
+    let message = if now.message.is_empty() {
+        count
+    } else {
+        format!("{count}: {}", now.message)
+    };
+    match (before.state.as_str(), now.state.as_str()) {
+        (_, "Creating") if !now.message.is_empty() => Some((Warning, "ProvisioningFailed", now.message.clone())),
+        (_, "Degraded") => Some((Warning, "VolumeDegraded", message)),
+        (_, "Unavailable") => Some((Warning, "VolumeUnavailable", message)),
+        ("Degraded" | "Unavailable", "Healthy") => Some((Normal, "VolumeHealthy", message)),
+        _ => None,
+    }
+}
+
+/// Returns the Events for the damage that a new record is the first to show.
+pub(super) fn of_scrub(before: &Record, now: &Record) -> Vec<Notice> {
+    let Some(verdict) = now.scrubbed.as_ref().filter(|_| before.scrubbed != now.scrubbed) else {
+        return Vec::new();
+    };
+    let repaired = verdict.repaired.iter().map(|(node, regions)| {
+        (
+            Warning,
+            "VolumeRepaired",
+            format!("The copy on node {node} was wrong in {regions} regions, and was repaired; check that node's disk"),
+        )
+    });
+    let lost = format!(
+        "{} regions have no good copy; restore the volume from a backup",
+        verdict.unrepaired
+    );
+    repaired
+        .chain((verdict.unrepaired > 0).then_some((Warning, "VolumeCorrupt", lost)))
+        .collect()
+}

@@ -1,0 +1,91 @@
+//! Attachment and failover.
+
+use serde_json::json;
+
+use crate::world::{Cluster, PODS};
+
+/// Returns a cluster whose pod `p` on n1 uses the claim `c`, and the name of its volume.
+async fn running() -> (Cluster, String) {
+    let cluster = Cluster::new().await;
+    let name = cluster.claim("c", "replicated", json!({})).await.unwrap();
+    cluster.pod("p", "n1", &["c"], |_| {}).await;
+    cluster.set_in_use(&name, true).await;
+    cluster.pass(60).await;
+    (cluster, name)
+}
+
+#[tokio::test(start_paused = true)]
+async fn volume_moves_only_after_a_live_node_releases_it() {
+    let (cluster, name) = running().await;
+    cluster.pod("next", "n2", &["c"], |_| {}).await;
+    cluster.assert_event("next", "Multi-Attach").await;
+    cluster.delete(PODS, "p").await;
+    cluster.pass(600).await;
+    assert!(cluster.volume(&name).await.spec.record.unwrap().is_primary("n1"));
+    cluster.set_in_use(&name, false).await;
+    assert!(cluster.volume(&name).await.spec.record.unwrap().is_primary("n2"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn pod_of_a_dead_machine_is_replaced() {
+    let (mut cluster, name) = running().await;
+    cluster.stop("n1", true).await;
+    cluster.pass(4).await;
+    assert!(cluster.get(PODS, "p").await.is_null());
+    cluster.pod("p", "n3", &["c"], |_| {}).await;
+    let record = cluster.volume(&name).await.spec.record.unwrap();
+    assert!(record.is_primary("n3") && record.attached);
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_restart_and_new_term_move_no_pod() {
+    let (mut cluster, name) = running().await;
+    let epoch = cluster.volume(&name).await.spec.record.unwrap().epoch;
+    cluster.stop("n1", false).await;
+    cluster.pass(200).await;
+    cluster.restart().await;
+    cluster.stop("n1", true).await;
+    cluster.pass(10).await;
+    cluster.stop("", false).await;
+    cluster.pass(600).await;
+    assert!(cluster.get(PODS, "p").await.is_object());
+    assert_eq!(cluster.volume(&name).await.spec.record.unwrap().epoch, epoch);
+    cluster.stop("n1", false).await;
+    cluster.pass(300).await;
+    assert!(cluster.get(PODS, "p").await.is_null());
+}
+
+#[tokio::test(start_paused = true)]
+async fn pod_stays_if_deleting_it_is_unsafe_or_useless() {
+    let (mut cluster, name) = running().await;
+    cluster.claim("single", "sized", json!({})).await.unwrap();
+    cluster.pod("mixed", "n1", &["c", "single"], |_| {}).await;
+    cluster
+        .pod("bare", "n1", &["c"], |pod| {
+            pod["metadata"]["ownerReferences"] = json!([])
+        })
+        .await;
+    cluster
+        .pod("pinned", "n1", &["c"], |pod| {
+            pod["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": "n1"})
+        })
+        .await;
+    cluster
+        .pod("patient", "n1", &["c"], |pod| {
+            pod["spec"]["tolerations"] = json!([{"operator": "Exists"}])
+        })
+        .await;
+    cluster.stop("n1", true).await;
+    cluster.pass(60).await;
+    for (pod, text) in [
+        ("mixed", "no in-sync replica"),
+        ("bare", "no controller"),
+        ("pinned", "no other node"),
+        ("patient", "tolerates"),
+        ("p", "shares a volume"),
+    ] {
+        assert!(cluster.get(PODS, pod).await.is_object());
+        cluster.assert_event(pod, text).await;
+    }
+    assert_eq!(cluster.volume(&name).await.spec.attached_node.unwrap(), "n1");
+}

@@ -1,0 +1,251 @@
+//! Installation, provisioning, expansion and deletion.
+
+use engenho_volume_api::{DRIVER, PATH, Source, Volume, VolumeSpec};
+use serde_json::json;
+
+use crate::world::{CLAIMS, CLASSES, Cluster, PVS, size};
+
+const CAPACITIES: &str = "/apis/storage.k8s.io/v1/csistoragecapacities";
+
+#[tokio::test(start_paused = true)]
+async fn classes_are_created_once_and_never_overwrite() {
+    let mut cluster = Cluster::stopped(5).await;
+    cluster
+        .world
+        .create(
+            CLASSES,
+            json!({"metadata": {"name": "sized"}, "provisioner": "example.com/own"}),
+        )
+        .await;
+    cluster.restart().await;
+    assert_eq!(cluster.get(CLASSES, "sized").await["provisioner"], "example.com/own");
+    assert_eq!(cluster.get(CLASSES, "replicated").await["parameters"]["replicas"], "2");
+    assert!(cluster.list(CAPACITIES).await.is_empty());
+    cluster.delete(CLASSES, "replicated").await;
+    cluster.restart().await;
+    assert!(cluster.get(CLASSES, "replicated").await.is_null());
+}
+
+#[tokio::test(start_paused = true)]
+async fn provisioned_volume_takes_capacity_and_then_writes_nothing() {
+    let mut cluster = Cluster::new().await;
+    let name = cluster.claim("c", "replicated", json!({})).await.unwrap();
+    let status = cluster.volume(&name).await.status;
+    assert_eq!([status.state, status.in_sync, status.size], ["Healthy", "2/2", "1Gi"]);
+    assert_eq!(
+        cluster.get(PVS, &name).await["metadata"]["labels"]["replica.storage.engenho.io/n1"],
+        ""
+    );
+    assert_eq!(
+        cluster
+            .list(CAPACITIES)
+            .await
+            .iter()
+            .filter(|found| found["capacity"] == "9Gi")
+            .count(),
+        2
+    );
+    let before = cluster.revision();
+    cluster.restart().await;
+    cluster.pass(4000).await;
+    assert_eq!(cluster.revision(), before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn immediate_class_stays_within_its_topologies() {
+    let cluster = Cluster::new().await;
+    let term = json!({"matchLabelExpressions": [{"key": "kubernetes.io/hostname", "values": ["n2"]}]});
+    let class = json!({"metadata": {"name": "immediate"}, "provisioner": DRIVER,
+        "parameters": {"replicas": "2"}, "allowedTopologies": [term]});
+    cluster.world.create(CLASSES, class).await;
+    let name = cluster.claim("c", "immediate", json!({})).await.unwrap();
+    assert_eq!(cluster.volume(&name).await.replica_nodes(), ["n2"]);
+    cluster.assert_event("c", "1/2 replicas").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn unsupported_claims_get_an_event_and_no_volume() {
+    let cluster = Cluster::new().await;
+    cluster
+        .claim("raw", "sized", json!({"volumeMode": "Block"}))
+        .await
+        .unwrap();
+    let raw = json!({"kind": "PersistentVolumeClaim", "name": "raw"});
+    for (name, fields, text) in [
+        ("many", json!({"accessModes": ["ReadWriteMany"]}), "NFS"),
+        ("huge", json!({"resources": size("1e30")}), "at most 8Ti"),
+        ("large", json!({"resources": size("10Gi")}), "n1 does not have 10Gi"),
+        ("converted", json!({"dataSource": raw}), "cannot be converted"),
+        (
+            "small",
+            json!({"dataSource": raw, "volumeMode": "Block", "resources": size("1Mi")}),
+            "at least 1Gi",
+        ),
+        (
+            "populated",
+            json!({"dataSourceRef": {"apiGroup": "a.test", "kind": "A", "name": "a"}}),
+            "populator",
+        ),
+    ] {
+        assert_eq!(cluster.claim(name, "sized", fields).await, None);
+        cluster.assert_event(name, text).await;
+    }
+    assert_eq!(cluster.volumes().await.len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn clone_is_never_formatted_and_needs_a_bound_source() {
+    let cluster = Cluster::new().await;
+    let source = cluster.claim("c", "sized", json!({})).await.unwrap();
+    cluster
+        .patch(
+            PATH,
+            &format!("{source}/status"),
+            json!({"status": {"nodes": {"n1": {"formatted": true}}}}),
+        )
+        .await;
+    let from = |claim| json!({"dataSource": {"kind": "PersistentVolumeClaim", "name": claim}});
+    let clone = cluster
+        .volume(&cluster.claim("clone", "replicated", from("c")).await.unwrap())
+        .await;
+    assert!(!clone.may_format());
+    assert_eq!(clone.spec.source.unwrap().volume.unwrap(), source);
+    assert!(cluster.volume(&source).await.spec.record.unwrap().snapshots.is_empty());
+    cluster.claim("unbound", "sized", json!({"volumeName": source})).await;
+    assert_eq!(cluster.claim("second", "sized", from("unbound")).await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn snapshot_outlives_its_volume_and_serves_only_its_owner() {
+    const SNAPSHOTS: &str = "/apis/snapshot.storage.k8s.io/v1alpha1/namespaces/default/volumesnapshots";
+    const CONTENTS: &str = "/apis/snapshot.storage.k8s.io/v1alpha1/volumesnapshotcontents";
+    let cluster = Cluster::new().await;
+    let name = cluster.claim("c", "sized", json!({})).await.unwrap();
+    cluster
+        .patch(PATH, &name, json!({"spec": {"snapshots": {"one": {}}}}))
+        .await;
+    cluster.delete(CLAIMS, "c").await;
+    cluster.delete(PVS, &name).await;
+    assert_eq!(cluster.volume(&name).await.status.state, "SnapshotsOnly");
+    let object = |kind, spec| json!({"apiVersion": "snapshot.storage.k8s.io/v1alpha1", "kind": kind, "metadata": {"name": "s"}, "spec": spec});
+    let snapshot = cluster
+        .world
+        .create(SNAPSHOTS, object("VolumeSnapshot", json!({})))
+        .await;
+    cluster
+        .world
+        .create(CONTENTS, object("VolumeSnapshotContent", json!({"driver": DRIVER})))
+        .await;
+    cluster
+        .patch(
+            SNAPSHOTS,
+            "s/status",
+            json!({"status": {"boundVolumeSnapshotContentName": "s"}}),
+        )
+        .await;
+    cluster
+        .patch(
+            CONTENTS,
+            "s/status",
+            json!({"status": {"snapshotHandle": format!("{name}/one")}}),
+        )
+        .await;
+    let source = json!({"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": "s"});
+    assert_eq!(cluster.claim("new", "sized", json!({"dataSource": source})).await, None);
+    cluster
+        .patch(
+            CONTENTS,
+            "s",
+            json!({"spec": {"volumeSnapshotRef": snapshot["metadata"]}}),
+        )
+        .await;
+    assert_eq!(cluster.get(CLAIMS, "new").await["status"]["phase"], "Bound");
+    cluster.patch(PATH, &name, json!({"spec": {"snapshots": null}})).await;
+    assert!(cluster.get(PATH, &name).await.is_null());
+}
+
+#[tokio::test(start_paused = true)]
+async fn expansion_recovers_from_a_request_that_is_too_large() {
+    let cluster = Cluster::new().await;
+    let name = cluster.claim("c", "replicated", json!({})).await.unwrap();
+    for (asked, step, capacity) in [
+        ("99Gi", "ControllerResizeInfeasible", "1Gi"),
+        ("2Gi", "NodeResizePending", "2Gi"),
+    ] {
+        cluster
+            .patch(CLAIMS, "c", json!({"spec": {"resources": size(asked)}}))
+            .await;
+        assert_eq!(
+            cluster.get(CLAIMS, "c").await["status"]["allocatedResourceStatuses"]["storage"],
+            step
+        );
+        assert_eq!(cluster.get(PVS, &name).await["spec"]["capacity"]["storage"], capacity);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn reclaim_policy_applies_in_any_order_of_deletion() {
+    let cluster = Cluster::new().await;
+    for (policy, is_claim_first) in [("Delete", true), ("Delete", false), ("Retain", true), ("Retain", false)] {
+        let name = cluster.claim("c", "replicated", json!({})).await.unwrap();
+        cluster
+            .patch(PVS, &name, json!({"spec": {"persistentVolumeReclaimPolicy": policy}}))
+            .await;
+        if !is_claim_first {
+            cluster.delete(PVS, &name).await;
+            assert!(cluster.volume(&name).await.metadata.deletion_timestamp.is_none());
+        }
+        cluster.delete(CLAIMS, "c").await;
+        let is_deleting = cluster.get(PVS, &name).await["metadata"]["deletionTimestamp"].is_string();
+        assert_eq!(is_deleting, policy == "Delete" && is_claim_first);
+        cluster.delete(PVS, &name).await;
+        assert!(cluster.get(PVS, &name).await.is_null());
+        assert_eq!(
+            cluster.get(PATH, &name).await["status"]["state"],
+            json!((policy == "Retain").then_some("Healthy"))
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn retained_volume_is_bound_again_and_protected_by_its_persistent_volume() {
+    let cluster = Cluster::new().await;
+    let name = cluster.claim("c", "sized", json!({})).await.unwrap();
+    cluster
+        .patch(PVS, &name, json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}}))
+        .await;
+    cluster.delete(CLAIMS, "c").await;
+    cluster.delete(PATH, &name).await;
+    cluster.patch(PVS, &name, json!({"spec": {"claimRef": null}})).await;
+    cluster
+        .claim("again", "sized", json!({"volumeName": name}))
+        .await
+        .unwrap();
+    cluster.pod("p", "n1", &["again"], |_| {}).await;
+    let volume = cluster.volume(&name).await;
+    assert_eq!(volume.in_sync_nodes(), ["n1"]);
+    assert_eq!(
+        [volume.spec.claim.unwrap().name, volume.spec.attached_node.unwrap()],
+        ["again", "n1"]
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn imported_volume_is_kept_without_a_persistent_volume() {
+    let cluster = Cluster::new().await;
+    let source = Some(Source {
+        volume: None,
+        snapshot: "restored".to_owned(),
+    });
+    let spec = VolumeSpec {
+        size_bytes: 1 << 30,
+        replicas: 2,
+        first_node: "n3".to_owned(),
+        source,
+        ..VolumeSpec::default()
+    };
+    cluster.world.create(PATH, json!(Volume::new("v", spec))).await;
+    cluster.pass(600).await;
+    let volume = cluster.volume("v").await;
+    assert!(volume.is_populated() && volume.in_sync_nodes().contains(&"n3"));
+}
