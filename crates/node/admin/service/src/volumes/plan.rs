@@ -50,7 +50,7 @@ pub fn row(volume: &Volume, alive: &Alive) -> VolumeRow {
         nodes: record.nodes.keys().cloned().collect(),
         copies: record.nodes.keys().filter_map(copy).collect(),
         snapshots: spec.snapshots.len(),
-        scrubbing: !volume.is_deleted() && spec.scrub_ms.max(record.scrub) > verdict.scrub,
+        scrubbing: !volume.is_deleted() && spec.scrub_ms.unwrap_or(0).max(record.scrub) > verdict.scrub,
         scrub_ms: Some(verdict.scrub).filter(|at| *at > 0),
         unrepaired_regions: verdict.unrepaired,
     }
