@@ -26,6 +26,10 @@ const DIRECT_IO: u32 = 16;
 /// Half of a device's number. Other programs take the lowest free number, and these fit with `loop.max_part=63`.
 const PAIRS: Range<u32> = 512..8192;
 const ATTEMPTS_MAX: usize = 64;
+/// A device's share of the host's dirty pages, so that the writers of a stalled one are throttled before all others.
+const DIRTY_PERCENT_MAX: u64 = 20;
+/// A discard during a snapshot copies its range first, which must not look like a hung disk.
+const DISCARD_BYTES_MAX: u64 = 256 << 20;
 /// The time that udev gets to close a device. After it, an unused device number is left behind.
 const REMOVAL_MAX: Duration = Duration::from_secs(1);
 
@@ -170,6 +174,13 @@ fn with_free_number<T>(bind: impl Fn(Number) -> io::Result<T>) -> io::Result<T> 
 pub(crate) fn bind_held(backing: &File) -> io::Result<()> {
     with_free_number(|number| {
         let _device = number.bind(backing, 0, AUTOCLEAR | DIRECT_IO)?;
+        // sysfs may be read-only.
+        for (name, value) in [
+            ("bdi/max_ratio", DIRTY_PERCENT_MAX),
+            ("queue/discard_max_bytes", DISCARD_BYTES_MAX),
+        ] {
+            let _ = fs::write(format!("/sys/block/loop{}/{name}", number.0), value.to_string());
+        }
         // An offset beyond any end leaves the holder empty.
         number
             .holder()
