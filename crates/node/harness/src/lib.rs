@@ -17,6 +17,7 @@ mod process;
 mod samples;
 mod status;
 mod testbed;
+pub mod volumes;
 mod wait;
 pub mod web;
 

@@ -52,6 +52,7 @@ pub(super) fn clear(host: &Host) -> anyhow::Result<()> {
     let paths = MemberPaths::of(&host.data_dir);
     kill_all(host, &paths)?;
     unmount_below(&[&host.data_dir, &paths.run])?;
+    engenho_blockdev::release_orphans(&paths.run.join("volumes")).context("failed to free the loop devices")?;
     for group in paths.groups() {
         remove_group(&group).with_context(|| format!("failed to remove {}", group.display()))?;
     }

@@ -20,8 +20,7 @@ const VIP: Ipv4Addr = Ipv4Addr::new(192, 168, 77, 120);
 
 /// Returns the running processes of this name on the host n1.
 fn find_all(world: &World, name: &str) -> Result<Vec<Pid>> {
-    let has_name = |pid: &u32| std::fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|own| own.trim() == name);
-    let pids = world.ground.host("n1")?.processes().into_iter().filter(has_name);
+    let pids = world.ground.host("n1")?.processes_named(&[name]).into_iter();
     Ok(pids.filter_map(|pid| Pid::from_raw(pid.cast_signed())).collect())
 }
 

@@ -24,6 +24,7 @@ mod own_cluster;
 mod plugins;
 mod policies;
 mod pressure;
+mod provisioned;
 mod reachability;
 mod resources;
 mod restart;
