@@ -1,0 +1,175 @@
+//! Positional I/O on a sparse file. Tests inject faults and power cuts here.
+
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::num::NonZeroU64;
+use std::ops::Range;
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{Advice, FallocateFlags, SeekFrom};
+use rustix::io::Errno;
+
+use crate::error::{Context, Error, Result};
+use crate::space::Headroom;
+
+pub(crate) static ZEROS: [u8; 4096] = [0; 4096];
+
+pub(crate) fn is_zero(data: &[u8]) -> bool {
+    data.chunks(ZEROS.len()).all(|chunk| *chunk == ZEROS[..chunk.len()])
+}
+
+/// How a file is opened.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Access {
+    Read,
+    Write,
+    /// Like `Write`, and a missing file is created.
+    Create,
+}
+
+/// An open file, with its path for error messages.
+#[derive(Debug)]
+pub(crate) struct DataFile {
+    file: File,
+    path: PathBuf,
+}
+
+impl DataFile {
+    pub fn open(path: PathBuf, access: Access) -> Result<Self> {
+        let mut options = OpenOptions::new();
+        options
+            .read(true)
+            .write(access != Access::Read)
+            .create(access == Access::Create)
+            .mode(0o600);
+        Ok(Self {
+            file: options.open(&path).context("open", &path)?,
+            path,
+        })
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub fn length(&self) -> Result<u64> {
+        Ok(self.file.metadata().context("stat", &self.path)?.len())
+    }
+
+    pub fn used_bytes(&self) -> Result<u64> {
+        Ok(self.file.metadata().context("stat", &self.path)?.blocks() * 512)
+    }
+
+    pub fn headroom(&self) -> Result<Headroom> {
+        Headroom::of(&self.file).context("read the free space of", &self.path)
+    }
+
+    pub fn read(&self, range: Range<u64>) -> Result<Vec<u8>> {
+        let mut data = vec![0; (range.end - range.start) as usize];
+        self.file
+            .read_exact_at(&mut data, range.start)
+            .context("read", &self.path)?;
+        Ok(data)
+    }
+
+    fn change(&self, call: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
+        #[cfg(test)]
+        crate::tests::faults::before_change(&self.path)?;
+        call(&self.file)
+    }
+
+    pub fn write(&self, offset: u64, data: &[u8]) -> Result<()> {
+        self.change(|file| file.write_all_at(data, offset))
+            .context("write", &self.path)
+    }
+
+    /// Extends the file with a hole. It never shrinks.
+    pub fn extend(&self, length: u64) -> Result<()> {
+        if self.length()? >= length {
+            return Ok(());
+        }
+        self.change(|file| file.set_len(length)).context("extend", &self.path)
+    }
+
+    /// Writes zeros, which allocates the range.
+    pub fn fill(&self, range: Range<u64>) -> Result<()> {
+        for offset in range.clone().step_by(ZEROS.len()) {
+            self.write(offset, &ZEROS[..(range.end - offset).min(ZEROS.len() as u64) as usize])?;
+        }
+        Ok(())
+    }
+
+    /// Sets a range to zeros, and frees its space if the file system can.
+    pub fn punch(&self, range: Range<u64>) -> Result<()> {
+        if range.is_empty() {
+            return Ok(());
+        }
+        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        match self.change(|file| {
+            Ok(rustix::fs::fallocate(
+                file,
+                flags,
+                range.start,
+                range.end - range.start,
+            )?)
+        }) {
+            Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => self.fill(range),
+            punched => punched.context("punch a hole in", &self.path),
+        }
+    }
+
+    pub fn sync(&self) -> Result<()> {
+        #[cfg(test)]
+        let synced = self.change(crate::tests::faults::sync);
+        #[cfg(not(test))]
+        let synced = self.change(File::sync_data);
+        synced.map_err(|cause| Error::Sync {
+            path: self.path.clone(),
+            cause,
+        })
+    }
+
+    pub fn start_writeback(&self) {
+        crate::os::start_writeback(&self.file);
+    }
+
+    /// Starts to read a range into the page cache.
+    pub fn prefetch(&self, offset: u64, length: NonZeroU64) {
+        let _ = rustix::fs::fadvise(&self.file, offset, Some(length), Advice::WillNeed);
+    }
+
+    /// Drops the clean pages of a range from the page cache.
+    pub fn evict(&self, range: Range<u64>) {
+        let _ = rustix::fs::fadvise(
+            &self.file,
+            range.start,
+            NonZeroU64::new(range.end - range.start),
+            Advice::DontNeed,
+        );
+    }
+
+    /// Returns the first offset from `offset` on that is not in a hole.
+    pub fn next_data(&self, offset: u64) -> Result<Option<u64>> {
+        match rustix::fs::seek(&self.file, SeekFrom::Data(offset)) {
+            Err(Errno::NXIO) => Ok(None),
+            found => found.map(Some).context("find the holes of", &self.path),
+        }
+    }
+
+    /// Shares the extents of `source`. Returns false if the file system has no reflinks.
+    pub fn reflink(&self, source: &Self) -> Result<bool> {
+        match rustix::fs::ioctl_ficlone(&self.file, &source.file) {
+            Err(
+                Errno::OPNOTSUPP
+                | Errno::XDEV
+                | Errno::INVAL
+                | Errno::NOTTY
+                | Errno::NOSYS
+                | Errno::AGAIN
+                | Errno::PERM,
+            ) => Ok(false),
+            linked => linked.map(|()| true).context("reflink", &source.path),
+        }
+    }
+}

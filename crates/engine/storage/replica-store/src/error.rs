@@ -1,0 +1,87 @@
+//! Errors of the replica store.
+
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use engenho_replication::DiskError;
+
+pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// A failed operation of the replica store.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    #[error("the host's disk is full; free some space on it")]
+    Full,
+    #[error("the block at byte {offset} of {path} does not match its checksum; check the host's disk")]
+    Corrupt { path: PathBuf, offset: u64 },
+    #[error("{path} is damaged: {reason}")]
+    Damaged { path: PathBuf, reason: &'static str },
+    #[error("{path} has the format version {version}, which this release cannot read; upgrade engenho")]
+    Version { path: PathBuf, version: u32 },
+    #[error("failed to sync {path}: {cause}; check the disk, then reboot the host")]
+    Sync { path: PathBuf, cause: io::Error },
+    #[error("an fsync in {0} failed, so unflushed writes may be lost; check the disk, then reboot the host")]
+    Failed(PathBuf),
+    #[error("{0} is in use by the volume data path")]
+    InUse(PathBuf),
+    #[error("{0} does not exist")]
+    NotFound(PathBuf),
+    #[error("{0} already exists")]
+    Exists(PathBuf),
+    #[error("invalid name {0:?}; use up to 253 letters, digits, '-', '_' and '.', without a leading '.'")]
+    Name(String),
+    #[error("invalid size of {0} bytes; use a multiple of 4096, from the size of the source up to 16 TiB")]
+    Size(u64),
+    #[error("{length} bytes at offset {offset} are outside {bounds}")]
+    Range {
+        offset: u64,
+        length: u64,
+        bounds: &'static str,
+    },
+    #[error("failed to copy the volume: {0}")]
+    Abandoned(String),
+    #[error("failed to {action} {path}: {cause}")]
+    Io {
+        action: &'static str,
+        path: PathBuf,
+        cause: io::Error,
+    },
+}
+
+impl From<Error> for DiskError {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Full => Self::Full,
+            Error::Corrupt { .. } => Self::Corrupt,
+            other => Self::Io(other.to_string()),
+        }
+    }
+}
+
+/// Adds the action and the path to the error of a system call.
+pub(crate) trait Context<T> {
+    fn context(self, action: &'static str, path: &Path) -> Result<T>;
+}
+
+impl<T, E: Into<io::Error>> Context<T> for Result<T, E> {
+    fn context(self, action: &'static str, path: &Path) -> Result<T> {
+        self.map_err(Into::into).map_err(|cause| match cause.kind() {
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => Error::Full,
+            ErrorKind::NotFound => Error::NotFound(path.into()),
+            _ => Error::Io {
+                action,
+                path: path.into(),
+                cause,
+            },
+        })
+    }
+}
+
+/// Turns [`Error::NotFound`] into `None`.
+pub(crate) fn optional<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(Error::NotFound(_)) => Ok(None),
+        other => other.map(Some),
+    }
+}

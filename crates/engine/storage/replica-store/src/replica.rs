@@ -1,0 +1,239 @@
+//! An open replica: the order of writes and syncs among its files.
+//!
+//! A region changes only while it is durably marked, and loses its mark only after its data and checksums are synced.
+//! After a crash, the checksums of unmarked regions are therefore exact, and those of marked regions are computed again.
+
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use engenho_replication::Regions;
+
+use crate::bitmap::Bitmap;
+use crate::data_file::{Access, DataFile, is_zero};
+use crate::error::{Context, Error, Result, optional};
+use crate::image::{Content, Image, regions_of};
+use crate::layout;
+use crate::metadata::Metadata;
+
+const FAILURE: &str = "failure";
+const FAILURE_BYTES: u64 = 64;
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+
+/// The record of a failed fsync.
+///
+/// Linux reports a writeback error once and marks the pages clean, so a second fsync would succeed without the data.
+/// The replica is refused until the next boot, which the protocol treats as a loss of unflushed writes.
+#[derive(Debug)]
+pub(crate) struct Failure {
+    directory: PathBuf,
+    boot_id: Vec<u8>,
+    pub is_set: bool,
+}
+
+impl Failure {
+    pub fn new(directory: PathBuf) -> Result<Self> {
+        let boot_id = std::fs::read(BOOT_ID).context("read", Path::new(BOOT_ID))?;
+        Ok(Self {
+            directory,
+            boot_id,
+            is_set: false,
+        })
+    }
+
+    /// Fails if an fsync failed since the boot, in any process.
+    pub fn check(&self) -> Result<()> {
+        let path = self.directory.join(FAILURE);
+        let stored = optional(std::fs::read(&path).context("read", &path))?.unwrap_or_default();
+        if self.is_set || stored.starts_with(&self.boot_id) {
+            Err(Error::Failed(self.directory.clone()))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The file is not synced: it only has to last as long as the page cache.
+    pub fn set(&mut self) {
+        self.is_set = true;
+        let _ =
+            DataFile::open(self.directory.join(FAILURE), Access::Create).and_then(|file| file.write(0, &self.boot_id));
+    }
+}
+
+/// The open files of a replica.
+#[derive(Debug)]
+pub(crate) struct Replica {
+    directory: PathBuf,
+    pub image: Image,
+    bitmap: Bitmap,
+    /// `None` after a failed save, which may have torn a copy.
+    metadata: Option<Metadata>,
+    unflushed: Regions,
+    /// Stale regions that lose their mark once their checksums are computed.
+    to_refresh: Regions,
+    refreshed: Regions,
+}
+
+impl Replica {
+    /// Makes a durable replica of the image in `directory`.
+    pub fn format(directory: &Path, image: &Image, metadata: &Metadata) -> Result<()> {
+        image.extend(metadata.size_bytes)?;
+        image.sync()?;
+        Bitmap::create(directory, metadata.size_bytes)?;
+        DataFile::open(directory.join(FAILURE), Access::Create)?.fill(0..FAILURE_BYTES)?;
+        metadata.save(directory)
+    }
+
+    pub fn open(directory: PathBuf) -> Result<Self> {
+        let metadata = Metadata::recover(&directory)?;
+        let mut image = Image::open(&directory, metadata.size_bytes, Access::Write)?;
+        let mut bitmap = Bitmap::open(&directory, metadata.size_bytes)?;
+        if !image.has_checksums()? {
+            bitmap.mark(&image.allocated()?)?;
+            image.extend(metadata.size_bytes)?;
+        }
+        layout::sync(&directory)?;
+        directory.parent().map_or(Ok(()), layout::sync)?;
+        image.stale = bitmap.marked();
+        let (unflushed, to_refresh, refreshed) = (image.stale.clone(), Regions::default(), Regions::default());
+        Ok(Self {
+            directory,
+            image,
+            bitmap,
+            metadata: Some(metadata),
+            unflushed,
+            to_refresh,
+            refreshed,
+        })
+    }
+
+    pub fn metadata(&mut self) -> Result<Metadata> {
+        let metadata = self
+            .metadata
+            .take()
+            .map_or_else(|| Metadata::recover(&self.directory), Ok)?;
+        self.image.size_bytes = metadata.size_bytes;
+        Ok(self.metadata.insert(metadata).clone())
+    }
+
+    pub fn update(&mut self, change: impl FnOnce(&mut Metadata)) -> Result<()> {
+        let mut metadata = self.metadata()?;
+        change(&mut metadata);
+        self.metadata = None;
+        metadata.save(&self.directory)?;
+        self.image.size_bytes = metadata.size_bytes;
+        self.metadata = Some(metadata);
+        Ok(())
+    }
+
+    pub fn grow(&mut self, size_bytes: u64) -> Result<()> {
+        if size_bytes <= self.metadata()?.size_bytes {
+            return Ok(());
+        }
+        self.image.extend(size_bytes)?;
+        self.image.sync()?;
+        self.bitmap.grow(size_bytes)?;
+        self.update(|metadata| metadata.size_bytes = size_bytes)
+    }
+
+    /// Reads past the page cache. An unreadable sector counts as corrupt, because overwriting it repairs it.
+    pub fn read_from_medium(&self, range: Range<u64>) -> Result<Bytes> {
+        // Only whole folios are evicted, and one can be larger than a region.
+        const FOLIO_BYTES_MAX: u64 = 2 << 20;
+        self.image
+            .data
+            .evict(range.start / FOLIO_BYTES_MAX * FOLIO_BYTES_MAX..range.end.next_multiple_of(FOLIO_BYTES_MAX));
+        let read = self.image.read(range.clone());
+        self.image.data.evict(range.clone());
+        match read {
+            Err(Error::Io { path, cause, .. }) if cause.raw_os_error() == Some(libc::EIO) => Err(Error::Corrupt {
+                path,
+                offset: range.start,
+            }),
+            read => read,
+        }
+    }
+
+    pub fn write(&mut self, range: Range<u64>, content: Content) -> Result<()> {
+        let length = range.end - range.start;
+        if !regions_of(&range).all(|region| self.bitmap.contains(region)) {
+            return Err(Error::Range {
+                offset: range.start,
+                length,
+                bounds: "the marked regions",
+            });
+        }
+        let needs_space = match content {
+            Content::Data(_) => true,
+            Content::Sparse(data) => !is_zero(data),
+            Content::Zeros => false,
+        };
+        if needs_space {
+            let headroom = self.image.data.headroom()?;
+            if !headroom.admits_allocation(length) && (!headroom.admits_overwrite() || self.image.has_hole(&range)?) {
+                return Err(Error::Full);
+            }
+        }
+        self.keep_marks(regions_of(&range));
+        self.unflushed.extend(regions_of(&range));
+        self.image.write(range, content)
+    }
+
+    pub fn flush(&mut self) -> Result<()> {
+        if !self.unflushed.is_empty() {
+            self.image.data.sync()?;
+            self.unflushed = Regions::default();
+        }
+        Ok(())
+    }
+
+    pub fn marked(&mut self) -> Regions {
+        // The caller may rely on the marks that it sees.
+        (self.to_refresh, self.refreshed) = Default::default();
+        self.bitmap.marked()
+    }
+
+    pub fn mark(&mut self, regions: &Regions) -> Result<()> {
+        self.keep_marks(regions.iter());
+        self.bitmap.mark(regions)
+    }
+
+    fn keep_marks(&mut self, regions: impl Iterator<Item = u64>) {
+        for region in regions {
+            self.to_refresh.remove(region);
+            self.refreshed.remove(region);
+        }
+    }
+
+    /// Clears marks. Stale regions must be read first, which is left to [`Self::work`].
+    pub fn unmark(&mut self, regions: &Regions) -> Result<()> {
+        let marked = regions.iter().filter(|region| self.bitmap.contains(*region));
+        let (stale, exact): (Regions, Regions) = marked.partition(|region| self.image.stale.contains(*region));
+        self.to_refresh.merge(&stale);
+        if exact.is_empty() {
+            return Ok(());
+        }
+        self.keep_marks(exact.iter());
+        if exact.iter().any(|region| self.unflushed.contains(region)) {
+            self.flush()?;
+        }
+        self.image.sums.sync()?;
+        self.bitmap.unmark(&exact)
+    }
+
+    pub fn has_work(&self) -> bool {
+        !self.to_refresh.is_empty() || !self.refreshed.is_empty()
+    }
+
+    /// Computes the checksums of one stale region. After an error, the region stays marked.
+    pub fn work(&mut self) -> Result<()> {
+        let Some(region) = self.to_refresh.iter().next() else {
+            let refreshed = std::mem::take(&mut self.refreshed);
+            return self.unmark(&refreshed);
+        };
+        self.to_refresh.remove(region);
+        self.image.refresh(region)?;
+        self.refreshed.insert(region);
+        Ok(())
+    }
+}

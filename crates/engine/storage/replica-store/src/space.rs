@@ -1,0 +1,71 @@
+//! Free space and the host's reserve.
+//!
+//! As the disk fills, copies stop first, then large writes into holes, then small ones. Small writes go on for longer
+//! so that the guest can still commit its journal and delete files. Overwrites and discards need no space.
+
+use std::fs::File;
+use std::io;
+
+const RESERVE_PERCENT: u64 = 5;
+const RESERVE_BYTES_MAX: u64 = 2 << 30;
+const SMALL_WRITE_BYTES_MAX: u64 = 64 << 10;
+
+/// The space for volumes on the host's file system.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Space {
+    /// The size of the file system, without the reserve.
+    pub capacity_bytes: u64,
+    /// The free space beyond the reserve. At zero, writes that need space fail.
+    pub free_bytes: u64,
+    /// The space that is left to the host.
+    pub reserve_bytes: u64,
+}
+
+/// One reading of a file system's free space.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Headroom {
+    pub total_bytes: u64,
+    pub available_bytes: u64,
+    /// False if an overwrite can take space, as on Btrfs, or on XFS after a reflink.
+    pub overwrites_in_place: bool,
+}
+
+impl Headroom {
+    pub fn of(file: &File) -> io::Result<Self> {
+        let status = rustix::fs::fstatfs(file)?;
+        let block_bytes = status.f_frsize as u64;
+        Ok(Self {
+            total_bytes: status.f_blocks.saturating_mul(block_bytes),
+            available_bytes: status.f_bavail.saturating_mul(block_bytes),
+            overwrites_in_place: [libc::EXT4_SUPER_MAGIC as u32, libc::TMPFS_MAGIC as u32]
+                .contains(&(status.f_type as u32)),
+        })
+    }
+
+    fn reserve_bytes(self) -> u64 {
+        (self.total_bytes / 100 * RESERVE_PERCENT).min(RESERVE_BYTES_MAX)
+    }
+
+    pub fn space(self) -> Space {
+        let reserve_bytes = self.reserve_bytes();
+        let free_bytes = self.available_bytes.saturating_sub(reserve_bytes);
+        Space {
+            capacity_bytes: self.total_bytes - reserve_bytes,
+            free_bytes,
+            reserve_bytes,
+        }
+    }
+
+    pub fn admits_copy(self, bytes: u64) -> bool {
+        self.available_bytes >= bytes + self.reserve_bytes() * 3 / 2
+    }
+
+    /// The last admitted write crosses the limit, so that [`Space::free_bytes`] is zero whenever one is refused.
+    pub fn admits_allocation(self, bytes: u64) -> bool {
+        self.available_bytes > self.reserve_bytes() / if bytes <= SMALL_WRITE_BYTES_MAX { 2 } else { 1 }
+    }
+
+    pub fn admits_overwrite(self) -> bool {
+        self.overwrites_in_place || self.available_bytes > self.reserve_bytes() / 4
+    }
+}

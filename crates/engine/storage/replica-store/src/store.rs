@@ -1,0 +1,163 @@
+//! The directory of all volumes on a host: inventory, free space, imports and deletion.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use engenho_replication::SnapshotReport;
+use serde::{Deserialize, Serialize};
+
+use crate::data_file::{Access, DataFile};
+use crate::error::{Context, Error, Result, optional};
+use crate::image::{Image, check_size};
+use crate::layout::{self, IMAGE, IMPORTS, LABEL, REPLICA, RESTORE, SNAPSHOTS, Staging};
+use crate::metadata::Metadata;
+use crate::replica::Failure;
+use crate::snapshot;
+use crate::space::{Headroom, Space};
+use crate::volume::VolumeDisk;
+
+/// The names by which an operator knows a volume, kept for when the cluster is gone.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Label {
+    pub namespace: String,
+    pub claim: String,
+    pub persistent_volume: String,
+}
+
+/// A volume that has a replica or a snapshot on this host.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Entry {
+    pub volume: String,
+    pub label: Option<Label>,
+    /// The replica's raw image. `None` if only snapshots are left.
+    pub image: Option<PathBuf>,
+    /// The replica's size, or zero if it is unknown.
+    pub size_bytes: u64,
+    /// The disk space of the replica and the snapshots.
+    pub used_bytes: u64,
+    /// The protocol's state of the replica.
+    pub metadata: Option<Vec<u8>>,
+    /// The finished snapshots.
+    pub snapshots: Vec<SnapshotReport>,
+    /// Why the replica or a snapshot is unusable.
+    pub problem: Option<String>,
+}
+
+impl Entry {
+    fn inspect(&mut self, directory: &Path) -> Result<()> {
+        let (replica, snapshots) = (directory.join(REPLICA), directory.join(SNAPSHOTS));
+        self.image = layout::exists(&replica)?.then(|| replica.join(IMAGE));
+        self.snapshots = snapshot::list(directory)?;
+        if self.image.is_some() {
+            let metadata = Metadata::read(&replica)?;
+            (self.size_bytes, self.metadata) = (metadata.size_bytes, Some(metadata.payload));
+            Image::open(&replica, self.size_bytes, Access::Read)?;
+            Failure::new(replica)?.check()?;
+        }
+        layout::children(&snapshots)?
+            .iter()
+            .try_for_each(|id| snapshot::open(&snapshots.join(id)).map(drop))
+    }
+}
+
+fn read_label(directory: &Path) -> Option<Label> {
+    serde_json::from_slice(&fs::read(directory.join(LABEL)).ok()?).ok()
+}
+
+/// The replicas and snapshots of a host. Its directory is created with the first of them.
+#[derive(Debug, Clone)]
+pub struct Store {
+    root: PathBuf,
+}
+
+impl Store {
+    /// Names the store, without touching the disk.
+    pub fn new(root: impl Into<PathBuf>) -> Self {
+        Self { root: root.into() }
+    }
+
+    /// Opens a volume's storage, which need not exist. Fails with [`Error::InUse`] if it is open already.
+    pub fn open(&self, volume: &str) -> Result<VolumeDisk> {
+        VolumeDisk::open(&self.root, volume)
+    }
+
+    /// Returns the space of the file system that holds the store, or that will.
+    pub fn space(&self) -> Result<Space> {
+        let existing = self
+            .root
+            .ancestors()
+            .find(|path| path.exists())
+            .unwrap_or(Path::new("."));
+        let headroom = File::open(existing).and_then(|file| Headroom::of(&file));
+        Ok(headroom.context("read the free space of", existing)?.space())
+    }
+
+    /// Lists the volumes by name, including open and damaged ones. It changes nothing.
+    pub fn inventory(&self) -> Result<Vec<Entry>> {
+        let mut entries = Vec::new();
+        for volume in layout::children(&self.root)? {
+            let directory = self.root.join(&volume);
+            let mut entry = Entry {
+                volume,
+                label: read_label(&directory),
+                ..Entry::default()
+            };
+            entry.problem = entry.inspect(&directory).err().map(|error| error.to_string());
+            let has_leftovers = layout::used_bytes(&directory.join(layout::SCRATCH)) > 0;
+            if entry.image.is_some() || !entry.snapshots.is_empty() || entry.problem.is_some() || has_leftovers {
+                entries.push(Entry {
+                    used_bytes: layout::used_bytes(&directory),
+                    ..entry
+                });
+            }
+        }
+        Ok(entries)
+    }
+
+    /// Stores a volume's label, unless it is unchanged or the volume has no files here.
+    pub fn set_label(&self, volume: &str, label: &Label) -> Result<()> {
+        let directory = layout::child(&self.root, volume)?;
+        if read_label(&directory).as_ref() == Some(label) {
+            return Ok(());
+        }
+        let path = directory.join(LABEL);
+        let content = serde_json::to_vec(label).context("encode", &path)?;
+        optional(foundation::file::replace(&path, content, 0o600).context("write", &path)).map(drop)
+    }
+
+    /// Deletes a volume's replica and snapshots. Fails with [`Error::InUse`] while it is open.
+    pub fn delete(&self, volume: &str) -> Result<()> {
+        self.open(volume)?.delete()
+    }
+
+    /// Creates and returns the directory in which to build an image for [`Self::import_snapshot`].
+    pub fn restore_directory(&self) -> Result<PathBuf> {
+        let directory = self.root.join(RESTORE);
+        layout::create(&directory).map(|()| directory)
+    }
+
+    /// Moves a raw image into the store, as the snapshot for a seed without a volume. A failure may delete the image.
+    pub fn import_snapshot(&self, id: &str, image: &Path) -> Result<()> {
+        let imports = self.root.join(IMPORTS);
+        let target = layout::child(&imports, id)?;
+        if layout::exists(&target)? {
+            return Err(Error::Exists(target));
+        }
+        let size_bytes = DataFile::open(image.into(), Access::Read)?.length()?;
+        check_size(size_bytes)?;
+        let staging = Staging::new(imports.join(format!(".{id}")))?;
+        fs::rename(image, staging.path().join(IMAGE)).context("move", image)?;
+        let mut image = Image::open(staging.path(), size_bytes, Access::Write)?;
+        image.extend(size_bytes)?;
+        image.allocated()?.iter().try_for_each(|region| image.refresh(region))?;
+        snapshot::publish(&image, staging, 0, &target)
+    }
+
+    /// Deletes an imported snapshot, finished or not. Volumes that were created from it are not affected.
+    pub fn delete_import(&self, id: &str) -> Result<()> {
+        let imports = self.root.join(IMPORTS);
+        layout::remove_all(&layout::child(&imports, id)?)?;
+        layout::remove_all(&imports.join(format!(".{id}")))
+    }
+}

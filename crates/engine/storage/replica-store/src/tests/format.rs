@@ -1,0 +1,100 @@
+//! The stored format. `fixtures/version-1.tar.gz` must open in every later release, so never write it again.
+
+use proptest::collection::vec;
+use proptest::prelude::*;
+
+use super::*;
+use crate::metadata::Metadata;
+
+fn sample() -> Host {
+    let (host, mut disk) = Host::with_volume(2 * MIB);
+    let label = Label {
+        namespace: "shop".into(),
+        claim: "data".into(),
+        persistent_volume: "pv".into(),
+    };
+    host.store.set_label("v", &label).unwrap();
+    put(&mut disk, 4094, b"clean").unwrap();
+    disk.take_snapshot("s", 42).unwrap();
+    settle(&mut disk).unwrap();
+    put(&mut disk, MIB, b"dirty").unwrap();
+    disk.save(b"second").unwrap();
+    host
+}
+
+#[test]
+fn version_1_is_read_and_written() {
+    let (host, written) = (Host::new(), sample());
+    let archive = include_bytes!("../../fixtures/version-1.tar.gz");
+    for entry in tar::Archive::new(flate2::read::GzDecoder::new(&archive[..]))
+        .entries()
+        .unwrap()
+    {
+        let mut entry = entry.unwrap();
+        entry.unpack_in(host.directory.path()).unwrap();
+        let path = entry.path().unwrap();
+        let read = |host: &Host| fs::read(host.directory.path().join(&path)).ok();
+        assert!(
+            read(&host) == read(&written),
+            "{} changed; add a format version",
+            path.display()
+        );
+    }
+    assert_eq!(host.store.inventory().unwrap()[0].label.as_ref().unwrap().claim, "data");
+    let mut disk = host.open();
+    assert_eq!(disk.load().unwrap().unwrap(), b"second");
+    assert_eq!(disk.marked().unwrap(), Regions::from_iter([1]));
+    assert!(disk.read_verified(0, 2 * MIB).unwrap() == fs::read(host.path("replica/image")).unwrap());
+    assert_eq!(disk.snapshots().unwrap()[0].cut, 42);
+    assert_eq!(host.clone_of("s", 2 * MIB).read(4094, 5).unwrap(), "clean");
+}
+
+#[test]
+fn damaged_copy_of_the_metadata_is_repaired_without_going_back() {
+    let host = sample();
+    for file in ["replica/metadata.0", "replica/metadata.1", "replica/metadata.0"] {
+        host.overwrite(file, 25, b"!");
+        assert_eq!(host.open().load().unwrap().unwrap(), b"second");
+    }
+    host.overwrite("replica/metadata.0", 25, b"!");
+    host.overwrite("replica/metadata.1", 25, b"!");
+    assert!(host.open().load().unwrap_err().to_string().contains("damaged"));
+}
+
+#[test]
+fn newer_version_is_refused_and_left_alone() {
+    let host = sample();
+    let mut bytes = Metadata {
+        size_bytes: MIB,
+        payload: vec![],
+    }
+    .encode()[..24]
+        .to_vec();
+    bytes[12] = 2;
+    bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
+    host.overwrite("replica/metadata.0", 0, &bytes);
+    assert!(host.open().load().unwrap_err().to_string().contains("upgrade engenho"));
+    assert!(fs::read(host.path("replica/metadata.0")).unwrap().starts_with(&bytes));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn metadata_round_trips_and_rejects_any_change(size_bytes: u64, payload: Vec<u8>, at: usize, flip in 1..=255u8) {
+        let metadata = Metadata { size_bytes, payload };
+        let mut bytes = metadata.encode();
+        prop_assert_eq!(Metadata::decode(&bytes), Some((1, metadata)));
+        let at = at % bytes.len();
+        prop_assert_eq!(Metadata::decode(&bytes[..at]), None);
+        bytes[at] ^= flip;
+        prop_assert_eq!(Metadata::decode(&bytes), None);
+    }
+
+    #[test]
+    fn garbled_bitmap_marks_everything(bytes in prop_oneof![vec(any::<u8>(), 0..1200), vec(Just(0), 0..1200)]) {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("bitmap"), bytes).unwrap();
+        prop_assert_eq!(crate::bitmap::Bitmap::open(directory.path(), 5000 * MIB).unwrap().marked().len(), 5000);
+    }
+}
