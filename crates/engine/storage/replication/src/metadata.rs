@@ -45,3 +45,30 @@ impl Metadata {
 pub fn describe(metadata: &[u8]) -> Result<ReplicaReport, WireError> {
     wire::decode::<Metadata>(metadata).map(|metadata| metadata.report())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_format_1_is_unchanged() {
+        let stored = b"\x01\x02\x03\x80\x20\x01\x05\x04\x01\x01a\x03\x06\x04boot\x01\x07\x01\x01\x02\x08";
+        let metadata = Metadata {
+            origin: 2,
+            instance: 3,
+            size_bytes: 4096,
+            complete: true,
+            fence: 5,
+            active: 4,
+            write_set: [("a".to_owned(), 3)].into(),
+            joined: 6,
+            boot_id: "boot".to_owned(),
+            holds: Some(7),
+            missed: [65].into_iter().collect(),
+            missed_since: 8,
+        };
+        assert_eq!(wire::encode(&metadata), stored);
+        assert_eq!(wire::decode(stored), Ok(metadata));
+        assert_eq!(describe(b"\x02"), Err(WireError::Version(2)));
+    }
+}

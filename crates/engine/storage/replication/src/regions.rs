@@ -90,3 +90,26 @@ impl FromIterator<u64> for Regions {
         set
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::btree_set;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn regions_behave_like_a_set(left in btree_set(0..300u64, 0..60), right in btree_set(0..300u64, 0..60)) {
+            let mut set: Regions = left.iter().copied().collect();
+            let other: Regions = right.iter().copied().collect();
+            let difference = set.without(&other);
+            prop_assert!(difference.iter().eq(&left - &right));
+            set.merge(&other);
+            prop_assert!(set.iter().eq(&left | &right));
+            prop_assert_eq!(set.len(), (&left | &right).len() as u64);
+            right.iter().for_each(|region| set.remove(*region));
+            prop_assert_eq!(set, difference);
+        }
+    }
+}

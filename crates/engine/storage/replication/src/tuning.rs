@@ -24,7 +24,7 @@ pub struct Tuning {
     pub checkpoint_ms: u64,
     /// The number of written regions that starts a checkpoint early. It limits the work of a failover.
     pub hot_regions_max: u64,
-    /// The delay before another attempt at a snapshot, or at copying an unreadable region.
+    /// The delay before another attempt at a snapshot or at an unreadable region, and the lifetime of a disk fault.
     pub retry_ms: u64,
     /// The rate of resyncs and scrubs.
     pub copy_bytes_per_second: u64,

@@ -218,3 +218,83 @@ impl Response {
         decode(bytes)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn write(id: u64, offset: u64, data: Vec<u8>) -> Request {
+        Request {
+            id,
+            command: Command::Io(Io::Write {
+                offset,
+                data: data.into(),
+            }),
+        }
+    }
+
+    #[test]
+    fn wire_format_1_is_unchanged() {
+        assert_eq!(
+            write(7, 512, b"xy".to_vec()).encode(),
+            b"\x01\x07\x02\x01\x80\x04\x02xy"
+        );
+        let command = Command::Snapshot {
+            id: "s".to_owned(),
+            since: 3,
+            cut: 4,
+        };
+        assert_eq!(Request { id: 7, command }.encode(), b"\x01\x07\x0a\x01s\x03\x04");
+        assert_eq!(
+            Response {
+                id: 7,
+                result: Err(DiskError::Corrupt.into())
+            }
+            .encode(),
+            b"\x01\x07\x01\x04\x01"
+        );
+    }
+
+    #[test]
+    fn empty_long_and_outlying_ranges_do_not_fit() {
+        let size = 2 * IO_BYTES_MAX;
+        for (offset, length) in [(0, 0), (size, 1), (u64::MAX, 2), (0, IO_BYTES_MAX + 1)] {
+            assert!(!Io::Read { offset, length }.fits(size), "{offset} {length}");
+        }
+        assert!(
+            Io::Discard {
+                offset: 0,
+                length: size
+            }
+            .fits(size)
+        );
+    }
+
+    proptest! {
+        #[test]
+        fn only_the_whole_message_decodes(id: u64, offset: u64, data in vec(any::<u8>(), 0..40)) {
+            let request = write(id, offset, data);
+            let mut bytes = request.encode();
+            prop_assert_eq!(Request::decode(&bytes), Ok(request));
+            prop_assert!((0..bytes.len()).all(|end| Request::decode(&bytes[..end]).is_err()));
+            bytes.push(0);
+            prop_assert_eq!(Request::decode(&bytes), Err(WireError::Malformed));
+        }
+
+        #[test]
+        fn arbitrary_bytes_are_refused_or_round_trip(body in vec(prop_oneof![0..12u8, any::<u8>()], 0..24)) {
+            let bytes = [vec![VERSION], body].concat();
+            for end in 0..=bytes.len() {
+                if let Ok(request) = Request::decode(&bytes[..end]) {
+                    prop_assert_eq!(Request::decode(&request.encode()), Ok(request));
+                }
+                if let Ok(response) = Response::decode(&bytes[..end]) {
+                    prop_assert_eq!(Response::decode(&response.encode()), Ok(response));
+                }
+            }
+        }
+    }
+}

@@ -5,6 +5,8 @@ mod membership;
 mod placement;
 mod recovery;
 mod snapshots;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -26,11 +26,15 @@ impl<'a> Planner<'a> {
                 .max(report.replica.as_ref().map_or(0, |replica| replica.fence))
         };
         let reports = self.old.nodes.keys().filter_map(|node| self.reports.get(node));
+        // Two restores from one snapshot can arrive at the same revision.
+        let collides =
+            |report: &Report| report.revision == self.old.revision && report.incarnation != self.old.incarnation;
+        let foreign = self.old.incarnation != self.cluster.incarnation || reports.clone().any(collides);
         let seen = reports
             .map(highest)
             .filter(|seen| *seen < REVISION_MAX)
             .fold(self.old.revision, u64::max);
-        if seen == self.old.revision && self.old.incarnation == self.cluster.incarnation {
+        if seen == self.old.revision && !foreign {
             return false;
         }
         self.leap_over(seen);

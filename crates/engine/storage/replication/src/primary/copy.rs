@@ -179,7 +179,7 @@ impl Primary {
                     let covered = target.active >= source.missed_since.max(self.record.floor).max(1);
                     Resync {
                         since,
-                        needs_survey: !covered && !mutated!("never-survey"),
+                        needs_survey: (!covered && !mutated!("never-survey")) || mutated!("always-survey"),
                         left,
                         ..Resync::default()
                     }

@@ -8,7 +8,7 @@ mod copy;
 pub(crate) mod device;
 mod session;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
@@ -102,7 +102,8 @@ pub struct Primary {
     equal: bool,
     /// The write set, with the local replica first.
     members: Vec<Member>,
-    connected: BTreeSet<String>,
+    /// The connections, each with the time since which it has owed a response, across sessions.
+    connected: BTreeMap<String, Option<u64>>,
     absent_since_ms: BTreeMap<String, u64>,
     faults: BTreeMap<String, Fault>,
     /// The end of the pause after a disk error.
@@ -134,7 +135,7 @@ impl Primary {
             stage: Stage::Opening,
             equal: false,
             members: Vec::new(),
-            connected: BTreeSet::new(),
+            connected: BTreeMap::new(),
             absent_since_ms: BTreeMap::new(),
             faults: BTreeMap::new(),
             resume_at_ms: 0,
@@ -157,7 +158,10 @@ impl Primary {
         }
         let previous = std::mem::replace(&mut self.record, record.clone());
         self.snapshot_at_ms.retain(|id, _| record.awaits_snapshot(id));
-        if record.epoch == previous.epoch {
+        if record.replicas.len() < previous.replicas.len() {
+            self.checkpoints.request();
+        }
+        if record.epoch == previous.epoch && record.incarnation == previous.incarnation {
             return;
         }
         self.faults.clear();
@@ -174,18 +178,21 @@ impl Primary {
     /// Notes a new connection to a node. Responses from an earlier one may be dropped.
     pub fn connected(&mut self, node: &str) {
         self.disconnected(node);
-        self.connected.insert(node.to_owned());
+        self.connected.insert(node.to_owned(), None);
     }
 
     /// Notes the loss of the connection to a node.
     pub fn disconnected(&mut self, node: &str) {
-        if self.connected.remove(node) && self.index_of(node).is_some() {
+        if self.connected.remove(node).is_some() && self.index_of(node).is_some() {
             self.restart();
         }
     }
 
     /// Takes a response of the authenticated node.
     pub fn receive(&mut self, node: &str, response: Response) {
+        if let Some(silent_since_ms) = self.connected.get_mut(node) {
+            *silent_since_ms = None;
+        }
         if let Some(member) = self.index_of(node) {
             self.inbox.push((member, response));
         }
@@ -210,6 +217,7 @@ impl Primary {
             self.take_snapshots();
             self.copy();
             self.checkpoint();
+            self.expire_disk_faults();
         }
         self.watch_members();
         std::mem::take(&mut self.outputs)

@@ -53,12 +53,7 @@ impl Primary {
                 if self.is_due(heard_ms + self.tuning.silent_ms) {
                     self.faults.insert(self.members[index].node.clone(), Fault::Unreachable);
                 }
-                if self.is_due(heard_ms + self.tuning.silent_ms * RECONNECT_FACTOR) {
-                    self.members[index].heard_ms = self.now_ms;
-                    self.outputs.push(Output::Reconnect {
-                        node: self.members[index].node.clone(),
-                    });
-                }
+                self.watch_connection(index);
             } else if self.members[index].opened.is_none() {
                 self.open(index);
             } else if self.is_due(heard_ms + self.tuning.ping_ms) {
@@ -67,10 +62,22 @@ impl Primary {
         }
     }
 
+    fn watch_connection(&mut self, index: usize) {
+        let Some(silent_since_ms) = self.connected.get_mut(&self.members[index].node) else {
+            return;
+        };
+        let since_ms = *silent_since_ms.get_or_insert(self.now_ms);
+        if self.is_due(since_ms + self.tuning.silent_ms * RECONNECT_FACTOR) {
+            let node = self.members[index].node.clone();
+            self.connected.insert(node.clone(), None);
+            self.outputs.push(Output::Reconnect { node });
+        }
+    }
+
     fn open(&mut self, index: usize) {
         let node = self.members[index].node.clone();
         let since_ms = *self.absent_since_ms.entry(node.clone()).or_insert(self.now_ms);
-        if self.connected.contains(&node) && self.is_due(self.members[index].open_at_ms) {
+        if self.connected.contains_key(&node) && self.is_due(self.members[index].open_at_ms) {
             let record = &self.record;
             let open = Open {
                 incarnation: record.incarnation.clone(),
@@ -89,7 +96,13 @@ impl Primary {
         }
     }
 
-    /// Notes an answer. A disk fault stays for the epoch, so that a disk that fails now and then is dropped too.
+    /// A disk fault outlasts a successful retry, so that a disk that fails now and then is dropped too.
+    pub(super) fn expire_disk_faults(&mut self) {
+        if !self.faults.is_empty() && self.is_due(self.resume_at_ms + self.tuning.retry_ms) {
+            self.faults.retain(|_, fault| *fault >= Fault::Unreachable);
+        }
+    }
+
     pub(super) fn heard_from(&mut self, index: usize) {
         let member = &mut self.members[index];
         member.unanswered -= 1;

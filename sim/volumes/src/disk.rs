@@ -1,0 +1,254 @@
+//! A simulated disk with a volatile cache. A block is one number, which identifies the write.
+
+use std::cell::{RefCell, RefMut};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use engenho_replication::{Disk, DiskError, Regions, Seed, SnapshotReport};
+use fastrand::Rng;
+
+pub const BLOCK_BYTES: u64 = 4;
+pub const REGION_BLOCKS: usize = 2;
+pub const REGION_BYTES: u64 = BLOCK_BYTES * REGION_BLOCKS as u64;
+
+pub fn blocks(offset: u64, length: u64) -> Range<usize> {
+    (offset / BLOCK_BYTES) as usize..((offset + length) / BLOCK_BYTES) as usize
+}
+
+pub fn to_bytes(values: &[u32]) -> Bytes {
+    values.iter().flat_map(|value| value.to_le_bytes()).collect()
+}
+
+pub fn to_values(bytes: &[u8]) -> impl Iterator<Item = u32> {
+    bytes.as_chunks().0.iter().map(|chunk| u32::from_le_bytes(*chunk))
+}
+
+#[derive(Default)]
+pub struct Image {
+    pub metadata: Vec<u8>,
+    pub cached: Vec<u32>,
+    pub durable: Vec<u32>,
+    /// Blocks that fail their checksum.
+    pub corrupt: BTreeSet<usize>,
+    unsynced: Vec<(usize, u32)>,
+    marked: Regions,
+    /// The last regions to be unmarked, which a power cut may mark again.
+    unmarked: Regions,
+}
+
+impl Image {
+    /// Keeps a random subset of the unsynced writes.
+    fn lose_cache(&mut self, rng: &mut Rng) {
+        let kept_quarters = rng.u8(0..=4);
+        for (block, value) in self.unsynced.drain(..).filter(|_| rng.u8(0..4) < kept_quarters) {
+            self.durable[block] = value;
+        }
+        self.cached = self.durable.clone();
+    }
+}
+
+#[derive(Default)]
+pub struct Medium {
+    pub image: Option<Image>,
+    pub snapshots: BTreeMap<String, (SnapshotReport, Vec<u32>)>,
+    /// The content of the snapshot that the volume is created from.
+    pub seed: Option<Vec<u32>>,
+    pub full: bool,
+    /// Makes the next flush fail and lose writes.
+    pub failing_flush: Option<Rng>,
+    /// The number of changes until the machine stops. At zero, nothing reaches the disk any more.
+    pub changes_left: Option<u32>,
+    pub changes: u64,
+    pub regions_verified: u64,
+}
+
+impl Medium {
+    pub fn cut_power(&mut self, rng: &mut Rng) {
+        self.snapshots.retain(|_, (snapshot, _)| snapshot.finished);
+        if let Some(image) = &mut self.image {
+            image.lose_cache(rng);
+            image.marked.extend(image.unmarked.iter().filter(|_| rng.bool()));
+        }
+    }
+}
+
+/// A handle to a medium, which outlives the processes that use it.
+#[derive(Clone, Default)]
+pub struct SimDisk(Rc<RefCell<Medium>>);
+
+impl SimDisk {
+    pub fn medium(&self) -> RefMut<'_, Medium> {
+        self.0.borrow_mut()
+    }
+
+    pub fn image(&self) -> RefMut<'_, Image> {
+        RefMut::map(self.medium(), |medium| medium.image.as_mut().expect("the image exists"))
+    }
+
+    fn begin_change(&self, needs_space: bool) -> Result<(), DiskError> {
+        let mut medium = self.medium();
+        medium.changes += 1;
+        match &mut medium.changes_left {
+            Some(0) => return Err(DiskError::Io("the machine has stopped".to_owned())),
+            Some(left) => *left -= 1,
+            None => {}
+        }
+        if needs_space && medium.full {
+            Err(DiskError::Full)
+        } else {
+            Ok(())
+        }
+    }
+}
+
+impl Disk for SimDisk {
+    fn load(&mut self) -> Result<Option<Vec<u8>>, DiskError> {
+        Ok(self.medium().image.as_ref().map(|image| image.metadata.clone()))
+    }
+
+    fn save(&mut self, metadata: &[u8]) -> Result<(), DiskError> {
+        let grows = metadata.len() > self.image().metadata.len();
+        self.begin_change(grows)?;
+        self.image().metadata = metadata.to_vec();
+        Ok(())
+    }
+
+    fn create(&mut self, size_bytes: u64, seed: Option<&Seed>, metadata: &[u8]) -> Result<(), DiskError> {
+        self.begin_change(true)?;
+        let mut medium = self.medium();
+        assert!(medium.image.is_none(), "an image is created over another");
+        let mut cached = match seed {
+            Some(_) => medium
+                .seed
+                .clone()
+                .ok_or_else(|| DiskError::Io("no such snapshot".to_owned()))?,
+            None => Vec::new(),
+        };
+        cached.resize(blocks(0, size_bytes).end, 0);
+        medium.image = Some(Image {
+            metadata: metadata.to_vec(),
+            durable: cached.clone(),
+            cached,
+            ..Image::default()
+        });
+        Ok(())
+    }
+
+    fn remove(&mut self) -> Result<(), DiskError> {
+        self.begin_change(false)?;
+        self.medium().image = None;
+        self.medium().snapshots.retain(|_, (snapshot, _)| snapshot.finished);
+        Ok(())
+    }
+
+    fn grow(&mut self, size_bytes: u64) -> Result<(), DiskError> {
+        self.begin_change(false)?;
+        let mut image = self.image();
+        let length = blocks(0, size_bytes).end.max(image.cached.len());
+        image.cached.resize(length, 0);
+        image.durable.resize(length, 0);
+        Ok(())
+    }
+
+    fn read(&mut self, offset: u64, length: u64) -> Result<Bytes, DiskError> {
+        let image = self.image();
+        match image.corrupt.range(blocks(offset, length)).next() {
+            Some(_) => Err(DiskError::Corrupt),
+            None => Ok(to_bytes(&image.cached[blocks(offset, length)])),
+        }
+    }
+
+    fn read_verified(&mut self, offset: u64, length: u64) -> Result<Bytes, DiskError> {
+        self.medium().regions_verified += 1;
+        self.read(offset, length)
+    }
+
+    fn write(&mut self, offset: u64, data: &[u8]) -> Result<(), DiskError> {
+        for (block, value) in blocks(offset, data.len() as u64).zip(to_values(data)) {
+            let fills_hole = value != 0 && self.image().cached[block] == 0;
+            self.begin_change(fills_hole)?;
+            let mut image = self.image();
+            image.cached[block] = value;
+            image.corrupt.remove(&block);
+            image.unsynced.push((block, value));
+        }
+        Ok(())
+    }
+
+    fn discard(&mut self, offset: u64, length: u64) -> Result<(), DiskError> {
+        self.write(offset, &vec![0; length as usize])
+    }
+
+    fn replace(&mut self, offset: u64, data: &[u8]) -> Result<(), DiskError> {
+        self.write(offset, data)
+    }
+
+    fn flush(&mut self) -> Result<(), DiskError> {
+        self.begin_change(false)?;
+        let failing = Some(self.medium())
+            .filter(|medium| medium.changes_left.is_none())
+            .and_then(|mut medium| medium.failing_flush.take());
+        let mut image = self.image();
+        if let Some(mut rng) = failing {
+            image.lose_cache(&mut rng);
+            return Err(DiskError::Io("the flush failed".to_owned()));
+        }
+        image.unsynced.clear();
+        image.durable = image.cached.clone();
+        Ok(())
+    }
+
+    fn allocated(&mut self) -> Result<Regions, DiskError> {
+        let image = self.image();
+        let used = (0..image.cached.len()).filter(|block| image.cached[*block] != 0);
+        Ok(used.map(|block| (block / REGION_BLOCKS) as u64).collect())
+    }
+
+    fn marked(&mut self) -> Result<Regions, DiskError> {
+        Ok(self.image().marked.clone())
+    }
+
+    fn mark(&mut self, regions: &Regions) -> Result<(), DiskError> {
+        self.begin_change(false)?;
+        self.image().marked.merge(regions);
+        Ok(())
+    }
+
+    fn unmark(&mut self, regions: &Regions) -> Result<(), DiskError> {
+        self.begin_change(false)?;
+        let mut image = self.image();
+        image.marked = image.marked.without(regions);
+        image.unmarked = regions.clone();
+        Ok(())
+    }
+
+    fn snapshots(&mut self) -> Result<Vec<SnapshotReport>, DiskError> {
+        Ok(self
+            .medium()
+            .snapshots
+            .values()
+            .map(|(snapshot, _)| snapshot.clone())
+            .collect())
+    }
+
+    fn take_snapshot(&mut self, id: &str, cut: u64) -> Result<(), DiskError> {
+        self.begin_change(true)?;
+        let content = self.image().cached.clone();
+        let snapshot = SnapshotReport {
+            id: id.to_owned(),
+            cut,
+            size_bytes: content.len() as u64 * BLOCK_BYTES,
+            finished: false,
+        };
+        self.medium().snapshots.insert(id.to_owned(), (snapshot, content));
+        Ok(())
+    }
+
+    fn delete_snapshot(&mut self, id: &str) -> Result<(), DiskError> {
+        self.begin_change(false)?;
+        self.medium().snapshots.remove(id);
+        Ok(())
+    }
+}

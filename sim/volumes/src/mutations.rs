@@ -1,0 +1,125 @@
+//! Bugs that are injected into `engenho-replication`, to show that the simulation notices them.
+
+use std::ops::Range;
+
+use engenho_replication::mutation;
+
+use crate::Invariant::{self, *};
+
+/// The name of each bug, the invariant that it must violate, and what it does.
+const MUTATIONS: &[(&str, Invariant, &str)] = &[
+    ("any-source", Reads, "a rebooted replica overwrites an intact one"),
+    ("copy-unlocked", Durability, "a copy overwrites a newer write"),
+    ("drop-last-copy", LastCopy, "the planner drops every faulty replica"),
+    (
+        "drop-without-commit",
+        Durability,
+        "the primary goes on without a replica that is still in sync",
+    ),
+    (
+        "first-answer-wins",
+        Durability,
+        "one replica's answer acknowledges a flush",
+    ),
+    (
+        "forget-missed",
+        Durability,
+        "bitmaps are cleared while a replica is away",
+    ),
+    ("ignore-full-disk", Durability, "a write to a full disk is acknowledged"),
+    ("ignore-reboot", Reads, "a rebooted replica counts as intact"),
+    ("ignore-seed", Durability, "a clone starts empty"),
+    ("join-unflushed", Durability, "a resync ends without a flush"),
+    (
+        "keep-resync-progress",
+        Durability,
+        "a resync continues after its target lost writes",
+    ),
+    (
+        "never-survey",
+        Durability,
+        "a new replica receives only the marked regions",
+    ),
+    ("always-survey", Economy, "every resync compares the whole volume"),
+    ("no-fence", SingleWriter, "a replica accepts any primary and epoch"),
+    ("no-resend", Liveness, "unanswered I/O is forgotten after a reconnect"),
+    (
+        "obey-old-session",
+        SingleWriter,
+        "a replica executes the requests of a fenced connection",
+    ),
+    (
+        "promote-early",
+        Durability,
+        "a resync target is promoted before it has joined",
+    ),
+    ("read-target", Reads, "a resync target serves reads"),
+    (
+        "recover-without-proof",
+        Durability,
+        "a restore continues from the first replica that reports",
+    ),
+    (
+        "remove-early",
+        LastCopy,
+        "a stale replica is deleted before its replacement is in sync",
+    ),
+    (
+        "retry-flush",
+        Durability,
+        "a flush that succeeds after a failed one is believed",
+    ),
+    (
+        "reuse-cut",
+        Snapshot,
+        "copies from different barriers count as one snapshot",
+    ),
+    (
+        "revive-device",
+        Reads,
+        "a device continues although its unflushed writes are lost",
+    ),
+    ("scrub-no-repair", Scrub, "a scrub ignores a wrong copy"),
+    ("skip-flush", Durability, "a replica answers a flush without syncing"),
+    (
+        "skip-reconcile",
+        Convergence,
+        "a new primary does not compare the marked regions",
+    ),
+    ("snapshot-target", Snapshot, "a resync target takes a snapshot"),
+    (
+        "source-bitmap-only",
+        Convergence,
+        "a resync keeps writes that only its target has",
+    ),
+    ("trust-restored-record", Durability, "a rewound in-sync set is believed"),
+    (
+        "unmark-unflushed",
+        Durability,
+        "a checkpoint unmarks regions written after its flush",
+    ),
+    (
+        "volatile-bitmap",
+        Convergence,
+        "the write-intent bitmap is kept only in memory",
+    ),
+];
+
+/// Runs each bug until a seed violates its invariant. Returns false if one survives all seeds.
+pub fn catch_all(seeds: Range<u64>) -> bool {
+    let mut all_caught = true;
+    for (name, invariant, description) in MUTATIONS {
+        mutation::set(Some(name));
+        let violates = |seed: &u64| crate::run(*seed, false).is_err_and(|violation| violation.invariant == *invariant);
+        let seed = seeds.clone().find(violates);
+        mutation::set(None);
+        match seed.filter(|seed| crate::run(*seed, false).is_ok()) {
+            Some(seed) => println!("{name}: caught by {invariant:?} at seed {seed}"),
+            None => {
+                println!("{name}: NOT CAUGHT: {description}");
+                all_caught = false;
+            }
+        }
+    }
+    all_caught
+}
