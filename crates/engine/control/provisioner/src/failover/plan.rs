@@ -63,6 +63,11 @@ pub(super) fn check_pod(pod: &Pod) -> Result<(), String> {
     if controller_of(&pod.metadata).is_none_or(|owner| matches!(owner.kind.as_str(), "DaemonSet" | "Node")) {
         return Err("no controller would replace it on another node".to_owned());
     }
+    // Neither the scheduler nor a kubelet has seen it. Each replacement would land here again.
+    let mut conditions = pod.status.iter().flat_map(|status| &status.conditions).flatten();
+    if !conditions.any(|condition| condition.type_ == "PodScheduled") {
+        return Err("it was created with this nodeName".to_owned());
+    }
     if pod
         .spec
         .iter()

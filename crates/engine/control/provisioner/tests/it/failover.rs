@@ -76,8 +76,10 @@ async fn pod_stays_if_deleting_it_is_unsafe_or_useless() {
         })
         .await;
     cluster.stop("n1", true).await;
+    cluster.pod("named", "n1", &["c"], |_| {}).await;
     cluster.pass(60).await;
     for (pod, text) in [
+        ("named", "nodeName"),
         ("mixed", "no in-sync replica"),
         ("bare", "no controller"),
         ("pinned", "no other node"),

@@ -241,6 +241,10 @@ impl Cluster {
             "spec": {"nodeName": node, "containers": [{"name": "c", "image": "i"}], "volumes": volumes}});
         change(&mut pod);
         self.world.create(PODS, pod).await;
+        if node != self.down {
+            let status = json!({"status": {"conditions": [{"type": "PodScheduled", "status": "True"}]}});
+            self.patch(PODS, &format!("{name}/status"), status).await;
+        }
         self.settle().await;
     }
 
