@@ -32,6 +32,12 @@ const KNOWN: &[&str] = &[
     "propagation mount /sys",
 ];
 
+/// Volumes and snapd add and remove loop devices between the two observations. `/dev/loop0` stays, and is compared.
+fn is_transient(line: &str) -> bool {
+    line.split_once(" file /dev/loop")
+        .is_some_and(|(_, number)| number.starts_with(|digit| matches!(digit, '1'..='9')))
+}
+
 fn setup(scratch: &Path, cgroup_parent: String) -> Setup {
     Setup {
         image: IMAGE.to_owned(),
@@ -88,7 +94,7 @@ async fn container_environment_matches_containerd() {
     };
     let differences: Vec<String> = expected
         .symmetric_difference(&seen)
-        .filter(|line| !is_known(line))
+        .filter(|line| !is_known(line) && !is_transient(line))
         .map(|line| format!("{}: {line}", if seen.contains(line) { "engenho" } else { "containerd" }))
         .collect();
     assert!(differences.is_empty(), "{}", differences.join("\n"));
