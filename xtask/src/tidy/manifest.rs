@@ -5,7 +5,7 @@ use std::path::Path;
 use super::{File, Violation};
 
 /// Crates that use no async runtime, clock, socket, disk or thread.
-const PURE: [&str; 21] = [
+const PURE: [&str; 23] = [
     "engenho-kensa",
     "engenho-tameshi",
     "revoada-core",
@@ -27,6 +27,8 @@ const PURE: [&str; 21] = [
     "engenho-authz",
     "engenho-scheduler",
     "engenho-yaml",
+    "engenho-replication",
+    "engenho-volume-api",
 ];
 
 /// Dependencies that bring in an async runtime, sockets or disk access.
