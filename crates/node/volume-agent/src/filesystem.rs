@@ -28,11 +28,12 @@ impl Kind {
         }
     }
 
+    /// Returns the mkfs command. It discards nothing, which would mark the whole volume as changed.
     fn mkfs(self, path: &Path) -> Result<Program> {
         let program = match self {
             // The defaults for small file systems, such as 1 KiB blocks, would stay when the volume grows.
-            Self::Ext4 => Program::new("mkfs.ext4", &["-q", "-F", "-m0", "-b4096", "-T", "default"]),
-            Self::Xfs => Program::new("mkfs.xfs", &["-q", "-f"]),
+            Self::Ext4 => Program::new("mkfs.ext4", &["-q", "-F", "-m0", "-b4096", "-Tdefault", "-Enodiscard"]),
+            Self::Xfs => Program::new("mkfs.xfs", &["-q", "-f", "-K"]),
         };
         Ok(program?.arg(path))
     }

@@ -64,12 +64,12 @@ pub struct Reset {
 }
 
 impl Reset {
-    /// Starts the time limit. Returns `None` if the member never ran volumes.
+    /// Starts the time limit. Returns `None` if no data path has run since the host booted.
     ///
     /// # Errors
     /// The thread cannot be started.
     pub fn begin(directories: &Directories) -> Result<Option<Self>> {
-        if !directories.state.exists() && !directories.run.exists() {
+        if !directories.run.exists() {
             return Ok(None);
         }
         let (client, (sender, ended)) = (directories.client(), mpsc::sync_channel(0));

@@ -1,0 +1,274 @@
+//! The agent with the real data path and kernel, driven through its CSI socket.
+
+#![allow(clippy::disallowed_methods)]
+
+mod cluster;
+
+use std::fs;
+use std::io::{ErrorKind, Seek, SeekFrom};
+use std::panic::AssertUnwindSafe;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use cluster::{Cluster, NODE};
+use engenho_mounts::csi::v1::node_client::NodeClient;
+use engenho_mounts::csi::v1::volume_capability::{AccessType, BlockVolume, MountVolume};
+use engenho_mounts::csi::v1::*;
+use engenho_volume_agent::{Agent, Directories, Options, Reset};
+use engenho_volume_api::{SnapshotState, Volume, VolumeSpec};
+use futures_util::FutureExt;
+use tonic::transport::{Channel, Endpoint};
+
+const VOLUME: &str = "pvc-1";
+const SIZE: u64 = 32 << 20;
+/// The directory of a test that runs in its own namespaces.
+const DIR_VARIABLE: &str = "VOLUME_AGENT_TEST_DIR";
+
+struct Fixture {
+    dir: PathBuf,
+    cluster: Arc<Cluster>,
+    agent: Arc<Agent>,
+    csi: NodeClient<Channel>,
+    capability: Option<VolumeCapability>,
+}
+
+async fn until(what: &str, is_so: impl Fn() -> bool) {
+    foundation::Wait::new(what, Duration::from_secs(120))
+        .until_true(is_so)
+        .await
+        .unwrap();
+}
+
+/// Runs the current test again in new mount and network namespaces.
+fn run_isolated() {
+    if !rustix::process::geteuid().is_root() || engenho_blockdev::probe().iter().any(|lack| lack.is_fatal) {
+        return println!("skipped: volumes need root, FUSE and loop devices");
+    }
+    let (dir, mut command) = (tempfile::tempdir().unwrap(), Command::new("unshare"));
+    command.arg("-mn").arg(std::env::current_exe().unwrap());
+    command.args(["--exact", std::thread::current().name().unwrap()]);
+    let output = command
+        .env(DIR_VARIABLE, dir.path().canonicalize().unwrap())
+        .output()
+        .unwrap();
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(
+        text.contains("ok. 1 passed"),
+        "{text}{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+}
+
+async fn with_volume(access: AccessType, test: impl AsyncFnOnce(&mut Fixture)) {
+    let Some(dir) = std::env::var_os(DIR_VARIABLE).map(PathBuf::from) else {
+        return run_isolated();
+    };
+    let fs_type = matches!(access, AccessType::Mount(_)).then(|| "ext4".into());
+    let spec = VolumeSpec {
+        size_bytes: SIZE,
+        replicas: 1,
+        blank: true,
+        fs_type,
+        attached_node: Some(NODE.into()),
+        ..VolumeSpec::default()
+    };
+    let cluster = Arc::new(Cluster::default());
+    cluster.change(|volume| *volume = Volume::new(VOLUME, spec));
+    let directories = Directories {
+        store: dir.join("store"),
+        state: dir.join("state"),
+        run: dir.join("run"),
+    };
+    let helper = Path::new(env!("CARGO_BIN_EXE_volume-agent-test-helper"));
+    let agent = Agent::new(Options {
+        node: NODE.into(),
+        client: cluster.clone().client(),
+        data_path: directories.client().with_program(helper),
+        directories: directories.clone(),
+        port: 0,
+        kubelet_dir: dir.clone(),
+        host: cluster.clone(),
+        warnings: Arc::default(),
+    });
+    let running = tokio::spawn(agent.clone().run());
+    let testing = async {
+        until("the replica", || cluster.volume.borrow().is_populated()).await;
+        let socket = format!("unix://{}/plugins_registry/volume.engenho.io.sock", dir.display());
+        let csi = NodeClient::new(Endpoint::from_shared(socket).unwrap().connect_lazy());
+        let capability = Some(VolumeCapability {
+            access_type: Some(access),
+            access_mode: None,
+        });
+        test(&mut Fixture {
+            dir: dir.clone(),
+            cluster,
+            agent,
+            csi,
+            capability,
+        })
+        .await;
+    };
+    let result = AssertUnwindSafe(Box::pin(testing)).catch_unwind().await;
+    running.abort();
+    let reset = Reset::begin(&directories).unwrap().unwrap();
+    let unmounted = engenho_mounts::reset(&dir);
+    reset.finish().await.unwrap();
+    unmounted.unwrap();
+    result.unwrap();
+    assert!(directories.store.join(VOLUME).join("replica/image").exists());
+}
+
+impl Fixture {
+    fn path(&self, name: &str) -> String {
+        self.dir.join(name).display().to_string()
+    }
+
+    fn is_in_use(&self) -> bool {
+        self.cluster.volume.borrow().status.nodes[NODE].in_use
+    }
+
+    async fn stage(&mut self) -> tonic::Result<()> {
+        let request = NodeStageVolumeRequest {
+            volume_id: VOLUME.into(),
+            staging_target_path: self.path("staged"),
+            volume_capability: self.capability.clone(),
+            ..Default::default()
+        };
+        self.csi.node_stage_volume(request).await.map(drop)
+    }
+
+    async fn mount(&mut self, pod: &str, readonly: bool) {
+        self.stage().await.unwrap();
+        let request = NodePublishVolumeRequest {
+            volume_id: VOLUME.into(),
+            staging_target_path: self.path("staged"),
+            target_path: self.path(pod),
+            volume_capability: self.capability.clone(),
+            readonly,
+            ..Default::default()
+        };
+        self.csi.node_publish_volume(request).await.unwrap();
+        self.cluster.pods.fetch_add(1, SeqCst);
+    }
+
+    async fn unpublish(&mut self, pod: &str) {
+        let request = NodeUnpublishVolumeRequest {
+            volume_id: VOLUME.into(),
+            target_path: self.path(pod),
+        };
+        self.csi.node_unpublish_volume(request).await.unwrap();
+        self.cluster.pods.fetch_sub(1, SeqCst);
+    }
+
+    async fn unstage(&mut self) {
+        let request = NodeUnstageVolumeRequest {
+            volume_id: VOLUME.into(),
+            staging_target_path: self.path("staged"),
+        };
+        self.csi.node_unstage_volume(request).await.unwrap();
+        until("the release", || !self.is_in_use()).await;
+    }
+
+    async fn capacity(&mut self, pod: &str) -> u64 {
+        let request = NodeGetVolumeStatsRequest {
+            volume_id: VOLUME.into(),
+            volume_path: self.path(pod),
+            ..Default::default()
+        };
+        self.csi.node_get_volume_stats(request).await.unwrap().get_ref().usage[0].total as u64
+    }
+}
+
+#[tokio::test]
+async fn file_survives_a_snapshot_a_failed_device_and_growth() {
+    let access = AccessType::Mount(MountVolume {
+        mount_flags: vec!["noexec".into()],
+        ..Default::default()
+    });
+    with_volume(access, async |node| {
+        let (cluster, content) = (node.cluster.clone(), b"never synced by the pod");
+        node.mount("a", false).await;
+        node.mount("b", true).await;
+        assert!(node.is_in_use() && !cluster.volume.borrow().may_format());
+        assert_eq!(
+            fs::write(node.path("b/file"), "").unwrap_err().kind(),
+            ErrorKind::ReadOnlyFilesystem
+        );
+        assert!(
+            rustix::fs::statvfs(node.path("b"))
+                .unwrap()
+                .f_flag
+                .contains(rustix::fs::StatVfsMountFlags::NOEXEC)
+        );
+        node.unpublish("b").await;
+
+        fs::write(node.path("a/file"), content).unwrap();
+        cluster.change(|volume| assert!(volume.request_snapshot("s", 0).is_ok()));
+        until("the snapshot", || {
+            matches!(cluster.volume.borrow().snapshot_state("s"), SnapshotState::Ready { .. })
+        })
+        .await;
+        let image = fs::read(node.path("store/pvc-1/snapshots/s/image")).unwrap();
+        assert!(image.chunks(4096).any(|block| block.starts_with(content)));
+
+        // Losing its record fails an open device.
+        engenho_datapath::Client::new(&node.dir.join("run"))
+            .forget(VOLUME)
+            .await
+            .unwrap_err();
+        until("the pod's restart", || cluster.restarts.load(SeqCst) > 0).await;
+        assert!(node.stage().await.unwrap_err().message().contains("still stopping"));
+        node.unpublish("a").await;
+        node.mount("a", false).await;
+        fs::rename(node.path("a/file"), node.path("a/moved")).unwrap();
+
+        node.unpublish("a").await;
+        node.unstage().await;
+        cluster.change(|volume| volume.spec.size_bytes = 2 * SIZE);
+        until("the growth", || cluster.volume.borrow().usable_bytes() > SIZE).await;
+        node.mount("a", false).await;
+        assert!(node.capacity("a").await > SIZE);
+        assert_eq!(fs::read(node.path("a/moved")).unwrap(), content);
+
+        node.agent.shut_down().await;
+        assert!(!node.is_in_use() && node.stage().await.is_err());
+        let checked = Command::new("e2fsck")
+            .arg("-fn")
+            .arg(node.path("store/pvc-1/replica/image"))
+            .output()
+            .unwrap();
+        assert!(checked.status.success(), "{checked:?}");
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn block_volume_is_not_formatted_and_grows_online() {
+    with_volume(AccessType::Block(BlockVolume {}), async |node| {
+        node.mount("a", false).await;
+        assert!(fs::read(node.path("a")).unwrap() == vec![0; SIZE as usize]);
+        node.cluster.change(|volume| volume.spec.size_bytes = 2 * SIZE);
+        let request = NodeExpandVolumeRequest {
+            volume_id: VOLUME.into(),
+            staging_target_path: node.path("staged"),
+            volume_capability: node.capability.clone(),
+            capacity_range: Some(CapacityRange {
+                required_bytes: 2 * SIZE as i64,
+                limit_bytes: 0,
+            }),
+            ..Default::default()
+        };
+        node.csi.node_expand_volume(request).await.unwrap();
+        assert_eq!(
+            fs::File::open(node.path("a")).unwrap().seek(SeekFrom::End(0)).unwrap(),
+            2 * SIZE
+        );
+        assert_eq!(node.capacity("a").await, 2 * SIZE);
+        node.unpublish("a").await;
+        node.unstage().await;
+    })
+    .await;
+}
