@@ -37,6 +37,11 @@ command -v npm >/dev/null || helpful+=(nodejs npm)
 command -v age-keygen >/dev/null || helpful+=(age)
 command -v openssl >/dev/null || helpful+=(openssl)
 command -v ssh-agent >/dev/null || helpful+=(openssh-client)
+# `install-test-tools.sh volumes` adds the loads of `xtask bench volumes` and `xtask chaos --failovers`.
+if [ "${1:-}" = volumes ]; then
+  command -v fio >/dev/null || helpful+=(fio)
+  compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || helpful+=(postgresql)
+fi
 
 missing=()
 command -v cc >/dev/null || missing+=(build-essential)

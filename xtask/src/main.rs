@@ -10,6 +10,7 @@ mod forge;
 mod forge_protobuf;
 mod gateway_conformance;
 mod golden;
+mod host_programs;
 mod netns;
 mod tidy;
 mod upstream;

@@ -52,6 +52,24 @@ enum Benchmark {
     Gateway(gateway::Args),
     /// Measure the store through the etcd API; compare with etcd
     Store(store::Args),
+    /// Measure fio, pgbench, memory, failover and resync on volumes; compare with a plain directory
+    Volumes(VolumesArgs),
+}
+
+/// Arguments of `bench volumes`.
+#[derive(clap::Args)]
+pub struct VolumesArgs {
+    /// Duration of pgbench, and time limit of the random reads, in seconds
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=600))]
+    seconds: u32,
+    /// Number of volumes on one member in the memory measurement
+    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(2..=100))]
+    volumes: u32,
+    /// Number of failovers
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    trials: u32,
+    #[command(flatten)]
+    programs: crate::host_programs::HostPrograms,
 }
 
 /// Arguments of `bench node`.
@@ -139,6 +157,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         Benchmark::Content(args) => runtime.block_on(content::measure(&binary, &args)),
         Benchmark::Gateway(args) => gateway::measure(&binary, &args),
         Benchmark::Store(args) => runtime.block_on(store::measure(&binary, &args)),
+        Benchmark::Volumes(args) => node::measure_volumes(&binary, &args),
     }?;
     match args.output {
         Output::Table => print!("{report}"),

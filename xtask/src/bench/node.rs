@@ -7,6 +7,7 @@ mod encryption;
 mod failures;
 mod pods;
 mod services;
+mod volumes;
 mod wasm;
 
 use std::path::Path;
@@ -18,9 +19,9 @@ use engenho_harness::{
 };
 
 use self::containerd::Containerd;
-use super::NodeArgs;
 use super::api::progress;
 use super::report::{Report, Row};
+use super::{NodeArgs, VolumesArgs};
 
 const NAMESPACE: &str = "bench";
 const MIB: f64 = 1024.0 * 1024.0;
@@ -71,6 +72,19 @@ pub fn measure_failures(binary: &Path) -> anyhow::Result<Vec<Row>> {
     Ok(rows)
 }
 
+/// Measures volumes on two hosts and a witness.
+pub fn measure_volumes(binary: &Path, args: &VolumesArgs) -> anyhow::Result<Report> {
+    require_pods()?;
+    if let Some(reason) = engenho_harness::volumes::missing() {
+        return Err(anyhow!("cannot attach volumes on this machine: {reason}"));
+    }
+    let (programs, mut rows) = (args.programs.find()?, Vec::new());
+    Testbed::with(binary, "embedded", &mut rows, async |testbed, rows| {
+        volumes::measure(testbed, &programs, args, rows).await
+    })?;
+    Ok(Report::new(rows))
+}
+
 fn require_pods() -> anyhow::Result<()> {
     if let Some(reason) = NetnsTestbed::missing().or_else(images::missing) {
         return Err(anyhow!("cannot run the pod benchmark on this machine: {reason}"));
@@ -97,7 +111,7 @@ impl Testbed {
     ) -> anyhow::Result<T> {
         let run = || {
             let cluster = Cluster::empty(binary)?;
-            let ground = NetnsTestbed::new(2, cluster.root())?;
+            let ground = NetnsTestbed::new(3, cluster.root())?;
             ground.outside().enter()?;
             tokio::runtime::Runtime::new()?.block_on(async {
                 let mut testbed = Testbed::start(cluster, ground, runtime).await?;

@@ -6,9 +6,10 @@ use std::fs;
 use anyhow::{Context, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use engenho_harness::ApiClient;
+use engenho_harness::volumes::VolumeState;
 use engenho_harness::web::Browser;
 
-use super::workload::{self, RARE_IMAGE};
+use super::workload::{self, RARE_IMAGE, REPLICATED};
 use super::world::{API_VIP, World, until};
 use super::writer::{Database, SECRETS};
 use super::{addon, resources};
@@ -21,6 +22,9 @@ pub async fn all(world: &mut World) -> anyhow::Result<()> {
     settled?;
     api_is_reachable(world).await?;
     secrets_are_kept(world).await?;
+    if world.has_volumes {
+        volume_recovers(world).await?;
+    }
     for database in world.writer.record().databases {
         records_are_kept(world, &database).await?;
     }
@@ -33,7 +37,8 @@ pub async fn all(world: &mut World) -> anyhow::Result<()> {
     resources::peaks_are_bounded(world)
 }
 
-fn members_live(world: &World) -> anyhow::Result<()> {
+/// Fails if a member has exited.
+pub fn members_live(world: &World) -> anyhow::Result<()> {
     for machine in &world.machines {
         let member = &machine.member;
         ensure!(
@@ -92,6 +97,23 @@ async fn secrets_are_kept(world: &World) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// The replicated volume accepts writes, and has all its replicas again.
+async fn volume_recovers(world: &World) -> anyhow::Result<()> {
+    let count = || {
+        let mut databases = world.writer.record().databases.into_iter();
+        databases
+            .find(|database| database.name == REPLICATED)
+            .map(|database| database.records.len())
+    };
+    let before = count();
+    until("the replicated volume is healthy and accepts writes", async || {
+        VolumeState::of(&world.api()?, "shop", REPLICATED).await?.healthy()?;
+        ensure!(count() > before, "its database acknowledges no record");
+        Ok(())
+    })
+    .await
+}
+
 async fn records_are_kept(world: &World, database: &Database) -> anyhow::Result<()> {
     let name = &database.name;
     let on_disk = || {
@@ -99,8 +121,9 @@ async fn records_are_kept(world: &World, database: &Database) -> anyhow::Result<
         let is_whole = |path| fs::read(path).is_ok_and(|journal| missing(database, &journal) == 0);
         files.any(|path| path.ends_with(format!("{name}.journal")) && is_whole(path))
     };
+    // The journal of the replicated database is inside an image.
     ensure!(
-        on_disk(),
+        name == REPLICATED || on_disk(),
         "data was lost: no disk has all acknowledged records of the database {name}"
     );
     if !database.is_served {
@@ -216,7 +239,8 @@ async fn rare_image_is_kept(world: &World) -> anyhow::Result<()> {
     anyhow::bail!("data was lost: no member has the imported image {RARE_IMAGE}, which a Deployment names")
 }
 
-fn logs_are_clean(world: &World) -> anyhow::Result<()> {
+/// Fails if a log has a panic or a secret.
+pub fn logs_are_clean(world: &World) -> anyhow::Result<()> {
     let secrets = [
         Some(addon::PASSWORD),
         world.site.secret.as_deref(),

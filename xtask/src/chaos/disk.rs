@@ -11,16 +11,6 @@ use rustix::fs::{FallocateFlags, fallocate};
 const SIZE_BYTES: u64 = 2 << 30;
 const FILLER: &str = "filler";
 
-/// Returns the reason that disks cannot be created on this host, if any.
-pub fn missing() -> Option<String> {
-    match Path::new("/dev/loop-control").exists() {
-        false => Some("there are no loop devices".to_owned()),
-        true => run(Command::new("mkfs.ext4").arg("-V"))
-            .err()
-            .map(|_| "`mkfs.ext4` not found: install e2fsprogs".to_owned()),
-    }
-}
-
 /// A mounted disk. Its image is in `/run`, which is in memory, so that syncs do not wait for the host's disk.
 pub struct Disk {
     /// The mount point.

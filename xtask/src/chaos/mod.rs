@@ -7,6 +7,7 @@
 mod addon;
 mod checks;
 mod disk;
+mod failovers;
 mod hint;
 mod inflate;
 mod machine;
@@ -28,10 +29,12 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use engenho_harness::{NetnsTestbed, images};
+use engenho_harness::{NetnsTestbed, images, volumes};
 
 use self::plan::{Action, Plan};
+pub use self::workload::collection;
 use self::world::World;
+use crate::host_programs::HostPrograms;
 
 /// Runs as PID 1 of a seed's namespaces, where it reaps the shims of killed members.
 const INIT: &str = r#"mount -t tmpfs -o size=16g run /run && mount --make-rshared / && "$@"; exit $?"#;
@@ -54,6 +57,12 @@ pub struct Args {
     /// Inject no faults
     #[arg(long)]
     no_faults: bool,
+    /// Instead of the steps, fail the machine of replicated volumes this many times, under fio and pgbench
+    #[arg(long, value_name = "N", conflicts_with_all = ["steps", "minutes", "only", "no_faults", "previous"])]
+    #[arg(requires = "seeds", value_parser = clap::value_parser!(u32).range(1..))]
+    failovers: Option<u32>,
+    #[command(flatten)]
+    programs: HostPrograms,
     /// Number of seeds to run at once
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
     jobs: u8,
@@ -88,8 +97,14 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     if let (true, Some(binary), Some(out)) = (args.inside, &args.binary, &args.out) {
         return run_inside(args, binary, out);
     }
-    if let Some(reason) = NetnsTestbed::missing().or_else(images::missing).or_else(disk::missing) {
+    if let Some(reason) = NetnsTestbed::missing()
+        .or_else(images::missing)
+        .or_else(volumes::missing)
+    {
         bail!("cannot create machines here: {reason}");
+    }
+    if args.failovers.is_some() {
+        args.programs.find()?;
     }
     let binary = match &args.binary {
         Some(path) => existing(path)?,
@@ -133,6 +148,13 @@ fn existing(path: &Path) -> anyhow::Result<PathBuf> {
 /// Returns the flags that repeat a seed.
 fn replay_flags(args: &Args, seed: u64, binary: &Path) -> anyhow::Result<Vec<String>> {
     let mut flags = vec![format!("--seeds={seed}"), format!("--binary={}", binary.display())];
+    if let Some(count) = args.failovers {
+        let programs = args.programs.find()?;
+        flags.push(format!("--failovers={count}"));
+        flags.push(format!("--fio={}", programs.fio.display()));
+        flags.push(format!("--postgres={}", programs.postgres.display()));
+        return Ok(flags);
+    }
     flags.push(match args.minutes {
         Some(minutes) => format!("--minutes={minutes}"),
         None => format!("--steps={}", args.steps),
@@ -179,6 +201,10 @@ fn run_child(args: &Args, seed: u64, binary: &Path, server: &Path, out: &Path) -
 
 fn run_inside(args: &Args, binary: &Path, root: &Path) -> anyhow::Result<()> {
     let mut plan = Plan::new(args.seeds.start, &args.only, !args.no_faults);
+    if args.failovers.is_some() {
+        plan.layout.machines = 3;
+        plan.layout.provider_at = 0;
+    }
     println!("{}", plan.layout);
     let testbed = NetnsTestbed::new(plan.layout.machines, root)?;
     // Before the runtime, whose threads inherit the namespace.
@@ -194,6 +220,9 @@ fn run_inside(args: &Args, binary: &Path, root: &Path) -> anyhow::Result<()> {
 }
 
 async fn play(args: &Args, plan: &mut Plan, world: &mut World) -> anyhow::Result<()> {
+    if let Some(count) = args.failovers {
+        return Box::pin(failovers::play(world, &args.programs.find()?, args.seeds.start, count)).await;
+    }
     world.start().await.context("failed to set up the cluster")?;
     checks::all(world).await.context("before the first step")?;
     let (baseline, started) = (resources::Usage::of(world)?, Instant::now());

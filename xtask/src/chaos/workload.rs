@@ -15,6 +15,8 @@ use super::writer::Database;
 pub const HOST: &str = "shop.example.test";
 /// An imported image that only the first machine has. A Deployment without replicas names it.
 pub const RARE_IMAGE: &str = "localhost/tests/rare:1";
+/// The database on a replicated volume.
+pub const REPLICATED: &str = "replicated";
 const FIRST_NODE_PORT: u16 = 30_100;
 
 /// A self-signed certificate of [`HOST`].
@@ -138,7 +140,7 @@ pub async fn import_images(world: &World, index: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Deploys the site, and a database from an add-on file.
+/// Deploys the site, a database from an add-on file, and one on a replicated volume.
 pub async fn deploy(world: &mut World) -> anyhow::Result<()> {
     let namespace = json!({"metadata": {"name": "shop"}});
     world.create("/api/v1/namespaces", &namespace).await?;
@@ -153,6 +155,11 @@ pub async fn deploy(world: &mut World) -> anyhow::Result<()> {
     create_all(world, "shop", &objects).await?;
     let node_port = register_database(world, addon::DATABASE);
     addon::install(world, node_port).await?;
+    if world.has_volumes {
+        let [_, deployment, service] = database_objects(REPLICATED, register_database(world, REPLICATED));
+        let claim = engenho_harness::volumes::claim(REPLICATED, "replicated", "16Mi");
+        create_all(world, "shop", &[claim, deployment, service]).await?;
+    }
     first_record(world).await
 }
 

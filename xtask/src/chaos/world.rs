@@ -22,6 +22,7 @@ pub const DEADLINE: Duration = Duration::from_secs(180);
 /// The virtual IP of the API.
 pub const API_VIP: Ipv4Addr = Ipv4Addr::new(192, 168, 77, 50);
 const POOL: &str = "192.168.77.100-192.168.77.149";
+const VOLUMES_FORMAT_LEVEL: u64 = 5;
 const POLL: Duration = Duration::from_millis(400);
 /// Absolute thresholds, a short pressure period, and no reserved memory that would depend on the host.
 const KUBELET_CONFIG: &str = "
@@ -45,6 +46,8 @@ pub struct World {
     pub root: PathBuf,
     pub binary: PathBuf,
     pub previous: Option<PathBuf>,
+    /// False if the previous release holds the cluster at a format level without replicated volumes.
+    pub has_volumes: bool,
     pub images: Images,
     pub writer: Writer,
     pub site: Site,
@@ -110,6 +113,7 @@ impl World {
             root: root.to_owned(),
             binary: binary.to_owned(),
             previous: previous.map(Path::to_owned),
+            has_volumes: level.is_none_or(|level| level >= VOLUMES_FORMAT_LEVEL),
             faulty: None,
             snapshot: None,
             revoked: Vec::new(),
@@ -120,6 +124,13 @@ impl World {
 
     /// Forms the cluster and deploys the workloads.
     pub async fn start(&mut self) -> anyhow::Result<()> {
+        self.form().await?;
+        self.keep_passphrase().await?;
+        workload::deploy(self).await
+    }
+
+    /// Forms the cluster and imports the images.
+    pub async fn form(&mut self) -> anyhow::Result<()> {
         let (first, others) = self.machines.split_first_mut().context("no machines")?;
         first.start().await?;
         let ticket = first.member.ticket(u32::from(self.layout.machines)).await?;
@@ -133,8 +144,7 @@ impl World {
         for index in 0..self.machines.len() {
             workload::import_images(self, index).await?;
         }
-        self.keep_passphrase().await?;
-        workload::deploy(self).await
+        Ok(())
     }
 
     /// Returns a name that no earlier call returned.
@@ -253,6 +263,9 @@ impl World {
                 let path = self.root.join(machine.name()).with_extension("status");
                 let _ = fs::write(path, status.stdout + &status.stderr);
             }
+        }
+        if let Ok(list) = self.get(engenho_harness::volumes::PATH).await {
+            let _ = fs::write(self.root.join("volumes.json"), format!("{list:#}"));
         }
         for resource in ["nodes", "pods", "persistentvolumes", "events"] {
             if let Ok(list) = self.get(&format!("/api/v1/{resource}")).await {

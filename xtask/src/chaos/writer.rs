@@ -41,7 +41,7 @@ pub struct Record {
 /// Writes until it is dropped. Failed writes are not repeated, and promise nothing.
 pub struct Writer {
     record: Arc<Mutex<Record>>,
-    _tasks: JoinSet<()>,
+    tasks: JoinSet<()>,
 }
 
 impl Writer {
@@ -52,7 +52,12 @@ impl Writer {
         tasks.spawn(write_secrets(kubeconfigs.collect(), Arc::clone(&record)));
         let addresses = machines.iter().map(|machine| machine.host.address);
         tasks.spawn(write_records(addresses.collect(), Arc::clone(&record)));
-        Self { record, _tasks: tasks }
+        Self { record, tasks }
+    }
+
+    /// Stops writing.
+    pub fn stop(&mut self) {
+        self.tasks.abort_all();
     }
 
     /// Returns a copy of the record.

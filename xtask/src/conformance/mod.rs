@@ -98,7 +98,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
     let out = std::path::absolute(args.out.clone().unwrap_or_else(|| root.with_extension("out")))?;
     fs::create_dir_all(&out).with_context(|| format!("failed to create {}", out.display()))?;
 
-    let ginkgo = Ginkgo::new(&programs, &out)?;
+    let ginkgo = Ginkgo::new(&programs, &out, args.suite)?;
     let all = ginkgo.list()?;
     let found = Suite::Conformance.select(all.clone()).len();
     ensure!(

@@ -25,6 +25,10 @@ pub enum Suite {
     Other,
     /// Dynamic resource allocation tests for the default feature gates and API versions
     Dra,
+    /// The external storage tests, for the StorageClass `sized`
+    Sized,
+    /// The external storage tests, for the StorageClass `replicated`
+    Replicated,
 }
 
 static AREAS: LazyLock<Regex> =
@@ -46,6 +50,13 @@ static SUPPORTED_VOLUMES: LazyLock<Regex> = LazyLock::new(|| {
 });
 static DRA_OFF_BY_DEFAULT: LazyLock<Regex> =
     LazyLock::new(|| regex(r"OffByDefault|\[Alpha\]|\[Flaky\]|with v1beta[12] API"));
+/// External storage tests that need SSH, another system, a populator's image or a kind of volume that the driver lacks.
+static STORAGE_SPECIAL: LazyLock<Regex> = LazyLock::new(|| {
+    regex(concat!(
+        r"\[(Disruptive|Flaky|Alpha)\]|\[Feature:|OffByDefault|\(ntfs\)|any volume data source",
+        r"|Testpattern: (Inline-volume|Pre-provisioned PV|CSI Ephemeral-volume)",
+    ))
+});
 
 fn regex(pattern: &str) -> Regex {
     Regex::new(pattern).expect("the pattern is a constant")
@@ -62,10 +73,28 @@ impl Suite {
         self != Self::Conformance
     }
 
+    /// Returns the driver definition of an external storage suite.
+    fn storage_driver(self) -> Option<String> {
+        let definition = match self {
+            Self::Sized => include_str!("../../storage/sized.yaml"),
+            Self::Replicated => include_str!("../../storage/replicated.yaml"),
+            Self::Conformance | Self::Other | Self::Dra => return None,
+        };
+        let Some(reason) = engenho_harness::volumes::missing_for_online_growth() else {
+            return Some(definition.to_owned());
+        };
+        println!("skipped: {reason}");
+        Some(definition.replace("onlineExpansion: true", "onlineExpansion: false"))
+    }
+
     fn contains(self, name: &str) -> bool {
         match self {
             Self::Conformance => name.contains("[Conformance]"),
             Self::Dra => name.contains("[DRA]") && !DRA_OFF_BY_DEFAULT.is_match(name),
+            Self::Sized | Self::Replicated => {
+                name.contains("External Storage")
+                    && !STORAGE_SPECIAL.is_match(&name.replace("[Feature:VolumeSnapshotDataSource]", ""))
+            }
             Self::Other => {
                 let block_devices = BLOCK_VERB.replace_all(name, "").to_lowercase().contains("block");
                 AREAS.is_match(name)
@@ -82,17 +111,25 @@ pub struct Ginkgo {
     programs: PathBuf,
     kubectl: PathBuf,
     out: PathBuf,
+    /// The flag that defines the external storage tests.
+    driver_flag: Option<String>,
 }
 
 impl Ginkgo {
     /// Logs and reports go to `out`. kubectl is the first of `ENGENHO_KUBECTL`, or else the one in `PATH`.
-    pub fn new(programs: &Path, out: &Path) -> anyhow::Result<Self> {
+    pub fn new(programs: &Path, out: &Path, suite: Suite) -> anyhow::Result<Self> {
+        let path = out.join("testdriver.yaml");
+        let written = suite
+            .storage_driver()
+            .map(|definition| fs::write(&path, definition))
+            .transpose()?;
         let kubectl = Kubectl::all(out).first().map(|kubectl| kubectl.binary().to_owned());
         Ok(Self {
             programs: programs.to_owned(),
             kubectl: kubectl
                 .context("kubectl is not in ENGENHO_KUBECTL or PATH; install it with scripts/install-test-tools.sh")?,
             out: out.to_owned(),
+            driver_flag: written.map(|()| format!("--storage.testdriver={}", path.display())),
         })
     }
 
@@ -100,6 +137,7 @@ impl Ginkgo {
     pub fn list(&self) -> anyhow::Result<BTreeSet<String>> {
         let mut command = self.command("list")?;
         command.arg("--dry-run").arg(self.programs.join("e2e.test"));
+        command.arg("--").args(&self.driver_flag);
         let status = command.status().context("failed to start ginkgo")?;
         ensure!(
             status.success(),
@@ -123,6 +161,7 @@ impl Ginkgo {
             .arg(format!("--num-nodes={HOSTS}"))
             .arg(format!("--kubeconfig={}", kubeconfig.display()))
             .arg(format!("--kubectl-path={}", self.kubectl.display()))
+            .args(&self.driver_flag)
             .env("KUBECONFIG", kubeconfig)
             .env("KUBECACHEDIR", self.out.join("kubectl-cache"))
             .kill_on_drop(true);
@@ -163,6 +202,16 @@ impl Ginkgo {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn storage_suites_include_snapshots_but_no_disruptive_tests() {
+        let contains = |rest| Suite::Sized.contains(&format!("External Storage [Driver: d] [Testpattern: {rest}"));
+        assert!(contains(
+            "Dynamic Snapshot (delete policy)] snapshottable [Feature:VolumeSnapshotDataSource] works"
+        ));
+        assert!(!contains("Dynamic PV (default fs)] subPath unmounts [Disruptive]"));
+        assert!(!contains("Inline-volume (default fs)] volumes works"));
+    }
 
     #[test]
     fn other_suite_excludes_tests_that_need_special_setup() {

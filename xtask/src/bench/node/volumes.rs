@@ -1,0 +1,304 @@
+//! Volume benchmark: fio and pgbench beside a plain directory, memory, failover and resync.
+//!
+//! Two hosts run pods, and a third is a witness. Both replicas share this machine's disk and CPUs.
+
+use std::fs::File;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use engenho_harness::volumes::{DATA_PATH, KEEPER, VolumeState, claim, mount_claim, stateful_set};
+use engenho_harness::{Samples, eventually_every, pss_bytes};
+use rustix::fs::{Advice, fadvise};
+use serde_json::Value;
+
+use super::super::VolumesArgs;
+use super::super::api::progress;
+use super::super::report::Row;
+use super::{NAMESPACE, Testbed};
+use crate::chaos::collection;
+use crate::host_programs::{Programs, number_after};
+
+const DEADLINE: Duration = Duration::from_secs(900);
+const PLAIN: &str = "local-path";
+/// Each load's name and unit, and the share of a plain directory that two replicas should reach.
+const LOADS: [(&str, &str, f64); 3] = [
+    ("sequential writes", "MB/s", 0.5),
+    ("random 4 KiB reads", "IOPS", 0.5),
+    ("pgbench", "tps", 0.6),
+];
+const FIO: &str = "$FIO --name=load --filename=/data/file --size=1g --direct=1 --ioengine=libaio --output-format=json";
+const CHANGED_MIB: u32 = 128;
+
+async fn until<T>(what: &str, ask: impl AsyncFnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    eventually_every(what, DEADLINE, Duration::from_millis(250), ask).await
+}
+
+fn pod_path(name: &str) -> String {
+    format!("/api/v1/namespaces/{NAMESPACE}/pods/{name}")
+}
+
+struct Bench<'a> {
+    testbed: &'a mut Testbed,
+    programs: &'a Programs,
+    args: &'a VolumesArgs,
+}
+
+/// Runs all measurements.
+pub(super) async fn measure(
+    testbed: &mut Testbed,
+    programs: &Programs,
+    args: &VolumesArgs,
+    rows: &mut Vec<Row>,
+) -> anyhow::Result<()> {
+    for is_witness in [false, true] {
+        let mut member = testbed.cluster.next_member();
+        if !is_witness {
+            member.runtime = "embedded".to_owned();
+        }
+        testbed.ground.host(&member.name)?.take(&mut member);
+        member.join(&testbed.member().ticket(1).await?, is_witness)?;
+        member.ready(DEADLINE).await?;
+        testbed.cluster.members.push(member);
+    }
+    testbed.cluster.settled(DEADLINE).await?;
+    testbed.import(testbed.cluster.member("n2")?).await?;
+    testbed.ready("n2").await?;
+    let mut bench = Bench {
+        testbed,
+        programs,
+        args,
+    };
+    Box::pin(bench.memory(rows)).await?;
+    let mut plain = None;
+    for class in [PLAIN, "sized", "replicated"] {
+        let speeds = Box::pin(bench.speeds(class)).await?;
+        for (((load, unit, aim), speed), plain) in LOADS.into_iter().zip(speeds).zip(*plain.get_or_insert(speeds)) {
+            rows.push(Row::single(&format!("{class}: {load}"), speed, unit, None));
+            let what = format!("{class}: {load}, of a plain directory");
+            match class {
+                PLAIN => {}
+                "sized" => rows.push(Row::single(&what, speed / plain, "ratio", None)),
+                _ => rows.push(Row::at_least(&what, speed / plain, "ratio", aim)),
+            }
+        }
+    }
+    Box::pin(bench.failovers(rows)).await
+}
+
+impl Bench<'_> {
+    /// Returns a client of a running member, which is never the witness.
+    fn api(&self) -> anyhow::Result<engenho_harness::ApiClient> {
+        self.testbed.cluster.running()?.api()
+    }
+
+    async fn create(&self, object: &Value) -> anyhow::Result<()> {
+        self.api()?
+            .post(&collection(NAMESPACE, object), object)
+            .await?
+            .want(201)
+            .map(drop)
+    }
+
+    async fn delete_all(&self, resource: &str) -> anyhow::Result<()> {
+        let path = format!("/api/v1/namespaces/{NAMESPACE}/{resource}");
+        self.api()?.delete(&path).await?.want(200)?;
+        self.until_empty(&path).await
+    }
+
+    async fn until_empty(&self, path: &str) -> anyhow::Result<()> {
+        until(&format!("{path} is empty"), async || {
+            let first = &self.api()?.get(path).await?.want(200)?.json()?["items"][0];
+            ensure!(first.is_null(), "{first}");
+            Ok(())
+        })
+        .await
+    }
+
+    async fn clean_up(&self) -> anyhow::Result<()> {
+        self.delete_all("pods").await?;
+        self.delete_all("persistentvolumeclaims").await?;
+        self.until_empty("/api/v1/persistentvolumes").await
+    }
+
+    async fn healthy(&self, claim: &str) -> anyhow::Result<VolumeState> {
+        until("the volume is healthy", async || {
+            VolumeState::of(&self.api()?, NAMESPACE, claim).await?.healthy()
+        })
+        .await
+    }
+
+    /// Waits until a pod has printed the line `word`, and returns its earlier output.
+    async fn printed(&self, pod: &str, word: &str) -> anyhow::Result<String> {
+        let api = self.api()?;
+        until(&format!("{pod} prints {word}"), async || {
+            let status = api.get(&pod_path(pod)).await?.want(200)?.json()?["status"].take();
+            let log = api.get(&format!("{}/log", pod_path(pod))).await?.body;
+            let log = String::from_utf8_lossy(&log);
+            if status["phase"] == "Failed" {
+                return Ok(Err(anyhow::anyhow!("{pod} failed: {status}\n{log}")));
+            }
+            Ok(Ok(log
+                .split_once(&format!("{word}\n"))
+                .with_context(|| format!("{status}\n{log}"))?
+                .0
+                .to_owned()))
+        })
+        .await?
+    }
+
+    /// Runs a script on n1 with a claim at `/data`, and returns its output. The pod keeps the volume attached.
+    async fn run(&self, name: &str, claim: &str, script: &str) -> anyhow::Result<String> {
+        let mut spec = self
+            .programs
+            .pod_spec(&[("main", &format!("{script}\necho FINISHED; sleep 1d"))]);
+        mount_claim(&mut spec, claim, "/data");
+        spec["nodeSelector"]["kubernetes.io/hostname"] = "n1".into();
+        spec["restartPolicy"] = "Never".into();
+        self.create(&serde_json::json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}))
+            .await?;
+        self.printed(name, "FINISHED").await
+    }
+
+    async fn fio(&self, name: &str, flags: &str, result: &str) -> anyhow::Result<f64> {
+        let output = self.run(name, "data", &format!("{FIO} {flags}")).await?;
+        let report: Option<Value> = output
+            .find('{')
+            .and_then(|start| serde_json::from_str(&output[start..]).ok());
+        report
+            .and_then(|report| report["jobs"][0][name][result].as_f64())
+            .with_context(|| format!("fio printed no {result}: {output}"))
+    }
+
+    /// Returns the results of [`LOADS`].
+    async fn speeds(&self, class: &str) -> anyhow::Result<[f64; 3]> {
+        progress(&format!("running fio and pgbench on the class {class}"));
+        let seconds = self.args.seconds;
+        self.create(&claim("data", class, "3Gi")).await?;
+        self.run("attach", "data", "").await?;
+        let volume = if class == PLAIN {
+            None
+        } else {
+            Some(self.healthy("data").await?)
+        };
+        let written = self
+            .fio("write", "--rw=write --bs=1m --iodepth=4 --end_fsync=1", "bw_bytes")
+            .await?;
+        if let Some(volume) = &volume {
+            // Direct reads of a plain directory reach the disk, so these must too. fio reads no block twice.
+            fadvise(
+                File::open(volume.image(self.testbed.ground.host("n1")?))?,
+                0,
+                None,
+                Advice::DontNeed,
+            )?;
+        }
+        let reads = self
+            .fio(
+                "read",
+                &format!("--rw=randread --bs=4k --iodepth=16 --io_size=128m --runtime={seconds}"),
+                "iops",
+            )
+            .await?;
+        let script = format!(
+            "rm /data/file; export PGDATA=/data/pg; initdb -A trust; pg_ctl start -t 600 -o '-k /tmp'
+            pgbench -iq -s 10; psql -c checkpoint; pgbench -c 4 -T {seconds}; pg_ctl stop -m immediate"
+        );
+        let output = self.run("pgbench", "data", &script).await?;
+        let transactions =
+            number_after(&output, "tps =").with_context(|| format!("pgbench printed no rate: {output}"))?;
+        if let Some(before) = volume {
+            let replicas = |volume: &VolumeState| volume.object["spec"]["record"]["replicas"].clone();
+            ensure!(
+                replicas(&self.healthy("data").await?) == replicas(&before),
+                "a replica was dropped under the load"
+            );
+        }
+        self.clean_up().await?;
+        Ok([written / 1e6, reads, transactions])
+    }
+
+    async fn memory(&self, rows: &mut Vec<Row>) -> anyhow::Result<()> {
+        let count = self.args.volumes;
+        progress(&format!("attaching {count} replicated volumes to one member"));
+        let mut megabytes = Vec::new();
+        for number in 0..count {
+            let name = format!("small-{number}");
+            self.create(&claim(&name, "replicated", "32Mi")).await?;
+            self.run(
+                &name,
+                &name,
+                "dd if=/dev/urandom of=/data/file bs=1M count=8 conv=fsync",
+            )
+            .await?;
+            self.healthy(&name).await?;
+            let pids = self.testbed.ground.host("n1")?.processes_named(&[DATA_PATH, KEEPER]);
+            ensure!(!pids.is_empty(), "n1 runs no data path");
+            megabytes.push(pids.into_iter().map(pss_bytes).sum::<anyhow::Result<u64>>()? as f64 / 1e6);
+        }
+        let further = (megabytes[megabytes.len() - 1] - megabytes[0]) / f64::from(count - 1);
+        rows.push(Row::single(
+            "data path PSS, first volume",
+            megabytes[0],
+            "MB",
+            Some(30.0),
+        ));
+        rows.push(Row::single(
+            &format!("data path PSS, each further volume up to {count}"),
+            further,
+            "MB",
+            Some(5.0),
+        ));
+        self.clean_up().await
+    }
+
+    async fn failovers(&mut self, rows: &mut Vec<Row>) -> anyhow::Result<()> {
+        let script = format!(
+            "touch /data/file; sync /data/file; echo STARTED
+            dd if=/dev/urandom of=/data/file bs=1M count={CHANGED_MIB} conv=fsync,notrunc; echo FINISHED; sleep 1d"
+        );
+        let mut spec = self.programs.pod_spec(&[("main", &script)]);
+        mount_claim(&mut spec, "moving", "/data");
+        self.create(&claim("moving", "replicated", "1Gi")).await?;
+        self.create(&stateful_set("moving", &spec)).await?;
+        self.printed("moving-0", "FINISHED").await?;
+        let (mut failovers, mut resyncs) = (Samples::default(), Samples::default());
+        for _ in 0..self.args.trials {
+            self.testbed.cluster.settled(DEADLINE).await?;
+            let node = self
+                .healthy("moving")
+                .await?
+                .attached
+                .context("the volume is not attached")?;
+            progress(&format!("powering off {node}"));
+            let (host, failed) = (self.testbed.ground.host(&node)?.clone(), Instant::now());
+            self.testbed.ground.link(&node, false)?;
+            self.testbed.cluster.member_mut(&node)?.kill().await?;
+            self.testbed.ground.power_off(&host)?;
+            until("the pod moves", async || {
+                let pod = self.api()?.get(&pod_path("moving-0")).await?.want(200)?.json()?;
+                ensure!(pod["spec"]["nodeName"] != node, "{}", pod["status"]);
+                Ok(())
+            })
+            .await?;
+            self.printed("moving-0", "STARTED").await?;
+            failovers.add(failed.elapsed());
+            self.printed("moving-0", "FINISHED").await?;
+            self.testbed.ground.power_on(&host)?;
+            let returned = Instant::now();
+            self.testbed.cluster.restart_all().await?;
+            self.healthy("moving").await?;
+            resyncs.add(returned.elapsed());
+        }
+        rows.push(Row::times(
+            "dead host to a synced write on the other",
+            &failovers,
+            Some(Duration::from_secs(30)),
+        ));
+        rows.push(Row::times(
+            &format!("member start to in sync, {CHANGED_MIB} MiB changed"),
+            &resyncs,
+            None,
+        ));
+        Ok(())
+    }
+}
