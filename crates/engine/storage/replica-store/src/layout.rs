@@ -4,6 +4,8 @@ use std::fs::{self, DirBuilder, File, TryLockError};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+use foundation::task::Thread;
+
 use crate::error::{Context, Error, Result, optional};
 
 pub(crate) const REPLICA: &str = "replica";
@@ -87,7 +89,11 @@ pub(crate) fn retire(directory: &Path, scratch: &Path) -> Result<()> {
         renamed => renamed?,
     }
     directory.parent().map_or(Ok(()), sync)?;
-    remove_all(&trash)
+    // The last close frees the extents, which must not stall the volume's I/O.
+    let image = File::open(trash.join(IMAGE));
+    remove_all(&trash)?;
+    let _ = Thread::isolated("volume image deletion").spawn(move || drop(image));
+    Ok(())
 }
 
 /// Returns the disk space of a tree. Shared extents count for each file.
