@@ -32,8 +32,10 @@ pub struct Image {
     pub durable: Vec<u32>,
     /// Blocks that fail their checksum.
     pub corrupt: BTreeSet<usize>,
+    /// Blocks that fail their checksum, but are accepted because a crash may have torn them.
+    pub doubtful: BTreeSet<usize>,
     unsynced: Vec<(usize, u32)>,
-    marked: Regions,
+    pub marked: Regions,
     /// The last regions to be unmarked, which a power cut may mark again.
     unmarked: Regions,
 }
@@ -41,6 +43,8 @@ pub struct Image {
 impl Image {
     /// Keeps a random subset of the unsynced writes.
     fn lose_cache(&mut self, rng: &mut Rng) {
+        self.doubtful
+            .extend(self.unsynced.iter().map(|(block, _)| *block).filter(|_| rng.bool()));
         let kept_quarters = rng.u8(0..=4);
         for (block, value) in self.unsynced.drain(..).filter(|_| rng.u8(0..4) < kept_quarters) {
             self.durable[block] = value;
@@ -165,6 +169,14 @@ impl Disk for SimDisk {
         self.read(offset, length)
     }
 
+    fn is_doubtful(&mut self, region: u64) -> bool {
+        self.image()
+            .doubtful
+            .range(blocks(region * REGION_BYTES, REGION_BYTES))
+            .next()
+            .is_some()
+    }
+
     fn write(&mut self, offset: u64, data: &[u8]) -> Result<(), DiskError> {
         for (block, value) in blocks(offset, data.len() as u64).zip(to_values(data)) {
             let fills_hole = value != 0 && self.image().cached[block] == 0;
@@ -172,6 +184,7 @@ impl Disk for SimDisk {
             let mut image = self.image();
             image.cached[block] = value;
             image.corrupt.remove(&block);
+            image.doubtful.remove(&block);
             image.unsynced.push((block, value));
         }
         Ok(())
@@ -220,6 +233,9 @@ impl Disk for SimDisk {
         self.begin_change(false)?;
         let mut image = self.image();
         image.marked = image.marked.without(regions);
+        image
+            .doubtful
+            .retain(|block| !regions.contains((block / REGION_BLOCKS) as u64));
         image.unmarked = regions.clone();
         Ok(())
     }

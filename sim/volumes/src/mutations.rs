@@ -8,6 +8,11 @@ use crate::Invariant::{self, *};
 
 /// The name of each bug, the invariant that it must violate, and what it does.
 const MUTATIONS: &[(&str, Invariant, &str)] = &[
+    (
+        "ignore-doubt",
+        Reads,
+        "a copy that fails its checksums overwrites a good one",
+    ),
     ("any-source", Reads, "a rebooted replica overwrites an intact one"),
     ("copy-unlocked", Durability, "a copy overwrites a newer write"),
     ("drop-last-copy", LastCopy, "the planner drops every faulty replica"),

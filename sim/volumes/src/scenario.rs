@@ -26,11 +26,12 @@ impl World {
             }
         }
         self.idle_drill()?;
-        match self.rng.u8(0..5) {
+        match self.rng.u8(0..6) {
             0 => self.crash_drill()?,
             1 => self.absence_drill()?,
             2 => self.rebuild_drill()?,
             3 => self.fencing_drill()?,
+            4 => self.hidden_damage_drill()?,
             // It may leave damage behind that cannot be repaired.
             _ => return self.scrub_drill(),
         }
@@ -309,6 +310,20 @@ impl World {
         }
         self.control.cluster.nodes.remove(NAMES[node]);
         self.control.plan_at_ms = 0;
+        self.verify()
+    }
+
+    /// Corruption in a marked region looks like a torn write after a crash. It must not spread to the other copies.
+    fn hidden_damage_drill(&mut self) -> Checked {
+        let copies = self.good_copies();
+        let Some(&node) = self.rng.choice(&copies).filter(|_| copies.len() > 1) else {
+            return Ok(());
+        };
+        (0..self.nodes.len()).for_each(|node| self.kill(node, 100));
+        let disk = &self.nodes[node].disk;
+        disk.image().marked.insert(0);
+        disk.image().doubtful.insert(0);
+        disk.image().cached[0] ^= 1 << 30;
         self.verify()
     }
 

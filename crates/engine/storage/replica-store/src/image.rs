@@ -181,6 +181,12 @@ impl Image {
         Ok(Bytes::from(data).slice((range.start - blocks.start) as usize..(range.end - blocks.start) as usize))
     }
 
+    /// Returns true if a stale region does not match its checksums.
+    pub fn is_doubtful(&self, region: u64) -> Result<bool> {
+        let blocks = self.region(region);
+        Ok(self.stale.contains(region) && self.sums.read(sums_of(&blocks))? != checksums(&self.data.read(blocks)?))
+    }
+
     /// Computes the checksums of a stale region from its data.
     pub fn refresh(&mut self, region: u64) -> Result<()> {
         let blocks = self.region(region);

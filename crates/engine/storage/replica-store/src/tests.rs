@@ -223,3 +223,15 @@ fn open_volume_is_listed_but_not_deleted() {
     assert!(!host.path("").exists());
     assert!(matches!(host.store.delete("v"), Err(Error::NotFound(_))));
 }
+
+#[test]
+fn damage_in_a_marked_region_is_doubtful_after_a_restart() {
+    let (host, mut disk) = Host::with_volume(2 * MIB);
+    disk.mark(&(0..2).collect()).unwrap();
+    disk.write(MIB - 4096, &[7; 8192]).unwrap();
+    drop(disk);
+    host.overwrite("replica/image", MIB, b"rot");
+    let mut disk = host.open();
+    disk.load().unwrap();
+    assert_eq!([disk.is_doubtful(0), disk.is_doubtful(1)], [false, true]);
+}

@@ -347,6 +347,11 @@ impl Disk for VolumeDisk {
         Ok(self.with_replica(|replica| replica.read_from_medium(replica.image.range(offset, length)?))?)
     }
 
+    fn is_doubtful(&mut self, region: u64) -> bool {
+        self.with_replica(|replica| replica.image.is_doubtful(region))
+            .unwrap_or(true)
+    }
+
     fn write(&mut self, offset: u64, data: &[u8]) -> Result<(), DiskError> {
         Ok(self.change(offset, data.len() as u64, Content::Data(data))?)
     }

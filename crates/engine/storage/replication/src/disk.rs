@@ -36,6 +36,11 @@ pub trait Disk {
     fn read(&mut self, offset: u64, length: u64) -> Result<Bytes, DiskError>;
     /// Reads one region from the medium, and verifies its checksums.
     fn read_verified(&mut self, offset: u64, length: u64) -> Result<Bytes, DiskError>;
+    /// Returns true if a marked region is readable although it fails its checksums. A crash explains that, but so
+    /// does corruption.
+    fn is_doubtful(&mut self, _region: u64) -> bool {
+        false
+    }
     /// Writes a range in marked regions.
     fn write(&mut self, offset: u64, data: &[u8]) -> Result<(), DiskError>;
     /// Sets a range in marked regions to zeros, and frees its space.

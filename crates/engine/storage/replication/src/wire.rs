@@ -122,7 +122,7 @@ pub(crate) enum Reply {
     Done,
     Opened(Box<Opened>),
     Data(Bytes),
-    Digest([u8; 32]),
+    Digest { hash: [u8; 32], doubtful: bool },
     Regions(Regions),
 }
 

@@ -32,6 +32,26 @@ pub(super) struct Job {
     members: Vec<usize>,
 }
 
+/// One member's view of a region.
+struct Digest {
+    member: usize,
+    hash: [u8; 32],
+    doubtful: bool,
+}
+
+impl Digest {
+    fn from_reply((member, reply): &(usize, Reply)) -> Option<Self> {
+        let Reply::Digest { hash, doubtful } = *reply else {
+            return None;
+        };
+        Some(Self {
+            member: *member,
+            hash,
+            doubtful,
+        })
+    }
+}
+
 /// The progress of one resync. It outlives a session unless a replica may have lost writes.
 #[derive(Default)]
 struct Resync {
@@ -176,10 +196,11 @@ impl Primary {
                         left.merge(&target.marked);
                         left.merge(&target.missed);
                     }
-                    let covered = target.active >= source.missed_since.max(self.record.floor).max(1);
+                    let covered =
+                        target.active >= source.missed_since.max(self.record.floor).max(1) || mutated!("never-survey");
                     Resync {
                         since,
-                        needs_survey: (!covered && !mutated!("never-survey")) || mutated!("always-survey"),
+                        needs_survey: !covered || mutated!("always-survey"),
                         left,
                         ..Resync::default()
                     }
@@ -286,28 +307,31 @@ impl Primary {
     }
 
     /// Chooses the right copy of a region. A member without a digest failed to read or verify its own.
-    pub(super) fn compare(&mut self, mut job: Job, digests: &[(usize, Reply)]) {
-        let readable: Vec<_> = digests
+    pub(super) fn compare(&mut self, mut job: Job, replies: &[(usize, Reply)]) {
+        let digests: Vec<_> = replies.iter().filter_map(Digest::from_reply).collect();
+        let mut sources: Vec<_> = digests
             .iter()
-            .filter(|(member, _)| self.members[*member].complete)
+            .filter(|digest| self.members[digest.member].complete)
             .collect();
+        let reconciling = self.stage == Stage::Reconciling;
         // After a crash every copy has the flushed writes, but only an intact one has all that a live device has seen.
-        let intact = readable
-            .iter()
-            .find(|(member, _)| self.members[*member].is_intact() || mutated!("any-source"));
-        if self.stage == Stage::Reconciling && intact.is_none() && self.has_live_device() {
-            self.copies.put_back(&job);
-            return self.fail_device(DeviceFailure::WritesLost);
+        if reconciling && self.has_live_device() && !mutated!("any-source") {
+            sources.retain(|source| self.members[source.member].is_intact());
+            if sources.is_empty() {
+                self.copies.put_back(&job);
+                return self.fail_device(DeviceFailure::WritesLost);
+            }
         }
-        let Some(first) = readable.first() else {
+        if sources.iter().any(|source| !source.doubtful) {
+            sources.retain(|source| !source.doubtful);
+        }
+        let Some(first) = sources.first() else {
             return self.give_up(&job);
         };
-        let right = if self.stage == Stage::Reconciling {
-            intact.or(Some(first))
-        } else {
-            let votes = |digest: &Reply| readable.iter().filter(|(_, other)| other == digest).count();
-            readable.iter().find(|(_, digest)| votes(digest) * 2 > readable.len())
-        };
+        let votes = |digest: &Digest| sources.iter().filter(|other| other.hash == digest.hash).count();
+        let right = sources
+            .iter()
+            .find(|source| reconciling || votes(source) * 2 > sources.len());
         if right.is_some() {
             self.copies.unrepaired.remove(job.region);
         } else {
@@ -315,11 +339,11 @@ impl Primary {
             self.copies.unrepaired.insert(job.region);
             job.members.retain(|member| !self.members[*member].complete);
         }
-        let (source, digest) = right.unwrap_or(first);
+        let source = right.unwrap_or(first);
         job.members.retain(|member| {
             !digests
                 .iter()
-                .any(|(other, theirs)| other == member && theirs == digest)
+                .any(|digest| digest.member == *member && digest.hash == source.hash)
         });
         if job.members.is_empty() || (mutated!("scrub-no-repair") && job.suspect && job.targets.is_empty()) {
             self.copies.jobs -= 1;
@@ -327,7 +351,7 @@ impl Primary {
         }
         self.copies.locked.push(job.region);
         self.call(
-            vec![*source],
+            vec![source.member],
             Command::Fetch { region: job.region },
             Purpose::Fetch(job),
         );

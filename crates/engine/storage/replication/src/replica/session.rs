@@ -166,7 +166,9 @@ impl<D: Disk> Replica<D> {
             Command::Survey => return Ok(Reply::Regions(disk.allocated()?)),
             Command::Digest { region } => {
                 let (offset, length) = extent(region)?;
-                return Ok(Reply::Digest(blake3::hash(&disk.read_verified(offset, length)?).into()));
+                let hash = blake3::hash(&disk.read_verified(offset, length)?).into();
+                let doubtful = disk.is_doubtful(region) && !mutated!("ignore-doubt");
+                return Ok(Reply::Digest { hash, doubtful });
             }
             Command::Fetch { region } => {
                 let (offset, length) = extent(region)?;
