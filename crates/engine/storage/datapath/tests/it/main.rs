@@ -5,5 +5,7 @@
 mod cluster;
 mod contents;
 mod failures;
+mod full_host;
 mod lifecycle;
+mod os;
 mod workload;
