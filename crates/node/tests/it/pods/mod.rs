@@ -35,6 +35,7 @@ mod shared_cluster;
 mod shop;
 mod signed;
 mod tasks;
+mod volume_backup;
 mod volumes;
 mod wasm;
 mod world;

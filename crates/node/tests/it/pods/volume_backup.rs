@@ -1,0 +1,241 @@
+//! Backup and restore of claims, with Debian's restic as a second reader.
+
+use std::fs;
+use std::process::Command;
+
+use anyhow::ensure;
+use engenho_harness::{CliOutput, eventually};
+use serde_json::{Value, json};
+
+use super::SOON;
+use super::objects::{deployment, spec};
+use super::world::{HostKind, World, on_hosts, with_deadline};
+use crate::support::READY;
+
+/// The pod starts on `n2`, which has only a node's credentials.
+const HOSTS: [HostKind; 2] = [HostKind::RunsPods, HostKind::IsNode];
+
+#[test]
+fn local_path_claim_is_restored_after_all_machines_are_lost() {
+    scenario("directory", &["data"]);
+}
+
+#[test]
+fn sized_claims_are_restored_after_all_machines_are_lost() {
+    match ["/dev/fuse", "/dev/loop-control"]
+        .into_iter()
+        .find(|device| fs::File::open(device).is_err())
+    {
+        Some(device) => eprintln!("skipped: cannot open {device}"),
+        None => scenario("sized", &["data", "raw"]),
+    }
+}
+
+fn scenario(class: &str, claims: &[&str]) {
+    if Command::new("restic").arg("version").output().is_err() {
+        return eprintln!("skipped: restic is not installed");
+    }
+    on_hosts(&HOSTS, Some(1), async |world: &mut World| {
+        with_deadline(start(world, class, claims)).await?;
+        with_deadline(back_up(world, claims)).await?;
+        with_deadline(overwrite(world)).await?;
+        with_deadline(replace_machines(world)).await?;
+        with_deadline(recover(world, claims)).await
+    });
+}
+
+fn path(world: &World, name: &str) -> String {
+    world.cluster.root().join(name).display().to_string()
+}
+
+/// Runs a command on a member, with the passphrase.
+async fn engenho(world: &World, member: &str, line: &str) -> anyhow::Result<CliOutput> {
+    let line = format!("{line} --passphrase-file {}", path(world, "passphrase"));
+    let command = world.cluster.member(member)?.command(&Vec::from_iter(line.split(' ')));
+    engenho_harness::run(command, 3 * SOON).await
+}
+
+async fn volume(world: &World, member: &str, line: &str) -> anyhow::Result<CliOutput> {
+    engenho(
+        world,
+        member,
+        &format!("volume {line} --repository {}", path(world, "repository")),
+    )
+    .await
+}
+
+async fn shell(world: &World, script: &str) -> anyhow::Result<String> {
+    let session = world.session();
+    session.ready("app=db", 1).await?;
+    session.shell("deploy/db", script).await
+}
+
+async fn scale(world: &World, count: usize) -> anyhow::Result<()> {
+    let session = world.session();
+    session.ok(&format!("scale deploy/db --replicas={count}")).await?;
+    session.ready("app=db", count).await.map(drop)
+}
+
+async fn start(world: &World, class: &str, claims: &[&str]) -> anyhow::Result<()> {
+    fs::write(path(world, "passphrase"), "correct horse\n")?;
+    let mut objects = vec![json!({
+        "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "directory"},
+        "provisioner": "rancher.io/local-path", "volumeBindingMode": "WaitForFirstConsumer",
+        "parameters": {"nodePath": path(world, "volumes")},
+    })];
+    let (mut pod, mut volumes) = (spec(&["serve"]), Vec::new());
+    for name in claims {
+        let (mode, list, key) = match *name {
+            "raw" => ("Block", "volumeDevices", "devicePath"),
+            _ => ("Filesystem", "volumeMounts", "mountPath"),
+        };
+        objects.push(
+            json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name}, "spec": {
+                "accessModes": ["ReadWriteOnce"], "storageClassName": class, "volumeMode": mode,
+                "resources": {"requests": {"storage": "2Mi"}},
+            }}),
+        );
+        pod["containers"][0][list] = json!([{"name": name, key: if *name == "raw" { "/dev/raw" } else { "/data" }}]);
+        volumes.push(json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
+    }
+    pod["volumes"] = volumes.into();
+    let mut db = deployment("db", 1, &pod);
+    db["spec"]["template"]["metadata"]["annotations"] = json!({
+        "pre.hook.backup.velero.io/command": r#"["cp", "-p", "/data/file", "/data/dump"]"#,
+        "post.hook.backup.engenho.io/command": r#"["rm", "/data/dump"]"#,
+    });
+    objects.push(db);
+    world.session().ok("cordon n1").await?;
+    world.session().apply(&objects).await?;
+    let write = "echo saved >/data/file && chown 7:8 /data/file && dd if=/data/file of=/dev/raw conv=fsync";
+    shell(world, write).await.map(drop)
+}
+
+async fn back_up(world: &World, claims: &[&str]) -> anyhow::Result<()> {
+    volume(world, "n2", "backup --all").await?.ok()?;
+    shell(world, "test ! -e /data/dump").await?;
+    for line in [
+        "check --read-data",
+        "restore latest --tag claim=default/data --target out",
+    ] {
+        let mut restic = tokio::process::Command::new("restic");
+        restic.args(["--no-cache", "--repo=repository", "--password-file=passphrase"]);
+        let output = restic
+            .args(line.split(' '))
+            .current_dir(world.cluster.root())
+            .output()
+            .await?;
+        ensure!(output.status.success(), "{output:?}");
+    }
+    ensure!(fs::read(path(world, "out/default/data/dump"))? == b"saved\n");
+    until_backed_up(world, "n2", claims).await
+}
+
+/// Waits until the status of `n1` shows a backup of each claim by this node.
+async fn until_backed_up(world: &World, node: &str, claims: &[&str]) -> anyhow::Result<()> {
+    eventually("the status shows the backups", 3 * SOON, async || {
+        let status = world.cluster.members[0].cli(&["status", "-o", "json"]).await?.ok()?;
+        let records = serde_json::from_str::<Value>(&status)?["volumeBackups"].take();
+        let is_saved = |index: usize| records[index]["node"] == node && records[index]["last"].is_object();
+        ensure!((0..claims.len()).all(is_saved), "{records}");
+        Ok(())
+    })
+    .await
+}
+
+async fn expect_restored(world: &World) -> anyhow::Result<()> {
+    let found = shell(world, "cat /data/file /data/dump; stat -c %u:%g /data/file").await?;
+    ensure!(found.trim() == "saved\nsaved\n7:8", "{found}");
+    Ok(())
+}
+
+async fn overwrite(world: &World) -> anyhow::Result<()> {
+    let line = format!(
+        "restore default/data --kubeconfig {}",
+        world.cluster.members[1].kubeconfig().display()
+    );
+    let forced = format!("{line} --yes");
+    shell(world, "echo newer >/data/file").await?;
+    let refusal = volume(world, "n2", &forced).await?.refused(4)?;
+    ensure!(refusal.contains("uses its volume"), "{refusal}");
+    shell(world, "grep newer /data/file").await?;
+    scale(world, 0).await?;
+    eventually("only --yes is missing", SOON, async || {
+        let refusal = volume(world, "n2", &line).await?.refused(4)?;
+        ensure!(refusal.contains("has data"), "{refusal}");
+        Ok(())
+    })
+    .await?;
+    volume(world, "n2", &forced).await?.ok()?;
+    scale(world, 1).await?;
+    expect_restored(world).await
+}
+
+/// Destroys both machines with their disks, and restores the cluster on a new `n1`.
+async fn replace_machines(world: &mut World) -> anyhow::Result<()> {
+    let file = path(world, "cluster.snapshot");
+    world.session().ok("uncordon n1").await?;
+    engenho(world, "n1", &format!("snapshot save {file}")).await?.ok()?;
+    world.cluster.kill_all().await?;
+    for host in world.ground.hosts() {
+        world.ground.power_off(host)?;
+        fs::remove_dir_all(&host.data_dir)?;
+        world.ground.power_on(host)?;
+    }
+    if fs::exists(path(world, "volumes"))? {
+        fs::remove_dir_all(path(world, "volumes"))?;
+    }
+    engenho(world, "n1", &format!("snapshot restore {file} --yes"))
+        .await?
+        .ok()?;
+    let member = &mut world.cluster.members[0];
+    member.up()?;
+    member.ready(READY).await?;
+    for image in [&world.images.archive, &world.images.layout] {
+        member.cli(&["image", "import", &image.to_string_lossy()]).await?.ok()?;
+    }
+    Ok(())
+}
+
+async fn recover(world: &mut World, claims: &[&str]) -> anyhow::Result<()> {
+    eventually("claims on a dead node fail the restore", 3 * SOON, async || {
+        let failure = volume(world, "n1", "restore --all").await?.refused(1)?;
+        ensure!(
+            failure.contains("default/data") && failure.contains("engenho expel"),
+            "{failure}"
+        );
+        Ok(())
+    })
+    .await?;
+    world.cluster.members[0].cli(&["expel", "n2", "--force"]).await?.ok()?;
+    world.session().ok("wait node/n2 --for=delete --timeout=50s").await?;
+    volume(world, "n1", "restore --all").await?.ok()?;
+    // Spares the wait for the garbage collector.
+    world
+        .session()
+        .ok("delete pod --field-selector=spec.nodeName=n2 --force")
+        .await?;
+    expect_restored(world).await?;
+    if claims.contains(&"raw") {
+        shell(world, "head -c 6 /dev/raw | cmp - /data/file").await?;
+    }
+
+    // The pod already waits for the deleted claim.
+    scale(world, 0).await?;
+    world.session().ok("delete pvc data").await?;
+    world.session().ok("scale deploy/db --replicas=1").await?;
+    volume(world, "n1", "restore default/data").await?.ok()?;
+    expect_restored(world).await?;
+
+    let schedule = [
+        format!("--volume-backup-repository={}", path(world, "repository")),
+        format!("--volume-backup-passphrase-file={}", path(world, "passphrase")),
+        "--volume-backup-interval=2s".to_owned(),
+    ];
+    let member = &mut world.cluster.members[0];
+    member.stop(READY).await?;
+    member.flags.extend(schedule);
+    member.up()?;
+    member.ready(READY).await?;
+    until_backed_up(world, "n1", claims).await
+}
