@@ -7,20 +7,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_replication::Record;
-use foundation::file;
-use foundation::helper::{self, ControlSocket, Watchdog};
+use foundation::helper::{self, ControlSocket, Process, Watchdog};
+use foundation::{Wait, file};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::control::{
-    CONFIG_FILE, Config, Device, Error, Info, PROCESSES, PROTOCOL, Refusal, Refused, Request, Response, SOCKET, Status,
-    WATCH_MAX,
+    CONFIG_FILE, Config, Device, Error, Info, PROCESSES, PROTOCOL, Refusal, Refused, Request, Response, SOCKET,
+    STOP_STEP_MAX, Status, WATCH_MAX,
 };
 
 /// Time allowed for a request that may wait for a disk or a peer.
 const CALL_MAX: Duration = Duration::from_secs(60);
 /// Time allowed for a request that the helper answers from memory.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
+const STOP_ATTEMPTS_MAX: usize = 3;
 
 /// Controls the data path of one node. Every call is idempotent.
 #[derive(Clone, Debug)]
@@ -62,13 +63,14 @@ impl Client {
         let binary = self.program.metadata().map(|file| (file.dev(), file.ino()))?;
         let running = match self.info().await {
             Ok(info) if (info.binary, &info.config) == (binary, &config) => return Ok(info),
-            Ok(_) => true,
-            Err(Error::Io(error)) if helper::is_absent(&error) => false,
-            Err(error) => return Err(error),
+            Ok(_) => Ok(true),
+            Err(Error::Io(error)) if helper::is_absent(&error) => Ok(false),
+            Err(error) => Err(error),
         };
         self.socket.create_directory()?;
         file::replace_volatile(&self.run_dir.join(CONFIG_FILE), encode(&config)?, 0o600)?;
-        if running {
+        // A process that fails to start gets the new configuration too.
+        if running? {
             self.call::<()>(Request::Restart {
                 program: self.program.clone(),
             })
@@ -84,7 +86,7 @@ impl Client {
             info => Err(Error::Refused {
                 reason: Refusal::Failed,
                 message: format!(
-                    "failed to replace the volume data path, which speaks control protocol {}; drain and reboot this node",
+                    "failed to replace the volume data path of control protocol {}; drain and reboot this node",
                     info.protocol
                 ),
             }),
@@ -96,7 +98,7 @@ impl Client {
         for _ in 0..2 {
             match self.call_within(Request::Info, ANSWER_MAX).await {
                 Err(error) if error.is_unanswered() => _ = self.watchdog().kill_if_hung().await?,
-                Err(error) if error.is_absent() => {}
+                Err(_) => {}
                 answer => return answer,
             }
         }
@@ -113,7 +115,8 @@ impl Client {
         .await
     }
 
-    /// Stops serving the volume, and keeps its data. Refused while its device is open.
+    /// Stops serving the volume, and keeps its data.
+    /// An open device fails, and the request is refused until that is closed.
     pub async fn forget(&self, volume: &str) -> Result<(), Error> {
         self.call(Request::Forget { volume: volume.into() }).await
     }
@@ -123,17 +126,17 @@ impl Client {
         self.call_within(Request::Watch { seen }, WATCH_MAX + ANSWER_MAX).await
     }
 
-    /// Returns the volume's block device, which it creates if necessary. Refused until this node is the attached primary.
+    /// Returns the volume's block device, or creates it. Refused until this node is the attached primary.
     pub async fn open_device(&self, volume: &str) -> Result<Device, Error> {
         self.call(Request::OpenDevice { volume: volume.into() }).await
     }
 
-    /// Flushes and removes the volume's block device. Refused while it is in use.
+    /// Flushes and removes the volume's block device. Refused while it is mounted, unless it has failed.
     pub async fn close_device(&self, volume: &str) -> Result<(), Error> {
         self.call(Request::CloseDevice { volume: volume.into() }).await
     }
 
-    /// Starts a temporary snapshot of the local replica, which must be in sync. Returns once its point in time is fixed.
+    /// Starts a temporary snapshot of the local replica, which must be in sync. Returns once its content is fixed.
     pub async fn take_export(&self, volume: &str, id: &str) -> Result<(), Error> {
         self.call(Request::TakeExport {
             volume: volume.into(),
@@ -168,9 +171,27 @@ impl Client {
         }
     }
 
-    /// Closes all devices, syncs the replicas and stops the helper. Unmount first. The assignments stay on disk.
+    /// Closes all devices, syncs the replicas and stops the helper. A mounted or stalled device fails.
+    /// The assignments stay on disk.
     pub async fn stop(&self) -> Result<(), Error> {
-        Ok(self.watchdog().stop(&encode(&Request::Stop)?, CALL_MAX).await?)
+        // After a crash, the keeper starts another process, which must be told again.
+        for _ in 0..STOP_ATTEMPTS_MAX {
+            match self.call_within::<()>(Request::Stop, 3 * STOP_STEP_MAX).await {
+                Err(Error::Io(error)) if helper::is_absent(&error) => return Ok(()),
+                Err(error) if error.is_unanswered() => break,
+                _ => {}
+            }
+        }
+        // No data path can start or finish. To the devices, the end of both processes is like a power cut.
+        let is_gone = || {
+            let found = [PROCESSES.server, PROCESSES.keeper].map(|helper| Process::find(helper, &self.socket));
+            found.iter().flatten().for_each(|process| drop(process.kill()));
+            self.socket
+                .connect(ANSWER_MAX)
+                .is_err_and(|error| helper::is_absent(&error))
+        };
+        let wait = Wait::new("the exit of the volume keeper", CALL_MAX);
+        Ok(wait.until_true(is_gone).await.map_err(io::Error::other)?)
     }
 
     fn watchdog(&self) -> Watchdog {

@@ -42,6 +42,9 @@ pub(crate) const PROTOCOL: u32 = 1;
 /// The time after which a watch returns without a change.
 pub(crate) const WATCH_MAX: Duration = Duration::from_secs(10);
 
+/// Time allowed for each of the two steps of a stop, and for an earlier process to finish its exit.
+pub(crate) const STOP_STEP_MAX: Duration = Duration::from_secs(10);
+
 /// Settings of a node's data path.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -233,4 +236,25 @@ impl Refusal {
 /// Returns a function that describes the failure of `action` on the host.
 pub(crate) fn failed_to<E: std::fmt::Display>(action: &str) -> impl FnOnce(E) -> Refused {
     move |error| Refusal::Failed.because(format!("failed to {action}: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_between_releases_keep_their_encoding() {
+        let requests = [Request::Info, Request::Restart { program: "/p".into() }, Request::Stop];
+        assert_eq!(
+            serde_json::to_string(&requests).unwrap(),
+            r#"["info",{"restart":{"program":"/p"}},"stop"]"#
+        );
+        let info = r#"{"Ok":{"protocol":2,"pid":7,"binary":[1,2],"key":"k","port":9,"later":true,
+            "config":{"node":"a","store":"/s","state":"/t","listen":"[::]:9"}}}"#;
+        assert_eq!(
+            serde_json::from_str::<Response<Info>>(info).unwrap().unwrap().protocol,
+            2
+        );
+        assert_eq!(serde_json::from_str::<Refusal>(r#""later""#).unwrap(), Refusal::Failed);
+    }
 }

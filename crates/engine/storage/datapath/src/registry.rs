@@ -30,7 +30,7 @@ impl Registry {
         for name in names {
             let device = devices.iter().find(|device| device.name == name);
             // Without a readable record, the volume and its device wait for the next assignment.
-            let volume = Volume::start(&host, &name, host.assignments.load(&name).ok(), device)?;
+            let volume = Volume::start(&host, &name, Some(host.assignments.load(&name)), device)?;
             volumes.insert(name, volume);
         }
         Ok(Self {
@@ -51,7 +51,8 @@ impl Registry {
     pub fn assign(&self, name: &str, record: Record) -> Response<()> {
         if !is_valid_name(name) {
             return Err(Refusal::Invalid.because(format!(
-                "invalid volume name {name:?}; use a letter or digit first, and at most {NAME_BYTES_MAX} letters, digits, dots, dashes or underscores"
+                "invalid volume name {name:?}; use a letter or digit first, and at most {NAME_BYTES_MAX} letters, \
+                 digits, dots, dashes or underscores"
             )));
         }
         let mut volumes = self.volumes.lock();

@@ -19,7 +19,8 @@ use parking_lot::Mutex;
 use serde::Serialize;
 
 use crate::control::{
-    CONFIG_FILE, Info, PROCESSES, PROTOCOL, Refusal, Request, Response, SOCKET, Status, WATCH_MAX, failed_to,
+    CONFIG_FILE, Info, PROCESSES, PROTOCOL, Refusal, Request, Response, SOCKET, STOP_STEP_MAX, Status, WATCH_MAX,
+    failed_to,
 };
 use crate::hello;
 use crate::host::{Host, about};
@@ -33,8 +34,6 @@ const CLIENT_MAX: Duration = Duration::from_secs(30);
 const UNUSED_MAX: Duration = Duration::from_secs(60);
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(2);
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// Time allowed for each step of a stop, and for an earlier process to finish its exit.
-const STOP_STEP_MAX: Duration = Duration::from_secs(10);
 
 /// Runs [`KEEPER_COMMAND`](crate::KEEPER_COMMAND). The keeper passes its arguments on to the data path.
 pub fn keeper_main(_arguments: &[OsString]) -> ExitCode {
@@ -60,6 +59,8 @@ struct Server {
     /// A taken port is not fatal, because local volumes do not need it.
     peers: Mutex<Result<Listener, engenho_peer_link::Error>>,
     asked_at: Mutex<Instant>,
+    /// Makes a repeated stop wait for the first.
+    stopping: Mutex<()>,
 }
 
 fn run(arguments: &[OsString]) -> io::Result<()> {
@@ -70,6 +71,22 @@ fn run(arguments: &[OsString]) -> io::Result<()> {
             .ok_or_else(|| io::Error::other("no directory was given"))?,
     );
     let listener = UnixListener::from(helper::stdin()?);
+    serve(keeper, run_dir, &listener).inspect_err(|error| drop(explain(&listener, error)))
+}
+
+/// Tells the waiting clients why this process failed to start. While the keeper holds devices, nothing else does.
+fn explain(listener: &UnixListener, error: &io::Error) -> io::Result<()> {
+    listener.set_nonblocking(true)?;
+    let waiting: Vec<_> = listener.incoming().map_while(Result::ok).take(REQUESTS_MAX).collect();
+    for stream in waiting.iter().filter(|stream| read_request(stream).is_ok()) {
+        respond::<()>(stream, Err(failed_to("start the volume data path")(error)));
+    }
+    Ok(())
+}
+
+/// Returns only if it fails to start.
+fn serve(keeper: Keeper, run_dir: &Path, listener: &UnixListener) -> io::Result<()> {
+    listener.set_nonblocking(false)?;
     let socket = ControlSocket::new(run_dir, SOCKET);
     socket.record(std::process::id());
     let config = run_dir.join(CONFIG_FILE);
@@ -80,6 +97,7 @@ fn run(arguments: &[OsString]) -> io::Result<()> {
     let server = Arc::new(Server {
         peers: Mutex::new(listen(&host, &registry)),
         asked_at: Mutex::new(Instant::now()),
+        stopping: Mutex::default(),
         host,
         registry,
         keeper,
@@ -128,6 +146,14 @@ fn listen(host: &Host, registry: &Arc<Registry>) -> Result<Listener, engenho_pee
     Ok(listener)
 }
 
+fn read_request(stream: &UnixStream) -> io::Result<Vec<u8>> {
+    stream.set_read_timeout(Some(CLIENT_MAX))?;
+    stream.set_write_timeout(Some(CLIENT_MAX))?;
+    let mut request = Vec::new();
+    stream.take(REQUEST_BYTES_MAX).read_to_end(&mut request)?;
+    Ok(request)
+}
+
 fn respond<T: Serialize>(mut stream: &UnixStream, response: Response<T>) {
     if let Ok(response) = serde_json::to_vec(&response) {
         let _ = stream.write_all(&response);
@@ -151,11 +177,9 @@ impl Server {
     }
 
     fn serve(&self, stream: &UnixStream) -> io::Result<()> {
-        stream.set_read_timeout(Some(CLIENT_MAX))?;
-        stream.set_write_timeout(Some(CLIENT_MAX))?;
-        let mut request = Vec::new();
+        let request = read_request(stream)?;
         // An empty request is the watchdog's probe.
-        if stream.take(REQUEST_BYTES_MAX).read_to_end(&mut request)? > 0 {
+        if !request.is_empty() {
             *self.asked_at.lock() = Instant::now();
             let request = serde_json::from_slice(&request).map_err(|error| {
                 Refusal::Invalid.because(format!("invalid request for control protocol {PROTOCOL}: {error}"))
@@ -201,6 +225,7 @@ impl Server {
                 respond(stream, Ok(false));
             }
             Request::Stop => {
+                let _only_stop = self.stopping.lock();
                 registry.for_each_within(STOP_STEP_MAX, |volume| drop(volume.close_device()));
                 registry.for_each_within(STOP_STEP_MAX, |volume| volume.shut_down());
                 self.exit();

@@ -50,7 +50,7 @@ impl Volume {
     pub fn start(
         host: &Arc<Host>,
         name: &str,
-        record: Option<Record>,
+        record: Option<io::Result<Record>>,
         device: Option<&engenho_blockdev::Device>,
     ) -> io::Result<Arc<Self>> {
         let resumed = device.and_then(device::token_of);
@@ -77,8 +77,13 @@ impl Volume {
         if let Some(device) = device {
             volume.serve_device(device).map_err(io::Error::other)?;
         }
-        if let Some(record) = record {
-            volume.apply(record);
+        match record {
+            Some(Ok(record)) => volume.apply(record),
+            Some(Err(error)) => {
+                let problem = format!("failed to read the stored record: {error}; I/O waits for the control plane");
+                volume.replica_status.lock().problem = Some(problem);
+            }
+            None => {}
         }
         Ok(volume)
     }
@@ -126,6 +131,8 @@ impl Volume {
 
     /// Removes the assignment, closes the images and ends the threads.
     pub fn retire(&self) -> Response<()> {
+        // The peers forget the volume too, so its I/O would wait for ever. This also ends a stalled close.
+        self.fail_device(&mut self.primary.lock());
         let _turns = (self.turn(&self.device_turn)?, self.turn(&self.assignment_turn)?);
         if self.primary.lock().device.is_some() {
             return Err(Refusal::Busy.because(format!("volume {} has a block device; close it first", self.name)));

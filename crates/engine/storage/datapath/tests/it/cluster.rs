@@ -93,6 +93,7 @@ pub struct Cluster {
     pub facts: engenho_replication::Cluster,
     pub dir: tempfile::TempDir,
     mounts: Vec<PathBuf>,
+    devices: Vec<PathBuf>,
     started: Instant,
 }
 
@@ -119,6 +120,7 @@ impl Cluster {
             },
             dir: tempfile::tempdir().unwrap(),
             mounts: Vec::new(),
+            devices: Vec::new(),
             started: Instant::now(),
         };
         names.iter().for_each(|name| cluster.start(name));
@@ -276,7 +278,9 @@ impl Cluster {
         self.wish(volume).attached = Some(node.into());
         let open = |cluster: &Self| block_on(cluster.nodes[node].client.open_device(volume));
         self.until("the device", |cluster| open(cluster).is_ok());
-        open(self).unwrap().path
+        let device = open(self).unwrap().path;
+        self.devices.push(device.clone());
+        device
     }
 
     pub fn close(&mut self, volume: &str, node: &str) {
@@ -323,5 +327,6 @@ impl Drop for Cluster {
         for mount in self.mounts.iter().rev() {
             let _ = umount2(mount, MntFlags::MNT_DETACH);
         }
+        self.devices.iter().for_each(|device| crate::os::remove_loop(device));
     }
 }

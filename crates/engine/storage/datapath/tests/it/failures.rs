@@ -118,9 +118,6 @@ fn returning_replica_copies_only_changes_and_a_lost_one_is_rebuilt() {
     };
     let device = cluster.create("v", &["a", "b"]);
     (0..12).for_each(|mib| write(&device, mib, mib).unwrap());
-    // A clean detach clears the bitmaps.
-    cluster.close("v", "a");
-    let device = cluster.attach("v", "a");
     cluster.kill("b");
     cluster.during(move || write(&device, 3, 100)).unwrap();
     assert!(cluster.record("v").is_last_copy("a"));

@@ -4,8 +4,10 @@ use bytes::Bytes;
 use engenho_datapath::{Refusal, has_assignments};
 use engenho_peer_link::{Config, Error, Identity, connect};
 use engenho_replication::Record;
+use foundation::Wait;
+use nix::sys::signal::Signal::{SIGKILL, SIGSTOP};
 
-use crate::cluster::{Cluster, await_exit, block_on, run};
+use crate::cluster::{Cluster, HANG, await_exit, block_on, run, signal};
 use crate::workload::{Writer, assert_holds, write};
 
 #[test]
@@ -54,6 +56,7 @@ fn forgotten_volume_keeps_its_data_and_the_helper_exits() {
     write(&cluster.create("v", &["a"]), 0, 1).unwrap();
     assert_ne!(block_on(client.watch(empty.revision)).unwrap().revision, empty.revision);
     assert_eq!(refusal(block_on(client.forget("v"))), Refusal::Busy);
+    assert!(cluster.status("v", "a").device.unwrap().failed);
     assert!(!block_on(client.stop_if_unused()).unwrap());
 
     cluster.close("v", "a");
@@ -80,7 +83,45 @@ fn stop_releases_a_mounted_device_that_is_stalled() {
     let pids = cluster.nodes["a"].pids();
     block_on(cluster.nodes["a"].client.stop()).unwrap();
     pids.into_iter().for_each(await_exit);
-    writer.finish().1.unwrap_err();
+    writer.join().1.unwrap_err();
     run("umount", &[&dir]);
     assert!(has_assignments(&cluster.nodes["a"].config.state));
+}
+
+#[test]
+fn stop_ends_a_keeper_whose_data_path_cannot_start() {
+    let Some(mut cluster) = Cluster::new(&["a"]) else {
+        return;
+    };
+    let device = cluster.create("v", &["a"]);
+    let node = &cluster.nodes["a"];
+    let [keeper, server] = node.pids();
+    std::fs::write(node.config.state.join("key"), "damaged").unwrap();
+    signal(server, SIGKILL);
+    await_exit(server);
+    let error = block_on(node.client.ensure_running(&node.config))
+        .unwrap_err()
+        .to_string();
+    assert!(error.contains("state/key"), "{error}");
+    block_on(node.client.stop()).unwrap();
+    await_exit(keeper);
+    write(&device, 0, 1).unwrap_err();
+}
+
+#[test]
+fn hung_data_path_is_replaced_and_a_damaged_assignment_is_delivered_again() {
+    let Some(mut cluster) = Cluster::new(&["a"]) else {
+        return;
+    };
+    let device = cluster.create("v", &["a"]);
+    write(&device, 0, 1).unwrap();
+    let node = &cluster.nodes["a"];
+    let hung = node.info().pid;
+    std::fs::write(node.config.state.join("assignments/v.json"), "damaged").unwrap();
+    signal(hung, SIGSTOP);
+    Wait::new("another process", HANG)
+        .block_until_true(|| node.info().pid != hung)
+        .unwrap();
+    assert!(cluster.status("v", "a").problem.unwrap().contains("stored record"));
+    cluster.during(move || assert_holds(&device, 0, 1));
 }

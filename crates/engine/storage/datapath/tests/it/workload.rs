@@ -99,6 +99,11 @@ impl Writer {
     /// Returns the number of commits, and the error that ended them.
     pub fn finish(self) -> (u64, io::Result<()>) {
         self.stop.store(true, SeqCst);
+        self.join()
+    }
+
+    /// [`Self::finish`] for a writer that must fail.
+    pub fn join(self) -> (u64, io::Result<()>) {
         Wait::new("the writer to end", HANG)
             .block_until_true(|| self.thread.is_finished())
             .unwrap();
