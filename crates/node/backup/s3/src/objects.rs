@@ -77,9 +77,12 @@ impl Bucket {
                 Ok(body) => {
                     let length = body.len();
                     ensure!(length <= OBJECT_BYTES_MAX, "{failed}: the object is too large");
+                    // rclone sends a part with the status 200.
+                    let is_part = answer.status() == StatusCode::PARTIAL_CONTENT
+                        || answer.headers().contains_key("content-range");
                     return Ok(Some(match &range {
                         // A server may ignore the range.
-                        Some(range) if answer.status() != StatusCode::PARTIAL_CONTENT => {
+                        Some(range) if !is_part => {
                             Bytes::copy_from_slice(&body[range.start.min(length)..range.end.min(length)])
                         }
                         _ => body.into(),

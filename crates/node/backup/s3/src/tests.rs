@@ -8,7 +8,7 @@ use super::*;
 
 const EMPTY: (u16, &str) = (200, "<ListBucketResult/>");
 
-/// Runs `client`, which must use up `responses`, and returns its request lines.
+/// Runs `client`, which must use up `responses`, and returns its request lines. A body may begin with a header line.
 async fn requests(variables: &str, responses: &[(u16, &str)], client: impl AsyncFnOnce(Bucket)) -> Vec<String> {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -28,7 +28,8 @@ async fn requests(variables: &str, responses: &[(u16, &str)], client: impl Async
             let mut sent = vec![0_u8; length.unwrap_or("0").parse::<usize>().unwrap()];
             stream.read_exact(&mut sent).await.unwrap();
             seen.push(head.lines().next().unwrap().to_owned());
-            let response = format!("HTTP/1.1 {status} X\r\nconnection: close\r\netag: 1\r\n\r\n{body}");
+            let (headers, body) = body.split_at(body.find("\r\n").map_or(0, |end| end + 2));
+            let response = format!("HTTP/1.1 {status} X\r\nconnection: close\r\netag: 1\r\n{headers}\r\n{body}");
             stream.write_all(response.as_bytes()).await.unwrap();
         }
         seen
@@ -115,12 +116,13 @@ async fn denial_and_missing_bucket_are_not_hidden() {
 #[tokio::test]
 async fn range_is_read_even_if_the_server_ignores_it() {
     let client = async |s3: Bucket| {
-        for expected in [Some("cd"), Some("cd"), None] {
+        for expected in [Some("cd"), Some("cd"), Some("cd"), None] {
             assert_eq!(s3.read("a", Some(2..4)).await.unwrap(), expected.map(Bytes::from));
         }
         assert!(s3.read("a", None).await.is_err());
     };
-    requests("", &[(206, "cd"), (200, "abcdef"), (404, ""), (403, "")], client).await;
+    let part = (200, "content-range: bytes 2-3/6\r\ncd");
+    requests("", &[(206, "cd"), part, (200, "abcdef"), (404, ""), (403, "")], client).await;
 }
 
 #[tokio::test]
