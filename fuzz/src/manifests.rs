@@ -35,11 +35,15 @@ pub fn manifests() -> Vec<Manifest> {
     KINDS
         .split("\n---\n")
         .skip(1)
-        .map(|yaml| {
+        .filter_map(|yaml| {
             let object = engenho_yaml::decode(yaml.as_bytes()).expect("invalid manifest").value;
             let text = |key: &str| object[key].as_str().unwrap_or_default().to_owned();
             let (api_version, kind) = (text("apiVersion"), text("kind"));
             let (group, version) = api_version.split_once('/').unwrap_or(("", &api_version));
+            // Bundled kinds are not in the catalog.
+            if group.ends_with(".engenho.io") {
+                return None;
+            }
             let resource = Catalog::builtin()
                 .kind(group, version, &kind)
                 .expect("the manifest's kind is not served");
@@ -49,11 +53,11 @@ pub fn manifests() -> Vec<Manifest> {
             } else {
                 format!("{base}/{}", resource.plural)
             };
-            Manifest {
+            Some(Manifest {
                 yaml: yaml.to_owned(),
                 object,
                 collection,
-            }
+            })
         })
         .collect()
 }
