@@ -148,3 +148,25 @@ fn record_and_reports_survive_json() {
     assert_eq!(json[0]["replicas"]["c"]["state"], "InSync");
     assert_eq!((record, reports), serde_json::from_value(json).unwrap());
 }
+
+#[test]
+fn snapshot_of_a_deleted_volume_returns_with_its_disk() {
+    let mut volume = Volume::active();
+    volume.wish.snapshots.insert("s".to_owned());
+    volume.plan();
+    let held = crate::SnapshotReport {
+        id: "s".to_owned(),
+        cut: 1,
+        size_bytes: 4096,
+        finished: true,
+    };
+    volume.wish.deleted = true;
+    for mounted in [true, true, false, false, true] {
+        volume.report("a").replica = None;
+        let report = volume.report("c");
+        (report.replica, report.snapshots) = (None, mounted.then(|| held.clone()).into_iter().collect());
+        volume.plan();
+        assert_eq!(volume.record.snapshots["s"].holders.contains("c"), mounted);
+    }
+    assert!(volume.record.replicas.is_empty());
+}
