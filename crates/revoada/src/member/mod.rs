@@ -235,6 +235,21 @@ impl Member {
         self.shared.cluster
     }
 
+    /// Returns a text that changes with each restore and recovery, or `None` while one is not committed yet. The epoch
+    /// would not do: it recurs when a snapshot is restored twice.
+    pub fn incarnation(&self) -> Option<String> {
+        // A recovering member leads on the rewound store before it commits the block.
+        let intent = recover::intent_path(&self.shared);
+        if self.shared.options.disk.exists(&intent).ok()? {
+            return None;
+        }
+        let view = self.membership_view();
+        (view.chain().epoch() == self.shared.trust.epoch()).then(|| match view.last_recovery() {
+            Some(block) => block.hash().to_string(),
+            None => self.cluster().to_string(),
+        })
+    }
+
     /// Returns this member's latest membership view.
     pub fn membership_view(&self) -> Arc<MembershipView> {
         self.shared.trust.membership_view()

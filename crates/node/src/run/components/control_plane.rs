@@ -114,13 +114,13 @@ impl ControlPlane {
             .extension(cx.member.clone(), !config.traffic.without_gateway, has_load_balancer);
         let own = (!controllers.without_core_controllers).then(|| Arc::clone(&attestation));
         let has_volumes = !controllers.without_volumes && !controllers.without_controllers;
-        let volumes = has_volumes.then(|| (cx.member.clone(), cx.data_dir.path().to_owned()));
+        let volumes = has_volumes.then(|| cx.member.clone());
         controllers.extension = Extension(Some(Arc::new(move |manager| {
             traffic.0.iter().for_each(|add| add(manager));
             manager.add_controller(engenho_pods::runtime_classes::Installer(manager.context().clone()));
             own.iter().for_each(|own| own.add_controllers(manager));
-            if let Some((member, data_dir)) = volumes.clone() {
-                engenho_provisioner::add(manager, move || incarnation(&member, &data_dir));
+            if let Some(member) = volumes.clone() {
+                engenho_provisioner::add(manager, move || member.incarnation());
                 engenho_snapshotter::add(manager);
             }
         })));
@@ -225,18 +225,4 @@ fn observers(cx: &Context<'_>) -> Result<Observers> {
         observers.audit = Some(AuditLog::open(policy, &cx.data_dir.join("audit"), Rotation::default())?);
     }
     Ok(observers)
-}
-
-/// Returns a text that changes with each restore and recovery, or `None` while one is not committed yet. The epoch
-/// would not do: it recurs when a snapshot is restored twice.
-fn incarnation(member: &revoada::Member, data_dir: &std::path::Path) -> Option<String> {
-    // A recovering member leads on the rewound store before it commits the block. revoada removes this file after that.
-    if data_dir.join("recovering.json").try_exists().ok()? {
-        return None;
-    }
-    let view = member.membership_view();
-    (view.chain().epoch() == member.epoch()).then(|| match view.last_recovery() {
-        Some(block) => block.hash().to_string(),
-        None => member.cluster().to_string(),
-    })
 }
