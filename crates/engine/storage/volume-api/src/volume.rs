@@ -45,6 +45,7 @@ pub struct VolumeSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub claim: Option<ClaimRef>,
     /// Set until the provisioner has created the PersistentVolume. Meanwhile the volume is deleted with its claim.
+    /// A restore of the cluster clears it.
     pub provisioning: bool,
     /// The node of the first replica. A volume with one replica stays there.
     pub first_node: String,
@@ -67,7 +68,7 @@ pub struct VolumeSpec {
     /// Time of the last request for a scrub, in Unix milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scrub_ms: Option<u64>,
-    /// The operator's choice of the copy to continue from. The volume controller removes it once the epoch has passed.
+    /// The operator's choice of the copy to continue from. The volume controller applies or discards it at once.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub decision: Option<Decision>,
     /// The record that the data paths follow; `None` until the first replica is placed.

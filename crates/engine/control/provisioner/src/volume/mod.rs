@@ -36,7 +36,7 @@ pub(crate) struct Volumes {
 
 impl Volumes {
     /// Updates the parts of the spec that follow other objects and the reports.
-    fn follow(&self, volume: &mut Volume) {
+    fn follow(&self, volume: &mut Volume, incarnation: &str) {
         let cluster = &*self.cluster;
         volume.spec.blank = volume.may_format();
         for bound in persistent_volumes_of(&cluster.cache, volume.name()) {
@@ -60,8 +60,8 @@ impl Volumes {
             .spec
             .evict
             .retain(|node| record.is_some_and(|record| record.replicas.contains_key(node)));
-        let epoch = record.map(|record| record.epoch);
-        volume.spec.decision.take_if(|decision| Some(decision.epoch) != epoch);
+        // Pods may have written to it after the cluster's snapshot was taken.
+        volume.spec.provisioning &= record.is_none_or(|record| record.incarnation == incarnation);
     }
 
     /// Returns whether a volume that never had a PersistentVolume, and so no writer, will not get one.
@@ -72,6 +72,13 @@ impl Volumes {
         spec.provisioning && (!is_awaited || self.cluster.liveness.of(&spec.first_node) == Presence::Gone)
     }
 
+    /// Returns whether a volume is to be deleted and has no replica to flush to. Its node can never release it.
+    fn is_given_up(&self, volume: &Volume) -> bool {
+        is_terminating(&volume.metadata)
+            && volume.status.state == "Unavailable"
+            && persistent_volumes_of(&self.cluster.cache, volume.name()).is_empty()
+    }
+
     /// Updates the attached node. Returns the time after which a dead node loses the attachment, if it is waited for.
     fn attach(&self, volume: &mut Volume) -> Option<Duration> {
         let cluster = &*self.cluster;
@@ -80,7 +87,9 @@ impl Volumes {
             && !pods.iter().any(|pod| pod.index_value() == Some(node))
         {
             wait = match volume.status.nodes.get(node) {
-                Some(status) if status.in_use => time_to_fence(volume, node, |node| cluster.liveness.of(node)),
+                Some(status) if status.in_use && !self.is_given_up(volume) => {
+                    time_to_fence(volume, node, |node| cluster.liveness.of(node))
+                }
                 _ => Some(Duration::ZERO),
             };
             if wait.take_if(|wait| wait.is_zero()).is_some() {
@@ -134,7 +143,7 @@ impl Volumes {
 
     async fn sync(&self, stored: &CachedVolume, incarnation: String) -> Result<Requeue, ControlError> {
         let (cluster, mut next) = (&*self.cluster, stored.clone());
-        self.follow(&mut next);
+        self.follow(&mut next, &incarnation);
         if !is_terminating(&stored.metadata) && self.is_abandoned(&next) {
             cluster.delete(stored).await?;
             return Ok(Requeue::OnChange);
@@ -152,6 +161,8 @@ impl Volumes {
         );
         let plan = engenho_replication::plan(&record, &reports.collect(), &wish, &facts);
         next.spec.record = Some(plan.record.clone());
+        // The volume can resume in the same epoch. A decision that waited would then discard the new writes.
+        let discarded = next.spec.decision.take().filter(|_| plan.record.floor == record.floor);
         if !is_terminating(&stored.metadata) {
             set_finalizer(&mut next.metadata, true);
         } else if plan.record.is_deleted() {
@@ -161,6 +172,7 @@ impl Volumes {
             cluster.objects.replace(&next).await?;
             summary::of_scrub(&record, &plan.record)
                 .into_iter()
+                .chain(discarded.map(|decision| summary::of_discarded_decision(&decision.node)))
                 .for_each(|notice| self.notify(&next, notice));
             return Ok(Requeue::OnChange);
         }

@@ -100,3 +100,12 @@ pub(super) fn of_scrub(before: &Record, now: &Record) -> Vec<Notice> {
         .chain((verdict.unrepaired > 0).then_some((Warning, "VolumeCorrupt", lost)))
         .collect()
 }
+
+/// Returns the Event for an operator's choice of a copy that could not be applied.
+pub(super) fn of_discarded_decision(node: &str) -> Notice {
+    let message = format!(
+        "The copy on node {node} was not chosen, because it is not available or the volume has changed; \
+         see `engenho volume status`"
+    );
+    (Warning, "VolumeRecoveryFailed", message)
+}

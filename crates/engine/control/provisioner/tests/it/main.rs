@@ -3,4 +3,5 @@
 mod admission;
 mod failover;
 mod lifecycle;
+mod recovery;
 mod world;

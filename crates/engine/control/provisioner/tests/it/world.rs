@@ -18,6 +18,7 @@ pub const CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
 pub struct Cluster {
     pub world: World,
     term: Option<Term>,
+    incarnation: &'static str,
     /// The node whose member is down.
     down: &'static str,
     /// Whether that node's data path is down too.
@@ -103,6 +104,7 @@ impl Cluster {
         Self {
             world,
             term: None,
+            incarnation: "first",
             down: "",
             is_machine_down: false,
         }
@@ -119,11 +121,22 @@ impl Cluster {
         if let Some(term) = self.term.take() {
             term.stop().await;
         }
-        self.term = Some(self.world.run(1, |manager| {
+        let incarnation = self.incarnation;
+        self.term = Some(self.world.run(1, move |manager| {
             engenho_volumes::add_binding(manager);
-            engenho_provisioner::add(manager, || Some("first".to_owned()));
+            engenho_provisioner::add(manager, move || Some(incarnation.to_owned()));
         }));
         self.settle().await;
+    }
+
+    /// Continues as a cluster that was restored from the present state, and that one node has yet to rejoin.
+    pub async fn restore_without(&mut self, node: &'static str) {
+        self.term.take().unwrap().stop().await;
+        (self.incarnation, self.down) = ("restored", node);
+        self.world
+            .members
+            .change(|all| all.retain(|member| member.name != node));
+        self.restart().await;
     }
 
     pub fn revision(&self) -> u64 {
