@@ -7,7 +7,7 @@ DriverInfo:
   Name: volume.engenho.io
   MaxFileSize: 104857600
   SupportedSizeRange: {Min: 256Mi, Max: 8Ti}
-  SupportedFsType: {"": {}, ext3: {}, ext4: {}}
+  SupportedFsType: {"": {}, ext4: {}}
   SupportedMountOption: {noatime: {}}
   StressTestOptions: {NumPods: 4, NumRestarts: 3}
   VolumeSnapshotStressTestOptions: {NumPods: 2, NumSnapshots: 3}

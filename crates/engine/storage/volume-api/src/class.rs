@@ -6,7 +6,7 @@ const MIB: u64 = 1 << 20;
 /// Maximum size of a volume. Its image must fit into one file of ext4.
 pub const SIZE_BYTES_MAX: u64 = 8 << 40;
 /// The supported file systems, with the smallest size of each.
-const FILE_SYSTEMS: [(&str, u64); 3] = [("ext4", 16 * MIB), ("ext3", 16 * MIB), ("xfs", 300 * MIB)];
+const FILE_SYSTEMS: [(&str, u64); 2] = [("ext4", 16 * MIB), ("xfs", 300 * MIB)];
 
 /// An invalid parameter or size.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -18,7 +18,7 @@ pub enum ParameterError {
     #[error("the parameter replicas is {0:?}; use 1, 2 or 3")]
     Replicas(String),
     /// An unsupported file system.
-    #[error("the file system {0:?} is not supported; use ext4, ext3 or xfs")]
+    #[error("the file system {0:?} is not supported; use ext4 or xfs")]
     FileSystem(String),
     /// A size above [`SIZE_BYTES_MAX`].
     #[error("a volume can have at most 8Ti; use a smaller size")]
