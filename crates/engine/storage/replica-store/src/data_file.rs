@@ -53,6 +53,17 @@ impl DataFile {
         &self.path
     }
 
+    /// Fails if the path now leads to another file, as after a disk was mounted over the store.
+    pub fn check_in_place(&self) -> Result<()> {
+        let open = self.file.metadata().context("stat", &self.path)?;
+        let named = self.path.metadata().context("stat", &self.path)?;
+        if (open.dev(), open.ino()) == (named.dev(), named.ino()) {
+            Ok(())
+        } else {
+            Err(Error::Replaced(self.path.clone()))
+        }
+    }
+
     pub fn length(&self) -> Result<u64> {
         Ok(self.file.metadata().context("stat", &self.path)?.len())
     }

@@ -25,6 +25,8 @@ pub enum Error {
     Failed(PathBuf),
     #[error("{0} is in use by the volume data path")]
     InUse(PathBuf),
+    #[error("{0} was replaced or hidden by a mount while it was open; undo that, or reboot the host")]
+    Replaced(PathBuf),
     #[error("{0} does not exist")]
     NotFound(PathBuf),
     #[error("{0} already exists")]

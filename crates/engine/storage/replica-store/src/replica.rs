@@ -108,6 +108,8 @@ impl Replica {
     }
 
     pub fn metadata(&mut self) -> Result<Metadata> {
+        // Metadata is saved by path. Beside another image, it would pass off stale data as current.
+        self.image.data.check_in_place()?;
         let metadata = self
             .metadata
             .take()

@@ -235,3 +235,15 @@ fn damage_in_a_marked_region_is_doubtful_after_a_restart() {
     disk.load().unwrap();
     assert_eq!([disk.is_doubtful(0), disk.is_doubtful(1)], [false, true]);
 }
+
+#[test]
+fn metadata_is_never_saved_beside_another_image() {
+    let (host, mut disk) = Host::with_volume(MIB);
+    put(&mut disk, 0, &[1; 4096]).unwrap();
+    let (older, _) = Host::with_volume(MIB);
+    fs::rename(host.path("replica"), host.path("hidden")).unwrap();
+    fs::rename(older.path("replica"), host.path("replica")).unwrap();
+    assert!(disk.save(b"newer").unwrap_err().to_string().contains("was replaced"));
+    drop(disk);
+    assert_eq!(host.open().load().unwrap().unwrap(), b"first");
+}

@@ -198,6 +198,12 @@ impl Record {
         self.phase == Phase::Deleting && self.replicas.is_empty() && self.snapshots.is_empty()
     }
 
+    /// Returns true if no node reports a copy of some finished snapshot.
+    pub fn has_lost_snapshot(&self) -> bool {
+        let mut snapshots = self.snapshots.values();
+        snapshots.any(|snapshot| snapshot.state == SnapshotState::Ready && snapshot.holders.is_empty())
+    }
+
     pub(crate) fn awaits_snapshot(&self, id: &str) -> bool {
         self.snapshots
             .get(id)

@@ -79,13 +79,23 @@ impl Volume {
             }
             if batch.apply || is_due(retry_at) {
                 machine.apply(&self.record());
-                retry_at = machine.report().problem.map(|_| Instant::now() + RETRY_INTERVAL);
+                retry_at = self
+                    .needs_retry(&machine.report())
+                    .then(|| Instant::now() + RETRY_INTERVAL);
                 self.publish_replica(machine);
             }
             self.run_jobs(machine, batch.jobs);
             work_at = machine.disk().has_work().then(|| work_at.unwrap_or_else(Instant::now));
             MutexGuard::unlock_fair(replica);
         }
+    }
+
+    /// Returns whether the record must be applied again. Missing data may be on a disk that is not mounted yet.
+    fn needs_retry(&self, report: &Report) -> bool {
+        let record = self.record();
+        report.problem.is_some()
+            || (report.replica.is_none() && record.state_of(&self.host.config.node).is_some())
+            || record.has_lost_snapshot()
     }
 
     fn open_store<'a>(&self, replica: &'a mut Option<Machine>) -> io::Result<&'a mut Machine> {

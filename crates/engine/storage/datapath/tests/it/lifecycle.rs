@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use engenho_datapath::{Refusal, has_assignments};
 use engenho_peer_link::{Config, Error, Identity, connect};
-use engenho_replication::Record;
+use engenho_replication::{Fault, Record};
 use foundation::Wait;
 use nix::sys::signal::Signal::{SIGKILL, SIGSTOP};
 
@@ -124,4 +124,26 @@ fn hung_data_path_is_replaced_and_a_damaged_assignment_is_delivered_again() {
         .unwrap();
     assert!(cluster.status("v", "a").problem.unwrap().contains("stored record"));
     cluster.during(move || assert_holds(&device, 0, 1));
+}
+
+#[test]
+fn store_that_appears_late_is_found_without_a_new_record() {
+    let Some(mut cluster) = Cluster::new(&["a"]) else {
+        return;
+    };
+    write(&cluster.create("v", &["a"]), 0, 1).unwrap();
+    cluster.close("v", "a");
+    cluster.kill("a");
+    let (store, unmounted) = (
+        cluster.nodes["a"].config.store.clone(),
+        cluster.dir.path().join("unmounted"),
+    );
+    std::fs::rename(&store, &unmounted).unwrap();
+    cluster.start("a");
+    cluster.until("the report of a missing image", |cluster| {
+        let primary = cluster.status("v", "a").report.and_then(|report| report.primary);
+        primary.is_some_and(|primary| primary.faults.get("a") == Some(&Fault::Missing))
+    });
+    std::fs::rename(&unmounted, &store).unwrap();
+    assert_holds(&cluster.attach("v", "a"), 0, 1);
 }

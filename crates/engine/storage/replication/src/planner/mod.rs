@@ -10,9 +10,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{
-    Phase, PrimaryReport, Record, ReplicaReport, ReplicaState, Report, Snapshot, SnapshotState, VOLUME_BYTES_MAX,
-};
+use crate::{Phase, PrimaryReport, Record, ReplicaReport, ReplicaState, Report, VOLUME_BYTES_MAX};
 use input::{Cluster, Obstacle, Plan, Wish};
 
 /// Returns the next record. Plan again after writing it, because each call takes only one step.
@@ -118,8 +116,7 @@ impl<'a> Planner<'a> {
                 nodes.insert(node);
             }
         }
-        let is_lost = |snapshot: &Snapshot| snapshot.state == SnapshotState::Ready && snapshot.holders.is_empty();
-        if self.next.snapshots.values().any(is_lost) {
+        if self.next.has_lost_snapshot() {
             // The last holder's disk may only be unmounted.
             nodes.extend(self.old.nodes.keys());
         }

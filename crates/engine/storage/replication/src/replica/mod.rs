@@ -131,7 +131,8 @@ impl<D: Disk> Replica<D> {
             Some(ReplicaState::Removing) if foreign => Ok(()),
             Some(ReplicaState::Removing) => self.remove(loaded),
             Some(_) if foreign => Err(DiskError::Io(
-                "the node keeps the image of an earlier volume with this name; delete that image".to_owned(),
+                "the node keeps the image of an earlier volume with this name; rescue its data, then delete it"
+                    .to_owned(),
             )),
             Some(state @ (ReplicaState::Seeding | ReplicaState::Away)) if self.image.is_none() => {
                 loaded?;
