@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use engenho_apimachinery::quantity::canonical;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::Api;
 use kube::api::{Patch, PatchParams};
@@ -15,6 +16,7 @@ use crate::plan::{Kind, VolumePlan, plan};
 use crate::pods::{self, UsedVolumes};
 use crate::{VolumeError, VolumeEvent};
 
+const MIB: i64 = 1 << 20;
 const STORAGE: &str = "storage";
 /// PVC condition that is set while the filesystem resize waits for the node.
 const PENDING: &str = "FileSystemResizePending";
@@ -82,7 +84,11 @@ fn grown_status(claim: &PersistentVolumeClaim, bytes: i64) -> Value {
         .iter()
         .filter(|condition| condition.type_ != PENDING && condition.type_ != "Resizing")
         .collect();
-    let mut new = json!({"capacity": {STORAGE: bytes.to_string()}, "conditions": left});
+    let size = match bytes % MIB {
+        0 => format!("{}Mi", bytes / MIB),
+        _ => bytes.to_string(),
+    };
+    let mut new = json!({"capacity": {STORAGE: canonical(&size).unwrap_or(size)}, "conditions": left});
     if status.is_some_and(|status| status.allocated_resource_statuses.is_some()) {
         new["allocatedResourceStatuses"] = json!({STORAGE: null});
     }
@@ -100,9 +106,9 @@ mod tests {
             "allocatedResourceStatuses": {STORAGE: "NodeResizePending"},
         });
         let claim = json!({"metadata": {"resourceVersion": "3"}, "status": status});
-        let patch = grown_status(&serde_json::from_value(claim).unwrap(), 1024);
+        let patch = grown_status(&serde_json::from_value(claim).unwrap(), 3 << 30);
         let expected = json!({
-            "capacity": {STORAGE: "1024"}, "conditions": [{"type": "Other", "status": "True"}],
+            "capacity": {STORAGE: "3Gi"}, "conditions": [{"type": "Other", "status": "True"}],
             "allocatedResourceStatuses": {STORAGE: null},
         });
         assert_eq!(patch, json!({"metadata": {"resourceVersion": "3"}, "status": expected}));

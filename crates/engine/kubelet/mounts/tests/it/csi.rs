@@ -91,10 +91,7 @@ fn a_volume_is_staged_once_and_published_for_each_pod() {
         );
         assert_eq!(fs::read_to_string(path.join("pod")).unwrap(), "pod-u1");
         assert_eq!(calls(), ["stage h1", "publish h1", "expand h1 to 2147483648"]);
-        assert_eq!(
-            world.api.get(CLAIM).unwrap()["status"]["capacity"]["storage"],
-            "2147483648"
-        );
+        assert_eq!(world.api.get(CLAIM).unwrap()["status"]["capacity"]["storage"], "2Gi");
         let stats = world.volumes.stats("u1").await;
         assert_eq!((stats[0].used_bytes, stats[0].claim.as_deref()), (Some(4), Some("c1")));
 
