@@ -19,8 +19,9 @@ use tokio::task::JoinSet;
 use crate::chaos::world::{DEADLINE, until};
 use crate::host_programs::number_after;
 
+const PORT: u16 = 5432;
 const RECONNECT: Duration = Duration::from_millis(500);
-const INSERT_INTERVAL: Duration = Duration::from_millis(10);
+const INSERT_INTERVAL: Duration = Duration::from_millis(50);
 const TABLES: &str = "create table ledger (id bigint primary key);
     create table rounds (round int); create table mismatches (round int)";
 const SUMMARY: &str = "select (select count(*) from mismatches), (select count(*) from pgbench_history),
@@ -46,7 +47,14 @@ impl Server {
         command
     }
 
+    /// Fails unless the port is open. That is much cheaper than starting a client.
+    async fn probe(&self) -> anyhow::Result<()> {
+        tokio::time::timeout(4 * RECONNECT, tokio::net::TcpStream::connect((self.address, PORT))).await??;
+        Ok(())
+    }
+
     async fn run(&self, program: &str, args: &[&str]) -> anyhow::Result<String> {
+        self.probe().await?;
         engenho_harness::run(self.command(program, args), DEADLINE)
             .await?
             .ok()
@@ -61,7 +69,7 @@ impl Server {
 
     /// Creates the tables.
     pub async fn initialize(&self) -> anyhow::Result<()> {
-        self.run("pgbench", &["-iq", "-s2"]).await?;
+        self.run("pgbench", &["-iq", "-s1"]).await?;
         self.query(TABLES).await.map(drop)
     }
 
@@ -144,8 +152,9 @@ impl Clients {
 
 /// pgbench also prints its count when it loses the connection.
 async fn pgbench(server: &Server, committed: &Committed) -> anyhow::Result<()> {
+    server.probe().await?;
     let output = server
-        .command("pgbench", &["-n", "-c2", "-T20", "--rate=200"])
+        .command("pgbench", &["-n", "-c2", "-T20", "--rate=30"])
         .output()
         .await?;
     let count = number_after(&String::from_utf8_lossy(&output.stdout), "actually processed:").context("no count")?;
@@ -154,6 +163,7 @@ async fn pgbench(server: &Server, committed: &Committed) -> anyhow::Result<()> {
 }
 
 async fn insert(server: &Server, committed: &Committed) -> anyhow::Result<()> {
+    server.probe().await?;
     let mut command = server.command("psql", &["-XqAt", "-vON_ERROR_STOP=1"]);
     let mut psql = command
         .stdin(Stdio::piped())

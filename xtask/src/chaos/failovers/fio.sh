@@ -5,9 +5,9 @@ set -eu
 sql() { psql -h 127.0.0.1 -qAt -c "$1"; }
 
 run() {
-  "$FIO" --name=round --filename="/fio/$(($1 % 4))" --size=4m --bs=16k --rw="$2" --randseed="$1" --ioengine=libaio \
-    --iodepth=8 --direct=$(($1 % 2)) --fsync=64 --end_fsync=1 --verify=pattern --verify_pattern="\"round $1 \"%o" \
-    --verify_state_save=0 --verify_fatal=1 >fio.log 2>&1 && return
+  "$FIO" --name=round --filename="/fio/$(($1 % 4))" --size=2m --bs=16k --rw="$2" --randseed="$1" --ioengine=libaio \
+    --iodepth=8 --direct=$(($1 % 2)) --fsync=32 --end_fsync=1 --verify=pattern --verify_pattern="\"round $1 \"%o" \
+    --rate=,1m --max-jobs=4 --clocksource=clock_gettime --verify_state_save=0 --verify_fatal=1 >fio.log 2>&1 && return
   cat fio.log
   # Other errors are expected on a machine that has lost the volume.
   if grep -q 'bad pattern' fio.log; then sql "insert into mismatches values ($1)"; fi

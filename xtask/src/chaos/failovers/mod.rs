@@ -74,6 +74,10 @@ pub async fn play(world: &mut World, programs: &Programs, seed: u64, count: u32)
     world.form().await.context("failed to set up the cluster")?;
     let mut spec = programs.pod_spec(&CONTAINERS);
     spec["hostNetwork"] = true.into();
+    // A best-effort pod would starve on a busy machine.
+    for container in spec["containers"].as_array_mut().into_iter().flatten() {
+        container["resources"]["requests"]["cpu"] = "100m".into();
+    }
     for (name, size) in CLAIMS {
         mount_claim(&mut spec, name, &format!("/{name}"));
         workload::create_all(world, NAMESPACE, &[claim(name, "replicated", size)]).await?;
@@ -112,7 +116,8 @@ async fn fail_over(world: &mut World, programs: &Programs, seed: u64, count: u32
         let (old, failed) = (primary, Instant::now());
         fault.inject(world, old).await?;
         primary = serving(world, &servers).await?;
-        failovers.add(failed.elapsed());
+        let served = failed.elapsed();
+        failovers.add(served);
         // Otherwise the old primary returns while the new pod is still verifying.
         if rng.random_bool(0.5) {
             makes_progress(&servers[primary], &clients).await?;
@@ -121,6 +126,10 @@ async fn fail_over(world: &mut World, programs: &Programs, seed: u64, count: u32
         fault.repair(world, old).await?;
         healthy(world).await?;
         resyncs.add(returned.elapsed());
+        println!(
+            "  served after {served:.1?}, in sync {:.1?} after the repair",
+            returned.elapsed()
+        );
         checks::members_live(world)?;
     }
     makes_progress(&servers[primary], &clients).await?;
