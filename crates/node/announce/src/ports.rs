@@ -14,9 +14,8 @@ pub const MESH_PORT: u16 = 7443;
 pub const OVERLAY_PORTS: [u16; 2] = [8472, 8473];
 /// TCP and UDP port of the cluster DNS server.
 const DNS_PORT: u16 = 10_253;
-/// TCP ports of a member that runs pods: kube-proxy's status, the kubelet, DNS, kube-proxy's health, HTTP contracts,
-/// volume replication.
-const NODE_PORTS: [u16; 6] = [10_249, 10_250, DNS_PORT, 10_256, 10_270, 10_271];
+/// TCP ports of a member that runs pods: kube-proxy's status, the kubelet, DNS, kube-proxy's health, HTTP contracts.
+const NODE_PORTS: [u16; 5] = [10_249, 10_250, DNS_PORT, 10_256, 10_270];
 
 /// Port numbers by protocol.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

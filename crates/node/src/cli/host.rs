@@ -43,9 +43,6 @@ pub struct UninstallArgs {
     /// Also delete the data directory, except for volumes and mounted file systems
     #[arg(long)]
     pub data: bool,
-    /// With --data, continue even if this machine has the last good copy of a volume
-    #[arg(long)]
-    pub force: bool,
     /// Do not ask for confirmation
     #[arg(short, long)]
     pub yes: bool,
@@ -95,9 +92,6 @@ pub struct ResetArgs {
     /// join again
     #[arg(long, conflicts_with = "data")]
     pub archive: bool,
-    /// With --data, continue even if this machine has the last good copy of a volume
-    #[arg(long)]
-    pub force: bool,
     /// Do not ask for confirmation
     #[arg(short, long)]
     pub yes: bool,

@@ -30,7 +30,7 @@ use std::path::PathBuf;
 pub use access::{ClassArgs, CredentialCommand, KubeconfigArgs, NewClass, TicketArgs};
 pub use caixa::CaixaCommand;
 pub use chain::{BundleFlag, ChainCommand, ChainExportArgs, ChainLogArgs, ChainShowArgs, ChainVerifyArgs};
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{Arg, ArgAction, Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 pub use data_flags::registries;
 pub use effective::{ConfigKey, EffectiveConfig, Origin, member_keys};
@@ -152,6 +152,7 @@ pub enum Command {
         engenho uninstall               # keep the data, so that `engenho install` restores the member\n  \
         engenho uninstall --data --yes  # also delete the data\n\n\
         To remove the member from a cluster that has other members, run `engenho leave` first.")]
+    #[command(arg = force("With --data, continue"))]
     Uninstall(UninstallArgs),
     /// Show or validate the configuration, or print its schema
     #[command(after_help = "Examples:\n  engenho config show\n  engenho config check /etc/engenho/config.toml")]
@@ -260,7 +261,8 @@ pub enum Command {
         kubectl drain n2 --ignore-daemonsets  # evict the pods\n\n\
         The member becomes a worker until `engenho release n2`. This command does not evict pods or cordon the Node.\n\
         Before maintenance, run `kubectl drain` as well.")]
-    Drain(DrainArgs),
+    #[command(arg = force("Drain"))]
+    Drain(MemberArgs),
     /// Undo promote, demote or drain, so that the cluster chooses the member's role again
     #[command(after_help = "Examples:\n  engenho release n2")]
     Release(MemberArgs),
@@ -286,11 +288,13 @@ pub enum Command {
     #[command(after_help = "Examples:\n  \
         engenho leave\n\n\
         To rejoin, run `engenho reset --archive` and use a new ticket.")]
+    #[command(arg = force("Leave"))]
     Leave(LeaveArgs),
     /// Remove a lost or stolen member and ban its key permanently
     #[command(after_help = "Examples:\n  \
         engenho expel n3 --reason 'disk stolen'\n\n\
         This also revokes the kubeconfigs and tickets that the member issued.")]
+    #[command(arg = force("Expel"))]
     Expel(ExpelArgs),
     /// Inspect, verify or export the chain, the signed history of membership and role changes
     #[command(after_help = "Examples:\n  \
@@ -359,6 +363,7 @@ pub enum Command {
         engenho reset --archive     # prepare the machine to join with a new ticket\n  \
         engenho reset --data --yes  # also delete the member's key and Raft log\n\n\
         Stop the member first. Volumes and mounted file systems are kept.")]
+    #[command(arg = force("With --data, continue"))]
     Reset(ResetArgs),
     /// Run a disposable multi-member cluster on this machine, for development
     #[command(after_help = "Examples:\n  \
@@ -584,22 +589,16 @@ pub struct MemberArgs {
     pub output: OutputFlag,
 }
 
-/// Arguments of `drain`.
-#[derive(Debug, Args)]
-pub struct DrainArgs {
-    #[command(flatten)]
-    pub member: MemberArgs,
-    /// Drain the member even if it has the last good copy of a volume
-    #[arg(long)]
-    pub force: bool,
+/// Returns the flag that overrides the guard of volumes. [`Cli::effective`] has its value, because a new field would
+/// break struct literals of the commands' arguments.
+fn force(action: &str) -> Arg {
+    let help = format!("{action} even if the member has the last good copy of a volume");
+    Arg::new("force").long("force").action(ArgAction::SetTrue).help(help)
 }
 
 /// Arguments of `leave`.
 #[derive(Debug, Args)]
 pub struct LeaveArgs {
-    /// Leave even if this member has the last good copy of a volume
-    #[arg(long)]
-    pub force: bool,
     #[command(flatten)]
     pub output: OutputFlag,
 }
@@ -613,9 +612,6 @@ pub struct ExpelArgs {
     /// Reason to record in the chain
     #[arg(long, value_name = "TEXT", default_value = "expelled by an operator")]
     pub reason: String,
-    /// Expel the member even if it has the last good copy of a volume
-    #[arg(long)]
-    pub force: bool,
     #[command(flatten)]
     pub output: OutputFlag,
 }

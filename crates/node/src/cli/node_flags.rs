@@ -446,6 +446,7 @@ impl NodeFlags {
             encrypted_resources: self.store.encrypt_resources.clone(),
             format_level: self.lifecycle.format_level,
             no_self_upgrade: self.lifecycle.no_self_upgrade,
+            without_volumes: self.disable.contains(&Component::Volumes),
             volume_backups: self.lifecycle.volume_backups()?,
             snapshots: self.lifecycle.snapshots(data_dir)?,
             timing: revoada::Timing {
@@ -463,7 +464,6 @@ impl NodeFlags {
                 without_load_balancer: self.disable.contains(&Component::LoadBalancer),
                 without_dns: self.disable.contains(&Component::Dns),
                 without_local_path: self.disable.contains(&Component::LocalPath),
-                without_volumes: self.disable.contains(&Component::Volumes),
                 ..Settings::default()
             },
             without_metrics_api: self.disable.contains(&Component::MetricsApi),

@@ -266,6 +266,16 @@ mod tests {
     }
 
     #[test]
+    fn guarded_commands_are_forced_only_on_request() {
+        for line in ["drain n2", "leave", "expel n2", "reset --data", "uninstall --data"] {
+            for (flag, expected) in [("", "false"), (" --force", "true")] {
+                let cli = parse(&arguments(&format!("engenho {line}{flag}"))).unwrap();
+                assert_eq!(cli.effective.values("force"), [expected], "{line}");
+            }
+        }
+    }
+
+    #[test]
     fn every_command_has_examples() {
         fn check(command: &Command) {
             for sub in command.get_subcommands() {

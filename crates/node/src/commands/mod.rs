@@ -73,11 +73,12 @@ pub fn execute(cli: Cli) -> Result<(), CommandError> {
 
 fn dispatch(cli: Cli) -> Result<(), CommandError> {
     let (data_dir, target) = (cli.common.data_dir.as_path(), &target::of(&cli)?);
+    let force = cli.effective.values("force") == ["true"];
     match cli.command {
         Command::Up(args) => member::up(args, data_dir, cli.effective),
         Command::Join(args) => member::join(args, data_dir, cli.effective),
         Command::Install(args) => install::install(args, &cli.effective),
-        Command::Uninstall(args) => install::uninstall(&args, &cli.effective),
+        Command::Uninstall(args) => install::uninstall(&args, force, &cli.effective),
         Command::Config { command } => config::config(command, &cli.effective),
         Command::SupportBundle(args) => block_on(support_bundle::write(&args.out, data_dir, &cli.effective)),
         Command::Man { dir } => clap_mangen::generate_to(command(), &dir).map_err(|error| {
@@ -95,13 +96,13 @@ fn dispatch(cli: Cli) -> Result<(), CommandError> {
         Command::Formation { command } => block_on(formation::formation(command, target)),
         Command::Promote(args) => block_on(role::promote(args, target)),
         Command::Demote(args) => block_on(role::demote(args, target)),
-        Command::Drain(args) => block_on(role::drain(args, target)),
+        Command::Drain(args) => block_on(role::drain(args, force, target)),
         Command::Release(args) => block_on(role::release(args, target)),
         Command::Class(args) => block_on(access::class(args, target)),
         Command::Keys { command } => block_on(keys::keys(command, target)),
         Command::Rotate(args) => block_on(keys::rotate(args, target)),
-        Command::Leave(args) => block_on(role::leave(args, target)),
-        Command::Expel(args) => block_on(role::expel(args, target)),
+        Command::Leave(args) => block_on(role::leave(args, force, target)),
+        Command::Expel(args) => block_on(role::expel(args, force, target)),
         Command::Audit { command } => audit::audit(command),
         Command::Chain { command } => block_on(chain::chain(command, target)),
         Command::Kubeconfig(args) => block_on(kubeconfig::kubeconfig(args, target)),
@@ -117,7 +118,7 @@ fn dispatch(cli: Cli) -> Result<(), CommandError> {
         Command::Snapshot { command } => block_on(snapshot::snapshot(command, data_dir)),
         Command::Upgrade(args) => block_on(upgrade::upgrade(args, target)),
         Command::Doctor(args) => doctor::doctor(&args, data_dir, &cli.effective),
-        Command::Reset(args) => reset::reset(&args, data_dir),
+        Command::Reset(args) => reset::reset(&args, force, data_dir),
         Command::Dev(args) => block_on(dev::dev(args)),
         Command::Completion(args) => print(&completion(args.shell())),
         Command::Version(args) => version(&args),

@@ -12,7 +12,7 @@ use crate::output::{CommandError, print};
 
 /// Removes all pods with their images, mounts and network. With `--data`, also removes the member's state. With
 /// `--archive`, moves that state into a subdirectory and keeps the images.
-pub fn reset(args: &ResetArgs, data_dir: &Path) -> Result<(), CommandError> {
+pub fn reset(args: &ResetArgs, force: bool, data_dir: &Path) -> Result<(), CommandError> {
     if args.after_stdin {
         let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
         wait_for_exit(data_dir);
@@ -35,7 +35,7 @@ pub fn reset(args: &ResetArgs, data_dir: &Path) -> Result<(), CommandError> {
             "run the command with sudo",
         ));
     }
-    if args.data && !args.force {
+    if args.data && !force {
         volume_images::check_reset(data_dir)?;
     }
     if !args.yes {

@@ -7,7 +7,7 @@ use revoada_core::chain::{Bundle, Event};
 use serde_json::{Value, json};
 
 use super::print_json;
-use crate::cli::{DrainArgs, ExpelArgs, LeaveArgs, MemberArgs, Output};
+use crate::cli::{ExpelArgs, LeaveArgs, MemberArgs, Output};
 use crate::output::{ChainNames, CommandError, clean, print};
 
 /// Prefers a member as a voter.
@@ -21,9 +21,9 @@ pub async fn demote(args: MemberArgs, target: &Target) -> Result<(), CommandErro
 }
 
 /// Removes a member's replica role. Its pods are not evicted.
-pub async fn drain(args: DrainArgs, target: &Target) -> Result<(), CommandError> {
+pub async fn drain(args: MemberArgs, force: bool, target: &Target) -> Result<(), CommandError> {
     let done = "is drained of its replica role, but its pods are not evicted (`kubectl drain` does that)";
-    request_role(args.member, RoleRequest::Drain, args.force, done, target).await
+    request_role(args, RoleRequest::Drain, force, done, target).await
 }
 
 /// Removes the hold that `promote`, `demote` or `drain` set.
@@ -52,9 +52,9 @@ async fn request_role(
 }
 
 /// Removes this member from the cluster.
-pub async fn leave(args: LeaveArgs, target: &Target) -> Result<(), CommandError> {
+pub async fn leave(args: LeaveArgs, force: bool, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
-    client.leave_with(args.force).await?;
+    client.leave_with(force).await?;
     print_result(
         args.output.output,
         &json!({ "left": true }),
@@ -63,10 +63,10 @@ pub async fn leave(args: LeaveArgs, target: &Target) -> Result<(), CommandError>
 }
 
 /// Bans a member's key permanently.
-pub async fn expel(args: ExpelArgs, target: &Target) -> Result<(), CommandError> {
+pub async fn expel(args: ExpelArgs, force: bool, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
     let before = client.chain().await?;
-    client.expel_with(&args.member, &args.reason, args.force).await?;
+    client.expel_with(&args.member, &args.reason, force).await?;
     let had_keys = had_keys(&before, &args.member);
     let mut words = format!(
         "{} is expelled: its key, and the kubeconfigs and tickets that it issued, are rejected from now on",

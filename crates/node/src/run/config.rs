@@ -94,6 +94,8 @@ pub struct RunConfig {
     pub encrypted_resources: Vec<String>,
     /// Automatic snapshots.
     pub snapshots: engenho_backup::SnapshotConfig,
+    /// Disables the provisioner `engenho.io/volume` and its snapshots.
+    pub without_volumes: bool,
     /// Backups of volumes.
     pub volume_backups: engenho_volume_backup::BackupConfig,
     /// Format level. Used only when the cluster is created.

@@ -39,7 +39,7 @@ pub struct Options {
     pub data_path: Client,
     /// The data path's directories.
     pub directories: Directories,
-    /// The data path's TCP port.
+    /// The data path's preferred TCP port.
     pub port: u16,
     /// Root directory of the kubelet.
     pub kubelet_dir: PathBuf,
@@ -58,6 +58,7 @@ pub struct Agent {
     pub(crate) status: watch::Sender<Option<Status>>,
     /// The identity of the last data path that answered.
     pub(crate) info: watch::Sender<Option<Info>>,
+    pub(crate) port: Mutex<Option<u16>>,
     pub(crate) space: Mutex<Option<Space>>,
     /// Serialises the operations on a volume's device and mounts.
     pub(crate) locks: KeyedMutex<String>,
@@ -105,11 +106,17 @@ impl Agent {
             volumes: watch::Sender::default(),
             status: watch::Sender::default(),
             info: watch::Sender::default(),
+            port: Mutex::default(),
             space: Mutex::default(),
             locks: KeyedMutex::default(),
             closing: watch::Sender::default(),
             shutdown: CancellationToken::new(),
         })
+    }
+
+    /// Returns the TCP port of replication, while this node has volumes.
+    pub fn port(&self) -> Option<u16> {
+        *self.port.lock()
     }
 
     /// Runs until the future is dropped. The data path and the mounts stay.

@@ -5,6 +5,7 @@
 //! | `offer` | Publishes the free space, key and address in the Node |
 //! | `objects` | Watches the Volumes, and writes this node's status in them |
 //! | `supervisor` | Keeps the data path running while the node has volumes |
+//! | `port` | Chooses the replication port |
 //! | `worker` | Passes one volume's record to the data path, and its report back |
 //! | `csi`, `staging` | Mount volumes for the kubelet |
 //! | `release` | Unmounts everything for a shutdown or a reset |
@@ -19,6 +20,7 @@ mod filesystem;
 mod mount;
 mod objects;
 mod offer;
+mod port;
 mod program;
 mod release;
 mod staging;
@@ -34,5 +36,5 @@ pub use filesystem::{missing_programs, mkfs};
 pub use offer::Space;
 pub use release::Reset;
 
-/// TCP port of volume replication.
+/// Preferred TCP port of volume replication.
 pub const PORT: u16 = 10_271;

@@ -8,7 +8,7 @@ use engenho_datapath::{Config, Status};
 use foundation::Backoff;
 use tokio::time::Instant;
 
-use crate::Agent;
+use crate::{Agent, port};
 
 /// Source of the warnings.
 const WARNINGS: &str = "volume data path";
@@ -22,6 +22,7 @@ pub(crate) async fn run(agent: &Agent) {
     while !agent.shutdown.is_cancelled() {
         if agent.own_volumes().is_empty() && !agent.options.directories.has_assignments() {
             agent.options.warnings.set(WARNINGS, Vec::new());
+            port::release(agent);
             let _ = volumes.changed().await;
             continue;
         }
@@ -46,9 +47,9 @@ pub(crate) async fn run(agent: &Agent) {
 /// Starts the data path or takes it over, and follows its status until it is unused or needs other settings.
 async fn follow(agent: &Agent) -> Result<()> {
     let (client, started_with) = (&agent.options.data_path, config(agent));
-    agent
-        .info
-        .send_replace(Some(client.ensure_running(&started_with).await?));
+    let mut wanted = started_with.clone();
+    wanted.listen.set_port(port::acquire(agent, wanted.listen).await?);
+    agent.info.send_replace(Some(client.ensure_running(&wanted).await?));
     let mut seen = 0;
     while config(agent) == started_with {
         let status = client.watch(seen).await?;

@@ -74,7 +74,7 @@ impl Controller for Defaults {
 
     async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
         let client = self.client.client();
-        // The roles also cover other drivers, so a cluster with its own snapshot setup gets them with its first Volume.
+        // A cluster with its own snapshot setup gets the class with its first Volume.
         if self.context.deps.members.format_level() < FORMAT_LEVEL
             || (external::has_crds(client) && client.stored(VOLUMES)?.is_empty())
         {
@@ -84,6 +84,10 @@ impl Controller for Defaults {
             // The API server does not serve `v1` of the kind. The periodic resync tries again.
             Err(error) if error.is_not_found() => return Ok(Requeue::OnChange),
             created => created?,
+        }
+        // The roles would also cover that setup's drivers, and any tenant can cause the first Volume.
+        if external::has_crds(client) {
+            return Ok(Requeue::Done);
         }
         self.create_role("view", &["get", "list", "watch"]).await?;
         self.create_role("edit", &["create", "delete", "deletecollection", "patch", "update"])

@@ -24,6 +24,17 @@ fn object(kind: &str, name: &str, spec: Value) -> Value {
     json!({"apiVersion": API_VERSION, "kind": kind, "metadata": {"name": name}, "spec": spec})
 }
 
+fn crd(kind: &str, plural: &str, scope: &str) -> Value {
+    let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+    json!({
+        "metadata": {"name": format!("{plural}.{GROUP}"), "annotations": {"api-approved.kubernetes.io": "unapproved"}},
+        "spec": {
+            "group": GROUP, "scope": scope, "names": {"kind": kind, "plural": plural},
+            "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}],
+        },
+    })
+}
+
 fn claim_spec() -> Value {
     json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}})
 }
@@ -358,20 +369,32 @@ async fn only_the_sidecar_acts_while_an_administrators_controller_runs() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn cluster_with_its_own_crds_gets_the_class_but_no_roles() {
+    let cluster = Cluster::new().await;
+    let (roles, edit) = (
+        "/apis/rbac.authorization.k8s.io/v1/clusterroles",
+        "system:engenho:volume-snapshots-edit",
+    );
+    cluster.delete(roles, edit).await;
+    cluster.delete(CLASSES, "engenho").await;
+    let crd = crd("VolumeSnapshot", "volumesnapshots", "Namespaced");
+    cluster
+        .create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", crd)
+        .await;
+    let next = cluster.world.run(1, crate::add);
+    cluster.world.settled(&next).await;
+    assert_eq!(cluster.get(CLASSES, "engenho").await["driver"], DRIVER);
+    assert_eq!(cluster.get(roles, edit).await, Value::Null);
+}
+
+#[tokio::test(start_paused = true)]
 async fn users_crd_replaces_the_bundled_kind_and_keeps_its_objects() {
     let cluster = Cluster::new().await;
     let (crds, name) = (
         "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
         format!("volumesnapshotclasses.{GROUP}"),
     );
-    let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
-    let crd = json!({
-        "metadata": {"name": name, "annotations": {"api-approved.kubernetes.io": "unapproved"}},
-        "spec": {
-            "group": GROUP, "scope": "Cluster", "names": {"kind": "VolumeSnapshotClass", "plural": "volumesnapshotclasses"},
-            "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}],
-        },
-    });
+    let crd = crd("VolumeSnapshotClass", "volumesnapshotclasses", "Cluster");
     cluster.create(crds, crd).await;
     assert_eq!(cluster.get(CLASSES, "engenho").await["driver"], DRIVER);
     cluster

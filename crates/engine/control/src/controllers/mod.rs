@@ -75,8 +75,6 @@ pub struct Settings {
     pub without_dns: bool,
     /// Provisions no local-path volumes.
     pub without_local_path: bool,
-    /// Disables the provisioner `engenho.io/volume` and its snapshots. Their controllers are an [`Extension`].
-    pub without_volumes: bool,
     /// Retention of old revisions before compaction; `None` means five minutes.
     pub retention: Option<std::time::Duration>,
     /// Time that a member may be unreachable before its Node is marked NotReady.

@@ -102,7 +102,9 @@ impl Reservation {
             sockets: self.scanner.scan(),
             network,
         };
-        let report = host.report(&deps.listeners);
+        let replication = deps.slot.volume_agent().and_then(|agent| agent.port());
+        let mut report = host.report(&deps.listeners);
+        report.member.tcp.extend(replication);
         if extra.ports.as_ref() != Some(&report) {
             deps.announcer.update(|_, extra| extra.ports = Some(report));
         }

@@ -343,6 +343,10 @@ mod tests {
         let node = member(1, 7443, 6443, json!({"agent": {}}));
         let ports = member_ports(&node.announcement, &node.extra);
         assert!(ports.tcp.contains(&engenho_host::runtime::KUBELET_PORT) && ports.tcp.contains(&crate::dns::PORT));
+        assert!(
+            !ports.tcp.contains(&engenho_volume_agent::PORT),
+            "held only with volumes"
+        );
         assert!(ports.udp.contains(&BEACON_PORT) && ports.udp.contains(&crate::dns::PORT));
     }
 }

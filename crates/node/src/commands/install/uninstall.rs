@@ -14,12 +14,12 @@ use crate::commands::{block_on, confirm, reset, volume_images};
 use crate::output::{CommandError, print};
 
 /// Runs the command. It can be retried after a failure, because the configuration and the binary are removed last.
-pub fn uninstall(args: &UninstallArgs, given: &EffectiveConfig) -> Result<(), CommandError> {
+pub fn uninstall(args: &UninstallArgs, force: bool, given: &EffectiveConfig) -> Result<(), CommandError> {
     let root = super::as_root(args.root.clone())?;
     let installed = root.read(CONFIG_FILE)?;
     let data_dir = data_dir(installed.as_deref(), given)?;
     let stored = root.path(&data_dir);
-    if args.data && !args.force {
+    if args.data && !force {
         volume_images::check_reset(&stored)?;
     }
     if args.data && !args.yes {

@@ -113,7 +113,7 @@ impl ControlPlane {
             .traffic
             .extension(cx.member.clone(), !config.traffic.without_gateway, has_load_balancer);
         let own = (!controllers.without_core_controllers).then(|| Arc::clone(&attestation));
-        let has_volumes = !controllers.without_volumes && !controllers.without_controllers;
+        let has_volumes = !config.without_volumes && !controllers.without_controllers;
         let volumes = has_volumes.then(|| cx.member.clone());
         controllers.extension = Extension(Some(Arc::new(move |manager| {
             traffic.0.iter().for_each(|add| add(manager));

@@ -86,7 +86,7 @@ impl Pods {
             certificates: Arc::clone(&endpoint.serving.certificate) as Arc<dyn ResolvesServerCert>,
             slot: Arc::clone(&cx.kubelet),
         };
-        match engenho_pods::run_volume_agent(deps.clone(), !config.control.without_volumes) {
+        match engenho_pods::run_volume_agent(deps.clone(), !config.without_volumes) {
             Ok(agent) => cx.supervise("volume agent", agent),
             Err(error) => tracing::error!(%error, "failed to start the volume agent"),
         }

@@ -1,0 +1,136 @@
+//! The choice of the replication port. A node holds one only while it has volumes, and takes none from a workload.
+
+use std::collections::BTreeSet;
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::net::{SocketAddr, TcpListener};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
+
+use anyhow::{Context, Result};
+use foundation::file;
+use k8s_openapi::api::core::v1::{Pod, Service};
+use kube::Api;
+use kube::api::ListParams;
+
+use crate::{Agent, objects};
+
+/// Source of the warning.
+const WARNINGS: &str = "volume port";
+/// Number of consecutive ports that are tried. If all are in use, the first is taken.
+const CANDIDATES: usize = 9;
+
+fn path(agent: &Agent) -> PathBuf {
+    agent.options.directories.state.join("replication-port")
+}
+
+/// Returns the saved port, or chooses one from `preferred` on. Only the choice needs the API.
+pub(crate) async fn acquire(agent: &Agent, preferred: SocketAddr) -> Result<u16> {
+    let (path, first) = (path(agent), preferred.port());
+    let port = match fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok()) {
+        Some(saved) => saved,
+        None if first == 0 || agent.options.directories.has_assignments() => first,
+        None => choose(agent, preferred).await.context("failed to choose its port")?,
+    };
+    let warning = format!(
+        "volume replication uses TCP {port} because {first} was in use: open {port} in the firewall, or free {first}, \
+         delete {} and restart the member",
+        path.display()
+    );
+    agent
+        .options
+        .warnings
+        .set(WARNINGS, Vec::from_iter((port != first).then_some(warning)));
+    *agent.port.lock() = Some(port);
+    Ok(port)
+}
+
+/// Gives up the port of a node without volumes.
+pub(crate) fn release(agent: &Agent) {
+    if agent.port.lock().take().is_some() {
+        let _ = fs::remove_file(path(agent));
+        agent.options.warnings.set(WARNINGS, Vec::new());
+    }
+}
+
+async fn choose(agent: &Agent, preferred: SocketAddr) -> Result<u16> {
+    let options = &agent.options;
+    let here = ListParams::default().fields(&format!("spec.nodeName={}", options.node));
+    let pods = objects::request(Api::<Pod>::all(options.client.clone()).list(&here)).await?;
+    let services = objects::request(Api::<Service>::all(options.client.clone()).list(&ListParams::default())).await?;
+    let port = first_free(preferred, &forwarded(&pods.items, &services.items));
+    let (state, path) = (options.directories.state.clone(), path(agent));
+    let save = move || {
+        DirBuilder::new().recursive(true).mode(0o700).create(state)?;
+        file::replace(&path, port.to_string(), file::PRIVATE)
+    };
+    engenho_sync::try_blocking(save, io::Error::other).await?;
+    Ok(port)
+}
+
+/// Returns the TCP ports that may be forwarded from the node's addresses. No socket shows those.
+fn forwarded(pods: &[Pod], services: &[Service]) -> BTreeSet<i32> {
+    let is_tcp = |protocol: Option<&str>| matches!(protocol, None | Some("TCP"));
+    let mut used = BTreeSet::new();
+    for spec in pods.iter().flat_map(|pod| &pod.spec) {
+        let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+        let ports = containers.flat_map(|container| container.ports.iter().flatten());
+        used.extend(
+            ports
+                .filter(|port| is_tcp(port.protocol.as_deref()))
+                .filter_map(|port| port.host_port),
+        );
+    }
+    for spec in services.iter().flat_map(|service| &service.spec) {
+        let is_external =
+            spec.type_.as_deref() == Some("LoadBalancer") || spec.external_ips.iter().any(|ips| !ips.is_empty());
+        for port in spec
+            .ports
+            .iter()
+            .flatten()
+            .filter(|port| is_tcp(port.protocol.as_deref()))
+        {
+            used.extend(port.node_port.into_iter().chain(is_external.then_some(port.port)));
+        }
+    }
+    used
+}
+
+fn first_free(preferred: SocketAddr, forwarded: &BTreeSet<i32>) -> u16 {
+    let is_free =
+        |port: &u16| !forwarded.contains(&i32::from(*port)) && TcpListener::bind((preferred.ip(), *port)).is_ok();
+    (preferred.port()..=u16::MAX)
+        .take(CANDIDATES)
+        .find(is_free)
+        .unwrap_or(preferred.port())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn only_tcp_ports_on_the_nodes_addresses_count() {
+        let ports =
+            json!([{"containerPort": 1, "hostPort": 2}, {"containerPort": 1, "hostPort": 3, "protocol": "UDP"}]);
+        let pod = from_value(json!({"spec": {"containers": [{"name": "c", "ports": ports}]}})).unwrap();
+        let services = [
+            json!({"ports": [{"port": 4}]}),
+            json!({"type": "LoadBalancer", "ports": [{"port": 5, "nodePort": 6}]}),
+            json!({"externalIPs": ["192.0.2.1"], "ports": [{"port": 7}]}),
+        ];
+        let services = services.map(|spec| from_value(json!({"spec": spec})).unwrap());
+        assert_eq!(forwarded(&[pod], &services), [2, 5, 6, 7].into());
+    }
+
+    #[test]
+    fn open_and_forwarded_ports_are_skipped_unless_none_is_left() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let taken = listener.local_addr().unwrap();
+        let next = i32::from(taken.port()) + 1;
+        assert!(i32::from(first_free(taken, &[next].into())) > next);
+        assert_eq!(first_free(taken, &(next..).take(CANDIDATES).collect()), taken.port());
+    }
+}
