@@ -231,9 +231,13 @@ pub(crate) fn is_pending(fuse: &File, head: &Head) -> io::Result<bool> {
     }
 }
 
-/// Extends the file by storing no bytes at its new end. The kernel discards a GETATTR reply that overlaps with I/O.
+/// Extends the file by storing its last byte in the page cache, which direct I/O neither reads nor writes back.
+///
+/// The kernel ignores an empty store, and discards a GETATTR reply that overlaps with I/O.
 pub(crate) fn extend(fuse: &File, size_bytes: u64) -> io::Result<()> {
-    send(fuse, 0, NOTIFY_STORE, &pack(&[FILE_NODE, size_bytes], &[0, 0]))
+    let mut store = pack(&[FILE_NODE, size_bytes - 1], &[1, 0]);
+    store.push(0);
+    send(fuse, 0, NOTIFY_STORE, &store)
 }
 
 #[cfg(test)]

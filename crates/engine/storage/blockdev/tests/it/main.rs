@@ -82,7 +82,15 @@ fn device_without_a_node_reads_writes_zeroes_flushes_and_grows() {
     host.shell(&format!("rm -f flushed; sync {device}; test -e flushed; touch full"));
     write(device, 0, b'E', 512).unwrap_err();
     write(device, 40 << 20, 2, 512).unwrap_err();
-    assert!(host.call("grow disk 67108864").contains(" 67108864 tag=new"));
+    // Growth caches the last byte, which must not hide the server's.
+    let last = (64 << 20) - 512;
+    let backing = File::options().write(true).open(host.path("disk")).unwrap();
+    backing.write_all_at(&[3; 512], last).unwrap();
+    let grown = host.call("grow disk 67108864");
+    assert!(grown.contains(" 67108864 tag=new"), "{grown}");
+    assert_eq!(read(device, last, 512).unwrap(), [3; 512]);
+    write(device, last, 4, 512).unwrap();
+    assert_eq!(read(device, last, 512).unwrap(), [4; 512]);
     assert!(host.call("grow disk 512").contains(" 67108864 tag=new"));
     // The holder keeps the number from being freed by a user of the device.
     host.shell(&format!("losetup -d {device}"));
