@@ -8,4 +8,6 @@ mod failures;
 mod full_host;
 mod lifecycle;
 mod os;
+mod power_cuts;
+mod pressure;
 mod workload;

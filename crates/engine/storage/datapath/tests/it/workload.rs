@@ -34,10 +34,15 @@ fn direct<T>(device: &Path, work: impl FnOnce(File, &mut [u8]) -> io::Result<T>)
 
 /// Writes and flushes one MiB.
 pub fn write(device: &Path, mib: u64, seed: u64) -> io::Result<()> {
+    write_unflushed(device, mib, seed)?.sync_data()
+}
+
+/// Writes one MiB, and returns the open device.
+pub fn write_unflushed(device: &Path, mib: u64, seed: u64) -> io::Result<File> {
     direct(device, |file, buffer| {
         buffer.copy_from_slice(&pattern(seed, MIB));
         file.write_all_at(buffer, mib * MIB)?;
-        file.sync_data()
+        Ok(file)
     })
 }
 
