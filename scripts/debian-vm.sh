@@ -3,7 +3,7 @@
 # systemd, cgroup v2, AppArmor. It has no network. The current folder and those in SHARE (separated by blanks) are where they
 # are here; what it writes to them is lost. If the command exits with 75, the machine reboots and runs it again.
 # KERNEL_ARGS is added to the kernel's command line. On a busy host, set CPUS=1: two virtual CPUs spin while they wait for each other.
-# ICOUNT=1 makes the machine's clock count instructions, so that a starved machine misses no deadline.
+# ICOUNT=1 makes the machine's clock count instructions, so that a starved machine misses no deadline. MEMORY replaces the default of 4G.
 # Needs root, mmdebstrap, qemu-system-x86 and qemu-utils; see docs/TESTING.md.
 set -euo pipefail
 [ "$#" -gt 0 ] || { echo "usage: [SHARE='DIR...'] $0 COMMAND..." >&2; exit 2; }
@@ -46,7 +46,7 @@ while [ "$status" -eq 75 ]; do
   : >"$job/output"
   rm -f "$job/status"
   # Emulation works everywhere; ACCEL=kvm is ten times as fast. Page table isolation and the zeroing of allocations are slow to emulate.
-  qemu-system-x86_64 -accel "${ACCEL:-tcg}" -cpu Westmere -smp "${CPUS:-2}" -m 4G -nic none -display none -no-reboot \
+  qemu-system-x86_64 -accel "${ACCEL:-tcg}" -cpu Westmere -smp "${CPUS:-2}" -m "${MEMORY:-4G}" -nic none -display none -no-reboot \
     ${ICOUNT:+-icount "shift=1,sleep=off"} -serial "file:$vm/console" \
     -drive "file=$scratch/disk,format=qcow2,if=virtio,cache=unsafe" -kernel "$vm/vmlinuz" -initrd "$vm/initrd.img" \
     -virtfs "local,path=$job,mount_tag=job,security_model=none" "${shares[@]}" \
