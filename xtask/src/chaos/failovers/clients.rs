@@ -69,7 +69,8 @@ impl Server {
 
     /// Creates the tables.
     pub async fn initialize(&self) -> anyhow::Result<()> {
-        self.run("pgbench", &["-iq", "-s1"]).await?;
+        // The server generates the rows: sending them to a slow server would exceed the TCP timeout.
+        self.run("pgbench", &["-iq", "-IdtGvp"]).await?;
         self.query(TABLES).await.map(drop)
     }
 
