@@ -36,11 +36,16 @@ class PackageFiles(unittest.TestCase):
             self.assertTrue(any(len(text) > 500 for text in self.texts(crate)), f"{crate['name']} has no licence text")
 
     def test_mpl_crates_have_the_licence_and_a_link_to_their_source(self):
-        crates = [crate for crate in self.crates if "MPL-" in crate["licenses"][0].get("expression", "")]
+        crates = [crate for crate in self.crates if third_party.is_mpl(crate["licenses"][0].get("expression", ""))]
         self.assertIn("pathrs", [crate["name"] for crate in crates])
         for crate in crates:
             self.assertIn(f"https://crates.io/crates/{crate['name']}/{crate['version']}\n", self.notices)
             self.assertTrue(any("Mozilla Public License" in text for text in self.texts(crate)), crate["name"])
+
+    def test_mpl_applies_unless_mit_replaces_it(self):
+        self.assertFalse(third_party.is_mpl("MPL-2.0 OR MIT OR Apache-2.0"))
+        for licence in ["MPL-2.0", "MPL-2.0 OR LGPL-3.0-or-later", "MPL-2.0 AND (Zlib OR MIT OR Apache-2.0)"]:
+            self.assertTrue(third_party.is_mpl(licence), licence)
 
     def test_crate_without_any_licence_text_is_an_error(self):
         for licence in ["Zlib", "MIT AND Zlib", None]:

@@ -94,6 +94,11 @@ def expression(package: Package) -> str | None:
     return re.sub(r"\s*/\s*", " OR ", package["license"]) if package["license"] else None
 
 
+def is_mpl(licence: str) -> bool:
+    """Returns whether the MPL may apply. It does not if the expression is a plain choice that includes MIT."""
+    return "MPL-" in licence and (" AND " in licence or "MIT" not in licence.split(" OR "))
+
+
 def licence_files(folder: Path) -> list[Path]:
     """Returns the licence files of a crate, including those of the code that it bundles."""
     found = []
@@ -132,7 +137,7 @@ def notices(packages: list[Package], version: str, target: str) -> str:
     for package in packages:
         title = f"{package['name']} {package['version']}"
         licence = expression(package) or "see its licence text"
-        if "MPL-" in licence:
+        if is_mpl(licence):
             mpl.append(f"  https://crates.io/crates/{package['name']}/{package['version']}")
         authors = ", ".join(package["authors"]) or f"the authors of {package['name']}"
         index.append(f"{title} ({licence})\n  By {authors}")
