@@ -3,9 +3,10 @@
 #![allow(clippy::disallowed_methods)]
 
 mod cluster;
+mod full_disk;
 
 use std::fs;
-use std::io::{ErrorKind, Seek, SeekFrom};
+use std::io::{ErrorKind, Seek, SeekFrom, Write};
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -49,7 +50,7 @@ fn run_isolated() {
     }
     let (dir, mut command) = (tempfile::tempdir().unwrap(), Command::new("unshare"));
     command.arg("-mn").arg(std::env::current_exe().unwrap());
-    command.args(["--exact", std::thread::current().name().unwrap()]);
+    command.args(["--exact", "--include-ignored", std::thread::current().name().unwrap()]);
     let output = command
         .env(DIR_VARIABLE, dir.path().canonicalize().unwrap())
         .output()
@@ -130,6 +131,15 @@ impl Fixture {
         self.cluster.volume.borrow().status.nodes[NODE].in_use
     }
 
+    fn assert_image_is_clean(&self) {
+        let checked = Command::new("e2fsck")
+            .arg("-fn")
+            .arg(self.path("store/pvc-1/replica/image"))
+            .output()
+            .unwrap();
+        assert!(checked.status.success(), "{checked:?}");
+    }
+
     async fn stage(&mut self) -> tonic::Result<()> {
         let request = NodeStageVolumeRequest {
             volume_id: VOLUME.into(),
@@ -170,6 +180,21 @@ impl Fixture {
         };
         self.csi.node_unstage_volume(request).await.unwrap();
         until("the release", || !self.is_in_use()).await;
+    }
+
+    async fn expand(&mut self, size_bytes: u64) {
+        self.cluster.change(|volume| volume.spec.size_bytes = size_bytes);
+        let request = NodeExpandVolumeRequest {
+            volume_id: VOLUME.into(),
+            staging_target_path: self.path("staged"),
+            volume_capability: self.capability.clone(),
+            capacity_range: Some(CapacityRange {
+                required_bytes: size_bytes as i64,
+                limit_bytes: 0,
+            }),
+            ..Default::default()
+        };
+        self.csi.node_expand_volume(request).await.unwrap();
     }
 
     async fn capacity(&mut self, pod: &str) -> u64 {
@@ -235,12 +260,7 @@ async fn file_survives_a_snapshot_a_failed_device_and_growth() {
 
         node.agent.shut_down().await;
         assert!(!node.is_in_use() && node.stage().await.is_err());
-        let checked = Command::new("e2fsck")
-            .arg("-fn")
-            .arg(node.path("store/pvc-1/replica/image"))
-            .output()
-            .unwrap();
-        assert!(checked.status.success(), "{checked:?}");
+        node.assert_image_is_clean();
     })
     .await;
 }
@@ -250,18 +270,7 @@ async fn block_volume_is_not_formatted_and_grows_online() {
     with_volume(AccessType::Block(BlockVolume {}), async |node| {
         node.mount("a", false).await;
         assert!(fs::read(node.path("a")).unwrap() == vec![0; SIZE as usize]);
-        node.cluster.change(|volume| volume.spec.size_bytes = 2 * SIZE);
-        let request = NodeExpandVolumeRequest {
-            volume_id: VOLUME.into(),
-            staging_target_path: node.path("staged"),
-            volume_capability: node.capability.clone(),
-            capacity_range: Some(CapacityRange {
-                required_bytes: 2 * SIZE as i64,
-                limit_bytes: 0,
-            }),
-            ..Default::default()
-        };
-        node.csi.node_expand_volume(request).await.unwrap();
+        node.expand(2 * SIZE).await;
         assert_eq!(
             fs::File::open(node.path("a")).unwrap().seek(SeekFrom::End(0)).unwrap(),
             2 * SIZE
@@ -269,6 +278,30 @@ async fn block_volume_is_not_formatted_and_grows_online() {
         assert_eq!(node.capacity("a").await, 2 * SIZE);
         node.unpublish("a").await;
         node.unstage().await;
+    })
+    .await;
+}
+
+#[tokio::test]
+#[ignore = "needs CAP_SYS_RESOURCE; `.ci/extended vm` runs it"]
+async fn ext4_grows_online() {
+    with_volume(AccessType::Mount(MountVolume::default()), async |node| {
+        node.mount("a", false).await;
+        let (mut file, content) = (fs::File::create(node.path("a/file")).unwrap(), vec![7; SIZE as usize]);
+        assert_eq!(file.write_all(&content).unwrap_err().kind(), ErrorKind::StorageFull);
+        // The first step extends the only block group, and the second adds more.
+        for size_bytes in [2 * SIZE, 32 * SIZE] {
+            node.expand(size_bytes).await;
+            assert!(node.capacity("a").await > size_bytes / 4 * 3);
+        }
+        let written = file.stream_position().unwrap();
+        file.write_all(&content[written as usize..]).unwrap();
+        drop(file);
+        node.unpublish("a").await;
+        node.unstage().await;
+        node.assert_image_is_clean();
+        node.mount("a", false).await;
+        assert!(fs::read(node.path("a/file")).unwrap() == content);
     })
     .await;
 }
