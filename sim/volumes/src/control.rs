@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use engenho_replication::{
-    Cluster, NodeFacts, Obstacle, Peer, Phase, Record, ReplicaState, Report, SnapshotState, Wish, describe, plan,
+    Cluster, Fault, NodeFacts, Obstacle, Peer, Phase, Record, ReplicaState, Report, SnapshotState, Wish, describe, plan,
 };
 
 use crate::Checked;
@@ -25,11 +25,15 @@ pub struct Control {
     pub previous: Record,
     pub backups: Vec<Object>,
     pub cluster: Cluster,
+    /// The members that have not joined the restored cluster yet.
+    pub absent: BTreeMap<String, NodeFacts>,
     pub obstacle: Option<Obstacle>,
     pub no_quorum_until_ms: u64,
     pub clock_skew_ms: u64,
     /// The moment at which each snapshot was requested.
     pub requested: BTreeMap<String, u32>,
+    /// The highest epoch that took the volume from its primary.
+    pub fenced_below: u64,
     pub writes: u64,
     /// Whether a fault has destroyed data, or evidence of which copy is the newest.
     pub needs_operator: bool,
@@ -66,6 +70,11 @@ impl Control {
         &mut self.object
     }
 
+    /// Forgets the backups from before the volume's creation. With its disks out of sight, they cannot know of any data.
+    pub fn forget_early_backups(&mut self) {
+        self.backups.retain(|backup| backup.record.in_sync().count() > 0);
+    }
+
     /// Returns true if the record is in use, and not rewound.
     pub fn is_active(&self) -> bool {
         self.object.record.phase == Phase::Active && self.object.record.incarnation == self.cluster.incarnation
@@ -87,6 +96,13 @@ impl World {
         }
         control.cluster.now_ms = self.now_ms + control.clock_skew_ms;
         let Object { wish, record, reports } = &control.object;
+        let mut faults = reports
+            .values()
+            .flat_map(|report| &report.primary)
+            .flat_map(|primary| primary.faults.values());
+        let unfounded = faults.any(|fault| *fault == Fault::RolledBack)
+            && !self.counts.keys().any(|name| name.starts_with("rollbacks"));
+        ensure!(!unfounded, Liveness, "a current replica is taken for a rolled-back one");
         let plan = plan(record, reports, wish, &control.cluster);
         control.plan_at_ms = plan
             .requeue_after_ms
@@ -108,6 +124,12 @@ impl World {
         if self.stormy && self.rng.u8(0..4) == 0 && plan.record.floor == record.floor && record.revision > 0 {
             control.backups.push(control.object.clone());
         }
+        if plan.record.primary != record.primary
+            || plan.record.floor != record.floor
+            || plan.record.phase != Phase::Active
+        {
+            control.fenced_below = control.fenced_below.max(plan.record.epoch);
+        }
         control.previous = std::mem::replace(&mut control.edit().record, plan.record);
         self.check_transition()?;
         self.check_durability()?;
@@ -115,12 +137,16 @@ impl World {
     }
 
     fn check_transition(&mut self) -> Checked {
-        let (old, Object { record, wish, .. }) = (&self.control.previous, &self.control.object);
+        let (old, Object { record, wish, reports }) = (&self.control.previous, &self.control.object);
         if record.phase != Phase::Active {
             return Ok(());
         }
         let entered = |state| record.nodes_in(state).any(|node| old.state_of(node) != Some(state));
-        let needed = if entered(ReplicaState::Removing) {
+        let was_usable = |node: &str| {
+            old.state_of(node) != Some(ReplicaState::Removing)
+                && !reports.get(node).is_some_and(|report| report.damaged)
+        };
+        let needed = if record.nodes_in(ReplicaState::Removing).any(was_usable) {
             wish.replicas
         } else {
             1
@@ -155,9 +181,10 @@ impl World {
 
     pub fn check_durability(&self) -> Checked {
         for node in self.good_copies().into_iter().filter(|_| self.control.is_active()) {
-            let stale = self.history.stale_block(&self.nodes[node].disk.image().durable, NEVER);
+            let image = self.nodes[node].disk.image();
+            let stale = self.history.stale_block(&image.durable, NEVER);
             ensure!(
-                stale.is_none(),
+                stale.is_none() || image.rolled_back,
                 Durability,
                 "{} is in sync, but block {stale:?} is stale",
                 NAMES[node]

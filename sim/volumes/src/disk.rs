@@ -25,8 +25,11 @@ pub fn to_values(bytes: &[u8]) -> impl Iterator<Item = u32> {
     bytes.as_chunks().0.iter().map(|chunk| u32::from_le_bytes(*chunk))
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Image {
+    /// Whether a drill has put back this older state, and the protocol may not have noticed yet.
+    pub rolled_back: bool,
+    /// Empty if it is damaged.
     pub metadata: Vec<u8>,
     pub cached: Vec<u32>,
     pub durable: Vec<u32>,
@@ -37,7 +40,7 @@ pub struct Image {
     unsynced: Vec<(usize, u32)>,
     pub marked: Regions,
     /// The last regions to be unmarked, which a power cut may mark again.
-    unmarked: Regions,
+    pub unmarked: Regions,
 }
 
 impl Image {
@@ -62,6 +65,15 @@ pub struct Medium {
     pub full: bool,
     /// Makes the next flush fail and lose writes.
     pub failing_flush: Option<Rng>,
+    /// Whether a failed flush disables the image until the next boot, as in the real store.
+    pub strict: bool,
+    pub disabled: bool,
+    /// The image on a disk that is not mounted.
+    pub unmounted: Option<Image>,
+    /// Whether a change was refused for lack of space since the volume was last healthy.
+    pub was_full: bool,
+    /// The number of events that may have lost or hidden unflushed writes.
+    pub losses: u64,
     /// The number of changes until the machine stops. At zero, nothing reaches the disk any more.
     pub changes_left: Option<u32>,
     pub changes: u64,
@@ -70,6 +82,8 @@ pub struct Medium {
 
 impl Medium {
     pub fn cut_power(&mut self, rng: &mut Rng) {
+        self.disabled = false;
+        self.losses += 1;
         self.snapshots.retain(|_, (snapshot, _)| snapshot.finished);
         if let Some(image) = &mut self.image {
             image.lose_cache(rng);
@@ -91,7 +105,17 @@ impl SimDisk {
         RefMut::map(self.medium(), |medium| medium.image.as_mut().expect("the image exists"))
     }
 
+    fn check_enabled(&self) -> Result<(), DiskError> {
+        let mut medium = self.medium();
+        if medium.disabled {
+            medium.losses += 1;
+            return Err(DiskError::Io("an fsync failed".to_owned()));
+        }
+        Ok(())
+    }
+
     fn begin_change(&self, needs_space: bool) -> Result<(), DiskError> {
+        self.check_enabled()?;
         let mut medium = self.medium();
         medium.changes += 1;
         match &mut medium.changes_left {
@@ -100,6 +124,7 @@ impl SimDisk {
             None => {}
         }
         if needs_space && medium.full {
+            medium.was_full = true;
             Err(DiskError::Full)
         } else {
             Ok(())
@@ -109,7 +134,11 @@ impl SimDisk {
 
 impl Disk for SimDisk {
     fn load(&mut self) -> Result<Option<Vec<u8>>, DiskError> {
-        Ok(self.medium().image.as_ref().map(|image| image.metadata.clone()))
+        self.check_enabled()?;
+        match self.medium().image.as_ref().map(|image| image.metadata.clone()) {
+            Some(metadata) if metadata.is_empty() => Err(DiskError::Damaged("the image is damaged".to_owned())),
+            metadata => Ok(metadata),
+        }
     }
 
     fn save(&mut self, metadata: &[u8]) -> Result<(), DiskError> {
@@ -157,6 +186,7 @@ impl Disk for SimDisk {
     }
 
     fn read(&mut self, offset: u64, length: u64) -> Result<Bytes, DiskError> {
+        self.check_enabled()?;
         let image = self.image();
         match image.corrupt.range(blocks(offset, length)).next() {
             Some(_) => Err(DiskError::Corrupt),
@@ -203,11 +233,14 @@ impl Disk for SimDisk {
         let failing = Some(self.medium())
             .filter(|medium| medium.changes_left.is_none())
             .and_then(|mut medium| medium.failing_flush.take());
-        let mut image = self.image();
         if let Some(mut rng) = failing {
-            image.lose_cache(&mut rng);
+            self.image().lose_cache(&mut rng);
+            let mut medium = self.medium();
+            medium.disabled = medium.strict;
+            medium.losses += 1;
             return Err(DiskError::Io("the flush failed".to_owned()));
         }
+        let mut image = self.image();
         image.unsynced.clear();
         image.durable = image.cached.clone();
         Ok(())

@@ -1,6 +1,6 @@
 //! Random faults, and random requests of users and operators.
 
-use engenho_replication::Record;
+use engenho_replication::{Record, ReplicaState};
 
 use crate::disk::BLOCK_BYTES;
 use crate::history::BLOCKS_MAX;
@@ -47,10 +47,26 @@ pub const FAULTS: &[Fault] = &[
     }),
     ("full disks", |world, node| world.nodes[node].disk.medium().full ^= true),
     ("failed flushes", |world, node| {
+        world.nodes[node].disk.medium().strict = world.rng.bool();
         world.nodes[node].disk.medium().failing_flush = Some(world.rng.fork())
     }),
     ("attempts to wipe a disk", World::wipe),
+    ("attempts to damage an image", World::damage),
+    ("attempts to roll back a dropped replica", World::roll_back_dropped),
     ("attempts to restore the cluster", World::restore),
+    ("attempts to restore without a member", |world, node| {
+        world.control.forget_early_backups();
+        if !world.control.backups.is_empty() {
+            world.restore(node);
+            world.nodes[node].offline_until_ms = u64::MAX;
+            world
+                .control
+                .absent
+                .extend(world.control.cluster.nodes.remove_entry(NAMES[node]));
+        }
+    }),
+    ("attempts to unmount or mount a disk", World::toggle_mount),
+    ("attempts to corrupt a block", World::corrupt),
     ("pod moves", |world, node| {
         world.control.edit().wish.attached = (world.rng.u8(0..5) > 0).then(|| NAMES[node].to_owned())
     }),
@@ -91,18 +107,79 @@ impl World {
         self.cut_power(node, down_ms);
     }
 
-    /// Replaces a node's disk. It is rarely the last good one, because that usually ends the run.
-    fn wipe(&mut self, node: usize) {
+    /// Reboots a node that is to lose its image, or returns false. It is rarely the last good one, which ends the run.
+    fn begin_loss(&mut self, node: usize) -> bool {
         let spare = self.good_copies().iter().any(|other| *other != node);
         if !self.control.is_active() || (!spare && self.rng.u8(0..40) > 0) {
-            return;
+            return false;
         }
         self.reboot(node);
         self.control.needs_operator = true;
-        // With the disks gone, a record from before the volume's creation could not know of any data.
-        self.control
-            .backups
-            .retain(|backup| backup.record.in_sync().count() > 0);
+        self.control.forget_early_backups();
+        true
+    }
+
+    /// Boots without the disk, or with it again. It then hides any replica that was built in its place.
+    fn toggle_mount(&mut self, node: usize) {
+        let disk = self.nodes[node].disk.clone();
+        let (present, unmounted) = {
+            let medium = disk.medium();
+            (medium.image.is_some(), medium.unmounted.is_some())
+        };
+        if unmounted {
+            self.reboot(node);
+            self.control.needs_operator |= present;
+            let mut medium = disk.medium();
+            medium.image = medium.unmounted.take();
+        } else if present && self.control.is_active() {
+            self.reboot(node);
+            self.control.forget_early_backups();
+            let mut medium = disk.medium();
+            medium.unmounted = medium.image.take();
+        }
+    }
+
+    /// Makes a block unreadable until it is overwritten or the storm ends.
+    fn corrupt(&mut self, node: usize) {
+        if let Some(image) = &mut self.nodes[node].disk.medium().image {
+            image.corrupt.insert(self.rng.usize(0..image.cached.len()));
+            self.corrupted = true;
+        }
+    }
+
+    fn damage(&mut self, node: usize) {
+        if self.nodes[node].disk.medium().image.is_some() && self.begin_loss(node) {
+            self.nodes[node].disk.image().metadata.clear();
+        }
+    }
+
+    /// Backs up each image in use, and puts back the backup of each dropped one.
+    fn roll_back_dropped(&mut self, _: usize) {
+        for (node, name) in NAMES.iter().enumerate().take(self.nodes.len()) {
+            let (machine, record) = (&mut self.nodes[node], &self.control.object.record);
+            if record.state_of(name) != Some(ReplicaState::Away) {
+                if self.rng.bool() {
+                    machine.backup = machine.disk.medium().image.clone();
+                }
+            } else if machine.record == *record
+                && self.control.is_active()
+                && let Some(image) = machine.backup.take()
+            {
+                machine.disk.medium().image = Some(image);
+                self.control.needs_operator = true;
+                self.reboot(node);
+                // A restore to before the drop would rely on the epochs that the replica has forgotten.
+                self.control.backups.clear();
+                self.count("rollbacks of a dropped replica");
+            }
+        }
+    }
+
+    /// Replaces a node's disk.
+    fn wipe(&mut self, node: usize) {
+        if !self.begin_loss(node) {
+            return;
+        }
         if self.rng.bool() {
             self.nodes[node].record = Record::default();
         }
@@ -143,6 +220,19 @@ impl World {
         self.cut_until_ms = Default::default();
         self.control.no_quorum_until_ms = 0;
         self.control.plan_at_ms = 0;
+        self.control
+            .absent
+            .values_mut()
+            .for_each(|facts| facts.evacuate = false);
+        self.control.cluster.nodes.append(&mut self.control.absent);
+        for node in 0..self.nodes.len() {
+            if self.nodes[node].disk.medium().unmounted.is_some() {
+                self.toggle_mount(node);
+            }
+            if self.nodes[node].disk.medium().disabled {
+                self.reboot(node);
+            }
+        }
         let spare = self.nodes.len() > self.control.object.wish.replicas;
         self.control
             .cluster
@@ -153,6 +243,11 @@ impl World {
             (node.down_until_ms, node.offline_until_ms) = (0, 0);
             let mut medium = node.disk.medium();
             (medium.full, medium.failing_flush, medium.changes_left) = (false, None, None);
+            medium
+                .image
+                .iter_mut()
+                .chain(&mut node.backup)
+                .for_each(|image| image.corrupt.clear());
         }
     }
 }

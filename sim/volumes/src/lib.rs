@@ -22,6 +22,7 @@ macro_rules! trace {
 }
 
 mod control;
+mod damage;
 mod disk;
 mod faults;
 mod history;

@@ -22,6 +22,10 @@ struct Arguments {
     #[cfg(feature = "mutations")]
     #[arg(long, conflicts_with = "seed")]
     mutations: bool,
+    /// Inject only this bug
+    #[cfg(feature = "mutations")]
+    #[arg(long, requires = "mutations", value_parser = clap::builder::PossibleValuesParser::new(sim_volumes::mutations::names()))]
+    only: Option<String>,
 }
 
 fn main() -> ExitCode {
@@ -32,7 +36,10 @@ fn main() -> ExitCode {
     let seeds = first..first.saturating_add(count);
     #[cfg(feature = "mutations")]
     if arguments.mutations {
-        return ExitCode::from(u8::from(!sim_volumes::mutations::catch_all(seeds)));
+        return ExitCode::from(u8::from(!sim_volumes::mutations::catch_all(
+            seeds,
+            arguments.only.as_deref(),
+        )));
     }
     run_all(seeds, arguments.seed.is_some())
 }

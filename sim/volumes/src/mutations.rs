@@ -9,6 +9,41 @@ use crate::Invariant::{self, *};
 /// The name of each bug, the invariant that it must violate, and what it does.
 const MUTATIONS: &[(&str, Invariant, &str)] = &[
     (
+        "never-confirm",
+        Convergence,
+        "replicas keep no evidence of each other's progress",
+    ),
+    (
+        "trust-answers",
+        Convergence,
+        "a replica is believed to have all that it once answered",
+    ),
+    (
+        "oldest-source",
+        Reads,
+        "a copy that was rolled back slightly overwrites a current one",
+    ),
+    (
+        "keep-rolled-back-device",
+        Reads,
+        "a device continues with the cache of an earlier time",
+    ),
+    (
+        "forget-served",
+        Reads,
+        "the record accepts a copy from an earlier epoch",
+    ),
+    (
+        "ignore-fork",
+        Convergence,
+        "a resync trusts the bitmaps of a source that was rolled back",
+    ),
+    (
+        "keep-damaged",
+        Liveness,
+        "an image that cannot be opened is never replaced",
+    ),
+    (
         "ignore-doubt",
         Reads,
         "a copy that fails its checksums overwrites a good one",
@@ -110,10 +145,18 @@ const MUTATIONS: &[(&str, Invariant, &str)] = &[
     ),
 ];
 
+/// Returns the names of the bugs.
+pub fn names() -> impl Iterator<Item = &'static str> {
+    MUTATIONS.iter().map(|(name, ..)| *name)
+}
+
 /// Runs each bug until a seed violates its invariant. Returns false if one survives all seeds.
-pub fn catch_all(seeds: Range<u64>) -> bool {
+pub fn catch_all(seeds: Range<u64>, only: Option<&str>) -> bool {
     let mut all_caught = true;
-    for (name, invariant, description) in MUTATIONS {
+    for (name, invariant, description) in MUTATIONS
+        .iter()
+        .filter(|(name, ..)| only.is_none_or(|only| only == *name))
+    {
         mutation::set(Some(name));
         let violates = |seed: &u64| crate::run(*seed, false).is_err_and(|violation| violation.invariant == *invariant);
         let seed = seeds.clone().find(violates);

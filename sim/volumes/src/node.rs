@@ -3,7 +3,7 @@
 use engenho_replication::{Output, Primary, Record, Replica};
 
 use crate::Checked;
-use crate::disk::SimDisk;
+use crate::disk::{Image, SimDisk};
 use crate::workload::Device;
 use crate::world::{Event, NAMES, World, index_of};
 
@@ -23,6 +23,8 @@ pub struct Node {
     pub disk: SimDisk,
     /// The record on the node's disk.
     pub record: Record,
+    /// An earlier state of the image.
+    pub backup: Option<Image>,
     pub boots: u32,
     pub process: Option<Process>,
     /// The device, which outlives the process but not a power cut.
@@ -30,6 +32,8 @@ pub struct Node {
     pub down_until_ms: u64,
     /// The time until which the node cannot reach the API.
     pub offline_until_ms: u64,
+    /// [`World::losses`] before the latest device began to attach, or before its last acknowledged write.
+    pub losses_seen: u64,
     pub poll_at_ms: u64,
 }
 
@@ -189,7 +193,6 @@ impl World {
                 Output::Done { tag, result } => self.complete(node, tag as u32, result)?,
             }
         }
-        self.observe_device(node);
-        Ok(())
+        self.observe_device(node)
     }
 }

@@ -26,12 +26,16 @@ impl World {
             }
         }
         self.idle_drill()?;
-        match self.rng.u8(0..6) {
+        match self.rng.u8(0..12) {
             0 => self.crash_drill()?,
             1 => self.absence_drill()?,
             2 => self.rebuild_drill()?,
             3 => self.fencing_drill()?,
             4 => self.hidden_damage_drill()?,
+            5..8 => self.rollback_drill()?,
+            8 => self.memory_rollback_drill()?,
+            9 => self.lone_rollback_drill()?,
+            10 => self.unreadable_source_drill()?,
             // It may leave damage behind that cannot be repaired.
             _ => return self.scrub_drill(),
         }
@@ -58,7 +62,7 @@ impl World {
         Ok(())
     }
 
-    fn wait_for(&mut self, goal: &str, reached: impl Fn(&Self) -> bool) -> Checked {
+    pub fn wait_for(&mut self, goal: &str, reached: impl Fn(&Self) -> bool) -> Checked {
         let deadline_ms = self.now_ms + RECOVERY_MS;
         while !reached(self) {
             ensure!(
@@ -72,7 +76,7 @@ impl World {
         Ok(())
     }
 
-    fn pause(&mut self, duration_ms: u64) -> Checked {
+    pub fn pause(&mut self, duration_ms: u64) -> Checked {
         let until_ms = self.now_ms + duration_ms;
         self.wait_for("the clock", |world| world.now_ms >= until_ms)
     }
@@ -109,21 +113,24 @@ impl World {
             && self.good_copies().len() == wish.replicas
     }
 
-    fn settle(&mut self) -> Checked {
+    pub fn settle(&mut self) -> Checked {
         self.wait_for("the desired state", Self::is_settled)
     }
 
-    fn is_stuck(&self) -> bool {
+    pub fn is_stuck(&self) -> bool {
         matches!(
             self.control.obstacle,
-            Some(Obstacle::Unavailable(_) | Obstacle::Undecided(_))
+            Some(Obstacle::Unavailable(_) | Obstacle::Undecided(_) | Obstacle::RolledBack(_))
         )
     }
 
     /// Ends the faults and waits for the desired state. Returns false if wipes have left no complete copy.
-    fn recover(&mut self) -> Checked<bool> {
+    pub fn recover(&mut self) -> Checked<bool> {
         self.heal();
         self.load = 0;
+        if self.corrupted {
+            self.control.edit().wish.scrub = self.now_ms;
+        }
         // Every broken connection is noticed within this time.
         self.pause(self.tuning.silent_ms * 6)?;
         self.wait_for("the desired state", |world| world.is_settled() || world.is_stuck())?;
@@ -148,6 +155,8 @@ impl World {
             });
         }
         self.settle()?;
+        self.corrupted = false;
+        self.nodes.iter().for_each(|node| node.disk.medium().was_full = false);
         self.control.needs_operator = false;
         self.control
             .edit()
@@ -166,7 +175,7 @@ impl World {
         copies.max().map(|(_, name)| name.clone())
     }
 
-    fn primary(&self) -> usize {
+    pub fn primary(&self) -> usize {
         index_of(
             self.control
                 .object
@@ -181,8 +190,13 @@ impl World {
         self.good_copies().into_iter().find(|node| *node != self.primary())
     }
 
+    pub fn redundant_copy(&mut self) -> Option<usize> {
+        let copies = self.good_copies();
+        self.rng.choice(&copies).copied().filter(|_| copies.len() > 1)
+    }
+
     /// Compares the replicas, and reads and flushes the whole device.
-    fn verify(&mut self) -> Checked {
+    pub fn verify(&mut self) -> Checked {
         self.settle()?;
         let all = blocks(0, self.control.object.record.size_bytes);
         let copies: Vec<_> = self
@@ -315,8 +329,7 @@ impl World {
 
     /// Corruption in a marked region looks like a torn write after a crash. It must not spread to the other copies.
     fn hidden_damage_drill(&mut self) -> Checked {
-        let copies = self.good_copies();
-        let Some(&node) = self.rng.choice(&copies).filter(|_| copies.len() > 1) else {
+        let Some(node) = self.redundant_copy() else {
             return Ok(());
         };
         (0..self.nodes.len()).for_each(|node| self.kill(node, 100));

@@ -26,6 +26,7 @@ pub struct Operation {
     blocks: Range<usize>,
     /// Whether a later device was ready when this was submitted.
     fenced: bool,
+    losses_before: u64,
 }
 
 pub struct Device {
@@ -37,8 +38,14 @@ pub struct Device {
 }
 
 impl World {
+    /// Counts the events on all disks that can justify the failure of a device.
+    pub fn losses(&self) -> u64 {
+        self.nodes.iter().map(|node| node.disk.medium().losses).sum()
+    }
+
     /// Attaches or detaches as the node's record says. Returns true if it did either.
     pub fn manage_device(&mut self, node: usize) -> bool {
+        let losses = self.losses();
         let machine = &mut self.nodes[node];
         let Some(process) = &mut machine.process else {
             return false;
@@ -46,6 +53,7 @@ impl World {
         let wanted = machine.record.attached && machine.record.is_primary(NAMES[node]);
         match process.primary.device() {
             DeviceState::None | DeviceState::Failed(_) if wanted && machine.device.is_none() => {
+                machine.losses_seen = losses;
                 process.token = self.rng.u64(..);
                 process.primary.attach(process.token);
             }
@@ -58,9 +66,10 @@ impl World {
         true
     }
 
-    pub fn observe_device(&mut self, node: usize) {
+    pub fn observe_device(&mut self, node: usize) -> Checked {
+        let disturbed = self.corrupted || self.losses() > self.nodes[node].losses_seen;
         let machine = &mut self.nodes[node];
-        let Some(process) = &machine.process else { return };
+        let Some(process) = &machine.process else { return Ok(()) };
         match (process.primary.device(), &mut machine.device) {
             (DeviceState::Ready { size_bytes }, Some(device)) => device.blocks = blocks(0, size_bytes).end,
             (DeviceState::Ready { size_bytes }, None) => {
@@ -75,13 +84,19 @@ impl World {
                 self.newest_writer = self.newest_writer.max(writer);
                 self.count("devices attached");
             }
-            (DeviceState::Failed(failure), Some(_)) => {
+            (DeviceState::Failed(failure), Some(device)) => {
+                ensure!(
+                    disturbed || device.writer.0 < self.control.fenced_below,
+                    Liveness,
+                    "a device failed without a cause: {failure}"
+                );
                 trace!(self, "{} loses its device: {failure}", NAMES[node]);
                 machine.device = None;
                 self.count("devices failed");
             }
             _ => {}
         }
+        Ok(())
     }
 
     pub fn submit_random(&mut self, node: usize) -> Checked {
@@ -106,6 +121,7 @@ impl World {
 
     /// Submits an operation, unless it overlaps one in flight: a block device promises no order for those.
     pub fn submit(&mut self, node: usize, kind: Kind, blocks: Range<usize>) {
+        let losses_before = self.losses();
         let machine = &mut self.nodes[node];
         let Some(device) = &mut machine.device else { return };
         let overlaps = |other: &Operation| other.blocks.start < blocks.end && blocks.start < other.blocks.end;
@@ -140,6 +156,7 @@ impl World {
             Operation {
                 io,
                 blocks,
+                losses_before,
                 fenced: device.writer < self.newest_writer,
             },
         );
@@ -154,11 +171,12 @@ impl World {
         let operation = device.unanswered.remove(&moment).expect("an operation completes once");
         let writer = device.writer;
         let Ok(data) = result else {
-            ensure!(
-                matches!(result, Err(IoError::NoSpace | IoError::DeviceFailed)),
-                Liveness,
-                "operation {moment} ended with {result:?}"
-            );
+            let justified = match result {
+                Err(IoError::NoSpace) => self.nodes.iter().any(|node| node.disk.medium().was_full),
+                Err(IoError::Io) => self.corrupted,
+                _ => result == Err(IoError::DeviceFailed),
+            };
+            ensure!(justified, Liveness, "operation {moment} ended with {result:?}");
             self.count("operations failed");
             return Ok(());
         };
@@ -174,6 +192,7 @@ impl World {
                 self.history.submit(writer, block, value, moment);
             }
         } else {
+            self.nodes[node].losses_seen = operation.losses_before;
             ensure!(
                 !operation.fenced,
                 SingleWriter,

@@ -45,6 +45,8 @@ pub struct World {
     pub newest_writer: Writer,
     /// Whether faults are being injected.
     pub stormy: bool,
+    /// Whether a storm has corrupted a block since the volume was last healthy.
+    pub corrupted: bool,
     /// The chance in percent that a device submits I/O in a tick.
     pub load: u8,
     pub counts: Counts,
@@ -95,6 +97,7 @@ impl World {
             history: History::new(&content),
             newest_writer: (0, 0),
             stormy: false,
+            corrupted: false,
             load: 0,
             counts: Counts::new(),
             events: BTreeMap::new(),

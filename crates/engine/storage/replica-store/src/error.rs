@@ -56,6 +56,7 @@ impl From<Error> for DiskError {
         match error {
             Error::Full => Self::Full,
             Error::Corrupt { .. } => Self::Corrupt,
+            Error::Damaged { .. } => Self::Damaged(error.to_string()),
             other => Self::Io(other.to_string()),
         }
     }

@@ -157,7 +157,14 @@ impl VolumeDisk {
             None if self.has_replica()? => self
                 .failure
                 .check()
-                .and_then(|()| Replica::open(self.directory.join(REPLICA)))?,
+                .and_then(|()| Replica::open(self.directory.join(REPLICA)))
+                .map_err(|error| match error {
+                    Error::NotFound(path) => Error::Damaged {
+                        path,
+                        reason: "it does not exist",
+                    },
+                    other => other,
+                })?,
             None => return Err(Error::NotFound(self.directory.join(REPLICA))),
         };
         Ok(self.replica.insert(replica))

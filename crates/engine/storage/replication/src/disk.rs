@@ -14,6 +14,9 @@ pub enum DiskError {
     Corrupt,
     #[error("{0}")]
     Io(String),
+    /// The image can never be opened again.
+    #[error("{0}")]
+    Damaged(String),
 }
 
 /// One volume's storage on one node: at most one image, and any number of snapshots. Calls may block.

@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Regions, ReplicaReport, WireError, wire};
 
+/// A point in a volume's history: an epoch, and a round that rises with sessions and checkpoints.
+pub(crate) type Stamp = (u64, u64);
+
 /// See [`ReplicaReport`] for the fields that it shares.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Metadata {
@@ -23,11 +26,18 @@ pub(crate) struct Metadata {
     pub holds: Option<u64>,
     /// The regions that left the bitmap while another replica lacked them.
     pub missed: Regions,
-    /// `missed` and the bitmap cover every change that is unknown to a replica last active in this epoch or later.
-    pub missed_since: u64,
+    /// `missed` and the bitmap cover every change that is unknown to a replica with this stamp or a later one.
+    pub missed_since: Stamp,
+    pub round: u64,
+    /// A stamp that every complete replica has stored. One with an earlier stamp was rolled back.
+    pub confirmed: Stamp,
 }
 
 impl Metadata {
+    pub fn stamp(&self) -> Stamp {
+        (self.active, self.round)
+    }
+
     pub fn report(&self) -> ReplicaReport {
         ReplicaReport {
             instance: self.instance,
@@ -37,6 +47,7 @@ impl Metadata {
             active: self.active,
             write_set: self.write_set.clone(),
             joined: self.joined,
+            progress: None,
         }
     }
 }
@@ -52,7 +63,8 @@ mod tests {
 
     #[test]
     fn stored_format_1_is_unchanged() {
-        let stored = b"\x01\x02\x03\x80\x20\x01\x05\x04\x01\x01a\x03\x06\x04boot\x01\x07\x01\x01\x02\x08";
+        let stored =
+            b"\x01\x02\x03\x80\x20\x01\x05\x04\x01\x01a\x03\x06\x04boot\x01\x07\x01\x01\x02\x04\x08\x0a\x04\x09";
         let metadata = Metadata {
             origin: 2,
             instance: 3,
@@ -65,7 +77,9 @@ mod tests {
             boot_id: "boot".to_owned(),
             holds: Some(7),
             missed: [65].into_iter().collect(),
-            missed_since: 8,
+            missed_since: (4, 8),
+            round: 10,
+            confirmed: (4, 9),
         };
         assert_eq!(wire::encode(&metadata), stored);
         assert_eq!(wire::decode(stored), Ok(metadata));

@@ -18,6 +18,8 @@ pub struct Record {
     pub incarnation: String,
     /// The epoch of the last recovery or decision. Older bitmaps and devices are void.
     pub floor: u64,
+    /// An epoch in which every in-sync replica was active. One that knows only earlier epochs was rolled back.
+    pub served: u64,
     pub phase: Phase,
     pub size_bytes: u64,
     /// The size that the whole write set has reached. Zero until the volume is first usable.

@@ -20,6 +20,9 @@ pub struct Report {
     /// Why the node could not carry out the record. A missing replica or snapshot then proves nothing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
+    /// Whether the image exists but can never be opened.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub damaged: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub primary: Option<PrimaryReport>,
     /// Whether a request from the primary arrived recently. The driver sets it, and the planner does not use it.
@@ -42,6 +45,9 @@ pub struct ReplicaReport {
     pub write_set: BTreeMap<String, u64>,
     /// The [`since`](crate::Placement::since) of the last finished resync.
     pub joined: u64,
+    /// During a recovery, the last round and request. They order the copies of one epoch.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub progress: Option<(u64, u64)>,
 }
 
 /// A node's copy of a snapshot.
@@ -67,6 +73,9 @@ pub struct PrimaryReport {
     /// The replicas that the primary asks to drop.
     pub faults: BTreeMap<String, Fault>,
     pub verdict: Verdict,
+    /// The offset of the first region that a resync needs and no source can read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unreadable_at: Option<u64>,
 }
 
 /// The reason to drop a replica, from the mildest to the worst.
@@ -77,4 +86,6 @@ pub enum Fault {
     Unreachable,
     /// The node does not have the image that the record names.
     Missing,
+    /// The image is older than it once was, as after the restore of a disk.
+    RolledBack,
 }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::metadata::Stamp;
 use crate::{DiskError, IO_BYTES_MAX, MESSAGE_BYTES_MAX, Regions};
 
 const VERSION: u8 = 1;
@@ -67,6 +68,7 @@ pub(crate) enum Command {
     /// Flushes, and stores the replica's role. The target of a resync is not `complete`.
     Activate {
         complete: bool,
+        round: u64,
     },
     Io(Io),
     Ping,
@@ -91,12 +93,17 @@ pub(crate) enum Command {
     Join {
         since: u64,
         missed: Regions,
-        missed_since: u64,
+        missed_since: Stamp,
+        round: u64,
     },
     Snapshot {
         id: String,
         since: u64,
         cut: u64,
+    },
+    /// Flushes, and stores the round. The next checkpoint confirms it.
+    Stamp {
+        round: u64,
     },
 }
 
@@ -131,11 +138,14 @@ pub(crate) struct Opened {
     /// Whether the replica has every write that was acknowledged under the token.
     pub intact: bool,
     pub complete: bool,
-    pub active: u64,
+    pub stamp: Stamp,
+    pub confirmed: Stamp,
+    /// The ID of the last change that the replica's process has executed.
+    pub applied: u64,
     pub joined: u64,
     pub marked: Regions,
     pub missed: Regions,
-    pub missed_since: u64,
+    pub missed_since: Stamp,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

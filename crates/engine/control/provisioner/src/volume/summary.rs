@@ -14,6 +14,7 @@ pub(super) fn status(
     record: &Record,
     obstacle: Option<&Obstacle>,
     is_up: impl Fn(&str) -> bool,
+    is_full: impl Fn(&str) -> bool,
 ) -> VolumeStatus {
     let (good, desired) = (
         record.in_sync().filter(|node| is_up(node)).count(),
@@ -24,7 +25,9 @@ pub(super) fn status(
         Phase::Deleting if record.replicas.is_empty() && !volume.spec.snapshots.is_empty() => "SnapshotsOnly",
         Phase::Deleting => "Deleting",
         Phase::Recovering => "Unavailable",
-        Phase::Active if good == 0 || matches!(obstacle, Some(Obstacle::Unavailable(_))) => "Unavailable",
+        Phase::Active if good == 0 || matches!(obstacle, Some(Obstacle::Unavailable(_) | Obstacle::RolledBack(_))) => {
+            "Unavailable"
+        }
         Phase::Active if good < desired => "Degraded",
         Phase::Active => "Healthy",
     };
@@ -39,6 +42,8 @@ pub(super) fn status(
             .and_then(|status| status.report.as_ref()?.problem.as_ref())
         {
             causes.push(format!("node {node}: {problem:.300}"));
+        } else if record.phase == Phase::Active && record.replicas.contains_key(node) && is_full(node) {
+            causes.push(format!("the disk of node {node} is full"));
         } else if state == "Degraded"
             && volume.replica_nodes().contains(&&**node)
             && !volume.in_sync_nodes().contains(&&**node)
@@ -108,4 +113,25 @@ pub(super) fn of_discarded_decision(node: &str) -> Notice {
          see `engenho volume status`"
     );
     (Warning, "VolumeRecoveryFailed", message)
+}
+
+#[cfg(test)]
+mod tests {
+    use engenho_replication::ReplicaState;
+
+    use super::*;
+
+    #[test]
+    fn message_names_a_full_disk() {
+        let mut record = Record {
+            phase: Phase::Active,
+            ..Record::default()
+        };
+        for (node, state) in [("a", ReplicaState::InSync), ("b", ReplicaState::Away)] {
+            record.nodes.entry(node.into()).or_default();
+            record.replicas.entry(node.into()).or_default().state = state;
+        }
+        let status = status(&Volume::default(), &record, None, |_| true, |node| node == "b");
+        assert_eq!(status.message, "the disk of node b is full");
+    }
 }

@@ -47,6 +47,7 @@ fn report(record: &Record, node: &str, hears_primary: bool) -> Report {
             active: record.epoch,
             write_set: record.write_set().map(|node| (node.to_owned(), 1)).collect(),
             joined: placed.since,
+            progress: None,
         }),
         snapshots: snapshots
             .map(|(id, _)| SnapshotReport {

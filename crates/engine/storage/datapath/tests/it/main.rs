@@ -4,6 +4,7 @@
 
 mod cluster;
 mod contents;
+mod damage;
 mod failures;
 mod full_host;
 mod lifecycle;

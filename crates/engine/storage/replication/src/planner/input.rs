@@ -85,4 +85,14 @@ pub enum Obstacle {
     Unavailable(Vec<String>),
     #[error("the cluster was restored, and the nodes {0:?} may have newer data; start them, or choose a copy")]
     Undecided(Vec<String>),
+    #[error(
+        "the copy on {0} was rolled back to an earlier state; bring back a current copy, or accept the loss of later \
+         writes with `engenho volume recover`"
+    )]
+    RolledBack(String),
+    #[error(
+        "a replica cannot be rebuilt, because no copy can read the MiB at byte {0}; overwrite the damaged file, or \
+         delete it and run fstrim, or restore a backup"
+    )]
+    Unreadable(u64),
 }

@@ -18,6 +18,9 @@ impl Planner<'_> {
             if primary.verdict.scrub > self.old.scrubbed.as_ref().map_or(0, |verdict| verdict.scrub) {
                 self.next.scrubbed = Some(primary.verdict.clone());
             }
+            if primary.serving && !mutated!("forget-served") {
+                self.next.served = self.old.epoch;
+            }
             self.drop_faulty(primary);
             if primary.serving && self.next.write_set().eq(self.old.write_set()) {
                 self.next.ready_bytes = self.old.size_bytes;
@@ -30,9 +33,17 @@ impl Planner<'_> {
             _ => !self.is_alive(node),
         };
         if self.next.in_sync().all(lost) {
-            self.obstacle = Some(Obstacle::Unavailable(self.next.in_sync().map(str::to_owned).collect()));
+            let rolled_back =
+                |node: &&str| primary.and_then(|primary| primary.faults.get(*node)) == Some(&Fault::RolledBack);
+            self.obstacle = Some(match self.next.in_sync().find(rolled_back) {
+                Some(node) => Obstacle::RolledBack(node.to_owned()),
+                None => Obstacle::Unavailable(self.next.in_sync().map(str::to_owned).collect()),
+            });
         } else {
             self.rebuild();
+            if let Some(offset) = primary.and_then(|primary| primary.unreadable_at) {
+                self.obstacle = Some(Obstacle::Unreadable(offset));
+            }
         }
     }
 
@@ -124,8 +135,16 @@ impl Planner<'_> {
 
     /// Removes surplus replicas in two steps, so that the others serve an epoch alone before any data is deleted.
     fn retire(&mut self, primary: &PrimaryReport) {
-        let sound = |node: &&str| self.is_alive(node) && !primary.faults.contains_key(*node) && !self.is_leaving(node);
         let damaged = primary.verdict.unrepaired > 0;
+        if !damaged
+            && self
+                .old
+                .in_sync()
+                .any(|node| self.is_alive(node) && !primary.faults.contains_key(node))
+        {
+            self.remove_unusable();
+        }
+        let sound = |node: &&str| self.is_alive(node) && !primary.faults.contains_key(*node) && !self.is_leaving(node);
         if (damaged || self.old.in_sync().filter(sound).count() < self.wanted()) && !mutated!("remove-early") {
             return;
         }
@@ -144,6 +163,17 @@ impl Planner<'_> {
         match surplus.filter(|_| self.old.in_sync().count() > self.wanted()) {
             Some(node) => self.set_state(node, Away),
             None => self.old.nodes_in(Away).for_each(|node| self.set_state(node, Removing)),
+        }
+    }
+
+    /// Removes the dropped images that cannot be opened, so that their nodes can take a new replica.
+    fn remove_unusable(&mut self) {
+        for node in self.old.nodes_in(Away) {
+            let since = self.old.replicas[node].since;
+            let report = self.reports.get(node).filter(|report| report.revision >= since);
+            if report.is_some_and(|report| report.damaged) && !mutated!("keep-damaged") {
+                self.set_state(node, Removing);
+            }
         }
     }
 

@@ -58,7 +58,7 @@ impl<'a> Planner<'a> {
     pub(super) fn recover(&mut self) {
         let newest = self
             .frozen_replicas()
-            .max_by_key(|(_, replica)| (replica.active, replica.complete));
+            .max_by_key(|(_, replica)| (replica.active, replica.complete, replica.progress));
         let used = newest.filter(|(_, replica)| replica.active > 0);
         let witnesses: Vec<(&str, u64)> = match used {
             Some((_, replica)) => replica
@@ -91,6 +91,9 @@ impl<'a> Planner<'a> {
             unknown.clear();
         }
         match newest {
+            Some((node, replica)) if unknown.is_empty() && replica.active < self.old.served => {
+                self.obstacle = Some(Obstacle::RolledBack(node.clone()));
+            }
             Some((node, replica)) if unknown.is_empty() && replica.complete => self.continue_from(node, replica),
             None if unknown.is_empty() => {
                 self.next.phase = Phase::Creating;
@@ -134,6 +137,7 @@ impl<'a> Planner<'a> {
         self.next.phase = Phase::Active;
         self.next.seed = None;
         self.next.epoch = self.next.revision;
+        self.next.served = replica.active;
         self.next.floor = self.next.revision;
     }
 }

@@ -3,8 +3,8 @@
 use std::ops::Range;
 
 use super::{Primary, Purpose};
+use crate::Regions;
 use crate::wire::Command;
-use crate::{Io, Regions};
 
 #[derive(Default)]
 pub(super) struct Checkpoints {
@@ -50,11 +50,13 @@ impl Primary {
         if crowded || self.is_due(at_ms) {
             let hot = std::mem::take(&mut self.checkpoints).hot;
             self.checkpoints.flushing = Some(if crowded { Regions::default() } else { hot });
-            self.call_all(Command::Io(Io::Flush), Purpose::CheckpointFlush);
+            let round = self.next_round();
+            self.call_all(Command::Stamp { round }, Purpose::CheckpointFlush);
         }
     }
 
     pub(super) fn finish_checkpoint(&mut self) {
+        self.history.confirm();
         let mut keep = self.checkpoints.flushing.take().unwrap_or_default();
         if !mutated!("unmark-unflushed") {
             keep.merge(&self.checkpoints.hot);

@@ -3,6 +3,7 @@
 //! Each job asks for a region's digests, fetches the right copy, and replaces the others. The digests have the same
 //! place among the writes on every connection. Writes to the region wait only while it is fetched.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -10,6 +11,7 @@ use bytes::Bytes;
 
 use super::device::DeviceFailure;
 use super::{Primary, Purpose, Stage};
+use crate::metadata::Stamp;
 use crate::wire::{Command, Reply};
 use crate::{Regions, Verdict};
 
@@ -61,6 +63,8 @@ struct Resync {
     left: Regions,
     /// Regions that no source could read. The target keeps its own content and cannot join.
     unreadable: Regions,
+    /// The same regions, also while they are tried again.
+    blocking: Regions,
     retry_at_ms: u64,
 }
 
@@ -71,8 +75,8 @@ pub(super) struct Copies {
     /// Regions to scrub.
     suspect: Regions,
     resyncs: BTreeMap<String, Resync>,
-    /// The source's changes at the start of the session, and the epoch that they reach back to.
-    missed: (Regions, u64),
+    /// The source's changes at the start of the session, and the stamp that they reach back to.
+    missed: (Regions, Stamp),
     jobs: usize,
     locked: Vec<u64>,
     surveying: bool,
@@ -91,6 +95,10 @@ impl Copies {
             repaired: self.repaired.clone(),
             unrepaired: self.unrepaired.len(),
         }
+    }
+
+    pub fn blocking_region(&self) -> Option<u64> {
+        self.resyncs.values().find_map(|resync| resync.blocking.iter().next())
     }
 
     pub fn locks(&self, regions: &Range<u64>) -> bool {
@@ -186,7 +194,7 @@ impl Primary {
                 .replicas
                 .get(&member.node)
                 .map_or(0, |placement| placement.since);
-            let valid = (self.equal && target.intact) || mutated!("keep-resync-progress");
+            let valid = (self.equal && self.history.is_kept_by(member)) || mutated!("keep-resync-progress");
             let resync = earlier
                 .remove(&member.node)
                 .filter(|resync| valid && resync.since == since)
@@ -196,8 +204,10 @@ impl Primary {
                         left.merge(&target.marked);
                         left.merge(&target.missed);
                     }
-                    let covered =
-                        target.active >= source.missed_since.max(self.record.floor).max(1) || mutated!("never-survey");
+                    // Either side may have been rolled back to before the other's bitmaps begin.
+                    let known = target.stamp >= source.missed_since.max((self.record.floor.max(1), 0));
+                    let forked = target.missed_since > source.missed_since && !mutated!("ignore-fork");
+                    let covered = (known && !forked) || mutated!("never-survey");
                     Resync {
                         since,
                         needs_survey: !covered || mutated!("always-survey"),
@@ -325,9 +335,19 @@ impl Primary {
         if sources.iter().any(|source| !source.doubtful) {
             sources.retain(|source| !source.doubtful);
         }
+        if reconciling && !mutated!("oldest-source") && !mutated!("any-source") {
+            // A copy that is slightly behind may have been rolled back.
+            sources.sort_by_key(|source| {
+                let opened = self.members[source.member].opened.as_ref();
+                Reverse(opened.map(|opened| (opened.stamp, opened.applied, opened.marked.contains(job.region))))
+            });
+        }
         let Some(first) = sources.first() else {
             return self.give_up(&job);
         };
+        self.copies
+            .resyncs_of(&job)
+            .for_each(|resync| resync.blocking.remove(job.region));
         let votes = |digest: &Digest| sources.iter().filter(|other| other.hash == digest.hash).count();
         let right = sources
             .iter()
@@ -362,6 +382,7 @@ impl Primary {
         self.copies.unrepaired.insert(job.region);
         for resync in self.copies.resyncs_of(job) {
             resync.unreadable.insert(job.region);
+            resync.blocking.insert(job.region);
             resync.retry_at_ms = self.now_ms + self.tuning.retry_ms;
         }
     }
@@ -409,6 +430,7 @@ impl Primary {
                 since: resync.since,
                 missed,
                 missed_since,
+                round: self.history.stamp.1,
             };
             self.members[target].joining = true;
             self.call(vec![target], command, Purpose::Join);

@@ -6,6 +6,7 @@
 mod checkpoint;
 mod copy;
 pub(crate) mod device;
+mod rollback;
 mod session;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -17,6 +18,7 @@ use crate::{DiskError, Fault, Io, PrimaryReport, Record, Request, Response, Tuni
 use checkpoint::Checkpoints;
 use copy::{Copies, Job};
 use device::{DeviceFailure, DeviceState, IoError};
+use rollback::History;
 
 /// An action for the driver. Carry them out in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -112,6 +114,7 @@ pub struct Primary {
     last_id: u64,
     copies: Copies,
     checkpoints: Checkpoints,
+    history: History,
     snapshot_at_ms: BTreeMap<String, u64>,
     inbox: Vec<(usize, Response)>,
     outputs: Vec<Output>,
@@ -143,6 +146,7 @@ impl Primary {
             last_id: 0,
             copies: Copies::default(),
             checkpoints: Checkpoints::default(),
+            history: History::default(),
             snapshot_at_ms: BTreeMap::new(),
             inbox: Vec::new(),
             outputs: Vec::new(),
@@ -163,6 +167,9 @@ impl Primary {
         }
         if record.epoch == previous.epoch && record.incarnation == previous.incarnation {
             return;
+        }
+        if record.floor != previous.floor {
+            self.history = History::default();
         }
         self.faults.clear();
         self.resume_at_ms = 0;
@@ -206,6 +213,7 @@ impl Primary {
             self.dispatch(member, response);
         }
         if self.stage == Stage::Opening {
+            self.refuse_rolled_back();
             self.finish_opening();
         }
         if self.stage == Stage::Reconciling {
@@ -237,6 +245,10 @@ impl Primary {
             answering: answering.map(|member| member.node.clone()).collect(),
             faults: self.faults.clone(),
             verdict: self.copies.verdict(),
+            unreadable_at: self
+                .copies
+                .blocking_region()
+                .map(|region| region * self.tuning.region_bytes),
         })
     }
 
@@ -269,6 +281,12 @@ impl Primary {
 
     fn call(&mut self, waiting: Vec<usize>, command: Command, purpose: Purpose) {
         self.last_id += 1;
+        if matches!(
+            purpose,
+            Purpose::Activate | Purpose::Device { .. } | Purpose::Replace(_)
+        ) {
+            self.history.written = self.last_id;
+        }
         for index in &waiting {
             let member = &mut self.members[*index];
             if member.unanswered == 0 {
@@ -303,6 +321,10 @@ impl Primary {
         self.heard_from(member);
         match (result, &call.purpose) {
             (result, Purpose::Open) => return self.opened(member, result),
+            (Ok(Reply::Done), Purpose::Replace(_)) if self.members[member].complete => {}
+            (Ok(Reply::Done), Purpose::Activate | Purpose::Device { .. } | Purpose::Replace(_)) => {
+                self.history.note_answer(&self.members[member].node, id)
+            }
             (Ok(Reply::Done), _) => {}
             (Ok(reply), _) => call.replies.push((member, reply)),
             // These change nothing, and their handlers notice the missing reply.

@@ -168,7 +168,7 @@ impl Primary {
         if self.has_live_device() && !complete().any(Member::is_intact) && !mutated!("revive-device") {
             return self.fail_device(DeviceFailure::WritesLost);
         }
-        self.equal &= complete().all(Member::is_intact);
+        self.equal &= complete().all(|member| self.history.is_kept_by(member));
         let mut marked = Regions::default();
         complete()
             .filter_map(|member| member.opened.as_ref())
@@ -180,9 +180,10 @@ impl Primary {
 
     pub(super) fn activate(&mut self) {
         self.stage = Stage::Activating;
+        let round = self.next_round();
         for index in 0..self.members.len() {
             let complete = self.members[index].complete;
-            self.call(vec![index], Command::Activate { complete }, Purpose::Activate);
+            self.call(vec![index], Command::Activate { complete, round }, Purpose::Activate);
         }
     }
 
@@ -196,6 +197,7 @@ impl Primary {
         }
         self.stage = Stage::Serving;
         self.equal = true;
+        self.history.confirm();
         if matches!(self.device, DeviceState::Attaching | DeviceState::Ready { .. }) {
             self.device = DeviceState::Ready {
                 size_bytes: self.record.size_bytes,

@@ -6,6 +6,8 @@ use crate::{Disk, DiskError, Regions, wire};
 pub(super) struct Image {
     pub metadata: Metadata,
     pub marked: Regions,
+    /// See [`wire::Opened::applied`].
+    pub applied: u64,
     /// Whether the disk may hold other metadata, because a save failed.
     unsaved: bool,
 }
@@ -24,6 +26,7 @@ impl Image {
         Ok(Some(Self {
             metadata,
             marked,
+            applied: 0,
             unsaved: rebooted,
         }))
     }
@@ -64,9 +67,12 @@ impl Image {
     pub fn checkpoint(&mut self, disk: &mut impl Disk, keep: &Regions, degraded: bool) -> Result<(), DiskError> {
         let clean = self.marked.without(keep);
         self.update(disk, |metadata| {
+            if metadata.complete && !mutated!("never-confirm") {
+                metadata.confirmed = metadata.stamp();
+            }
             if !degraded {
                 metadata.missed = Regions::default();
-                metadata.missed_since = metadata.fence;
+                metadata.missed_since = metadata.stamp();
             } else if !mutated!("forget-missed") {
                 metadata.missed.merge(&clean);
             }

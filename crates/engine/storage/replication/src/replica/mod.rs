@@ -4,7 +4,9 @@ mod image;
 mod session;
 
 use crate::metadata::Metadata;
-use crate::{Disk, DiskError, Phase, Record, ReplicaState, Report, SnapshotReport, SnapshotState, Tuning, wire};
+use crate::{
+    Disk, DiskError, Phase, Record, ReplicaReport, ReplicaState, Report, SnapshotReport, SnapshotState, Tuning, wire,
+};
 use image::Image;
 use session::Session;
 
@@ -22,6 +24,7 @@ pub struct Replica<D> {
     connection: u64,
     snapshots: Vec<SnapshotReport>,
     problem: Option<String>,
+    damaged: bool,
 }
 
 impl<D: Disk> Replica<D> {
@@ -39,6 +42,7 @@ impl<D: Disk> Replica<D> {
             connection: 0,
             snapshots: Vec::new(),
             problem: None,
+            damaged: false,
         }
     }
 
@@ -57,6 +61,7 @@ impl<D: Disk> Replica<D> {
             self.session = None;
         }
         let loaded = self.load();
+        self.damaged = matches!(loaded, Err(DiskError::Damaged(_)));
         let result = self.prune_snapshots().and_then(|()| self.place(loaded));
         self.problem = result.err().map(|error| error.to_string());
     }
@@ -66,7 +71,11 @@ impl<D: Disk> Replica<D> {
         Report {
             revision: self.record.revision,
             incarnation: self.record.incarnation.clone(),
-            replica: self.own_image().map(|image| image.metadata.report()),
+            replica: self.own_image().map(|image| ReplicaReport {
+                progress: (self.record.phase == Phase::Recovering).then_some((image.metadata.round, image.applied)),
+                ..image.metadata.report()
+            }),
+            damaged: self.damaged && self.problem.is_some(),
             snapshots: self.snapshots.clone(),
             problem: self.problem.clone(),
             ..Report::default()
@@ -82,7 +91,9 @@ impl<D: Disk> Replica<D> {
             .filter(|placement| placement.state == ReplicaState::InSync);
         self.record.phase == Phase::Active
             && placement.zip(self.own_image()).is_some_and(|(placement, image)| {
-                image.metadata.complete && image.metadata.instance == placement.instance
+                image.metadata.complete
+                    && image.metadata.instance == placement.instance
+                    && image.metadata.active >= self.record.served
             })
     }
 
@@ -138,6 +149,8 @@ impl<D: Disk> Replica<D> {
                 loaded?;
                 self.create(state == ReplicaState::Seeding)
             }
+            // A leftover must not hold up the snapshots on this node.
+            None if self.damaged && self.record.phase != Phase::Recovering => Ok(()),
             _ => loaded,
         }
     }

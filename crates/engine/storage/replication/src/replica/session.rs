@@ -13,7 +13,8 @@ pub(super) struct Session {
 }
 
 impl Session {
-    fn make_active(&self, metadata: &mut Metadata) {
+    fn make_active(&self, metadata: &mut Metadata, round: u64) {
+        metadata.round = round;
         metadata.complete = true;
         metadata.active = self.open.epoch;
         metadata.write_set = self.open.write_set.clone();
@@ -36,7 +37,7 @@ impl<D: Disk> Replica<D> {
                         | Command::Fetch { .. }
                         | Command::Snapshot { .. }
                 );
-                let result = self.execute(command);
+                let result = self.execute(request.id, command);
                 // The requests behind a failed change assume that it happened.
                 if result.is_err() && !harmless {
                     self.session = None;
@@ -119,7 +120,9 @@ impl<D: Disk> Replica<D> {
         Ok(Reply::Opened(Box::new(Opened {
             intact: image.metadata.holds.is_some(),
             complete: image.metadata.complete,
-            active: image.metadata.active,
+            stamp: image.metadata.stamp(),
+            confirmed: image.metadata.confirmed,
+            applied: image.applied,
             joined: image.metadata.joined,
             marked: image.marked.clone(),
             missed: image.metadata.missed.clone(),
@@ -127,7 +130,7 @@ impl<D: Disk> Replica<D> {
         })))
     }
 
-    fn execute(&mut self, command: Command) -> Result<Reply, Refusal> {
+    fn execute(&mut self, request: u64, command: Command) -> Result<Reply, Refusal> {
         let (Some(image), Some(session)) = (&mut self.image, &self.session) else {
             return Err(Refusal::Closed);
         };
@@ -148,19 +151,27 @@ impl<D: Disk> Replica<D> {
                     Io::Flush if mutated!("skip-flush") => {}
                     Io::Flush => image.flush(disk)?,
                 }
+                image.applied = request;
             }
             Command::Io(_) | Command::Open(_) => return Err(Refusal::Invalid),
             Command::Ping => {}
-            Command::Activate { complete } => {
+            Command::Activate { complete, round } => {
                 image.flush(disk)?;
                 image.update(disk, |metadata| {
                     metadata.holds = Some(session.open.token);
                     if complete {
-                        session.make_active(metadata);
+                        session.make_active(metadata, round);
                     } else {
                         metadata.complete = false;
                     }
                 })?;
+                image.applied = request;
+            }
+            Command::Stamp { round } => {
+                image.flush(disk)?;
+                if image.metadata.complete {
+                    image.update(disk, |metadata| metadata.round = round)?;
+                }
             }
             Command::Checkpoint { keep, degraded } => image.checkpoint(disk, &keep, degraded)?,
             Command::Survey => return Ok(Reply::Regions(disk.allocated()?)),
@@ -181,17 +192,22 @@ impl<D: Disk> Replica<D> {
                 }
                 image.mark(disk, [region].into_iter())?;
                 disk.replace(offset, &data)?;
+                // A copy that is partly reconciled must not look newer than its source.
+                if !image.metadata.complete {
+                    image.applied = request;
+                }
             }
             Command::Join {
                 since,
                 missed,
                 missed_since,
+                round,
             } => {
                 if !mutated!("join-unflushed") {
                     image.flush(disk)?;
                 }
                 image.update(disk, |metadata| {
-                    session.make_active(metadata);
+                    session.make_active(metadata, round);
                     metadata.joined = since;
                     metadata.missed.merge(&missed);
                     metadata.missed_since = missed_since;
