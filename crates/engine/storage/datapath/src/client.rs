@@ -131,6 +131,11 @@ impl Client {
         self.call(Request::OpenDevice { volume: volume.into() }).await
     }
 
+    /// Makes the volume's block device fail all I/O for good.
+    pub async fn fail_device(&self, volume: &str) -> Result<(), Error> {
+        self.call(Request::FailDevice { volume: volume.into() }).await
+    }
+
     /// Flushes and removes the volume's block device. Refused while it is mounted, unless it has failed.
     pub async fn close_device(&self, volume: &str) -> Result<(), Error> {
         self.call(Request::CloseDevice { volume: volume.into() }).await

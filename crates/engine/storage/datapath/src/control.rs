@@ -148,9 +148,16 @@ pub enum Refusal {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("failed to reach the volume data path: {0}")]
-    Io(#[from] io::Error),
+    Io(io::Error),
     #[error("{message}")]
     Refused { reason: Refusal, message: String },
+}
+
+// With `#[from]`, a chain of errors would repeat the cause.
+impl From<io::Error> for Error {
+    fn from(error: io::Error) -> Self {
+        Self::Io(error)
+    }
 }
 
 impl Error {
@@ -197,6 +204,9 @@ pub(crate) enum Request {
         volume: String,
     },
     OpenDevice {
+        volume: String,
+    },
+    FailDevice {
         volume: String,
     },
     CloseDevice {

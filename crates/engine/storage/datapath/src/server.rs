@@ -199,6 +199,9 @@ impl Server {
             Request::Assign { volume, record } => respond(stream, registry.assign(&volume, record)),
             Request::Forget { volume } => respond(stream, registry.forget(&volume)),
             Request::OpenDevice { volume } => respond(stream, registry.get(&volume)?.open_device()),
+            Request::FailDevice { volume } => {
+                respond(stream, registry.get(&volume).map(|volume| volume.cut_off_device()))
+            }
             Request::CloseDevice { volume } => {
                 respond(
                     stream,

@@ -5,6 +5,7 @@
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use engenho_replication::Regions;
@@ -18,6 +19,8 @@ use crate::metadata::Metadata;
 
 const FAILURE: &str = "failure";
 const FAILURE_BYTES: u64 = 64;
+/// The least time between two flushes that look for the image. A stat makes the next write update the inode.
+const PLACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 /// The record of a failed fsync.
@@ -72,6 +75,7 @@ pub(crate) struct Replica {
     /// Stale regions that lose their mark once their checksums are computed.
     to_refresh: Regions,
     refreshed: Regions,
+    next_place_check: Instant,
 }
 
 impl Replica {
@@ -104,6 +108,7 @@ impl Replica {
             unflushed,
             to_refresh,
             refreshed,
+            next_place_check: Instant::now(),
         })
     }
 
@@ -142,6 +147,7 @@ impl Replica {
     pub fn read_from_medium(&self, range: Range<u64>) -> Result<Bytes> {
         // Only whole folios are evicted, and one can be larger than a region.
         const FOLIO_BYTES_MAX: u64 = 2 << 20;
+        self.image.data.check_in_place()?;
         self.image
             .data
             .evict(range.start / FOLIO_BYTES_MAX * FOLIO_BYTES_MAX..range.end.next_multiple_of(FOLIO_BYTES_MAX));
@@ -182,6 +188,11 @@ impl Replica {
     }
 
     pub fn flush(&mut self) -> Result<()> {
+        // An fsync also succeeds on a deleted file.
+        if self.next_place_check <= Instant::now() {
+            self.image.data.check_in_place()?;
+            self.next_place_check = Instant::now() + PLACE_CHECK_INTERVAL;
+        }
         if !self.unflushed.is_empty() {
             self.image.data.sync()?;
             self.unflushed = Regions::default();

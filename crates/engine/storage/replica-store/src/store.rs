@@ -82,6 +82,11 @@ impl Store {
         VolumeDisk::open(&self.root, volume)
     }
 
+    /// Returns whether the image of a volume's replica exists.
+    pub fn has_image(&self, volume: &str) -> Result<bool> {
+        layout::exists(&layout::child(&self.root, volume)?.join(REPLICA).join(IMAGE))
+    }
+
     /// Returns the space of the file system that holds the store, or that will.
     pub fn space(&self) -> Result<Space> {
         let existing = self

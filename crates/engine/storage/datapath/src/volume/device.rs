@@ -97,6 +97,10 @@ impl Volume {
         Ok(())
     }
 
+    pub fn cut_off_device(&self) {
+        self.fail_device(&mut self.primary.lock());
+    }
+
     pub(super) fn fail_device(&self, driver: &mut Driver) {
         if let Some(device) = driver.device.as_mut().filter(|device| !device.failed) {
             self.host.frontend.fail(&self.name);

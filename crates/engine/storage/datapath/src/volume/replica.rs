@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use engenho_replica_store::VolumeDisk;
-use engenho_replication::{Disk as _, DiskError, Io, Replica, Report, Tuning};
+use engenho_replication::{Disk as _, DiskError, Io, Replica, ReplicaState, Report, Tuning};
 use parking_lot::MutexGuard;
 
 use super::Volume;
@@ -61,6 +61,9 @@ impl Volume {
             if self.is_retired() {
                 return;
             }
+            if replica.take_if(|machine| self.is_deleted(machine)).is_some() {
+                self.inbox.request_apply();
+            }
             let machine = match self.open_store(&mut replica) {
                 Ok(machine) => machine,
                 Err(error) => {
@@ -96,6 +99,13 @@ impl Volume {
         report.problem.is_some()
             || (report.replica.is_none() && record.state_of(&self.host.config.node).is_some())
             || record.has_lost_snapshot()
+    }
+
+    /// Returns whether the open image was deleted by hand, and the volume has gone on without it.
+    fn is_deleted(&self, machine: &Machine) -> bool {
+        self.record().state_of(&self.host.config.node) == Some(ReplicaState::Away)
+            && machine.report().replica.is_some()
+            && self.host.store.has_image(&self.name).is_ok_and(|exists| !exists)
     }
 
     fn open_store<'a>(&self, replica: &'a mut Option<Machine>) -> io::Result<&'a mut Machine> {

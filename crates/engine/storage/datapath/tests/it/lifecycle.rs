@@ -147,3 +147,20 @@ fn store_that_appears_late_is_found_without_a_new_record() {
     std::fs::rename(&unmounted, &store).unwrap();
     assert_holds(&cluster.attach("v", "a"), 0, 1);
 }
+
+#[test]
+fn replica_that_is_deleted_while_open_is_rebuilt() {
+    let Some(mut cluster) = Cluster::new(&["a", "b"]) else {
+        return;
+    };
+    let device = cluster.create("v", &["a", "b"]);
+    write(&device, 0, 1).unwrap();
+    for (scrub, node) in [(1, "b"), (2, "a")] {
+        std::fs::remove_dir_all(cluster.nodes[node].config.store.join("v")).unwrap();
+        cluster.wish("v").scrub = scrub;
+        cluster.until("a new image", |cluster| cluster.image("v", node).is_some());
+        cluster.until_in_sync("v", &["a", "b"]);
+        assert!(cluster.is_identical("v"));
+    }
+    assert_holds(&device, 0, 1);
+}
