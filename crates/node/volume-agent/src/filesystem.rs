@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail};
 use rustix::thread::{CapabilitySet, capabilities};
 
 use crate::program::{self, Program};
-use crate::superblock::{BLOCK_BYTES, Content, Kind};
+use crate::superblock::{BLOCK_BYTES, Content, Kind, needs_recovery};
 
 /// The lowest exit code with which e2fsck leaves a file system unrepaired or unchecked.
 const FSCK_UNCORRECTED: i32 = 4;
@@ -57,14 +57,14 @@ pub fn mkfs(fs_type: &str, path: &Path) -> Result<()> {
     Kind::parse(fs_type)?.mkfs(path)?.blocking_exit()?.output().map(drop)
 }
 
-async fn content(device: &Path) -> Result<Content> {
+async fn first_block(device: &Path) -> Result<[u8; BLOCK_BYTES]> {
     let read = Program::new("head", &["-c", &BLOCK_BYTES.to_string()])?.arg(device);
     let block = read.exit().await?.output()?;
-    Ok(Content::of(
-        block[..]
-            .try_into()
-            .context("failed to read the volume's first block")?,
-    ))
+    block[..].try_into().context("failed to read the volume's first block")
+}
+
+async fn content(device: &Path) -> Result<Content> {
+    Ok(Content::of(&first_block(device).await?))
 }
 
 /// Makes sure that the device has a durable file system of this kind. Only an empty device that `is_new` is formatted.
@@ -91,10 +91,20 @@ pub(crate) async fn ensure(device: &Path, kind: Kind, is_new: bool) -> Result<()
 
 /// Checks and mounts a file system, and grows it to `size_bytes`. A failure to grow leaves it usable.
 pub(crate) async fn mount(device: &Path, size_bytes: u64, kind: Kind, options: &[String], target: &Path) -> Result<()> {
-    let mut options: Vec<&str> = options.iter().flat_map(|options| options.split(',')).collect();
+    let options: Vec<&str> = options.iter().flat_map(|options| options.split(',')).collect();
     let is_writable = !options.contains(&"ro");
     let mut must_grow = is_writable && is_smaller(device, size_bytes).await?;
     if kind == Kind::Ext4 && is_writable {
+        // The kernel keeps a journal that it fails to replay. e2fsck discards it, which corrupts a volume on a full disk.
+        if needs_recovery(&first_block(device).await?) {
+            run_mount(device, kind, &options, target).await.with_context(|| {
+                format!(
+                    "failed to replay the journal; free space on the volume's nodes, and run `e2fsck {}` only if none is full",
+                    device.display()
+                )
+            })?;
+            crate::mount::remove(target).await?;
+        }
         check(device, "-p").await?;
         // Growing a mounted file system is preferred, because that is journaled.
         if must_grow && !can_grow_ext4_online() && program::find("resize2fs").is_some() {
@@ -103,22 +113,26 @@ pub(crate) async fn mount(device: &Path, size_bytes: u64, kind: Kind, options: &
             must_grow = false;
         }
     }
+    run_mount(device, kind, &options, target).await?;
+    if must_grow && let Err(error) = grow(device, size_bytes, kind, target).await {
+        tracing::warn!(device = %device.display(), %error, "failed to grow file system to the size of its volume");
+    }
+    Ok(())
+}
+
+async fn run_mount(device: &Path, kind: Kind, options: &[&str], target: &Path) -> Result<()> {
     let default = match kind {
         Kind::Ext4 => "errors=remount-ro",
         // A clone has the UUID of its source.
         Kind::Xfs => "nouuid",
     };
-    options.insert(0, default);
+    let options = [&[default], options].concat().join(",");
     std::fs::create_dir_all(target)?;
-    Program::new("mount", &["-t", kind.name(), "-o", &options.join(",")])?
+    Program::new("mount", &["-t", kind.name(), "-o", &options])?
         .arg(device)
         .arg(target)
         .run()
-        .await?;
-    if must_grow && let Err(error) = grow(device, size_bytes, kind, target).await {
-        tracing::warn!(device = %device.display(), %error, "failed to grow file system to the size of its volume");
-    }
-    Ok(())
+        .await
 }
 
 /// Grows a mounted file system to the size of its device.
@@ -145,7 +159,7 @@ fn can_grow_ext4_online() -> bool {
     capabilities(None).map_or(true, |sets| sets.effective.contains(CapabilitySet::SYS_RESOURCE))
 }
 
-/// Replays the journal, and makes the repairs that need no decision.
+/// Makes the repairs that need no decision.
 async fn check(device: &Path, flags: &str) -> Result<()> {
     let exit = Program::new("e2fsck", &[flags])?.arg(device).exit().await?;
     match (exit.status.code(), exit.output()) {

@@ -8,6 +8,7 @@
 //! | `port` | Chooses the replication port |
 //! | `worker` | Passes one volume's record to the data path, and its report back |
 //! | `csi`, `staging` | Mount volumes for the kubelet |
+//! | `revival` | Has a file system mounted again that stopped after I/O errors |
 //! | `release` | Unmounts everything for a shutdown or a reset |
 //!
 //! A stalled volume may need this member to make progress. Its I/O therefore runs in child processes (`program`), and
@@ -23,6 +24,7 @@ mod offer;
 mod port;
 mod program;
 mod release;
+mod revival;
 mod staging;
 mod superblock;
 mod supervisor;

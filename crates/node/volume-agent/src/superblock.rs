@@ -6,6 +6,8 @@ pub(crate) const BLOCK_BYTES: usize = 4096;
 const EXT4_BLOCKS_LOW: usize = 0x404;
 const EXT4_LOG_BLOCK_SIZE: usize = 0x418;
 const EXT4_MAGIC: usize = 0x438;
+const EXT4_INCOMPAT: usize = 0x460;
+const EXT4_INCOMPAT_RECOVER: u8 = 4;
 const EXT4_BLOCKS_HIGH: usize = 0x550;
 const XFS_BLOCK_SIZE: usize = 4;
 const XFS_BLOCKS: usize = 8;
@@ -54,6 +56,11 @@ impl Content {
             Self::Unknown
         }
     }
+}
+
+/// Returns whether the journal of an ext4 file system has to be replayed.
+pub(crate) fn needs_recovery(block: &[u8; BLOCK_BYTES]) -> bool {
+    block[EXT4_INCOMPAT] & EXT4_INCOMPAT_RECOVER != 0
 }
 
 #[cfg(test)]

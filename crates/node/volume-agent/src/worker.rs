@@ -16,7 +16,7 @@ use foundation::task;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::{Agent, mount, objects, staging};
+use crate::{Agent, mount, objects, revival, staging};
 
 /// Time for which a snapshot waits for the page cache to be written. It is crash consistent either way.
 const FLUSH_MAX: Duration = Duration::from_secs(10);
@@ -104,6 +104,7 @@ async fn work(agent: Arc<Agent>, name: String, mut views: watch::Receiver<View>)
     let devices = Box::pin(reconcile(name, views.clone(), |view| tend_device(agent, name, view)));
     let labels = Box::pin(reconcile(name, views.clone(), |view| label(agent, view)));
     tokio::select! {
+        () = Box::pin(revival::run(agent, name)) => {}
         () = labels => {}
         () = records => {}
         () = reports => {}
