@@ -42,6 +42,7 @@ impl NodeStorage {
     pub fn supersedes(&self, published: &Self) -> bool {
         let differs = |now: u64, before: u64| now.abs_diff(before) > (before / 10).max(64 << 20);
         differs(self.free_bytes, published.free_bytes)
+            || (self.free_bytes == 0) != (published.free_bytes == 0)
             || differs(self.capacity_bytes, published.capacity_bytes)
             || (&self.key, self.address, &self.problem) != (&published.key, published.address, &published.problem)
     }

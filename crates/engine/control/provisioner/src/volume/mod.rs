@@ -176,9 +176,14 @@ impl Volumes {
                 .for_each(|notice| self.notify(&next, notice));
             return Ok(Requeue::OnChange);
         }
-        next.status = summary::status(stored, &record, plan.obstacle.as_ref(), |node| {
-            cluster.liveness.of(node) == Presence::Up
-        });
+        let offers = cluster.storage_nodes("");
+        let is_up = |node: &str| cluster.liveness.of(node) == Presence::Up;
+        let is_full = |node: &str| {
+            offers
+                .get(node)
+                .is_some_and(|offer| offer.storage.capacity_bytes > 0 && offer.storage.free_bytes == 0)
+        };
+        next.status = summary::status(stored, &record, plan.obstacle.as_ref(), is_up, is_full);
         if next.status != stored.status {
             cluster.objects.set_status(&next).await?;
             if let Some(notice) = summary::of_status(&stored.status, &next.status) {
