@@ -1,15 +1,19 @@
 //! The controller that creates the default VolumeSnapshotClass and the aggregated ClusterRoles, once in each term.
+//!
+//! The class is deleted with a user's CRD of its kind, and is then created again.
 
 use std::time::Duration;
 
 use engenho_controller_runtime::{ControlError, Controller, ControllerContext, Requeue, TypedClient};
-use engenho_volume_api::{DRIVER, FORMAT_LEVEL};
-use engenho_volumes::storage::{annotate, name};
+use engenho_store::KeyRange;
+use engenho_volume_api::{DRIVER, FORMAT_LEVEL, is_ours};
+use engenho_volumes::storage::annotate;
 use serde_json::json;
 
-use crate::api::{BUILT_IN_CLASS, Class, GROUP, IS_DEFAULT, VOLUMES};
+use crate::api::{BUILT_IN_CLASS, Class, GROUP, IS_DEFAULT, VOLUMES, text};
 use crate::external;
 
+const CLASSES: &str = "volumesnapshotclasses";
 const RBAC: &str = "rbac.authorization.k8s.io";
 /// Interval of the check whether the objects are due. The format level cannot be watched.
 const POLL: Duration = Duration::from_secs(5);
@@ -17,23 +21,25 @@ const POLL: Duration = Duration::from_secs(5);
 pub struct Defaults {
     context: ControllerContext,
     client: TypedClient,
+    /// Whether the classes had a CRD at the last reconcile. `None` until the objects have been created.
+    had_crd: Option<bool>,
 }
 
 impl Defaults {
     pub fn new(context: &ControllerContext) -> Self {
-        context.cache.register::<Class>();
         Self {
             context: context.clone(),
             client: context.privileged_client(Self::NAME),
+            had_crd: None,
         }
     }
 
     async fn create_class(&self) -> Result<(), ControlError> {
-        self.context.cache.wait_for_sync().await?;
-        let classes = self.context.cache.all::<Class>();
+        // The cache may still have the classes of a deleted CRD.
+        let classes = self.client.client().stored(&format!("/registry/{GROUP}/{CLASSES}/"))?;
         if classes
             .iter()
-            .any(|class| class.is_ours() || name(&class.metadata) == BUILT_IN_CLASS)
+            .any(|class| is_ours(text(&class["driver"])) || class["metadata"]["name"] == BUILT_IN_CLASS)
         {
             return Ok(());
         }
@@ -72,8 +78,20 @@ impl Defaults {
 impl Controller for Defaults {
     const NAME: &'static str = "snapshot-defaults";
 
+    fn ranges(&self) -> Vec<KeyRange> {
+        vec![KeyRange::key(external::crd_key(CLASSES))]
+    }
+
     async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
         let client = self.client.client();
+        let has_crd = client.revision_of(&external::crd_key(CLASSES)).is_some();
+        if let Some(had_crd) = self.had_crd {
+            if had_crd && !has_crd {
+                self.create_class().await?;
+            }
+            self.had_crd = Some(has_crd);
+            return Ok(Requeue::OnChange);
+        }
         // A cluster with its own snapshot setup gets the class with its first Volume.
         if self.context.deps.members.format_level() < FORMAT_LEVEL
             || (external::has_crds(client) && client.stored(VOLUMES)?.is_empty())
@@ -86,12 +104,12 @@ impl Controller for Defaults {
             created => created?,
         }
         // The roles would also cover that setup's drivers, and any tenant can cause the first Volume.
-        if external::has_crds(client) {
-            return Ok(Requeue::Done);
+        if !external::has_crds(client) {
+            self.create_role("view", &["get", "list", "watch"]).await?;
+            self.create_role("edit", &["create", "delete", "deletecollection", "patch", "update"])
+                .await?;
         }
-        self.create_role("view", &["get", "list", "watch"]).await?;
-        self.create_role("edit", &["create", "delete", "deletecollection", "patch", "update"])
-            .await?;
-        Ok(Requeue::Done)
+        self.had_crd = Some(has_crd);
+        Ok(Requeue::OnChange)
     }
 }

@@ -25,9 +25,13 @@ pub fn register(on: &Watches) {
     on.reads::<Pod>().reads::<ClusterRole>().reads::<ClusterRoleBinding>();
 }
 
+/// Returns the storage key of the CRD of a snapshot resource.
+pub fn crd_key(plural: &str) -> String {
+    format!("/registry/apiextensions.k8s.io/customresourcedefinitions/{plural}.{GROUP}")
+}
+
 pub fn has_crds(client: &Client) -> bool {
-    let key = format!("/registry/apiextensions.k8s.io/customresourcedefinitions/volumesnapshots.{GROUP}");
-    client.revision_of(&key).is_some()
+    client.revision_of(&crd_key("volumesnapshots")).is_some()
 }
 
 pub fn has_controller(context: &ControllerContext, client: &Client) -> Result<bool, ControlError> {

@@ -412,3 +412,21 @@ async fn users_crd_replaces_the_bundled_kind_and_keeps_its_objects() {
         "engenho"
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn default_class_returns_after_the_users_crd_is_deleted() {
+    let cluster = Cluster::new().await;
+    let crds = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    let name = format!("volumesnapshotclasses.{GROUP}");
+    cluster
+        .create(crds, crd("VolumeSnapshotClass", "volumesnapshotclasses", "Cluster"))
+        .await;
+    cluster.delete(crds, &name).await;
+    // Act as the CRD's finalizer.
+    cluster.delete(CLASSES, "engenho").await;
+    assert_eq!(cluster.get(CLASSES, "engenho").await, Value::Null);
+    cluster
+        .edit(crds, &name, |crd| crd["metadata"]["finalizers"] = json!([]))
+        .await;
+    assert_eq!(cluster.get(CLASSES, "engenho").await["driver"], DRIVER);
+}
