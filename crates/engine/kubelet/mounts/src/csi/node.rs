@@ -38,11 +38,7 @@ impl CsiNodePublisher {
             let why = "error adding CSI driver node info: driverNodeID must not be empty";
             return Err(VolumeError::Driver(why.into()));
         }
-        let nodes: Api<Node> = Api::all(self.client.clone());
-        let node = with_timeout(nodes.get(&self.node_name)).await?;
-        if let Some(patch) = node_patch(&node, driver, Some(info))? {
-            with_timeout(nodes.patch(&self.node_name, &PatchParams::default(), &Patch::Merge(patch))).await?;
-        }
+        self.change_node(driver, Some(info)).await?;
         let entry = entry(driver, info);
         self.change(|drivers| {
             let is_same = drivers.contains(&entry);
@@ -73,12 +69,29 @@ impl CsiNodePublisher {
             drivers.len() != before
         })
         .await?;
-        let nodes: Api<Node> = Api::all(self.client.clone());
-        let node = with_timeout(nodes.get(&self.node_name)).await?;
-        if let Some(patch) = node_patch(&node, driver, None)? {
-            with_timeout(nodes.patch(&self.node_name, &PatchParams::default(), &Patch::Merge(patch))).await?;
+        self.change_node(driver, None).await
+    }
+
+    /// Applies [`node_patch`]. Conflicts are usual while the node starts.
+    async fn change_node(&self, driver: &str, info: Option<&NodeGetInfoResponse>) -> Result<(), VolumeError> {
+        let (nodes, params) = (Api::<Node>::all(self.client.clone()), PatchParams::default());
+        let mut tries = 0;
+        loop {
+            tries += 1;
+            let node = with_timeout(nodes.get(&self.node_name)).await?;
+            let Some(patch) = node_patch(&node, driver, info)? else {
+                return Ok(());
+            };
+            let is_written = async {
+                match nodes.patch(&self.node_name, &params, &Patch::Merge(patch)).await {
+                    Err(kube::Error::Api(status)) if status.code == CONFLICT && tries < TRIES_MAX => Ok(false),
+                    written => written.map(|_| true),
+                }
+            };
+            if with_timeout(is_written).await? {
+                return Ok(());
+            }
         }
-        Ok(())
     }
 
     async fn change(&self, change: impl Fn(&mut Vec<CSINodeDriver>) -> bool) -> Result<(), VolumeError> {
@@ -200,6 +213,26 @@ mod tests {
             accessible_topology: Some(Topology {
                 segments: [("d/zone".to_owned(), zone.to_owned())].into(),
             }),
+        }
+    }
+
+    #[tokio::test]
+    async fn conflicts_on_the_node_are_retried_up_to_a_limit() {
+        for conflicts in [TRIES_MAX - 1, TRIES_MAX] {
+            let mut left = 0..conflicts;
+            let server = tower::service_fn(move |request: http::Request<kube::client::Body>| {
+                let (code, body) = match request.method() == "PATCH" && left.next().is_some() {
+                    true => (CONFLICT, json!({"status": "Failure", "code": CONFLICT})),
+                    false => (200, json!({"metadata": {"name": "n"}})),
+                };
+                std::future::ready(http::Response::builder().status(code).body(body.to_string()))
+            });
+            let publisher = CsiNodePublisher {
+                client: Client::new(server, "default"),
+                node_name: "n".into(),
+            };
+            let changed = publisher.change_node("d", Some(&info("a"))).await;
+            assert_eq!(changed.is_ok(), conflicts < TRIES_MAX, "{changed:?}");
         }
     }
 
