@@ -1,4 +1,5 @@
 # The class `sized` for upstream's external storage suite: e2e.test -storage.testdriver=FILE
+# It has no TopologyKeys: the capacity test would then look for a CSI driver with the name of the class's provisioner.
 StorageClass:
   FromExistingClassName: sized
 SnapshotClass:

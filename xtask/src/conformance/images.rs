@@ -86,7 +86,11 @@ pub fn build(
         &e2e(&format!("nonroot:{}", tags.nonroot)),
         from.bash()?.image.cmd(&["/bin/sh"]).user("1234"),
     );
-    add(&e2e(tags.dnsutils), from.dnsutils()?.image.cmd(&["bash"]));
+
+    let mut root = from.dnsutils()?;
+    // The tests of block volumes use flags that busybox's dd lacks.
+    root.packaged("bin/dd", "usr/bin/dd")?;
+    add(&e2e(tags.dnsutils), root.image.cmd(&["bash"]));
 
     let mut root = from.distribution()?;
     root.copy(&stand_in, "usr/bin/nnp", 0o6755)?;

@@ -57,6 +57,8 @@ static STORAGE_SPECIAL: LazyLock<Regex> = LazyLock::new(|| {
         r"|Testpattern: (Inline-volume|Pre-provisioned PV|CSI Ephemeral-volume)",
     ))
 });
+/// The tagged features that the driver has.
+static STORAGE_FEATURES: LazyLock<Regex> = LazyLock::new(|| regex(r"\[Feature:Volume(SnapshotDataSource|SourceXFS)\]"));
 
 fn regex(pattern: &str) -> Regex {
     Regex::new(pattern).expect("the pattern is a constant")
@@ -92,8 +94,7 @@ impl Suite {
             Self::Conformance => name.contains("[Conformance]"),
             Self::Dra => name.contains("[DRA]") && !DRA_OFF_BY_DEFAULT.is_match(name),
             Self::Sized | Self::Replicated => {
-                name.contains("External Storage")
-                    && !STORAGE_SPECIAL.is_match(&name.replace("[Feature:VolumeSnapshotDataSource]", ""))
+                name.contains("External Storage") && !STORAGE_SPECIAL.is_match(&STORAGE_FEATURES.replace_all(name, ""))
             }
             Self::Other => {
                 let block_devices = BLOCK_VERB.replace_all(name, "").to_lowercase().contains("block");
@@ -210,6 +211,7 @@ mod tests {
             "Dynamic Snapshot (delete policy)] snapshottable [Feature:VolumeSnapshotDataSource] works"
         ));
         assert!(!contains("Dynamic PV (default fs)] subPath unmounts [Disruptive]"));
+        assert!(contains("Dynamic PV (xfs)] clones [Feature:VolumeSourceXFS]"));
         assert!(!contains("Inline-volume (default fs)] volumes works"));
     }
 
