@@ -235,6 +235,14 @@ impl Csi {
             volume_lifecycle_mode: VolumeData::lifecycle(volume.is_ephemeral).to_owned(),
         };
         let _held = self.locks.lock(data.unique_name()).await;
+        // The scheduler also checks this, but a pod can bypass it, or follow one that was force-deleted.
+        if volume.access_modes == ["ReadWriteOncePod"] {
+            let users = self.users(&data).await?;
+            if !users.is_empty() && !users.iter().any(|uid| uid == pods::uid(request.pod)) {
+                let why = "volume uses the ReadWriteOncePod access mode and is already in use by another pod";
+                return Err(VolumeError::Invalid(why.into()));
+            }
+        }
         let pod = self.layout.pod(pods::uid(request.pod));
         let path = self.staging_path(volume, spec_name);
         if volume.is_device {

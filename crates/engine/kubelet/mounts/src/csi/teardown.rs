@@ -65,12 +65,20 @@ impl Csi {
         self.unstage(staged, &data).await
     }
 
+    /// Returns the UIDs of the pods that a volume is, or is being, published to.
+    pub(super) async fn users(&self, data: &VolumeData) -> Result<Vec<String>, VolumeError> {
+        let (layout, name) = (self.layout.clone(), data.unique_name());
+        blocking(move || {
+            let uses = published(&layout).filter(|(_, other)| other.unique_name() == name);
+            Ok(uses.map(|(uid, _)| uid).collect())
+        })
+        .await
+    }
+
     /// Unstages a volume unless a pod still uses it. `dir` holds its `vol_data.json`. The caller holds the volume's
     /// lock.
     async fn unstage(&self, dir: &Path, data: &VolumeData) -> Result<(), VolumeError> {
-        let (layout, name) = (self.layout.clone(), data.unique_name());
-        let is_used = blocking(move || Ok(published(&layout).any(|other| other.unique_name() == name)));
-        if is_used.await? {
+        if !self.users(data).await?.is_empty() {
             return Ok(());
         }
         let driver = self.drivers.get(&data.driver_name)?;
@@ -142,8 +150,8 @@ fn is_named(path: &Path, names: &[&str]) -> bool {
         .is_some_and(|found| names.iter().any(|name| found == *name))
 }
 
-/// Returns the volumes that are published to pods.
-fn published(layout: &Layout) -> impl Iterator<Item = VolumeData> + use<> {
+/// Returns the volumes that are published, each with the UID of its pod.
+fn published(layout: &Layout) -> impl Iterator<Item = (String, VolumeData)> + use<> {
     let layout = layout.clone();
     entries(layout.pods()).flat_map(move |pod| {
         let volumes = entries(pod.join("volumes").join(CSI));
@@ -155,7 +163,8 @@ fn published(layout: &Layout) -> impl Iterator<Item = VolumeData> + use<> {
         let data = volumes
             .chain(devices)
             .filter_map(|dir| VolumeData::load(&dir).ok().flatten());
-        data.collect::<Vec<_>>()
+        let uid = pod.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        data.map(|data| (uid.clone(), data)).collect::<Vec<_>>()
     })
 }
 

@@ -120,6 +120,26 @@ fn a_volume_is_staged_once_and_published_for_each_pod() {
 }
 
 #[test]
+fn read_write_once_pod_volume_is_published_to_one_pod_at_a_time() {
+    isolated(async {
+        let (world, _driver) = world("Filesystem").await;
+        let path = "/api/v1/persistentvolumes/pv1";
+        let mut volume = world.api.get(path).unwrap();
+        volume["spec"]["accessModes"] = json!(["ReadWriteOncePod"]);
+        world.api.put(path, volume);
+        let (first, second) = (pod("u1", claimed()), pod("u2", claimed()));
+        let (ready, ()) = tokio::join!(world.volumes.set_up(&first), attach(&world));
+        ready.unwrap();
+        let error = world.volumes.set_up(&second).await.unwrap_err().to_string();
+        assert!(error.contains("already in use by another pod"), "{error}");
+        world.volumes.tear_down("u1").await.unwrap();
+        world.volumes.set_up(&second).await.unwrap();
+        world.volumes.tear_down("u2").await.unwrap();
+        world.end().await;
+    });
+}
+
+#[test]
 fn inline_ephemeral_volume_is_published_without_staging() {
     isolated(async {
         let (world, driver) = world("Filesystem").await;
