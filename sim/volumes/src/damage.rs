@@ -1,6 +1,6 @@
 //! Drills in which a replica's files go back in time or are damaged.
 
-use engenho_replication::{Obstacle, Record};
+use engenho_replication::{Obstacle, Record, ReplicaState};
 
 use crate::Checked;
 use crate::disk::{Image, REGION_BLOCKS, REGION_BYTES};
@@ -66,6 +66,26 @@ impl World {
         let down_ms = if self.rng.bool() { 0 } else { self.outage_ms() };
         self.roll_back(node, backup, down_ms);
         self.work_for(longest_ms)?;
+        self.verify_after_rollback()
+    }
+
+    /// A secondary, in sync or the target of a resync, is rolled back so quickly that it stays in the write set.
+    pub fn quick_rollback_drill(&mut self) -> Checked {
+        let Some(node) = self.redundant_copy().filter(|node| *node != self.primary()) else {
+            return Ok(());
+        };
+        if self.rng.bool() {
+            self.cut_power(node, 0);
+            self.nodes[node].disk.medium().image = None;
+            self.wait_for("a resync", |world| {
+                world.nodes[node].record.state_of(NAMES[node]) == Some(ReplicaState::Syncing)
+            })?;
+            self.pause(100)?;
+        }
+        let backup = self.back_up(node);
+        self.submit(self.primary(), Kind::Write, 0..8);
+        self.pause(200)?;
+        self.roll_back(node, backup, 0);
         self.verify_after_rollback()
     }
 
