@@ -96,6 +96,10 @@ impl<'a> Planner<'a> {
             }
             Some((node, replica)) if unknown.is_empty() && replica.complete => self.continue_from(node, replica),
             None if unknown.is_empty() => {
+                // An absent node may have data that this record predates. A new origin keeps resyncs off its image.
+                if self.old.replicas.is_empty() {
+                    self.next.origin = self.next.revision;
+                }
                 self.next.phase = Phase::Creating;
                 self.next.replicas.clear();
             }

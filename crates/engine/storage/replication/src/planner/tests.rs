@@ -170,3 +170,15 @@ fn snapshot_of_a_deleted_volume_returns_with_its_disk() {
     }
     assert!(volume.record.replicas.is_empty());
 }
+
+#[test]
+fn restore_to_before_the_first_replica_starts_a_new_origin() {
+    let mut volume = Volume::new();
+    volume.cluster.nodes.clear();
+    volume.plan();
+    let origin = volume.record.origin;
+    volume.cluster.incarnation = "restored".to_owned();
+    assert_eq!(volume.plan().record.phase, Phase::Recovering);
+    assert_eq!(volume.plan().record.phase, Phase::Creating);
+    assert_ne!(volume.record.origin, origin);
+}
