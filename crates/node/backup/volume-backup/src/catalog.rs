@@ -222,6 +222,18 @@ pub(crate) mod tests {
     }
 
     #[test]
+    fn tags_of_existing_repositories_are_understood() {
+        let tags = "cluster=c claim=shop/data claim-uid=u volume=pvc-u generation=1 storage-class=local-path \
+                    capacity=1Gi access-mode=ReadWriteOnce scheduled=true";
+        for (content, block) in [("engenho=files", false), ("engenho=block", true)] {
+            let mut stored = snapshot(1, 1, "");
+            stored.tags = tags.split(' ').chain([content]).map(str::to_owned).collect();
+            let backup = Backup::of(&stored).unwrap();
+            assert_eq!((backup.source, backup.scheduled), (Source { block, ..source() }, true));
+        }
+    }
+
+    #[test]
     fn retention_deletes_only_older_scheduled_backups_of_the_series() {
         let keep = Keep {
             last: 1,

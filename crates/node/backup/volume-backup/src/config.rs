@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
-use engenho_restic::{Bucket, Location, Repository, Server};
+use anyhow::{Context, Result, bail, ensure};
+use engenho_restic::{Bucket, Error, Location, Repository, Server};
 use engenho_snapshot::Passphrase;
 use serde::{Deserialize, Serialize};
 
@@ -80,20 +80,60 @@ impl RepositoryConfig {
 
     /// Opens an existing repository. Blocks.
     pub fn open(&self) -> Result<Repository> {
-        let passphrase = Passphrase::read(&self.passphrase_file)?;
-        Ok(Repository::open(self.parse_location()?, passphrase.text())?)
+        Ok(Repository::open(self.parse_location()?, &self.passphrase()?)?)
     }
 
-    /// Opens the repository for backups, and creates it if it is missing. Blocks.
-    pub fn open_or_create(&self) -> Result<Repository> {
-        let passphrase = Passphrase::read(&self.passphrase_file)?;
-        Ok(Repository::open_or_create(self.parse_location()?, passphrase.text())?.with_lock_wait(LOCK_WAIT))
+    /// Opens the repository for backups. Blocks.
+    pub(crate) fn open_for_backups(&self, may_create: bool) -> Result<Repository> {
+        let open = if may_create {
+            Repository::open_or_create
+        } else {
+            Repository::open
+        };
+        match open(self.parse_location()?, &self.passphrase()?) {
+            Err(Error::NoRepository { location }) if !may_create => bail!(
+                "the backup repository {location} is gone: mount its disk, or create a new one with `engenho volume backup`"
+            ),
+            opened => Ok(opened?.with_lock_wait(LOCK_WAIT)),
+        }
+    }
+
+    /// restic ignores white space around the passphrase, and the same file must work there.
+    fn passphrase(&self) -> Result<String> {
+        Ok(Passphrase::read(&self.passphrase_file)?.text().trim().to_owned())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn config_in(home: &tempfile::TempDir, passphrase: &str) -> RepositoryConfig {
+        let passphrase_file = home.path().join("passphrase");
+        std::fs::write(&passphrase_file, passphrase).unwrap();
+        RepositoryConfig {
+            location: home.path().join("repository").display().to_string(),
+            passphrase_file,
+            ..RepositoryConfig::default()
+        }
+    }
+
+    #[test]
+    fn passphrase_file_is_read_as_by_restic() {
+        let home = tempfile::tempdir().unwrap();
+        for saved in ["a b \n", "\n\ta b", "\u{feff} a b\u{a0}\r\n"] {
+            assert_eq!(config_in(&home, saved).passphrase().unwrap(), "a b");
+        }
+    }
+
+    #[test]
+    fn repository_on_an_unmounted_disk_is_not_created_again() {
+        let home = tempfile::tempdir().unwrap();
+        let config = config_in(&home, "secret");
+        let error = config.open_for_backups(false).err().unwrap();
+        assert!(error.to_string().contains("mount its disk"), "{error}");
+        assert!(!std::fs::exists(config.location).unwrap());
+    }
 
     #[test]
     fn unknown_scheme_is_not_taken_for_a_directory() {

@@ -31,6 +31,7 @@ pub(crate) enum Job {
         data_dir: PathBuf,
         claim: ClaimName,
         keep: Keep,
+        may_create: bool,
     },
     Prune(RepositoryConfig),
 }
@@ -77,8 +78,9 @@ impl Job {
                 data_dir,
                 claim,
                 keep,
+                may_create,
             } => {
-                let transfer = Transfer::open(data_dir, repository)?;
+                let transfer = Transfer::new(data_dir, repository, *may_create)?;
                 let done = transfer.back_up(claim, true)?;
                 let expired = catalog::expired(transfer.repository.list()?, &done.backup, *keep);
                 let needs_prune = !expired.is_empty();

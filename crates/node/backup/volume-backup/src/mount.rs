@@ -12,6 +12,9 @@ use rustix::mount::{
     fsconfig_set_string, fsmount, fsopen,
 };
 
+/// A write can fail with this much space left, because the page cache reserves whole folios.
+const FULL_BYTES: u64 = 4 << 20;
+
 /// A mounted image. Every method blocks, and so does dropping it.
 pub(crate) struct MountedImage {
     mount: OwnedFd,
@@ -48,6 +51,12 @@ impl MountedImage {
     /// Returns a path to the root directory, for this process only.
     pub fn root(&self) -> PathBuf {
         format!("/proc/self/fd/{}/.", self.mount.as_raw_fd()).into()
+    }
+
+    /// Returns whether the file system has no inode or hardly any space left.
+    pub fn is_full(&self) -> bool {
+        rustix::fs::fstatvfs(&self.mount)
+            .is_ok_and(|free| free.f_ffree == 0 || free.f_bavail * free.f_frsize < FULL_BYTES)
     }
 
     /// Leaves a clean file system on the disk. Unlike dropping, it reports errors.

@@ -40,11 +40,15 @@ pub struct Transfer<'a> {
 impl<'a> Transfer<'a> {
     /// Checks that the member runs, and opens or creates the repository.
     pub fn open(data_dir: &'a Path, config: &'a RepositoryConfig) -> Result<Self> {
+        Self::new(data_dir, config, true)
+    }
+
+    pub(crate) fn new(data_dir: &'a Path, config: &'a RepositoryConfig, may_create: bool) -> Result<Self> {
         connect(data_dir)?;
         Ok(Self {
             data_dir,
             config,
-            repository: config.open_or_create()?,
+            repository: config.open_for_backups(may_create)?,
         })
     }
 

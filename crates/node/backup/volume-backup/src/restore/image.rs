@@ -35,8 +35,8 @@ impl Recovery {
                 volume.status.message
             ),
             Some(volume) => Ok(Condition::Intact(format!(
-                "it has replicas on {:?}",
-                volume.replica_nodes()
+                "it has replicas on {}",
+                volume.replica_nodes().join(", ")
             ))),
         }
     }

@@ -139,7 +139,14 @@ fn build(repository: &Repository, id: &str, spec: &VolumeSpec, work: &Path) -> R
     engenho_volume_agent::mkfs(fs_type, &path)?;
     let mounted = MountedImage::new(&path, fs_type, &[])?;
     if_found(fs::remove_dir(mounted.root().join("lost+found")))?;
-    repository.restore(id, &mounted.root())?;
+    if let Err(error) = repository.restore(id, &mounted.root()) {
+        ensure!(
+            !mounted.is_full(),
+            "its {} MiB have too little space or too few inodes ({error}): expand the claim, or create a larger one",
+            spec.size_bytes >> 20
+        );
+        return Err(error.into());
+    }
     mounted
         .finish()
         .context("failed to write the image: check the free space of the data directory")?;
@@ -183,5 +190,11 @@ mod tests {
         let files = repository.backup(&mounted.root(), &request).unwrap();
         repository.restore(&files.snapshot.id, &at("out")).unwrap();
         assert_eq!(fs::read(at("out/file")).unwrap(), b"data");
+
+        for index in 0..1100 {
+            fs::write(at(&format!("in/{index}")), "").unwrap();
+        }
+        let error = image_of(repository.backup(&at("in"), &request).unwrap(), Some("ext4"), 14 << 20).unwrap_err();
+        assert!(error.to_string().contains("expand the claim"), "{error}");
     }
 }

@@ -65,6 +65,9 @@ impl Service {
             let entry = state.entry(&self.node.name, &record.volume, &record.claim, started_ms);
             entry.turn_ms = Some(if is_saved { started_ms } else { now_ms() });
             entry.needs_retry = !is_saved;
+            if is_saved {
+                state.repository.clone_from(&schedule.repository.location);
+            }
         })
         .await;
     }
@@ -98,6 +101,7 @@ impl Service {
             data_dir: self.backups.data_dir.clone(),
             claim,
             keep: schedule.keep,
+            may_create: self.with_state(|state| state.repository != schedule.repository.location),
         };
         let report = job.run_in_child(self.backups.config.timeout).await;
         let report = report.unwrap_or_else(|error| Report {

@@ -18,15 +18,26 @@ const RETRY_DELAY: Duration = Duration::from_secs(15 * 60);
 /// Half of the size that all annotations of a Node may have.
 const ANNOTATION_BYTES_MAX: usize = 128 << 10;
 
+/// The file's format. A file of another format does not parse.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+enum Version {
+    #[default]
+    #[serde(rename = "1")]
+    One,
+}
+
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct State {
+    version: Version,
     /// By the name of the PersistentVolume.
     pub volumes: BTreeMap<String, Entry>,
     /// Post hooks that have yet to run, by namespace. They are saved before a pre hook starts.
     pub post_hooks: BTreeMap<String, Vec<Hook>>,
     /// The Volumes that may have a temporary snapshot.
     pub snapshots: BTreeSet<String>,
+    /// Location of the last scheduled backup. If the repository is missing there, its disk is probably not mounted.
+    pub repository: String,
     pub needs_prune: bool,
     pub next_prune_ms: u64,
 }
@@ -115,6 +126,24 @@ mod tests {
     use super::*;
 
     const HOUR: Duration = Duration::from_secs(3600);
+
+    #[test]
+    fn file_of_version_1_is_read_in_full() {
+        let stored = serde_json::json!({
+            "version": "1", "snapshots": ["v"], "repository": "/mnt/backups", "needsPrune": true, "nextPruneMs": 9,
+            "volumes": {"v": {"turnMs": 8, "needsRetry": true, "record": {
+                "claim": "shop/data", "volume": "v", "node": "n1", "intervalSeconds": 1, "sinceMs": 2, "attemptMs": 3,
+                "last": {"id": "ab", "timeMs": 4, "bytes": 5, "durationMs": 6}, "error": "full", "excluded": true,
+            }}},
+            "postHooks": {"shop": [{
+                "pod": "db", "podUid": "u", "container": "c", "containerId": "i", "command": ["thaw"],
+                "timeout": {"secs": 30, "nanos": 0}, "isRequired": true,
+            }]},
+        });
+        let home = tempfile::tempdir().unwrap();
+        std::fs::write(home.path().join("volume-backups.json"), stored.to_string()).unwrap();
+        assert_eq!(serde_json::json!(State::load(home.path())), stored);
+    }
 
     #[test]
     fn volume_is_due_after_its_delay_or_a_clock_step() {
