@@ -120,10 +120,14 @@ impl Store {
         Ok(entries)
     }
 
-    /// Stores a volume's label, unless it is unchanged or the volume has no files here.
+    /// Stores a volume's label, unless it is unchanged or the volume has no replica or snapshot here.
     pub fn set_label(&self, volume: &str, label: &Label) -> Result<()> {
         let directory = layout::child(&self.root, volume)?;
         if read_label(&directory).as_ref() == Some(label) {
+            return Ok(());
+        }
+        // A deletion may just have removed the label. A new one would keep the directory for good.
+        if !layout::exists(&directory.join(REPLICA))? && layout::children(&directory.join(SNAPSHOTS))?.is_empty() {
             return Ok(());
         }
         let path = directory.join(LABEL);

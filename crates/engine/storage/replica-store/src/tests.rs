@@ -111,6 +111,14 @@ fn unused_store_creates_nothing() {
 }
 
 #[test]
+fn volume_that_is_being_deleted_gets_no_label() {
+    let host = Host::new();
+    fs::create_dir_all(host.path("snapshots")).unwrap();
+    host.store.set_label("v", &Label::default()).unwrap();
+    assert!(!host.path("label.json").exists());
+}
+
+#[test]
 fn bad_names_sizes_and_ranges_are_refused() {
     let (host, mut disk) = Host::with_volume(MIB);
     for name in ["", "..", "a/b", ".restore", &"x".repeat(254)] {
