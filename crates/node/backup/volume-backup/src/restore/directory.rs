@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use engenho_mounts::local_path::{Placement, VolumeState};
 use k8s_openapi::api::core::v1::Node;
 
-use super::{Binding, Condition, HAS_DATA, Recovery, in_use, refusal};
+use super::{Binding, Condition, HAS_DATA, Recovery, in_use, refusal, unchanged};
 use crate::ClaimName;
 use crate::catalog::Backup;
 
@@ -52,7 +52,7 @@ impl Recovery {
         let (volume, staging) = (restore.volume().to_owned(), restore.staging().to_owned());
         let (repository, id) = (Arc::clone(&self.repository), backup.id.clone());
         let copied = tokio::task::spawn_blocking(move || repository.restore(&id, &staging)).await?;
-        copied.with_context(|| format!("failed to restore {claim}, whose data is unchanged"))?;
+        copied.map_err(unchanged)?;
         Box::pin(restore.commit()).await?;
         Ok(volume)
     }

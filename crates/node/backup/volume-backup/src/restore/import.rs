@@ -13,7 +13,7 @@ use foundation::{Wait, file};
 use kube::Api;
 use kube::api::{DeleteParams, PostParams};
 
-use super::Recovery;
+use super::{Recovery, unchanged};
 use crate::api;
 use crate::catalog::{BLOCK_FILE, Backup};
 use crate::mount::MountedImage;
@@ -43,7 +43,7 @@ impl Recovery {
         file::replace(&directory.join(JOURNAL), volume.name(), file::PRIVATE)?;
         let imported = async {
             let seeded = Box::pin(self.seed(volume.clone(), backup, directory.join(WORK))).await;
-            seeded.context("failed to restore the claim, whose data is unchanged")?;
+            seeded.map_err(unchanged)?;
             self.store.delete_import(volume.name())?;
             check.await?;
             fs::remove_file(directory.join(JOURNAL))?;
@@ -142,7 +142,7 @@ fn build(repository: &Repository, id: &str, spec: &VolumeSpec, work: &Path) -> R
     if let Err(error) = repository.restore(id, &mounted.root()) {
         ensure!(
             !mounted.is_full(),
-            "its {} MiB have too little space or too few inodes ({error}): expand the claim, or create a larger one",
+            "its {} MiB have too little space or too few inodes ({error}): increase the claim's size, or create a larger one",
             spec.size_bytes >> 20
         );
         return Err(error.into());
@@ -195,6 +195,6 @@ mod tests {
             fs::write(at(&format!("in/{index}")), "").unwrap();
         }
         let error = image_of(repository.backup(&at("in"), &request).unwrap(), Some("ext4"), 14 << 20).unwrap_err();
-        assert!(error.to_string().contains("expand the claim"), "{error}");
+        assert!(error.to_string().contains("increase the claim's size"), "{error}");
     }
 }

@@ -233,6 +233,11 @@ fn refusal(claim: &ClaimName, reason: &str) -> anyhow::Error {
     engenho_host::failure::refused(format!("refusing to restore {claim}: {reason}"))
 }
 
+/// Returns a single message, because only the advice of the outermost error becomes the command's hint.
+fn unchanged(cause: impl std::fmt::Display) -> anyhow::Error {
+    anyhow::anyhow!("failed to restore the claim, whose data is unchanged: {cause:#}")
+}
+
 fn in_use(user: &str) -> String {
     format!("{user} uses its volume; stop the claim's pods, and pass --yes")
 }
