@@ -44,8 +44,10 @@ async fn mount_on_a_full_disk_keeps_the_journal() {
     with_aborted_journal(async |node| {
         node.unpublish("a").await;
         node.unstage().await;
-        node.stage().await.unwrap_err();
+        assert!(node.stage().await.unwrap_err().message().contains("failed to replay"));
         fs::remove_file(FILLER).unwrap();
+        // The kernel may report the failed writes once more. The kubelet retries too.
+        let _ = node.stage().await;
     })
     .await;
 }
