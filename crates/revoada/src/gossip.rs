@@ -408,7 +408,7 @@ impl Gossip {
                 let peer_state = peer_states.entry(*id).or_insert_with(|| PeerState::unknown(now_ms));
                 let state = seen.get(id);
                 let counter = state.map_or(0, |state| state.counter);
-                if counters.insert(*id, counter).unwrap_or(0) != counter || *id == self.me {
+                if is_heartbeat(counters.insert(*id, counter), counter) || *id == self.me {
                     peer_state.heartbeat_ms = now_ms;
                 }
                 let limit_ms = suspect_after_ms(admitted.len(), is_replica && membership.config().contains(id));
@@ -503,6 +503,11 @@ enum DetectorResult {
     Unknown,
 }
 
+/// Returns whether a member's counter shows a new heartbeat. It drops to 0 when a dead member is forgotten.
+fn is_heartbeat(before: Option<u64>, counter: u64) -> bool {
+    counter != 0 && before != Some(counter)
+}
+
 fn next_liveness(before: Liveness, result: DetectorResult, now_ms: u64) -> Liveness {
     match (result, before) {
         (DetectorResult::Alive, Liveness::Alive { .. })
@@ -528,4 +533,16 @@ fn update<T: Clone + PartialEq>(current: &mut T, new: &T) -> bool {
 
 fn encode<T: Serialize>(value: &T) -> String {
     serde_json::to_string(value).expect("plain data has a JSON form")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn forgetting_a_dead_member_is_no_heartbeat() {
+        assert!(!is_heartbeat(Some(9), 0) && !is_heartbeat(None, 0) && !is_heartbeat(Some(9), 9));
+        assert!(is_heartbeat(None, 1) && is_heartbeat(Some(9), 10));
+        assert!(is_heartbeat(Some(9), 1), "a restarted member counts from the start");
+    }
 }
