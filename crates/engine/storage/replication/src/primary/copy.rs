@@ -335,7 +335,7 @@ impl Primary {
         if sources.iter().any(|source| !source.doubtful) {
             sources.retain(|source| !source.doubtful);
         }
-        if reconciling && !mutated!("oldest-source") && !mutated!("any-source") {
+        if reconciling && ![mutated!("oldest-source"), mutated!("any-source")].contains(&true) {
             // A copy that is slightly behind may have been rolled back.
             sources.sort_by_key(|source| {
                 let opened = self.members[source.member].opened.as_ref();
