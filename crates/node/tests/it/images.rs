@@ -44,6 +44,9 @@ fn air_gapped_pull_survives_a_killed_peer_and_a_full_disk() {
         ground.limit("n1", Some(1_000))?;
         let ahead = middle.image_stat(NAME, "bytesFromPeers").await?;
         let pulled = pull_until(last, ahead).await?;
+        // The middle member has gone on meanwhile. The source must send again what only that member has.
+        let at_middle = middle.image_stat(NAME, "bytesFromPeers").await?;
+        let lost = at_middle.saturating_sub(last.image_stat(NAME, "bytesFromPeers").await?);
         if interrupted.is_finished() {
             anyhow::bail!("the pull ended before the member was killed: {:?}", interrupted.await?);
         }
@@ -55,7 +58,7 @@ fn air_gapped_pull_survives_a_killed_peer_and_a_full_disk() {
         ground.limit("n1", None)?;
         pulled.await??;
         let sent = source.image_stat(NAME, "bytesSent").await?;
-        ensure!(sent < BYTES * 5 / 4, "the source sent {sent} bytes");
+        ensure!(sent < lost + BYTES * 5 / 4, "the source sent {sent} bytes, {lost} lost");
 
         middle.up()?;
         middle.ready(READY).await?;
