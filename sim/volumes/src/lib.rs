@@ -66,7 +66,7 @@ pub struct Violation {
     pub detail: String,
 }
 
-/// How often each notable thing happened in a run.
+/// The count of each notable event in a run.
 pub type Counts = BTreeMap<&'static str, u64>;
 
 type Checked<T = ()> = Result<T, Violation>;

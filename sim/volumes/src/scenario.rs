@@ -13,7 +13,7 @@ const STORMS: usize = 3;
 const STORM_TICKS: u32 = 250;
 /// The time for any recovery, which includes the planner's longest backoff.
 const RECOVERY_MS: u64 = 400_000;
-/// How long the operator watches a stuck volume before choosing a copy.
+/// The time for which the operator watches a stuck volume before choosing a copy.
 const PATIENCE_MS: u64 = 20_000;
 
 impl World {

@@ -19,7 +19,7 @@ pub(crate) fn is_zero(data: &[u8]) -> bool {
     data.chunks(ZEROS.len()).all(|chunk| *chunk == ZEROS[..chunk.len()])
 }
 
-/// How a file is opened.
+/// The mode in which a file is opened.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Access {
     Read,

@@ -40,7 +40,7 @@ pub struct Entry {
     pub metadata: Option<Vec<u8>>,
     /// The finished snapshots.
     pub snapshots: Vec<SnapshotReport>,
-    /// Why the replica or a snapshot is unusable.
+    /// The reason why the replica or a snapshot is unusable.
     pub problem: Option<String>,
 }
 

@@ -69,7 +69,7 @@ pub struct Placement {
     pub since: u64,
     /// The time at which the state began.
     pub since_ms: u64,
-    /// How often the replica was dropped since it was last in sync.
+    /// The number of times that the replica was dropped since it was last in sync.
     pub failures: u32,
 }
 

@@ -17,7 +17,7 @@ pub struct Report {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replica: Option<ReplicaReport>,
     pub snapshots: Vec<SnapshotReport>,
-    /// Why the node could not carry out the record. A missing replica or snapshot then proves nothing.
+    /// The reason why the node could not carry out the record. A missing replica or snapshot then proves nothing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
     /// Whether the image exists but can never be opened.

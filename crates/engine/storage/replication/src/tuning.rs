@@ -14,9 +14,9 @@ pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
 pub struct Tuning {
     /// [`REGION_BYTES`], except in tests.
     pub region_bytes: u64,
-    /// How long a replica may be disconnected before the primary asks to drop it.
+    /// The time for which a replica may be disconnected before the primary asks to drop it.
     pub absent_ms: u64,
-    /// How long a connected replica may owe an answer before the primary asks to drop it.
+    /// The time for which a connected replica may owe an answer before the primary asks to drop it.
     pub silent_ms: u64,
     /// The interval of pings on an idle connection.
     pub ping_ms: u64,

@@ -21,7 +21,7 @@ use crate::storage::{hash, hex};
 const BLOCK_BYTES: usize = 4096;
 static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 
-/// What a restore has written.
+/// The totals of a restore.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Restored {
     /// Number of entries other than directories.

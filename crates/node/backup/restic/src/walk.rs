@@ -19,7 +19,7 @@ use crate::metadata::{self, DEPTH_MAX, path_of, pin};
 
 const WARNINGS_MAX: usize = 20;
 
-/// What a walk has found.
+/// The findings of a walk.
 #[derive(Default)]
 pub(crate) struct Report {
     pub failure: Failure,

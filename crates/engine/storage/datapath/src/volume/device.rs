@@ -11,7 +11,7 @@ use super::primary::Driver;
 use crate::control::{Device, Refusal, Refused, Response, failed_to};
 use crate::host::random;
 
-/// How long a request for a device waits for the replicas. The attachment goes on afterwards.
+/// The longest wait of a request for a device for the replicas. The attachment goes on afterwards.
 const ATTACH_WAIT_MAX: Duration = Duration::from_secs(2);
 const GROWTH_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 

@@ -20,7 +20,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use crate::control::{Refusal, Response, Statistics, VolumeStatus, failed_to};
 use crate::host::Host;
 
-/// How long a control request waits for an earlier operation on the same volume.
+/// The longest wait of a control request for an earlier operation on the same volume.
 const TURN_MAX: Duration = Duration::from_secs(20);
 
 pub(crate) struct Volume {

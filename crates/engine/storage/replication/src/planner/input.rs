@@ -45,7 +45,7 @@ pub struct Cluster {
     pub incarnation: String,
     /// Unix time.
     pub now_ms: u64,
-    /// How long a replica may be away before it is rebuilt elsewhere.
+    /// The time for which a replica may be away before it is rebuilt elsewhere.
     pub rebuild_after_ms: u64,
     /// Every node that exists. Any other has left the cluster.
     pub nodes: BTreeMap<String, NodeFacts>,
@@ -70,7 +70,7 @@ pub struct Plan {
     /// The next record. If it differs, write it by compare-and-swap on the object that the inputs came from.
     pub record: Record,
     pub obstacle: Option<Obstacle>,
-    /// When to plan again although no input changed.
+    /// The delay before the next plan if no input changes.
     pub requeue_after_ms: Option<u64>,
 }
 

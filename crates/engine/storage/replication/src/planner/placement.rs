@@ -6,7 +6,7 @@ use super::Planner;
 use crate::ReplicaState::{Away, InSync, Seeding};
 use crate::{Obstacle, Phase};
 
-/// How long a node may take to create an empty image.
+/// The time that a node may take to create an empty image.
 pub(super) const CREATE_MS: u64 = 15_000;
 /// The most images of one volume on existing nodes, including stale ones.
 const PLACEMENTS_MAX: usize = 8;

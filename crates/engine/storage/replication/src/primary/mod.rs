@@ -56,7 +56,7 @@ struct Member {
     /// Whether it was told that its resync has ended.
     joining: bool,
     unanswered: usize,
-    /// When it last answered, or began to owe an answer.
+    /// The time at which it last answered, or began to owe an answer.
     heard_ms: u64,
     open_at_ms: u64,
 }

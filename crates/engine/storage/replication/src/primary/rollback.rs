@@ -10,7 +10,7 @@ use super::{Member, Primary};
 use crate::Fault;
 use crate::metadata::Stamp;
 
-/// What the primary knows of the replicas' progress.
+/// The primary's knowledge of the replicas' progress.
 #[derive(Default)]
 pub(super) struct History {
     /// The last stamp that was sent.
