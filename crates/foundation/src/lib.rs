@@ -1,6 +1,7 @@
 //! Building blocks that revoada and the engine share. This crate depends on no other crate of ours.
 
 mod backoff;
+pub mod boot;
 pub mod file;
 pub mod helper;
 pub mod mountinfo;

@@ -56,11 +56,11 @@ impl Process {
     /// Returns the content of the pid file. It matches no other process, boot, pid namespace or socket.
     pub(super) fn identity(&self, socket: &ControlSocket) -> Option<String> {
         let started = stat_field(&self.path("stat"), START_TIME_FIELD)?;
-        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+        let boot = crate::boot::id().ok()?;
         let namespace = fs::metadata("/proc/self/ns/pid").ok()?.ino();
         let file = fs::metadata(socket.path()).ok()?;
         Some(format!(
-            "{} {started} {namespace} {} {} {boot}",
+            "{} {started} {namespace} {} {} {boot}\n",
             self.pid,
             file.dev(),
             file.ino()

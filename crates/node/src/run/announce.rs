@@ -38,7 +38,7 @@ pub fn find(config: &RunConfig) -> NodeAnnouncement {
         kernel: uname.release().to_string_lossy().into_owned(),
         os_image: os_image(),
         machine_id: read_trimmed("/etc/machine-id"),
-        boot_id: read_trimmed("/proc/sys/kernel/random/boot_id"),
+        boot_id: foundation::boot::id().unwrap_or_default(),
         architecture: architecture().to_owned(),
         no_self_upgrade: config.no_self_upgrade || !engenho_upgrade::is_replaceable(),
         agent: (config.runtime != Runtime::None).then(|| KubeletReport {

@@ -114,10 +114,7 @@ impl Store {
             claims: Mutex::default(),
             folder_next: AtomicU64::new(1),
             // Without a boot ID, unsynced layers are treated as from another boot and unpacked again.
-            boot: match fs::read_to_string("/proc/sys/kernel/random/boot_id") {
-                Ok(id) => id.trim().to_owned(),
-                Err(_) => now_secs().to_string(),
-            },
+            boot: foundation::boot::id().unwrap_or_else(|_| now_secs().to_string()),
             _lock: lock,
         };
         store.recover()?;

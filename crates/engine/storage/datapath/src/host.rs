@@ -30,12 +30,8 @@ pub(crate) struct Host {
 impl Host {
     pub fn new(config: Config, keeper: Keeper, run_dir: &Path) -> io::Result<Self> {
         let assignments = Assignments::open(&config.state).map_err(about(&config.state))?;
-        let boot_id = Path::new("/proc/sys/kernel/random/boot_id");
         Ok(Self {
-            boot_id: std::fs::read_to_string(boot_id)
-                .map_err(about(boot_id))?
-                .trim()
-                .to_owned(),
+            boot_id: foundation::boot::id().map_err(about(Path::new(foundation::boot::ID_PATH)))?,
             identity: Identity::load_or_create(&config.state.join("key")).map_err(io::Error::other)?,
             links: engenho_peer_link::Config {
                 frame_bytes_max: MESSAGE_BYTES_MAX,

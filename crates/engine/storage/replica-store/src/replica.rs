@@ -21,7 +21,6 @@ const FAILURE: &str = "failure";
 const FAILURE_BYTES: u64 = 64;
 /// The least time between two flushes that look for the image. A stat makes the next write update the inode.
 const PLACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 /// The record of a failed fsync.
 ///
@@ -36,10 +35,10 @@ pub(crate) struct Failure {
 
 impl Failure {
     pub fn new(directory: PathBuf) -> Result<Self> {
-        let boot_id = std::fs::read(BOOT_ID).context("read", Path::new(BOOT_ID))?;
+        let boot_id = foundation::boot::id().context("read", Path::new(foundation::boot::ID_PATH))?;
         Ok(Self {
             directory,
-            boot_id,
+            boot_id: format!("{boot_id}\n").into_bytes(),
             is_set: false,
         })
     }

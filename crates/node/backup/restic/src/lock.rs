@@ -57,9 +57,9 @@ impl LockFile {
 
 /// Identifies this boot and PID namespace. A host name would not do, because machines can share one.
 pub(crate) fn pid_scope() -> Option<String> {
-    let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    let boot = foundation::boot::id().ok()?;
     let namespace = std::fs::read_link("/proc/self/ns/pid").ok()?;
-    Some(format!("{} {}", boot.trim(), namespace.display()))
+    Some(format!("{boot} {}", namespace.display()))
 }
 
 fn file_name(id: &Id) -> String {

@@ -79,7 +79,8 @@ pub(super) async fn prepare(options: EmbeddedOptions) -> Result<Embedded, StartE
 
 /// Clears `run_dir` if its contents are from a previous boot.
 fn clear_other_boot(layout: &Layout) -> io::Result<()> {
-    let now = fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
+    // Every release compares the line break too.
+    let now = foundation::boot::id()? + "\n";
     if fs::read_to_string(layout.boot()).is_ok_and(|boot| boot == now) {
         return Ok(());
     }

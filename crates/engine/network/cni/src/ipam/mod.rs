@@ -15,8 +15,6 @@ use crate::error::Error;
 use crate::files::{self, Lock};
 use crate::kernel;
 
-/// Source of an ID that changes at each boot.
-const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 /// Maximum size of the lease file, in bytes. Enough for several hundred thousand leases.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 /// Maximum number of leases per node.
@@ -113,8 +111,8 @@ impl Store {
     }
 
     fn path(&self) -> Result<PathBuf, Error> {
-        let boot = std::fs::read_to_string(BOOT_ID).map_err(Error::file(Path::new(BOOT_ID)))?;
-        Ok(self.dir.join(format!("leases-{}.json", boot.trim())))
+        let boot = foundation::boot::id().map_err(Error::file(Path::new(foundation::boot::ID_PATH)))?;
+        Ok(self.dir.join(format!("leases-{boot}.json")))
     }
 
     fn read_file(&self, path: &Path) -> Result<Leases, Error> {
