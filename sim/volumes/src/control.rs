@@ -37,6 +37,8 @@ pub struct Control {
     pub writes: u64,
     /// Whether a fault has destroyed data, or evidence of which copy is the newest.
     pub needs_operator: bool,
+    /// The nodes whose replica was out of reach while a rolled-back one took over, until the operator decides.
+    pub forked: Vec<usize>,
     pub plan_at_ms: u64,
 }
 
@@ -140,6 +142,14 @@ impl World {
         let (old, Object { record, wish, reports }) = (&self.control.previous, &self.control.object);
         if record.phase != Phase::Active {
             return Ok(());
+        }
+        for node in record.nodes_in(ReplicaState::Diverged) {
+            let forked = self.control.forked.contains(&index_of(node));
+            ensure!(
+                forked,
+                Divergence,
+                "the replica on {node} is only stale, but counts as diverged"
+            );
         }
         let entered = |state| record.nodes_in(state).any(|node| old.state_of(node) != Some(state));
         let was_usable = |node: &str| {

@@ -8,7 +8,7 @@ use crate::workload::Kind;
 use crate::world::{NAMES, World};
 
 impl World {
-    fn work_for(&mut self, longest_ms: u64) -> Checked {
+    pub fn work_for(&mut self, longest_ms: u64) -> Checked {
         self.load = 90;
         let duration_ms = self.rng.u64(0..longest_ms);
         self.pause(duration_ms)?;
@@ -16,7 +16,7 @@ impl World {
         Ok(())
     }
 
-    fn back_up(&self, node: usize) -> (Image, Record) {
+    pub fn back_up(&self, node: usize) -> (Image, Record) {
         let mut image = self.nodes[node].disk.image().clone();
         image.rolled_back = true;
         // Without marks, the reboot leaves the replica its token.
@@ -24,7 +24,7 @@ impl World {
         (image, self.nodes[node].record.clone())
     }
 
-    fn roll_back(&mut self, node: usize, (image, record): (Image, Record), down_ms: u64) {
+    pub fn roll_back(&mut self, node: usize, (image, record): (Image, Record), down_ms: u64) {
         trace!(self, "{} is rolled back", NAMES[node]);
         self.count("rollbacks in the write set");
         self.nodes[node].disk.medium().image = Some(image);
@@ -32,7 +32,7 @@ impl World {
         self.cut_power(node, down_ms);
     }
 
-    fn verify_after_rollback(&mut self) -> Checked {
+    pub fn verify_after_rollback(&mut self) -> Checked {
         self.pause(self.tuning.silent_ms * 6)?;
         self.verify()?;
         for node in self.good_copies() {
@@ -113,30 +113,24 @@ impl World {
         Ok(())
     }
 
-    /// The only reachable copy is rolled back. It is refused if it lacks an epoch, and the copies converge anyway.
+    /// The only reachable copy is rolled back to an earlier epoch, and is refused.
     pub fn lone_rollback_drill(&mut self) -> Checked {
         let (node, copies) = (self.primary(), self.good_copies());
         if !copies.contains(&node) {
             return Ok(());
         }
         let (image, _) = self.back_up(node);
-        let lacks_epoch = self.rng.bool();
-        if lacks_epoch {
-            for primary in [(node + 1) % self.nodes.len(), node] {
-                self.control.edit().wish.attached = Some(NAMES[primary].to_owned());
-                self.settle()?;
-            }
+        for primary in [(node + 1) % self.nodes.len(), node] {
+            self.control.edit().wish.attached = Some(NAMES[primary].to_owned());
+            self.settle()?;
         }
         self.work_for(3_000)?;
         self.pause(4_000)?;
-        if !lacks_epoch {
-            self.history.accept_loss();
-        }
         copies.iter().for_each(|other| self.kill(*other, 8_000));
         self.roll_back(node, (image, self.nodes[node].record.clone()), 0);
         self.pause(7_000)?;
         let refused = self.is_stuck() && self.nodes[node].device.is_none();
-        ensure!(refused || !lacks_epoch, Reads, "a copy from an earlier epoch is served");
+        ensure!(refused, Reads, "a copy from an earlier epoch is served");
         self.control.needs_operator = copies.len() == 1;
         self.recover()?;
         self.verify_after_rollback()

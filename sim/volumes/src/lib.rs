@@ -24,6 +24,7 @@ macro_rules! trace {
 mod control;
 mod damage;
 mod disk;
+mod divergence;
 mod faults;
 mod history;
 #[cfg(feature = "mutations")]
@@ -49,6 +50,8 @@ pub enum Invariant {
     Convergence,
     /// An in-sync replica always remains, and none is deleted before the others suffice.
     LastCopy,
+    /// A returning replica is kept for the operator exactly if it has writes that the others lost in a rollback.
+    Divergence,
     /// A snapshot has the writes flushed before its request, and all its holders have the same content.
     Snapshot,
     /// A scrub names the wrong copy and repairs it.

@@ -9,6 +9,26 @@ use crate::Invariant::{self, *};
 /// The name of each bug, the invariant that it must violate, and what it does.
 const MUTATIONS: &[(&str, Invariant, &str)] = &[
     (
+        "overwrite-diverged",
+        Divergence,
+        "a rolled-back copy overwrites a newer one that returns",
+    ),
+    (
+        "remove-unexamined",
+        Divergence,
+        "a replaced copy is deleted although it may be the newer one",
+    ),
+    (
+        "forget-departures",
+        Divergence,
+        "the evidence of a fork lasts only one session",
+    ),
+    (
+        "depart-early",
+        Divergence,
+        "a failover during a checkpoint counts as a fork",
+    ),
+    (
         "never-confirm",
         Convergence,
         "replicas keep no evidence of each other's progress",

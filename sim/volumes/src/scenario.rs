@@ -26,7 +26,7 @@ impl World {
             }
         }
         self.idle_drill()?;
-        match self.rng.u8(0..12) {
+        match self.rng.u8(0..14) {
             0 => self.crash_drill()?,
             1 => self.absence_drill()?,
             2 => self.rebuild_drill()?,
@@ -37,6 +37,7 @@ impl World {
             8 => self.memory_rollback_drill()?,
             9 => self.lone_rollback_drill()?,
             10 => self.unreadable_source_drill()?,
+            11..13 => self.divergence_drill()?,
             // It may leave damage behind that cannot be repaired.
             _ => return self.scrub_drill(),
         }
@@ -148,12 +149,7 @@ impl World {
             let Some(node) = self.newest_copy() else {
                 return Ok(false);
             };
-            self.count("decisions of the operator");
-            let object = self.control.edit();
-            object.wish.decision = Some(Decision {
-                node,
-                epoch: object.record.epoch,
-            });
+            self.decide(node);
         }
         self.settle()?;
         self.corrupted = false;
@@ -166,6 +162,15 @@ impl World {
             .get_or_insert_with(|| NAMES[0].to_owned());
         self.verify()?;
         Ok(true)
+    }
+
+    pub fn decide(&mut self, node: String) {
+        self.count("decisions of the operator");
+        let object = self.control.edit();
+        object.wish.decision = Some(Decision {
+            node,
+            epoch: object.record.epoch,
+        });
     }
 
     fn newest_copy(&self) -> Option<String> {

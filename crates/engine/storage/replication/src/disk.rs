@@ -26,7 +26,7 @@ pub enum DiskError {
 pub trait Disk {
     /// Returns the metadata last saved, or `None` if there is no image.
     fn load(&mut self) -> Result<Option<Vec<u8>>, DiskError>;
-    /// Replaces the metadata. It takes up to 1 KiB, and 14 bytes more for each 64 regions that another replica missed.
+    /// Replaces the metadata. It takes up to 2 KiB, and 14 bytes more for each 64 regions that another replica missed.
     fn save(&mut self, metadata: &[u8]) -> Result<(), DiskError>;
     /// Creates the image with its metadata and no marks. It holds the local snapshot `seed`, if any, and then zeros.
     fn create(&mut self, size_bytes: u64, seed: Option<&Seed>, metadata: &[u8]) -> Result<(), DiskError>;

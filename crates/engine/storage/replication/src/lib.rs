@@ -29,8 +29,9 @@ mod tuning;
 mod wire;
 
 pub use disk::{Disk, DiskError};
-pub use metadata::describe;
-pub use planner::input::{Cluster, Decision, NodeFacts, Obstacle, Plan, Wish};
+pub use metadata::{Departure, describe};
+pub use planner::input::{Cluster, Decision, NodeFacts, Plan, Wish};
+pub use planner::obstacle::{Causes, Obstacle};
 pub use planner::plan;
 pub use primary::device::{DeviceFailure, DeviceState, IoError};
 pub use primary::{Output, Primary};

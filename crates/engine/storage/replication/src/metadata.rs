@@ -9,6 +9,19 @@ use crate::{Regions, ReplicaReport, WireError, wire};
 /// A point in a volume's history: an epoch, and a round that rises with sessions and checkpoints.
 pub(crate) type Stamp = (u64, u64);
 
+/// The number of departures that are remembered.
+const DEPARTURES_MAX: usize = 16;
+
+/// The point at which the volume went on without an image.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Departure {
+    pub instance: u64,
+    /// The last epoch and round that the remaining replicas had stored. The image can have confirmed a later one
+    /// only if they were rolled back.
+    pub stamp: (u64, u64),
+}
+
 /// See [`ReplicaReport`] for the fields that it shares.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Metadata {
@@ -31,11 +44,33 @@ pub(crate) struct Metadata {
     pub round: u64,
     /// A stamp that every complete replica has stored. One with an earlier stamp was rolled back.
     pub confirmed: Stamp,
+    /// The images that have left the write set, the latest first.
+    pub departures: Vec<Departure>,
 }
 
 impl Metadata {
     pub fn stamp(&self) -> Stamp {
         (self.active, self.round)
+    }
+
+    /// Returns the departures that hold once the volume continues from this replica with the given write set.
+    pub fn departures_for(&self, write_set: &BTreeMap<String, u64>) -> Vec<Departure> {
+        let stamp = if mutated!("depart-early") {
+            self.confirmed
+        } else {
+            self.stamp()
+        };
+        let latest = self.write_set.values().map(|&instance| Departure { instance, stamp });
+        latest
+            .chain(
+                self.departures
+                    .iter()
+                    .copied()
+                    .filter(|_| !mutated!("forget-departures")),
+            )
+            .filter(|departure| write_set.values().all(|instance| *instance != departure.instance))
+            .take(DEPARTURES_MAX)
+            .collect()
     }
 
     pub fn report(&self) -> ReplicaReport {
@@ -64,7 +99,7 @@ mod tests {
     #[test]
     fn stored_format_1_is_unchanged() {
         let stored =
-            b"\x01\x02\x03\x80\x20\x01\x05\x04\x01\x01a\x03\x06\x04boot\x01\x07\x01\x01\x02\x04\x08\x0a\x04\x09";
+            b"\x01\x02\x03\x80\x20\x01\x05\x04\x01\x01a\x03\x06\x04boot\x01\x07\x01\x01\x02\x04\x08\x0a\x04\x09\x01\x0b\x03\x02";
         let metadata = Metadata {
             origin: 2,
             instance: 3,
@@ -80,6 +115,10 @@ mod tests {
             missed_since: (4, 8),
             round: 10,
             confirmed: (4, 9),
+            departures: vec![Departure {
+                instance: 11,
+                stamp: (3, 2),
+            }],
         };
         assert_eq!(wire::encode(&metadata), stored);
         assert_eq!(wire::decode(stored), Ok(metadata));

@@ -18,6 +18,9 @@ pub struct Record {
     pub incarnation: String,
     /// The epoch of the last recovery or decision. Older bitmaps and devices are void.
     pub floor: u64,
+    /// The epoch of the operator's last decision, which gave up all earlier writes that the chosen copy lacked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub decided: Option<u64>,
     /// An epoch in which every in-sync replica was active. One that knows only earlier epochs was rolled back.
     pub served: u64,
     pub phase: Phase,
@@ -87,6 +90,8 @@ pub enum ReplicaState {
     Away,
     /// The node must delete the image.
     Removing,
+    /// Has writes that the in-sync replicas lost in a rollback. It stays untouched until the operator decides.
+    Diverged,
 }
 
 impl ReplicaState {

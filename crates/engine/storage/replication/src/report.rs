@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::Verdict;
+use crate::{Departure, Verdict};
 
 /// One node's state of a volume. A new report replaces the old one as a whole.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,6 +16,9 @@ pub struct Report {
     pub incarnation: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replica: Option<ReplicaReport>,
+    /// For a complete replica outside the write set, the last epoch and round that it knows all replicas to have stored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub confirmed: Option<(u64, u64)>,
     pub snapshots: Vec<SnapshotReport>,
     /// The reason why the node could not carry out the record. A missing replica or snapshot then proves nothing.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -72,6 +75,9 @@ pub struct PrimaryReport {
     pub answering: BTreeSet<String>,
     /// The replicas that the primary asks to drop.
     pub faults: BTreeMap<String, Fault>,
+    /// The images that have left the write set. The list is current while the primary is serving.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub departures: Vec<Departure>,
     pub verdict: Verdict,
     /// The offset of the first region that a resync needs and no source can read.
     #[serde(skip_serializing_if = "Option::is_none")]

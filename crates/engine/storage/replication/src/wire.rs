@@ -5,13 +5,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::metadata::Stamp;
+use crate::metadata::{Departure, Stamp};
 use crate::{DiskError, IO_BYTES_MAX, MESSAGE_BYTES_MAX, Regions};
 
 const VERSION: u8 = 1;
+/// The positions of `Command::Io` and `Io::Write`.
+const WRITE_VARIANTS: (u32, u32) = (2, 1);
 
 /// An operation on a device.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,6 +70,7 @@ pub(crate) enum Command {
     Activate {
         complete: bool,
         round: u64,
+        departures: Vec<Departure>,
     },
     Io(Io),
     Ping,
@@ -146,6 +148,8 @@ pub(crate) struct Opened {
     pub marked: Regions,
     pub missed: Regions,
     pub missed_since: Stamp,
+    /// The departures that the replica knows, with those that this session's write set adds.
+    pub departures: Vec<Departure>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -178,7 +182,7 @@ pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
     postcard::to_io(value, vec![VERSION]).expect("these types always serialize into memory")
 }
 
-pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
+pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, WireError> {
     match bytes {
         [VERSION, body @ ..] if bytes.len() <= MESSAGE_BYTES_MAX => match postcard::take_from_bytes(body) {
             Ok((value, [])) => Ok(value),
@@ -206,6 +210,24 @@ impl Request {
     /// Parses one whole message.
     pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         decode(bytes)
+    }
+
+    /// Returns the bytes to send in two parts. The second is a write's data, which is not copied, or else empty.
+    pub fn encode_parts(&self) -> (Vec<u8>, Bytes) {
+        match self.io() {
+            Some(Io::Write { offset, data }) => (encode(&(self.id, WRITE_VARIANTS, offset, data.len())), data.clone()),
+            _ => (self.encode(), Bytes::new()),
+        }
+    }
+
+    /// Parses one whole message. A write's data shares its memory.
+    pub fn decode_shared(message: &Bytes) -> Result<Self, WireError> {
+        let Ok((id, WRITE_VARIANTS, offset, data)) = decode::<(u64, (u32, u32), u64, &[u8])>(message) else {
+            return decode(message);
+        };
+        let data = message.slice_ref(data);
+        let command = Command::Io(Io::Write { offset, data });
+        Ok(Self { id, command })
     }
 }
 
@@ -285,6 +307,17 @@ mod tests {
 
     proptest! {
         #[test]
+        fn write_is_encoded_and_decoded_without_a_copy(id: u64, offset: u64, data in vec(any::<u8>(), 1..300)) {
+            let request = write(id, offset, data);
+            let (head, data) = request.encode_parts();
+            let message = Bytes::from([&head[..], &data].concat());
+            prop_assert_eq!(&message, &request.encode());
+            let decoded = Request::decode_shared(&message).unwrap();
+            prop_assert_eq!(decoded.encode_parts().1.as_ptr(), message[head.len()..].as_ptr());
+            prop_assert_eq!(decoded, request);
+        }
+
+        #[test]
         fn only_the_whole_message_decodes(id: u64, offset: u64, data in vec(any::<u8>(), 0..40)) {
             let request = write(id, offset, data);
             let mut bytes = request.encode();
@@ -298,6 +331,7 @@ mod tests {
         fn arbitrary_bytes_are_refused_or_round_trip(body in vec(prop_oneof![0..12u8, any::<u8>()], 0..24)) {
             let bytes = [vec![VERSION], body].concat();
             for end in 0..=bytes.len() {
+                prop_assert_eq!(Request::decode_shared(&bytes[..end].to_vec().into()), Request::decode(&bytes[..end]));
                 if let Ok(request) = Request::decode(&bytes[..end]) {
                     prop_assert_eq!(Request::decode(&request.encode()), Ok(request));
                 }

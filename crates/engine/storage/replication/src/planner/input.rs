@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Record, Seed};
+use crate::{Obstacle, Record, Seed};
 
 /// The desired state of a volume.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -72,27 +72,4 @@ pub struct Plan {
     pub obstacle: Option<Obstacle>,
     /// The delay before the next plan if no input changes.
     pub requeue_after_ms: Option<u64>,
-}
-
-/// The reason that a volume cannot reach its desired state.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Obstacle {
-    #[error("no eligible node has room for a replica; add a node or free disk space")]
-    NoNode,
-    #[error("no node that holds the source snapshot is available and has room for the volume")]
-    NoSeed,
-    #[error("no in-sync replica is available; start one of the nodes {0:?}, or choose an older copy")]
-    Unavailable(Vec<String>),
-    #[error("the cluster was restored, and the nodes {0:?} may have newer data; start them, or choose a copy")]
-    Undecided(Vec<String>),
-    #[error(
-        "the copy on {0} was rolled back to an earlier state; bring back a current copy, or accept the loss of later \
-         writes with `engenho volume recover`"
-    )]
-    RolledBack(String),
-    #[error(
-        "a replica cannot be rebuilt, because no copy can read the MiB at byte {0}; overwrite the damaged file, or \
-         delete it and run fstrim, or restore a backup"
-    )]
-    Unreadable(u64),
 }

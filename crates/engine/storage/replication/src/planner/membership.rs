@@ -1,7 +1,10 @@
 //! Changes to the replicas of an active volume: dropping, resyncing, rebuilding and retiring.
 
+use std::collections::BTreeSet;
+
 use super::Planner;
-use crate::ReplicaState::{Away, InSync, Removing, Syncing};
+use super::obstacle::{Cause, Causes};
+use crate::ReplicaState::{Away, Diverged, InSync, Removing, Syncing};
 use crate::{Fault, Obstacle, PrimaryReport};
 
 /// The number of drops in a row after which a replica is rebuilt elsewhere.
@@ -24,25 +27,33 @@ impl Planner<'_> {
             self.drop_faulty(primary);
             if primary.serving && self.next.write_set().eq(self.old.write_set()) {
                 self.next.ready_bytes = self.old.size_bytes;
-                self.start_resyncs();
-                self.retire(primary);
+                self.keep_diverged(primary);
+                if self.next.nodes_in(Away).eq(self.old.nodes_in(Away)) {
+                    self.start_resyncs();
+                    self.retire(primary);
+                }
             }
         }
-        let lost = |node: &str| match primary {
-            Some(primary) if primary.faults.get(node) >= Some(&Fault::Unreachable) => true,
-            _ => !self.is_alive(node),
-        };
+        let fault = |node: &str| primary?.faults.get(node).copied();
+        let lost = |node: &str| fault(node) >= Some(Fault::Unreachable) || !self.is_alive(node);
         if self.next.in_sync().all(lost) {
-            let rolled_back =
-                |node: &&str| primary.and_then(|primary| primary.faults.get(*node)) == Some(&Fault::RolledBack);
+            let rolled_back = |node: &&str| fault(node) == Some(Fault::RolledBack);
+            let cause = |node: &str| match fault(node) {
+                Some(Fault::Missing) => Cause::NoImage,
+                _ => self.absence_of(node).unwrap_or(Cause::Unreachable),
+            };
             self.obstacle = Some(match self.next.in_sync().find(rolled_back) {
                 Some(node) => Obstacle::RolledBack(node.to_owned()),
-                None => Obstacle::Unavailable(self.next.in_sync().map(str::to_owned).collect()),
+                None => Obstacle::Unavailable(Causes::new(self.next.in_sync().map(|node| (node, cause(node))))),
             });
         } else {
             self.rebuild();
             if let Some(offset) = primary.and_then(|primary| primary.unreadable_at) {
                 self.obstacle = Some(Obstacle::Unreadable(offset));
+            }
+            let diverged: BTreeSet<_> = self.next.nodes_in(Diverged).map(str::to_owned).collect();
+            if !diverged.is_empty() {
+                self.obstacle = Some(Obstacle::Diverged(diverged));
             }
         }
     }
@@ -62,7 +73,13 @@ impl Planner<'_> {
 
     /// Drops the replicas that the primary asks for, provided that one remains which it has just seen with the data.
     fn drop_faulty(&mut self, primary: &PrimaryReport) {
-        let fault = |node: &str| primary.faults.get(node).copied();
+        let mut faults = primary.faults.clone();
+        for node in self.old.in_sync().filter(|node| self.died_as_primary(node)) {
+            if !primary.answering.contains(node) {
+                faults.entry(node.to_owned()).or_insert(Fault::Unreachable);
+            }
+        }
+        let fault = |node: &str| faults.get(node).copied();
         let good = |node: &&str| primary.answering.contains(*node) && fault(node) < Some(Fault::Unreachable);
         let survivor = self
             .next
@@ -86,6 +103,12 @@ impl Planner<'_> {
                 placement.failures = placement.failures.saturating_add(1);
             }
         }
+    }
+
+    /// Returns true if the volume is failing over from this node. Its successor need not time out on it again.
+    fn died_as_primary(&self, node: &str) -> bool {
+        let last = self.reports.get(node).and_then(|report| report.primary.as_ref());
+        !self.is_alive(node) && !self.old.is_primary(node) && last.is_some_and(|last| last.epoch >= self.next.served)
     }
 
     fn start_resyncs(&mut self) {
@@ -124,8 +147,8 @@ impl Planner<'_> {
             }
         }
         while useful.len() < self.wanted() {
-            let Some(node) = self.choose_node(&useful, |_| true) else {
-                self.obstacle = Some(Obstacle::NoNode);
+            let Some(node) = self.choose_node(&useful) else {
+                self.obstacle = Some(self.placement_obstacle(&useful));
                 return;
             };
             self.set_state(&node, Away);
@@ -135,7 +158,13 @@ impl Planner<'_> {
 
     /// Removes surplus replicas in two steps, so that the others serve an epoch alone before any data is deleted.
     fn retire(&mut self, primary: &PrimaryReport) {
-        let damaged = primary.verdict.unrepaired > 0;
+        // A primary that has restarted or moved does not know what the last scrub found.
+        let forgotten = self
+            .old
+            .scrubbed
+            .as_ref()
+            .filter(|last| last.scrub > primary.verdict.scrub);
+        let damaged = primary.verdict.unrepaired > 0 || forgotten.is_some_and(|last| last.unrepaired > 0);
         if !damaged
             && self
                 .old
@@ -162,16 +191,20 @@ impl Planner<'_> {
         });
         match surplus.filter(|_| self.old.in_sync().count() > self.wanted()) {
             Some(node) => self.set_state(node, Away),
-            None => self.old.nodes_in(Away).for_each(|node| self.set_state(node, Removing)),
+            None => {
+                for node in self.old.nodes_in(Away) {
+                    if self.is_examined(node) {
+                        self.set_state(node, Removing);
+                    }
+                }
+            }
         }
     }
 
     /// Removes the dropped images that cannot be opened, so that their nodes can take a new replica.
     fn remove_unusable(&mut self) {
         for node in self.old.nodes_in(Away) {
-            let since = self.old.replicas[node].since;
-            let report = self.reports.get(node).filter(|report| report.revision >= since);
-            if report.is_some_and(|report| report.damaged) && !mutated!("keep-damaged") {
+            if self.report_on_state(node).is_some_and(|report| report.damaged) && !mutated!("keep-damaged") {
                 self.set_state(node, Removing);
             }
         }

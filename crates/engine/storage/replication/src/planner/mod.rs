@@ -1,7 +1,9 @@
 //! The planner: a volume's next record, from its reports, its desired state and the state of the cluster.
 
+mod divergence;
 pub(crate) mod input;
 mod membership;
+pub(crate) mod obstacle;
 mod placement;
 mod recovery;
 mod snapshots;
@@ -11,7 +13,8 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{Phase, PrimaryReport, Record, ReplicaReport, ReplicaState, Report, VOLUME_BYTES_MAX};
-use input::{Cluster, Obstacle, Plan, Wish};
+use input::{Cluster, Plan, Wish};
+use obstacle::{Cause, Obstacle};
 
 /// Returns the next record. Plan again after writing it, because each call takes only one step.
 ///
@@ -172,7 +175,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Adds the reported image to the write set.
+    /// Records the reported image with its new state.
     fn admit(&mut self, node: &str, state: ReplicaState, replica: &ReplicaReport) {
         self.set_state(node, state);
         if let Some(placement) = self.next.replicas.get_mut(node) {
@@ -208,6 +211,19 @@ impl<'a> Planner<'a> {
 
     fn is_alive(&self, node: &str) -> bool {
         self.cluster.nodes.get(node).is_some_and(|facts| facts.alive)
+    }
+
+    fn absence_of(&self, node: &str) -> Option<Cause> {
+        match self.cluster.nodes.get(node) {
+            Some(facts) => (!facts.alive).then_some(Cause::Down),
+            None => Some(Cause::Left),
+        }
+    }
+
+    /// Returns the node's report, even one with a problem, if the node knows the state of its replica.
+    fn report_on_state(&self, node: &str) -> Option<&'a Report> {
+        let (report, placement) = (self.reports.get(node)?, self.old.replicas.get(node)?);
+        (report.revision >= placement.since && report.incarnation == self.old.incarnation).then_some(report)
     }
 
     /// Returns the node's report, if the node has carried out the given revision or a later one.

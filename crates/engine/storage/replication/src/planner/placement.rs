@@ -3,7 +3,8 @@
 use std::cmp::Reverse;
 
 use super::Planner;
-use crate::ReplicaState::{Away, InSync, Seeding};
+use super::obstacle::{Cause, Causes};
+use crate::ReplicaState::{Away, InSync, Removing, Seeding};
 use crate::{Obstacle, Phase};
 
 /// The time that a node may take to create an empty image.
@@ -40,13 +41,8 @@ impl Planner<'_> {
             return;
         }
         while working.len() < if seeded { 1 } else { self.wanted() } {
-            let allowed = |node: &str| match self.home() {
-                _ if seeded => self.wish.seed_holders.contains(node),
-                home => home.is_none_or(|home| home == node),
-            };
-            let Some(node) = self.choose_node(&working, allowed) else {
-                self.obstacle =
-                    (failed || working.is_empty()).then_some(if seeded { Obstacle::NoSeed } else { Obstacle::NoNode });
+            let Some(node) = self.choose_node(&working) else {
+                self.obstacle = (failed || working.is_empty()).then(|| self.placement_obstacle(&working));
                 return;
             };
             self.set_state(&node, Seeding);
@@ -55,16 +51,15 @@ impl Planner<'_> {
     }
 
     /// Returns the best node for a replica beside those on `others`: a new zone, then the pod's node, then free space.
-    pub(super) fn choose_node(&self, others: &[String], allowed: impl Fn(&str) -> bool) -> Option<String> {
-        if self.next.replicas.keys().filter(|node| self.exists(node)).count() >= PLACEMENTS_MAX {
+    pub(super) fn choose_node(&self, others: &[String]) -> Option<String> {
+        if self.has_most_placements() {
             return None;
         }
-        let candidates = self.cluster.nodes.iter().filter(|(node, facts)| {
-            // A seed can be read only where it is.
-            let welcome = self.next.seed.is_some() || (facts.eligible && !self.is_leaving(node));
-            let room = facts.free_bytes >= self.next.size_bytes;
-            facts.alive && welcome && room && allowed(node) && !self.next.replicas.contains_key(*node)
-        });
+        let suitable = self
+            .candidates()
+            .into_iter()
+            .filter(|node| self.objection_to(node).is_none());
+        let candidates = suitable.filter_map(|node| self.cluster.nodes.get_key_value(node));
         let best = candidates.min_by_key(|(node, facts)| {
             let neighbours = others.iter().filter(|other| self.zone_of(other) == facts.zone).count();
             let is_not = |wished: &Option<String>| wished.as_ref() != Some(node);
@@ -77,6 +72,55 @@ impl Planner<'_> {
             )
         });
         best.map(|(node, _)| node.clone())
+    }
+
+    /// Explains why no node can be chosen beside `others`.
+    pub(super) fn placement_obstacle(&self, others: &[String]) -> Obstacle {
+        let causes_of = |nodes: Vec<&str>| {
+            let further = nodes
+                .into_iter()
+                .filter(|node| others.iter().all(|other| other != node));
+            Causes::new(further.filter_map(|node| Some((node, self.objection_to(node)?))))
+        };
+        if self.has_most_placements() {
+            return Obstacle::TooManyReplicas(causes_of(self.next.replicas.keys().map(String::as_str).collect()));
+        }
+        let causes = causes_of(self.candidates());
+        match (self.next.seed.is_some(), causes.is_empty()) {
+            (true, true) => Obstacle::SeedMissing,
+            (true, false) => Obstacle::NoSeed(causes),
+            (false, true) => Obstacle::TooFewNodes,
+            (false, false) => Obstacle::NoNode(causes),
+        }
+    }
+
+    fn has_most_placements(&self) -> bool {
+        self.next.replicas.keys().filter(|node| self.exists(node)).count() >= PLACEMENTS_MAX
+    }
+
+    /// Returns the nodes that the next replica is confined to.
+    fn candidates(&self) -> Vec<&str> {
+        match self.home() {
+            _ if self.next.seed.is_some() => self.wish.seed_holders.iter().map(String::as_str).collect(),
+            Some(home) if self.next.phase == Phase::Creating || !self.is_leaving(home) => vec![home],
+            _ => self.cluster.nodes.keys().map(String::as_str).collect(),
+        }
+    }
+
+    /// Returns the reason that a candidate cannot take a new replica.
+    fn objection_to(&self, node: &str) -> Option<Cause> {
+        let Some(facts) = self.cluster.nodes.get(node).filter(|facts| facts.alive) else {
+            return self.absence_of(node);
+        };
+        // A seed can be read only where it is.
+        let free_choice = self.next.seed.is_none();
+        match self.next.state_of(node) {
+            _ if free_choice && facts.evacuate => Some(Cause::Evacuated),
+            Some(Removing) => Some(Cause::Removing),
+            Some(_) => Some(Cause::Failing),
+            None if free_choice && !facts.eligible => Some(Cause::Ineligible),
+            None => (facts.free_bytes < self.next.size_bytes).then_some(Cause::NoRoom),
+        }
     }
 
     /// Returns true if the node's replica should move elsewhere.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::Planner;
+use super::obstacle::{Cause, Causes};
 use crate::{Obstacle, Phase, ReplicaReport, ReplicaState, Report, VOLUME_BYTES_MAX};
 
 /// The distance from every known revision to the first one after a restore.
@@ -103,7 +104,17 @@ impl<'a> Planner<'a> {
                 self.next.phase = Phase::Creating;
                 self.next.replicas.clear();
             }
-            _ => self.obstacle = Some(Obstacle::Undecided(unknown.into_iter().map(str::to_owned).collect())),
+            Some((node, _)) if unknown.is_empty() => {
+                self.obstacle = Some(Obstacle::Undecided(Causes::new([(node.as_str(), Cause::Incomplete)])));
+            }
+            _ => {
+                let cause = |node: &str| match self.reports.get(node) {
+                    Some(report) if report.revision >= self.old.epoch => Cause::NoImage,
+                    _ => self.absence_of(node).unwrap_or(Cause::Silent),
+                };
+                let causes = Causes::new(unknown.into_iter().map(|node| (node, cause(node))));
+                self.obstacle = Some(Obstacle::Undecided(causes));
+            }
         }
     }
 
@@ -122,9 +133,13 @@ impl<'a> Planner<'a> {
         let chosen = self
             .frozen_replicas()
             .find(|(node, replica)| **node == decision.node && replica.complete && !doomed);
-        chosen
-            .inspect(|(node, replica)| self.continue_from(node, replica))
-            .is_some()
+        let Some((node, replica)) = chosen else { return false };
+        if !self.discard_diverged(node) {
+            self.continue_from(node, replica);
+        }
+        self.next.epoch = self.next.revision;
+        self.next.decided = Some(self.next.epoch);
+        true
     }
 
     fn continue_from(&mut self, chosen: &str, replica: &ReplicaReport) {

@@ -65,6 +65,14 @@ impl Volume {
         plan
     }
 
+    fn message(&mut self) -> String {
+        self.plan().obstacle.unwrap().to_string()
+    }
+
+    fn node(&mut self, name: &str) -> &mut NodeFacts {
+        self.cluster.nodes.get_mut(name).unwrap()
+    }
+
     fn report(&mut self, node: &str) -> &mut Report {
         let report = self.reports.entry(node.to_owned()).or_default();
         report.revision = self.record.revision;
@@ -97,7 +105,10 @@ fn replicas_go_to_the_pods_node_and_another_zone_with_room() {
 fn single_replica_waits_for_its_node() {
     let mut volume = Volume::new();
     (volume.wish.replicas, volume.wish.preferred) = (1, Some("d".to_owned()));
-    assert_eq!(volume.plan().obstacle, Some(Obstacle::NoNode));
+    assert_eq!(
+        volume.message(),
+        "no node can take a replica: d is short of disk space (free some)"
+    );
     assert!(volume.record.replicas.is_empty());
 }
 
@@ -133,7 +144,11 @@ fn restored_volume_waits_for_a_silent_replica_or_a_current_decision() {
     volume.cluster.incarnation = "restored".to_owned();
     volume.plan();
     volume.report("c");
-    assert_eq!(volume.plan().obstacle, Some(Obstacle::Undecided(vec!["a".to_owned()])));
+    assert!(
+        volume
+            .message()
+            .contains("the newest copy is not known: a is not reporting")
+    );
     assert_eq!(volume.record.primary, None);
     volume.wish.decision = decision(volume.record.epoch);
     volume.plan();
@@ -181,4 +196,87 @@ fn restore_to_before_the_first_replica_starts_a_new_origin() {
     assert_eq!(volume.plan().record.phase, Phase::Recovering);
     assert_eq!(volume.plan().record.phase, Phase::Creating);
     assert_ne!(volume.record.origin, origin);
+}
+
+#[test]
+fn placement_obstacle_names_each_nodes_cause() {
+    let mut volume = Volume::active();
+    volume.wish.replicas = 3;
+    volume.node("b").free_bytes = 0;
+    assert!(
+        volume
+            .message()
+            .ends_with(": b and d are short of disk space (free some)")
+    );
+    volume.node("b").eligible = false;
+    assert!(volume.message().contains(": b is cordoned"));
+    volume.node("b").evacuate = true;
+    assert!(volume.message().contains(": b is evacuated"));
+    volume.node("b").alive = false;
+    assert!(volume.message().contains(": b is down (start the member), d is short"));
+    volume.cluster.nodes.retain(|node, _| volume.record.mentions(node));
+    assert_eq!(volume.plan().obstacle, Some(Obstacle::TooFewNodes));
+    volume.report_faults(&[("c", Fault::DiskError)]);
+    volume.plan();
+    volume.cluster.now_ms = 60_000;
+    assert!(volume.message().contains(": c is failing"));
+}
+
+#[test]
+fn seed_obstacle_names_only_the_holders() {
+    let mut volume = Volume::new();
+    volume.wish.seed = Some(crate::Seed::default());
+    assert_eq!(volume.plan().obstacle, Some(Obstacle::SeedMissing));
+    volume.wish.seed_holders = (1..=7).map(|number| format!("n{number}")).collect();
+    assert!(
+        volume
+            .message()
+            .contains(": n1, n2, n3, n4, n5 and 2 more are not in the cluster")
+    );
+}
+
+#[test]
+fn unavailable_volume_tells_a_missing_image_from_a_silent_node() {
+    let mut volume = Volume::active();
+    volume.report_faults(&[("a", Fault::Missing), ("c", Fault::Unreachable)]);
+    assert!(volume.message().contains("a is without a usable image"));
+    assert!(volume.message().contains("c is not answering"));
+    volume.node("c").alive = false;
+    assert!(volume.message().contains("c is down"));
+}
+
+#[test]
+fn failover_drops_the_dead_primary_as_soon_as_only_another_replica_answers() {
+    for (alive, answering, dropped) in [
+        (false, "c", true),
+        (false, "", false),
+        (false, "ac", false),
+        (true, "c", false),
+    ] {
+        let mut volume = Volume::active();
+        volume.node("a").alive = alive;
+        volume.wish.attached = Some("c".to_owned());
+        volume.plan();
+        volume.report("c").primary = Some(PrimaryReport {
+            epoch: volume.record.epoch,
+            answering: answering.chars().map(String::from).collect(),
+            ..PrimaryReport::default()
+        });
+        volume.plan();
+        assert_eq!(volume.record.is_last_copy("c"), dropped, "{alive} {answering}");
+    }
+}
+
+#[test]
+fn surplus_replica_stays_after_a_restart_of_the_primary_that_found_damage() {
+    let mut volume = Volume::active();
+    volume.wish.replicas = 1;
+    for (unrepaired, in_sync) in [(1, 2), (0, 1)] {
+        volume.record.scrubbed = Some(crate::Verdict {
+            scrub: 1,
+            unrepaired,
+            ..Default::default()
+        });
+        assert_eq!(volume.plan().record.in_sync().count(), in_sync);
+    }
 }

@@ -168,7 +168,7 @@ impl Primary {
         if record.epoch == previous.epoch && record.incarnation == previous.incarnation {
             return;
         }
-        if record.floor != previous.floor {
+        if (record.origin, record.floor) != (previous.origin, previous.floor) {
             self.history = History::default();
         }
         self.faults.clear();
@@ -244,6 +244,7 @@ impl Primary {
             serving: self.stage == Stage::Serving,
             answering: answering.map(|member| member.node.clone()).collect(),
             faults: self.faults.clone(),
+            departures: self.history.departures.clone(),
             verdict: self.copies.verdict(),
             unreadable_at: self
                 .copies

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::device::{DeviceFailure, DeviceState};
 use super::{Member, Primary};
 use crate::Fault;
-use crate::metadata::Stamp;
+use crate::metadata::{Departure, Stamp};
 
 /// The primary's knowledge of the replicas' progress.
 #[derive(Default)]
@@ -17,6 +17,8 @@ pub(super) struct History {
     pub stamp: Stamp,
     /// The ID of the last change that was sent.
     pub written: u64,
+    /// The departures of the last activation.
+    pub departures: Vec<Departure>,
     confirmed: Stamp,
     /// The ID of the last change that each node has answered.
     answered: BTreeMap<String, u64>,
@@ -56,6 +58,15 @@ impl Primary {
         round
     }
 
+    /// Takes the departures from the replica that got furthest, whose writes all others have after reconciling.
+    pub(super) fn adopt_departures(&mut self) {
+        let complete = self.members.iter().filter(|member| member.complete);
+        let opened = complete.filter_map(|member| member.opened.as_ref());
+        if let Some(furthest) = opened.max_by_key(|opened| opened.stamp) {
+            self.history.departures = furthest.departures.clone();
+        }
+    }
+
     /// Closes the members that were rolled back, and fails the device if this machine was, with its memory.
     pub(super) fn refuse_rolled_back(&mut self) {
         let (history, mut overtaken) = (&mut self.history, false);
@@ -73,6 +84,28 @@ impl Primary {
                 member.complete = false;
                 self.faults.insert(member.node.clone(), Fault::RolledBack);
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Record, Tuning};
+
+    #[test]
+    fn stamps_of_an_earlier_volume_with_the_same_name_are_forgotten() {
+        let mut primary = Primary::new("a", 1, None, Tuning::default());
+        for origin in [1, 2] {
+            primary.apply(&Record {
+                origin,
+                revision: origin,
+                epoch: origin,
+                ..Record::default()
+            });
+            assert_eq!(primary.history.confirmed, (0, 0));
+            primary.next_round();
+            primary.history.confirm();
         }
     }
 }

@@ -181,9 +181,16 @@ impl Primary {
     pub(super) fn activate(&mut self) {
         self.stage = Stage::Activating;
         let round = self.next_round();
+        self.adopt_departures();
         for index in 0..self.members.len() {
             let complete = self.members[index].complete;
-            self.call(vec![index], Command::Activate { complete, round }, Purpose::Activate);
+            let departures = self.history.departures.clone();
+            let command = Command::Activate {
+                complete,
+                round,
+                departures,
+            };
+            self.call(vec![index], command, Purpose::Activate);
         }
     }
 

@@ -68,6 +68,8 @@ impl<D: Disk> Replica<D> {
 
     /// Returns the node's report, without the parts that come from the primary and the driver.
     pub fn report(&self) -> Report {
+        let written = self.record.state_of(&self.node).is_some_and(ReplicaState::is_written);
+        let resting = self.own_image().filter(|image| image.metadata.complete && !written);
         Report {
             revision: self.record.revision,
             incarnation: self.record.incarnation.clone(),
@@ -75,6 +77,7 @@ impl<D: Disk> Replica<D> {
                 progress: (self.record.phase == Phase::Recovering).then_some((image.metadata.round, image.applied)),
                 ..image.metadata.report()
             }),
+            confirmed: resting.map(|image| image.metadata.confirmed),
             damaged: self.damaged && self.problem.is_some(),
             snapshots: self.snapshots.clone(),
             problem: self.problem.clone(),

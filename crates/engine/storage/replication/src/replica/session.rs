@@ -112,6 +112,7 @@ impl<D: Disk> Replica<D> {
             metadata.fence = open.epoch;
             metadata.size_bytes = metadata.size_bytes.max(open.size_bytes);
         })?;
+        let departures = image.metadata.departures_for(&open.write_set);
         self.connection = connection;
         self.session = Some(Session {
             from: from.to_owned(),
@@ -127,6 +128,7 @@ impl<D: Disk> Replica<D> {
             marked: image.marked.clone(),
             missed: image.metadata.missed.clone(),
             missed_since: image.metadata.missed_since,
+            departures,
         })))
     }
 
@@ -155,10 +157,15 @@ impl<D: Disk> Replica<D> {
             }
             Command::Io(_) | Command::Open(_) => return Err(Refusal::Invalid),
             Command::Ping => {}
-            Command::Activate { complete, round } => {
+            Command::Activate {
+                complete,
+                round,
+                departures,
+            } => {
                 image.flush(disk)?;
                 image.update(disk, |metadata| {
                     metadata.holds = Some(session.open.token);
+                    metadata.departures = departures;
                     if complete {
                         session.make_active(metadata, round);
                     } else {
