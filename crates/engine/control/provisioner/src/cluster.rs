@@ -201,7 +201,8 @@ impl Cluster {
             .filter(|volume| volume.name() != except && !volume.is_deleted())
         {
             let mut nodes = volume.replica_nodes();
-            if nodes.is_empty() {
+            // A single replica that is seeded on its source's node has yet to move to its own.
+            if nodes.is_empty() || volume.spec.replicas == 1 && !nodes.contains(&&*volume.spec.first_node) {
                 nodes.push(&volume.spec.first_node);
             }
             for node in nodes {

@@ -9,7 +9,8 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Time at the start of a term that does not count as downtime. After a lost quorum, members return one by one.
+/// Time at the start of a term that does not count as downtime of a member that was already down. After a lost quorum,
+/// members return one by one. A leader that has just died is still up at that point, so it gets no such time.
 const TERM_GRACE: Duration = Duration::from_secs(10);
 
 /// The state of a member.
@@ -66,10 +67,13 @@ impl Liveness {
 
     /// Returns whether anything changed.
     fn refresh(&self) -> bool {
-        let now = Instant::now().max(self.counts_from);
+        let now = Instant::now();
         let mut known = self.down_since.lock();
         let fresh = self.members.nodes().into_iter().map(|member| {
-            let since = known.get(&member.name).copied().flatten().unwrap_or(now);
+            let since = match known.get(&member.name) {
+                Some(since) => since.unwrap_or(now),
+                None => now.max(self.counts_from),
+            };
             (member.name, (!member.is_alive).then_some(since))
         });
         let fresh = fresh.collect();

@@ -109,7 +109,16 @@ impl PersistentVolumes {
         let current = current.map_or("", String::as_str);
         let allocated = amount(status.allocated_resources.as_ref());
         let is_reached = current == step.0 || step == NODE_PENDING && current.starts_with("NodeResize");
-        if is_reached && (step == INFEASIBLE || allocated >= requested(claim)) {
+        let is_current = if step == INFEASIBLE {
+            status
+                .conditions
+                .iter()
+                .flatten()
+                .any(|condition| condition.message.as_deref() == Some(message))
+        } else {
+            allocated >= requested(claim)
+        };
+        if is_reached && is_current {
             return Ok(false);
         }
         let others = status

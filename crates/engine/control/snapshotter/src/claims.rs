@@ -7,7 +7,7 @@ use engenho_volume_api::is_ours;
 use engenho_volumes::storage::{STORAGE_PROVISIONER, annotation};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 
-use crate::api::{CLAIM_FINALIZER, Snapshot, has_finalizer, release};
+use crate::api::{CLAIM_FINALIZER, SOURCE_FINALIZER, Snapshot, has_finalizer, release};
 use crate::{external, source};
 
 pub struct SourceProtection {
@@ -52,7 +52,10 @@ impl Reconciler for SourceProtection {
             None => annotation(&claim.metadata, STORAGE_PROVISIONER).is_some_and(is_ours),
         };
         let needs_claim = |snapshot: &Arc<Snapshot>| {
-            snapshot.claim_key().as_ref() == Some(key) && snapshot.status["creationTime"].is_null()
+            let status = &snapshot.status;
+            // One that failed before it got a content, as with a wrong class, is not being taken.
+            let is_refused = !status["error"].is_null() && !has_finalizer(&snapshot.metadata, SOURCE_FINALIZER);
+            snapshot.claim_key().as_ref() == Some(key) && status["creationTime"].is_null() && !is_refused
         };
         if !has_our_driver || cache.by_index(&key.name).iter().any(needs_claim) {
             return Ok(Requeue::OnChange);

@@ -38,8 +38,7 @@ pub fn check(cache: &Cache, volume: &Volume, volumes: &[Value]) -> Result<(), St
         let storage = cache
             .get::<Node>(&Key::new("", node))
             .and_then(|node| NodeStorage::of(&node));
-        // Images are sparse, so a copy may fit although the volume's size does not.
-        if storage.is_some_and(|storage| storage.free_bytes < volume.spec.size_bytes.min(storage.capacity_bytes / 10)) {
+        if storage.is_some_and(|storage| !storage.has_room_for_snapshot(volume.spec.size_bytes)) {
             return Err(format!("the disk of the node {node} is nearly full; free some space"));
         }
     }

@@ -430,3 +430,16 @@ async fn default_class_returns_after_the_users_crd_is_deleted() {
         .await;
     assert_eq!(cluster.get(CLASSES, "engenho").await["driver"], DRIVER);
 }
+
+#[tokio::test(start_paused = true)]
+async fn refused_snapshot_does_not_hold_its_claim() {
+    let cluster = Cluster::new().await;
+    let spec = json!({"source": {"persistentVolumeClaimName": "data"}, "volumeSnapshotClassName": "mistyped"});
+    assert_fails(
+        &cluster.create(SNAPSHOTS, object("VolumeSnapshot", "wrong", spec)).await,
+        "mistyped",
+    );
+    cluster.ready_snapshot("s").await;
+    let claim = cluster.get(CLAIMS, "data").await;
+    assert!(!claim["metadata"]["finalizers"].to_string().contains(CLAIM_FINALIZER));
+}

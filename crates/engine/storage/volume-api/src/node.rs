@@ -37,6 +37,12 @@ impl NodeStorage {
         serde_json::from_str(text.filter(|text| text.len() <= BYTES_MAX)?).ok()
     }
 
+    /// Returns whether the node may take a snapshot of a volume. Images are sparse, so a copy may fit although the
+    /// volume's size does not.
+    pub fn has_room_for_snapshot(&self, volume_bytes: u64) -> bool {
+        self.free_bytes >= volume_bytes.min(self.capacity_bytes / 10)
+    }
+
     /// Returns whether `self` differs enough from the published value to be written. Sizes must change by a tenth and
     /// by 64 MiB, so that an idle cluster writes nothing.
     pub fn supersedes(&self, published: &Self) -> bool {

@@ -110,15 +110,19 @@ impl Claims {
         if !annotation(&claim.metadata, STORAGE_PROVISIONER).is_some_and(is_ours) {
             return Ok(());
         }
-        let holders = source::resolve(cluster, claim, &mut spec).await?;
-        let node = plan::first_node(&spec, selected, &holders, &cluster.storage_nodes(""));
-        if node.is_err() && selected.is_some() {
-            // Removing the annotation makes the scheduler select a node again.
-            let mut claim = claim.clone();
-            remove_annotation(&mut claim.metadata, SELECTED_NODE);
-            cluster.objects.replace(&claim).await?;
+        // Before the source is resolved, so that a clone without room takes no snapshot.
+        let nodes = cluster.storage_nodes("");
+        if let Err(reason) = plan::first_node(&spec, selected, &[], &nodes) {
+            if selected.is_some() {
+                // Removing the annotation makes the scheduler select a node again.
+                let mut claim = claim.clone();
+                remove_annotation(&mut claim.metadata, SELECTED_NODE);
+                cluster.objects.replace(&claim).await?;
+            }
+            return Err(reason.into());
         }
-        spec.first_node = node?;
+        let holders = source::resolve(cluster, claim, &mut spec).await?;
+        spec.first_node = plan::first_node(&spec, selected, &holders, &nodes)?;
         let message = format!("Creating the volume on node {}", spec.first_node);
         cluster
             .objects

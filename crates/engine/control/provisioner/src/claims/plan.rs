@@ -5,7 +5,10 @@ use engenho_volumes::storage::{amount, claim_access_modes, claim_spec, uid};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::StorageClass;
 
-use crate::cluster::{StorageNodes, claim_reference, requested_bytes};
+use crate::cluster::{StorageNode, StorageNodes, claim_reference, requested_bytes};
+
+/// Maximum number of nodes that an Event names.
+const REASONS_MAX: usize = 3;
 
 /// Returns the name of a claim's Volume and PersistentVolume.
 pub(super) fn volume_name_for(claim: &PersistentVolumeClaim) -> String {
@@ -79,24 +82,43 @@ pub(super) fn first_node(
     holders: &[String],
     nodes: &StorageNodes,
 ) -> Result<String, String> {
-    let fitting = nodes.iter().filter(|(name, node)| {
-        selected.map_or(!node.is_cordoned(), |selected| selected == *name)
-            && node.is_usable()
-            && node.is_within(&spec.allowed_topologies)
-            && node.available_bytes >= spec.size_bytes
-    });
-    if let Some((name, _)) = fitting.max_by_key(|(name, node)| (holders.contains(name), node.available_bytes)) {
+    let (mut fitting, mut reasons) = (Vec::new(), Vec::new());
+    for (name, node) in nodes
+        .iter()
+        .filter(|(name, _)| selected.is_none_or(|selected| selected == *name))
+    {
+        match misfit(spec, node, selected.is_some()) {
+            Some(reason) => reasons.push(format!("node {name} {reason}")),
+            None => fitting.push((holders.contains(name), node.available_bytes, name)),
+        }
+    }
+    if let Some((_, _, name)) = fitting.into_iter().max() {
         return Ok(name.clone());
     }
-    let size = quantity(spec.size_bytes).0;
-    let problem = nodes
-        .iter()
-        .find_map(|(name, node)| Some(format!(" (node {name}: {})", node.storage.problem.as_ref()?)));
-    Err(match selected {
-        Some(node) => format!("node {node} does not have {size} available for volumes"),
-        None => format!(
-            "no allowed node has {size} available for volumes{}; check the nodes with `engenho doctor`",
-            problem.unwrap_or_default()
+    Err(match (reasons.len(), selected) {
+        (0, Some(node)) => format!("node {node} offers no storage; check it with `engenho doctor`"),
+        (0, None) => "no node offers storage; check the nodes with `engenho doctor`".to_owned(),
+        (..=REASONS_MAX, _) => reasons.join("; "),
+        (count, _) => format!(
+            "none of {count} nodes fits, for example: {}",
+            reasons[..REASONS_MAX].join("; ")
         ),
+    })
+}
+
+/// Returns the reason that a node cannot take a volume's first replica. The scheduler may select a cordoned node.
+fn misfit(spec: &VolumeSpec, node: &StorageNode, is_selected: bool) -> Option<String> {
+    Some(if !node.is_within(&spec.allowed_topologies) {
+        "is outside the class's allowedTopologies".to_owned()
+    } else if let Some(problem) = &node.storage.problem {
+        format!("cannot run volumes: {problem:.200}")
+    } else if !node.is_usable() {
+        "is down".to_owned()
+    } else if node.is_cordoned() && !is_selected {
+        "is cordoned".to_owned()
+    } else if node.available_bytes < spec.size_bytes {
+        format!("does not have {} available for volumes", quantity(spec.size_bytes).0)
+    } else {
+        return None;
     })
 }

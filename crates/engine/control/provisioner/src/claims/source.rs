@@ -135,6 +135,13 @@ async fn clone_snapshot(
     let volume =
         volume.ok_or_else(|| format!("the source claim {source} is not bound to a volume of this provisioner"))?;
     check_source(spec, &volume.spec, volume.spec.size_bytes)?;
+    for (node, offer) in cluster.storage_nodes("") {
+        if volume.in_sync_nodes().contains(&&*node) && !offer.storage.has_room_for_snapshot(volume.spec.size_bytes) {
+            return Err(
+                format!("the disk of node {node} is too full for a snapshot of the source; free some space").into(),
+            );
+        }
+    }
     let mut volume = (*volume).clone();
     volume.request_snapshot(&id, cluster.context.now_unix_ms())?.clone = Some(claim_reference(claim));
     cluster.objects.replace(&volume).await?;

@@ -11,8 +11,9 @@ use k8s_openapi::api::core::v1::{Pod, Toleration};
 
 use crate::liveness::Presence;
 
-/// Downtime after which a machine counts as dead, if its data path is silent too.
-const MACHINE_DOWN: Duration = Duration::from_secs(4);
+/// Downtime after which a machine counts as dead, if its data path is silent too. The Node is tainted meanwhile, so
+/// that the scheduler avoids it. It must not be zero, which is the downtime of a member whose grace has not ended.
+const MACHINE_DOWN: Duration = Duration::from_secs(1);
 /// Downtime after which a member counts as dead although its data path answers: upstream's default toleration.
 const MEMBER_DOWN: Duration = Duration::from_secs(300);
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";

@@ -81,6 +81,8 @@ pub(super) fn of_status(before: &VolumeStatus, now: &VolumeStatus) -> Option<Not
         (_, "Degraded") => Some((Warning, "VolumeDegraded", message)),
         (_, "Unavailable") => Some((Warning, "VolumeUnavailable", message)),
         ("Degraded" | "Unavailable", "Healthy") => Some((Normal, "VolumeHealthy", message)),
+        // The last copy stays in sync on a full disk, while its writes fail.
+        (_, "Healthy") if !now.message.is_empty() => Some((Warning, "VolumeProblem", now.message.clone())),
         _ => None,
     }
 }

@@ -30,7 +30,7 @@ async fn volume_moves_only_after_a_live_node_releases_it() {
 async fn pod_of_a_dead_machine_is_replaced() {
     let (mut cluster, name) = running().await;
     cluster.stop("n1", true).await;
-    cluster.pass(4).await;
+    cluster.pass(1).await;
     assert!(cluster.get(PODS, "p").await.is_null());
     cluster.pod("p", "n3", &["c"], |_| {}).await;
     let record = cluster.volume(&name).await.spec.record.unwrap();
@@ -45,7 +45,7 @@ async fn member_restart_and_new_term_move_no_pod() {
     cluster.pass(200).await;
     cluster.restart().await;
     cluster.stop("n1", true).await;
-    cluster.pass(10).await;
+    cluster.pass(9).await;
     cluster.stop("", false).await;
     cluster.pass(600).await;
     assert!(cluster.get(PODS, "p").await.is_object());
@@ -90,4 +90,13 @@ async fn pod_stays_if_deleting_it_is_unsafe_or_useless() {
         cluster.assert_event(pod, text).await;
     }
     assert_eq!(cluster.volume(&name).await.spec.attached_node.unwrap(), "n1");
+}
+
+#[tokio::test(start_paused = true)]
+async fn election_does_not_delay_the_pods_of_the_dead_leader() {
+    let (mut cluster, _) = running().await;
+    cluster.restart().await;
+    cluster.stop("n1", true).await;
+    cluster.pass(1).await;
+    assert!(cluster.get(PODS, "p").await.is_null());
 }

@@ -1,10 +1,11 @@
 //! Installation, provisioning, expansion and deletion.
 
-use engenho_volume_api::{DRIVER, PATH, Source, Volume, VolumeSpec};
+use engenho_volume_api::{DRIVER, NodeStorage, PATH, Source, Volume, VolumeSpec};
 use serde_json::json;
 
 use crate::world::{CLAIMS, CLASSES, Cluster, PVS, size};
 
+const NODES: &str = "/api/v1/nodes";
 const CAPACITIES: &str = "/apis/storage.k8s.io/v1/csistoragecapacities";
 
 #[tokio::test(start_paused = true)]
@@ -170,6 +171,7 @@ async fn expansion_recovers_from_a_request_that_is_too_large() {
     let name = cluster.claim("c", "replicated", json!({})).await.unwrap();
     for (asked, step, capacity) in [
         ("99Gi", "ControllerResizeInfeasible", "1Gi"),
+        ("50Gi", "ControllerResizeInfeasible", "1Gi"),
         ("2Gi", "NodeResizePending", "2Gi"),
     ] {
         cluster
@@ -181,6 +183,7 @@ async fn expansion_recovers_from_a_request_that_is_too_large() {
         );
         assert_eq!(cluster.get(PVS, &name).await["spec"]["capacity"]["storage"], capacity);
     }
+    cluster.assert_event("c", "another 49Gi").await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -248,4 +251,94 @@ async fn imported_volume_is_kept_without_a_persistent_volume() {
     cluster.pass(600).await;
     let volume = cluster.volume("v").await;
     assert!(volume.is_populated() && volume.in_sync_nodes().contains(&"n3"));
+}
+
+async fn create_immediate_class(cluster: &Cluster) {
+    cluster
+        .world
+        .create(
+            CLASSES,
+            json!({"metadata": {"name": "immediate"}, "provisioner": DRIVER}),
+        )
+        .await;
+}
+
+async fn fill_disk(cluster: &Cluster, node: &str) {
+    let storage = json!({"capacityBytes": 10u64 << 30, "freeBytes": 0, "key": node, "address": "192.0.2.1:1"});
+    let annotations = json!({NodeStorage::ANNOTATION: storage.to_string()});
+    cluster
+        .patch(NODES, node, json!({"metadata": {"annotations": annotations}}))
+        .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_disk_is_reported_on_the_claim() {
+    let cluster = Cluster::new().await;
+    cluster.claim("c", "sized", json!({})).await.unwrap();
+    fill_disk(&cluster, "n1").await;
+    cluster.assert_event("c", "the disk of node n1 is full").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn clone_without_room_takes_no_snapshot() {
+    let cluster = Cluster::new().await;
+    create_immediate_class(&cluster).await;
+    let name = cluster.claim("c", "sized", json!({})).await.unwrap();
+    let source = json!({"kind": "PersistentVolumeClaim", "name": "c"});
+    cluster
+        .claim(
+            "large",
+            "sized",
+            json!({"dataSource": source, "resources": size("99Gi")}),
+        )
+        .await;
+    fill_disk(&cluster, "n1").await;
+    cluster
+        .claim("elsewhere", "immediate", json!({"dataSource": source}))
+        .await;
+    cluster.assert_event("elsewhere", "n1 is too full").await;
+    assert!(cluster.volume(&name).await.spec.snapshots.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn clone_holds_its_nodes_space_while_it_is_seeded_on_another() {
+    let mut cluster = Cluster::new().await;
+    let name = cluster.claim("c", "sized", json!({})).await.unwrap();
+    cluster
+        .patch(PATH, &name, json!({"spec": {"snapshots": {"one": {}}}}))
+        .await;
+    // The member is up, but does not report on the seed.
+    cluster.stop("n1", false).await;
+    cluster
+        .world
+        .members
+        .change(|all| all.iter_mut().for_each(|member| member.is_alive = true));
+    let source = json!({"volume": name, "snapshot": "one"});
+    let spec = json!({"sizeBytes": 6u64 << 30, "replicas": 1, "firstNode": "n2", "source": source});
+    let clone = Volume::new("clone", serde_json::from_value(spec).unwrap());
+    cluster.world.create(PATH, json!(clone)).await;
+    cluster.settle().await;
+    assert_eq!(cluster.volume("clone").await.replica_nodes(), ["n1"]);
+    assert!(
+        cluster
+            .list(CAPACITIES)
+            .await
+            .iter()
+            .any(|found| found["capacity"] == "4Gi")
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn pending_claim_names_the_cause_on_each_node() {
+    let mut cluster = Cluster::new().await;
+    create_immediate_class(&cluster).await;
+    cluster.stop("n1", true).await;
+    cluster
+        .patch(NODES, "n2", json!({"spec": {"unschedulable": true}}))
+        .await;
+    fill_disk(&cluster, "n3").await;
+    assert_eq!(cluster.claim("c", "immediate", json!({})).await, None);
+    cluster
+        .assert_event("c", "node n1 is down; node n2 is cordoned; node n3 does not have 1Gi")
+        .await;
 }
