@@ -363,7 +363,7 @@ pub enum Command {
         engenho reset --archive     # prepare the machine to join with a new ticket\n  \
         engenho reset --data --yes  # also delete the member's key and Raft log\n\n\
         Stop the member first. Volumes and mounted file systems are kept.")]
-    #[command(arg = force("With --data, continue"))]
+    #[command(arg = force("With --data or --archive, continue"))]
     Reset(ResetArgs),
     /// Run a disposable multi-member cluster on this machine, for development
     #[command(after_help = "Examples:\n  \

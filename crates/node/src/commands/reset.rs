@@ -3,7 +3,9 @@
 use std::path::Path;
 
 use engenho_admin::is_answered;
+use engenho_host::identity::{self, Identity};
 use engenho_host::paths::Paths;
+use revoada::member::Departure;
 
 use super::data_dir::{archive, describe_kept, is_data_dir, remove};
 use super::{block_on, confirm, now_ms, volume_images};
@@ -37,6 +39,18 @@ pub fn reset(args: &ResetArgs, force: bool, data_dir: &Path) -> Result<(), Comma
     }
     if args.data && !force {
         volume_images::check_reset(data_dir)?;
+    }
+    if args.archive
+        && !force
+        && let Err(refusal) = volume_images::check_reset(data_dir)
+    {
+        block_on(async {
+            if is_admitted(data_dir).await {
+                Err(refusal)
+            } else {
+                Ok(())
+            }
+        })?;
     }
     if !args.yes {
         let dir = data_dir.display();
@@ -73,6 +87,18 @@ pub fn reset(args: &ResetArgs, force: bool, data_dir: &Path) -> Result<(), Comma
         );
     }
     print(&report)
+}
+
+/// Returns whether the member could start again in its cluster. Any other must be archived before it can rejoin and
+/// serve its volumes.
+async fn is_admitted(data_dir: &Path) -> bool {
+    let Ok(Some(Identity { key, known, fenced })) = identity::load(data_dir).await else {
+        return false;
+    };
+    let me = key.member_id();
+    fenced.is_none()
+        && known.chain().member(&me).is_some()
+        && Departure::load(&revoada_log::OsDisk, data_dir, me, &known).is_none()
 }
 
 /// Waits up to a minute until no member holds the data directory. Returns false if one still does.

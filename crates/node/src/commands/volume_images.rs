@@ -158,7 +158,7 @@ pub fn check_reset(data_dir: &Path) -> Result<(), CommandError> {
         return Ok(());
     }
     let hint = "run the member until `engenho volume evacuate` has moved the data or you have deleted the claims, or pass \
-                --force, which leaves the images on this disk without a member to serve them";
+                --force, which leaves the images on this disk, unused until the machine rejoins under the same name";
     Err(CommandError::new(
         FailureKind::Refused,
         describe_last_copies("this machine", &titles),

@@ -25,6 +25,7 @@ mod otlp;
 mod pods;
 mod proxying;
 mod reference;
+mod reset;
 mod security;
 mod support;
 mod tasks;

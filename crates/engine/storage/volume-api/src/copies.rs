@@ -74,7 +74,15 @@ impl Volume {
             .primary
             .as_ref()
             .and_then(|name| self.status.nodes.get(name)?.report.as_ref()?.primary.as_ref());
-        let is_good = |other: &str| is_up(other) && primary.is_none_or(|primary| !primary.faults.contains_key(other));
+        // A primary that is down reports no new faults, so the other node's own report counts too.
+        let has_image = |other: &str| {
+            let report = self.status.nodes.get(other).and_then(|status| status.report.as_ref());
+            let replica = report.and_then(|report| report.replica.as_ref());
+            replica.is_some_and(|replica| replica.complete && replica.instance == record.replicas[other].instance)
+        };
+        let is_good = |other: &str| {
+            is_up(other) && has_image(other) && primary.is_none_or(|primary| !primary.faults.contains_key(other))
+        };
         record.is_last_copy(node)
             || record.state_of(node) == Some(ReplicaState::InSync)
                 && !record.in_sync().any(|other| other != node && is_good(other))
@@ -103,7 +111,10 @@ mod tests {
         let volume = |phase: &str, other: &str, faults| -> Volume {
             let replicas = json!({"a": {"state": "InSync"}, "b": {"state": other}});
             let record = json!({"phase": phase, "primary": "a", "replicas": replicas});
-            let nodes = json!({"a": {"report": {"primary": {"faults": faults}}}});
+            let nodes = json!({
+                "a": {"report": {"primary": {"faults": faults}}},
+                "b": {"report": {"replica": {"complete": true}}},
+            });
             serde_json::from_value(json!({"metadata": {}, "spec": {"record": record}, "status": {"nodes": nodes}}))
                 .unwrap()
         };
@@ -118,6 +129,16 @@ mod tests {
             let volume = volume(phase, other, faults);
             assert_eq!(volume.holds_last_good_copy("a", |_| is_up), is_last, "{volume:?}");
             assert!(!volume.holds_last_good_copy("c", |_| is_up));
+        }
+        for image in [
+            json!(null),
+            json!({"complete": false}),
+            json!({"complete": true, "instance": 9}),
+        ] {
+            let mut volume = volume("Active", "InSync", json!({}));
+            let status = serde_json::from_value(json!({"report": {"replica": image}})).unwrap();
+            volume.status.nodes.insert("b".into(), status);
+            assert!(volume.holds_last_good_copy("a", |_| true), "{image}");
         }
     }
 }

@@ -7,7 +7,7 @@ use engenho_replication::{Decision, Phase};
 use engenho_volume_api::Volume;
 use serde_json::{Value, json};
 
-/// Annotation of a Volume that no drain or upgrade waits for.
+/// Annotation of a Volume that no upgrade waits for.
 const ALLOW_RESTART: &str = "storage.engenho.io/allow-restart";
 const WARNINGS_MAX: usize = 10;
 
@@ -137,7 +137,12 @@ pub fn check_restart(volumes: &[Volume], node: &str, alive: &Alive) -> Result<()
 pub fn check_removal(volumes: &[Volume], node: &str, alive: &Alive, removal: Removal<'_>) -> Result<(), String> {
     if let Removal::Drain(_) = removal {
         let advice = "wait until `engenho volume status` shows another copy in sync, or pass --force";
-        return refuse(node, &awaiting_resync(volumes, node, alive), advice);
+        // A drain precedes an outage. A volume that asks for one replica accepts that.
+        let last = volumes.iter().filter(|volume| {
+            volume.spec.replicas > 1 && volume.holds_last_good_copy(node, |other| alive.contains(other))
+        });
+        let titles = Vec::from_iter(last.map(|volume| row(volume, alive).title().to_owned()));
+        return refuse(node, &titles, advice);
     }
     let advice = match alive.contains(node) {
         true => format!(
@@ -232,7 +237,7 @@ mod tests {
             assert_eq!(check_restart(&volumes, "a", &up).is_ok(), may_restart, "{states:?}");
             assert_eq!(
                 check_removal(&volumes, "a", &up, Removal::Drain("a")).is_ok(),
-                may_restart
+                may_leave || states.len() == 1
             );
             volumes[0].metadata.annotations = Some([(ALLOW_RESTART.into(), "true".into())].into());
             assert_eq!(check_restart(&volumes, "a", &up), Ok(()));
