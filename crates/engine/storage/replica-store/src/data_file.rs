@@ -7,8 +7,9 @@ use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{Advice, FallocateFlags, SeekFrom};
-use rustix::io::Errno;
+use rustix::buffer::spare_capacity;
+use rustix::fs::{Advice, FallocateFlags, OFlags, SeekFrom};
+use rustix::io::{Errno, pread, retry_on_intr};
 
 use crate::error::{Context, Error, Result};
 use crate::space::Headroom;
@@ -43,10 +44,10 @@ impl DataFile {
             .write(access != Access::Read)
             .create(access == Access::Create)
             .mode(0o600);
-        Ok(Self {
-            file: options.open(&path).context("open", &path)?,
-            path,
-        })
+        let file = options.open(&path).context("open", &path)?;
+        // With `relatime`, a read after a write would update the inode. Only the file's owner may set the flag.
+        let _ = rustix::fs::fcntl_setfl(&file, OFlags::NOATIME);
+        Ok(Self { file, path })
     }
 
     pub fn path(&self) -> &Path {
@@ -77,10 +78,17 @@ impl DataFile {
     }
 
     pub fn read(&self, range: Range<u64>) -> Result<Vec<u8>> {
-        let mut data = vec![0; (range.end - range.start) as usize];
-        self.file
-            .read_exact_at(&mut data, range.start)
-            .context("read", &self.path)?;
+        let length = (range.end - range.start) as usize;
+        let mut data = Vec::with_capacity(length);
+        while data.len() < length {
+            let offset = range.start + data.len() as u64;
+            let count = retry_on_intr(|| pread(&self.file, spare_capacity(&mut data), offset));
+            if count.context("read", &self.path)? == 0 {
+                let cause = io::Error::other(format!("it was truncated to less than {} bytes", range.end));
+                return Err(cause).context("read", &self.path);
+            }
+        }
+        data.truncate(length);
         Ok(data)
     }
 
@@ -125,9 +133,22 @@ impl DataFile {
                 range.end - range.start,
             )?)
         }) {
-            Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => self.fill(range),
+            Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => self.overwrite_with_zeros(range),
             punched => punched.context("punch a hole in", &self.path),
         }
+    }
+
+    /// Sets a range to zeros without filling its holes. Otherwise a discard could fill the host's disk.
+    pub fn overwrite_with_zeros(&self, mut range: Range<u64>) -> Result<()> {
+        while let Some(start) = self.next_data(range.start)?.filter(|start| *start < range.end) {
+            let block = start..(start + 1).next_multiple_of(ZEROS.len() as u64).min(range.end);
+            range.start = block.end;
+            // Some file systems report their holes as data.
+            if !self.read(block.clone()).is_ok_and(|data| is_zero(&data)) {
+                self.fill(block)?;
+            }
+        }
+        Ok(())
     }
 
     pub fn sync(&self) -> Result<()> {

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use bytes::Bytes;
-use engenho_replication::{REGION_BYTES, Regions, VOLUME_BYTES_MAX};
+use engenho_replication::{IO_BYTES_MAX, REGION_BYTES, Regions, VOLUME_BYTES_MAX};
 
 use crate::data_file::{Access, DataFile, ZEROS, is_zero};
 use crate::error::{Error, Result};
@@ -37,7 +37,7 @@ fn checksum(block: &[u8]) -> [u8; 4] {
 }
 
 fn checksums(blocks: &[u8]) -> Vec<u8> {
-    blocks.chunks(BLOCK_BYTES as usize).flat_map(checksum).collect()
+    Vec::from_iter(blocks.chunks(BLOCK_BYTES as usize).map(checksum)).into_flattened()
 }
 
 /// Widens a range to whole blocks.
@@ -110,6 +110,12 @@ impl Image {
         self.sums.sync()
     }
 
+    /// Syncs the data without the checksums.
+    pub fn sync_data(&mut self) -> Result<()> {
+        self.dirty_bytes = 0;
+        self.data.sync()
+    }
+
     pub fn range(&self, offset: u64, length: u64) -> Result<Range<u64>> {
         match offset.checked_add(length) {
             Some(end) if end <= self.size_bytes => Ok(offset..end),
@@ -149,6 +155,15 @@ impl Image {
             }
         }
         Ok(regions)
+    }
+
+    /// Returns the leading regions that are holes, and whose checksums say that they should be.
+    pub fn leading_holes(&self, regions: Range<u64>) -> Result<Range<u64>> {
+        let start = regions.start * REGION_BYTES;
+        let data = self.data.next_data(start)?.unwrap_or(u64::MAX).min(self.size_bytes);
+        let end = regions.end.min(data / REGION_BYTES);
+        let is_blank = regions.start < end && is_zero(&self.sums.read(sums_of(&(start..end * REGION_BYTES)))?);
+        Ok(if is_blank { regions.start..end } else { 0..0 })
     }
 
     /// Returns true if writing the range fills a hole. `SEEK_HOLE` would scan to the end of a dense image.
@@ -223,10 +238,25 @@ impl Image {
                 (Content::Data(data), true) => self.write_blocks(&part, &data[within]),
                 (Content::Sparse(data), true) => self.write_sparse(&part, &data[within]),
             };
-            written.inspect_err(|_| self.stale.extend(regions_of(&part)))?;
+            written.inspect_err(|_| self.adopt(&blocks_of(&part)))?;
         }
         (start.div_ceil(REGION_BYTES)..end / REGION_BYTES).for_each(|region| self.stale.remove(region));
         Ok(())
+    }
+
+    /// Accepts the content that a failed write left in its blocks. Their regions become stale only as a last resort,
+    /// because that hides corruption in the other blocks.
+    fn adopt(&mut self, blocks: &Range<u64>) {
+        let recompute = || {
+            let sums = checksums(&self.data.read(blocks.clone())?);
+            if sums == self.sums.read(sums_of(blocks))? {
+                return Ok(());
+            }
+            self.sums.write(sums_of(blocks).start, &sums)
+        };
+        if blocks.end - blocks.start > IO_BYTES_MAX || recompute().is_err() {
+            self.stale.extend(regions_of(blocks));
+        }
     }
 
     fn write_data(&mut self, offset: u64, data: &[u8]) -> Result<()> {

@@ -71,7 +71,9 @@ impl Metadata {
     /// Reads the metadata without changing anything.
     pub fn read(directory: &Path) -> Result<Self> {
         match Self::read_copy(directory, FILES[0]) {
-            Err(error) if !matches!(error, Error::Version { .. }) => Self::read_copy(directory, FILES[1]),
+            Err(Error::Damaged { .. } | Error::NotFound(_)) => Self::read_copy(directory, FILES[1]),
+            // The first copy may be intact, so the replica must not be reported as damaged, which gets it deleted.
+            Err(error @ Error::Io { .. }) => Self::read_copy(directory, FILES[1]).or(Err(error)),
             first => first,
         }
     }

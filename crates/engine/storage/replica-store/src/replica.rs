@@ -21,6 +21,11 @@ const FAILURE: &str = "failure";
 const FAILURE_BYTES: u64 = 64;
 /// The least time between two flushes that look for the image. A stat makes the next write update the inode.
 const PLACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The time for which writes rely on a reading of ample free space.
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+/// The number of consecutive marked regions from which a writer counts as sequential.
+const SEQUENTIAL_REGIONS_MIN: u64 = 4;
+const AHEAD_REGIONS_MAX: usize = 64;
 
 /// The record of a failed fsync.
 ///
@@ -74,7 +79,10 @@ pub(crate) struct Replica {
     /// Stale regions that lose their mark once their checksums are computed.
     to_refresh: Regions,
     refreshed: Regions,
+    /// Holes that are marked in the bitmap, although the caller has not asked for that yet.
+    ahead: Regions,
     next_place_check: Instant,
+    next_space_check: Instant,
 }
 
 impl Replica {
@@ -107,7 +115,9 @@ impl Replica {
             unflushed,
             to_refresh,
             refreshed,
+            ahead: Regions::default(),
             next_place_check: Instant::now(),
+            next_space_check: Instant::now(),
         })
     }
 
@@ -163,7 +173,7 @@ impl Replica {
 
     pub fn write(&mut self, range: Range<u64>, content: Content) -> Result<()> {
         let length = range.end - range.start;
-        if !regions_of(&range).all(|region| self.bitmap.contains(region)) {
+        if !regions_of(&range).all(|region| self.bitmap.contains(region) && !self.ahead.contains(region)) {
             return Err(Error::Range {
                 offset: range.start,
                 length,
@@ -175,8 +185,12 @@ impl Replica {
             Content::Sparse(data) => !is_zero(data),
             Content::Zeros => false,
         };
-        if needs_space {
+        let now = Instant::now();
+        if needs_space && self.next_space_check <= now {
             let headroom = self.image.data.headroom()?;
+            if headroom.is_ample() {
+                self.next_space_check = now + SPACE_CHECK_INTERVAL;
+            }
             if !headroom.admits_allocation(length) && (!headroom.admits_overwrite() || self.image.has_hole(&range)?) {
                 return Err(Error::Full);
             }
@@ -193,7 +207,7 @@ impl Replica {
             self.next_place_check = Instant::now() + PLACE_CHECK_INTERVAL;
         }
         if !self.unflushed.is_empty() {
-            self.image.data.sync()?;
+            self.image.sync_data()?;
             self.unflushed = Regions::default();
         }
         Ok(())
@@ -202,12 +216,34 @@ impl Replica {
     pub fn marked(&mut self) -> Regions {
         // The caller may rely on the marks that it sees.
         (self.to_refresh, self.refreshed) = Default::default();
-        self.bitmap.marked()
+        self.bitmap.marked().without(&self.ahead)
     }
 
     pub fn mark(&mut self, regions: &Regions) -> Result<()> {
         self.keep_marks(regions.iter());
-        self.bitmap.mark(regions)
+        let ahead = self.predict(regions);
+        self.bitmap.mark(&regions.iter().chain(ahead.iter()).collect())?;
+        self.ahead.merge(&ahead);
+        self.ahead = self.ahead.without(regions);
+        Ok(())
+    }
+
+    /// Returns the regions that a sequential writer needs next, so that one sync marks them too.
+    ///
+    /// Only holes qualify, because a crash voids the checksums of marked regions. They are no more than the marked
+    /// regions before them, which bounds the added work after a crash.
+    fn predict(&self, regions: &Regions) -> Regions {
+        let is_new = |region: &u64| !self.bitmap.contains(*region);
+        let Some(last) = regions.iter().filter(is_new).last() else {
+            return Regions::default();
+        };
+        let is_wanted = |region: &u64| regions.contains(*region) || !(is_new(region) || self.ahead.contains(*region));
+        let run = (0..=last).rev().take(AHEAD_REGIONS_MAX).take_while(is_wanted).count() as u64;
+        if run < SEQUENTIAL_REGIONS_MIN {
+            return Regions::default();
+        }
+        let holes = self.image.leading_holes(last + 1..last + 1 + run);
+        holes.unwrap_or_default().filter(is_new).collect()
     }
 
     fn keep_marks(&mut self, regions: impl Iterator<Item = u64>) {
@@ -219,6 +255,8 @@ impl Replica {
 
     /// Clears marks. Stale regions must be read first, which is left to [`Self::work`].
     pub fn unmark(&mut self, regions: &Regions) -> Result<()> {
+        // These were never written, so they need no sync. An idle replica must end up without marks.
+        self.bitmap.unmark(&std::mem::take(&mut self.ahead))?;
         let marked = regions.iter().filter(|region| self.bitmap.contains(*region));
         let (stale, exact): (Regions, Regions) = marked.partition(|region| self.image.stale.contains(*region));
         self.to_refresh.merge(&stale);

@@ -9,6 +9,7 @@ use std::io;
 const RESERVE_PERCENT: u64 = 5;
 const RESERVE_BYTES_MAX: u64 = 2 << 30;
 const SMALL_WRITE_BYTES_MAX: u64 = 64 << 10;
+const AMPLE_BYTES: u64 = 1 << 30;
 
 /// The space for volumes on the host's file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,6 +55,11 @@ impl Headroom {
             free_bytes,
             reserve_bytes,
         }
+    }
+
+    /// Returns true if the reserve is too far away for a moment of writes to reach it.
+    pub fn is_ample(self) -> bool {
+        self.space().free_bytes >= AMPLE_BYTES
     }
 
     pub fn admits_copy(self, bytes: u64) -> bool {

@@ -4,26 +4,17 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use engenho_replication::SnapshotReport;
-use serde::{Deserialize, Serialize};
 
 use crate::data_file::{Access, DataFile};
-use crate::error::{Context, Error, Result, optional};
+use crate::error::{Context, Error, Result};
 use crate::image::{Image, check_size};
-use crate::layout::{self, IMAGE, IMPORTS, LABEL, REPLICA, RESTORE, SNAPSHOTS, Staging};
+use crate::label::Label;
+use crate::layout::{self, IMAGE, IMPORTS, REPLICA, RESTORE, SNAPSHOTS, Staging};
 use crate::metadata::Metadata;
 use crate::replica::Failure;
 use crate::snapshot;
 use crate::space::{Headroom, Space};
 use crate::volume::VolumeDisk;
-
-/// The names by which an operator knows a volume, kept for when the cluster is gone.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct Label {
-    pub namespace: String,
-    pub claim: String,
-    pub persistent_volume: String,
-}
 
 /// A volume that has a replica or a snapshot on this host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -40,7 +31,7 @@ pub struct Entry {
     pub metadata: Option<Vec<u8>>,
     /// The finished snapshots.
     pub snapshots: Vec<SnapshotReport>,
-    /// The reason why the replica or a snapshot is unusable.
+    /// The reason why the replica, a snapshot or the label is unusable.
     pub problem: Option<String>,
 }
 
@@ -59,10 +50,6 @@ impl Entry {
             .iter()
             .try_for_each(|id| snapshot::open(&snapshots.join(id)).map(drop))
     }
-}
-
-fn read_label(directory: &Path) -> Option<Label> {
-    serde_json::from_slice(&fs::read(directory.join(LABEL)).ok()?).ok()
 }
 
 /// The replicas and snapshots of a host. Its directory is created with the first of them.
@@ -103,12 +90,17 @@ impl Store {
         let mut entries = Vec::new();
         for volume in layout::children(&self.root)? {
             let directory = self.root.join(&volume);
+            let label = Label::read(&directory);
             let mut entry = Entry {
                 volume,
-                label: read_label(&directory),
+                label: label.as_ref().ok().cloned().flatten(),
                 ..Entry::default()
             };
-            entry.problem = entry.inspect(&directory).err().map(|error| error.to_string());
+            entry.problem = entry
+                .inspect(&directory)
+                .and(label)
+                .err()
+                .map(|error| error.to_string());
             let has_leftovers = layout::used_bytes(&directory.join(layout::SCRATCH)) > 0;
             if entry.image.is_some() || !entry.snapshots.is_empty() || entry.problem.is_some() || has_leftovers {
                 entries.push(Entry {
@@ -123,16 +115,14 @@ impl Store {
     /// Stores a volume's label, unless it is unchanged or the volume has no replica or snapshot here.
     pub fn set_label(&self, volume: &str, label: &Label) -> Result<()> {
         let directory = layout::child(&self.root, volume)?;
-        if read_label(&directory).as_ref() == Some(label) {
+        if Label::read(&directory)?.as_ref() == Some(label) {
             return Ok(());
         }
         // A deletion may just have removed the label. A new one would keep the directory for good.
         if !layout::exists(&directory.join(REPLICA))? && layout::children(&directory.join(SNAPSHOTS))?.is_empty() {
             return Ok(());
         }
-        let path = directory.join(LABEL);
-        let content = serde_json::to_vec(label).context("encode", &path)?;
-        optional(foundation::file::replace(&path, content, 0o600).context("write", &path)).map(drop)
+        label.write(&directory)
     }
 
     /// Deletes a volume's replica and snapshots. Fails with [`Error::InUse`] while it is open.

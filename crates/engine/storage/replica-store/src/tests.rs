@@ -4,6 +4,7 @@ mod crashes;
 pub(crate) mod faults;
 mod format;
 mod full_disk;
+mod mark_ahead;
 mod snapshots;
 
 use std::fs::{self, File};
@@ -12,6 +13,7 @@ use std::path::{Path, PathBuf};
 
 use engenho_replication::{Disk, DiskError, Regions, Seed};
 
+use crate::data_file::{Access, DataFile};
 use crate::image::regions_of;
 use crate::{Error, Label, Store, VolumeDisk};
 
@@ -254,4 +256,36 @@ fn metadata_is_never_saved_beside_another_image() {
     assert!(disk.save(b"newer").unwrap_err().to_string().contains("was replaced"));
     drop(disk);
     assert_eq!(host.open().load().unwrap().unwrap(), b"first");
+}
+
+#[test]
+fn failed_write_hides_no_corruption_in_other_blocks() {
+    for (file, expected) in [("image", 7), ("checksums", 8)] {
+        let (host, mut disk) = Host::with_volume(MIB);
+        put(&mut disk, 0, &[7; 8192]).unwrap();
+        host.overwrite("replica/image", 0, b"!");
+        let mut failures = 0..1;
+        faults::inject(move |path| path.ends_with(file) && failures.next().is_some());
+        disk.write(4096, &[8; 4096]).unwrap_err();
+        settle(&mut disk).unwrap();
+        assert_eq!(disk.read(4096, 1).unwrap()[0], expected);
+        assert_eq!(disk.read(0, 1), Err(DiskError::Corrupt));
+    }
+}
+
+#[test]
+fn discard_without_hole_punching_takes_no_space() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = DataFile::open(directory.path().join("image"), Access::Create).unwrap();
+    file.write(0, &[7; 5000]).unwrap();
+    file.write(8 * MIB, &[7; 2]).unwrap();
+    file.overwrite_with_zeros(1..8 * MIB + 1).unwrap();
+    assert!(file.used_bytes().unwrap() < MIB);
+    assert!(file.read(0..8 * MIB + 2).unwrap() == [vec![7], vec![0; 8 * MIB as usize], vec![7]].concat());
+    assert!(
+        file.read(8 * MIB..9 * MIB)
+            .unwrap_err()
+            .to_string()
+            .contains("truncated")
+    );
 }

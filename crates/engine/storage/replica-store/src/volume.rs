@@ -100,6 +100,13 @@ impl VolumeDisk {
         }
     }
 
+    /// Starts to write the unflushed data without waiting for it, so that the next flush is shorter.
+    pub fn start_writeback(&self) {
+        if let Some(replica) = &self.replica {
+            replica.image.data.start_writeback();
+        }
+    }
+
     /// Returns why the latest snapshot failed, if it did.
     pub fn snapshot_problem(&self) -> Option<&str> {
         self.snapshot_problem.as_deref()

@@ -77,6 +77,29 @@ fn newer_version_is_refused_and_left_alone() {
     assert!(fs::read(host.path("replica/metadata.0")).unwrap().starts_with(&bytes));
 }
 
+#[test]
+fn newer_label_is_refused_and_a_damaged_one_is_replaced() {
+    let (host, newer) = (sample(), r#"{"version":2,"claim":{"name":"data"}}"#);
+    fs::write(host.path("label.json"), newer).unwrap();
+    let refusal = host.store.set_label("v", &Label::default()).unwrap_err().to_string();
+    assert!(refusal.contains("label.json has the format version 2"), "{refusal}");
+    assert_eq!(host.store.inventory().unwrap()[0].problem, Some(refusal));
+    assert_eq!(fs::read_to_string(host.path("label.json")).unwrap(), newer);
+
+    fs::write(host.path("label.json"), "{").unwrap();
+    host.store.set_label("v", &Label::default()).unwrap();
+    assert_eq!(host.store.inventory().unwrap()[0].label, Some(Label::default()));
+}
+
+#[test]
+fn metadata_that_cannot_be_opened_is_not_reported_as_damaged() {
+    let host = sample();
+    host.overwrite("replica/metadata.1", 25, b"!");
+    fs::remove_file(host.path("replica/metadata.0")).unwrap();
+    std::os::unix::fs::symlink("metadata.0", host.path("replica/metadata.0")).unwrap();
+    assert!(matches!(host.open().load(), Err(DiskError::Io(_))));
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
