@@ -1,37 +1,43 @@
 //! The FUSE connection of one device, and the thread that reads its requests.
 
-use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::fd::AsFd as _;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use foundation::task::Thread;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
-use crate::frontend::{Fault, Handler, Op, Reply, Request};
+use crate::buffers::Buffers;
+use crate::frontend::{Fault, Handler, IN_FLIGHT_MAX, Op, Reply, Request};
 use crate::fuse::{self, Action};
 use crate::handover::Descriptors;
 use crate::os;
 use crate::shared::{Flag, Pending, Shared};
 
-/// The time without requests after which a device gives its buffer back.
+/// The time without requests after which a device gives its buffers back.
 const IDLE_MAX: Duration = Duration::from_secs(1);
+/// The written data at which a batch goes to the handler, although more requests may wait.
+const BATCH_BYTES: usize = 256 << 10;
 
 pub(crate) struct Connection {
     files: Arc<Descriptors>,
     /// An eventfd that interrupts the thread's wait.
     waker: File,
+    buffers: Buffers,
     state: Mutex<State>,
 }
 
 struct State {
     shared: Shared,
     /// Requests that the handler has not seen.
-    backlog: VecDeque<(u64, Op)>,
-    /// A handler on its way to the thread.
+    backlog: Vec<(u64, Op)>,
     handler: Option<Handler>,
+    /// The number of the one thread that may read requests.
+    thread: u64,
+    /// The time at which that thread called the handler, until the call returns.
+    called_at: Option<Instant>,
     /// Whether the thread waits for an answer to make room.
     is_full: bool,
     is_closed: bool,
@@ -44,22 +50,40 @@ impl Connection {
         let unanswered = shared.recover(&files.fuse)?;
         let state = Mutex::new(State {
             shared,
-            backlog: VecDeque::new(),
+            backlog: Vec::new(),
             handler: None,
+            thread: 0,
+            called_at: None,
             is_full: false,
             is_closed: false,
         });
         let connection = Arc::new(Self {
             files,
             waker: os::eventfd()?,
+            buffers: Buffers::default(),
             state,
         });
         for request in unanswered {
             connection.dispatch(&mut connection.state.lock(), &request);
         }
-        let reader = connection.clone();
-        Thread::critical("block device").spawn(move || reader.run())?;
+        connection.spawn(0)?;
         Ok(connection)
+    }
+
+    fn spawn(self: &Arc<Self>, thread: u64) -> io::Result<()> {
+        let reader = self.clone();
+        Thread::critical("block device")
+            .spawn(move || reader.run(thread))
+            .map(drop)
+    }
+
+    /// Replaces a thread that is blocked in the handler. That one ends when the handler returns.
+    pub(crate) fn unblock(self: &Arc<Self>, blocked_max: Duration) {
+        let mut state = self.state.lock();
+        if state.called_at.is_some_and(|at| at.elapsed() >= blocked_max) && self.spawn(state.thread + 1).is_ok() {
+            state.thread += 1;
+            state.called_at = None;
+        }
     }
 
     pub(crate) fn shared(&self) -> MappedMutexGuard<'_, Shared> {
@@ -101,52 +125,69 @@ impl Connection {
     }
 
     /// The handler is called and dropped without the lock, because it may answer requests.
-    fn run(self: Arc<Self>) {
-        let mut handler = None;
+    fn run(mut self: Arc<Self>, thread: u64) {
         loop {
             let mut state = self.state.lock();
+            if state.shared.is(Flag::Failed) {
+                let handler = state.handler.take();
+                MutexGuard::unlocked(&mut state, || drop(handler));
+            }
             if state.is_closed {
                 return;
             }
-            if state.handler.is_some() || (handler.is_some() && state.shared.is(Flag::Failed)) {
-                let next = state.handler.take();
-                drop(state);
-                handler = next;
-                continue;
-            }
-            if let Some(handler) = &mut handler
-                && let Some((unique, op)) = state.backlog.pop_front()
-            {
-                drop(state);
-                handler(Request {
+            let events = self.receive(&mut state);
+            let handler = state.handler.clone().filter(|_| !state.backlog.is_empty());
+            let mut requests = Vec::new();
+            if handler.is_some() {
+                state.called_at = Some(Instant::now());
+                requests.extend(state.backlog.drain(..).map(|(unique, op)| Request {
                     op,
                     reply: self.reply(unique),
-                });
-                continue;
+                }));
             }
-            let events = match state.shared.receive(&self.files.fuse) {
-                Ok(Some(request)) => {
-                    self.dispatch(&mut state, &request);
-                    continue;
-                }
-                Ok(None) => 0,
-                Err(error)
-                    if matches!(
-                        error.kind(),
-                        ErrorKind::WouldBlock | ErrorKind::Interrupted | ErrorKind::OutOfMemory
-                    ) =>
-                {
-                    libc::POLLIN
-                }
-                Err(_) => {
-                    MutexGuard::unlocked(&mut state, || self.fail());
-                    libc::POLLIN
-                }
-            };
-            state.is_full = events == 0;
             drop(state);
+            if let Some(handler) = handler {
+                // A blocked handler must not keep a detached device's connection open, or its users would hang.
+                let connection = Arc::downgrade(&self);
+                drop(self);
+                handler(requests);
+                let Some(connection) = connection.upgrade() else { return };
+                self = connection;
+                let mut state = self.state.lock();
+                if state.thread != thread {
+                    return;
+                }
+                state.called_at = None;
+            }
             self.wait(events);
         }
+    }
+
+    /// Reads a batch of requests. Returns the events of the FUSE descriptor to wait for before the next batch.
+    fn receive(&self, state: &mut MutexGuard<'_, State>) -> i16 {
+        use ErrorKind::{Interrupted, OutOfMemory, WouldBlock};
+        let mut bytes = 0;
+        for _ in 0..IN_FLIGHT_MAX {
+            match state.shared.receive(&self.files.fuse) {
+                Ok(Some(request)) => {
+                    self.dispatch(state, &request);
+                    bytes += request.head.data_bytes();
+                    if bytes >= BATCH_BYTES {
+                        break;
+                    }
+                }
+                Ok(None) => {
+                    state.is_full = true;
+                    return 0;
+                }
+                Err(error) if matches!(error.kind(), WouldBlock | Interrupted | OutOfMemory) => break,
+                Err(_) => {
+                    MutexGuard::unlocked(state, || self.fail());
+                    break;
+                }
+            }
+        }
+        libc::POLLIN
     }
 
     fn wait(&self, events: i16) {
@@ -156,7 +197,10 @@ impl Connection {
                 [(self.files.fuse.as_fd(), events), (self.waker.as_fd(), libc::POLLIN)],
                 timeout,
             ) {
-                [0, 0] => timeout = (!self.shared().trim()).then_some(IDLE_MAX),
+                [0, 0] => {
+                    timeout = (!self.shared().trim()).then_some(IDLE_MAX);
+                    self.buffers.trim();
+                }
                 // The connection was aborted, or the loop device is gone.
                 [fuse, _] if fuse & libc::POLLERR != 0 => return self.close(),
                 [_, 0] => return,
@@ -169,11 +213,11 @@ impl Connection {
     fn dispatch(&self, state: &mut State, request: &Pending) {
         let (shared, head) = (&mut state.shared, &request.head);
         let answer = |result: Result<&[u8], i32>| fuse::answer(&self.files.fuse, head, result);
-        match head.decode(shared.data(request), shared.size_bytes()) {
+        match head.decode(shared.data(request), shared.size_bytes(), &self.buffers) {
             Action::Serve(_) if shared.is(Flag::Failed) => answer(Err(libc::EIO)),
             // The loop driver flushes while it binds. There is no handler yet, so nothing was written.
             Action::Serve(Op::Flush) if !shared.is(Flag::Attached) => answer(Ok(&[])),
-            Action::Serve(op) => return state.backlog.push_back((head.unique(), op)),
+            Action::Serve(op) => return state.backlog.push((head.unique(), op)),
             Action::Answer(body) => answer(Ok(&body)),
             Action::Refuse(errno) => answer(Err(errno)),
             Action::Ignore => {}

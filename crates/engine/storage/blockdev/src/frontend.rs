@@ -2,6 +2,8 @@
 
 use std::fmt;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -69,9 +71,9 @@ pub struct Request {
     pub reply: Reply,
 }
 
-/// Receives the requests of one device, on that device's thread. It may block, which delays only this device, but must
-/// not wait for [`Frontend::attach`], [`Frontend::grow`] or [`Frontend::detach`], because they need that thread.
-pub type Handler = Box<dyn FnMut(Request) + Send>;
+/// Receives the waiting requests of one device, on that device's thread. It may block, which delays only this device,
+/// but must not wait for [`Frontend::attach`], [`Frontend::grow`] or [`Frontend::detach`], because they need that thread.
+pub type Handler = Arc<dyn Fn(Vec<Request>) + Send + Sync>;
 
 /// The state of a block device.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -100,6 +102,9 @@ pub trait Frontend: Send + Sync {
     /// Sets the handler of a new or inherited device, whose I/O waits until then. The handler first gets the requests
     /// that an earlier server left unanswered. It is dropped when the device fails or is detached.
     fn serve(&self, name: &str, handler: Handler) -> Result<(), Error>;
+
+    /// Continues on a new thread if the handler's current call has lasted `blocked_max`. Later calls overlap that one.
+    fn unblock(&self, name: &str, blocked_max: Duration);
 
     /// Replaces [`Device::tag`] atomically. It only writes to memory.
     fn set_tag(&self, name: &str, tag: &[u8]) -> Result<(), Error>;

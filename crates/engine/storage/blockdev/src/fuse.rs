@@ -5,11 +5,11 @@ use std::io::{self, IoSlice, Write as _};
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt as _;
 
-use bytes::Bytes;
 use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsconfig_set_flag, fsconfig_set_string, fsmount, fsopen,
 };
 
+use crate::buffers::Buffers;
 use crate::error::about;
 use crate::frontend::{IN_FLIGHT_MAX, Op, REQUEST_BYTES_MAX, SECTOR_BYTES};
 use crate::os;
@@ -89,7 +89,7 @@ impl Head {
         }
     }
 
-    pub(crate) fn decode(&self, data: &[u8], size_bytes: u64) -> Action {
+    pub(crate) fn decode(&self, data: &[u8], size_bytes: u64, buffers: &Buffers) -> Action {
         let offset = self.u64_at(ARGUMENTS + 8);
         let length = self.u32_at(ARGUMENTS + 16);
         let fits = |length: u64| {
@@ -101,7 +101,7 @@ impl Head {
         match self.opcode() {
             READ if is_transfer => Action::Serve(Op::Read { offset, length }),
             WRITE if is_transfer && data.len() == length as usize => {
-                let data = Bytes::copy_from_slice(data);
+                let data = buffers.copy(data);
                 Action::Serve(Op::Write { offset, data })
             }
             READ | WRITE => Action::Refuse(libc::EIO),
@@ -262,7 +262,8 @@ mod tests {
             length in amount(),
         ) {
             let head = [pack(&[], &[0, opcode]), pack(&[2, FILE_NODE, 0, 0, 0, offset, length], &[3, 0, 0, 0])];
-            let action = Head(head.concat().try_into().unwrap()).decode(&vec![0; length.min(9000) as usize], 4096);
+            let data = vec![0; length.min(9000) as usize];
+            let action = Head(head.concat().try_into().unwrap()).decode(&data, 4096, &Buffers::default());
             let is_valid = length > 0 && offset % 512 == 0 && length % 512 == 0 && offset.saturating_add(length) <= 4096;
             prop_assert_eq!(matches!(action, Action::Serve(_)), is_valid);
         }

@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::process::Stdio;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -201,6 +202,12 @@ impl Frontend for FuseLoop {
             connection.serve(handler);
         }
         Ok(())
+    }
+
+    fn unblock(&self, name: &str, blocked_max: Duration) {
+        if let Some(connection) = self.entry(name).ok().and_then(|entry| entry.connection) {
+            connection.unblock(blocked_max);
+        }
     }
 
     fn set_tag(&self, name: &str, tag: &[u8]) -> Result<(), Error> {

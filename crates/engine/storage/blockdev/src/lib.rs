@@ -13,6 +13,7 @@
 //! The server must never use its own devices, or call `sync(2)`. A thread that waits for a FUSE reply cannot be killed,
 //! so the server could never be replaced.
 
+mod buffers;
 mod connection;
 mod error;
 mod frontend;

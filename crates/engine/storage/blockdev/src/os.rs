@@ -1,4 +1,4 @@
-//! Shared mappings, inherited descriptors, `poll` and the loop driver's ioctls.
+//! Memory mappings, inherited descriptors, `poll` and the loop driver's ioctls.
 
 #![allow(unsafe_code)]
 
@@ -19,7 +19,7 @@ fn check(result: libc::c_int) -> io::Result<libc::c_int> {
     }
 }
 
-/// A shared mapping of a file whose size is sealed, and which one process maps at a time.
+/// Private memory, or a shared mapping of a file whose size is sealed, and which one process maps at a time.
 pub(crate) struct Mapping {
     start: *mut u8,
     length: usize,
@@ -30,19 +30,17 @@ unsafe impl Send for Mapping {}
 
 impl Mapping {
     pub(crate) fn new(file: &File) -> io::Result<Self> {
-        let length = file.metadata()?.len() as usize;
+        Self::map(file.metadata()?.len() as usize, libc::MAP_SHARED, file.as_raw_fd())
+    }
+
+    pub(crate) fn anonymous(length: usize) -> io::Result<Self> {
+        Self::map(length, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS, -1)
+    }
+
+    fn map(length: usize, flags: libc::c_int, fd: RawFd) -> io::Result<Self> {
         let access = libc::PROT_READ | libc::PROT_WRITE;
         // SAFETY: the kernel chooses an unused address.
-        let start = unsafe {
-            libc::mmap(
-                std::ptr::null_mut(),
-                length,
-                access,
-                libc::MAP_SHARED,
-                file.as_raw_fd(),
-                0,
-            )
-        };
+        let start = unsafe { libc::mmap(std::ptr::null_mut(), length, access, flags, fd, 0) };
         if start == libc::MAP_FAILED {
             return Err(io::Error::last_os_error());
         }

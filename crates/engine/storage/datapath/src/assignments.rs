@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use engenho_replication::Record;
 use foundation::file;
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 const DIRECTORY: &str = "assignments";
@@ -74,12 +75,12 @@ impl Assignments {
     }
 
     pub fn load(&self, volume: &str) -> io::Result<Record> {
-        match serde_json::from_slice(&fs::read(self.path(volume))?)? {
-            Stored {
-                version: VERSION,
-                record,
-            } => Ok(record),
-            Stored { version, .. } => Err(io::Error::other(format!("unknown format version {version}"))),
+        let content = fs::read(self.path(volume))?;
+        match serde_json::from_slice::<Stored<IgnoredAny>>(&content)?.version {
+            VERSION => Ok(serde_json::from_slice::<Stored<Record>>(&content)?.record),
+            version => Err(io::Error::other(format!(
+                "unknown format version {version}; upgrade engenho"
+            ))),
         }
     }
 
@@ -134,10 +135,10 @@ mod tests {
         let record = assignments.load("v").unwrap();
         assert_eq!((record.revision, record.epoch, record.size_bytes), (7, 5, 4096));
         assert!(record.is_primary("a") && record.is_last_copy("a"));
-        fs::write(assignments.path("v"), VERSION_1.replace(":1,", ":2,")).unwrap();
+        fs::write(assignments.path("v"), r#"{"version":2,"record":7}"#).unwrap();
         assert_eq!(
             assignments.load("v").unwrap_err().to_string(),
-            "unknown format version 2"
+            "unknown format version 2; upgrade engenho"
         );
     }
 

@@ -123,6 +123,11 @@ impl Sender {
 }
 
 impl Receiver {
+    /// Returns whether bytes beyond the last frame were read from the socket. They need not make a frame.
+    pub fn has_buffered(&self) -> bool {
+        !self.plaintext.records.buffer().is_empty() || !self.plaintext.shared.tls.lock().wants_read()
+    }
+
     /// Waits for the next frame. An error closes the link.
     pub fn recv(&mut self) -> Result<Bytes, Error> {
         let bytes_max = self.plaintext.shared.config.frame_bytes_max;

@@ -5,6 +5,8 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::FileExt as _;
 use std::os::unix::net::UnixListener;
 use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
 
 use engenho_blockdev::{Error, Fault, Frontend, FuseLoop, Op, Processes, Request};
 use foundation::helper::{self, Helper};
@@ -59,6 +61,10 @@ fn server() {
                 frontend.fail(name);
                 Ok(())
             }
+            ["unblock", name] => {
+                frontend.unblock(name, Duration::ZERO);
+                Ok(())
+            }
             ["restart", program] => {
                 keeper.restart_from(Path::new(program)).unwrap();
                 return;
@@ -87,7 +93,7 @@ fn server() {
 }
 
 /// Appends each write's first byte to the file `writes`. A write that starts with `H` stays unanswered while the file
-/// `hold` exists, and one that starts with `E` fails while `full` exists.
+/// `hold` exists, and one that starts with `E` fails while `full` exists. If `block` exists, `B` blocks for ever.
 fn serve(frontend: &FuseLoop, name: &str) -> Result<(), Error> {
     let image = File::options()
         .read(true)
@@ -97,7 +103,7 @@ fn serve(frontend: &FuseLoop, name: &str) -> Result<(), Error> {
         .open(name)
         .unwrap();
     image.set_len(128 << 20).unwrap();
-    let mut writes = File::options().append(true).create(true).open("writes").unwrap();
+    let writes = File::options().append(true).create(true).open("writes").unwrap();
     let handler = move |Request { op, reply }| {
         let mut buffer = Vec::new();
         match op {
@@ -107,9 +113,12 @@ fn serve(frontend: &FuseLoop, name: &str) -> Result<(), Error> {
             }
             Op::Write { offset, data } => {
                 let is_held = data[0] == b'H' && Path::new("hold").exists();
-                writes.write_all(&data[..1]).unwrap();
+                (&writes).write_all(&data[..1]).unwrap();
                 match data[0] {
                     _ if is_held => return,
+                    b'B' if Path::new("block").exists() => loop {
+                        std::thread::park();
+                    },
                     b'E' if Path::new("full").exists() => return reply.send(Err(Fault::NoSpace)),
                     _ => image.write_all_at(&data, offset).unwrap(),
                 }
@@ -125,5 +134,5 @@ fn serve(frontend: &FuseLoop, name: &str) -> Result<(), Error> {
         }
         reply.send(Ok(&buffer));
     };
-    frontend.serve(name, Box::new(handler))
+    frontend.serve(name, Arc::new(move |requests| requests.into_iter().for_each(&handler)))
 }

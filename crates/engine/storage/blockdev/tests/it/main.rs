@@ -212,6 +212,28 @@ fn failed_device_stays_failed_and_its_users_never_reach_the_next() {
 }
 
 #[test]
+fn device_with_a_blocked_handler_is_served_and_detached() {
+    let Some(host) = Host::new() else { return };
+    let device = host.attach();
+    host.shell("touch block");
+    let (user, path) = (File::open(&device).unwrap(), device.clone());
+    let blocked = thread::spawn(move || write(path, 0, b'B', 512));
+    until("the blocked write", || host.writes() == b"B");
+    host.call("unblock disk");
+    write(&device, 4096, b'a', 512).unwrap();
+    host.call("fail disk");
+    blocked.join().unwrap().unwrap_err();
+    assert_eq!(host.call("detach disk"), "");
+    let flush = thread::spawn(move || user.sync_all());
+    until("the flush", || flush.is_finished());
+    flush.join().unwrap().unwrap_err();
+    until("the unbinding", || !is_bound(&device));
+    // A later detach deletes the lingering device.
+    host.attach();
+    assert_eq!(host.call("detach disk"), "");
+}
+
+#[test]
 fn last_processes_of_a_mount_namespace_can_die_and_leave_a_failed_device() {
     let mounted = thread::spawn(|| {
         let host = Host::new()?;

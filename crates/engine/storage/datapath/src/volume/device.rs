@@ -24,6 +24,18 @@ pub(super) fn token_of(device: &engenho_blockdev::Device) -> Option<u64> {
         .map(|bytes| u64::from_le_bytes(*bytes))
 }
 
+fn io_of(op: Op) -> Io {
+    match op {
+        Op::Read { offset, length } => Io::Read {
+            offset,
+            length: length.into(),
+        },
+        Op::Write { offset, data } => Io::Write { offset, data },
+        Op::Zero { offset, length, .. } => Io::Discard { offset, length },
+        Op::Flush => Io::Flush,
+    }
+}
+
 fn refused(error: Error) -> Refused {
     match error {
         Error::Busy { .. } => Refusal::Busy.because(error.to_string()),
@@ -81,7 +93,7 @@ impl Volume {
         if let Some(token) = token {
             self.host
                 .frontend
-                .serve(&self.name, Box::new(move |request| volume.submit(token, request)))?;
+                .serve(&self.name, Arc::new(move |requests| volume.submit(token, requests)))?;
         }
         Ok(self.primary.lock().device.clone().unwrap_or(described))
     }
@@ -108,29 +120,22 @@ impl Volume {
         }
     }
 
-    fn submit(&self, token: u64, Request { op, reply }: Request) {
-        let io = match op {
-            Op::Read { offset, length } => Io::Read {
-                offset,
-                length: length.into(),
-            },
-            Op::Write { offset, data } => Io::Write { offset, data },
-            Op::Zero { offset, length, .. } => Io::Discard { offset, length },
-            Op::Flush => Io::Flush,
-        };
-        self.count(&io);
-        let is_read = matches!(io, Io::Read { .. });
+    fn submit(&self, token: u64, requests: Vec<Request>) {
         let has_jobs = self.advance(|driver| {
-            // The thread of a removed device may still hold a request, which must not pass for the next device's.
-            if driver.token != Some(token) {
-                return reply.send(Err(Fault::Io));
+            for Request { op, reply } in requests {
+                // The thread of a removed device may still hold a request, which must not pass for the next device's.
+                if driver.token != Some(token) {
+                    reply.send(Err(Fault::Io));
+                    continue;
+                }
+                let (tag, io) = (driver.next_id(), io_of(op));
+                self.count(&io);
+                driver.replies.insert(tag, reply);
+                driver.machine.submit(tag, io);
             }
-            let tag = driver.next_id();
-            driver.replies.insert(tag, reply);
-            driver.machine.submit(tag, io);
         });
         if has_jobs {
-            self.dispatch_jobs(is_read);
+            self.dispatch_jobs();
         }
     }
 

@@ -11,6 +11,8 @@ use parking_lot::{Condvar, Mutex};
 const REMOTE_BYTES_MAX: usize = 2 << 20;
 /// The memory that a request takes beside its encoded bytes.
 const OVERHEAD_BYTES: usize = 512;
+/// The most written bytes in a batch of small I/O. Beyond it, receiving and writing in parallel repays a context switch.
+const SMALL_BYTES_MAX: usize = 128 << 10;
 
 /// A link from a primary on another node.
 pub(super) struct Caller {
@@ -18,6 +20,8 @@ pub(super) struct Caller {
     pub key: String,
     pub connection: u64,
     pub sender: Sender,
+    /// The time since which the link is not read, because its thread waits for the disk.
+    pub unread_since: Mutex<Option<Instant>>,
 }
 
 pub(super) struct Job {
@@ -29,10 +33,6 @@ pub(super) struct Job {
 impl Job {
     pub fn connection(&self) -> u64 {
         self.caller.as_ref().map_or(0, |caller| caller.connection)
-    }
-
-    pub fn is_read(&self) -> bool {
-        matches!(self.request.io(), Some(Io::Read { .. }))
     }
 }
 
@@ -105,11 +105,18 @@ impl Inbox {
         batch
     }
 
-    /// Takes a local read, if it is the only work.
-    pub fn take_lone_read(&self) -> Option<Job> {
-        let next = &mut self.state.lock().next;
-        let is_alone = !next.apply && next.jobs.len() == 1;
-        next.jobs
-            .pop_if(|job| is_alone && job.caller.is_none() && job.is_read())
+    /// Takes all jobs, if the only work is reads, flushes and small writes.
+    pub fn take_small_io(&self) -> Option<Vec<Job>> {
+        let mut state = self.state.lock();
+        let written = state.next.jobs.iter().map(|job| match job.request.io()? {
+            Io::Write { data, .. } => Some(data.len()),
+            Io::Read { .. } | Io::Flush => Some(0),
+            Io::Discard { .. } => None,
+        });
+        if state.closed || state.next.apply || written.sum::<Option<usize>>()? > SMALL_BYTES_MAX {
+            return None;
+        }
+        self.emptied.notify_all();
+        Some(std::mem::take(&mut state.next).jobs)
     }
 }

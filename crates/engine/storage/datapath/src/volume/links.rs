@@ -8,6 +8,7 @@ use bytes::Bytes;
 use engenho_peer_link::{Link, PublicKey, Receiver, Sender, connect};
 use engenho_replication::{Peer, Request, Response, WireError};
 use foundation::Backoff;
+use parking_lot::Mutex;
 
 use super::Volume;
 use super::inbox::{Caller, Job};
@@ -19,6 +20,8 @@ const REDIAL: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_m
 const OUTAGE_GRACE: Duration = Duration::from_secs(3);
 /// The time after a start in which the primary counts as linked, because it may not have dialled yet.
 const START_GRACE: Duration = Duration::from_secs(8);
+/// The time after which an unread link no longer shows that the primary lives, so that a hung disk cannot veto a failover.
+const UNREAD_MAX: Duration = Duration::from_secs(15);
 
 #[derive(Debug, thiserror::Error)]
 enum DialError {
@@ -86,9 +89,9 @@ impl Dialler {
 
 impl Volume {
     /// Queues a message. A failure closes the link, which its reader then notices.
-    pub(super) fn send(&self, sender: &Sender, message: Vec<u8>) {
-        self.statistics.lock().sent_bytes += message.len() as u64;
-        let _ = sender.send(Bytes::new(), message.into());
+    pub(super) fn send(&self, sender: &Sender, (head, body): (Vec<u8>, Bytes)) {
+        self.statistics.lock().sent_bytes += (head.len() + body.len()) as u64;
+        let _ = sender.send(head.into(), body);
     }
 
     fn receive(&self, receiver: &mut Receiver) -> Result<Bytes, engenho_peer_link::Error> {
@@ -212,7 +215,14 @@ impl Volume {
         if let Some(caller) = incoming.caller.take_if(|caller| !is_admitted(caller)) {
             caller.sender.close();
         }
-        let is_linked = primary.is_some() && (incoming.caller.is_some() || Instant::now() < incoming.grace_until);
+        let is_read = |caller: &Caller| {
+            caller
+                .unread_since
+                .lock()
+                .is_none_or(|since| since.elapsed() < UNREAD_MAX)
+        };
+        let is_linked = primary.is_some()
+            && (incoming.caller.as_deref().is_some_and(is_read) || Instant::now() < incoming.grace_until);
         self.publish(&mut incoming.is_linked, is_linked);
     }
 
@@ -222,10 +232,15 @@ impl Volume {
             return hello::refuse(link);
         };
         hello::admit(&link);
-        while self.inbox.await_room()
-            && let Ok(message) = self.receive(&mut link.receiver)
-            && let Ok(request) = Request::decode(&message)
-        {
+        while self.inbox.await_room() {
+            *caller.unread_since.lock() = None;
+            let Ok(message) = self.receive(&mut link.receiver) else {
+                break;
+            };
+            let Ok(request) = Request::decode_shared(&message) else {
+                break;
+            };
+            *caller.unread_since.lock() = Some(Instant::now());
             self.inbox.push(
                 Job {
                     caller: Some(caller.clone()),
@@ -233,7 +248,12 @@ impl Volume {
                 },
                 message.len(),
             );
-            self.inbox.wake();
+            // The replica's thread takes a burst as one batch, which needs only one sync of the bitmap.
+            if link.receiver.has_buffered() {
+                self.inbox.wake();
+            } else {
+                self.dispatch_jobs();
+            }
         }
         let mut incoming = self.incoming.lock();
         if incoming
@@ -254,6 +274,7 @@ impl Volume {
             key,
             connection: incoming.connections,
             sender: link.sender.clone(),
+            unread_since: Mutex::default(),
         });
         if let Some(earlier) = incoming.caller.replace(caller.clone()) {
             earlier.sender.close();

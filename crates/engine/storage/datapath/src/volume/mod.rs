@@ -41,7 +41,6 @@ pub(crate) struct Volume {
     record: Mutex<Arc<Record>>,
     replica_status: Mutex<replica::ReplicaStatus>,
     statistics: Mutex<Statistics>,
-    reads: replica::ReadSpeed,
     retired: AtomicBool,
 }
 
@@ -67,7 +66,6 @@ impl Volume {
             record: Mutex::default(),
             replica_status: Mutex::default(),
             statistics: Mutex::default(),
-            reads: replica::ReadSpeed::default(),
             retired: AtomicBool::new(false),
         });
         let started = volume.spawn("volume replica", |volume| volume.run_replica());

@@ -17,6 +17,8 @@ use crate::host::random;
 
 /// The longest sleep of the timer, which also repeats the driver's own failed work.
 const TICK_MAX: Duration = Duration::from_secs(1);
+/// The wait for the local disk after which the device gets a new thread, so that it can go on without that disk.
+const BLOCKED_MAX: Duration = Duration::from_secs(1);
 
 pub(super) struct Driver {
     pub machine: Primary,
@@ -103,7 +105,7 @@ impl Volume {
                 }
                 Output::Send { to, request } => {
                     if let Some(sender) = sender(&to) {
-                        self.send(sender, request.encode());
+                        self.send(sender, request.encode_parts());
                     }
                 }
                 Output::Reconnect { node } => {
@@ -144,6 +146,7 @@ impl Volume {
     pub(super) fn run_timer(self: &Arc<Self>) {
         let mut is_counted = false;
         while !self.is_retired() {
+            self.host.frontend.unblock(&self.name, BLOCKED_MAX);
             self.review_incoming();
             self.drive(|driver| {
                 driver.wake_at = Instant::now() + TICK_MAX;

@@ -2,9 +2,9 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use engenho_replica_store::VolumeDisk;
 use engenho_replication::{Disk as _, DiskError, Io, Replica, ReplicaState, Report, Tuning};
 use parking_lot::MutexGuard;
@@ -20,28 +20,11 @@ pub(super) type Machine = Replica<VolumeDisk>;
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// The longest pause between two steps of background work.
 const WORK_PAUSE_MAX: Duration = Duration::from_millis(100);
-/// A read that takes longer has probably waited for the disk.
-const CACHED_READ_MAX: Duration = Duration::from_micros(40);
 
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct ReplicaStatus {
     pub report: Option<Report>,
     pub problem: Option<String>,
-}
-
-/// One bit for each of the last 32 reads, set if it was slow.
-#[derive(Default)]
-pub(super) struct ReadSpeed(AtomicU32);
-
-impl ReadSpeed {
-    fn note(&self, took: Duration) {
-        self.0
-            .store(self.0.load(Relaxed) << 1 | u32::from(took > CACHED_READ_MAX), Relaxed);
-    }
-
-    fn is_cached(&self) -> bool {
-        self.0.load(Relaxed).count_ones() < 2
-    }
 }
 
 /// Syncs and closes the images. The protocol does not rely on the sync.
@@ -140,15 +123,14 @@ impl Volume {
         jobs.into_iter().for_each(|job| self.run_job(machine, job));
     }
 
-    /// Has the queued jobs run. A read that is likely to hit the page cache runs on this thread, which saves a switch.
-    pub(super) fn dispatch_jobs(&self, is_read: bool) {
-        if is_read
-            && self.reads.is_cached()
-            && let Some(mut replica) = self.replica.try_lock()
+    /// Has the queued jobs run. Small I/O runs on this thread if the replica is idle, which saves two context switches,
+    /// so the call can block for as long as the disk does.
+    pub(super) fn dispatch_jobs(&self) {
+        if let Some(mut replica) = self.replica.try_lock()
             && let Some(machine) = replica.as_mut()
-            && let Some(job) = self.inbox.take_lone_read()
+            && let Some(jobs) = self.inbox.take_small_io()
         {
-            return self.run_job(machine, job);
+            return self.run_jobs(machine, jobs);
         }
         self.inbox.wake();
     }
@@ -158,11 +140,8 @@ impl Volume {
             .caller
             .as_ref()
             .map_or(&self.host.config.node, |caller| &caller.node);
-        let (is_io, read_since) = (job.request.io().is_some(), job.is_read().then(Instant::now));
+        let is_io = job.request.io().is_some();
         let response = machine.handle(from, job.connection(), job.request);
-        if let Some(since) = read_since {
-            self.reads.note(since.elapsed());
-        }
         match response.disk_error() {
             Some(DiskError::Full) => self.statistics.lock().no_space_errors += 1,
             Some(DiskError::Corrupt) => self.statistics.lock().checksum_errors += 1,
@@ -172,7 +151,7 @@ impl Volume {
             self.publish_replica(machine);
         }
         match &job.caller {
-            Some(caller) => self.send(&caller.sender, response.encode()),
+            Some(caller) => self.send(&caller.sender, (response.encode(), Bytes::new())),
             None => self.drive(|driver| driver.machine.receive(from, response)),
         }
     }

@@ -7,6 +7,7 @@ mod contents;
 mod damage;
 mod failures;
 mod full_host;
+mod hung_disk;
 mod lifecycle;
 mod os;
 mod power_cuts;
