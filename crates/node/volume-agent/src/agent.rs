@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Directories, Space, csi, objects, offer, release, supervisor, worker};
+use crate::{Directories, Space, closing, csi, objects, offer, release, supervisor, worker};
 
 /// The agent's view of the member and its kubelet.
 #[async_trait::async_trait]
@@ -101,6 +101,7 @@ pub struct VolumeMetrics {
 impl Agent {
     /// Creates an agent that does nothing until it [runs](Self::run).
     pub fn new(options: Options) -> Arc<Self> {
+        let closing = closing::load(&options.directories.run);
         Arc::new(Self {
             options,
             volumes: watch::Sender::default(),
@@ -109,7 +110,7 @@ impl Agent {
             port: Mutex::default(),
             space: Mutex::default(),
             locks: KeyedMutex::default(),
-            closing: watch::Sender::default(),
+            closing: watch::Sender::new(closing),
             shutdown: CancellationToken::new(),
         })
     }

@@ -8,6 +8,7 @@
 //! | `port` | Chooses the replication port |
 //! | `worker` | Passes one volume's record to the data path, and its report back |
 //! | `csi`, `staging` | Mount volumes for the kubelet |
+//! | `closing` | Remembers the devices that were busy when their volumes were unstaged |
 //! | `revival` | Has a file system mounted again that stopped after I/O errors |
 //! | `release` | Unmounts everything for a shutdown or a reset |
 //!
@@ -15,6 +16,7 @@
 //! records and reports never wait for a mount.
 
 mod agent;
+mod closing;
 mod csi;
 mod directories;
 mod filesystem;

@@ -20,6 +20,8 @@ const REQUEST_MAX: Duration = Duration::from_secs(5);
 const TRIES_MAX: u32 = 8;
 /// Delays after a failure. They are short, because a volume's I/O may be waiting.
 pub(crate) const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+/// Number of consecutive failures at which a step logs a warning.
+pub(crate) const FAILURES_UNTIL_WARNING: u32 = 20;
 
 fn api(agent: &Agent) -> Api<Volume> {
     Api::all(agent.options.client.clone())
@@ -56,7 +58,10 @@ pub(crate) async fn watch(agent: &Agent) {
                 .volumes
                 .send_modify(|all| drop(all.get_or_insert_default().remove(volume.name()))),
             Err(error) => {
-                tracing::debug!(%error, "failed to watch Volumes");
+                match retry.failures() {
+                    FAILURES_UNTIL_WARNING => tracing::warn!(%error, "failed to watch Volumes; retrying"),
+                    _ => tracing::debug!(%error, "failed to watch Volumes; retrying"),
+                }
                 tokio::time::sleep(retry.next_delay()).await;
             }
         }

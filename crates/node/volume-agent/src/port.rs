@@ -5,13 +5,14 @@ use std::fs::{self, DirBuilder};
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::DirBuilderExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use foundation::file;
 use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::Api;
 use kube::api::ListParams;
+use serde_json::{Value, json};
 
 use crate::{Agent, objects};
 
@@ -19,15 +20,39 @@ use crate::{Agent, objects};
 const WARNINGS: &str = "volume port";
 /// Number of consecutive ports that are tried. If all are in use, the first is taken.
 const CANDIDATES: usize = 9;
+/// Format version of the saved port.
+const VERSION: u64 = 1;
 
 fn path(agent: &Agent) -> PathBuf {
     agent.options.directories.state.join("replication-port")
 }
 
+fn encode(port: u16) -> String {
+    json!({"port": port, "version": VERSION}).to_string()
+}
+
+/// Reads the saved port. A damaged file counts as missing, so that it cannot stop the volumes.
+fn load(path: &Path) -> Result<Option<u16>> {
+    let content = match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        read => read.with_context(|| format!("failed to read {}", path.display()))?,
+    };
+    let saved: Value = serde_json::from_slice(&content).unwrap_or_default();
+    let Some(version) = saved["version"].as_u64() else {
+        return Ok(None);
+    };
+    ensure!(
+        version == VERSION,
+        "{} has the format version {version}, which this release cannot read; upgrade engenho",
+        path.display()
+    );
+    Ok(saved["port"].as_u64().and_then(|port| port.try_into().ok()))
+}
+
 /// Returns the saved port, or chooses one from `preferred` on. Only the choice needs the API.
 pub(crate) async fn acquire(agent: &Agent, preferred: SocketAddr) -> Result<u16> {
     let (path, first) = (path(agent), preferred.port());
-    let port = match fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok()) {
+    let port = match load(&path)? {
         Some(saved) => saved,
         None if first == 0 || agent.options.directories.has_assignments() => first,
         None => choose(agent, preferred).await.context("failed to choose its port")?,
@@ -62,7 +87,7 @@ async fn choose(agent: &Agent, preferred: SocketAddr) -> Result<u16> {
     let (state, path) = (options.directories.state.clone(), path(agent));
     let save = move || {
         DirBuilder::new().recursive(true).mode(0o700).create(state)?;
-        file::replace(&path, port.to_string(), file::PRIVATE)
+        file::replace(&path, encode(port), file::PRIVATE)
     };
     engenho_sync::try_blocking(save, io::Error::other).await?;
     Ok(port)
@@ -107,9 +132,26 @@ fn first_free(preferred: SocketAddr, forwarded: &BTreeSet<i32>) -> u16 {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{from_value, json};
+    use serde_json::from_value;
 
     use super::*;
+
+    #[test]
+    fn version_1_is_read_and_written_and_a_newer_one_is_refused() {
+        const VERSION_1: &str = r#"{"port":10272,"version":1}"#;
+        let state = tempfile::tempdir().unwrap();
+        let path = state.path().join("replication-port");
+        assert_eq!(load(&path).unwrap(), None);
+        let read = |content: &str| {
+            fs::write(&path, content).unwrap();
+            load(&path)
+        };
+        assert_eq!(encode(10_272), VERSION_1);
+        assert_eq!(read(VERSION_1).unwrap(), Some(10_272));
+        assert_eq!(read("{").unwrap(), None);
+        let refusal = read(r#"{"ports":[],"version":2}"#).unwrap_err();
+        assert!(refusal.to_string().ends_with("upgrade engenho"));
+    }
 
     #[test]
     fn only_tcp_ports_on_the_nodes_addresses_count() {

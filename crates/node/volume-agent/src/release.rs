@@ -42,9 +42,11 @@ async fn release(agent: &Agent, name: &str) -> Result<()> {
     let Some(device) = agent.device(name).await? else {
         return Ok(());
     };
-    if !device.failed {
-        // A pod that has not stopped keeps the file system mounted.
-        mount::flush(&device.path).await?;
+    // A pod that has not stopped keeps the file system mounted.
+    if !device.failed
+        && let Err(error) = mount::flush(&device.path).await
+    {
+        tracing::warn!(volume = name, %error, "failed to flush volume before shutdown");
     }
     for point in mount::points_of(&device.path)?.iter().rev() {
         mount::unmount(point).await?;

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use engenho_datapath::{Device, Refusal};
-use engenho_volume_api::Volume;
+use engenho_volume_api::{SnapshotHandle, Volume};
 use tokio::time::Instant;
 
 use crate::superblock::Kind;
-use crate::{Agent, filesystem, mount, objects};
+use crate::{Agent, closing, filesystem, mount, objects};
 
 /// Time that one request waits for the attachment, the peers or a new size. The kubelet's retries are slower.
 const WAIT_MAX: Duration = Duration::from_secs(20);
@@ -39,7 +39,7 @@ async fn patiently<T, F: Future<Output = Result<T>>>(agent: &Agent, attempt: imp
 
 /// Opens the device, and mounts its file system at `path`.
 pub(crate) async fn stage(agent: &Agent, name: &str, path: &Path, access: &Access) -> Result<()> {
-    agent.closing.send_if_modified(|closing| closing.remove(name));
+    closing::remove(agent, name)?;
     match patiently(agent, || agent.device(name)).await? {
         Some(device) if device.failed => discard(agent, name, &device).await?,
         Some(device) if is_mounted_at(&device, path)? => return Ok(()),
@@ -157,11 +157,12 @@ pub(crate) async fn expand(agent: &Agent, name: &str, staged: &Path, access: &Ac
 /// Unmounts the file system and closes the device. The volume's worker retries the closing, and reports it.
 pub(crate) async fn unstage(agent: &Agent, name: &str, path: &Path) -> Result<()> {
     mount::remove(path).await?;
-    agent
-        .closing
-        .send_if_modified(|closing| closing.insert(name.to_owned()));
-    if let Err(error) = close(agent, name).await {
+    // The kubelet also unstages a handle that was refused as a name.
+    if SnapshotHandle::is_name(name)
+        && let Err(error) = close(agent, name).await
+    {
         tracing::debug!(volume = name, %error, "failed to close volume; retrying");
+        closing::insert(agent, name)?;
     }
     Ok(())
 }
@@ -174,8 +175,7 @@ pub(crate) async fn close(agent: &Agent, name: &str) -> Result<()> {
             closed => closed?,
         }
     }
-    agent.closing.send_if_modified(|closing| closing.remove(name));
-    Ok(())
+    closing::remove(agent, name)
 }
 
 /// Restarts the pods that have the volume mounted. Fails until they have released it.

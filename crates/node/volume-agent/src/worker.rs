@@ -16,12 +16,11 @@ use foundation::task;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use crate::objects::FAILURES_UNTIL_WARNING;
 use crate::{Agent, mount, objects, revival, staging};
 
 /// Time for which a snapshot waits for the page cache to be written. It is crash consistent either way.
 const FLUSH_MAX: Duration = Duration::from_secs(10);
-/// Number of consecutive failures at which a step logs a warning.
-const FAILURES_UNTIL_WARNING: u32 = 20;
 
 /// The inputs of one volume's worker.
 #[derive(Clone, Default, PartialEq)]

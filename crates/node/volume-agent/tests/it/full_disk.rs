@@ -11,8 +11,8 @@ fn commit(directory: &Path) -> std::io::Result<()> {
     fs::File::open(directory)?.sync_all()
 }
 
-/// Runs `test` once the full disk has aborted a journal with commits, and then checks those.
-async fn with_aborted_journal(test: impl AsyncFnOnce(&mut Fixture)) {
+/// Runs `test` once the full disk has aborted a journal with commits.
+async fn with_full_disk(test: impl AsyncFnOnce(&mut Fixture)) {
     if let Some(dir) = std::env::var_os(DIR_VARIABLE) {
         let mounted = Command::new("mount")
             .args(["-ttmpfs", "-osize=48m", "disk", DISK])
@@ -30,8 +30,16 @@ async fn with_aborted_journal(test: impl AsyncFnOnce(&mut Fixture)) {
         assert!(errors.any(|error| error.kind() == ErrorKind::ReadOnlyFilesystem));
 
         test(node).await;
+    })
+    .await;
+}
+
+/// Like [`with_full_disk`], and then checks the commits.
+async fn with_aborted_journal(test: impl AsyncFnOnce(&mut Fixture)) {
+    with_full_disk(async |node| {
+        test(node).await;
         node.mount("a", false).await;
-        commit(&root.join("old/committed/new")).unwrap();
+        commit(&node.dir.join("a/old/committed/new")).unwrap();
         node.unpublish("a").await;
         node.unstage().await;
         node.assert_image_is_clean();
@@ -58,6 +66,16 @@ async fn aborted_file_system_is_mounted_again() {
         fs::remove_file(FILLER).unwrap();
         until("the pod's restart", || node.cluster.restarts.load(SeqCst) > 0).await;
         node.unpublish("a").await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn shutdown_unmounts_a_file_system_that_cannot_be_flushed() {
+    with_full_disk(async |node| {
+        node.agent.shut_down().await;
+        let mounts = foundation::mountinfo::read().unwrap();
+        assert!(!mounts.iter().any(|mount| mount.point.starts_with(&node.dir)));
     })
     .await;
 }

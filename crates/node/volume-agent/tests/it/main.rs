@@ -21,6 +21,7 @@ use engenho_mounts::csi::v1::*;
 use engenho_volume_agent::{Agent, Directories, Options, Reset};
 use engenho_volume_api::{SnapshotState, Volume, VolumeSpec};
 use futures_util::FutureExt;
+use tokio::task::JoinSet;
 use tonic::transport::{Channel, Endpoint};
 
 const VOLUME: &str = "pvc-1";
@@ -32,6 +33,7 @@ struct Fixture {
     dir: PathBuf,
     cluster: Arc<Cluster>,
     agent: Arc<Agent>,
+    running: JoinSet<()>,
     csi: NodeClient<Channel>,
     capability: Option<VolumeCapability>,
 }
@@ -63,6 +65,28 @@ fn run_isolated() {
     );
 }
 
+fn directories(dir: &Path) -> Directories {
+    Directories {
+        store: dir.join("store"),
+        state: dir.join("state"),
+        run: dir.join("run"),
+    }
+}
+
+fn new_agent(dir: &Path, cluster: &Arc<Cluster>) -> Arc<Agent> {
+    let helper = Path::new(env!("CARGO_BIN_EXE_volume-agent-test-helper"));
+    Agent::new(Options {
+        node: NODE.into(),
+        client: cluster.clone().client(),
+        data_path: directories(dir).client().with_program(helper),
+        directories: directories(dir),
+        port: 0,
+        kubelet_dir: dir.into(),
+        host: cluster.clone(),
+        warnings: Arc::default(),
+    })
+}
+
 async fn with_volume(access: AccessType, test: impl AsyncFnOnce(&mut Fixture)) {
     let Some(dir) = std::env::var_os(DIR_VARIABLE).map(PathBuf::from) else {
         return run_isolated();
@@ -78,23 +102,8 @@ async fn with_volume(access: AccessType, test: impl AsyncFnOnce(&mut Fixture)) {
     };
     let cluster = Arc::new(Cluster::default());
     cluster.change(|volume| *volume = Volume::new(VOLUME, spec));
-    let directories = Directories {
-        store: dir.join("store"),
-        state: dir.join("state"),
-        run: dir.join("run"),
-    };
-    let helper = Path::new(env!("CARGO_BIN_EXE_volume-agent-test-helper"));
-    let agent = Agent::new(Options {
-        node: NODE.into(),
-        client: cluster.clone().client(),
-        data_path: directories.client().with_program(helper),
-        directories: directories.clone(),
-        port: 0,
-        kubelet_dir: dir.clone(),
-        host: cluster.clone(),
-        warnings: Arc::default(),
-    });
-    let running = tokio::spawn(agent.clone().run());
+    let (directories, agent, mut running) = (directories(&dir), new_agent(&dir, &cluster), JoinSet::new());
+    running.spawn(agent.clone().run());
     let testing = async {
         until("the replica", || cluster.volume.borrow().is_populated()).await;
         let socket = format!("unix://{}/plugins_registry/volume.engenho.io.sock", dir.display());
@@ -107,13 +116,13 @@ async fn with_volume(access: AccessType, test: impl AsyncFnOnce(&mut Fixture)) {
             dir: dir.clone(),
             cluster,
             agent,
+            running,
             csi,
             capability,
         })
         .await;
     };
     let result = AssertUnwindSafe(Box::pin(testing)).catch_unwind().await;
-    running.abort();
     let reset = Reset::begin(&directories).unwrap().unwrap();
     let unmounted = engenho_mounts::reset(&dir);
     reset.finish().await.unwrap();
@@ -173,12 +182,16 @@ impl Fixture {
         self.cluster.pods.fetch_sub(1, SeqCst);
     }
 
-    async fn unstage(&mut self) {
+    async fn request_unstage(&mut self) {
         let request = NodeUnstageVolumeRequest {
             volume_id: VOLUME.into(),
             staging_target_path: self.path("staged"),
         };
         self.csi.node_unstage_volume(request).await.unwrap();
+    }
+
+    async fn unstage(&mut self) {
+        self.request_unstage().await;
         until("the release", || !self.is_in_use()).await;
     }
 
@@ -278,6 +291,21 @@ async fn block_volume_is_not_formatted_and_grows_online() {
         assert_eq!(node.capacity("a").await, 2 * SIZE);
         node.unpublish("a").await;
         node.unstage().await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn busy_device_is_closed_after_a_restart_of_the_member() {
+    with_volume(AccessType::Mount(MountVolume::default()), async |node| {
+        node.mount("a", false).await;
+        // The mount that is left keeps the device busy.
+        node.request_unstage().await;
+        node.running.shutdown().await;
+        assert!(node.is_in_use());
+        assert!(Command::new("umount").arg(node.path("a")).status().unwrap().success());
+        node.running.spawn(new_agent(&node.dir, &node.cluster).run());
+        until("the release", || !node.is_in_use()).await;
     })
     .await;
 }
