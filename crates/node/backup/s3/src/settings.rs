@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::Path;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use engenho_snapshot::Input;
 use rusty_s3::{Bucket, Credentials, UrlStyle};
 
@@ -31,7 +31,8 @@ pub(super) struct Settings {
 impl Settings {
     /// Resolves the settings. A profile is read only if the environment has no keys, so it cannot redirect those.
     pub fn resolve(server: &Server, environment: &dyn Fn(&str) -> Option<String>) -> Result<Self> {
-        let variable = |name: &str| environment(name).filter(|value| !value.trim().is_empty());
+        // A file of variables that was saved on Windows leaves a carriage return in each.
+        let variable = |name: &str| Some(environment(name)?.trim().to_owned()).filter(|value| !value.is_empty());
         let (credentials, profile) = match keys(&variable) {
             Some(credentials) => (credentials, BTreeMap::new()),
             None => {
@@ -107,10 +108,15 @@ fn keys(get: &dyn Fn(&str) -> Option<String>) -> Option<Credentials> {
 }
 
 pub(super) fn read_text(path: &str) -> Result<String> {
-    let mut text = String::new();
-    let read = Input::open(Path::new(path)).and_then(|file| file.take(FILE_BYTES_MAX).read_to_string(&mut text));
+    let mut bytes = Vec::new();
+    let read = Input::open(Path::new(path)).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
     read.with_context(|| format!("failed to read {path}"))?;
-    Ok(text)
+    ensure!(
+        !bytes.starts_with(b"\xff\xfe") && !bytes.starts_with(b"\xfe\xff"),
+        "{path} is saved as UTF-16: use UTF-8"
+    );
+    // The settings are ASCII, but a comment can be in a legacy encoding.
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 fn read_profile(name: &str, variable: &dyn Fn(&str) -> Option<String>) -> Result<BTreeMap<String, String>> {
@@ -223,6 +229,19 @@ pub(super) mod tests {
         let config = "[profile p]\ns3 =\n  addressing_style = virtual\nendpoint_url = http://s3";
         std::fs::write(aws.join("config"), config).unwrap();
         assert_eq!(address(&format!("{home} AWS_PROFILE=p")), "http://b.s3/");
+    }
+
+    #[test]
+    fn credentials_saved_on_windows_are_read_or_their_encoding_is_named() {
+        assert_eq!(resolve(&format!("{KEYS}\r")).unwrap().credentials.secret(), "key");
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let read = |content: &[u8]| {
+            std::fs::write(file.path(), content).unwrap();
+            resolve(&format!("AWS_SHARED_CREDENTIALS_FILE={}", file.path().display()))
+        };
+        let legacy = read(b"# Jos\xe9\r\n[default]\r\naws_access_key_id=a\r\naws_secret_access_key=b\r\n");
+        assert_eq!(legacy.unwrap().credentials.secret(), "b");
+        assert!(read(b"\xff\xfe[\0").unwrap_err().to_string().contains("UTF-16"));
     }
 
     proptest! {
