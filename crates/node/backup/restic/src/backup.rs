@@ -1,14 +1,14 @@
 //! Backup of a directory. The snapshot file is written only after everything that it needs is found in the repository.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustic_core::repofile::SnapshotFile;
-use rustic_core::{BackupOptions, FileType, Id, ParentOptions, TreeId};
+use rustic_core::{BackupOptions, FileType, ParentOptions, TreeId};
 
 use crate::error::{Error, Result};
 use crate::lock::{Access, Lock};
@@ -26,6 +26,8 @@ pub struct BackupRequest {
     pub tags: Vec<String>,
     /// ID of an earlier snapshot of the directory. Files that have not changed since then are not read.
     pub parent: Option<String>,
+    /// Set by another thread to end the backup with [`Error::Cancelled`].
+    pub is_cancelled: Arc<AtomicBool>,
 }
 
 /// A completed backup.
@@ -97,6 +99,7 @@ impl Repository {
         let (snapshot, content, report) = self.operate(Some(lock), |opened, backend| {
             let report = Arc::new(Report {
                 failure: backend.failure.clone(),
+                is_cancelled: request.is_cancelled.clone(),
                 ..Report::default()
             });
             let source = Source {
@@ -122,6 +125,9 @@ impl Repository {
         }
         let name = file_name(FileType::Snapshot, &snapshot.id);
         lock.lease.check()?;
+        if report.has_ended() {
+            return Err(Error::Cancelled);
+        }
         if let Err(error) = self.storage.write(&name, content).and_then(|()| lock.lease.check()) {
             // Report the first error, not that of the removal.
             let _ = self.storage.remove(&name);
@@ -134,14 +140,9 @@ impl Repository {
         }))
     }
 
-    /// Returns the number of nodes below `root`, or `None` if a blob or its pack is missing.
+    /// Returns the number of nodes below `root`, or `None` if the index lacks a blob. Fails if a pack does.
     fn count_stored(&self, indexed: &Indexed, root: TreeId) -> Result<Option<u64>> {
-        let packs: BTreeSet<Id> = self
-            .storage
-            .list(FileType::Pack.dirname())?
-            .into_iter()
-            .map(|(id, _)| id)
-            .collect();
+        let packs = BTreeMap::from_iter(self.storage.list(FileType::Pack.dirname())?);
         let (mut count, mut trees) = (0, vec![root]);
         while let Some(tree) = trees.pop() {
             if indexed.get_index_entry(&tree).is_err() {
@@ -149,11 +150,15 @@ impl Repository {
             }
             for node in indexed.get_tree(&tree)?.nodes {
                 for blob in node.content.iter().flatten() {
-                    if !indexed
-                        .get_index_entry(blob)
-                        .is_ok_and(|entry| packs.contains(&entry.pack.into_inner()))
-                    {
+                    let Ok(entry) = indexed.get_index_entry(blob) else {
                         return Ok(None);
+                    };
+                    let pack = entry.pack.into_inner();
+                    let end = u64::from(entry.location.offset) + u64::from(entry.location.length);
+                    if packs.get(&pack).is_none_or(|bytes| *bytes < end) {
+                        return Err(Error::LostPack {
+                            name: file_name(FileType::Pack, &pack),
+                        });
                     }
                 }
                 trees.extend(node.subtree);

@@ -12,8 +12,9 @@ use crate::backend::Backend;
 use crate::error::{Error, Result};
 use crate::storage::{CONFIG, Storage, file_name, hash};
 
-/// Holds the key file, which is one line of JSON, then a newline and the configuration.
+/// Holds [`VERSION`], the key file as one line of JSON, and the configuration.
 const PROPOSAL: &str = "engenho-init";
+const VERSION: &[u8] = b"version 1\n";
 
 /// Several packs are in memory at a time, and each is uploaded with one request.
 const PACK_SIZE: &str = "8MiB";
@@ -49,6 +50,12 @@ pub(crate) fn create_if_absent(storage: &Arc<dyn Storage>, passphrase: &str) -> 
                 }
             }
         })?;
+        if !proposal.starts_with(VERSION) {
+            return Err(Error::UnknownVersion {
+                location: storage.location(),
+            });
+        }
+        let proposal = proposal.slice(VERSION.len()..);
         let end = proposal
             .iter()
             .position(|byte| *byte == b'\n')
@@ -72,7 +79,8 @@ fn propose(storage: &Arc<dyn Storage>, passphrase: &str) -> Result<Bytes> {
         .repository()?
         .init(&Credentials::password(passphrase), &KeyOptions::default(), &config);
     backend.outcome(created.map(drop).map_err(Error::from))?;
-    let mut proposal = backend.withheld(FileType::Key)?.to_vec();
+    let mut proposal = VERSION.to_vec();
+    proposal.extend_from_slice(&backend.withheld(FileType::Key)?);
     proposal.push(b'\n');
     proposal.extend_from_slice(&backend.withheld(FileType::Config)?);
     Ok(proposal.into())

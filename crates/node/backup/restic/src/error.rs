@@ -27,6 +27,14 @@ pub enum Error {
     Locked { holder: String },
     #[error("the lock on the backup repository expired or was removed: check the clocks, and try again")]
     LockLost,
+    #[error("{name} in the backup repository is damaged: remove that file while no backup or prune is running")]
+    DamagedLock { name: String },
+    #[error("{name} in the backup repository is missing or truncated: put it back, or run `restic rebuild-index`")]
+    LostPack { name: String },
+    #[error("the backup repository {location} has an unknown format version: use a newer engenho")]
+    UnknownVersion { location: String },
+    #[error("the backup was cancelled")]
+    Cancelled,
     #[error("no single backup has the ID {id:?}: check the list of backups")]
     NoSnapshot { id: String },
     #[error("{0}")]

@@ -159,7 +159,7 @@ impl Lease {
             return Ok(());
         };
         let other = cipher::decrypt::<LockFile>(&self.key, &content)
-            .ok_or_else(|| Error::Format(format!("{name} is damaged")))?;
+            .ok_or_else(|| Error::DamagedLock { name: name.to_owned() })?;
         if other.is_stale() {
             return self.storage.remove(name);
         }

@@ -21,6 +21,9 @@ pub(crate) const DEPTH_MAX: usize = 256;
 /// Linux's limit for the value of an extended attribute, and for the list of names.
 const XATTR_BYTES_MAX: usize = 64 << 10;
 
+/// Prefixes of the attributes that a host's policy or file system gives to files. Another host may refuse them.
+const HOST_XATTRS: [&str; 4] = ["security.selinux", "security.evm", "system.nfs4_", "btrfs."];
+
 /// The setuid, setgid and sticky bits, in Linux and in Go's `FileMode`.
 const SPECIAL_BITS: [(u32, u32); 3] = [(0o4000, 1 << 23), (0o2000, 1 << 22), (0o1000, 1 << 20)];
 
@@ -143,8 +146,7 @@ pub(crate) fn apply(path: &Path, node: &Node) -> io::Result<()> {
     lchown(path, metadata.uid, metadata.gid)?;
     for attribute in &metadata.extended_attributes {
         let (name, value) = (attribute.name.as_str(), attribute.value.as_deref().unwrap_or_default());
-        // These belong to the old host's policy or file system.
-        let is_optional = name == "security.selinux" || name.starts_with("btrfs.");
+        let is_optional = HOST_XATTRS.iter().any(|prefix| name.starts_with(prefix));
         if let Err(error) = rustix::fs::lsetxattr(path, name, value, XattrFlags::empty())
             && !is_optional
         {

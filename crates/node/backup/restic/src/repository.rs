@@ -112,6 +112,8 @@ impl Repository {
                 lock_wait: LOCK_WAIT,
             }),
             Err(error) if error.is_incorrect_password() => Err(Error::WrongPassphrase { location }),
+            // rustic_core has no error code for this.
+            Err(error) if error.display_log().contains("Config version") => Err(Error::UnknownVersion { location }),
             Err(error) => backend.outcome(Err(error.into())),
         }
     }
@@ -124,9 +126,14 @@ impl Repository {
 
     /// Returns all snapshots, oldest first. A damaged one is logged and left out.
     pub fn list(&self) -> Result<Vec<Snapshot>> {
+        self.list_reporting(|error| tracing::warn!(%error, "failed to read volume backup"))
+    }
+
+    /// As [`Self::list`], but passes the error of each damaged snapshot to `report`.
+    pub fn list_reporting(&self, report: impl FnMut(Error)) -> Result<Vec<Snapshot>> {
         let files = match self.operate(None, |opened, _| Ok(opened.get_all_snapshots()?)) {
             // A snapshot is damaged, or was forgotten meanwhile.
-            Err(Error::Format(_)) => self.list_readable()?,
+            Err(Error::Format(_)) => self.list_readable(report)?,
             files => files?,
         };
         let mut snapshots = Vec::from_iter(files.into_iter().map(Snapshot::new));
@@ -134,14 +141,14 @@ impl Repository {
         Ok(snapshots)
     }
 
-    fn list_readable(&self) -> Result<Vec<SnapshotFile>> {
+    fn list_readable(&self, mut report: impl FnMut(Error)) -> Result<Vec<SnapshotFile>> {
         // A repository that has vanished is not an empty one.
         self.operate(None, |_, _| Ok(()))?;
         let mut files = Vec::new();
         for (id, _) in self.storage.list(FileType::Snapshot.dirname())? {
             match self.read_snapshot(id) {
                 Err(Error::NoSnapshot { .. }) => {}
-                Err(error @ Error::Format(_)) => tracing::warn!(%error, "failed to read volume backup"),
+                Err(error @ Error::Format(_)) => report(error),
                 file => files.push(file?),
             }
         }
@@ -172,7 +179,7 @@ impl Repository {
     /// after a machine was lost during a prune.
     pub(crate) fn lock_if_possible(&self) -> Result<Option<Lock>> {
         match self.lock(Access::Shared) {
-            Err(error @ (Error::Storage(_) | Error::Format(_) | Error::Locked { .. })) => {
+            Err(error @ (Error::Storage(_) | Error::DamagedLock { .. } | Error::Locked { .. })) => {
                 tracing::warn!(%error, "failed to lock backup repository; continuing without a lock");
                 Ok(None)
             }

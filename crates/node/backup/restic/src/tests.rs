@@ -8,6 +8,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rustic_core::ReadSource;
@@ -16,7 +17,7 @@ use rustix::io::Errno;
 use tempfile::TempDir;
 
 use crate::lock::Access;
-use crate::storage::{hash, hex};
+use crate::storage::{Storage, hash, hex};
 use crate::{BackupRequest, Error, Location, Repository, Retention, Snapshot, cipher, metadata, walk};
 
 const PASSPHRASE: &str = "correct horse";
@@ -91,6 +92,7 @@ impl Fixture {
             path: "/shop/data".to_owned(),
             tags: vec!["claim=data".to_owned()],
             parent: parent.map(|parent| parent.id.clone()),
+            ..BackupRequest::default()
         };
         self.repository
             .backup(&self.volume, &request)
@@ -204,7 +206,7 @@ fn failed_write_or_walk_leaves_no_snapshot() {
 }
 
 #[test]
-fn missing_pack_fails_restores_and_later_backups() {
+fn truncated_or_missing_pack_fails_restores_and_later_backups() {
     let fixture = Fixture::new();
     fixture.populate();
     let snapshot = fixture.backup(None).unwrap();
@@ -215,12 +217,97 @@ fn missing_pack_fails_restores_and_later_backups() {
         .into_iter()
         .max_by_key(|pack| pack.1)
         .unwrap();
+    let name = crate::storage::file_name(rustic_core::FileType::Pack, &pack);
+    let assert_fails = || {
+        let target = TempDir::new().unwrap();
+        assert!(fixture.repository.restore(&snapshot.id, target.path()).is_err());
+        assert!(matches!(fixture.backup(Some(&snapshot)), Err(Error::LostPack { .. })));
+    };
     storage
-        .remove(&crate::storage::file_name(rustic_core::FileType::Pack, &pack))
+        .write(&name, storage.read(&name, Some(0..1000)).unwrap().unwrap())
         .unwrap();
-    let target = TempDir::new().unwrap();
-    assert!(fixture.repository.restore(&snapshot.id, target.path()).is_err());
-    assert!(matches!(fixture.backup(Some(&snapshot)), Err(Error::Format(_))));
+    assert_fails();
+    storage.remove(&name).unwrap();
+    assert_fails();
+}
+
+#[test]
+fn cancelled_backup_stops_within_a_file_and_leaves_no_snapshot() {
+    let fixture = Fixture::new();
+    let file = fixture.volume.join("file");
+    fs::write(&file, "text").unwrap();
+    let source = walk::Source {
+        root: Arc::new(File::open(file).unwrap()),
+        path: "/file".into(),
+        report: Arc::default(),
+    };
+    let mut content = source.entries().next().unwrap().unwrap().open.unwrap();
+    content.read_exact(&mut [0]).unwrap();
+    source.report.is_cancelled.store(true, Ordering::Relaxed);
+    content.read_exact(&mut [0]).unwrap_err();
+
+    let request = BackupRequest {
+        path: "/shop/data".to_owned(),
+        is_cancelled: source.report.is_cancelled.clone(),
+        ..BackupRequest::default()
+    };
+    assert!(matches!(
+        fixture.repository.backup(&fixture.volume, &request),
+        Err(Error::Cancelled)
+    ));
+    assert!(fixture.repository.list().unwrap().is_empty());
+}
+
+#[test]
+fn only_attributes_of_the_old_host_may_be_refused() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    for (name, is_restored) in [("system.nfs4_acl", true), ("system.other", false)] {
+        let node =
+            serde_json::json!({"name": "f", "type": "file", "extended_attributes": [{"name": name, "value": "AAAA"}]});
+        let applied = metadata::apply(file.path(), &serde_json::from_value(node).unwrap());
+        assert_eq!(applied.is_ok(), is_restored, "{name}");
+    }
+}
+
+#[test]
+fn proposal_of_version_1_is_installed_and_a_newer_one_refused() {
+    let home = TempDir::new().unwrap();
+    let storage: Arc<dyn Storage> = Arc::new(crate::directory::Directory(home.path().to_owned()));
+    let install = |proposal: &'static str| {
+        storage.write("engenho-init", proposal.into()).unwrap();
+        crate::create::create_if_absent(&storage, PASSPHRASE)
+    };
+    assert!(matches!(
+        install("version 2\nkey\ncon\nfig"),
+        Err(Error::UnknownVersion { .. })
+    ));
+    install("version 1\nkey\ncon\nfig").unwrap();
+    assert_eq!(storage.list("keys").unwrap(), [(hash(b"key"), 3)]);
+    assert_eq!(storage.read("config", None).unwrap().unwrap(), "con\nfig");
+}
+
+#[test]
+fn repository_of_a_newer_version_is_refused() {
+    let fixture = Fixture::new();
+    let Repository { storage, key, .. } = &fixture.repository;
+    let mut config: serde_json::Value = cipher::decrypt(key, &storage.read("config", None).unwrap().unwrap()).unwrap();
+    config["version"] = 3.into();
+    storage.write("config", cipher::encrypt(key, &config).unwrap()).unwrap();
+    let error = create(&fixture.home.path().join("repository")).err().unwrap();
+    assert!(matches!(error, Error::UnknownVersion { .. }), "{error}");
+}
+
+#[test]
+fn damaged_lock_and_snapshot_are_named_and_block_no_restore() {
+    let fixture = Fixture::new();
+    let (snapshot, name) = (fixture.backup(None).unwrap(), format!("locks/{}", hex(&hash(b""))));
+    fixture.repository.storage.write(&name, "torn".into()).unwrap();
+    assert!(matches!(fixture.backup(None), Err(Error::DamagedLock { name: found }) if found == name));
+    let (name, mut reported) = (name.replace("locks", "snapshots"), String::new());
+    fixture.repository.storage.write(&name, "torn".into()).unwrap();
+    let listed = fixture.repository.list_reporting(|error| reported = error.to_string());
+    assert!(listed.unwrap().len() == 1 && reported.contains(&name), "{reported}");
+    fixture.assert_restores(&snapshot);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use rustic_core::{ReadSource, ReadSourceEntry, RusticResult};
@@ -23,12 +23,21 @@ const WARNINGS_MAX: usize = 20;
 #[derive(Default)]
 pub(crate) struct Report {
     pub failure: Failure,
+    pub is_cancelled: Arc<AtomicBool>,
     /// Number of entries, including the root.
     pub entries: AtomicU64,
     pub warnings: Mutex<Vec<String>>,
 }
 
 impl Report {
+    /// Returns whether the backup has failed, and records a cancellation as its failure.
+    pub fn has_ended(&self) -> bool {
+        if self.is_cancelled.load(Ordering::Relaxed) {
+            self.failure.get_or_init(|| Error::Cancelled);
+        }
+        self.failure.get().is_some()
+    }
+
     fn warn(&self, path: &Path, text: &str) {
         let mut warnings = self.warnings.lock();
         match warnings.len() {
@@ -152,7 +161,7 @@ impl Iterator for Walk {
     type Item = RusticResult<ReadSourceEntry<Content>>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        while self.source.report.failure.get().is_none() {
+        while !self.source.report.has_ended() {
             let (path, handle) = if std::mem::replace(&mut self.is_started, true) {
                 let level = self.levels.last_mut()?;
                 let Some(name) = level.names.next() else {
@@ -184,6 +193,9 @@ pub(crate) struct Content {
 
 impl Content {
     fn read_more(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.report.has_ended() {
+            return Err(Errno::CANCELED.into());
+        }
         let file = match self.file.take() {
             Some(file) => file,
             None => File::open(path_of(&self.handle))?.take(self.status.len()),

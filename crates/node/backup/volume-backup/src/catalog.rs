@@ -4,13 +4,16 @@ use anyhow::{Result, bail, ensure};
 use engenho_restic::{Repository, Retention, Snapshot};
 use serde::{Deserialize, Serialize};
 
-use crate::{ClaimName, Keep, unix_ms};
+use crate::{ClaimName, Keep, now_ms, unix_ms};
 
-/// The content of a backup that is a volume's directory tree. Backups of unknown content are ignored.
+/// The content of a backup that is a volume's directory tree. A new format needs a new name, and must keep the tags
+/// `cluster`, `claim` and `claim-uid`, so that this build refuses it instead of restoring an older backup.
 const FILES: &str = "files";
 /// The content of a backup that is a raw block volume, in the file [`BLOCK_FILE`].
 const BLOCK: &str = "block";
 pub(crate) const BLOCK_FILE: &str = "volume.img";
+/// Tolerated difference between the clocks of two machines.
+const CLOCK_SKEW_MS_MAX: u64 = 3_600_000;
 
 /// The volume that a backup was made of.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,6 +79,9 @@ pub struct Backup {
     pub scheduled: bool,
     /// Total size of the files.
     pub bytes: u64,
+    /// The name of its format, if this build cannot restore it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unknown_format: Option<String>,
 }
 
 impl Backup {
@@ -88,7 +94,9 @@ impl Backup {
                 .find_map(|tag| tag.strip_prefix(key)?.strip_prefix('='));
             value.map(str::to_owned)
         };
-        let content = tag("engenho").filter(|content| content == FILES || content == BLOCK)?;
+        let content = tag("engenho")?;
+        let is_unknown = content != FILES && content != BLOCK;
+        let tag = |key: &str| tag(key).or_else(|| is_unknown.then(String::new));
         Some(Self {
             id: snapshot.id.clone(),
             time_ms: unix_ms(snapshot.time),
@@ -106,6 +114,7 @@ impl Backup {
             },
             scheduled: tag("scheduled").as_deref() == Some("true"),
             bytes: snapshot.size_bytes,
+            unknown_format: is_unknown.then_some(content),
         })
     }
 }
@@ -113,6 +122,12 @@ impl Backup {
 /// Returns the backups of all claims, oldest first. Blocks.
 pub fn list(repository: &Repository) -> Result<Vec<Backup>> {
     Ok(repository.list()?.iter().filter_map(Backup::of).collect())
+}
+
+/// As [`list`], for a command, which has no log. `warn` is told of each damaged backup, which may be a claim's newest.
+pub fn list_reporting(repository: &Repository, warn: impl Fn(&str)) -> Result<Vec<Backup>> {
+    let snapshots = repository.list_reporting(|error| warn(&format!("warning: a backup is left out: {error}")))?;
+    Ok(snapshots.iter().filter_map(Backup::of).collect())
 }
 
 /// Returns the backup whose ID starts with `prefix`.
@@ -129,6 +144,17 @@ pub fn by_id<'a>(backups: &'a [Backup], prefix: &str) -> Result<&'a Backup> {
 
 /// Returns the backup of `claim` with this ID, or else its newest. Another cluster's is chosen only if there is no doubt.
 pub fn choose<'a>(backups: &'a [Backup], cluster: &str, claim: &ClaimName, id: Option<&str>) -> Result<&'a Backup> {
+    let backup = find(backups, cluster, claim, id)?;
+    if let Some(format) = &backup.unknown_format {
+        bail!(
+            "backup {:.8} has the unknown format {format:?}: use a newer engenho, or choose another with --backup",
+            backup.id
+        );
+    }
+    Ok(backup)
+}
+
+fn find<'a>(backups: &'a [Backup], cluster: &str, claim: &ClaimName, id: Option<&str>) -> Result<&'a Backup> {
     if let Some(id) = id {
         let backup = by_id(backups, id)?;
         let owner = &backup.source.claim;
@@ -152,6 +178,13 @@ pub fn choose<'a>(backups: &'a [Backup], cluster: &str, claim: &ClaimName, id: O
             .all(|backup| backup.source.cluster == newest.source.cluster),
         "several clusters have backups of {claim}: {advice}"
     );
+    // Retention keeps such a backup, so it would pass for the newest until its date.
+    let horizon_ms = now_ms() + CLOCK_SKEW_MS_MAX;
+    ensure!(
+        newest.time_ms <= horizon_ms || found.iter().all(|backup| backup.time_ms > horizon_ms),
+        "backup {:.8} of {claim} is dated in the future by this machine's clock, and may not be the newest: {advice}",
+        newest.id
+    );
     let has_earlier_data = found
         .iter()
         .any(|backup| backup.bytes > 0 && !backup.source.is_same_series(&newest.source));
@@ -166,7 +199,10 @@ pub fn choose<'a>(backups: &'a [Backup], cluster: &str, claim: &ClaimName, id: O
 pub(crate) fn expired(mut snapshots: Vec<Snapshot>, latest: &Backup, keep: Keep) -> Vec<String> {
     // Backups from the future, after a clock was set back, must not take the places of current ones.
     let counts = |backup: Backup| {
-        backup.scheduled && backup.source.is_same_series(&latest.source) && backup.time_ms <= latest.time_ms
+        backup.scheduled
+            && backup.unknown_format.is_none()
+            && backup.source.is_same_series(&latest.source)
+            && backup.time_ms <= latest.time_ms
     };
     snapshots.retain(|snapshot| Backup::of(snapshot).is_some_and(counts));
     let Keep {
@@ -271,6 +307,9 @@ pub(crate) mod tests {
             (1, "cluster=d", "new", None, None),
             (1, "claim=a/b", "c", Some("2"), None),
             (0, "volume=v", "c", None, None),
+            (1, "engenho=image", "c", None, None),
+            (1, "engenho=image", "c", Some("2"), None),
+            (1, "engenho=image", "c", Some("1"), Some("1")),
         ] {
             let all = [snapshot(1, 1, ""), snapshot(2, size, tag)].map(|snapshot| Backup::of(&snapshot).unwrap());
             let chosen = choose(&all, cluster, &source().claim, id).ok();
@@ -280,6 +319,14 @@ pub(crate) mod tests {
                 "{tag} {cluster} {id:?}"
             );
         }
+    }
+
+    #[test]
+    fn backup_from_the_future_is_not_taken_for_the_newest() {
+        let all = [1, 1 << 36].map(|second| Backup::of(&snapshot(second, 1, "")).unwrap());
+        let error = choose(&all, "c", &source().claim, None).unwrap_err();
+        assert!(error.to_string().contains("future"), "{error}");
+        choose(&all[1..], "c", &source().claim, None).expect("only this machine's clock is behind");
     }
 
     proptest::proptest! {

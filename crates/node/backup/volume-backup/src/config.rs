@@ -74,6 +74,11 @@ impl RepositoryConfig {
             !has_scheme,
             "unsupported kind of repository: use a directory, or s3://BUCKET/FOLDER with --s3-endpoint"
         );
+        // No shell expands `--repository=~/backups`.
+        ensure!(
+            !text.starts_with('~'),
+            "the repository {text} begins with an unexpanded ~: use an absolute path"
+        );
         let path = std::path::absolute(text).context("invalid repository: use a directory or s3://BUCKET/FOLDER")?;
         Ok(Location::Directory(path))
     }
@@ -141,6 +146,7 @@ mod tests {
             ("/a:b", true),
             ("a/b", true),
             ("", false),
+            ("~/backups", false),
             ("sftp:h:/a", false),
             ("s3:h/b", false),
         ] {

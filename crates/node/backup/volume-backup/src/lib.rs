@@ -14,6 +14,7 @@ mod mount;
 mod protocol;
 pub mod restore;
 mod service;
+mod stored;
 pub mod transfer;
 
 pub use claim::ClaimName;

@@ -3,12 +3,15 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use engenho_admin::ShortPath;
 use engenho_admin::volumes::LastBackup;
 use engenho_restic::{BackupRequest, Repository};
+use foundation::task::Thread;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -64,7 +67,8 @@ impl<'a> Transfer<'a> {
             },
         )?;
         let started = Instant::now();
-        let copied = self.copy(&grant, &earlier, is_scheduled);
+        let session = Session::watch(member)?;
+        let copied = self.copy(&grant, &earlier, is_scheduled, Arc::clone(&session.has_ended));
         let outcome: Outcome = match &copied {
             Ok((backup, _)) => Ok(LastBackup {
                 id: backup.id.clone(),
@@ -74,8 +78,13 @@ impl<'a> Transfer<'a> {
             }),
             Err(error) => Err(format!("{error:#}")),
         };
-        let verdict: Result<Verdict> = exchange(&mut member, &outcome);
-        let (backup, warnings) = copied?;
+        let verdict = session.finish(&outcome);
+        let (backup, warnings) = match copied {
+            Err(error) if matches!(error.downcast_ref(), Some(engenho_restic::Error::Cancelled)) => {
+                return Err(verdict.err().unwrap_or(error));
+            }
+            copied => copied?,
+        };
         match verdict {
             Ok(verdict) => Ok(Completed {
                 backup,
@@ -93,7 +102,13 @@ impl<'a> Transfer<'a> {
         }
     }
 
-    fn copy(&self, grant: &Grant, earlier: &[Backup], is_scheduled: bool) -> Result<(Backup, Vec<String>)> {
+    fn copy(
+        &self,
+        grant: &Grant,
+        earlier: &[Backup],
+        is_scheduled: bool,
+        is_cancelled: Arc<AtomicBool>,
+    ) -> Result<(Backup, Vec<String>)> {
         let Grant { source, data } = grant;
         let mut request = BackupRequest {
             host: source.node.clone(),
@@ -101,6 +116,7 @@ impl<'a> Transfer<'a> {
             tags: source.tags(is_scheduled),
             // In a snapshot, a file can have the times of a write whose data it lacks, so times prove nothing.
             parent: None,
+            is_cancelled,
         };
         let saved = match data {
             Data::Directory(directory) => {
@@ -132,6 +148,39 @@ impl<'a> Transfer<'a> {
     }
 }
 
+/// A session during the transfer. The member ends it early at its timeout, and when it stops.
+struct Session {
+    member: UnixStream,
+    has_ended: Arc<AtomicBool>,
+    verdict: mpsc::Receiver<Result<Verdict>>,
+}
+
+impl Session {
+    fn watch(mut reader: BufReader<UnixStream>) -> Result<Self> {
+        let (member, has_ended) = (reader.get_ref().try_clone()?, Arc::<AtomicBool>::default());
+        // The member's timeout may be longer than any of ours.
+        member.set_read_timeout(None)?;
+        let (sender, verdict) = mpsc::sync_channel(1);
+        let flag = Arc::clone(&has_ended);
+        Thread::isolated("backup session watch").spawn(move || {
+            let _ = sender.send(receive(&mut reader));
+            flag.store(true, Ordering::Relaxed);
+        })?;
+        Ok(Self {
+            member,
+            has_ended,
+            verdict,
+        })
+    }
+
+    fn finish(self, outcome: &Outcome) -> Result<Verdict> {
+        send(&self.member, outcome)?;
+        self.verdict
+            .recv_timeout(REPLY_DEADLINE)
+            .context("the member does not answer: check `engenho status`")?
+    }
+}
+
 /// Returns the bound claims that the member in `data_dir` backs up. With `only`, fails unless that is one.
 pub fn claims(data_dir: &Path, only: Option<ClaimName>) -> Result<Vec<ClaimName>> {
     exchange(&mut connect(data_dir)?, &Request::List(only))
@@ -159,10 +208,69 @@ fn connect(data_dir: &Path) -> Result<BufReader<UnixStream>> {
 }
 
 fn exchange<T: DeserializeOwned>(member: &mut BufReader<UnixStream>, message: &impl Serialize) -> Result<T> {
+    send(member.get_ref(), message)?;
+    receive(member)
+}
+
+fn send(mut member: &UnixStream, message: &impl Serialize) -> Result<()> {
     // If the member has ended the session, its reason is still there to read.
-    let _ = member.get_mut().write_all(&protocol::encode(message)?);
+    let _ = member.write_all(&protocol::encode(message)?);
+    Ok(())
+}
+
+fn receive<T: DeserializeOwned>(member: &mut BufReader<UnixStream>) -> Result<T> {
     let mut line = String::new();
     let read = member.by_ref().take(LINE_BYTES_MAX).read_line(&mut line);
     read.context("lost the connection to the member: check `engenho status`")?;
     protocol::decode::<Result<T, String>>(&line)?.map_err(anyhow::Error::msg)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{self, File};
+    use std::os::unix::net::UnixListener;
+
+    use super::*;
+
+    #[test]
+    fn transfer_lasts_no_longer_than_its_session() {
+        let home = tempfile::tempdir().unwrap();
+        let at = |name: &str| home.path().join(name);
+        fs::write(at("passphrase"), "secret").unwrap();
+        let config = RepositoryConfig {
+            location: at("repository").display().to_string(),
+            passphrase_file: at("passphrase"),
+            ..RepositoryConfig::default()
+        };
+        let listener = UnixListener::bind(at(SOCKET_NAME)).unwrap();
+        let transfer = Transfer::open(home.path(), &config).unwrap();
+        listener.accept().unwrap();
+        let grant = Grant {
+            source: catalog::tests::source(),
+            data: Data::Image {
+                path: at("image"),
+                fs_type: None,
+            },
+        };
+        // Reading the larger image would take hours.
+        for (bytes, failure) in [(1, None), (8 << 40, Some("timed out"))] {
+            File::create(at("image")).unwrap().set_len(bytes).unwrap();
+            let member = || {
+                let (client, _) = listener.accept().unwrap();
+                let mut lines = BufReader::new(&client).lines();
+                lines.next();
+                send(&client, &Ok::<_, ()>(&grant)).unwrap();
+                if failure.is_none() {
+                    lines.next();
+                }
+                send(&client, &failure.map_or(Ok(Verdict::default()), Err)).unwrap();
+            };
+            let result = std::thread::scope(|scope| {
+                scope.spawn(member);
+                transfer.back_up(&grant.source.claim, false)
+            });
+            assert_eq!(result.err().map(|error| error.to_string()).as_deref(), failure);
+            assert_eq!(transfer.repository.list().unwrap().len(), 1);
+        }
+    }
 }

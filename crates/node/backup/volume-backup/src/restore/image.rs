@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use engenho_apimachinery::quantity::Quantity;
-use engenho_mounts::local_path::replace_volume;
 use engenho_volume_api::{ClaimRef, NodeStorage, Parameters, Volume, VolumeSpec, handle_of, persistent_volume};
 use foundation::Wait;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
@@ -75,8 +74,13 @@ impl Recovery {
         let recheck = Box::pin(async { self.check_image(binding, may_replace).await.map(drop) });
         Box::pin(self.import(&new, backup, recheck)).await?;
 
-        let bound = Box::pin(self.bind(binding, &new)).await;
-        bound.with_context(|| format!("failed to bind {} to the Volume {name}", binding.name))?;
+        let bound = Box::pin(self.bind(binding, Box::new(successor(binding, &new)))).await;
+        bound.with_context(|| {
+            format!(
+                "failed to bind {} to the Volume {name}: repeat the restore on this node",
+                binding.name
+            )
+        })?;
         if let Some(old) = old {
             Box::pin(self.retire(old.name(), may_replace)).await?;
         }
@@ -152,23 +156,6 @@ impl Recovery {
             }
         }
         Ok(old)
-    }
-
-    /// Creates or replaces the claim's PersistentVolume.
-    async fn bind(&self, binding: &Binding, volume: &Volume) -> Result<()> {
-        let (volumes, new) = (
-            Api::<PersistentVolume>::all(self.client.clone()),
-            Box::new(successor(binding, volume)),
-        );
-        match &binding.volume {
-            Some(old) => Ok(Box::pin(replace_volume(&volumes, old, &new)).await?),
-            None => api::call(
-                "create the PersistentVolume",
-                volumes.create(&PostParams::default(), &new),
-            )
-            .await
-            .map(drop),
-        }
     }
 
     /// Deletes the replaced Volume, unless a pod has started on it or a replica has returned since the last check.
@@ -320,6 +307,7 @@ mod tests {
             source,
             scheduled: false,
             bytes: 1,
+            unknown_format: None,
         };
         let spec = new_spec(&binding, Some(&from_value(old).unwrap()), &backup, "n2").unwrap();
         assert_eq!((spec.size_bytes, spec.replicas, spec.blank), (1 << 30, 3, false));

@@ -1,29 +1,35 @@
 //! Creation of a Volume with the content of a backup. The next import removes the leftovers of a killed one.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use engenho_restic::Repository;
-use engenho_volume_api::{Source, Volume, VolumeSpec};
+use engenho_volume_api::{Source, Volume, VolumeSpec, handle_of};
 use foundation::{Wait, file};
 use kube::Api;
 use kube::api::{DeleteParams, PostParams};
+use serde::{Deserialize, Serialize};
 
 use super::{Recovery, unchanged};
 use crate::api;
 use crate::catalog::{BLOCK_FILE, Backup};
 use crate::mount::MountedImage;
+use crate::stored::{self, if_found};
 
-/// Holds the name of the Volume for as long as no PersistentVolume can refer to it.
-const JOURNAL: &str = "pending";
+const JOURNAL: &str = "pending.json";
 const WORK: &str = "work";
 /// The first replica gets this time, and that of a copy at [`BYTES_PER_SECOND_MIN`].
 const SEED_SECONDS: u64 = 180;
 const BYTES_PER_SECOND_MIN: u64 = 5 << 20;
+
+/// The journal of an import. It exists for as long as no PersistentVolume can refer to the new Volume.
+#[derive(Serialize, Deserialize)]
+struct Pending {
+    volume: String,
+}
 
 impl Recovery {
     /// Creates `volume` with its first replica on this node. It is deleted again unless `check` then succeeds.
@@ -40,14 +46,16 @@ impl Recovery {
             "another restore is running on this machine: wait for it to finish"
         );
         self.clean_up(&directory).await?;
-        file::replace(&directory.join(JOURNAL), volume.name(), file::PRIVATE)?;
+        let pending = Pending {
+            volume: volume.name().to_owned(),
+        };
+        stored::write(&directory.join(JOURNAL), &pending)?;
         let imported = async {
             let seeded = Box::pin(self.seed(volume.clone(), backup, directory.join(WORK))).await;
             seeded.map_err(unchanged)?;
             self.store.delete_import(volume.name())?;
             check.await?;
-            fs::remove_file(directory.join(JOURNAL))?;
-            Ok(file::sync_directory(&directory)?)
+            stored::remove(&directory.join(JOURNAL))
         };
         let result = imported.await;
         if let Err(error) = self.clean_up(&directory).await {
@@ -78,26 +86,22 @@ impl Recovery {
     }
 
     async fn clean_up(&self, directory: &Path) -> Result<()> {
-        if_found(fs::remove_dir_all(directory.join(WORK)))?;
-        if let Some(name) = if_found(fs::read_to_string(directory.join(JOURNAL)))? {
-            // An administrator may have bound it by hand.
-            let volumes = Api::all(self.client.clone());
-            let volumes = api::call("list the PersistentVolumes", volumes.list(&Default::default())).await?;
-            if !volumes
-                .iter()
-                .any(|volume| engenho_volume_api::handle_of(volume) == Some(&name))
-            {
-                self.delete_volume(&name).await?;
-            }
-            self.store.delete_import(&name)?;
-            fs::remove_file(directory.join(JOURNAL))?;
+        let (pending, work) = (stored::read(&directory.join(JOURNAL))?, directory.join(WORK));
+        if_found(fs::remove_dir_all(&work)).with_context(|| format!("failed to remove {}", work.display()))?;
+        if let Some(Pending { volume }) = pending {
+            self.delete_volume(&volume).await?;
+            self.store.delete_import(&volume)?;
+            stored::remove(&directory.join(JOURNAL))?;
         }
         Ok(())
     }
 
-    /// Deletes a Volume, if it exists. Its snapshots stay.
+    /// Deletes a Volume, unless an administrator has given it another PersistentVolume. Its snapshots stay.
     pub(super) async fn delete_volume(&self, name: &str) -> Result<()> {
-        if self.get::<Volume>(name).await?.is_some() {
+        let all = Api::all(self.client.clone());
+        let all = api::call("list the PersistentVolumes", all.list(&Default::default())).await?;
+        let is_used = all.iter().any(|volume| handle_of(volume) == Some(name));
+        if !is_used && self.get::<Volume>(name).await?.is_some() {
             let volumes = Api::<Volume>::all(self.client.clone());
             api::call(
                 "delete an unused Volume",
@@ -106,13 +110,6 @@ impl Recovery {
             .await?;
         }
         Ok(())
-    }
-}
-
-fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
     }
 }
 
@@ -158,6 +155,11 @@ mod tests {
     use engenho_restic::{BackupRequest, Location};
 
     use super::*;
+
+    #[test]
+    fn journal_of_version_1_is_read_in_full() {
+        stored::assert_format::<Pending>(include_str!("../../fixtures/pending-1.json"));
+    }
 
     #[test]
     fn files_pass_through_an_image_and_its_block_backup() {

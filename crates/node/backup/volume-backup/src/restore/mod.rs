@@ -3,6 +3,7 @@
 mod directory;
 mod image;
 mod import;
+mod rebind;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -199,12 +200,14 @@ impl Recovery {
 
     async fn binding(&self, name: &ClaimName, claim: Box<PersistentVolumeClaim>) -> Result<Binding> {
         let spec = claim.spec.clone().unwrap_or_default();
-        Ok(Binding {
+        let mut binding = Binding {
             name: name.clone(),
             claim,
             volume: self.get(&spec.volume_name.unwrap_or_default()).await?,
             class: self.get(&spec.storage_class_name.unwrap_or_default()).await?,
-        })
+        };
+        self.resume(&mut binding)?;
+        Ok(binding)
     }
 
     fn claims(&self, claim: &ClaimName) -> Api<PersistentVolumeClaim> {

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use engenho_admin::volumes::{LastBackup, NODE_ANNOTATION, VolumeBackup};
 use engenho_cri::Runtime;
 use engenho_host::warnings::Warnings;
@@ -32,7 +32,7 @@ use tokio_util::sync::CancellationToken;
 use self::state::State;
 use crate::api::{self, ClaimEvents};
 use crate::catalog::Source;
-use crate::{BackupConfig, now_ms};
+use crate::{BackupConfig, now_ms, stored};
 
 /// Period of the checks for new, deleted and due volumes.
 const PERIOD: Duration = Duration::from_secs(30);
@@ -60,11 +60,14 @@ pub struct VolumeBackups {
     data_dir: PathBuf,
     config: BackupConfig,
     state: Mutex<State>,
+    /// The reason to make no backups and leave the state file alone.
+    refusal: Option<String>,
 }
 
 /// Returns the records that the member in `data_dir` has saved. It need not be running.
 pub fn saved_records(data_dir: &Path) -> Vec<VolumeBackup> {
     State::load(data_dir)
+        .unwrap_or_default()
         .volumes
         .into_values()
         .map(|entry| entry.record)
@@ -74,10 +77,14 @@ pub fn saved_records(data_dir: &Path) -> Vec<VolumeBackup> {
 impl VolumeBackups {
     /// Loads the saved state.
     pub fn new(data_dir: &Path, config: BackupConfig) -> Self {
+        let state = State::load(data_dir);
         Self {
             data_dir: data_dir.to_owned(),
             config,
-            state: Mutex::new(State::load(data_dir)),
+            refusal: state.as_ref().err().map(|newer| {
+                format!("volume backups are off, because {newer}, or remove the file and restart the member")
+            }),
+            state: Mutex::new(state.unwrap_or_default()),
         }
     }
 
@@ -124,6 +131,11 @@ impl Service {
 
     fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
+            if let Some(refusal) = &self.backups.refusal {
+                tracing::error!(error = %refusal, "failed to load the state of volume backups");
+                self.node.warnings.set("volume backups", vec![refusal.clone()]);
+                return Box::pin(self.listen()).await;
+            }
             for handle in self.with_state(|state| state.snapshots.clone()) {
                 self.stop.run_until_cancelled(self.drop_snapshot(&handle)).await;
             }
@@ -154,12 +166,8 @@ impl Service {
         let mut saved = self.saved.lock().await;
         let current = self.with_state(|state| state.clone());
         if current != *saved {
-            let (path, content) = (
-                self.backups.data_dir.join(state::FILE_NAME),
-                serde_json::to_vec(&current)?,
-            );
-            let written = tokio::task::spawn_blocking(move || foundation::file::replace(&path, content, 0o600)).await?;
-            written.with_context(|| format!("failed to write {} in the data directory", state::FILE_NAME))?;
+            let (path, content) = (self.backups.data_dir.join(state::FILE_NAME), current.clone());
+            tokio::task::spawn_blocking(move || stored::write(&path, &content)).await??;
             *saved = current;
         }
         Ok(())

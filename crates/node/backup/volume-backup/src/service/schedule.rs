@@ -1,9 +1,10 @@
 //! The schedule of volume backups, which runs one job at a time.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use engenho_admin::volumes::VolumeBackup;
 
+use super::state::FairQueue;
 use super::{PERIOD, Service};
 use crate::job::{Job, Report};
 use crate::{ClaimName, Schedule, now_ms};
@@ -16,7 +17,7 @@ impl Service {
     pub(super) async fn run_schedule(&self) {
         let schedule = self.backups.config.schedule.as_ref();
         let interval = schedule.map(|schedule| schedule.interval);
-        let mut is_idle = true;
+        let (mut is_idle, mut queue) = (true, FairQueue::default());
         self.update(|_| ()).await;
         loop {
             // The first pause also lets the API and the kubelet start.
@@ -25,10 +26,12 @@ impl Service {
             }
             self.follow_volumes(interval).await;
             let Some(schedule) = schedule else { continue };
-            let due = self.with_state(|state| state.due(schedule.interval, now_ms()));
-            is_idle = due.is_empty();
-            for record in due {
-                Box::pin(self.take_turn(schedule, record)).await;
+            let due = self.with_state(|state| state.next_due(&queue, schedule.interval, now_ms()));
+            is_idle = due.is_none();
+            if let Some(record) = due {
+                let started = Instant::now();
+                Box::pin(self.take_turn(schedule, &record)).await;
+                self.with_state(|state| queue.charge(state, &record, started, Instant::now()));
             }
             self.prune(schedule).await;
         }
@@ -58,9 +61,9 @@ impl Service {
         .await;
     }
 
-    async fn take_turn(&self, schedule: &Schedule, record: VolumeBackup) {
+    async fn take_turn(&self, schedule: &Schedule, record: &VolumeBackup) {
         let started_ms = now_ms();
-        let is_saved = self.back_up(schedule, &record).await.unwrap_or(false);
+        let is_saved = self.back_up(schedule, record).await.unwrap_or(false);
         self.update(|state| {
             let entry = state.entry(&self.node.name, &record.volume, &record.claim, started_ms);
             entry.turn_ms = Some(if is_saved { started_ms } else { now_ms() });

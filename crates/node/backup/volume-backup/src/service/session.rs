@@ -93,6 +93,9 @@ impl Service {
     }
 
     async fn session(&self, connection: &mut Connection, claim: ClaimName, is_scheduled: bool) -> Result<Verdict> {
+        if let Some(refusal) = &self.backups.refusal {
+            bail!("{refusal}");
+        }
         let queued = timeout(QUEUE_DEADLINE, self.namespace_lock(&claim.namespace).lock_owned());
         let _lock = tokio::select! {
             lock = queued => lock.context("another backup in this namespace is still running: try again later")?,

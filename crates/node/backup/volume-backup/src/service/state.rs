@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use engenho_admin::volumes::{VolumeBackup, latest_by_claim};
 use serde::{Deserialize, Serialize};
 
 use crate::hooks::Hook;
+use crate::stored::{self, Newer};
 
 pub(super) const FILE_NAME: &str = "volume-backups.json";
 
@@ -18,18 +19,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(15 * 60);
 /// Half of the size that all annotations of a Node may have.
 const ANNOTATION_BYTES_MAX: usize = 128 << 10;
 
-/// The file's format. A file of another format does not parse.
-#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-enum Version {
-    #[default]
-    #[serde(rename = "1")]
-    One,
-}
-
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct State {
-    version: Version,
     /// By the name of the PersistentVolume.
     pub volumes: BTreeMap<String, Entry>,
     /// Post hooks that have yet to run, by namespace. They are saved before a pre hook starts.
@@ -52,11 +44,35 @@ pub(super) struct Entry {
     pub needs_retry: bool,
 }
 
+/// The order of the namespaces. After a backup, its namespace yields to the others for as long as that took, so a
+/// tenant's slow hooks or huge sparse files cannot use up their time.
+#[derive(Default)]
+pub(super) struct FairQueue(BTreeMap<String, Instant>);
+
+impl FairQueue {
+    /// Accounts for a backup, and forgets the namespaces without volumes.
+    pub fn charge(&mut self, state: &State, record: &VolumeBackup, started: Instant, ended: Instant) {
+        let known = BTreeSet::from_iter(state.volumes.values().map(|entry| namespace(&entry.record)));
+        self.0.retain(|name, _| known.contains(name.as_str()));
+        self.0.insert(namespace(record).to_owned(), ended + (ended - started));
+    }
+}
+
+fn namespace(record: &VolumeBackup) -> &str {
+    record.claim.split('/').next().unwrap_or_default()
+}
+
 impl State {
-    /// Reads the file. Without a valid one, every volume counts as new.
-    pub fn load(data_dir: &Path) -> Self {
-        let content = std::fs::read(data_dir.join(FILE_NAME)).unwrap_or_default();
-        serde_json::from_slice(&content).unwrap_or_default()
+    /// Reads the file. A damaged one must not stop the backups, so every volume then counts as new.
+    pub fn load(data_dir: &Path) -> Result<Self, Newer> {
+        match stored::read(&data_dir.join(FILE_NAME)).map_err(anyhow::Error::downcast) {
+            Ok(state) => Ok(state.unwrap_or_default()),
+            Err(Ok(newer)) => Err(newer),
+            Err(Err(error)) => {
+                tracing::warn!(error = %format!("{error:#}"), "failed to load the state of volume backups");
+                Ok(Self::default())
+            }
+        }
     }
 
     /// Returns a volume's entry. It is a new one if the volume had another claim.
@@ -76,21 +92,11 @@ impl State {
         latest_by_claim(self.volumes.values().map(|entry| entry.record.clone()).collect())
     }
 
-    /// Returns the longest-waiting due volume of each namespace, so that no namespace can starve another.
-    pub fn due(&self, interval: Duration, now_ms: u64) -> Vec<VolumeBackup> {
-        let mut due: Vec<&Entry> = self
-            .volumes
-            .values()
-            .filter(|entry| entry.is_due(interval, now_ms))
-            .collect();
-        due.sort_by_key(|entry| entry.turn_ms);
-        let mut first = BTreeMap::new();
-        for entry in due {
-            first
-                .entry(entry.record.claim.split('/').next())
-                .or_insert(&entry.record);
-        }
-        first.into_values().cloned().collect()
+    /// Returns the longest-waiting due volume of the namespace that is first in the queue.
+    pub fn next_due(&self, queue: &FairQueue, interval: Duration, now_ms: u64) -> Option<VolumeBackup> {
+        let due = self.volumes.values().filter(|entry| entry.is_due(interval, now_ms));
+        let next = due.min_by_key(|entry| (queue.0.get(namespace(&entry.record)), entry.turn_ms))?;
+        Some(next.record.clone())
     }
 
     /// Returns the value of the Node's annotation. If not all records fit, the oldest are kept.
@@ -129,20 +135,24 @@ mod tests {
 
     #[test]
     fn file_of_version_1_is_read_in_full() {
-        let stored = serde_json::json!({
-            "version": "1", "snapshots": ["v"], "repository": "/mnt/backups", "needsPrune": true, "nextPruneMs": 9,
-            "volumes": {"v": {"turnMs": 8, "needsRetry": true, "record": {
-                "claim": "shop/data", "volume": "v", "node": "n1", "intervalSeconds": 1, "sinceMs": 2, "attemptMs": 3,
-                "last": {"id": "ab", "timeMs": 4, "bytes": 5, "durationMs": 6}, "error": "full", "excluded": true,
-            }}},
-            "postHooks": {"shop": [{
-                "pod": "db", "podUid": "u", "container": "c", "containerId": "i", "command": ["thaw"],
-                "timeout": {"secs": 30, "nanos": 0}, "isRequired": true,
-            }]},
-        });
-        let home = tempfile::tempdir().unwrap();
-        std::fs::write(home.path().join("volume-backups.json"), stored.to_string()).unwrap();
-        assert_eq!(serde_json::json!(State::load(home.path())), stored);
+        stored::assert_format::<State>(include_str!("../../fixtures/volume-backups-1.json"));
+    }
+
+    #[test]
+    fn namespace_with_slow_backups_yields_to_the_others() {
+        let (mut state, mut queue, mut now) = (State::default(), FairQueue::default(), Instant::now());
+        for claim in ["a/1", "a/2", "a/3", "z/1"] {
+            state.entry("n1", claim, claim, 0);
+        }
+        let mut order = String::new();
+        for _ in 0..10 {
+            let record = state.next_due(&queue, HOUR, 1 << 30).unwrap();
+            let ended = now + if namespace(&record) == "a" { 5 * HOUR } else { HOUR };
+            queue.charge(&state, &record, now, ended);
+            order.push_str(namespace(&record));
+            now = ended;
+        }
+        assert_eq!(order, "azzzzazzzz");
     }
 
     #[test]
@@ -175,12 +185,6 @@ mod tests {
         for index in 0..2000 {
             state.entry("n1", &index.to_string(), &format!("a/{index}"), 1);
         }
-        let due: Vec<String> = state
-            .due(HOUR, 1 << 30)
-            .into_iter()
-            .map(|record| record.claim)
-            .collect();
-        assert_eq!(due, ["a/0", "z/data"]);
         let annotation = state.annotation().unwrap();
         assert!(annotation.len() <= ANNOTATION_BYTES_MAX);
         assert_eq!(

@@ -123,3 +123,18 @@ async fn post_hook_runs_once_after_a_crash_of_the_member() {
         assert_eq!(*commands.lock(), ["freeze", "thaw"]);
     }
 }
+
+#[tokio::test]
+async fn newer_state_file_is_refused_and_a_damaged_one_replaced() {
+    for (content, is_newer) in [(r#"{"version": 2}"#, true), ("{", false)] {
+        let (dir, commands) = (tempfile::tempdir().unwrap(), Commands::default());
+        let file = dir.path().join("volume-backups.json");
+        std::fs::write(&file, content).unwrap();
+        let (_client, _, grant) = begin(service(dir.path(), "freeze", &commands)).await;
+        assert_eq!(
+            grant.err().map(|reason| reason.contains("format version 2")),
+            is_newer.then_some(true)
+        );
+        assert_eq!(std::fs::read_to_string(file).unwrap() == content, is_newer);
+    }
+}
