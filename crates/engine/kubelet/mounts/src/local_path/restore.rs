@@ -1,6 +1,6 @@
 //! Restore of a claim's volume on this node. The caller supplies the files. An interrupted restore can be repeated.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::lock::NEW_CLAIM;
 use super::records::is_absent;
-use super::relocate::{HOSTNAME, hostnames, is_on, relocate, successor};
+use super::relocate::{HOSTNAME, hostnames, is_on, read_journal, relocate, successor};
 use super::set_up::{CREATED, DIRECTORY, LocalPath, PENDING};
 use super::staging::{Staging, has_data};
 use super::{Inventory, VolumeLock, directory_of};
@@ -161,8 +161,7 @@ impl Restorer {
             return Err(refused("has an invalid volumeName"));
         }
         let journal = self.inventory.live.journal_file(&volume);
-        let saved = blocking(move || Ok(fs::read(journal).unwrap_or_default())).await?;
-        let saved = serde_json::from_slice::<Box<PersistentVolume>>(&saved).ok();
+        let saved = blocking(move || read_journal(&journal)).await?;
         let live = with_timeout(self.volumes().get_opt(&volume)).await?.map(Box::new);
         let is_deleted = live.is_none();
         // An interrupted move has changed the PV's reclaim policy, or has deleted it.

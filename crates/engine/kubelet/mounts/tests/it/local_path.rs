@@ -284,7 +284,8 @@ fn interrupted_restore_moves_a_volume_off_a_lost_node() {
             world.volumes.set_up(&pod).await.expect_err("no empty directory");
             if was_deleted {
                 let journal = world.path(&format!("agent/plugins/engenho.io~local-path/{}.moving", name(number)));
-                fs::write(journal, world.api.get(&api_path(number)).unwrap().to_string()).unwrap();
+                let saved = json!({"version": 1, "persistentVolume": world.api.get(&api_path(number)).unwrap()});
+                fs::write(journal, saved.to_string()).unwrap();
                 world.api.delete(&api_path(number));
             }
             let restore = restorer.begin("ns", &claim, false).await.unwrap();
