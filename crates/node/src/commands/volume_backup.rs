@@ -47,7 +47,7 @@ pub(super) fn backup(args: &VolumeBackupArgs, data_dir: &Path) -> Result<(), Com
 }
 
 pub(super) fn backups(args: &VolumeBackupsArgs) -> Result<(), CommandError> {
-    let mut backups = catalog::list(&args.repository.config()?.open()?)?;
+    let mut backups = catalog::list_reporting(&args.repository.config()?.open()?, note)?;
     backups.retain(|backup| args.claim.as_ref().is_none_or(|claim| *claim == backup.source.claim));
     print_backups(&backups, args.output.output)
 }
@@ -82,7 +82,7 @@ pub(super) fn restore(
 ) -> Result<(), CommandError> {
     // Opened and dropped outside the async runtime, because it blocks.
     let repository = Arc::new(args.repository.config()?.open()?);
-    let backups = catalog::list(&repository)?;
+    let backups = catalog::list_reporting(&repository, note)?;
     block_on(Box::pin(async {
         let status = Client::new(data_dir).status().await?.cluster;
         let node = &status
