@@ -30,6 +30,8 @@ const ATTEMPTS_MAX: usize = 64;
 const DIRTY_PERCENT_MAX: u64 = 20;
 /// A discard during a snapshot copies its range first, which must not look like a hung disk.
 const DISCARD_BYTES_MAX: u64 = 256 << 20;
+/// Completes a request on the CPU that submitted it. Otherwise each answer wakes ksoftirqd, which preempts the server.
+const SUBMITTER_AFFINITY: u64 = 2;
 /// The time that udev gets to close a device. After it, an unused device number is left behind.
 const REMOVAL_MAX: Duration = Duration::from_secs(1);
 
@@ -178,6 +180,7 @@ pub(crate) fn bind_held(backing: &File) -> io::Result<()> {
         for (name, value) in [
             ("bdi/max_ratio", DIRTY_PERCENT_MAX),
             ("queue/discard_max_bytes", DISCARD_BYTES_MAX),
+            ("queue/rq_affinity", SUBMITTER_AFFINITY),
         ] {
             let _ = fs::write(format!("/sys/block/loop{}/{name}", number.0), value.to_string());
         }

@@ -67,9 +67,9 @@ fn device_without_a_node_reads_writes_zeroes_flushes_and_grows() {
     let sysfs = device.replace("/dev", "/sys/block");
     assert_eq!(host.shell(&format!("cat {sysfs}/loop/dio")), "1\n");
     let limits = host.shell(&format!(
-        "cd {sysfs}; test ! -w bdi/max_ratio || cat bdi/max_ratio queue/discard_max_bytes"
+        "cd {sysfs}; test ! -w bdi/max_ratio || cat bdi/max_ratio queue/discard_max_bytes queue/rq_affinity"
     ));
-    assert!(["", "20\n268435456\n"].contains(&limits.as_str()), "{limits}");
+    assert!(["", "20\n268435456\n2\n"].contains(&limits.as_str()), "{limits}");
     write(device, 512, 1, 6 << 20).unwrap();
     assert!(read(device, 512, 6 << 20).unwrap() == vec![1; 6 << 20]);
     host.shell(&format!(

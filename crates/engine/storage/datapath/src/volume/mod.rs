@@ -41,6 +41,8 @@ pub(crate) struct Volume {
     record: Mutex<Arc<Record>>,
     replica_status: Mutex<replica::ReplicaStatus>,
     statistics: Mutex<Statistics>,
+    /// Whether no small write has followed the last flush yet.
+    is_flushed: AtomicBool,
     retired: AtomicBool,
 }
 
@@ -66,6 +68,7 @@ impl Volume {
             record: Mutex::default(),
             replica_status: Mutex::default(),
             statistics: Mutex::default(),
+            is_flushed: AtomicBool::new(false),
             retired: AtomicBool::new(false),
         });
         let started = volume.spawn("volume replica", |volume| volume.run_replica());

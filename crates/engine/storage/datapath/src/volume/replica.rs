@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -130,7 +131,20 @@ impl Volume {
             && let Some(machine) = replica.as_mut()
             && let Some(jobs) = self.inbox.take_small_io()
         {
-            return self.run_jobs(machine, jobs);
+            let is_commit = match jobs.last().and_then(|job| job.request.io()) {
+                Some(Io::Flush) => {
+                    self.is_flushed.store(true, Relaxed);
+                    false
+                }
+                Some(Io::Write { .. }) => self.is_flushed.swap(false, Relaxed),
+                _ => false,
+            };
+            self.run_jobs(machine, jobs);
+            // A log alternates writes and flushes. The disk can work while the answer and the next flush travel.
+            if is_commit {
+                machine.disk().start_writeback();
+            }
+            return;
         }
         self.inbox.wake();
     }
