@@ -8,7 +8,7 @@ use engenho_admin::{Client, Target};
 use engenho_engine::volumes::local_path::{LocalVolume, VolumeState};
 use engenho_host::failure::FailureKind;
 use engenho_replica_store::{Entry, Store};
-use engenho_replication::{Phase, Record, SnapshotState};
+use engenho_replication::{Phase, Record, ReplicaState, SnapshotState};
 use engenho_volume_agent::{Directories, datapath};
 use serde_json::{Value, json};
 
@@ -130,8 +130,11 @@ fn is_last_copy(entry: &Entry, instance: Option<u64>, record: &Record) -> bool {
     let has_other = record
         .in_sync()
         .any(|node| instance.is_some_and(|own| record.replicas[node].instance != own));
+    let is_diverged = record
+        .nodes_in(ReplicaState::Diverged)
+        .any(|node| instance == Some(record.replicas[node].instance));
     let needs_replica = match record.phase {
-        Phase::Active => !has_other,
+        Phase::Active => !has_other || is_diverged,
         Phase::Recovering => true,
         Phase::Creating | Phase::Deleting => false,
     };
@@ -197,6 +200,7 @@ mod tests {
             ("Active", "Syncing", Some(1), true),
             ("Active", "Syncing", Some(2), false),
             ("Active", "Syncing", None, true),
+            ("Active", "Diverged", Some(2), true),
             ("Recovering", "InSync", Some(1), true),
             ("Deleting", "Removing", Some(1), false),
         ] {

@@ -162,7 +162,11 @@ impl Volumes {
         let plan = engenho_replication::plan(&record, &reports.collect(), &wish, &facts);
         next.spec.record = Some(plan.record.clone());
         // The volume can resume in the same epoch. A decision that waited would then discard the new writes.
-        let discarded = next.spec.decision.take().filter(|_| plan.record.floor == record.floor);
+        let discarded = next
+            .spec
+            .decision
+            .take()
+            .filter(|_| plan.record.decided == record.decided);
         if !is_terminating(&stored.metadata) {
             set_finalizer(&mut next.metadata, true);
         } else if plan.record.is_deleted() {

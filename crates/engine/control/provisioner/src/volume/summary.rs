@@ -1,7 +1,7 @@
 //! The status of a Volume that `kubectl get` shows, and the Events for its changes.
 
 use engenho_controller_runtime::EventKind::{self, Normal, Warning};
-use engenho_replication::{Obstacle, Phase, Record};
+use engenho_replication::{Obstacle, Phase, Record, ReplicaState};
 use engenho_volume_api::{Volume, VolumeStatus, quantity};
 use engenho_volumes::storage::is_terminating;
 
@@ -28,7 +28,7 @@ pub(super) fn status(
         Phase::Active if good == 0 || matches!(obstacle, Some(Obstacle::Unavailable(_) | Obstacle::RolledBack(_))) => {
             "Unavailable"
         }
-        Phase::Active if good < desired => "Degraded",
+        Phase::Active if good < desired || record.nodes_in(ReplicaState::Diverged).next().is_some() => "Degraded",
         Phase::Active => "Healthy",
     };
     let mut nodes = volume.status.nodes.clone();
@@ -45,6 +45,7 @@ pub(super) fn status(
         } else if record.phase == Phase::Active && record.replicas.contains_key(node) && is_full(node) {
             causes.push(format!("the disk of node {node} is full"));
         } else if state == "Degraded"
+            && record.state_of(node) != Some(ReplicaState::Diverged)
             && volume.replica_nodes().contains(&&**node)
             && !volume.in_sync_nodes().contains(&&**node)
         {
@@ -119,8 +120,6 @@ pub(super) fn of_discarded_decision(node: &str) -> Notice {
 
 #[cfg(test)]
 mod tests {
-    use engenho_replication::ReplicaState;
-
     use super::*;
 
     #[test]

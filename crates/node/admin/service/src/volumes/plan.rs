@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use engenho_admin::replicas::{CopyRow, Removal, VolumeRow, describe_last_copies};
-use engenho_replication::{Decision, Phase};
+use engenho_replication::{Decision, Fault, Phase, ReplicaState};
 use engenho_volume_api::Volume;
 use serde_json::{Value, json};
 
@@ -111,7 +111,8 @@ fn awaiting_resync(volumes: &[Volume], node: &str, alive: &Alive) -> Vec<String>
 fn last_copies(volumes: &[Volume], node: &str, alive: &Alive) -> Vec<String> {
     let is_up = |other: &str| alive.contains(other);
     let lost = |volume: &Volume| {
-        if volume.holds_last_good_copy(node, is_up) {
+        let state = volume.spec.record.as_ref().and_then(|record| record.state_of(node));
+        if state == Some(ReplicaState::Diverged) || volume.holds_last_good_copy(node, is_up) {
             return Some(row(volume, alive).title().to_owned());
         }
         let has_snapshots = !volume.last_snapshot_copies(node, is_up).is_empty();
@@ -169,12 +170,14 @@ pub fn recover(volume: &Volume, node: &str, epoch: u64, alive: &Alive) -> Result
             row.name
         ))
     };
-    if row.state != "Unavailable"
-        || row
-            .copies
-            .iter()
-            .any(|copy| copy.state == "InSync" && copy.reporting && copy.complete)
-    {
+    let primary = volume.spec.record.as_ref().and_then(|record| record.primary.as_ref());
+    let primary = primary.and_then(|name| volume.status.nodes.get(name)?.report.as_ref()?.primary.as_ref());
+    let can_serve = |copy: &CopyRow| {
+        let fault = primary.and_then(|primary| primary.faults.get(&copy.node));
+        copy.state == "InSync" && copy.reporting && copy.complete && fault != Some(&Fault::RolledBack)
+    };
+    let is_stopped = row.state == "Unavailable" && !row.copies.iter().any(can_serve);
+    if !is_stopped && row.copies.iter().all(|copy| copy.state != "Diverged") {
         return refusal("it needs no decision");
     }
     match row
@@ -186,6 +189,9 @@ pub fn recover(volume: &Volume, node: &str, epoch: u64, alive: &Alive) -> Result
         None => refusal(&format!("{node} has no copy")),
         Some(copy) if !copy.reporting => refusal(&format!("{node} does not report on its copy")),
         Some(copy) if !copy.complete => refusal(&format!("the copy on {node} is incomplete")),
+        Some(copy) if !is_stopped && !matches!(copy.state.as_str(), "InSync" | "Diverged") => {
+            refusal(&format!("the copy on {node} is stale"))
+        }
         Some(_) => Ok(json!({"decision": Decision { node: node.to_owned(), epoch }})),
     }
 }
@@ -282,6 +288,19 @@ mod tests {
             let result = recover(&volume, node, epoch, &alive(up)).map_or_else(|why| why, |patch| patch.to_string());
             assert!(result.contains(expected), "{result}");
         }
+    }
+
+    #[test]
+    fn diverged_or_rolled_back_copy_can_be_chosen() {
+        let (diverged, up) = (volume(&["InSync", "Diverged"]), alive("ab"));
+        recover(&diverged, "a", 7, &up).unwrap();
+        recover(&diverged, "b", 7, &up).unwrap();
+        check_removal(&[diverged], "b", &up, Removal::Leave).unwrap_err();
+        let mut old = json!(volume(&["InSync"]));
+        old["spec"]["record"]["primary"] = "a".into();
+        old["status"]["state"] = "Unavailable".into();
+        old["status"]["nodes"]["a"]["report"]["primary"] = json!({"faults": {"a": "RolledBack"}});
+        recover(&serde_json::from_value(old).unwrap(), "a", 7, &up).unwrap();
     }
 
     #[test]
