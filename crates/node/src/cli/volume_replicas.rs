@@ -34,7 +34,7 @@ pub enum ReplicaCommand {
         #[command(flatten)]
         output: OutputFlag,
     },
-    /// Continue an unavailable volume from one copy, and overwrite the others
+    /// Continue an unavailable or diverged volume from one copy, and overwrite the others
     #[command(after_help = "Examples:\n  engenho volume recover shop/data --from n2")]
     Recover {
         /// Claim as NAMESPACE/NAME, or name of the volume

@@ -161,6 +161,8 @@ impl Volumes {
         );
         let plan = engenho_replication::plan(&record, &reports.collect(), &wish, &facts);
         next.spec.record = Some(plan.record.clone());
+        // A restore of the cluster rewinds an expansion in the spec, but not in the images.
+        next.spec.size_bytes = next.spec.size_bytes.max(plan.record.size_bytes);
         // The volume can resume in the same epoch. A decision that waited would then discard the new writes.
         let discarded = next
             .spec

@@ -27,6 +27,19 @@ async fn restore_keeps_a_volume_that_was_being_provisioned() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn volume_that_grew_after_the_cluster_snapshot_keeps_its_size() {
+    let mut cluster = Cluster::new().await;
+    let name = cluster.claim("c", "replicated", json!({})).await.unwrap();
+    cluster.grown_bytes = 2 << 30;
+    cluster.restore_without("").await;
+    assert_eq!(cluster.volume(&name).await.spec.size_bytes, 2 << 30);
+    cluster
+        .patch(CLAIMS, "c", json!({"spec": {"resources": size("2Gi")}}))
+        .await;
+    assert_eq!(cluster.get(PVS, &name).await["spec"]["capacity"]["storage"], "2Gi");
+}
+
+#[tokio::test(start_paused = true)]
 async fn decision_applies_at_once_or_never() {
     let mut cluster = Cluster::new().await;
     let name = cluster.claim("c", "replicated", json!({})).await.unwrap();

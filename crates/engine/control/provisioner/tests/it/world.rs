@@ -23,6 +23,8 @@ pub struct Cluster {
     down: &'static str,
     /// Whether that node's data path is down too.
     is_machine_down: bool,
+    /// The size of images that grew after the restored cluster snapshot was taken.
+    pub grown_bytes: u64,
 }
 
 fn report(record: &Record, node: &str, hears_primary: bool) -> Report {
@@ -108,6 +110,7 @@ impl Cluster {
             incarnation: "first",
             down: "",
             is_machine_down: false,
+            grown_bytes: 0,
         }
     }
 
@@ -150,7 +153,8 @@ impl Cluster {
             let before = self.revision();
             tokio::time::sleep(Duration::from_millis(200)).await;
             for mut volume in self.volumes().await {
-                let record = volume.spec.record.clone().unwrap_or_default();
+                let mut record = volume.spec.record.clone().unwrap_or_default();
+                record.size_bytes = record.size_bytes.max(self.grown_bytes);
                 let is_heard = !(self.is_machine_down && record.is_primary(self.down));
                 for node in record.nodes.keys().filter(|node| *node != self.down) {
                     volume.status.nodes.entry(node.clone()).or_default().report = Some(report(&record, node, is_heard));

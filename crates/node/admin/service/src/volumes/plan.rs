@@ -107,12 +107,15 @@ fn awaiting_resync(volumes: &[Volume], node: &str, alive: &Alive) -> Vec<String>
         .collect()
 }
 
+fn is_diverged(volume: &Volume, node: &str) -> bool {
+    volume.spec.record.as_ref().and_then(|record| record.state_of(node)) == Some(ReplicaState::Diverged)
+}
+
 /// Returns the volumes and snapshots that would be lost with `node`.
 fn last_copies(volumes: &[Volume], node: &str, alive: &Alive) -> Vec<String> {
     let is_up = |other: &str| alive.contains(other);
     let lost = |volume: &Volume| {
-        let state = volume.spec.record.as_ref().and_then(|record| record.state_of(node));
-        if state == Some(ReplicaState::Diverged) || volume.holds_last_good_copy(node, is_up) {
+        if is_diverged(volume, node) || volume.holds_last_good_copy(node, is_up) {
             return Some(row(volume, alive).title().to_owned());
         }
         let has_snapshots = !volume.last_snapshot_copies(node, is_up).is_empty();
@@ -146,6 +149,9 @@ pub fn check_removal(volumes: &[Volume], node: &str, alive: &Alive, removal: Rem
         return refuse(node, &titles, advice);
     }
     let advice = match alive.contains(node) {
+        true if volumes.iter().any(|volume| is_diverged(volume, node)) => {
+            "a diverged copy cannot move, so first choose a copy with `engenho volume recover`; --force gives up the data".to_owned()
+        }
         true => format!(
             "run `engenho volume evacuate {node}` and wait for the replicas to move, and clone or back up and then delete \
              what cannot move; --force gives up the data"
@@ -295,7 +301,8 @@ mod tests {
         let (diverged, up) = (volume(&["InSync", "Diverged"]), alive("ab"));
         recover(&diverged, "a", 7, &up).unwrap();
         recover(&diverged, "b", 7, &up).unwrap();
-        check_removal(&[diverged], "b", &up, Removal::Leave).unwrap_err();
+        let refusal = check_removal(&[diverged], "b", &up, Removal::Leave).unwrap_err();
+        assert!(refusal.contains("engenho volume recover"), "{refusal}");
         let mut old = json!(volume(&["InSync"]));
         old["spec"]["record"]["primary"] = "a".into();
         old["status"]["state"] = "Unavailable".into();
