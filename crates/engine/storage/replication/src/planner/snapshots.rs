@@ -53,6 +53,10 @@ impl Planner<'_> {
                 snapshot.holders.remove(node);
             }
         }
+        // The record keeps the nodes of a lost snapshot, so one that rejoins becomes a holder again.
+        if !snapshot.holders.iter().any(|node| self.exists(node)) {
+            snapshot.holders.clear();
+        }
     }
 
     fn is_deleted_everywhere(&self, id: &str, since: u64) -> bool {

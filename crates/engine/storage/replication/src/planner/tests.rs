@@ -165,6 +165,30 @@ fn record_and_reports_survive_json() {
 }
 
 #[test]
+fn snapshot_is_lost_until_its_last_holder_rejoins() {
+    let mut volume = Volume::active();
+    volume.wish.snapshots.insert("s".to_owned());
+    volume.plan();
+    let held = crate::SnapshotReport {
+        id: "s".to_owned(),
+        cut: 1,
+        size_bytes: 4096,
+        finished: true,
+    };
+    volume.report("c").snapshots = vec![held.clone()];
+    volume.wish.deleted = true;
+    volume.plan();
+    let facts = volume.cluster.nodes.remove("c").unwrap();
+    volume.reports.remove("c");
+    for _ in 0..3 {
+        assert!(volume.plan().record.has_lost_snapshot());
+    }
+    volume.cluster.nodes.insert("c".to_owned(), facts);
+    volume.report("c").snapshots = vec![held];
+    assert!(volume.plan().record.snapshots["s"].holders.contains("c"));
+}
+
+#[test]
 fn snapshot_of_a_deleted_volume_returns_with_its_disk() {
     let mut volume = Volume::active();
     volume.wish.snapshots.insert("s".to_owned());
