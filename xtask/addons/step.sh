@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs one step of the add-on in the current folder: step.sh NAME install|before|after CLUSTER_FOLDER.
+# Runs one step of the add-on in the current folder: step.sh NAME STEP CLUSTER_FOLDER. xtask sets the environment.
 set -euo pipefail
 shopt -s inherit_errexit
 export NAME=$1 ROUND=$2 STATE=$3/state/$1
@@ -51,37 +51,112 @@ replace() {
 # bind_role CLUSTER_ROLE: gives the role to the namespace's default ServiceAccount.
 bind_role() { kubectl create clusterrolebinding "addon:$NAME:$1" --clusterrole="$1" --serviceaccount="$NAME:default"; }
 
-# deploy: installs upstream's chart with values.yaml if the chart is there, and else manifests.yaml.
-deploy() {
-  if [ -n "${CHART:-}" ]; then
-    helm install "$NAME" "$CHART" --values values.yaml
+# upstream PATH...: prints manifests from the folder of charts, with the add-on's images in place of those that they replace.
+upstream() {
+  local path file pair script=
+  for pair in ${REPLACEMENTS?}; do
+    script+="s#(^|[ \"'=])${pair%=*}(:[[:alnum:]._-]+)?(@sha256:[0-9a-f]+)?(\$|[ \"',}])#\\1addons.test/${pair#*=}\\4#g;"
+  done
+  for path in "${@/#/${PROGRAMS_ROOT:?}/charts/}"; do
+    if [ -f "$path/kustomization.yaml" ]; then
+      kubectl kustomize "$path"
+      echo ---
+    else
+      find -L "$path" -maxdepth 1 -type f -name '*.y*ml' | LC_ALL=C sort | while read -r file; do
+        cat "$file"
+        printf '\n---\n'
+      done
+    fi
+  done | sed -E "$script"
+}
+
+# render: prints upstream's manifests, through kustomization.yaml if the add-on has one. Without any, prints manifests.yaml.
+render() {
+  local paths
+  mapfile -t paths <<<"${MANIFESTS?}"
+  if [ -z "$MANIFESTS" ]; then
+    cat manifests.yaml
+  elif [ -f kustomization.yaml ]; then
+    install -D --target-directory="$STATE/kustomize" ./*.yaml
+    upstream "${paths[@]}" >"$STATE/kustomize/upstream.yaml"
+    kubectl kustomize "$STATE/kustomize"
   else
-    kubectl apply --server-side --validate=false --filename manifests.yaml
+    upstream "${paths[@]}"
   fi
 }
 
-# steps.sh can replace this function, and must define `check`.
+# deploy [HELM_FLAG...]: installs upstream's chart with values.yaml if the chart is there, and else the manifests.
+# shellcheck disable=SC2120 # steps.sh passes the flags.
+deploy() {
+  if [ -n "${CHART:-}" ]; then
+    helm upgrade --install "$NAME" "$CHART" --namespace="$NAMESPACE" --values values.yaml "$@"
+  else
+    render | kubectl --kubeconfig="$KUBECONFIG.deploy" apply --server-side --validate=false --filename -
+  fi
+}
+
+# undeploy: deletes the objects of `deploy`.
+undeploy() {
+  if [ -n "${CHART:-}" ]; then
+    helm uninstall "$NAME" --namespace="$NAMESPACE" --ignore-not-found
+  elif [ -n "$MANIFESTS" ] || [ -f manifests.yaml ]; then
+    render | kubectl --kubeconfig="$KUBECONFIG.deploy" delete --ignore-not-found --timeout="${wait_s}s" --filename -
+  fi
+}
+
+# steps.sh can replace these functions, and must define `check`.
 setup() { deploy; }
+teardown() { undeploy; }
+
+# kubeconfig_for NAMESPACE FILE
+kubeconfig_for() {
+  install -D --mode=600 "$STATE/../../kubeconfig" "$2"
+  kubectl --kubeconfig="$2" config set-context --current --namespace="$1"
+}
+
+no_restarts() {
+  local pods prefix
+  for prefix in ${PODS:?}; do
+    pods=$(kubectl get pods --namespace="${prefix%%/*}" \
+      -o 'jsonpath={range .items[*]}{.metadata.name} restarted: {.status.containerStatuses[?(@.restartCount>0)].name}{"\n"}{end}')
+    if grep "^${prefix#*/}.*restarted: ." <<<"$pods"; then return 1; fi
+  done
+}
 
 diagnose() {
-  echo "--- the step failed; the namespace has:"
-  kubectl get pods,services,persistentvolumeclaims,events -o wide --request-timeout=30s
+  local prefix
+  for prefix in $PODS; do
+    echo "--- the step failed; the namespace ${prefix%%/*} has:"
+    kubectl get pods,services,persistentvolumeclaims,events --namespace="${prefix%%/*}" -o wide --request-timeout=30s
+  done
 }
 
 # shellcheck source=/dev/null
 source ./steps.sh
 trap '[ $? -eq 0 ] || diagnose' EXIT
 
-if [ "$ROUND" = install ]; then
-  install -D --mode=600 "$3/kubeconfig" "$KUBECONFIG"
-  kubectl config set-context --current --namespace="$NAME"
-  kubectl create namespace "$NAME"
-  await --for=create serviceaccount/default
-  backend client
+case $ROUND in
+install)
+  if [ ! -e "$STATE/prepared" ]; then
+    kubeconfig_for "$NAME" "$KUBECONFIG"
+    kubeconfig_for "${NAMESPACE:?}" "$KUBECONFIG.deploy"
+    printf -- '---\n{apiVersion: v1, kind: Namespace, metadata: {name: %s}}\n' "$NAME" "$NAMESPACE" |
+      kubectl apply --server-side --validate=false --filename -
+    await --for=create serviceaccount/default
+    backend client
+    touch "$STATE/prepared"
+  fi
   setup
-else
+  ;;
+before | after)
   eventually kubectl exec client -- true
   check
-  restarted='.status.containerStatuses[?(@.restartCount>0)].name'
-  prints '^$' field pods ".items[*]$restarted"
-fi
+  no_restarts
+  ;;
+e2e) e2e ;;
+remove)
+  teardown
+  kubectl delete namespace "$NAME" --ignore-not-found --timeout="${wait_s}s"
+  rm -r "$STATE"
+  ;;
+esac

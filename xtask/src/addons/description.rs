@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use serde::Deserialize;
 
 use super::judge::{Known, Pattern};
@@ -15,15 +15,25 @@ const FILE: &str = "addon.yaml";
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Addon {
-    /// The name of its folder, which is also that of its namespace.
+    /// The name of its folder, which is also the namespace of its checks.
     #[serde(skip)]
     pub name: String,
     #[serde(skip)]
     pub folder: PathBuf,
     /// Flags of the members. Add-ons with the same flags share a cluster.
     pub flags: Vec<String>,
+    /// Gives it a cluster of its own, because it would disturb other add-ons.
+    pub alone: bool,
     /// The name of upstream's chart.
     chart: Option<String>,
+    /// Upstream's plain manifests: files or folders next to the charts.
+    pub manifests: Vec<String>,
+    /// The namespace that it is installed in, if that is not its name.
+    pub namespace: Option<String>,
+    /// Prefixes of `NAMESPACE/POD` for its pods outside the namespace of its checks.
+    pods: Vec<String>,
+    /// The program with its own e2e tests, in the folder of programs.
+    pub e2e: Option<PathBuf>,
     pub packages: BTreeMap<Origin, Vec<String>>,
     /// Images by `NAME:TAG`.
     pub images: BTreeMap<String, Image>,
@@ -40,6 +50,10 @@ pub struct Image {
     pub files: BTreeMap<String, Source>,
     pub entrypoint: Vec<String>,
     pub env: BTreeMap<String, String>,
+    /// `USER` or `USER:GROUP`, as in a Dockerfile.
+    pub user: Option<String>,
+    /// The repositories that this image stands for in upstream's manifests.
+    pub replaces: Vec<String>,
 }
 
 /// A place that files come from.
@@ -104,18 +118,31 @@ impl Addon {
         let addon: Self = engenho_yaml::config::from_str(text)?;
         let has_reasons = addon.known.iter().all(|known| !known.reason.trim().is_empty());
         ensure!(has_reasons, "a known error has no reason");
-        let valid = regex::Regex::new("^[a-z0-9][a-z0-9-]*:[A-Za-z0-9][A-Za-z0-9._-]*$")?;
+        let valid = regex::Regex::new("^([a-z0-9][a-z0-9-]*/)*[a-z0-9][a-z0-9-]*:[A-Za-z0-9][A-Za-z0-9._-]*$")?;
         for image in addon.images.keys() {
             ensure!(valid.is_match(image), "invalid image name {image}; use NAME:TAG");
+        }
+        for prefix in &addon.pods {
+            ensure!(
+                prefix.contains('/'),
+                "invalid pod prefix {prefix}; use NAMESPACE/ or NAMESPACE/PREFIX"
+            );
         }
         Ok(addon)
     }
 
-    /// Reads the add-ons in the subfolders, sorted by name.
-    pub fn read_all(folder: &Path) -> anyhow::Result<Vec<Self>> {
+    /// Reads the named add-ons from the subfolders, or all if no name is given. The result is sorted by name.
+    pub fn read_all(folder: &Path, wanted: &[String]) -> anyhow::Result<Vec<Self>> {
+        let folders = super::entries(folder).into_iter().filter(|path| path.is_dir());
+        let found: Vec<_> = folders
+            .filter_map(|path| Some(path.file_name()?.to_str()?.to_owned()))
+            .collect();
+        if let Some(name) = wanted.iter().find(|name| !found.contains(name)) {
+            bail!("unknown add-on {name}; use one of: {}", found.join(", "));
+        }
         let (mut all, mut names) = (Vec::new(), BTreeSet::new());
-        for path in super::entries(folder).iter().filter(|path| path.is_dir()) {
-            let addon = Self::read(path)?;
+        for name in found.iter().filter(|name| wanted.is_empty() || wanted.contains(name)) {
+            let addon = Self::read(&folder.join(name))?;
             for (name, _) in addon.images.keys().filter_map(|image| image.split_once(':')) {
                 ensure!(
                     names.insert(name.to_owned()),
@@ -126,6 +153,24 @@ impl Addon {
             all.push(addon);
         }
         Ok(all)
+    }
+
+    /// Returns the prefixes of `NAMESPACE/POD` that select the add-on's pods.
+    pub fn pod_prefixes(&self) -> Vec<String> {
+        let whole = self
+            .namespace
+            .iter()
+            .filter(|_| self.pods.is_empty())
+            .chain([&self.name]);
+        whole
+            .map(|namespace| format!("{namespace}/"))
+            .chain(self.pods.clone())
+            .collect()
+    }
+
+    /// Returns true if `NAMESPACE/POD/CONTAINER` belongs to the add-on.
+    pub fn owns(&self, container: &str) -> bool {
+        self.pod_prefixes().iter().any(|prefix| container.starts_with(prefix))
     }
 
     /// Returns the sources of all images.
@@ -152,6 +197,7 @@ impl Addon {
         let needed = self.sources().filter(|source| source.origin == Origin::Programs);
         needed
             .map(|source| source.path.clone())
+            .chain(self.manifests.iter().map(|path| Path::new("charts").join(path)))
             .find(|path| programs.is_none_or(|programs| !programs.join(path).exists()))
     }
 }
@@ -164,7 +210,7 @@ mod tests {
     fn every_addon_is_valid_and_in_the_manual() {
         let folder = crate::addons::folder();
         let manual = fs::read_to_string(crate::workspace().join("docs/ADDONS.md")).unwrap();
-        let all = Addon::read_all(&folder).unwrap();
+        let all = Addon::read_all(&folder, &[]).unwrap();
         assert!(!all.is_empty());
         for addon in all {
             assert!(addon.folder.join("steps.sh").is_file(), "{}", addon.name);
@@ -176,6 +222,7 @@ mod tests {
     fn invalid_descriptions_are_refused() {
         for text in [
             "image: {}",
+            "pods: [web]",
             "images: {'../a:1': {}}",
             "images: {'a:1': {files: {/a: 'brew:a'}}}",
             "known: [{pattern: a, reason: ' '}]",
@@ -188,14 +235,30 @@ mod tests {
 
     #[test]
     fn missing_chart_and_program_are_named() {
-        let addon = Addon::parse("{chart: c, images: {'a:1': {files: {/a: 'programs:p'}}}}").unwrap();
+        let addon = Addon::parse("{chart: c, manifests: [m], images: {'a:1': {files: {/a: 'programs:p'}}}}").unwrap();
         let programs = tempfile::tempdir().unwrap();
-        for path in ["charts/c", "p"] {
+        for path in ["charts/c", "p", "charts/m"] {
             assert_eq!(addon.missing(Some(programs.path())), Some(path.into()));
             fs::create_dir_all(programs.path().join(path)).unwrap();
         }
         assert_eq!(addon.missing(Some(programs.path())), None);
         assert!(addon.missing(None).is_some());
+    }
+
+    #[test]
+    fn pods_narrow_the_ownership_of_another_namespace() {
+        for (text, owned) in [
+            ("{}", [true, false, false, false]),
+            ("{namespace: system}", [true, false, true, true]),
+            ("{namespace: system, pods: [system/web-]}", [true, false, true, false]),
+        ] {
+            let addon = Addon {
+                name: "a".into(),
+                ..Addon::parse(text).unwrap()
+            };
+            let containers = ["a/client/c", "ab/client/c", "system/web-1/c", "system/db/c"];
+            assert_eq!(containers.map(|container| addon.owns(container)), owned, "{text}");
+        }
     }
 
     proptest::proptest! {

@@ -14,7 +14,16 @@ use tokio::process::{Child, Command};
 use crate::conformance::cluster::INIT;
 
 const DEADLINE: Duration = Duration::from_secs(180);
-const POD_LOGS: &str = "log/pods";
+/// The containers' logs in a data directory.
+pub const POD_LOGS: &str = "log/pods";
+/// Keeps a host's changes to `/etc` and `/opt`, where CNI plugins install themselves, off this machine.
+const OVERLAYS: &str = r#"set -e
+mount -t tmpfs tmpfs /mnt
+for folder in /etc /opt; do
+  mkdir -m 755 "/mnt$folder" "/mnt$folder.work"
+  mount -t overlay overlay -o "lowerdir=$folder,upperdir=/mnt$folder,workdir=/mnt$folder.work" "$folder"
+done
+"#;
 /// Gives log collectors their usual folder, and waits. `--standard-paths` would make all members share one cgroup.
 const HOLD: &str = r#"ln -s "$0" /var/log/pods && echo && exec sleep infinity"#;
 
@@ -25,7 +34,7 @@ pub struct Hosts {
 }
 
 impl Hosts {
-    /// Forms a cluster that pulls `addons.test/*` from the registry. The members' logs go to `out`.
+    /// Forms a cluster that pulls all images from the registry. The members' logs go to `out`.
     pub async fn start(
         testbed: &NetnsTestbed,
         registry: SocketAddr,
@@ -35,10 +44,7 @@ impl Hosts {
         out: &Path,
     ) -> anyhow::Result<Self> {
         let registries = root.join("registries.yaml");
-        fs::write(
-            &registries,
-            format!("addons.test: {{mirrors: ['http://{registry}']}}\n"),
-        )?;
+        fs::write(&registries, format!("'*': {{mirrors: ['http://{registry}']}}\n"))?;
         fs::write(
             root.join("resolv.conf"),
             format!("nameserver {}\n", testbed.outside_address()),
@@ -48,10 +54,11 @@ impl Hosts {
         let installed = root.join("engenho");
         fs::hard_link(binary, &installed).or_else(|_| fs::copy(binary, &installed).map(drop))?;
 
+        let script = [OVERLAYS, INIT].concat();
         let (mut members, mut inits) = (Vec::new(), Vec::new());
         for host in testbed.hosts() {
             let mut init = Command::from(host.netns.command("unshare"))
-                .args(["--mount", "--uts", "--ipc", "sh", "-c", INIT, "init", &host.name])
+                .args(["--mount", "--uts", "--ipc", "sh", "-c", &script, "init", &host.name])
                 .arg(root)
                 .args(["sh", "-c", HOLD])
                 .arg(host.data_dir.join(POD_LOGS))

@@ -37,6 +37,9 @@ pub fn build(image: &Image, roots: &Roots) -> anyhow::Result<TestImage> {
             add_libraries(&mut root, &from)?;
         }
     }
+    if let Some(user) = &image.user {
+        root.edit(|built| built.user(user));
+    }
     let entrypoint: Vec<_> = image.entrypoint.iter().map(String::as_str).collect();
     let built = image
         .env

@@ -1,5 +1,6 @@
 //! `cargo xtask addons`: runs the real add-ons that `xtask/addons` describes on three members in namespaces.
 
+mod by_hand;
 mod description;
 mod hosts;
 mod images;
@@ -7,6 +8,7 @@ mod judge;
 mod logs;
 mod packages;
 mod registry;
+mod step;
 mod trial;
 
 use std::collections::BTreeMap;
@@ -16,7 +18,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use engenho_harness::NetnsTestbed;
 
-use self::description::Addon;
+use self::description::{Addon, Origin};
 use self::packages::Roots;
 use crate::conformance::existing;
 
@@ -46,6 +48,21 @@ pub struct Args {
     /// Empty or new directory for logs [default: a new one in /var/tmp]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
+    /// Also run the add-ons' own e2e tests, after the last check
+    #[arg(long, requires = "programs")]
+    e2e: bool,
+    /// Start an empty cluster for --on, and keep it until SIGINT or SIGTERM
+    #[arg(long, conflicts_with_all = ["names", "prepare", "e2e"])]
+    keep: bool,
+    /// Run --steps on the cluster that --keep holds in this directory
+    #[arg(long, value_name = "DIR", requires = "names", conflicts_with_all = ["keep", "prepare", "e2e"])]
+    on: Option<PathBuf>,
+    /// Steps for --on [default: only judge the containers' logs]
+    #[arg(long, requires = "on", value_delimiter = ',', value_parser = step::NAMES)]
+    steps: Vec<String>,
+    /// Additional flags of the members
+    #[arg(last = true, value_name = "FLAG", conflicts_with = "on")]
+    flags: Vec<String>,
 }
 
 /// An add-on whose images are in the registry.
@@ -62,14 +79,18 @@ impl Fetched {
         }
         Ok(Self { addon, roots })
     }
+
+    fn chart(&self) -> Option<PathBuf> {
+        self.addon
+            .chart(self.roots.get(&Origin::Programs).map(PathBuf::as_path))
+    }
 }
 
 /// The inputs that all clusters of a run share.
-struct Setup {
+struct Setup<'a> {
     common: Fetched,
     binary: PathBuf,
-    programs: Option<PathBuf>,
-    jobs: usize,
+    args: &'a Args,
 }
 
 /// The numbers of printed verdicts.
@@ -108,17 +129,27 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     );
 
     let mut totals = Totals::default();
-    let clusters = fetch(args, programs.as_deref(), &mut totals)?;
+    let clusters = match args.keep {
+        true => vec![Vec::new()],
+        false => fetch(args, programs.as_deref(), &mut totals)?,
+    };
     ensure!(!clusters.is_empty(), "no add-on can run");
     let common = Fetched::new(Addon::read(&folder())?, None)?;
-    if !args.prepare {
+    if let Some(root) = &args.on {
+        ensure!(
+            root.join(step::NETNS).exists(),
+            "no cluster runs in {}; start one with --keep",
+            root.display()
+        );
+        for fetched in clusters.iter().flatten() {
+            match &by_hand::run(fetched, &common.addon, &args.steps, &existing(root)?)?[..] {
+                [] => println!("{}: passed", fetched.addon.name),
+                faults => totals.fail(&fetched.addon.name, faults),
+            }
+        }
+    } else if !args.prepare {
         let binary = binary.map_or_else(|| crate::bench::build("dev"), Ok)?;
-        let setup = Setup {
-            common,
-            binary,
-            programs,
-            jobs: args.jobs.into(),
-        };
+        let setup = Setup { common, binary, args };
         for (number, addons) in (1..).zip(clusters) {
             run_cluster(&setup, &addons, &out.join(format!("cluster-{number}")), &mut totals)?;
         }
@@ -133,16 +164,13 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
 
 /// Downloads the selected add-ons, and groups them by the cluster that they can share.
 fn fetch(args: &Args, programs: Option<&Path>, totals: &mut Totals) -> anyhow::Result<Vec<Vec<Fetched>>> {
-    let mut addons = Addon::read_all(&existing(&args.from.clone().unwrap_or_else(folder))?)?;
-    let names: Vec<_> = addons.iter().map(|addon| addon.name.clone()).collect();
-    if let Some(name) = args.names.iter().find(|name| !names.contains(name)) {
-        bail!("unknown add-on {name}; use one of: {}", names.join(", "));
-    }
-    addons.retain(|addon| args.names.is_empty() || args.names.contains(&addon.name));
+    let addons = Addon::read_all(&existing(&args.from.clone().unwrap_or_else(folder))?, &args.names)?;
     let mut clusters = BTreeMap::<_, Vec<_>>::new();
     for addon in addons {
+        let is_absent = |suite: &PathBuf| programs.is_none_or(|programs| !programs.join(suite).exists());
         let file = addon
             .missing(programs)
+            .or_else(|| addon.e2e.clone().filter(|suite| args.e2e && is_absent(suite)))
             .map(|path| format!("--programs has no {}", path.display()));
         let manager = packages::missing_manager(&addon).map(|name| format!("{name} is not installed"));
         match file.or(manager) {
@@ -152,9 +180,10 @@ fn fetch(args: &Args, programs: Option<&Path>, totals: &mut Totals) -> anyhow::R
             }
             Some(reason) => totals.fail(&addon.name, &[reason]),
             None => {
-                let (name, flags) = (addon.name.clone(), addon.flags.clone());
+                let name = addon.name.clone();
+                let cluster = (addon.alone.then(|| name.clone()), addon.flags.clone());
                 match Fetched::new(addon, programs) {
-                    Ok(fetched) => clusters.entry(flags).or_default().push(fetched),
+                    Ok(fetched) => clusters.entry(cluster).or_default().push(fetched),
                     Err(error) => totals.fail(&name, &[format!("{error:#}")]),
                 }
             }
@@ -170,7 +199,7 @@ fn run_cluster(setup: &Setup, addons: &[Fetched], out: &Path, totals: &mut Total
     for (name, faults) in &faults {
         totals.fail(name, faults);
     }
-    for Fetched { addon, .. } in addons
+    for fetched @ Fetched { addon, .. } in addons
         .iter()
         .filter(|fetched| !faults.contains_key(&fetched.addon.name))
     {
@@ -179,7 +208,7 @@ fn run_cluster(setup: &Setup, addons: &[Fetched], out: &Path, totals: &mut Total
             continue;
         }
         totals.passed += 1;
-        match addon.chart(setup.programs.as_deref()) {
+        match fetched.chart() {
             Some(chart) => println!("{}: passed with {}", addon.name, chart.display()),
             None => println!("{}: passed", addon.name),
         }

@@ -8,19 +8,19 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use engenho_harness::{NetnsTestbed, scaled};
 use futures_util::{StreamExt, stream};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::Command;
+use tokio::signal::unix::{SignalKind, signal};
 
-use super::description::{Addon, Origin};
+use super::description::Origin;
 use super::hosts::Hosts;
 use super::judge::{Phase, Side, is_unknown_error};
 use super::logs::Logs;
-use super::{Fetched, Setup, registry};
+use super::{Fetched, Setup, registry, step};
 use crate::conformance::cluster::{HOSTS, resolver};
-use crate::conformance::debian;
 
 /// The owner of the faults that belong to no single add-on.
 pub const CLUSTER: &str = "the cluster";
@@ -32,7 +32,7 @@ const DISCOVERY_INTERVAL: Duration = Duration::from_millis(500);
 pub type Faults = BTreeMap<String, Vec<String>>;
 
 struct Trial<'a> {
-    setup: &'a Setup,
+    setup: &'a Setup<'a>,
     addons: &'a [Fetched],
     /// Data directories and other scratch files.
     root: PathBuf,
@@ -58,11 +58,14 @@ pub fn run(setup: &Setup, addons: &[Fetched], out: &Path) -> anyhow::Result<Faul
             faults: RefCell::default(),
         };
         tokio::runtime::Runtime::new()?.block_on(async {
+            let mut terminated = signal(SignalKind::terminate())?;
             tokio::select! {
                 biased;
-                _ = tokio::signal::ctrl_c() => bail!("interrupted"),
-                done = Box::pin(trial.execute(&testbed)) => Ok(trial.record(CLUSTER, done)),
+                _ = tokio::signal::ctrl_c() => ensure!(setup.args.keep, "interrupted"),
+                _ = terminated.recv() => ensure!(setup.args.keep, "terminated"),
+                done = Box::pin(trial.execute(&testbed)) => { trial.record(CLUSTER, done); }
             }
+            anyhow::Ok(())
         })?;
         Ok(trial.faults.into_inner())
     });
@@ -95,11 +98,11 @@ impl Trial<'_> {
 
     async fn execute(&self, testbed: &NetnsTestbed) -> anyhow::Result<()> {
         let common = &self.setup.common;
-        let first = self.addons.first().context("no add-ons")?;
+        let own_flags = self.addons.first().map_or(&[][..], |first| &first.addon.flags);
         let address = (testbed.outside_address(), REGISTRY_PORT).into();
         let _registry = registry::serve(address)?;
         let _resolver = resolver(&common.roots[&Origin::Debian], self.out)?;
-        let flags = [&common.addon.flags[..], &first.addon.flags].concat();
+        let flags = [&common.addon.flags[..], own_flags, &self.setup.args.flags].concat();
         let mut hosts = Hosts::start(testbed, address, &self.setup.binary, &flags, &self.root, self.out).await?;
         for member in &hosts.members {
             self.logs
@@ -113,6 +116,14 @@ impl Trial<'_> {
             testbed.outside().path().display(),
             kubeconfig.display()
         );
+        std::os::unix::fs::symlink(testbed.outside().path(), self.root.join(step::NETNS))?;
+        if self.setup.args.keep {
+            println!(
+                "to run steps: cargo xtask addons --on {} --steps install,before NAME",
+                self.root.display()
+            );
+            return std::future::pending().await;
+        }
         let folders = hosts.pod_logs();
         tokio::select! {
             failed = self.discover_logs(&folders) => failed,
@@ -133,12 +144,19 @@ impl Trial<'_> {
         let addons = self.steps(self.addons.iter().collect(), &["install", "before"]).await;
         self.judge(Phase::Before)?;
         hosts.fail_over().await?;
-        let addons = self.steps(addons, &["after"]).await;
+        let mut addons = self.steps(addons, &["after"]).await;
         self.judge(Phase::After)?;
-        for Fetched { addon, .. } in addons {
-            if !self.logs.borrow().0.values().any(|log| owns(addon, &log.name)) {
-                self.fail(&addon.name, "its namespace has no container log to judge".to_owned());
+        for Fetched { addon, .. } in &addons {
+            for prefix in addon.pod_prefixes() {
+                if !self.logs.borrow().0.values().any(|log| log.name.starts_with(&prefix)) {
+                    self.fail(&addon.name, format!("{prefix} has no container log to judge"));
+                }
             }
+        }
+        // These suites provoke errors, so the logs are not judged again.
+        addons.retain(|fetched| self.setup.args.e2e && fetched.addon.e2e.is_some());
+        for fetched in addons {
+            self.steps(vec![fetched], &["e2e"]).await;
         }
         hosts.settled().await.map(drop)
     }
@@ -160,30 +178,22 @@ impl Trial<'_> {
             }
             Some(fetched)
         });
-        runs.buffer_unordered(self.setup.jobs)
+        runs.buffer_unordered(self.setup.args.jobs.into())
             .filter_map(std::future::ready)
             .collect()
             .await
     }
 
-    async fn step(&self, Fetched { addon, roots }: &Fetched, step: &str) -> anyhow::Result<()> {
-        let path = self.out.join(format!("{}.{step}.log", addon.name));
+    async fn step(&self, fetched: &Fetched, step: &str) -> anyhow::Result<()> {
+        let path = self.out.join(format!("{}.{step}.log", fetched.addon.name));
         let log = File::create(&path)?;
-        let variable = |origin| format!("{origin:?}_ROOT").to_uppercase();
-        let mut child = Command::new("bash")
-            .arg(self.setup.common.addon.folder.join("step.sh"))
-            .args([&addon.name, step])
-            .arg(&self.root)
-            .current_dir(&addon.folder)
-            .env("ENGENHO_TOOLS", debian::tools()?)
-            .env("CHART", addon.chart(self.setup.programs.as_deref()).unwrap_or_default())
-            .envs(roots.iter().map(|(origin, root)| (variable(origin), root)))
+        let mut child = Command::from(step::command(fetched, step, &self.root)?)
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
             .process_group(0)
             .spawn()
-            .context("failed to start bash")?;
+            .context("failed to start nsenter")?;
         let _group = child.id().and_then(|pid| Pid::from_raw(pid.cast_signed())).map(Group);
         let status = tokio::time::timeout(scaled(STEP_DEADLINE), child.wait()).await;
         let status = status.with_context(|| format!("the step `{step}` hangs; see {}", path.display()))??;
@@ -203,7 +213,7 @@ impl Trial<'_> {
                     "--- {phase:?} the kill\n{text}"
                 )?;
             }
-            let owner = all().find(|addon| owns(addon, &log.name));
+            let owner = all().find(|addon| addon.owns(&log.name));
             let mut judges = owner.map_or_else(|| all().collect(), |owner| vec![owner]);
             judges.push(&self.setup.common.addon);
             for line in text
@@ -216,10 +226,4 @@ impl Trial<'_> {
         }
         Ok(())
     }
-}
-
-/// Returns true if the log is that of a container in the add-on's namespace.
-fn owns(addon: &Addon, log: &str) -> bool {
-    log.split_once('/')
-        .is_some_and(|(namespace, _)| namespace == addon.name)
 }
