@@ -19,6 +19,8 @@ use super::os::set_policy;
 
 /// A thread is starved if it has been runnable for this long without running.
 const STARVATION_THRESHOLD: Duration = Duration::from_millis(100);
+/// A thread is also starved if it waits this many times longer than all image threads run.
+const WAIT_PER_RUN_MAX: u32 = 9;
 /// Check interval while no thread is runnable. Together with [`STARVATION_THRESHOLD`] it is below the shortest election
 /// timeout.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(300);
@@ -26,24 +28,53 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(300);
 const FALLBACK_PERIOD: Duration = Duration::from_secs(60);
 
 /// Monitors the threads of this process that have the nice value `nice`, until the returned sender is dropped.
-pub(super) fn watch(nice: i32) -> io::Result<mpsc::Sender<()>> {
+/// Returns `None` if they cannot use `SCHED_IDLE` safely.
+pub(super) fn watch(nice: i32) -> io::Result<Option<mpsc::Sender<()>>> {
+    let mut watch = match StarvationMonitor::new(nice) {
+        Ok(watch) => watch,
+        Err(error) => {
+            tracing::debug!(%error, "failed to enable SCHED_IDLE for image threads");
+            return Ok(None);
+        }
+    };
     let (watched, dropped) = mpsc::channel();
     Thread::critical("content-watch").spawn(move || {
-        let mut watch = match StarvationMonitor::new(nice) {
-            Ok(watch) => watch,
-            Err(error) => return tracing::debug!(%error, "failed to enable SCHED_IDLE for image threads"),
-        };
         while dropped.recv_timeout(watch.check(Instant::now())) == Err(RecvTimeoutError::Timeout) {}
         watch.set(SCHED_OTHER);
     })?;
-    Ok(watched)
+    Ok(Some(watched))
+}
+
+/// A thread's total time on a CPU, and in the run queue. The kernel adds a wait only at its end.
+#[derive(Clone, Copy)]
+struct Times {
+    ran: Duration,
+    waited: Duration,
+}
+
+/// Threads by ID, with the times of those that are runnable.
+type Sample = HashMap<i32, Option<Times>>;
+
+/// Returns true if a thread got no CPU time between two samples, or only the scraps that busy threads left.
+fn starves(before: &Sample, now: &Sample) -> bool {
+    let mut spent = now.iter().filter_map(|(id, now)| {
+        let (before, now) = ((*before.get(id)?)?, (*now)?);
+        Some((
+            now.ran.saturating_sub(before.ran),
+            now.waited.saturating_sub(before.waited),
+        ))
+    });
+    // Image threads that wait for each other make progress.
+    let all_ran: Duration = spent.clone().map(|(ran, _)| ran).sum();
+    let waited_max = (all_ran * WAIT_PER_RUN_MAX).max(STARVATION_THRESHOLD / 2);
+    spent.any(|(ran, waited)| ran.is_zero() || waited > waited_max)
 }
 
 struct StarvationMonitor {
     process: Process,
     nice: i32,
-    /// The threads at the last check, with the CPU time in nanoseconds of those that were runnable.
-    threads: HashMap<i32, Option<u64>>,
+    /// The threads at the last check.
+    threads: Sample,
     starved: Option<Instant>,
 }
 
@@ -69,9 +100,8 @@ impl StarvationMonitor {
     /// Sets the policy that the threads should have now, and returns the delay until the next check.
     fn check(&mut self, now: Instant) -> Duration {
         let threads = self.find();
-        let starves = |(id, ran): (&i32, &Option<u64>)| ran.is_some() && self.threads.get(id) == Some(ran);
         // If the threads cannot be inspected, for example with too many open files, assume that they starve.
-        if threads.as_ref().is_none_or(|threads| threads.iter().any(starves)) {
+        if threads.as_ref().is_none_or(|threads| starves(&self.threads, threads)) {
             tracing::debug!("image threads are starved of CPU; switching them to SCHED_OTHER");
             self.starved = Some(now);
         }
@@ -87,7 +117,7 @@ impl StarvationMonitor {
     }
 
     /// Returns the image threads. They are identified by their nice value, because libraries start some of them.
-    fn find(&self) -> Option<HashMap<i32, Option<u64>>> {
+    fn find(&self) -> Option<Sample> {
         // If the whole process was reniced to that value, the image threads cannot be told apart.
         if getpriority_process(None).ok()? >= self.nice {
             return None;
@@ -102,7 +132,12 @@ impl StarvationMonitor {
                 .process
                 .task_from_tid(id)
                 .and_then(|task| match task.stat()?.state {
-                    'R' => Ok(Some(task.schedstat()?.sum_exec_runtime)),
+                    'R' => task.schedstat().map(|stat| {
+                        Some(Times {
+                            ran: Duration::from_nanos(stat.sum_exec_runtime),
+                            waited: Duration::from_nanos(stat.run_delay),
+                        })
+                    }),
                     _ => Ok(None),
                 });
             match ran {
@@ -148,6 +183,26 @@ mod tests {
             while still.strong_count() > 0 {}
         });
         (wanted, id.recv().unwrap())
+    }
+
+    #[test]
+    fn trickle_of_cpu_time_is_starvation() {
+        let sample = |threads: &[[u64; 2]]| -> Sample {
+            let times = threads.iter().map(|times_ms| times_ms.map(Duration::from_millis));
+            (0..)
+                .zip(times.map(|[ran, waited]| Some(Times { ran, waited })))
+                .collect()
+        };
+        for (ran_and_waited_ms, expected) in [
+            (&[[0, 0]][..], true),
+            (&[[2, 98]], true),
+            (&[[1, 20]], false),
+            (&[[30, 70]], false),
+            (&[[2, 98], [98, 2]], false),
+        ] {
+            let found = starves(&sample(&[[0, 0]; 2]), &sample(ran_and_waited_ms));
+            assert_eq!(found, expected, "{ran_and_waited_ms:?}");
+        }
     }
 
     #[test]

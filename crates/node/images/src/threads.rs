@@ -6,9 +6,11 @@ use foundation::task::ThreadPool;
 use rustix::process::{getpriority_process, setpriority_process};
 use tokio::runtime::{Builder, Handle};
 
-/// Increment of the nice value, which gives the threads a tenth of another thread's CPU share. With a smaller share,
-/// pulls nearly stop while the CPUs are busy.
-const NICE_INCREMENT: i32 = 10;
+/// Increment of the nice value. It only marks the threads for [`super::sched_idle`]: outside `SCHED_IDLE`, they get four
+/// fifths of another thread's CPU share, because pods wait for their pulls.
+const NICE_INCREMENT: i32 = 1;
+/// The increment where `SCHED_IDLE` cannot protect the heartbeats. It gives a tenth of another thread's share.
+const NICE_INCREMENT_WITHOUT_IDLE: i32 = 10;
 const NICE_MAX: i32 = 19;
 /// Maximum number of worker threads. A connection uses one thread at a time, and a member has few busy connections.
 const WORKERS_MAX: usize = 4;
@@ -19,14 +21,20 @@ pub struct ImageThreads {
     /// Handle of the runtime. Threads that its tasks start inherit the nice value.
     pub handle: Handle,
     _pool: ThreadPool,
-    _watched: std::sync::mpsc::Sender<()>,
+    _watched: Option<std::sync::mpsc::Sender<()>>,
 }
 
 impl ImageThreads {
     /// Starts one worker thread for every two CPUs.
     pub fn start() -> io::Result<Self> {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let nice = (getpriority_process(None).unwrap_or(0) + NICE_INCREMENT).min(NICE_MAX);
+        let nicer_by = |increment: i32| (getpriority_process(None).unwrap_or(0) + increment).min(NICE_MAX);
+        let watched = super::sched_idle::watch(nicer_by(NICE_INCREMENT))?;
+        let nice = nicer_by(if watched.is_some() {
+            NICE_INCREMENT
+        } else {
+            NICE_INCREMENT_WITHOUT_IDLE
+        });
         let runtime = Builder::new_multi_thread()
             .worker_threads((cores / 2).clamp(1, WORKERS_MAX))
             .thread_name("content")
@@ -37,7 +45,23 @@ impl ImageThreads {
         Ok(Self {
             handle: runtime.handle().clone(),
             _pool: ThreadPool::new(runtime),
-            _watched: super::sched_idle::watch(nice)?,
+            _watched: watched,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn monitored_threads_have_nearly_the_normal_weight() {
+        let own = getpriority_process(None).unwrap();
+        if crate::sched_idle::watch(NICE_MAX).unwrap().is_none() {
+            return println!("skipped: leaving SCHED_IDLE needs CAP_SYS_NICE");
+        }
+        let threads = ImageThreads::start().unwrap();
+        let nice = threads.handle.spawn_blocking(|| getpriority_process(None).unwrap());
+        assert_eq!(threads.handle.block_on(nice).unwrap(), (own + 1).min(NICE_MAX));
     }
 }
