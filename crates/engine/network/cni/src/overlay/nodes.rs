@@ -89,6 +89,7 @@ fn node_info(node: &Node) -> NodeInfo {
     NodeInfo {
         ranges,
         created_s: node.metadata.creation_timestamp.as_ref().map(|at| at.0.as_second()),
+        has_reported: node.status.as_ref().is_some_and(|status| status.capacity.is_some()),
         addresses: addresses
             .filter_map(|address| address.address.parse::<IpAddr>().ok())
             .collect(),
@@ -105,7 +106,7 @@ mod tests {
         let value = json!({
             "metadata": {"name": name},
             "spec": {"podCIDR": ranges.get(0), "podCIDRs": ranges},
-            "status": {"addresses": [
+            "status": {"capacity": {"pods": "110"}, "addresses": [
                 {"type": "Hostname", "address": name},
                 {"type": "ExternalIP", "address": "198.51.100.7"},
                 {"type": "InternalIP", "address": "192.0.2.7"},
@@ -122,6 +123,7 @@ mod tests {
         let addresses: Vec<String> = node_info.addresses.iter().map(IpAddr::to_string).collect();
         assert_eq!(ranges, ["10.244.1.0/24", "fd44:1::/64"]);
         assert_eq!(addresses, ["192.0.2.7", "fd99::7", "198.51.100.7"]);
+        assert!(node_info.has_reported);
         assert_eq!(super::node_info(&Node::default()), NodeInfo::default());
     }
 

@@ -35,6 +35,8 @@ pub(crate) struct NodeInfo {
     pub addresses: Vec<IpAddr>,
     /// Creation time, in seconds since the Unix epoch.
     pub created_s: Option<i64>,
+    /// False for a new Node, which can get its pod CIDR before its first status.
+    pub has_reported: bool,
 }
 
 impl NodeInfo {
@@ -263,6 +265,7 @@ impl Planner<'_> {
         self.claimed.insert(range);
         match peer {
             Some(Peer::Encrypted(peer)) => self.encrypt_to(name, node, peer, range)?,
+            Some(Peer::Clear) if node.addresses.is_empty() && !node.has_reported => return Ok(()),
             Some(Peer::Clear) => self.route_to(name, node, range)?,
             Some(Peer::Unknown) => return Err("the member's encryption setting is not known yet".to_owned()),
             None => return Ok(()),

@@ -20,6 +20,7 @@ fn nodes(table: &[(&str, &str, &str)]) -> BTreeMap<String, NodeInfo> {
             ranges: ranges.split_whitespace().map(net).collect(),
             addresses: addresses.split_whitespace().map(|text| text.parse().unwrap()).collect(),
             created_s: None,
+            has_reported: true,
         };
         ((*name).to_owned(), node_info)
     };
@@ -164,6 +165,15 @@ fn all_nodes_choose_the_same_underlay_family() {
         let nodes = nodes(&[("a", "10.0.1.0/24", a), ("b", "10.0.2.0/24", b)]);
         assert_eq!(over_ipv6(&nodes), expected, "{a} / {b}");
     }
+}
+
+#[test]
+fn node_before_its_first_status_is_not_a_problem() {
+    let mut nodes = nodes(&[("a", "10.0.1.0/24", "192.0.2.1"), ("b", "10.0.2.0/24", "")]);
+    nodes.get_mut("b").unwrap().has_reported = false;
+    let plan = plan(&options(false), &nodes, &machine(&[("eth0", 1500, "192.0.2.1/24")])).unwrap();
+    assert_eq!(plan.problems, [""; 0]);
+    assert_eq!(plan.pods, [net("10.0.1.0/24")].into());
 }
 
 #[test]
@@ -327,7 +337,7 @@ proptest! {
         let mut all = nodes(&[("a", "10.1.0.0/24", "10.9.0.1")]);
         for (number, (range, prefix, address)) in others.iter().enumerate() {
             let range = IpNet::new(IpAddr::from([10, *range, 0, 0]), *prefix).unwrap().trunc();
-            let node_info = NodeInfo { ranges: vec![range], addresses: vec![IpAddr::from([10, 9, 0, *address])], created_s: None };
+            let node_info = NodeInfo { ranges: vec![range], addresses: vec![IpAddr::from([10, 9, 0, *address])], ..NodeInfo::default() };
             all.insert(format!("b{number}"), node_info);
         }
         let plan = plan(&options(direct), &all, &machine(&[("eth0", 1500, "10.9.0.1/24")])).unwrap();
