@@ -99,8 +99,10 @@ pub struct VolumeMetrics {
 }
 
 impl Agent {
-    /// Creates an agent that does nothing until it [runs](Self::run).
+    /// Creates an agent that serves nothing until it [runs](Self::run). Call it before the kubelet starts, because it
+    /// removes a killed agent's socket.
     pub fn new(options: Options) -> Arc<Self> {
+        csi::remove_stale_socket(&options);
         let closing = closing::load(&options.directories.run);
         Arc::new(Self {
             options,

@@ -22,8 +22,9 @@ use tonic::{Request, Response, Status};
 
 use crate::staging::{self, Access};
 use crate::superblock::Kind;
-use crate::{Agent, mount};
+use crate::{Agent, Options, mount};
 
+const PLUGINS: &str = "plugins_registry";
 const SOCKET: &str = "volume.engenho.io.sock";
 /// Source of the warnings.
 const WARNINGS: &str = "volume driver";
@@ -50,6 +51,18 @@ pub(crate) async fn serve(agent: &Arc<Agent>) {
     }
 }
 
+/// Removes the socket that a killed member left, which the kubelet would keep trying to register.
+pub(crate) fn remove_stale_socket(options: &Options) {
+    let socket = ControlSocket::new(&options.kubelet_dir.join(PLUGINS), SOCKET);
+    // With --standard-paths, it can belong to another member on this host.
+    if socket
+        .connect(RETRY)
+        .is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
+    {
+        let _ = socket.remove();
+    }
+}
+
 /// Removes the socket when dropped, so that the next kubelet does not try to register it.
 struct Bound(ControlSocket);
 
@@ -60,7 +73,7 @@ impl Drop for Bound {
 }
 
 async fn listen(agent: &Arc<Agent>) -> Result<()> {
-    let dir = agent.options.kubelet_dir.join("plugins_registry");
+    let dir = agent.options.kubelet_dir.join(PLUGINS);
     std::fs::DirBuilder::new().recursive(true).mode(0o750).create(&dir)?;
     let socket = Bound(ControlSocket::new(&dir, SOCKET));
     let listener = socket.0.bind()?;

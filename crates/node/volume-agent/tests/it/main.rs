@@ -333,3 +333,18 @@ async fn ext4_grows_online() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn socket_of_a_killed_member_is_removed_before_the_agent_runs() {
+    let dir = tempfile::tempdir().unwrap();
+    let socket = dir.path().join("plugins_registry/volume.engenho.io.sock");
+    std::fs::create_dir(socket.parent().unwrap()).unwrap();
+    let listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
+    new_agent(dir.path(), &Arc::default());
+    assert!(socket.exists());
+    // Closing is not enough while another test's child process has a copy.
+    let listener = std::os::unix::net::UnixStream::from(std::os::fd::OwnedFd::from(listener));
+    listener.shutdown(std::net::Shutdown::Both).unwrap();
+    new_agent(dir.path(), &Arc::default());
+    assert!(!socket.exists());
+}
