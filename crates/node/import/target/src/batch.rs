@@ -17,6 +17,8 @@ use crate::state::{State, refusal};
 use crate::transaction::Transaction;
 use crate::wire::{BATCH_OBJECTS_MAX, Phase, Problem, Written};
 
+/// The annotation of a local PersistentVolume until the finish. Its node makes no scheduled backup of it.
+pub const PENDING: &str = "engenho.io/import-pending";
 /// Maximum length of a storage key. A valid name is far shorter.
 const KEY_BYTES_MAX: usize = 8 << 10;
 /// Maximum number of characters in a message about one object.
@@ -197,6 +199,9 @@ impl Batch<'_> {
         } else if id.is_core("pods") {
             let node = new["spec"].as_object_mut().and_then(|spec| spec.remove("nodeName"));
             mark.node = node.map(|node| text(&node).to_owned());
+        } else if id.is_core("persistentvolumes") && ["local", "hostPath"].iter().any(|of| new["spec"][of].is_object())
+        {
+            new["metadata"]["annotations"][PENDING] = "true".into();
         }
         mark.digest = digest;
         mark.is_dependent = !object::owner_references(&new).is_empty() || id.is_core("persistentvolumes");

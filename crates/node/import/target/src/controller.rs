@@ -4,13 +4,14 @@ use engenho_apiserver::Status;
 use engenho_apiserver::extension::Loopback;
 use engenho_controller_runtime::{ControlError, Controller, Manager, Requeue, times};
 use engenho_store::{KeyRange, Store};
+use serde_json::Value;
 
 use crate::id::Id;
 use crate::marks::{self, Mark};
 use crate::state::{self, State};
 use crate::transaction::Transaction;
 use crate::wire::Phase;
-use crate::{orphans, webhooks};
+use crate::{batch, orphans, webhooks};
 
 /// Adds the import's controller. Call it only for a manager that lacks the controllers that an import holds back.
 pub fn add_held_controller(manager: &mut Manager) {
@@ -69,7 +70,9 @@ impl Import {
             Phase::Finishing => {
                 self.for_each_mark(&mut txn, unmark).await?;
                 state.finished_unix_ms = server.now_unix_ms();
-                webhooks::set_awaited(&mut state.progress, webhooks::services(server, 0)?);
+                let services = webhooks::services(server, 0)?;
+                state.dependencies = webhooks::dependencies::find(server, &services)?;
+                webhooks::set_awaited(&mut state, services);
             }
             _ => return Ok(()),
         }
@@ -97,7 +100,8 @@ impl Import {
 
 type Change = fn(&Loopback, &mut Transaction<'_>, &str, &Mark) -> Result<(), Status>;
 
-/// Protects an object whose owner or claim is missing, returns a Pod to its node, and ends a CronJob's missed runs.
+/// Protects an object whose owner or claim is missing, returns a Pod to its node, lets a volume's backups begin, and
+/// ends a CronJob's missed runs.
 fn complete(server: &Loopback, txn: &mut Transaction<'_>, key: &str, mark: &Mark) -> Result<(), Status> {
     let is_cron_job = key.starts_with("/registry/batch/cronjobs/") && mark.is_stored();
     if (is_cron_job || mark.is_dependent || mark.node.is_some())
@@ -109,6 +113,9 @@ fn complete(server: &Loopback, txn: &mut Transaction<'_>, key: &str, mark: &Mark
         }
         if let (Some(node), None) = (&mark.node, stored["spec"].get("nodeName")) {
             (stored["spec"]["nodeName"], is_changed) = (node.as_str().into(), true);
+        }
+        if let Some(Value::Object(annotations)) = stored.pointer_mut("/metadata/annotations") {
+            is_changed |= annotations.remove(batch::PENDING).is_some();
         }
         // The source may have made the runs that were due since the last pass.
         if is_cron_job && stored["spec"]["suspend"] != true {

@@ -7,6 +7,7 @@ use engenho_store::Store;
 use engenho_versioned::Format;
 use serde::{Deserialize, Serialize};
 
+use crate::webhooks::dependencies::Dependencies;
 use crate::wire::{Phase, Progress};
 
 /// The record's key. Clients of the etcd API cannot write below `/registry/`.
@@ -24,6 +25,9 @@ pub struct State {
     pub is_completed: bool,
     /// The time at which the controllers started, or zero.
     pub finished_unix_ms: u64,
+    /// The workloads that the awaited admission webhooks may need.
+    #[serde(default)]
+    pub dependencies: Dependencies,
     /// The revision at which the record was read; zero if there was none.
     #[serde(skip)]
     pub revision: u64,

@@ -322,3 +322,17 @@ async fn cron_job_makes_only_the_runs_after_the_finish() {
         target.world.clock.0.fetch_add(365 * 86_400_000, Ordering::SeqCst);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn local_volume_is_pending_until_the_finish() {
+    let mut target = Target::begun().await;
+    let spec = json!({"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/v"}});
+    target
+        .copy(&[object("v1", "PersistentVolume", "v", json!({"spec": spec}))])
+        .await;
+    for expected in [json!("true"), Value::Null] {
+        let volume = target.stored("core/persistentvolumes/v");
+        assert_eq!(volume["metadata"]["annotations"]["engenho.io/import-pending"], expected);
+        target.finish().await;
+    }
+}

@@ -3,6 +3,7 @@
 //! Their configurations stay as they are, and every call is made. Until a webhook's Service has had a ready pod, a
 //! failed call is waived for the writes that this pod needs, and the pods of other workloads wait for it.
 
+pub mod dependencies;
 pub mod plan;
 
 use std::collections::BTreeSet;
@@ -21,7 +22,7 @@ use self::plan::{Need, Waits};
 use crate::id::{REGISTRY, service_key};
 use crate::state::State;
 use crate::transaction::Transaction;
-use crate::wire::{Phase, Progress};
+use crate::wire::Phase;
 
 /// Time after the finish at which all waivers end.
 pub const WAIVER_MS_MAX: u64 = 24 * 3_600_000;
@@ -48,7 +49,12 @@ pub fn services(server: &Loopback, elapsed_ms: u64) -> Result<Vec<String>, Statu
 }
 
 /// Sets the Services to wait for, and the phase that follows from them.
-pub fn set_awaited(progress: &mut Progress, services: Vec<String>) {
+pub fn set_awaited(state: &mut State, services: Vec<String>) {
+    state.dependencies.retain(|_, webhooks| {
+        webhooks.retain(|webhook, _| services.contains(webhook));
+        !webhooks.is_empty()
+    });
+    let progress = &mut state.progress;
     progress.phase = if services.is_empty() {
         Phase::Finished
     } else {
@@ -68,6 +74,7 @@ impl Waiver {
         let Some(State {
             progress,
             finished_unix_ms,
+            dependencies,
             ..
         }) = State::read(&server.storage().client().store)?
         else {
@@ -101,7 +108,7 @@ impl Waiver {
             Need::Workload if info.subresource == "binding" => &pod(&info.name)?,
             Need::Workload => call.object,
         };
-        let mut served = Vec::new();
+        let mut served = dependencies::stalled_on(&server, &dependencies, &info.namespace, workload)?;
         for service in neighbours {
             if plan::selects(&server.get(&service_key(service))?.unwrap_or_default(), workload) {
                 served.push(service);
@@ -193,7 +200,7 @@ impl Startup {
             }
         }
         if awaited != state.progress.webhooks {
-            set_awaited(&mut state.progress, awaited);
+            set_awaited(&mut state, awaited);
             Transaction::new(server, &state, Some(self.term))
                 .commit_with(&state)
                 .await?;
