@@ -157,6 +157,7 @@ impl Export {
                 "give these pods a RuntimeClass of the new cluster",
             );
         }
+        check_progress(edit);
         match edit.resource.group_kind() {
             CRD => edit.note(
                 "crds-first",
@@ -247,6 +248,7 @@ impl Export {
         for keys in [
             LAST_APPLIED,
             BUNDLED,
+            "engenho.io/import-pending",
             generated::ACCOUNT_UID,
             "deployment.kubernetes.io/revision deprecated.daemonset.template.generation",
             "engenho.io/first-storage-class storage.engenho.io/initial-classes engenho.io/imported",
@@ -275,7 +277,37 @@ fn has_settings(account: &Value) -> bool {
         || account["automountServiceAccountToken"].is_boolean()
 }
 
+/// Reports a workload that depends on its status or its earlier revisions, which are not exported.
+fn check_progress(edit: &mut Edit<'_>) {
+    let (spec, status) = (at(edit.object, "spec"), at(edit.object, "status"));
+    match edit.resource.group_kind() {
+        ("apps", "Deployment") if spec["paused"] == true => edit.warn(
+            "paused",
+            "a paused Deployment starts no pod in the new cluster",
+            "check its template, and run `kubectl rollout resume` there",
+        ),
+        ("apps", "StatefulSet") if status["currentRevision"] != status["updateRevision"] => edit.warn(
+            "rollout",
+            "a StatefulSet's rollout is not complete, and all its pods get the newest template in the new cluster",
+            "check that template, or undo the rollout and export again",
+        ),
+        ("batch", "Job") if status["startTime"].is_string() => edit.warn(
+            "runs-again",
+            "a Job that has not finished starts again from its beginning",
+            "let it finish and export again, or remove it from the files",
+        ),
+        _ => {}
+    }
+}
+
 fn service(edit: &mut Edit<'_>) {
+    if has_node_port_outside(edit.object, &NODE_PORTS) {
+        edit.warn(
+            "node-port",
+            "upstream Kubernetes rejects a node port outside 30000-32767 by default",
+            "set `--service-node-port-range` on the new cluster's API server",
+        );
+    }
     if at(edit.object, "spec.clusterIP") != "None" {
         edit.remove("spec", "clusterIP clusterIPs", ADDRESS);
     }

@@ -1,5 +1,7 @@
 //! Accessors and edits for objects of any shape.
 
+use std::ops::RangeInclusive;
+
 use engenho_apimachinery::json::{at, items, text};
 use serde_json::Value;
 
@@ -21,6 +23,8 @@ pub const OUR_GATEWAY: &str = "engenho.io/gateway";
 pub const OUR_LOCAL_PATH: &str = "engenho.io/local-path";
 pub const OUR_DRIVER: &str = "volume.engenho.io";
 pub const RANCHER_LOCAL_PATH: &str = "rancher.io/local-path";
+/// The default range of node ports.
+pub const NODE_PORTS: RangeInclusive<u16> = 30_000..=32_767;
 
 pub fn name(object: &Value) -> &str {
     text(&object["metadata"]["name"])
@@ -94,6 +98,27 @@ pub fn pod_spec<'a>(resource: &Resource, object: &'a Value) -> &'a Value {
 
 pub fn containers(spec: &Value) -> impl Iterator<Item = &Value> {
     items(&spec["containers"]).iter().chain(items(&spec["initContainers"]))
+}
+
+/// Returns the ports of a LoadBalancer Service without a class, such as `80/TCP`.
+pub fn balanced_ports(service: &Value) -> impl Iterator<Item = String> {
+    let spec = &service["spec"];
+    let is_balanced = spec["type"] == "LoadBalancer" && spec["loadBalancerClass"].is_null();
+    let ports = items(&spec["ports"]).iter().filter(move |_| is_balanced);
+    ports.map(|port| format!("{}/{}", port["port"], port["protocol"].as_str().unwrap_or("TCP")))
+}
+
+/// Returns whether a load balancer has given a Service an address.
+pub fn has_address(service: &Value) -> bool {
+    !items(at(service, "status.loadBalancer.ingress")).is_empty()
+}
+
+pub fn has_node_port_outside(service: &Value, range: &RangeInclusive<u16>) -> bool {
+    let ports = items(&service["spec"]["ports"]).iter().map(|port| &port["nodePort"]);
+    ports
+        .chain([&service["spec"]["healthCheckNodePort"]])
+        .filter_map(|port| u16::try_from(port.as_u64()?).ok())
+        .any(|port| port != 0 && !range.contains(&port))
 }
 
 /// Returns whether a list of words has `word`. A word of the list may begin or end with the wildcard `*`.

@@ -8,7 +8,7 @@ use engenho_apimachinery::json::{is_empty, items, text, texts};
 use ipnet::IpNet;
 use serde_json::{Value, json};
 
-use crate::distribution::Components;
+use crate::distribution::{Components, Distribution};
 use crate::facts::{Resource, Source};
 use crate::object::*;
 use crate::software::{self, Software};
@@ -94,6 +94,8 @@ pub struct Survey {
     pub(crate) manual_services: Fingerprints,
     /// The cluster IPs of the user's Services.
     pub(crate) cluster_ips: Vec<IpAddr>,
+    /// For each port and protocol, the number of the user's LoadBalancer Services that have it and an address.
+    pub(crate) balanced_ports: BTreeMap<String, usize>,
     pub(crate) api_ip: Option<IpAddr>,
     pub(crate) service_cidrs: Vec<IpNet>,
     pub(crate) added_service_cidrs: Vec<IpNet>,
@@ -127,6 +129,16 @@ impl Survey {
             Some(Read { resource, namespace })
         };
         READS.iter().chain(&gateway).filter_map(read).collect()
+    }
+
+    /// Sets the cluster domain of a source that has no Corefile.
+    pub fn observe_domain(&mut self, domain: &str) {
+        self.domain = Some(domain.to_owned());
+    }
+
+    /// Returns the source's distribution, as far as the objects so far show it.
+    pub fn distribution(&self) -> Distribution {
+        self.components.distribution
     }
 
     /// Takes the facts from one object.
@@ -226,6 +238,9 @@ impl Survey {
             self.api_ip = ips.next();
         } else if !is_skipped && !self.terminating_namespaces.contains(namespace(service)) {
             self.cluster_ips.extend(ips);
+            for port in balanced_ports(service).filter(|_| has_address(service)) {
+                *self.balanced_ports.entry(port).or_default() += 1;
+            }
         }
     }
 }

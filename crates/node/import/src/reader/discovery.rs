@@ -1,7 +1,7 @@
 //! API discovery, the survey of a cluster, and the check of permissions.
 
 use anyhow::Context;
-use engenho_import_plan::{Resource, Source, Survey};
+use engenho_import_plan::{Distribution, Resource, Source, Survey};
 use futures_util::{StreamExt, stream};
 use serde_json::Value;
 
@@ -44,14 +44,14 @@ impl Reader {
 
     /// Returns the APIResourceList of a group version, or `None` for an aggregated API that is down.
     async fn resource_list(&self, group: &str, version: &str) -> anyhow::Result<Option<Value>> {
-        let read = async |path: &str, policy| serde_json::from_slice::<Value>(&self.get(path, policy).await.ok()?).ok();
         let path = list::prefix(group, version);
-        if let Some(document) = read(&path, RetryPolicy::ONCE).await {
+        if let Ok(document @ Value::Object(_)) = self.get(&path, RetryPolicy::ONCE).await.map(|body| parse(&body)) {
             return Ok(Some(document));
         }
         let api_service = format!("/apis/apiregistration.k8s.io/v1/apiservices/{version}.{group}");
-        match read(&api_service, RetryPolicy::PERSISTENT).await {
-            Some(api_service) if api_service["spec"]["service"].is_object() => Ok(None),
+        match self.get(&api_service, RetryPolicy::PERSISTENT).await {
+            Ok(body) if parse(&body)["spec"]["service"].is_object() => Ok(None),
+            Err(error @ ReadError::Status { code: 403, .. }) => Err(self.explain("apiservices", &error)),
             _ => self.json(&path).await.map(Some),
         }
     }
@@ -64,6 +64,13 @@ impl Reader {
             while let Some(object) = list.next().await? {
                 survey.observe(&read.resource, &object);
             }
+        }
+        // Older releases lack this path, and only administrators may read it. The report says if the domain is unknown.
+        if survey.distribution() == Distribution::Engenho
+            && let Ok(facts) = self.get(engenho_import_target::PATH, RetryPolicy::ONCE).await
+            && let Some(domain) = parse(&facts)["domain"].as_str()
+        {
+            survey.observe_domain(domain);
         }
         Ok(survey)
     }
@@ -93,6 +100,11 @@ impl Reader {
         }
         refusal.map_or(Ok(()), |error| Err(self.explain(&forbidden.join(", "), &error)))
     }
+}
+
+/// Returns null for invalid JSON.
+fn parse(body: &[u8]) -> Value {
+    serde_json::from_slice(body).unwrap_or_default()
 }
 
 fn elements(array: &Value) -> impl Iterator<Item = &Value> {

@@ -36,6 +36,11 @@ pub fn check(survey: &Survey, target: Option<&Target>, version: KubernetesVersio
         let remedy = format!("{create} with `--cluster-domain {theirs}`");
         report.add(Finding::new(Warning, "cluster-domain", problem, remedy));
     }
+    if survey.domain.is_none() {
+        let problem = format!("the source's cluster domain could not be read, and that of engenho is {ours}");
+        let remedy = format!("if they differ, {create} with `--cluster-domain`");
+        report.add(Finding::new(Note, "cluster-domain-unknown", problem, remedy));
+    }
     if let Some(moved) = survey.pod_cidrs.iter().find(|range| !keeps_pod_range(target, range)) {
         let problem = format!("pods get new addresses, which may be outside the source's ranges, such as {moved}");
         let remedy =

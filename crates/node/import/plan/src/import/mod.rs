@@ -187,6 +187,7 @@ impl Plan {
             return Some(REPLACED);
         }
         if let Some(reason) = generated::skip(&self.survey, &self.bootstrap, edit) {
+            workloads::check_skipped_pod(edit);
             return Some(reason);
         }
         if !is_served(&self.survey, self.catalog, resource) {

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::{Plan, cluster};
 use crate::decision::{Edit, Reason, reason};
-use crate::object::{SYSTEM, annotation, is_in, key, name};
+use crate::object::*;
 use crate::software::Software;
 use crate::survey::cidrs;
 
@@ -18,6 +18,10 @@ pub const NEW_ADDRESS: Reason = reason(
 const METALLB: Reason = reason(
     "own-load-balancer",
     "an annotation leaves LoadBalancer Services to MetalLB",
+);
+const STILL_PENDING: Reason = reason(
+    "load-balancer-pending",
+    "an annotation keeps it pending, as it is in the source",
 );
 const NODE_LOAD_BALANCER: &str = "engenho.io/node-load-balancer";
 
@@ -35,6 +39,9 @@ pub fn namespace(plan: &Plan, edit: &mut Edit<'_>) {
 }
 
 pub fn service(plan: &Plan, edit: &mut Edit<'_>) {
+    if !has_other_load_balancer(plan, edit.object) {
+        check_balanced_ports(plan, edit);
+    }
     // MetalLB recovers its assignments from the status.
     if !has_other_load_balancer(plan, edit.object) && edit.remove("status.loadBalancer", "ingress", NEW_ADDRESS) {
         edit.note(
@@ -46,23 +53,56 @@ pub fn service(plan: &Plan, edit: &mut Edit<'_>) {
     let range = plan
         .target
         .as_ref()
-        .map_or(30000..=32767, |target| target.node_ports.clone());
-    let spec = at(edit.object, "spec");
-    let ports = items(&spec["ports"])
-        .iter()
-        .map(|port| &port["nodePort"])
-        .chain([&spec["healthCheckNodePort"]]);
-    let ports = Vec::from_iter(ports.filter_map(|port| u16::try_from(port.as_u64()?).ok()));
-    if ports.into_iter().any(|port| port != 0 && !range.contains(&port)) {
+        .map_or(NODE_PORTS, |target| target.node_ports.clone());
+    if has_node_port_outside(edit.object, &range) {
+        let (first, last) = range.into_inner();
         edit.warn(
             "node-port",
-            &format!(
-                "a Service with a node port outside {}-{} is rejected",
-                range.start(),
-                range.end()
-            ),
-            "change the port in the source, or create the Service here as a LoadBalancer, which listens on the nodes",
+            &format!("node ports outside {first}-{last} are kept, but a new Service cannot get one"),
+            "update these Services instead of creating them again, and check that no member or host process has the port",
         );
+    }
+}
+
+/// Leaves each port of the nodes to its present user. Every address is assigned again, and the first Service would win.
+fn check_balanced_ports(plan: &Plan, edit: &mut Edit<'_>) {
+    let (survey, is_served) = (&plan.survey, has_address(edit.object));
+    let has_gateway = survey.components.has_traefik() || survey.ingress_classes.values().any(|is_ours| *is_ours);
+    let is_contested = |port: &String| {
+        has_gateway && is_in("80/TCP 443/TCP", port)
+            || survey
+                .balanced_ports
+                .get(port)
+                .is_some_and(|users| *users > usize::from(is_served))
+    };
+    let ports = Vec::from_iter(balanced_ports(edit.object));
+    match (ports.iter().find(|port| is_contested(port)), is_served) {
+        (Some(port), true) => edit.warn(
+            "load-balancer-port",
+            &format!("only one LoadBalancer Service, or the gateway, can have port {port} of the nodes"),
+            "run the members with `--lb-pool`, which gives each its own address",
+        ),
+        (Some(port), false) => {
+            edit.put(
+                "metadata.annotations",
+                NODE_LOAD_BALANCER,
+                "false".into(),
+                STILL_PENDING,
+            );
+            edit.warn(
+                STILL_PENDING.code,
+                &format!(
+                    "a LoadBalancer Service stays pending, because the gateway or another Service has port {port}"
+                ),
+                &format!("change its port or use `--lb-pool`, then remove its annotation {NODE_LOAD_BALANCER}"),
+            );
+        }
+        (None, false) if !ports.is_empty() && annotation(edit.object, NODE_LOAD_BALANCER).is_empty() => edit.warn(
+            "load-balancer-exposed",
+            "a LoadBalancer Service that is pending in the source gets an address here, and its ports open",
+            &format!("to prevent that, annotate it with {NODE_LOAD_BALANCER}=false"),
+        ),
+        (None, _) => {}
     }
 }
 

@@ -12,11 +12,12 @@ use crate::report::{Finding, Report, Severity};
 
 /// Labels that each kubelet sets for its own machine.
 const MACHINE_LABELS: &str = "kubernetes.io/hostname kubernetes.io/os kubernetes.io/arch beta.kubernetes.io/*";
-/// Labels and taints of the source's roles, conditions and components.
+/// Labels and taints of the source's conditions and components.
 const SOURCE_KEYS: &str = "node.kubernetes.io/instance-type node.kubernetes.io/microk8s-* microk8s.io/* k3s.io/* \
     egress.k3s.io/* svccontroller.k3s.cattle.io/* node.k0sproject.io/* extensions.talos.dev/* plan.upgrade.cattle.io/* \
-    node.kubernetes.io/exclude-from-external-load-balancers node.cloudprovider.kubernetes.io/* node.cilium.io/* \
-    node-role.kubernetes.io/control-plane node-role.kubernetes.io/master node-role.kubernetes.io/etcd";
+    node.kubernetes.io/exclude-from-external-load-balancers node.cloudprovider.kubernetes.io/* node.cilium.io/*";
+/// The source's roles. Their labels move, because workloads select them, but their taints do not.
+const ROLES: &str = "node-role.kubernetes.io/control-plane node-role.kubernetes.io/master node-role.kubernetes.io/etcd";
 const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 
 #[derive(Default)]
@@ -34,7 +35,6 @@ impl Nodes {
             nodes.expected = source.to_vec();
             for node in &mut nodes.expected {
                 remove(node, "metadata.labels", SOURCE_KEYS);
-                put(node, "metadata.labels", CONTROL_PLANE, "".into());
             }
             return nodes;
         };
@@ -82,7 +82,14 @@ fn inherit(old: &Value, new: &mut Value) -> Value {
     let is_users = |key: &str| !is_ours(key) && !is_in(SOURCE_KEYS, key) && !is_in(MACHINE_LABELS, key);
     let mut patch = json!({});
     for (key, value) in fields(&old["metadata"]["labels"]) {
-        if is_users(key) && at(new, "metadata.labels")[key].is_null() {
+        let present = &at(new, "metadata.labels")[key];
+        // A member's role decides whether it has this label, to which k3s and k0s give a value.
+        let is_open = if key == CONTROL_PLANE {
+            present == "" && value == "true"
+        } else {
+            present.is_null()
+        };
+        if is_users(key) && is_open {
             put(new, "metadata.labels", key, value.clone());
             put(&mut patch, "metadata.labels", key, value.clone());
         }
@@ -93,7 +100,7 @@ fn inherit(old: &Value, new: &mut Value) -> Value {
         let is_present = taints
             .iter()
             .any(|other| other["key"] == key && other["effect"] == taint["effect"]);
-        if is_users(key) && !key.starts_with("node.kubernetes.io/") && !is_present {
+        if is_users(key) && !is_in(ROLES, key) && !key.starts_with("node.kubernetes.io/") && !is_present {
             taints.push(taint.clone());
             put(&mut patch, "spec", "taints", taints.clone().into());
         }

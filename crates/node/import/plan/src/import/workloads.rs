@@ -49,6 +49,7 @@ pub fn pod(plan: &Plan, edit: &mut Edit<'_>) {
 
 /// Removes the readiness from a status, which would satisfy `kubectl wait` before any pod runs. Revisions stay.
 pub fn replicas(edit: &mut Edit<'_>) {
+    check_scaling(edit);
     edit.remove("status", "readyReplicas", NOT_READY);
     for field in ["availableReplicas", "numberReady", "numberAvailable"] {
         if int(&at(edit.object, "status")[field]) > 0 {
@@ -60,6 +61,29 @@ pub fn replicas(edit: &mut Edit<'_>) {
                 NOT_READY,
             );
         }
+    }
+}
+
+/// Reports a StatefulSet that must not be stopped by scaling.
+fn check_scaling(edit: &mut Edit<'_>) {
+    if at(edit.object, "spec.persistentVolumeClaimRetentionPolicy.whenScaled") == "Delete" {
+        edit.warn(
+            "scaling-deletes-claims",
+            "scaling a StatefulSet to 0 for the switch-over would delete its claims and their data",
+            "set its `persistentVolumeClaimRetentionPolicy.whenScaled` to Retain in the source first",
+        );
+    }
+}
+
+/// Reports a running pod of a workflow engine or the like, whose owner may not create it again.
+pub fn check_skipped_pod(edit: &mut Edit<'_>) {
+    let is_of_operator = controller(edit.object).is_some_and(|owner| text(&owner["apiVersion"]).contains('.'));
+    if is_of_operator && at(edit.object, "spec.restartPolicy") == "Never" && !is_finished(edit.object) {
+        edit.warn(
+            "work-interrupted",
+            "an operator's unfinished pod is not copied, so its work fails or starts again",
+            "let it finish in the source, and repeat the import before `engenho import finish`",
+        );
     }
 }
 
@@ -173,7 +197,7 @@ fn check_placement(plan: &Plan, edit: &mut Edit<'_>, spec: &Value) {
         edit.warn(
             "no-matching-node",
             &format!("no Node here matches {wanted}"),
-            "change the workload, or give a member that `--name` or `--label`",
+            "change the workload, label a Node with kubectl, or join a member with that `--name`",
         );
     }
 }

@@ -80,6 +80,23 @@ copy!no-matching-node Deployment a/ml spec: {template: {spec: {affinity: {nodeAf
     assert_eq!(finding(&plan, "node-missing").unwrap().examples, ["n2"]);
 }
 
+#[test]
+fn selectors_for_the_sources_roles_still_match() {
+    let labels = json!({"node-role.kubernetes.io/control-plane": "true", "node-role.kubernetes.io/master": "true"});
+    let text = format!("unread Node n1 labels: {labels}\n~pod-restarted Pod a/dns spec: {{nodeSelector: {labels}}}");
+    import("v1.36.1", None, &text);
+    let voter = target("_ Node n1 labels: {node-role.kubernetes.io/control-plane: ''}");
+    assert_eq!(
+        import("v1.36.1", Some(voter), &text).0.patches()[0].1["metadata"]["labels"],
+        labels
+    );
+    import(
+        "v1.36.1",
+        Some(target("_ Node n1")),
+        &text.replace("restarted", "restarted!no-matching-node"),
+    );
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 

@@ -82,3 +82,15 @@ fn size_for_client_side_apply_counts_escapes() {
         ));
     }
 }
+
+#[test]
+fn objects_that_would_not_work_as_before_are_reported() {
+    export(
+        "
+copy!paused Deployment a/web spec: {paused: true}
+copy!rollout StatefulSet a/canary status: {currentRevision: a, updateRevision: b}
+copy StatefulSet a/db status: {currentRevision: a, updateRevision: a}
+copy!runs-again Job a/half status: {startTime: t}
+copy!node-port Service a/web spec: {healthCheckNodePort: 8080}",
+    );
+}

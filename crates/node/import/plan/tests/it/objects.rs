@@ -106,3 +106,35 @@ fn load_balancer_address_is_kept_only_for_metallb() {
 copy Deployment m/controller spec: {template: {spec: {containers: [{image: 'quay.io/metallb/controller@sha256:0'}]}}}";
     import("v1.36.1", None, &format!("copy {service}{metallb}"));
 }
+
+#[test]
+fn pending_load_balancer_takes_no_port_from_the_gateway_or_another_service() {
+    let text = "
+copy IngressClass ours spec: {controller: engenho.io/gateway}
+~load-balancer-pending!load-balancer-pending Service a/web PORT 443}]}
+~load-balancer-pending!load-balancer-pending Service a/loser PORT 1883}]}
+~address-reset!load-balancer Service a/mqtt PORT 1883}]}, SERVED
+copy!load-balancer-exposed Service a/udp PORT 1883, protocol: UDP}]}
+copy Service a/classed PORT 443}], loadBalancerClass: other}
+~address-reset!load-balancer-port!load-balancer Service a/one PORT 5432}]}, SERVED
+~address-reset!load-balancer-port!load-balancer Service a/two PORT 5432}]}, SERVED"
+        .replace("PORT", "spec: {type: LoadBalancer, ports: [{port:")
+        .replace("SERVED", "status: {loadBalancer: {ingress: [{ip: 192.0.2.1}]}}");
+    let (_, objects) = import("v1.36.1", None, &text);
+    assert_eq!(
+        objects["Service-web"]["metadata"]["annotations"],
+        json!({"engenho.io/node-load-balancer": "false"})
+    );
+}
+
+#[test]
+fn work_and_claims_that_the_switch_over_would_lose_are_reported() {
+    let text = "
+copy!scaling-deletes-claims StatefulSet a/logs spec: {persistentVolumeClaimRetentionPolicy: {whenScaled: Delete}}
+copy StatefulSet a/db spec: {persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete}}
+-derived!work-interrupted Pod a/step ONCE tekton.dev/v1}]
+-derived Pod a/done ONCE tekton.dev/v1}], status: {phase: Succeeded}
+-derived Pod a/job ONCE batch/v1}]";
+    let once = "spec: {restartPolicy: Never}, ownerReferences: [{controller: true, apiVersion:";
+    import("v1.36.1", None, &text.replace("ONCE", once));
+}
