@@ -55,9 +55,11 @@ impl QosCgroups {
         self.is_stale.notify_one();
     }
 
-    /// Schedules an update for a pod whose volumes are set up. A reserve is made at once, before the pod can write.
-    pub async fn prepare_for_pod(&self) {
-        self.update_reserve().await;
+    /// Schedules an update for a pod whose volumes are set up. If it needs the reserve, that is made before it can write.
+    pub async fn prepare_for_pod(&self, uid: &str) {
+        if self.volumes.pod_uses_driver(uid, DRIVER) {
+            self.update_reserve().await;
+        }
         self.request_update();
     }
 

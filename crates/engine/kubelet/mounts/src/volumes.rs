@@ -244,6 +244,13 @@ impl Volumes {
         blocking(move || teardown::pods_with(&inner, &driver, &handle)).await
     }
 
+    /// Returns whether a pod has a volume of a CSI driver set up. It does no I/O.
+    pub fn pod_uses_driver(&self, pod_uid: &str, driver: &str) -> bool {
+        let is_selected = |kind: &Kind| matches!(kind, Kind::Csi(volume) if volume.driver == driver);
+        let slot = self.inner.known_pod(pod_uid);
+        slot.is_some_and(|slot| slot.ready.lock().iter().any(|up| is_selected(&up.planned.kind)))
+    }
+
     /// Returns whether any pod has a volume of a CSI driver. It does not access the volumes.
     ///
     /// # Errors

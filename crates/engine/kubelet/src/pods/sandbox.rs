@@ -96,7 +96,8 @@ impl SandboxCreator {
                 message: format!("unable to ensure pod container exists: {error}"),
             });
         }
-        self.qos.prepare_for_pod().await;
+        let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+        self.qos.prepare_for_pod(uid).await;
         Ok(sandbox.config)
     }
 
