@@ -1,7 +1,7 @@
-//! `fsGroup` of `local` and local-path volumes.
+//! `fsGroup` of `local`, local-path and CSI volumes.
 //!
 //! It is applied only before the first use, as upstream. Later, it would undo the modes that a running program has set,
-//! and PostgreSQL, for one, would not start again.
+//! and PostgreSQL, for one, would not start again. It would also block on a stalled volume.
 
 use std::path::{Path, PathBuf};
 
@@ -9,8 +9,8 @@ use k8s_openapi::api::core::v1::Pod;
 
 use crate::layout::{Layout, PodLayout};
 use crate::local_path::set_up::has_started;
-use crate::mounting::{GROUP_MAY_ENTER, make_dir};
-use crate::tree::{Ownership, apply_ownership};
+use crate::mounting::{GROUP_MAY_ENTER, is_mounted, make_dir};
+use crate::tree::{Ownership, apply_ownership, remove_tree};
 use crate::{VolumeError, stats};
 
 /// One pod's request for the ownership of a volume.
@@ -43,11 +43,34 @@ impl FsGroup {
                 .exists()
         };
         if !self.has_started && !stats::pods_on_disk(self.layout.pods())?.iter().any(has_mark) {
-            apply_ownership(path, self.ownership)?;
+            return self.apply(path);
         }
+        self.set_mark();
+        Ok(())
+    }
+
+    /// Returns the request, unless the pod already uses a mount at `target`. Call it before the volume is mounted.
+    pub fn for_mount(self, target: &Path) -> Result<Option<Self>, VolumeError> {
+        let has_mark = self.mark.exists();
+        if (self.has_started || has_mark) && is_mounted(target)? {
+            return Ok(None);
+        }
+        if has_mark {
+            remove_tree(&self.mark)?;
+        }
+        Ok(Some(self))
+    }
+
+    /// Applies the group to the volume at `path`. It blocks.
+    pub fn apply(self, path: &Path) -> Result<(), VolumeError> {
+        apply_ownership(path, self.ownership)?;
+        self.set_mark();
+        Ok(())
+    }
+
+    fn set_mark(&self) {
         if let Err(error) = make_dir(&self.mark, GROUP_MAY_ENTER) {
             tracing::warn!(volume = self.volume, %error, "failed to record that fsGroup is applied");
         }
-        Ok(())
     }
 }

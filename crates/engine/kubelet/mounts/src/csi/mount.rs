@@ -29,11 +29,11 @@ use super::{capability, names};
 use crate::api::with_timeout;
 use crate::blocking::blocking;
 use crate::error::ATTACH_LIMIT;
+use crate::fs_group::FsGroup;
 use crate::layout::{CSI, Layout};
-use crate::mounting::{GROUP_MAY_ENTER, is_mounted, make_dir};
+use crate::mounting::{GROUP_MAY_ENTER, make_dir};
 use crate::plan::{CsiVolume, Owners};
 use crate::tokens::Tokens;
-use crate::tree::apply_ownership;
 use crate::watch_manager::WatchManager;
 use crate::{VolumeError, pods};
 
@@ -41,9 +41,6 @@ use crate::{VolumeError, pods};
 const ATTACH_MAX: Duration = Duration::from_secs(60);
 const ATTACH_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MOUNT: &str = "mount";
-/// Marks that `fsGroup` was applied to the mount beside it. A restarted kubelet must not walk a volume that is in use:
-/// that changes the modes of a running pod's files, and blocks if the volume is stalled.
-const GROUP_APPLIED: &str = "fs-group-applied";
 
 /// Manager of the CSI volumes of all drivers.
 pub(crate) struct Csi {
@@ -338,25 +335,35 @@ impl Csi {
             volume_context: attributes,
         };
         token_destination(&mut publish, driver_spec).extend(tokens);
-        let mark = target.with_file_name(GROUP_APPLIED);
-        if mark.exists() && !is_mounted(&target)? {
-            std::fs::remove_file(&mark).map_err(VolumeError::io("remove", &mark))?;
-        }
+        let group = match self.fs_group(request, driver, driver_spec) {
+            Some(group) => group.for_mount(&target)?,
+            None => None,
+        };
         driver.publish(publish).await?;
-        let takes_group = capability::takes_group(volume, driver_spec.fs_group_policy.as_deref()) && !mark.exists();
-        let ownership = request.owners.ownership(volume.is_read_only);
-        if let Some(ownership) =
-            ownership.filter(|_| takes_group && !request.is_republish && !driver.can(NodeCapability::VolumeMountGroup))
-        {
+        if let Some(group) = group {
             let path = target.clone();
-            blocking(move || apply_ownership(&path, ownership))
-                .await
-                .map_err(|error| {
-                    VolumeError::Invalid(format!("applyFSGroup failed for vol {}: {error}", volume.handle))
-                })?;
-            std::fs::write(&mark, "").map_err(VolumeError::io("create", &mark))?;
+            blocking(move || group.apply(&path)).await.map_err(|error| {
+                VolumeError::Invalid(format!("applyFSGroup failed for vol {}: {error}", volume.handle))
+            })?;
         }
         Ok(target)
+    }
+
+    /// Returns the pod's `fsGroup`, if the kubelet applies it to this volume.
+    fn fs_group(&self, request: &Request<'_>, driver: &Driver, driver_spec: &CSIDriverSpec) -> Option<FsGroup> {
+        let (pod, volume) = (request.pod, request.volume);
+        let applies = capability::takes_group(volume, driver_spec.fs_group_policy.as_deref())
+            && !request.is_republish
+            && !driver.can(NodeCapability::VolumeMountGroup);
+        let ownership = request.owners.ownership(volume.is_read_only).filter(|_| applies)?;
+        // An inline volume can have the name of a PersistentVolume.
+        let name = format!(
+            "{}{}",
+            if volume.is_ephemeral { "inline~" } else { "" },
+            request.spec_name
+        );
+        let dir = self.layout.pod(pods::uid(pod));
+        Some(FsGroup::new(&self.layout, pod, &dir, &name, ownership))
     }
 
     /// Returns a volume's NodePublishVolume target path for a pod.

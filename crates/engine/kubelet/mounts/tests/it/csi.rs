@@ -1,7 +1,7 @@
 //! Tests of CSI volumes, from driver registration to the last pod's teardown.
 
 use std::fs;
-use std::os::unix::fs::FileTypeExt;
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::time::Duration;
 
 use engenho_mounts::testing::{Driver, NAME};
@@ -115,6 +115,48 @@ fn a_volume_is_staged_once_and_published_for_each_pod() {
         drop(driver);
         let drivers = || world.api.get(CSI_NODE).unwrap()["spec"]["drivers"].clone();
         until("the driver to be gone", || drivers() == json!([])).await;
+        world.end().await;
+    });
+}
+
+#[test]
+fn fs_group_is_applied_once_to_each_mount() {
+    isolated(async {
+        let (mut world, driver) = world("Filesystem").await;
+        let mut inline = json!(pod(
+            "u1",
+            json!([{"name": "v", "csi": {"driver": NAME, "fsType": "ext4"}}])
+        ));
+        inline["spec"]["securityContext"] = json!({"fsGroup": 123});
+        let applies = async |world: &Fixture, pod: &Value| {
+            let ready = world
+                .volumes
+                .set_up(&serde_json::from_value(pod.clone()).unwrap())
+                .await;
+            let path = ready.unwrap().volumes["v"].path.clone();
+            let mode = path.metadata().unwrap().permissions().mode();
+            fs::set_permissions(path, fs::Permissions::from_mode(0o700)).unwrap();
+            mode & 0o2000 != 0
+        };
+        assert!(applies(&world, &inline).await);
+        let users = [("u1", NAME), ("u1", "other"), ("u2", NAME)];
+        assert_eq!(
+            users.map(|(uid, name)| world.volumes.pod_uses_driver(uid, name)),
+            [true, false, false]
+        );
+        for is_of_older_release in [false, true] {
+            if is_of_older_release {
+                fs::remove_dir_all(world.path("agent/pods/u1/plugins")).unwrap();
+                inline["status"] = json!({"containerStatuses": [{"containerID": "engenho://1"}]});
+            }
+            driver.calls.lock().clear();
+            world = world.restarted().await;
+            until("the driver to be registered again", || !driver.calls.lock().is_empty()).await;
+            assert!(!applies(&world, &inline).await);
+        }
+        world.volumes.release_driver("u1", NAME).await.unwrap();
+        assert!(applies(&world, &inline).await);
+        world.volumes.tear_down("u1").await.unwrap();
         world.end().await;
     });
 }
