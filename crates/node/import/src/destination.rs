@@ -1,8 +1,5 @@
 //! The engenho cluster that receives an import.
 
-use std::time::Duration;
-
-use anyhow::Context;
 use engenho_admin::remote::KubeContext;
 use engenho_host::failure::{Failure, FailureKind, refused};
 use engenho_import_plan::Target;
@@ -10,12 +7,8 @@ use engenho_import_target::{Client, Error, Facts, Phase};
 use engenho_import_volumes::{Member, Outcome, Pass, Progress, Stage, move_adopted, transfer};
 use engenho_mounts::local_path::Inventory;
 use futures_util::future::LocalBoxFuture;
-use http::{Request, header};
-use serde_json::Value;
 
 use crate::reader::Reader;
-
-const PATCH_TIMEOUT: Duration = Duration::from_secs(70);
 
 /// An administrator's connection to the target of an import.
 pub struct Destination {
@@ -49,13 +42,14 @@ impl Destination {
                 .filter(|local| local.cluster == facts.cluster)
                 .map(|local| local.name);
             let asked = client.clone();
+            let reader = Reader::open(context).await?;
             let member = Member {
+                reader: Box::new(reader.clone()),
                 client: api,
                 node,
                 inventory,
                 has_finished: Box::new(move || Box::pin(has_finished(asked.clone()))),
             };
-            let reader = Reader::open(context).await?;
             Ok(Self {
                 client,
                 reader,
@@ -124,20 +118,6 @@ impl Destination {
                 import.server
             )
         })))
-    }
-
-    /// Applies a merge patch to an object, if it exists.
-    pub(crate) async fn patch(&self, path: &str, patch: &Value) -> anyhow::Result<()> {
-        let request = Request::patch(path).header(header::CONTENT_TYPE, "application/merge-patch+json");
-        let sent = self
-            .member
-            .client
-            .request_text(request.body(patch.to_string().into_bytes())?);
-        let failed = || format!("failed to update {path} in the engenho cluster");
-        match tokio::time::timeout(PATCH_TIMEOUT, sent).await.with_context(failed)? {
-            Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
-            result => result.map(drop).with_context(failed),
-        }
     }
 }
 

@@ -174,7 +174,7 @@ impl Import {
             // Both come before the end of the pass, because a complete pass allows the finish.
             refuse_blockers(copied.report.findings())?;
             for (path, patch) in self.rules.plan.patches() {
-                target.patch(&path, &patch).await?;
+                target.member.patch(&path, &patch).await?;
             }
             let ended = target
                 .client
@@ -182,6 +182,16 @@ impl Import {
                 .await
                 .map_err(failure)?;
             copied.removed = ended.removed.count;
+            if copied.removed > 0 {
+                let problem = format!(
+                    "the source no longer has {}, which this pass removed here too",
+                    ended.removed
+                );
+                let remedy = "if you deleted a workload only to stop it, create it again in the new cluster";
+                copied
+                    .report
+                    .add(Finding::new(Severity::Note, "removed", problem, remedy));
+            }
             Ok(copied)
         })
     }
@@ -199,7 +209,7 @@ impl Rules {
             target.map(|target| &target.member),
         );
         let host = url.host().unwrap_or_default();
-        let volumes = engenho_import_volumes::survey(&source.kube_client(), host, member, placement).await?;
+        let volumes = engenho_import_volumes::survey(source, host, member, placement).await?;
         let running = match target.filter(|target| target.facts.import.is_some()) {
             Some(target) => Running::read(&target.reader, plan.resources()).await?,
             None => Running::default(),

@@ -3,6 +3,8 @@
 use anyhow::{Context, anyhow, ensure};
 use bytes::Bytes;
 use engenho_import_plan::Resource;
+use engenho_import_volumes::{CoreReader, Visitor};
+use futures_util::future::BoxFuture;
 use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
@@ -60,14 +62,34 @@ fn continue_token(metadata: &Value) -> Option<String> {
 impl Reader {
     /// Lists a resource in one namespace, or in all.
     pub fn list(&self, resource: &Resource, namespace: Option<&str>) -> List<'_> {
+        self.list_at(resource.name(), path(resource, namespace))
+    }
+
+    fn list_at(&self, name: String, path: String) -> List<'_> {
         List {
             reader: self,
-            name: resource.name(),
-            path: path(resource, namespace),
+            name,
+            path,
             limit: LIMIT_FIRST,
             token: Some(String::new()),
             items: Default::default(),
         }
+    }
+}
+
+impl CoreReader for Reader {
+    fn object<'a>(&'a self, path: &'a str) -> BoxFuture<'a, anyhow::Result<Value>> {
+        Box::pin(async move { self.json(&format!("/api/v1/{path}")).await })
+    }
+
+    fn each<'a>(&'a self, path: &'a str, visit: Visitor<'a>) -> BoxFuture<'a, anyhow::Result<()>> {
+        Box::pin(async move {
+            let mut list = self.list_at(path.to_owned(), format!("/api/v1/{path}"));
+            while let Some(object) = list.next().await? {
+                visit(&object);
+            }
+            Ok(())
+        })
     }
 }
 

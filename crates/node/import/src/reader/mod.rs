@@ -6,14 +6,13 @@ mod transport;
 
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
 use engenho_admin::remote::KubeContext;
 use engenho_host::failure::refused;
 use foundation::Backoff;
-use http::{Method, Request, Response, header};
+use http::{Response, header};
 use http_body_util::LengthLimitError;
-use kube::client::Body;
 use serde_json::Value;
 
 pub use list::List;
@@ -88,22 +87,6 @@ impl Reader {
     /// Returns the URL of the API server.
     pub fn server(&self) -> &str {
         &self.transport.server
-    }
-
-    /// Returns a client for code that needs kube's. It fails every request that is not a GET.
-    pub fn kube_client(&self) -> kube::Client {
-        let reader = self.clone();
-        let service = tower::service_fn(move |request: Request<Body>| {
-            let (reader, method, path) = (reader.clone(), request.method().clone(), request.uri().to_string());
-            async move {
-                ensure!(
-                    method == Method::GET,
-                    "refused to {method} {path}: the source is read-only"
-                );
-                Ok(Response::new(Body::from(reader.read(&path).await?)))
-            }
-        });
-        kube::Client::new(service, "default")
     }
 
     /// Returns the uid of the object at a path.

@@ -92,9 +92,12 @@ async fn only_an_aggregated_api_may_fail_discovery() {
                 json!({"groups": [{"name": "a.io", "versions": [{"version": "v1"}]}]}),
             )),
             "/apis/a.io/v1" => Some((status, Value::Null)),
-            _ => path
-                .ends_with("/apiservices/v1.a.io")
-                .then(|| (200, json!({"spec": {"service": service}}))),
+            _ => path.ends_with("/apiservices/v1.a.io").then(|| {
+                (
+                    if service == "hidden" { 403 } else { 200 },
+                    json!({"spec": {"service": service}}),
+                )
+            }),
         };
         Server::start(Box::new(script)).await.reader().await.discover().await
     };
@@ -102,6 +105,7 @@ async fn only_an_aggregated_api_may_fail_discovery() {
         discover(503, json!({"name": "a"})).await.unwrap().unavailable,
         ["a.io/v1"]
     );
+    assert_fails(discover(503, "hidden".into()).await, "forbidden to read apiservices");
     assert_fails(discover(404, Value::Null).await, "/apis/a.io/v1");
 }
 
@@ -114,11 +118,17 @@ async fn forbidden_resources_are_named_together() {
 }
 
 #[tokio::test]
-async fn kube_client_sends_only_get() {
-    let client = Server::start(Box::new(|_| None)).await.reader().await.kube_client();
-    for method in ["GET", "POST", "PUT", "PATCH", "DELETE"] {
-        let request = http::Request::builder().method(method).uri("/api/v1/secrets");
-        let result = client.request_text(request.body(Vec::new()).unwrap()).await;
-        assert_eq!(result.is_ok(), method == "GET", "{method}");
+async fn domain_of_an_engenho_source_is_reported_if_it_can_be_read() {
+    for (status, expected) in [(200, "--cluster-domain home.test"), (403, "domain could not be read")] {
+        let script = move |path: &str| match path {
+            "/version" => Some((200, json!({"gitVersion": "v1.36.3+engenho0.2.0"}))),
+            "/engenho/v1/import" => Some((status, json!({"domain": "home.test"}))),
+            "/api/v1/namespaces/kube-system" => Some((200, json!({"metadata": {"uid": "u"}}))),
+            _ => None,
+        };
+        let (server, placement) = (Server::start(Box::new(script)).await, Default::default());
+        let import = engenho_import::Import::prepare(&server.context, None, &placement, true, &|_| ()).await;
+        let report = import.unwrap().report().to_string();
+        assert!(report.contains(expected), "{report}");
     }
 }

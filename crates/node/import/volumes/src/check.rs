@@ -8,18 +8,35 @@ use futures_util::future::BoxFuture;
 use crate::copy::has_entries;
 use crate::member::{Imported, Member};
 use crate::plan::uninstaller_warning;
-use crate::record::{Method, State};
+use crate::record::{Method, State, name};
+
+pub(crate) const MISSING: &str = "volume-missing";
 
 /// Returns the volumes' findings. A blocker means that workloads must not start yet.
 pub fn check(member: &Member) -> BoxFuture<'_, Result<Vec<Finding>>> {
     Box::pin(async move {
         let mut findings: Vec<Finding> = Vec::new();
+        let mut nodes = Vec::new();
+        member
+            .reader
+            .each("nodes", &mut |node| nodes.push(name(node).to_owned()))
+            .await?;
         for volume in member.imported().await? {
+            if !member.holds(&volume) && !nodes.contains(&volume.record.node) {
+                let problem = format!(
+                    "node {} of {} is not in the cluster",
+                    volume.record.node,
+                    volume.title()
+                );
+                let remedy = "join it again, import again, or pass --force to go on without the volume";
+                findings.push(Finding::new(Severity::Blocker, MISSING, problem, remedy));
+                continue;
+            }
             let is_in_place = volume.record.method == Method::Adopt || volume.record.state.is_ready();
             if member.holds(&volume) && is_in_place {
                 findings.extend(inspect(member, &volume));
             }
-            if !member.holds(&volume) || volume.record.method == Method::Copy {
+            if !member.holds(&volume) || (volume.record.method == Method::Copy && volume.record.state != State::Empty) {
                 findings.extend(recorded(&volume));
             }
             let warning = uninstaller_warning(&volume.record);
@@ -46,7 +63,7 @@ pub(crate) fn inspect(member: &Member, volume: &Imported) -> Option<Finding> {
             );
             return Some(Finding::new(
                 Severity::Blocker,
-                "volume-missing",
+                MISSING,
                 format!("{subject} cannot be read ({error})"),
                 remedy,
             ));
@@ -59,15 +76,21 @@ pub(crate) fn inspect(member: &Member, volume: &Imported) -> Option<Finding> {
         let remedy = "stop the source's pods, as with k3s-killall.sh, because they outlive its service";
         return Some(Finding::new(Severity::Blocker, "volume-in-use", problem, remedy));
     }
-    let is_suspect = !has_data && volume.object["spec"]["claimRef"].is_object();
-    is_suspect.then(|| {
-        Finding::new(
-            Severity::Warning,
-            "volume-empty",
-            format!("{subject} is empty"),
-            "check that the source's disk is mounted",
-        )
-    })
+    (!has_data && volume.object["spec"]["claimRef"].is_object()).then(|| empty_warning(volume))
+}
+
+pub(crate) fn empty_warning(volume: &Imported) -> Finding {
+    let problem = format!(
+        "the directory {} of {} is empty",
+        volume.record.directory().display(),
+        volume.title()
+    );
+    Finding::new(
+        Severity::Warning,
+        "volume-empty",
+        problem,
+        "check that the source's disk is mounted",
+    )
 }
 
 /// Returns the finding of a volume's latest pass.
@@ -80,6 +103,12 @@ fn recorded(volume: &Imported) -> Option<Finding> {
     );
     let (severity, code, problem) = match (record.state, record.method) {
         (State::Ready, _) => return None,
+        (State::Empty, _) => return Some(empty_warning(volume)),
+        (State::Missing, _) => {
+            let problem = format!("the directory of {title} is missing on {}", record.node);
+            let remedy = "mount its disk and run `engenho import volumes` there, or pass --force to go on without it";
+            return Some(Finding::new(Severity::Blocker, MISSING, problem, remedy));
+        }
         (State::CopiedInUse, _) => (
             Severity::Warning,
             "volume-copied-in-use",

@@ -21,6 +21,7 @@ mod survey;
 mod tests;
 mod transfer;
 
+pub use api::{CoreReader, Visitor};
 pub use check::check;
 pub use flags::{PlacementFlags, TransferFlags};
 pub use member::Member;

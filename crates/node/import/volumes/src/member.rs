@@ -1,19 +1,26 @@
 //! The target cluster's imported volumes, as one member sees them.
 
-use anyhow::Result;
-use engenho_mounts::local_path::Inventory;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use engenho_mounts::local_path::{Inventory, MOVED_TO};
 use futures_util::future::BoxFuture;
+use http::{Request, header};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use serde_json::{Value, json};
 
-use crate::api;
+use crate::api::CoreReader;
 use crate::placement::path_of;
 use crate::record::{ANNOTATION, Record, State, claim, name};
+
+const PATCH_TIMEOUT: Duration = Duration::from_secs(70);
 
 /// The member on which a command runs.
 pub struct Member {
     /// An administrator's client of the target.
     pub client: kube::Client,
+    /// A reader of the target.
+    pub reader: Box<dyn CoreReader>,
     /// The name of this machine's Node, if it has one.
     pub node: Option<String>,
     /// This machine's local-path volumes.
@@ -33,9 +40,14 @@ impl Imported {
     /// Returns `None` also for a PV that was made from an imported one, with another path.
     pub fn of(object: &Value) -> Result<Option<Self>> {
         let record = Record::of(object)?.filter(|record| path_of(object) == Some(record.directory()));
+        // The restore of a backup takes a volume to another node, and leaves an outdated directory behind.
+        let restored_on = object["metadata"]["annotations"][MOVED_TO].as_str();
         Ok(record.map(|record| Self {
             object: object.clone(),
-            record,
+            record: Record {
+                node: restored_on.map_or(record.node, str::to_owned),
+                ..record
+            },
         }))
     }
 
@@ -56,10 +68,11 @@ impl Imported {
 impl Member {
     pub(crate) async fn imported(&self) -> Result<Vec<Imported>> {
         let mut found = Vec::new();
-        api::list(&self.client, "persistentvolumes", &mut |object| {
-            found.extend(Imported::of(object).transpose())
-        })
-        .await?;
+        self.reader
+            .each("persistentvolumes", &mut |object| {
+                found.extend(Imported::of(object).transpose())
+            })
+            .await?;
         found.into_iter().collect()
     }
 
@@ -67,21 +80,37 @@ impl Member {
         self.node.as_ref() == Some(&volume.record.node)
     }
 
-    /// Stores a volume's record with a new state.
+    /// Applies a merge patch to an object of the target, if it exists.
+    pub async fn patch(&self, path: &str, patch: &Value) -> Result<()> {
+        let request = Request::patch(path).header(header::CONTENT_TYPE, "application/merge-patch+json");
+        let sent = Box::pin(self.client.request_text(request.body(patch.to_string().into_bytes())?));
+        let failed = || format!("failed to update {path} in the engenho cluster");
+        match tokio::time::timeout(PATCH_TIMEOUT, sent).await.with_context(failed)? {
+            Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
+            result => result.map(drop).with_context(failed),
+        }
+    }
+
+    /// Stores a volume's record with a new state, unless the volume has been placed elsewhere since it was read.
     pub(crate) async fn save(&self, volume: &mut Imported, state: State) -> Result<()> {
-        let checked_at = Some(format!("{:.0}", jiff::Timestamp::now()));
+        let path = format!("persistentvolumes/{}", volume.name());
+        let live = self.reader.object(&path).await?;
+        ensure!(
+            Imported::of(&live)?.is_some_and(|live| live.record.has_placement_of(&volume.record)),
+            "another command has changed the volume's placement: repeat this command"
+        );
+        let checked_at = Some(format!("{:.3}", jiff::Timestamp::now()));
         let record = Record {
             state,
             checked_at,
             ..volume.record.clone()
         };
-        let metadata = json!({"uid": volume.object["metadata"]["uid"], "annotations": {ANNOTATION: record.encode()}});
-        api::patch(
-            &self.client,
-            &format!("persistentvolumes/{}", volume.name()),
-            &json!({"metadata": metadata}),
-        )
-        .await?;
+        let patch = json!({"metadata": {
+            "uid": volume.object["metadata"]["uid"],
+            "resourceVersion": live["metadata"]["resourceVersion"],
+            "annotations": {ANNOTATION: record.encode()},
+        }});
+        self.patch(&format!("/api/v1/{path}"), &patch).await?;
         volume.object["metadata"]["annotations"][ANNOTATION] = record.encode().into();
         volume.record = record;
         Ok(())

@@ -39,11 +39,14 @@ pub(crate) struct Facts {
 }
 
 pub(crate) enum Placement<'a> {
-    /// A directory on one node. `is_guess` is true if only its path suggests this machine.
+    /// A directory on one node.
     Directory {
-        record: Record,
+        record: Box<Record>,
         node: &'a Machine,
+        /// True if only its path suggests this machine.
         is_guess: bool,
+        /// True if an earlier pass found it on another node of the source.
+        has_roamed: bool,
     },
     /// A device, file or system directory, on these nodes. Nothing is copied.
     Special(Vec<&'a Machine>),
@@ -146,8 +149,12 @@ impl Facts {
         };
         let twin = twins.first().copied().filter(|_| holders.len() == 1);
         let requested = own_request.or_else(|| self.requested(&|old| old == holder.name));
+        let has_roamed = earlier.is_some_and(|(record, _)| {
+            !holder.name.is_empty() && !record.origin.node.is_empty() && record.origin.node != holder.name
+        });
+        let kept = earlier.filter(|(record, _)| !has_roamed || record.method == Method::Copy);
         let known = requested
-            .or(earlier.map(|(record, node)| (record.method, node)))
+            .or(kept.map(|(record, node)| (record.method, node)))
             .or(twin.map(|node| (Method::Adopt, node)));
         let guessed = self.guess(volume, &holder, path).filter(|_| known.is_none());
         // Pods that select a node by name must find their volumes there.
@@ -166,7 +173,7 @@ impl Facts {
             .or_else(|| earlier?.destination.parent());
         let destination = root.unwrap_or(Path::new(DEFAULT_ROOT)).join(name(volume));
         let resumed = earlier.filter(|record| record.node == node.name && record.destination == destination);
-        let route = resumed.and_then(|record| record.route.clone());
+        let route = resumed.filter(|_| !has_roamed).and_then(|record| record.route.clone());
         let record = Record {
             origin: match earlier {
                 // The pods that showed the volume's node have stopped.
@@ -181,16 +188,19 @@ impl Facts {
             node: node.name.clone(),
             method: if self.flags.copy_volumes { Method::Copy } else { method },
             destination,
-            owns_destination: resumed.is_some_and(|record| record.owns_destination),
+            fingerprint: resumed.and_then(|record| record.fingerprint.clone()),
+            is_moving: false,
             route: route.or(is_local.then(|| format!("{}={}", name(volume), path.display()))),
             newest_change: resumed.and_then(|record| record.newest_change.clone()),
             state: State::Pending,
-            checked_at: None,
+            // The target skips a PV that is sent as in the previous pass, which would leave it ready.
+            checked_at: earlier.and_then(|record| record.checked_at.clone()),
         };
         Placement::Directory {
-            record,
+            record: Box::new(record),
             node,
             is_guess: guessed.is_some(),
+            has_roamed,
         }
     }
 }

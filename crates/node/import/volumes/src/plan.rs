@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use engenho_apimachinery::json::text;
+use engenho_apimachinery::json::{items, text};
 use engenho_apimachinery::names::dns_subdomain;
 use engenho_import_plan::{Decision, Finding, Reason, Report, Severity};
-use engenho_mounts::local_path::{ADOPTED, PROVISIONERS};
+use engenho_mounts::local_path::{ADOPTED, MOVED_TO, PROVISIONERS};
 use serde_json::{Value, json};
 
 use crate::flags::is_plain;
@@ -45,6 +45,10 @@ impl Volumes {
             ("v1", "PersistentVolumeClaim") if text(&object["spec"]["volumeName"]).is_empty() => {
                 remove_annotation(object, SELECTED_NODE).map(|_| ("claim-unscheduled", "its node is selected again"))
             }
+            ("apps/v1", "StatefulSet") => {
+                check_retention(object, report);
+                None
+            }
             _ => None,
         };
         change.map_or(Decision::Copy, |(code, text)| {
@@ -68,9 +72,15 @@ impl Volumes {
             return None;
         }
         let (nodes, finding) = match self.facts.place(volume, &path) {
-            Placement::Directory { record, node, is_guess } => {
+            Placement::Directory {
+                record,
+                node,
+                is_guess,
+                has_roamed,
+            } => {
                 findings(&record, is_guess, self.overlapping.contains(name(volume)))
                     .into_iter()
+                    .chain(has_roamed.then(|| roaming_warning(&record)))
                     .for_each(add);
                 retain(volume);
                 pin(volume, &[node]);
@@ -124,6 +134,31 @@ impl Volumes {
         add(finding);
         Some(("volume-kept", "left on its machines, with the policy Retain"))
     }
+}
+
+/// Warns of a StatefulSet that loses its data if it is stopped in the usual way.
+fn check_retention(set: &Value, report: &mut Report) {
+    let spec = &set["spec"];
+    if spec["persistentVolumeClaimRetentionPolicy"]["whenScaled"] == "Delete"
+        && !items(&spec["volumeClaimTemplates"]).is_empty()
+    {
+        let problem = "scaling a StatefulSet to 0 deletes its claims, and in the source also their data";
+        let remedy = "set its persistentVolumeClaimRetentionPolicy.whenScaled to Retain before you stop it";
+        let shown = format!("{}/{}", text(&set["metadata"]["namespace"]), name(set));
+        report.add_for(
+            Finding::new(Severity::Warning, "volume-deleted-when-scaled", problem, remedy),
+            &shown,
+        );
+    }
+}
+
+fn roaming_warning(record: &Record) -> Finding {
+    let problem = format!(
+        "a volume's pods have moved to node {} since the previous pass, so the directory there is imported instead",
+        record.origin.node
+    );
+    let remedy = "if the data is on the earlier node, run the pods there and import again";
+    Finding::new(Severity::Warning, "volume-node-changed", problem, remedy)
 }
 
 fn findings(record: &Record, is_guess: bool, overlaps: bool) -> Vec<Finding> {
@@ -209,6 +244,7 @@ pub(crate) fn apply(volume: &mut Value, record: &Record) {
 /// Takes a PV away from its provisioner, and from any earlier import.
 fn retain(volume: &mut Value) {
     prepare_export(volume);
+    remove_annotation(volume, MOVED_TO);
     volume["spec"]["persistentVolumeReclaimPolicy"] = "Retain".into();
     if let Some(Value::Array(finalizers)) = volume.pointer_mut("/metadata/finalizers") {
         finalizers.retain(|finalizer| finalizer != PROVISIONER_FINALIZER);

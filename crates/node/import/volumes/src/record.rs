@@ -36,6 +36,10 @@ pub(crate) enum State {
     Pending,
     /// The source changed during the latest pass, or a container had it mounted.
     Busy,
+    /// The adopted directory cannot be read.
+    Missing,
+    /// The directory is in place, but has no files although it has a claim.
+    Empty,
     /// The copy is verified, but was read through a pod that may have written since.
     CopiedInUse,
     /// The data is in place, and no container of the source had it mounted.
@@ -44,7 +48,7 @@ pub(crate) enum State {
 
 impl State {
     pub fn is_ready(self) -> bool {
-        matches!(self, Self::CopiedInUse | Self::Ready)
+        matches!(self, Self::Empty | Self::CopiedInUse | Self::Ready)
     }
 }
 
@@ -57,8 +61,10 @@ pub(crate) struct Record {
     pub method: Method,
     /// The directory of a copy, and of an adopted volume after a move.
     pub destination: PathBuf,
-    /// True once this import has found the destination free. Any other directory there is never replaced.
-    pub owns_destination: bool,
+    /// The fingerprint of the copy that this import has put at the destination. Nothing else there is ever replaced.
+    pub fingerprint: Option<String>,
+    /// True once a move has begun, and has found the destination free.
+    pub is_moving: bool,
     /// The `--volumes-from` of the latest pass.
     pub route: Option<String>,
     /// The newest ctime in the latest verified pass through a pod.
@@ -91,6 +97,12 @@ impl Record {
     pub fn encode(&self) -> String {
         let bytes = FORMAT.encode(self).expect("the paths were made from strings");
         String::from_utf8_lossy(&bytes).into_owned()
+    }
+
+    /// Returns whether both records bring the same data to the same place.
+    pub fn has_placement_of(&self, other: &Self) -> bool {
+        (&self.origin, &self.node, self.method, &self.destination)
+            == (&other.origin, &other.node, other.method, &other.destination)
     }
 
     /// Returns the directory that pods use.

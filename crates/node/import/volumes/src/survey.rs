@@ -10,7 +10,7 @@ use engenho_apimachinery::json::text;
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 
-use crate::api;
+use crate::api::{self, CoreReader};
 use crate::flags::{PlacementFlags, usage};
 use crate::machines::Machine;
 use crate::member::Member;
@@ -21,7 +21,7 @@ use crate::record::{claim, is_called, name};
 /// Places the source's local volumes, and changes nothing. `source_host` is the host of the source's URL. Without a
 /// member, this machine stands for the target.
 pub fn survey<'a>(
-    source: &'a kube::Client,
+    source: &'a dyn CoreReader,
     source_host: &'a str,
     member: Option<&'a Member>,
     flags: &'a PlacementFlags,
@@ -32,22 +32,26 @@ pub fn survey<'a>(
             ..Facts::default()
         };
         let mut volumes = Vec::new();
-        api::list(source, "persistentvolumes", &mut |volume| {
-            volumes
-                .extend(path_of(volume).map(|_| json!({"metadata": {"name": name(volume)}, "spec": volume["spec"]})));
-        })
-        .await?;
-        api::list(source, "nodes", &mut |node| facts.sources.push(Machine::of(node))).await?;
+        source
+            .each("persistentvolumes", &mut |volume| {
+                volumes.extend(
+                    path_of(volume).map(|_| json!({"metadata": {"name": name(volume)}, "spec": volume["spec"]})),
+                );
+            })
+            .await?;
+        source
+            .each("nodes", &mut |node| facts.sources.push(Machine::of(node)))
+            .await?;
         find_users(source, &volumes, &mut facts).await?;
         let (this, host) = (this_machine(), source_host.trim_matches(['[', ']']));
         facts.is_source_api_here = host == "localhost"
             || host.parse().is_ok_and(|address: IpAddr| address.is_loopback())
             || this.addresses.iter().any(|address| address == host);
         if let Some(member) = member {
-            api::list(&member.client, "nodes", &mut |node| {
-                facts.targets.push(Machine::of(node))
-            })
-            .await?;
+            member
+                .reader
+                .each("nodes", &mut |node| facts.targets.push(Machine::of(node)))
+                .await?;
             facts.here.clone_from(&member.node);
             for volume in member.imported().await? {
                 facts
@@ -73,7 +77,7 @@ pub fn survey<'a>(
 }
 
 /// Finds the nodes of the pods whose volumes could be on several nodes.
-async fn find_users(source: &kube::Client, volumes: &[Value], facts: &mut Facts) -> Result<()> {
+async fn find_users(source: &dyn CoreReader, volumes: &[Value], facts: &mut Facts) -> Result<()> {
     let unclear: BTreeSet<String> = volumes
         .iter()
         .filter(|volume| facts.holders(volume).len() > 1)
@@ -82,18 +86,19 @@ async fn find_users(source: &kube::Client, volumes: &[Value], facts: &mut Facts)
     if unclear.is_empty() {
         return Ok(());
     }
-    api::list(source, "pods", &mut |pod| {
-        for (_, claim) in api::claims_of(pod) {
-            if unclear.contains(&claim) {
-                facts
-                    .users
-                    .entry(claim)
-                    .or_default()
-                    .insert(text(&pod["spec"]["nodeName"]).into());
+    source
+        .each("pods", &mut |pod| {
+            for (_, claim) in api::claims_of(pod) {
+                if unclear.contains(&claim) {
+                    facts
+                        .users
+                        .entry(claim)
+                        .or_default()
+                        .insert(text(&pod["spec"]["nodeName"]).into());
+                }
             }
-        }
-    })
-    .await
+        })
+        .await
 }
 
 fn check_flags(facts: &Facts, volumes: &[Value]) -> Result<()> {

@@ -1,9 +1,10 @@
 //! A pass over the imported volumes of this machine.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, anyhow, bail, ensure};
 use engenho_host::escape::clean;
 use engenho_host::text::bytes;
 use engenho_import_plan::Severity;
@@ -11,8 +12,8 @@ use futures_util::future::BoxFuture;
 use serde::Serialize;
 
 use crate::Progress;
-use crate::check::inspect;
-use crate::copy::{Meter, Source, Staging};
+use crate::check::{MISSING, empty_warning, inspect};
+use crate::copy::{Meter, Source, Staging, has_entries, local_directory};
 use crate::flags::{Route, TransferFlags, Transport, usage};
 use crate::member::{Imported, Member};
 use crate::record::{Method, State, claim, is_called};
@@ -132,13 +133,46 @@ impl Pass {
             });
         ranked.max_by_key(|(rank, _)| *rank).map(|(_, route)| route)
     }
+
+    /// Returns the volumes whose search below a directory finds that of another volume, each with that directory.
+    fn ambiguous(&self, member: &Member, volumes: &[Imported]) -> BTreeMap<String, PathBuf> {
+        let mut readers: BTreeMap<PathBuf, Vec<(&Imported, bool)>> = BTreeMap::new();
+        for volume in volumes {
+            if member.holds(volume)
+                && let Some(route) = self.route(volume)
+                && let Transport::Directory(given) = &route.transport
+                && let Ok(found) = local_directory(&route, given, volume)
+            {
+                let is_searched = found != *given;
+                readers.entry(found).or_default().push((volume, is_searched));
+            }
+        }
+        let mut ambiguous = BTreeMap::new();
+        for (found, readers) in readers {
+            for (volume, is_searched) in &readers {
+                if *is_searched
+                    && readers
+                        .iter()
+                        .any(|(other, _)| other.record.origin != volume.record.origin)
+                {
+                    ambiguous.insert(volume.name().to_owned(), found.clone());
+                }
+            }
+        }
+        ambiguous
+    }
 }
 
 /// Copies or checks the volumes of this machine, and reports the others. One volume's failure does not stop the rest.
 pub fn transfer<'a>(member: &'a Member, pass: &'a Pass, progress: Progress<'a>) -> BoxFuture<'a, Result<Vec<Outcome>>> {
     Box::pin(async move {
         let mut outcomes = Vec::new();
-        for mut volume in pass.select(member.imported().await?)? {
+        let volumes = member.imported().await?;
+        let (ambiguous, mut volumes) = (pass.ambiguous(member, &volumes), pass.select(volumes)?);
+        if pass.stage == Stage::Early {
+            share_routes(member, pass, &mut volumes).await?;
+        }
+        for mut volume in volumes {
             let (mut meter, record) = (Meter::new(volume.title(), progress), &volume.record);
             let is_done = record.state.is_ready() || (pass.stage == Stage::Finished && record.method == Method::Adopt);
             let result = match (member.holds(&volume), record.method) {
@@ -147,9 +181,20 @@ pub fn transfer<'a>(member: &'a Member, pass: &'a Pass, progress: Progress<'a>) 
                     Ok("left as it is, because the import has finished".into())
                 }
                 (false, _) if is_done => Ok(format!("ready on {}", record.node)),
+                (false, _) if pass.only.iter().any(|name| is_called(&volume.object, name)) => Err(anyhow!(
+                    "it belongs on another member: run the command on {}",
+                    record.node
+                )),
                 (false, _) => Ok(format!("{LAST_PASS} on {}", record.node)),
                 (true, Method::Adopt) => adopt(member, pass.stage, &mut volume).await,
-                (true, Method::Copy) => Box::pin(copy(member, pass, &mut volume, &mut meter)).await,
+                (true, Method::Copy) => match ambiguous.get(volume.name()) {
+                    Some(found) => Err(anyhow!(
+                        "{} could be the directory of another volume: pass --volumes-from {}=DIR",
+                        found.display(),
+                        volume.title()
+                    )),
+                    None => Box::pin(copy(member, pass, &mut volume, &mut meter)).await,
+                },
             };
             outcomes.push(Outcome::new(&volume, &meter, result));
         }
@@ -157,16 +202,35 @@ pub fn transfer<'a>(member: &'a Member, pass: &'a Pass, progress: Progress<'a>) 
     })
 }
 
-async fn adopt(member: &Member, stage: Stage, volume: &mut Imported) -> Result<String> {
-    let blocker = inspect(member, volume).filter(|finding| finding.severity == Severity::Blocker);
-    if stage == Stage::Last {
-        member
-            .save(volume, if blocker.is_some() { State::Busy } else { State::Ready })
-            .await?;
+/// Stores the routes of other members' volumes for their passes. A directory means nothing on another machine.
+async fn share_routes(member: &Member, pass: &Pass, volumes: &mut [Imported]) -> Result<()> {
+    for volume in volumes {
+        let route = pass
+            .route(volume)
+            .filter(|route| !matches!(route.transport, Transport::Directory(_)));
+        let (route, record) = (route.map(|route| route.to_string()), &volume.record);
+        if !member.holds(volume) && record.method == Method::Copy && route.is_some() && route != record.route {
+            volume.record.route = route;
+            member.save(volume, State::Pending).await?;
+        }
     }
-    match blocker {
-        Some(finding) if stage == Stage::Last => bail!("{}: {}", finding.problem, finding.remedy),
-        Some(finding) if finding.code == "volume-missing" => Ok(format!("{}: {}", finding.problem, finding.remedy)),
+    Ok(())
+}
+
+async fn adopt(member: &Member, stage: Stage, volume: &mut Imported) -> Result<String> {
+    let finding = inspect(member, volume);
+    let state = match &finding {
+        None => State::Ready,
+        Some(finding) if finding.code == MISSING => State::Missing,
+        Some(finding) if finding.severity == Severity::Blocker => State::Busy,
+        Some(_) => State::Empty,
+    };
+    if stage == Stage::Last {
+        member.save(volume, state).await?;
+    }
+    match finding {
+        Some(finding) if stage == Stage::Last && !state.is_ready() => bail!("{}: {}", finding.problem, finding.remedy),
+        Some(finding) if state != State::Busy => Ok(format!("{}: {}", finding.problem, finding.remedy)),
         _ => Ok(format!("adopted in place at {}", volume.record.directory().display())),
     }
 }
@@ -202,16 +266,16 @@ async fn copy(member: &Member, pass: &Pass, volume: &mut Imported, meter: &mut M
         transport: Transport::Pod,
     });
     // An unreachable source must leave a complete copy as it is.
-    let source = match Source::open(&route, pass, volume).await {
+    let mut source = match Source::open(&route, pass, volume).await {
         Err(error) if chosen.is_none() && pass.stage == Stage::Early => {
             return Ok(format!("not copied yet: {error:#}"));
         }
         source => source?,
     };
-    let may_replace = volume.record.owns_destination && pass.stage != Stage::Finished;
-    let staging = Staging::lock(&member.inventory, volume, may_replace)?;
+    let staging = Staging::lock(&member.inventory, volume, source.local_path())?;
+    let replaceable = volume.record.fingerprint.as_deref();
+    staging.require_unchanged(replaceable.filter(|_| pass.stage != Stage::Finished))?;
     source.check(&staging, meter).await?;
-    volume.record.owns_destination = true;
     volume.record.route = chosen.map(|route| route.to_string());
     open(member, volume, &staging).await?;
     let is_last = pass.stage != Stage::Early;
@@ -235,19 +299,18 @@ async fn copy(member: &Member, pass: &Pass, volume: &mut Imported, meter: &mut M
         member.save(volume, State::Pending).await?;
         return Ok(format!("{copied}: {LAST_PASS}"));
     }
+    let state = match route.transport {
+        _ if claim(&volume.object).is_some() && !has_entries(&staging.data)? => State::Empty,
+        Transport::Pod => State::CopiedInUse,
+        _ => State::Ready,
+    };
+    volume.record.fingerprint = Some(staging.fingerprint()?);
+    member.save(volume, State::Pending).await?;
     staging.publish()?;
     member.inventory.register(&*volume.typed()?)?;
-    member
-        .save(
-            volume,
-            if route.transport == Transport::Pod {
-                State::CopiedInUse
-            } else {
-                State::Ready
-            },
-        )
-        .await?;
-    Ok(format!(
-        "{copied}; all checksums match, and the source did not change meanwhile"
-    ))
+    member.save(volume, state).await?;
+    Ok(match state {
+        State::Empty => format!("{copied}, which is empty: {}", empty_warning(volume).remedy),
+        _ => format!("{copied}; all checksums match, and the source did not change meanwhile"),
+    })
 }

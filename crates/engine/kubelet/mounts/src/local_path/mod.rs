@@ -13,7 +13,7 @@ pub(crate) use inventory::remove_data;
 pub use inventory::{Inventory, LocalVolume, VolumeState};
 pub use lock::VolumeLock;
 pub(crate) use relocate::moved_to;
-pub use relocate::{is_on, replace_volume, saved_volume};
+pub use relocate::{MOVED_TO, is_on, replace_volume, saved_volume};
 pub use restore::{PROVISIONERS, Placement, Restore, Restorer, Target};
 pub use users::{container_mounts, container_of};
 

@@ -20,7 +20,7 @@ use crate::blocking::blocking;
 
 pub(super) const HOSTNAME: &str = "kubernetes.io/hostname";
 /// PV annotation with the host name that a restore moved the volume to.
-const MOVED_TO: &str = "engenho.io/local-path-moved-to";
+pub const MOVED_TO: &str = "engenho.io/local-path-moved-to";
 const PROTECTION: &str = "kubernetes.io/pv-protection";
 const FORMAT: Format = Format { version: 1 };
 

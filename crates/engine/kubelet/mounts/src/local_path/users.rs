@@ -13,21 +13,32 @@ pub fn container_of(path: &Path) -> Option<u32> {
 
 /// Returns whether the mount table `process` has a mount of the host's resolved `path`, or of something below it.
 ///
-/// A process that sees the host's root, such as a service or a monitoring agent, does not count.
+/// A process that sees the host's root, such as a service or a monitoring agent, inherits the host's mounts. These do
+/// not count.
 pub fn container_mounts(host: &[Mount], process: &[Mount], path: &Path) -> bool {
     let locate = |path: &Path| {
         let above = host.iter().filter(|mount| path.starts_with(&mount.point));
         let mount = above.max_by_key(|mount| &mount.point)?;
         Some((mount.device, mount.root.join(path.strip_prefix(&mount.point).ok()?)))
     };
-    let sees_host = locate(Path::new("/"))
-        .is_some_and(|(device, root)| process.iter().any(|mount| mount.device == device && mount.root == root));
-    !sees_host
-        && locate(path).is_some_and(|(device, root)| {
-            process
-                .iter()
-                .any(|mount| mount.device == device && mount.root.starts_with(&root))
-        })
+    let host_root = locate(Path::new("/"));
+    let views = Vec::from_iter(process.iter().filter(|mount| {
+        host_root
+            .as_ref()
+            .is_some_and(|(device, root)| mount.device == *device && mount.root == *root)
+    }));
+    let is_inherited = |mount: &Mount| {
+        views.iter().any(|view| mount.point.starts_with(&view.point))
+            || (!views.is_empty()
+                && host
+                    .iter()
+                    .any(|own| own.device == mount.device && own.root == mount.root && own.point == mount.point))
+    };
+    locate(path).is_some_and(|(device, root)| {
+        process
+            .iter()
+            .any(|mount| mount.device == device && mount.root.starts_with(&root) && !is_inherited(mount))
+    })
 }
 
 /// Returns a process whose mount table passes a test.
@@ -60,6 +71,13 @@ mod tests {
             (vec![mount(2, "/db/sub", "/data")], "/disk/db", true),
             (vec![mount(1, "/db", "/data")], "/disk/db", false),
             (vec![mount(2, "/", "/disk")], "/disk", true),
+            (vec![mount(1, "/", "/host"), mount(2, "/db", "/data")], "/disk/db", true),
+            (
+                vec![mount(1, "/", "/host"), mount(2, "/", "/host/disk")],
+                "/disk",
+                false,
+            ),
+            (vec![mount(1, "/", "/hostfs"), mount(2, "/", "/disk")], "/disk", false),
             (host.to_vec(), "/disk", false),
         ] {
             assert_eq!(

@@ -7,10 +7,11 @@ mod rsync;
 mod shell;
 mod source;
 mod staging;
+mod summary;
 pub(crate) mod tar;
 
 pub(crate) use meter::Meter;
 #[cfg(test)]
 pub(crate) use shell::Shell;
-pub(crate) use source::Source;
+pub(crate) use source::{Source, local_directory};
 pub(crate) use staging::{Staging, has_entries};

@@ -1,5 +1,6 @@
 //! Copy with rsync, from a directory or over ssh.
 
+use std::fs::File;
 use std::path::Path;
 
 use anyhow::{Result, anyhow};
@@ -10,6 +11,14 @@ use super::shell::{Access, Exit, Shell, lines, output, program};
 
 /// Exit code for files that vanished during the transfer.
 const VANISHED: i32 = 24;
+
+/// The receiving side of a copy.
+pub(super) struct Target<'a> {
+    pub data: &'a Path,
+    /// A file that rsync keeps open.
+    pub lock: &'a File,
+    pub is_in_place: bool,
+}
 
 pub(super) async fn require() -> Result<()> {
     let mut command = program("rsync");
@@ -29,7 +38,7 @@ fn command(source: &Shell, data: &Path, options: &[&str]) -> Command {
         "--xattrs",
         "--sparse",
         "--numeric-ids",
-        "--delete",
+        "--delete-before",
     ]);
     // SELinux labels belong to a host's policy. Any filter of attributes replaces the default one for `system`.
     rsync
@@ -66,25 +75,32 @@ fn check(exit: &Exit) -> Result<()> {
         .map_err(|error| anyhow!("rsync failed: {error}; repeat the command to resume"))
 }
 
-pub(super) async fn copy(source: &Shell, data: &Path, is_last: bool, meter: &mut Meter<'_>) -> Result<Option<String>> {
-    transfer(source, data, "--no-checksum", meter).await?;
+pub(super) async fn copy(
+    source: &Shell,
+    target: &Target<'_>,
+    is_last: bool,
+    meter: &mut Meter<'_>,
+) -> Result<Option<String>> {
+    transfer(source, target, "--no-checksum", meter).await?;
     if is_last {
         meter.say("comparing checksums");
     }
-    let mut difference = compare(source, data, is_last).await?;
+    let mut difference = compare(source, target.data, is_last).await?;
     // Size and time do not show damage, or a write within the same second as the previous one.
     if difference.as_ref().is_some_and(|item| is_content_only(item)) {
-        transfer(source, data, "--checksum", meter).await?;
-        difference = compare(source, data, true).await?;
+        transfer(source, target, "--checksum", meter).await?;
+        difference = compare(source, target.data, true).await?;
     }
     Ok(difference.map(|item| format!("{} changed", item.split_once(' ').unwrap_or_default().1.trim_start())))
 }
 
-async fn transfer(source: &Shell, data: &Path, comparison: &str, meter: &mut Meter<'_>) -> Result<()> {
-    let rsync = command(source, data, &[comparison, "--partial", "--info=progress2,stats2"]);
+async fn transfer(source: &Shell, target: &Target<'_>, comparison: &str, meter: &mut Meter<'_>) -> Result<()> {
+    let mode = if target.is_in_place { "--inplace" } else { "--partial" };
+    let mut rsync = command(source, target.data, &[comparison, mode, "--info=progress2,stats2"]);
+    rsync.stdin(target.lock.try_clone()?);
     let exit = lines(rsync, &mut |line| {
         match parse(line) {
-            Some(Line::Progress { bytes, percent }) => meter.tick(data, bytes, percent)?,
+            Some(Line::Progress { bytes, percent }) => meter.tick(target.data, bytes, percent)?,
             Some(Line::Sent(bytes)) => meter.copied_bytes += bytes,
             None => {}
         }

@@ -1,6 +1,7 @@
 //! The source of a copy, and its checks before anything is written.
 
 use std::fmt;
+use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, ensure};
@@ -11,6 +12,7 @@ use foundation::mountinfo;
 use super::meter::{Meter, require_space};
 use super::shell::{Access, Shell, lines};
 use super::staging::{Staging, has_entries};
+use super::summary::Summary;
 use super::{pod, rsync, tar};
 use crate::flags::{Route, Transport, is_login};
 use crate::member::Imported;
@@ -25,6 +27,8 @@ pub(crate) struct Source {
     description: String,
     /// True if a container has the directory mounted, other than one through which it is read.
     pub is_mounted: bool,
+    /// True if changed files are overwritten, because the disk has no room for a second version of the largest.
+    is_in_place: bool,
 }
 
 impl fmt::Display for Source {
@@ -35,13 +39,8 @@ impl fmt::Display for Source {
 
 impl Source {
     pub async fn open(route: &Route, pass: &Pass, volume: &Imported) -> Result<Self> {
-        let is_own = route
-            .subject
-            .as_ref()
-            .is_some_and(|name| is_called(&volume.object, name));
         match &route.transport {
-            Transport::Directory(path) if is_own => Self::directory(path).await,
-            Transport::Directory(root) => Self::directory(&find_below(root, volume)?).await,
+            Transport::Directory(given) => Self::directory(&local_directory(route, given, volume)?).await,
             Transport::Ssh(login) => Self::ssh(login, route.subject.is_some(), pass, volume).await,
             Transport::Pod => {
                 let advice = "run `engenho import volumes` with --volumes-from ssh or --volumes-from DIR";
@@ -52,6 +51,7 @@ impl Source {
                     shell,
                     description,
                     is_mounted: false,
+                    is_in_place: false,
                 })
             }
         }
@@ -66,6 +66,7 @@ impl Source {
             shell: Shell::local(&resolved),
             description: path.display().to_string(),
             is_mounted: container_of(path).is_some(),
+            is_in_place: false,
         })
     }
 
@@ -107,26 +108,32 @@ impl Source {
             shell,
             description,
             is_mounted,
+            is_in_place: false,
         })
     }
 
-    /// Refuses a copy that would write into its source, erase an earlier copy, or fill the disk.
-    pub async fn check(&self, staging: &Staging, meter: &mut Meter<'_>) -> Result<()> {
-        let overlaps = matches!(self.shell.access, Access::Local) && staging.overlaps(&self.shell.directory);
-        ensure!(
-            !overlaps,
-            "{self} overlaps the destination: import again with --volume-root DIR"
-        );
-        let (size, mut present) = (disk_usage(&self.shell).await?, 0);
+    /// Returns the resolved directory, if it is on this machine.
+    pub fn local_path(&self) -> Option<&Path> {
+        matches!(self.shell.access, Access::Local).then_some(&self.shell.directory)
+    }
+
+    /// Refuses a copy that would erase an earlier copy, or fill the disk.
+    pub async fn check(&mut self, staging: &Staging, meter: &mut Meter<'_>) -> Result<()> {
+        let size = disk_usage(&self.shell).await?;
+        let mut missing = size;
         if let Some(previous) = staging.previous() {
             ensure!(
                 !has_entries(previous)? || !self.shell.text("ls -A | head -n 1").await?.is_empty(),
                 "{self} is empty, unlike the earlier copy: check that its disk is mounted, or remove {}",
                 previous.display()
             );
-            present = disk_usage(&Shell::local(previous)).await?;
+            missing = size.saturating_sub(disk_usage(&Shell::local(previous)).await?);
+            let summary = Summary::of(previous)?;
+            // A write in place would also reach names that the source no longer links.
+            self.is_in_place = !summary.has_hard_links
+                && require_space(&staging.root, missing.saturating_add(summary.largest_bytes)).is_err();
         }
-        require_space(&staging.root, size.saturating_sub(present))?;
+        require_space(&staging.root, missing)?;
         meter.say(&format!("reading {self} ({})", bytes(size)));
         Ok(())
     }
@@ -140,7 +147,14 @@ impl Source {
         newest_change: &mut Option<String>,
         meter: &mut Meter<'_>,
     ) -> Result<Option<String>> {
-        match self.shell.access {
+        // rsync inherits this lock, because it outlives a command that is killed.
+        let lock = File::create(staging.work.join("lock"))?;
+        ensure!(
+            !matches!(lock.try_lock(), Err(TryLockError::WouldBlock)),
+            "the rsync of an interrupted pass still writes to {}: stop it or let it end, and repeat the command",
+            staging.data.display()
+        );
+        let result = match self.shell.access {
             Access::Pod(_) => {
                 Box::pin(tar::copy(
                     &self.shell,
@@ -151,13 +165,31 @@ impl Source {
                 ))
                 .await
             }
-            _ => Box::pin(rsync::copy(&self.shell, &staging.data, is_last, meter)).await,
-        }
+            _ => {
+                let target = rsync::Target {
+                    data: &staging.data,
+                    lock: &lock,
+                    is_in_place: self.is_in_place,
+                };
+                Box::pin(rsync::copy(&self.shell, &target, is_last, meter)).await
+            }
+        };
+        // Closing is not enough while a forked child has the descriptor.
+        let _ = lock.unlock();
+        result
     }
 }
 
-/// Finds a volume in a mount or copy of any directory above it. The longest match wins.
-fn find_below(root: &Path, volume: &Imported) -> Result<PathBuf> {
+/// Finds a volume in the directory `root` of a route. Unless the route names the volume, that is a mount or copy of any
+/// directory above it, and the longest match wins.
+pub(crate) fn local_directory(route: &Route, root: &Path, volume: &Imported) -> Result<PathBuf> {
+    if route
+        .subject
+        .as_ref()
+        .is_some_and(|name| is_called(&volume.object, name))
+    {
+        return Ok(root.to_owned());
+    }
     let path = &volume.record.origin.path;
     let mut candidates =
         (1..path.iter().count()).map(|skipped| root.join(PathBuf::from_iter(path.iter().skip(skipped))));

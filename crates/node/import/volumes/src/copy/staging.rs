@@ -9,7 +9,11 @@ use anyhow::{Context, Result, bail, ensure};
 use engenho_mounts::Protected;
 use engenho_mounts::local_path::{Inventory, VolumeLock, container_of};
 
+use super::summary::Summary;
 use crate::member::Imported;
+
+/// Mode of the volumes' parent, which keeps the machine's users out of volumes that are open to all.
+const ROOT_MODE: u32 = 0o750;
 
 /// A locked volume.
 pub(crate) struct Staging {
@@ -32,9 +36,17 @@ pub(super) fn remove(path: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Resolves the symlinks of a path that need not exist.
+fn resolve(path: &Path) -> Result<PathBuf> {
+    let existing = path.ancestors().find(|above| above.exists()).unwrap_or(path);
+    let mut resolved = existing.canonicalize()?;
+    resolved.extend(path.strip_prefix(existing)?);
+    Ok(resolved)
+}
+
 impl Staging {
-    /// Locks a volume, unless its destination is in use, or exists without `may_replace`.
-    pub fn lock(inventory: &Inventory, volume: &Imported, may_replace: bool) -> Result<Self> {
+    /// Locks a volume, unless its destination is in use, or overlaps the resolved directory `source`.
+    pub fn lock(inventory: &Inventory, volume: &Imported, source: Option<&Path>) -> Result<Self> {
         let (name, destination) = (volume.name(), &volume.record.destination);
         ensure!(
             rustix::process::geteuid().is_root(),
@@ -44,9 +56,19 @@ impl Staging {
             .lock_for_writing(name)
             .context("failed to lock the volume, which another pass may be copying")?;
         let root = destination.parent().context("the destination has no parent")?;
-        fs::create_dir_all(root).with_context(|| format!("failed to create {}", root.display()))?;
-        let (root, shown) = (root.canonicalize()?, destination.display());
+        let (root, shown) = (resolve(root)?, destination.display());
         let work = root.join(format!(".{name}.import"));
+        if let Some(source) = source {
+            ensure!(
+                [&root.join(name), &work]
+                    .iter()
+                    .all(|own| !own.starts_with(source) && !source.starts_with(own)),
+                "{} overlaps the destination: import again with --volume-root DIR",
+                source.display()
+            );
+        }
+        let created = DirBuilder::new().recursive(true).mode(ROOT_MODE).create(&root);
+        created.with_context(|| format!("failed to create {}", root.display()))?;
         let protected = Protected::new([])?;
         for path in [destination, &work] {
             ensure!(
@@ -55,14 +77,8 @@ impl Staging {
                 path.display()
             );
         }
-        if destination.try_exists()? {
-            ensure!(
-                may_replace,
-                "{shown} already exists, and may have newer data: move it away to copy the volume"
-            );
-            if let Some(pid) = container_of(destination) {
-                bail!("{shown} is mounted by process {pid}: stop the pod that uses it");
-            }
+        if let Some(pid) = container_of(destination) {
+            bail!("{shown} is mounted by process {pid}: stop the pod that uses it");
         }
         Ok(Self {
             data: work.join("data"),
@@ -78,11 +94,25 @@ impl Staging {
         [&*self.destination, &self.data].into_iter().find(|path| path.is_dir())
     }
 
-    /// Returns whether a resolved path is, contains or lies in a directory that the copy writes.
-    pub fn overlaps(&self, path: &Path) -> bool {
-        [&self.destination, &self.work]
-            .iter()
-            .any(|own| own.starts_with(path) || path.starts_with(own))
+    /// Refuses an existing destination, unless it has this fingerprint. The cluster's state cannot show that no pod has
+    /// written there, because the restore of a snapshot takes it back.
+    pub fn require_unchanged(&self, fingerprint: Option<&str>) -> Result<()> {
+        let is_unchanged = match fingerprint {
+            _ if !self.destination.try_exists()? => true,
+            Some(fingerprint) => Summary::of(&self.destination)?.fingerprint() == fingerprint,
+            None => false,
+        };
+        ensure!(
+            is_unchanged,
+            "{} already exists, and is kept because it may have newer data: move it away to copy the volume",
+            self.destination.display()
+        );
+        Ok(())
+    }
+
+    /// Returns the fingerprint of the copy, which must be stored before that is published.
+    pub fn fingerprint(&self) -> Result<String> {
+        Ok(Summary::of(&self.data)?.fingerprint())
     }
 
     /// Creates `data`. A published copy is taken back, so that no pod can get it while it changes.

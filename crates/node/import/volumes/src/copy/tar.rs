@@ -7,12 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Permissions};
 use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{PermissionsExt, fchown};
+use std::os::unix::fs::{PermissionsExt, lchown};
 use std::path::Path;
 use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
-use rustix::fs::{Timespec, Timestamps, XattrFlags, futimens, lgetxattr, llistxattr, lremovexattr, lsetxattr};
+use rustix::fs::{
+    AtFlags, CWD, Timespec, Timestamps, XattrFlags, lgetxattr, llistxattr, lremovexattr, lsetxattr, utimensat,
+};
 
 use super::listing::{Checksums, Entry, Listing, checksums, list};
 use super::meter::{Meter, require_space};
@@ -72,7 +74,7 @@ pub(crate) async fn copy(
         }
     }
     for (path, entry) in listing.iter().filter(|(_, entry)| entry.kind().is_dir()) {
-        finish_directory(&data.join(path), entry)?;
+        set_metadata(&data.join(path), entry)?;
     }
     meter.say("comparing checksums");
     let (copied, copied_sums, after) = (list(&local).await?, checksums(&local).await?, list(source).await?);
@@ -246,7 +248,10 @@ impl Fetch<'_> {
                 let mut dig = program("fallocate");
                 dig.arg("--dig-holes").arg(&from);
                 let _ = output(dig).await;
-                set_modified(&File::open(&from)?, entry)?;
+            }
+            // BusyBox's archives cannot hold IDs above 21 bits, or times before 1970.
+            if self.options.is_empty() {
+                set_metadata(&from, entry)?;
             }
             fs::rename(from, to)?;
         }
@@ -276,23 +281,49 @@ fn copy_xattrs(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-fn finish_directory(path: &Path, entry: &Entry) -> Result<()> {
-    let directory = File::open(path)?;
-    fchown(&directory, Some(entry.owner.0), Some(entry.owner.1))?;
-    directory.set_permissions(Permissions::from_mode(entry.mode))?;
-    set_modified(&directory, entry)
-}
-
-fn set_modified(file: &File, entry: &Entry) -> Result<()> {
+/// Sets the owner, mode and modification time of a path that has the entry's type.
+fn set_metadata(path: &Path, entry: &Entry) -> Result<()> {
+    lchown(path, Some(entry.owner.0), Some(entry.owner.1))?;
+    if !entry.kind().is_symlink() {
+        fs::set_permissions(path, Permissions::from_mode(entry.mode))?;
+    }
     let time = Timespec {
         tv_sec: entry.modified_s,
         tv_nsec: 0,
     };
-    Ok(futimens(
-        file,
-        &Timestamps {
-            last_access: time,
-            last_modification: time,
-        },
-    )?)
+    let times = Timestamps {
+        last_access: time,
+        last_modification: time,
+    };
+    Ok(utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn metadata_that_busybox_drops_is_taken_from_the_listing() {
+        let [incoming, data] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let (source, path) = (Shell::local(incoming.path()), Path::new("./file"));
+        fs::write(incoming.path().join(path), "").unwrap();
+        let mut entry = list(&source).await.unwrap().remove(path).unwrap();
+        entry.modified_s = -1;
+        if rustix::process::geteuid().is_root() {
+            entry.owner = (1_000_660_000, 1_000_660_001);
+        }
+        let fetch = Fetch {
+            source: &source,
+            options: "",
+            work: incoming.path(),
+            data: data.path(),
+            total_bytes: 0,
+        };
+        fetch
+            .place(&incoming.path().canonicalize().unwrap(), path, &entry)
+            .await
+            .unwrap();
+        let copied = list(&Shell::local(data.path())).await.unwrap();
+        assert_eq!(copied[path].portable(), entry.portable());
+    }
 }

@@ -12,35 +12,36 @@ use anyhow::Result;
 use clap::Parser;
 use engenho_import_plan::{Report, Severity};
 use engenho_mounts::local_path::Inventory;
+use futures_util::future::BoxFuture;
 use kube::client::Body;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::record::ANNOTATION;
-use crate::{Member, Outcome, Pass, PlacementFlags, Stage, TransferFlags};
+use crate::{CoreReader, Member, Outcome, Pass, PlacementFlags, Stage, TransferFlags, Visitor};
 
-/// A cluster with at most one PersistentVolume.
+/// A cluster with at most one PersistentVolume that can be written.
 #[derive(Default)]
 struct Cluster {
     volume: Option<Value>,
+    other_volume: Option<Value>,
+    /// The PV of the previous import, which is not stored again.
+    sent: Value,
     nodes: Vec<Value>,
     pods: Vec<Value>,
     refuses_creates: bool,
 }
 
 impl Cluster {
-    fn serve(&mut self, method: &str, last: &str, body: Value) -> (u16, Value) {
+    fn serve(&mut self, method: &str, body: Value) -> (u16, Value) {
         let failure = |code: u16, reason| (code, json!({"status": "Failure", "code": code, "reason": reason}));
-        match (method, last, &mut self.volume) {
-            ("GET", "nodes", _) => (200, json!({"items": self.nodes})),
-            ("GET", "pods", _) => (200, json!({"items": self.pods})),
-            ("GET", "persistentvolumes", volume) => (200, json!({"items": volume.as_slice()})),
-            ("POST", _, _) if self.refuses_creates => failure(403, "Forbidden"),
-            ("POST", _, volume) => (201, volume.insert(body).clone()),
-            (_, _, None) => failure(404, "NotFound"),
-            ("DELETE", _, volume) => (200, json!(volume.take())),
-            (_, _, Some(volume)) => {
+        match (method, &mut self.volume) {
+            ("POST", _) if self.refuses_creates => failure(403, "Forbidden"),
+            ("POST", volume) => (201, volume.insert(body).clone()),
+            (_, None) => failure(404, "NotFound"),
+            ("DELETE", volume) => (200, json!(volume.take())),
+            (_, Some(volume)) => {
                 if let Some(record) = body["metadata"]["annotations"].get(ANNOTATION) {
                     volume["metadata"]["annotations"][ANNOTATION] = record.clone();
                 }
@@ -50,17 +51,29 @@ impl Cluster {
     }
 }
 
-fn client(cluster: &Arc<Mutex<Cluster>>, is_source: bool) -> kube::Client {
+impl CoreReader for Arc<Mutex<Cluster>> {
+    fn object<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<Value>> {
+        Box::pin(async { Ok(self.lock().volume.clone().unwrap()) })
+    }
+
+    fn each<'a>(&'a self, path: &'a str, visit: Visitor<'a>) -> BoxFuture<'a, Result<()>> {
+        let cluster = self.lock();
+        match path {
+            "nodes" => cluster.nodes.iter().for_each(visit),
+            "persistentvolumes" => cluster.volume.iter().chain(&cluster.other_volume).for_each(visit),
+            _ => cluster.pods.iter().for_each(visit),
+        }
+        Box::pin(async { Ok(()) })
+    }
+}
+
+fn client(cluster: &Arc<Mutex<Cluster>>) -> kube::Client {
     let cluster = cluster.clone();
     let service = tower::service_fn(move |request: http::Request<Body>| {
         let (cluster, (head, body)) = (cluster.clone(), request.into_parts());
         async move {
-            assert!(!is_source || head.method == "GET");
             let body = serde_json::from_slice(&body.collect_bytes().await.unwrap()).unwrap_or_default();
-            let (code, body) =
-                cluster
-                    .lock()
-                    .serve(head.method.as_str(), head.uri.path().rsplit('/').next().unwrap(), body);
+            let (code, body) = cluster.lock().serve(head.method.as_str(), body);
             Ok::<_, Infallible>(
                 http::Response::builder()
                     .status(code)
@@ -132,7 +145,8 @@ impl World {
         let target = cluster(None, vec![node("n1", "m1"), node("n2", "m2")]);
         let inventory = Inventory::new(&dir.path().join("kubelet"), &dir.path().join("saved"));
         let member = Member {
-            client: client(&target, false),
+            client: client(&target),
+            reader: Box::new(target.clone()),
             node: Some("n1".into()),
             inventory,
             has_finished: Box::new(|| Box::pin(async { Ok(false) })),
@@ -162,17 +176,14 @@ impl World {
     async fn import(&self, flags: &str) -> Result<Report> {
         let mut flags = Flags::try_parse_from(flags.split_whitespace())?.placement;
         flags.volume_root.get_or_insert(self.root.path().into());
-        let volumes = crate::survey(
-            &client(&self.source, true),
-            "source.invalid",
-            Some(&self.member),
-            &flags,
-        )
-        .await?;
+        let volumes = crate::survey(&self.source, "source.invalid", Some(&self.member), &flags).await?;
         let mut report = Report::default();
         let mut volume = self.source.lock().volume.clone().unwrap();
         volumes.decide(&mut volume, &mut report);
-        self.target.lock().volume = Some(volume);
+        let mut target = self.target.lock();
+        if target.volume.is_none() || target.sent != volume {
+            (target.sent, target.volume) = (volume.clone(), Some(volume));
+        }
         Ok(report)
     }
 
@@ -181,6 +192,14 @@ impl World {
             .await
             .unwrap()
             .remove(0)
+    }
+
+    async fn reports(&self, code: &str) -> bool {
+        crate::check(&self.member)
+            .await
+            .unwrap()
+            .iter()
+            .any(|finding| finding.code == code)
     }
 
     async fn may_finish(&self) -> bool {

@@ -1,5 +1,7 @@
 //! Placement and adoption.
 
+use engenho_mounts::local_path::MOVED_TO;
+
 use super::*;
 
 #[tokio::test]
@@ -87,4 +89,82 @@ async fn adopted_volume_is_in_the_inventory_and_must_exist() {
     std::fs::remove_dir_all(&world.data).unwrap();
     assert!(!world.may_finish().await);
     assert!(world.transfer(Stage::Last, "").await.is_failure && !world.data.exists());
+}
+
+#[tokio::test]
+async fn each_import_asks_for_another_last_pass() {
+    let world = World::new("m1");
+    world.import("").await.unwrap();
+    assert!(world.transfer(Stage::Last, "").await.is_ready);
+    world.import("").await.unwrap();
+    assert!(!world.transfer(Stage::Early, "").await.is_ready);
+}
+
+#[tokio::test]
+async fn lost_directory_or_node_is_not_taken_for_a_user() {
+    let mut world = World::new("m2");
+    world.import("").await.unwrap();
+    assert!(world.reports("volume-in-use").await);
+    let lost = world.target.lock().nodes.pop();
+    assert!(world.reports("volume-missing").await && !world.reports("volume-in-use").await);
+    world.target.lock().nodes.extend(lost);
+    std::fs::remove_dir_all(&world.data).unwrap();
+    world.member.node = Some("n2".into());
+    assert!(world.transfer(Stage::Last, "").await.is_failure);
+    world.member.node = Some("n1".into());
+    assert!(world.reports("volume-missing").await && !world.reports("volume-in-use").await);
+}
+
+#[tokio::test]
+async fn adoption_follows_pods_that_move_between_passes() {
+    let world = World::new("m1");
+    world.source.lock().volume.as_mut().unwrap()["spec"]["nodeAffinity"] = Value::Null;
+    world.source.lock().nodes.push(node("second", "m2"));
+    for (user, host, warns) in [
+        (Some("old"), "n1", false),
+        (Some("second"), "n2", true),
+        (None, "n2", false),
+    ] {
+        world.source.lock().pods = Vec::from_iter(user.map(pod_on));
+        let report = world.import("").await.unwrap();
+        assert_eq!(
+            report.findings().any(|finding| finding.code == "volume-node-changed"),
+            warns
+        );
+        assert_eq!(world.spec()["nodeAffinity"], affinity(host));
+    }
+}
+
+#[tokio::test]
+async fn running_pass_does_not_undo_a_new_placement() {
+    let world = World::new("other");
+    world.import("").await.unwrap();
+    let mut read = world.member.imported().await.unwrap().remove(0);
+    world.import("--volume-node old=n2").await.unwrap();
+    world
+        .member
+        .save(&mut read, crate::record::State::Ready)
+        .await
+        .unwrap_err();
+    assert_eq!(world.transfer(Stage::Last, "").await.node, "n2");
+}
+
+#[tokio::test]
+async fn volume_that_was_restored_elsewhere_is_not_moved_here() {
+    let world = World::new("m1");
+    world.import("").await.unwrap();
+    world.target.lock().volume.as_mut().unwrap()["metadata"]["annotations"][MOVED_TO] = "n2".into();
+    let outcomes = crate::move_adopted(&world.member, &pass(Stage::Finished, ""), &|_| {}).await;
+    assert!(outcomes.unwrap()[0].message.contains("on n2") && world.data.exists());
+}
+
+#[tokio::test]
+async fn stateful_set_that_deletes_claims_when_stopped_is_reported() {
+    for (policy, count) in [("Delete", 1), ("Retain", 0)] {
+        let world = World::new("m1");
+        world.source.lock().volume = Some(json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "spec": {
+            "persistentVolumeClaimRetentionPolicy": {"whenScaled": policy}, "volumeClaimTemplates": [{}],
+        }}));
+        assert_eq!(world.import("").await.unwrap().findings().count(), count);
+    }
 }
