@@ -203,9 +203,11 @@ impl Definition {
         version.served || (self.terminating && !self.versions.iter().any(|version| version.served) && stored())
     }
 
-    /// Returns the version through which the finalizing controller deletes the custom resources.
+    /// Returns the version through which the finalizing controller deletes the custom resources. The storage version
+    /// comes first, because the conversion webhook is often deleted together with the CRD.
     pub fn deleted_in(&self) -> Option<&Version> {
-        let served = self.versions.iter().find(|version| version.served);
+        let mut versions = self.storage_version().into_iter().chain(&self.versions);
+        let served = versions.find(|version| version.served);
         served.or_else(|| self.storage_version())
     }
 
@@ -506,6 +508,16 @@ mod tests {
         assert_eq!(reached(&going), ["v1"]);
         let definition = Definition::compile(&going).unwrap();
         assert_eq!(definition.deleted_in().map(|version| version.name.as_str()), Some("v1"));
+    }
+
+    #[test]
+    fn custom_resources_are_deleted_in_the_storage_version_if_it_is_served() {
+        let mut crd = gadgets();
+        crd["spec"]["versions"].as_array_mut().unwrap().reverse();
+        for (is_served, expected) in [(true, "v1"), (false, "v1beta1")] {
+            crd["spec"]["versions"][2]["served"] = is_served.into();
+            assert_eq!(Definition::compile(&crd).unwrap().deleted_in().unwrap().name, expected);
+        }
     }
 
     #[test]
