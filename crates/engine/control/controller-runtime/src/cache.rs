@@ -21,6 +21,8 @@ use crate::kinds::{Key, Kind, storage_prefix};
 
 /// Timeout for the cache to reach the store's revision.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same for a new leader's first list, which decodes every object of the cluster.
+const FIRST_SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay before a relist after the list or the watch failed.
 const RELIST_DELAY: Duration = Duration::from_millis(100);
 /// Number of watch events after which the cache yields to other tasks.
@@ -159,15 +161,7 @@ impl Cache {
     /// Waits until the cache has reached the store's current revision.
     pub async fn wait_for_sync(&self) -> Result<(), ControlError> {
         let wanted = self.storage.client().store.revision();
-        let mut revision = self.revision.subscribe();
-        let reached = tokio::time::timeout(SYNC_TIMEOUT, revision.wait_for(|at| *at >= wanted)).await;
-        match reached {
-            Ok(Ok(_)) => Ok(()),
-            _ => Err(ControlError::CacheNotSynced {
-                at: self.revision(),
-                wanted,
-            }),
-        }
+        wait_for_revision(self.revision.subscribe(), wanted).await
     }
 
     /// Lists and watches the store, like client-go's reflector, until the store closes or the future is dropped.
@@ -348,9 +342,31 @@ fn key_in(prefix: &str, key: &str) -> Option<Key> {
     (!name.is_empty()).then(|| Key::new(namespace, name))
 }
 
+async fn wait_for_revision(mut revision: watch::Receiver<u64>, wanted: u64) -> Result<(), ControlError> {
+    let is_filled = *revision.borrow() > 0;
+    let timeout = if is_filled { SYNC_TIMEOUT } else { FIRST_SYNC_TIMEOUT };
+    if let Ok(Ok(_)) = tokio::time::timeout(timeout, revision.wait_for(|at| *at >= wanted)).await {
+        return Ok(());
+    }
+    let at = *revision.borrow();
+    Err(ControlError::CacheNotSynced { at, wanted })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_first_list_may_be_slow() {
+        for (at, delay_s, is_ok) in [(0, 30, true), (0, 90, false), (1, 5, true), (1, 30, false)] {
+            let revision = watch::Sender::new(at);
+            let (synced, ()) = tokio::join!(wait_for_revision(revision.subscribe(), 2), async {
+                tokio::time::sleep(Duration::from_secs(delay_s)).await;
+                revision.send_replace(2);
+            });
+            assert_eq!(synced.is_ok(), is_ok, "from revision {at} in {delay_s} s");
+        }
+    }
 
     #[test]
     fn object_key_is_parsed_from_storage_key() {
