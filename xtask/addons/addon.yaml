@@ -20,14 +20,6 @@ known:
 - pattern: 'changing the election timeout'
   reason: The members share a busy machine.
   log: member
-- pattern: 'is unreachable: the node has no address'
-  reason: A new Node gets its pod CIDR before its kubelet has reported an address.
-  log: member
-  phase: before
-- pattern: 'failed to register kubelet plugin.*volume.engenho.io.sock.*Connection refused'
-  reason: The kubelet finds the socket that the killed member left, before the volume agent has replaced it.
-  log: member
-  phase: after
 - pattern: 'failed to watch resource;.*error reading a body from connection'
   reason: The killed member served this watch.
   log: member
@@ -35,6 +27,3 @@ known:
 - pattern: 'dial tcp (10.96.0.1:443|192.168.77.1[123]:6444): connect: connection refused'
   reason: The client reached the killed member.
   phase: after
-- pattern: 'timed out waiting for the informer cache to sync'
-  reason: On a busy machine, an unoptimised new leader needs over 10 s to fill its cache.
-  log: member
