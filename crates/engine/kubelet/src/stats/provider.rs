@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 
 use engenho_cri::{Runtime, v1};
 use engenho_mounts::{VolumeStats as VolumeUsage, Volumes};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 
 use super::{
@@ -24,6 +26,8 @@ use crate::pod_view::PodView;
 const AGE_MAX: Duration = Duration::from_secs(2);
 /// Time for which disk usage is cached, because walking directories is slow.
 const DISK_AGE_MAX: Duration = Duration::from_secs(60);
+/// Time after which the next pod's disks are measured, even if the last pod's measurement still runs.
+const DISK_HEAD_START: Duration = Duration::from_millis(20);
 /// A CPU rate needs two samples, and samples are only taken on demand. If the last one is older than `RATE_SPAN_MAX`,
 /// or a container has none, two new ones are taken `RATE_SPAN_FIRST` apart.
 const RATE_SPAN_MAX: Duration = Duration::from_secs(90);
@@ -179,10 +183,13 @@ impl StatsProvider {
         };
         let is_known = |name: &String| name.starts_with('/') || views.iter().any(|view| is_here(name, view));
         self.cores.lock().last.retain(|name, _| is_known(name));
-        let mut pods = Vec::new();
-        for view in views {
+        let mut measurements = Vec::new();
+        for view in &views {
             let Some(sandbox) = &view.sandbox else { continue };
-            let disk_usage = self.disk_usage(&view).await;
+            measurements.push(async move { (view, sandbox, self.disk_usage(view).await) });
+        }
+        let mut pods = Vec::new();
+        for (view, sandbox, disk_usage) in staggered(measurements).await {
             let own: Vec<&v1::ContainerStats> = containers
                 .iter()
                 .filter(|stats| {
@@ -196,7 +203,7 @@ impl StatsProvider {
                 let attributes = stats.attributes.as_ref();
                 attributes.is_some_and(|attributes| attributes.id == *sandbox)
             });
-            pods.push(self.pod(&view, &own, whole.and_then(|stats| stats.linux.as_ref()), &disk_usage));
+            pods.push(self.pod(view, &own, whole.and_then(|stats| stats.linux.as_ref()), &disk_usage));
         }
         pods.sort_by(|one: &PodStats, other| {
             let key = |pod: &PodStats| (pod.pod_ref.namespace.clone(), pod.pod_ref.name.clone());
@@ -325,6 +332,22 @@ impl StatsProvider {
     }
 }
 
+/// Runs quick measurements one at a time, to spare threads, and slow ones concurrently. The waits for a few slow volumes
+/// would otherwise add up to more than a scrape's timeout. The results are in any order.
+async fn staggered<F: Future>(measurements: Vec<F>) -> Vec<F::Output> {
+    let (mut running, mut done) = (FuturesUnordered::new(), Vec::new());
+    for measurement in measurements {
+        running.push(measurement);
+        if let Ok(finished) = tokio::time::timeout(DISK_HEAD_START, running.next()).await {
+            done.extend(finished);
+        }
+    }
+    while let Some(finished) = running.next().await {
+        done.push(finished);
+    }
+    done
+}
+
 fn value(number: &Option<v1::UInt64Value>) -> Option<u64> {
     number.as_ref().map(|number| number.value)
 }
@@ -425,6 +448,16 @@ fn of_volume(view: &PodView, volume: &VolumeUsage) -> VolumeStats {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_slow_measurements_overlap() {
+        for (each_ms, total_ms) in [(1, 100), (3000, 4980)] {
+            let started = tokio::time::Instant::now();
+            let measure = |_| async move { tokio::time::sleep(Duration::from_millis(each_ms)).await };
+            assert_eq!(staggered((0..100).map(measure).collect()).await.len(), 100);
+            assert_eq!(started.elapsed(), Duration::from_millis(total_ms));
+        }
+    }
 
     #[test]
     fn each_new_container_asks_for_a_second_sample_once() {
