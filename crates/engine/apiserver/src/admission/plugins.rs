@@ -428,17 +428,22 @@ impl<'a> Admission<'a> {
         self.validate_dynamic(object, old, &options).await
     }
 
-    /// Admits a deletion. Policies and webhooks run only if `with_dynamic`.
-    pub async fn deletion(&self, old: &Value, options: &Value, with_dynamic: bool) -> Result<(), Status> {
-        let mut nothing = Value::Null;
+    /// Admits a deletion, and returns the writes to commit with it. Policies, webhooks and extensions run only if
+    /// `with_dynamic`.
+    pub async fn deletion(&self, old: &Value, options: &Value, with_dynamic: bool) -> Result<TxnExtras, Status> {
+        let (mut nothing, mut extras) = (Value::Null, TxnExtras::default());
         self.plugins(&mut nothing, Some(old))?;
         if !with_dynamic {
-            return Ok(());
+            return Ok(extras);
         }
         if webhooks::may_call_webhooks(self.context)? {
             Box::pin(self.mutate_dynamic(&mut nothing, Some(old), options, true)).await?;
         }
-        self.validate_dynamic(&Value::Null, Some(old), options).await
+        self.validate_dynamic(&Value::Null, Some(old), options).await?;
+        for admitter in self.admitters() {
+            extras.and(admitter.validate_deletion(&self.write(Some(old)), old).await?);
+        }
+        Ok(extras)
     }
 
     /// Runs ValidatingAdmissionPolicies, then validating webhooks.

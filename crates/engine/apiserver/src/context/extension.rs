@@ -42,7 +42,7 @@ impl std::fmt::Debug for Extensions {
     }
 }
 
-/// An admission plugin for creates and updates.
+/// An admission plugin for creates, updates and deletions.
 #[async_trait]
 pub trait Admitter: Send + Sync {
     /// Returns whether the plugin handles writes to this resource.
@@ -55,6 +55,12 @@ pub trait Admitter: Send + Sync {
 
     /// Checks the final object, and returns further writes to commit with it.
     async fn validate(&self, write: &Write<'_>, object: &Value) -> Result<TxnExtras, Status>;
+
+    /// Checks the deletion of an object, also as part of a collection, and returns further writes to commit with it.
+    /// Finalizers may keep the object afterwards. It is not asked about evictions.
+    async fn validate_deletion(&self, _write: &Write<'_>, _object: &Value) -> Result<TxnExtras, Status> {
+        Ok(TxnExtras::default())
+    }
 
     /// Returns whether a failed call to a webhook gets the opposite of the webhook's failure policy. It is asked about
     /// all resources, and never about a denial.
@@ -104,10 +110,10 @@ pub trait DerivedObjects: Send + Sync {
     fn changed(&self) -> BoxFuture<'static, ()>;
 }
 
-/// A create or update under admission.
+/// A create, update or deletion under admission.
 pub struct Write<'a> {
     pub(crate) context: &'a Context,
-    /// The stored object, for an update.
+    /// The stored object, for an update or a deletion.
     pub old: Option<&'a Value>,
     /// True if nothing will be stored.
     pub dry_run: bool,
@@ -177,6 +183,20 @@ impl Loopback {
         self.0.deps.authorizer.authorize(attributes).await.allowed()
     }
 
+    /// Returns whether a user may use every verb on every resource in the cluster.
+    pub async fn is_administrator(&self, user: &Identity) -> bool {
+        let everything = Attributes {
+            identity: user.clone(),
+            resource_request: true,
+            verb: "*".to_owned(),
+            group: "*".to_owned(),
+            version: "*".to_owned(),
+            resource: "*".to_owned(),
+            ..Attributes::default()
+        };
+        self.allows(&everything).await
+    }
+
     /// Returns the store quota.
     pub fn store_quota(&self) -> &crate::storage::quota::StoreQuota {
         &self.0.deps.options.store_quota
@@ -192,6 +212,11 @@ impl Loopback {
         let mut key = [0; 32];
         self.0.deps.entropy.fill(&mut key);
         key
+    }
+
+    /// Returns a uid for a new object.
+    pub fn random_uid(&self) -> String {
+        random::uuid(&*self.0.deps.entropy)
     }
 
     /// Reads the object at a storage key from the local replica.
@@ -216,7 +241,7 @@ impl Loopback {
             .ok_or_else(Status::no_such_resource)?;
         let revision = object::resource_version(&object).parse().unwrap_or(0);
         if revision == 0 {
-            object::set_meta(&mut object, "uid", random::uuid(&*self.0.deps.entropy));
+            object::set_meta(&mut object, "uid", self.random_uid());
             object::set_meta(&mut object, "creationTimestamp", times::seconds(self.now_unix_ms()));
         }
         let key = resource.storage_key(object::namespace(&object), object::name(&object));

@@ -176,12 +176,12 @@ async fn attempt(
     let old = read_live(context, stored).await?;
     options.check(context, &old)?;
     let admission = Admission::delete(context, object::name(&old), options.dry_run);
-    admission
+    let admitted = admission
         .deletion(&old, &options.to_value(), reason == Reason::Delete)
         .await?;
     let mut new = old.clone();
     let extras = match reason {
-        Reason::Delete => TxnExtras::default(),
+        Reason::Delete => admitted,
         Reason::Eviction => eviction::prepare(context, &mut new)?,
     };
     if reason == Reason::Eviction
