@@ -13,13 +13,19 @@ pub const GROUP: &str = "helm.cattle.io";
 pub const SYSTEM: &str = "kube-system";
 pub const CHARTS: &str = "/registry/helm.cattle.io/helmcharts/";
 pub const CONFIGS: &str = "/registry/helm.cattle.io/helmchartconfigs/";
+pub const NAMESPACES: &str = "/registry/core/namespaces/";
 /// The CRDs that k3s's controller creates when it starts.
 pub const CRDS: [&str; 2] = [
     "/registry/apiextensions.k8s.io/customresourcedefinitions/helmcharts.helm.cattle.io",
     "/registry/apiextensions.k8s.io/customresourcedefinitions/helmchartconfigs.helm.cattle.io",
 ];
 pub const FINALIZER: &str = "helm.engenho.io/uninstall";
-pub const K3S_FINALIZER: &str = "wrangler.cattle.io/on-helm-chart-remove";
+/// The finalizers of k3s's controller. A chart from an older k3s can have the second.
+pub const K3S_FINALIZERS: [&str; 2] = [
+    "wrangler.cattle.io/on-helm-chart-remove",
+    "wrangler.cattle.io/helm-controller",
+];
+pub const ALL_FINALIZERS: [&str; 3] = [FINALIZER, K3S_FINALIZERS[0], K3S_FINALIZERS[1]];
 pub const SERVICE_ACCOUNT: &str = "helm.engenho.io/service-account";
 pub const APPROVE: &str = "helm.engenho.io/approve";
 pub const RERUN: &str = "helm.engenho.io/rerun";
@@ -42,6 +48,28 @@ pub fn key_of(object: &Value) -> Key {
 
 pub fn non_empty(value: &Value) -> Option<&str> {
     Some(text(value).trim()).filter(|text| !text.is_empty())
+}
+
+/// Returns a HelmChartConfig, or null if only its finalizers keep it.
+pub fn unless_deleted(config: &Value) -> &Value {
+    if object::is_terminating(config) {
+        &Value::Null
+    } else {
+        config
+    }
+}
+
+/// Drops the empty fields of a spec, which server-side apply would refuse, and quotes the booleans in `set`.
+pub fn normalize(new: &mut Value) {
+    let Some(Value::Object(spec)) = new.get_mut("spec") else {
+        return;
+    };
+    spec.retain(|_, value| !value.is_null());
+    if let Some(Value::Object(set)) = spec.get_mut("set") {
+        for value in set.values_mut().filter(|value| value.is_boolean()) {
+            *value = value.to_string().into();
+        }
+    }
 }
 
 /// Returns whether k3s's controller is installed. Unlike its pod or Lease, its CRDs outlast its restarts, and no tenant
@@ -89,6 +117,11 @@ impl<'a> Chart<'a> {
     pub fn is_managed(self) -> bool {
         object::annotation(self.0, UNMANAGED).is_none()
             && object::annotation(self.0, MANAGED_BY).is_none_or(|name| name == "helm-controller")
+    }
+
+    /// Returns whether the chart has our finalizer, which only one chart of a release gets.
+    pub fn claims_release(self) -> bool {
+        object::finalizers(self.0).any(|name| name == FINALIZER)
     }
 
     pub fn timeout_s(self) -> u64 {

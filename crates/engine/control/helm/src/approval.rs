@@ -28,7 +28,10 @@ const VERSION: &str = "v1";
 #[serde(default)]
 pub struct Approval {
     pub chart: Option<String>,
+    /// `None` approves that there is no HelmChartConfig.
     pub config: Option<String>,
+    /// True for an imported chart whose inputs were approved without a change.
+    pub adopts: bool,
     /// By [`Reference::id`](crate::inputs::Reference::id). A missing value has the digest of null.
     pub references: BTreeMap<String, String>,
 }
@@ -68,7 +71,10 @@ impl Approval {
 
     pub fn covers_config(&self, chart: Chart<'_>, config: &Value) -> bool {
         let is = |by_admin| self.config == Some(config_digest(config, by_admin));
-        config.is_null() || is(true) || chart.service_account().is_some() && is(false)
+        match config {
+            Value::Null => self.config.is_none() || chart.service_account().is_some(),
+            _ => is(true) || chart.service_account().is_some() && is(false),
+        }
     }
 
     /// Returns the write of this approval over `secret`, which is null if there is none yet.
@@ -78,13 +84,9 @@ impl Approval {
             object::resource_version(&secret).parse().unwrap_or(0),
         );
         if secret.is_null() {
-            let hex = blake3::Hash::from(server.random_key()).to_hex();
             let mut metadata = job::metadata(chart, key.rsplit('/').next().unwrap_or_default());
             metadata["namespace"] = SYSTEM.into();
-            metadata["uid"] = [0..8, 8..12, 12..16, 16..20, 20..32]
-                .map(|part| &hex[part])
-                .join("-")
-                .into();
+            metadata["uid"] = server.random_uid().into();
             metadata["creationTimestamp"] = times::text(server.now_unix_ms()).into();
             secret = json!({"metadata": metadata, "type": "helm.engenho.io/approval"});
         }

@@ -191,7 +191,8 @@ impl<'a> Inputs<'a> {
             return Some("the HelmChart".to_owned());
         }
         if !approval.covers_config(self.chart, self.config) {
-            return Some("the HelmChartConfig".to_owned());
+            let change = if self.config.is_null() { "the deletion of " } else { "" };
+            return Some(format!("{change}the HelmChartConfig"));
         }
         // Writers of Secrets in the Job's own namespace can get a token of its account anyway.
         if self.chart.service_account().is_some() || object::namespace(self.chart.0) == SYSTEM {

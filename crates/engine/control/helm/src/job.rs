@@ -65,6 +65,13 @@ pub fn image(chart: Chart<'_>, settings: &Value) -> String {
     image.unwrap_or(DEFAULT_IMAGE).to_owned()
 }
 
+/// Returns a pod like those of a Job, with the path of its collection.
+pub fn sample_pod(chart: Chart<'_>, job: &Value) -> (String, Value) {
+    let mut pod = job["spec"]["template"].clone();
+    pod["metadata"]["name"] = object::name(job).into();
+    (format!("/api/v1/namespaces/{}/pods", chart.job_namespace()), pod)
+}
+
 pub struct Run<'a> {
     pub chart: Chart<'a>,
     pub image: &'a str,

@@ -119,7 +119,7 @@ pub fn next(facts: &Facts<'_>) -> Step {
     }
     // An interruption says nothing about the chart, so it never leads to an uninstall.
     let action = match (facts.policy, state) {
-        ("reinstall", "failed") => Action::Reinstall,
+        ("reinstall", "failed") if !crate::release::was_interrupted(release) => Action::Reinstall,
         _ => Action::Upgrade,
     };
     Step::Run {

@@ -16,6 +16,8 @@ if [ "$APPLY" != auto ]; then
   esac
 fi
 if [ "$ACTION" = reinstall ]; then
+  # A chart that cannot be downloaded or rendered could not be installed again. The output would show its Secrets.
+  helm upgrade --install --reset-values --dry-run=server "$@" >/dev/null
   helm uninstall --wait --timeout="$TIMEOUT" -- "$RELEASE"
 fi
 # Without --reset-values, Helm keeps the previous values when it is given none.

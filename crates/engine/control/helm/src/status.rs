@@ -95,11 +95,15 @@ pub fn cause(job: &Value, pods: &[Arc<Pod>]) -> Option<String> {
         .filter_map(container_state)
         .find_map(|state| state.terminated.as_ref())
     else {
-        return Some(text(&failed["message"]).to_owned());
+        return Some(match text(&failed["reason"]) {
+            "BackoffLimitExceeded" => "the Job's pod was evicted or deleted".to_owned(),
+            _ => text(&failed["message"]).to_owned(),
+        });
     };
     let log = format!("\n{}", ended.message.as_deref().unwrap_or_default().trim());
-    let error = match log.rfind("\nError: ") {
-        Some(at) => log[at..].to_owned(),
+    // `helm repo update` prints the cause apart from its error.
+    let error = match log.find("Unable to get an update").or_else(|| log.rfind("\nError: ")) {
+        Some(at) => log[at..].replace("\n\t", " "),
         None => format!(
             "the Job exited with code {}: {}",
             ended.exit_code,
@@ -111,6 +115,13 @@ pub fn cause(job: &Value, pods: &[Arc<Pod>]) -> Option<String> {
 
 /// Returns the reason that the Job's container does not start.
 pub fn obstacle(image: &str, pods: &[Arc<Pod>]) -> Option<Report> {
+    let mut conditions = pods
+        .iter()
+        .filter_map(|pod| pod.status.as_ref()?.conditions.as_ref())
+        .flatten();
+    if let Some(found) = conditions.find(|condition| condition.reason.as_deref() == Some("Unschedulable")) {
+        return Some(Report::new(State::Progressing, "Unschedulable", found.message.clone()?));
+    }
     let waiting = pods
         .iter()
         .filter_map(container_state)

@@ -13,7 +13,7 @@ use engenho_controller_runtime::{
 use k8s_openapi::api::core::v1::Pod;
 
 use self::objects::Objects;
-use crate::api::{self, CHARTS, CONFIGS, CRDS, Chart, FINALIZER, K3S_FINALIZER, NAME_LABEL, NAMESPACE_LABEL};
+use crate::api::{self, ALL_FINALIZERS, CHARTS, CONFIGS, CRDS, Chart, FINALIZER, NAME_LABEL, NAMESPACE_LABEL};
 use crate::approval::{self, Approval};
 use crate::triggers::Triggers;
 
@@ -77,18 +77,20 @@ impl Reconciler for Charts {
         }
         CRDS.iter().for_each(|crd| self.triggers.add(key, crd));
         let (chart, has_crds) = (Chart(&stored), api::has_crds(&self.server));
-        let namespace = objects.read(&format!("/registry/core/namespaces/{}", key.namespace))?;
+        let namespace = objects.read(&format!("{}{}", api::NAMESPACES, key.namespace))?;
         if has_crds || !chart.is_managed() || object::is_terminating(&namespace) {
             // Without its CRDs, k3s's controller is not there to remove its finalizer.
-            let finalizers: &[&str] = if has_crds {
-                &[FINALIZER]
-            } else {
-                &[FINALIZER, K3S_FINALIZER]
-            };
+            let finalizers: &[&str] = if has_crds { &[FINALIZER] } else { &ALL_FINALIZERS };
             objects.set_finalizers(chart, None, finalizers).await?;
             objects.clean_up(chart.job_namespace()).await?;
             return Ok(Requeue::OnChange);
         }
-        sync::release(&objects, chart, &config, &Approval::decode(&secret)).await
+        sync::release(
+            &objects,
+            chart,
+            api::unless_deleted(&config),
+            &Approval::decode(&secret),
+        )
+        .await
     }
 }

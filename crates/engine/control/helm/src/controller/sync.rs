@@ -8,7 +8,7 @@ use engenho_controller_runtime::{ControlError, Readiness, Requeue};
 use serde_json::{Value, json};
 
 use super::objects::Objects;
-use crate::api::{self, APPROVE, Chart, FINALIZER, K3S_FINALIZER, RERUN, UNMANAGED};
+use crate::api::{self, ALL_FINALIZERS, APPROVE, Chart, FINALIZER, K3S_FINALIZERS, RERUN, UNMANAGED};
 use crate::approval::{self, Approval};
 use crate::inputs::{Inputs, Invocation};
 use crate::job::{self, Run};
@@ -48,10 +48,6 @@ pub async fn release(objects: &Objects<'_>, chart: Chart<'_>, config: &Value, ap
     }
 }
 
-fn has_finalizer(chart: &Value) -> bool {
-    object::finalizers(chart).any(|name| name == FINALIZER)
-}
-
 impl Pass<'_> {
     fn is_job_active(&self) -> bool {
         !self.job.is_null()
@@ -74,7 +70,10 @@ impl Pass<'_> {
             .await
     }
 
-    async fn fail(&self, reason: &'static str, message: String) -> Outcome {
+    async fn fail(&self, reason: &'static str, mut message: String) -> Outcome {
+        if object::is_terminating(self.chart.0) {
+            message += &format!("; set the annotation {UNMANAGED} to delete only the HelmChart");
+        }
         self.report(State::Failed, reason, message).await
     }
 
@@ -89,8 +88,11 @@ impl Pass<'_> {
                 return self.fail("InvalidInput", message).await;
             }
         }
-        // The finalizer is a chart's claim to the release.
-        if let Some(rival) = objects.rivals(chart)?.iter().find(|rival| has_finalizer(rival)) {
+        if let Some(rival) = objects
+            .rivals(chart)?
+            .iter()
+            .find(|rival| Chart(rival).claims_release())
+        {
             let message = format!(
                 "the HelmChart {} has this release; delete one of the two, which keeps the release",
                 api::key_of(rival)
@@ -99,8 +101,12 @@ impl Pass<'_> {
         }
         let digest = inputs.digest(&objects.charts.client.cluster_key(DIGEST_KEY).await?);
         let applied = chart.0["status"]["appliedDigest"].as_str();
-        let is_imported =
-            approval.chart.is_none() && applied.is_none() && object::label(&self.release, "status") == Some("deployed");
+        let state = object::label(&self.release, "status");
+        // The controller does not run before an import is finished, so an approval can come first. k3s sets no jobNamespace.
+        let is_imported = (approval.adopts || *approval == Approval::default())
+            && applied.is_none()
+            && chart.0["status"]["jobNamespace"].is_null()
+            && state == Some("deployed");
         let is_applied = self.has_completed(&digest) || self.job.is_null() && (is_imported || applied == Some(&digest));
         let unapproved = inputs.unapproved(approval).map(|input| {
             format!(
@@ -111,8 +117,15 @@ impl Pass<'_> {
         if !is_applied && let Some(message) = unapproved {
             return self.fail("NotApproved", message).await;
         }
-        if objects.set_finalizers(chart, Some(FINALIZER), &[K3S_FINALIZER]).await? {
+        if objects.set_finalizers(chart, Some(FINALIZER), &K3S_FINALIZERS).await? {
             return Ok(Requeue::OnChange);
+        }
+        if is_applied && matches!(state, None | Some("uninstalled")) {
+            let message = format!(
+                "the release was removed from the namespace {}; give the annotation {RERUN} a new value to install it again",
+                chart.target_namespace()
+            );
+            return self.fail("ReleaseMissing", message).await;
         }
         if is_applied {
             let (reason, message) = match unapproved.filter(|_| approval.chart.is_none()) {
@@ -144,7 +157,7 @@ impl Pass<'_> {
             object::annotation(chart.0, RERUN),
             chart.service_account(),
         ]));
-        let kept = if self.release.is_null() || !has_finalizer(chart.0) || self.has_completed(&digest) {
+        let kept = if self.release.is_null() || !chart.claims_release() || self.has_completed(&digest) {
             None
         } else if !approval.covers_chart(chart) || chart.invalid_field().is_some() {
             Some("the HelmChart was not approved or not valid; run `helm uninstall` to remove it")
@@ -160,7 +173,7 @@ impl Pass<'_> {
         // An install may still write its first record, even if its pod is not yet reported as running.
         if objects.clean_up(chart.job_namespace()).await?
             && !objects.has_pod(chart.job_namespace(), &["Pending"])
-            && objects.set_finalizers(chart, None, &[FINALIZER, K3S_FINALIZER]).await?
+            && objects.set_finalizers(chart, None, &ALL_FINALIZERS).await?
             && let Some(cause) = kept
         {
             objects.record(
@@ -202,7 +215,7 @@ impl Pass<'_> {
             self.report(
                 State::Progressing,
                 "Waiting",
-                "waiting for the previous Job's pod to end".to_owned(),
+                "waiting for the previous Job's pod to end; delete it with --force if its node is lost".to_owned(),
             )
             .await?;
             if self.is_job_active() && !self.is_helm_running() {
@@ -234,11 +247,6 @@ impl Pass<'_> {
                     .await?;
                 return Ok(Requeue::After(wait));
             }
-            Step::Failed(wait) if object::is_terminating(chart.0) => (
-                "JobFailed",
-                format!("{cause}; set the annotation {UNMANAGED} to delete only the HelmChart"),
-                wait,
-            ),
             Step::Failed(None) => (
                 "RetriesExhausted",
                 format!("{cause}; delete the Job {} to try again", api::key_of(job)),
@@ -307,9 +315,23 @@ impl Pass<'_> {
             api: members.find_map(|member| member.report?.api),
         };
         let wanted = run.objects(invocation);
+        // The repair comes first, because only the failed Job shows that the pending revision is ours.
+        if let Some(patch) = repair {
+            let path = format!(
+                "/api/v1/namespaces/{}/{}s/{record}",
+                chart.target_namespace(),
+                chart.driver()
+            );
+            charts.client.merge(&path, &patch).await?;
+        }
         objects.delete_job(&self.job).await?;
+        // A pod can be tried only if its ServiceAccount exists already.
+        let pod = chart
+            .service_account()
+            .and(wanted.last())
+            .map(|(_, job)| job::sample_pod(chart, job));
         // A refusal, such as a quota's, must not cause writes at every attempt.
-        for (path, object) in &wanted {
+        for (path, object) in wanted.iter().chain(&pod) {
             match charts.client.create(&format!("{path}?dryRun=All"), object).await {
                 Err(ControlError::Api { message, .. }) => {
                     self.fail(
@@ -321,14 +343,6 @@ impl Pass<'_> {
                 }
                 created => drop(created?),
             }
-        }
-        if let Some(patch) = repair {
-            let path = format!(
-                "/api/v1/namespaces/{}/{}s/{record}",
-                chart.target_namespace(),
-                chart.driver()
-            );
-            charts.client.merge(&path, &patch).await?;
         }
         for (path, object) in &wanted {
             charts.client.create(path, object).await?;

@@ -24,6 +24,7 @@ fn stored_approval_and_digest_stay_valid() {
         .unwrap();
     let secret = json!({"data": {"v1": STANDARD.encode(include_str!("approval-v1.json"))}});
     assert_eq!(inputs.unapproved(&Approval::decode(&secret)), None);
+    assert!(Approval::decode(&secret).adopts);
     assert_eq!(inputs.digest(&[0; 32]), "305bbb56e5decd2426e186140194eb04");
 }
 
@@ -74,8 +75,11 @@ fn script_passes_arguments_unchanged_and_needs_only_helm() {
             "reinstall",
             format!("uninstall|--wait|--timeout=1s|--|web|{upgrade}{argument}|"),
         ),
+        ("without-the-chart", "reinstall", String::new()),
     ] {
-        let helm = format!(r#"helm() {{ if [ "$1" = version ]; then echo {version}; else printf '%s|' "$@"; fi; }}"#);
+        let helm = format!(
+            r#"helm() {{ case $1-{version} in version*) echo {version};; upgrade-without*) false;; *) printf '%s|' "$@";; esac; }}"#
+        );
         let output = Command::new("/bin/sh")
             .args([
                 "-c",
@@ -117,7 +121,7 @@ proptest! {
 
     #[test]
     fn marking_a_record_changes_only_its_status(note: String, is_secret: bool, cut in 0..30_usize) {
-        let body = |state| json!({"info": {"notes": note, "status": state}, "manifest": note}).to_string().into_bytes();
+        let body = |state| json!({"info": {"description": "Interrupted", "notes": note, "status": state}, "manifest": note}).to_string().into_bytes();
         let data = |bytes: &[u8]| json!({"release": release::encode(bytes, is_secret)});
         let kind = if is_secret { "Secret" } else { "ConfigMap" };
         let mark = |bytes: &[u8]| release::mark_failed(&json!({"kind": kind, "data": data(bytes)}));

@@ -102,6 +102,13 @@ async fn pending_release_is_upgraded_once_no_helm_can_be_at_work() {
     cluster.pass(10).await;
     assert_eq!(state(2).await, "failed");
     assert_eq!(variable(&cluster.job().await, "ACTION"), "upgrade");
+    // After a reboot, the repository may not be up yet.
+    let log = "...Unable to get an update from the repository:\n\tconnection refused\nError: failed to update";
+    cluster.finish(Err(log)).await;
+    cluster.expect("JobFailed", "repository: connection refused").await;
+    cluster.pass(20).await;
+    let job = cluster.job().await;
+    assert_eq!((crate::plan::retry_of(&job), variable(&job, "ACTION")), (2, "upgrade"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -187,7 +194,7 @@ async fn stored_crd_leaves_charts_to_another_controller() {
         cluster.send("DELETE", CHARTS, Value::Null).await;
         cluster.expect_nothing_left().await;
         let mut theirs = chart(json!({}));
-        theirs["metadata"]["finalizers"] = json!([api::K3S_FINALIZER]);
+        theirs["metadata"]["finalizers"] = json!(api::K3S_FINALIZERS);
         let created = cluster
             .tenant("ann", &[api::GROUP])
             .await
@@ -220,4 +227,53 @@ async fn invalid_chart_is_refused_with_its_field() {
             "{status}"
         );
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn evicted_helm_leads_to_no_reinstall() {
+    let cluster = Cluster::new().await;
+    cluster.install(json!({"failurePolicy": "reinstall"})).await;
+    let (mut canceled, body) = (
+        record(2, "failed"),
+        br#"{"info": {"description": "Upgrade failed: context canceled"}}"#,
+    );
+    canceled["data"]["release"] = release::encode(body, true).into();
+    cluster.send("POST", SECRETS, canceled).await;
+    cluster.send("PATCH", CHART, version("2")).await;
+    cluster.expect("Running", "").await;
+    assert_eq!(variable(&cluster.job().await, "ACTION"), "upgrade");
+}
+
+#[tokio::test(start_paused = true)]
+async fn missing_release_and_unschedulable_pod_are_reported() {
+    let cluster = Cluster::new().await;
+    cluster.install(json!({})).await;
+    cluster.send("DELETE", SECRETS, Value::Null).await;
+    cluster.expect("ReleaseMissing", api::RERUN).await;
+    cluster.send("PATCH", CHART, annotated(api::RERUN, "1")).await;
+    let pod = cluster.pod("Pending", json!({})).await;
+    let refused = json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "0/1 nodes"});
+    cluster
+        .send(
+            "PATCH",
+            &format!("{pod}/status"),
+            json!({"status": {"conditions": [refused]}}),
+        )
+        .await;
+    cluster.expect("Unschedulable", "0/1 nodes").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn applied_manifest_can_have_empty_fields_and_booleans() {
+    let cluster = Cluster::new().await;
+    let client = Client::control(cluster.world.api.clone(), 1, "test");
+    let written = chart(json!({"version": null, "set": {"a": true}, "values": {"b": null}}));
+    let stored = client.apply(CHART, "test", &written).await.unwrap();
+    assert_eq!(
+        stored["spec"],
+        chart(json!({"set": {"a": "true"}, "values": {"b": null}}))["spec"]
+    );
+    // A controller's write, which may normalize an imported spec, is no approval.
+    cluster.settled().await;
+    cluster.expect("NotApproved", "").await;
 }

@@ -1,5 +1,6 @@
 //! Tests against a real API server. They play the parts of the Job controller, the kubelet and Helm.
 
+mod deletions;
 mod formats;
 mod lifecycle;
 mod rights;
@@ -22,6 +23,8 @@ use crate::{Admission, api, job, release};
 const CHARTS: &str = "/apis/helm.cattle.io/v1/namespaces/shop/helmcharts";
 const CHART: &str = "/apis/helm.cattle.io/v1/namespaces/shop/helmcharts/web";
 const CONFIGS: &str = "/apis/helm.cattle.io/v1/namespaces/shop/helmchartconfigs";
+const CONFIG: &str = "/apis/helm.cattle.io/v1/namespaces/shop/helmchartconfigs/web";
+const RECORD: &str = "/api/v1/namespaces/shop/secrets/sh.helm.release.v1.web.v1";
 const SECRETS: &str = "/api/v1/namespaces/shop/secrets";
 
 fn manifest(kind: &str, spec: Value) -> Value {

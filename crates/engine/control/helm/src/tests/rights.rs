@@ -23,7 +23,11 @@ async fn tenant_cannot_steer_a_job_that_is_cluster_admin() {
         (CHART, annotated(api::UNMANAGED, "1")),
         (CHART, json!({"metadata": {"ownerReferences": [owner]}})),
         (&format!("{CHART}/status"), json!({"status": {"appliedDigest": null}})),
-        (&format!("{SECRETS}/sh.helm.release.v1.web.v1"), record(1, "failed")),
+        (CHART, json!({"metadata": {"finalizers": null}})),
+        (RECORD, record(1, "failed")),
+        (RECORD, json!({"immutable": true})),
+        (RECORD, json!({"metadata": {"ownerReferences": [owner]}})),
+        (RECORD, json!({"metadata": {"finalizers": ["example.org/keep"]}})),
     ] {
         assert!(tenant.merge(path, &patch).await.unwrap_err().is_forbidden(), "{patch}");
     }
@@ -37,7 +41,18 @@ async fn tenant_cannot_steer_a_job_that_is_cluster_admin() {
     for (path, object) in [(SECRETS, renamed), (CONFIGS, manifest("HelmChartConfig", json!({})))] {
         assert!(tenant.create(path, &object).await.unwrap_err().is_forbidden());
     }
-    tenant.merge(CHART, &annotated("note", "1")).await.unwrap();
+    // Other controllers write Secrets whose names tenants choose.
+    let controller = Client::control(cluster.world.api.clone(), 1, "test");
+    assert!(
+        controller
+            .create(SECRETS, &record(2, "deployed"))
+            .await
+            .unwrap_err()
+            .is_forbidden()
+    );
+    for path in [CHART, RECORD] {
+        tenant.merge(path, &annotated("note", "1")).await.unwrap();
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -50,8 +65,15 @@ async fn config_that_a_tenant_wrote_first_needs_approval() {
         .await
         .unwrap();
     cluster.send("POST", CHARTS, chart(json!({}))).await;
-    cluster.expect("NotApproved", "HelmChartConfig").await;
-    assert!(cluster.job().await.is_null());
+    for values in ["a: 1", "a: 2"] {
+        cluster
+            .send("PATCH", CONFIG, json!({"spec": {"valuesContent": values}}))
+            .await;
+        cluster.expect("NotApproved", "HelmChartConfig").await;
+        assert!(cluster.job().await.is_null());
+    }
+    cluster.send("PATCH", CHART, annotated(api::APPROVE, "1")).await;
+    cluster.expect("Running", "").await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -133,6 +155,17 @@ async fn tenant_runs_helm_as_a_service_account_of_the_namespace() {
     tenant.create(SECRETS, &record(1, "deployed")).await.unwrap();
     cluster.finish(Ok(())).await;
     cluster.expect("Deployed", "").await;
+    tenant
+        .merge(CHART, &json!({"spec": {"bootstrap": true}}))
+        .await
+        .unwrap();
+    cluster.settled().await;
+    cluster.expect("JobRefused", "PodSecurity").await;
+    for path in [CONFIG, RECORD, CHART] {
+        tenant.delete_how(path, &Default::default()).await.unwrap();
+    }
+    cluster.settled().await;
+    cluster.expect_nothing_left().await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -140,7 +173,7 @@ async fn imported_chart_runs_nothing_before_its_approval() {
     for is_approved in [false, true] {
         let cluster = Cluster::new().await;
         let mut imported = chart(json!({}));
-        imported["metadata"]["finalizers"] = json!([api::K3S_FINALIZER]);
+        imported["metadata"]["finalizers"] = json!(api::K3S_FINALIZERS);
         imported["metadata"]["annotations"] = json!({api::MANAGED_BY: "helm-controller", api::APPROVE: "0"});
         cluster.import(api::CHARTS, imported).await;
         cluster
@@ -162,5 +195,37 @@ async fn imported_chart_runs_nothing_before_its_approval() {
             cluster.send("DELETE", CHART, Value::Null).await;
             cluster.expect_nothing_left().await;
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn tenant_cannot_claim_the_release_of_an_administrator() {
+    let cluster = Cluster::new().await;
+    let system = CHARTS.replace("shop", "kube-system");
+    cluster
+        .send("POST", &system, chart(json!({"targetNamespace": "shop"})))
+        .await;
+    let mut own = chart(json!({}));
+    own["metadata"]["annotations"] = json!({api::SERVICE_ACCOUNT: "default"});
+    let error = cluster
+        .tenant("ann", &["*"])
+        .await
+        .create(CHARTS, &own)
+        .await
+        .unwrap_err();
+    assert!(error.to_string().contains("HelmChart kube-system/web"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn approval_before_the_import_is_finished_runs_helm_only_after_a_change() {
+    for (patch, reason) in [(json!({}), "Deployed"), (json!({"spec": {"version": "2"}}), "Running")] {
+        let mut cluster = Cluster::new().await;
+        cluster.term.stop().await;
+        cluster.term = cluster.world.run(1, |_| ());
+        cluster.import(api::CHARTS, chart(json!({}))).await;
+        cluster.send("POST", SECRETS, record(1, "deployed")).await;
+        cluster.send("PATCH", CHART, annotated(api::APPROVE, "1")).await;
+        cluster.send("PATCH", CHART, patch).await;
+        cluster.restarted().await.expect(reason, "").await;
     }
 }

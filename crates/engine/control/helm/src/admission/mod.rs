@@ -1,5 +1,7 @@
 //! Admission of HelmCharts and their inputs: a writer must already have the rights that Helm will run with.
 
+mod releases;
+
 use async_trait::async_trait;
 use engenho_apiserver::extension::{Admitter, Write};
 use engenho_apiserver::storage::TxnExtras;
@@ -10,10 +12,11 @@ use serde_json::Value;
 use crate::api::{self, APPROVE, CHARTS, CONFIGS, Chart, GROUP, MANAGED_BY, RERUN, SERVICE_ACCOUNT, SYSTEM, UNMANAGED};
 use crate::approval::{self, Approval};
 use crate::inputs::{self, Reference};
-use crate::release;
 
 /// User of the leader's controllers. They write Secrets for tenants, so they approve nothing.
 const CONTROLLERS: &str = "system:engenho:control";
+/// User of the garbage collector, which follows owner references.
+const GARBAGE_COLLECTOR: &str = "system:serviceaccount:kube-system:generic-garbage-collector";
 /// The rights with which a user could do in a namespace what the controller does there.
 const NAMESPACE_RIGHTS: [(&str, &str, &str); 6] = [
     ("create", "batch", "jobs"),
@@ -34,12 +37,19 @@ impl Admitter for Admission {
             || group.is_empty() && matches!(plural, "secrets" | "configmaps")
     }
 
+    async fn mutate(&self, write: &Write<'_>, new: &mut Value) -> Result<(), Status> {
+        if write.resource().group == GROUP && !api::has_crds(&write.server()) {
+            api::normalize(new);
+        }
+        Ok(())
+    }
+
     async fn validate(&self, write: &Write<'_>, new: &Value) -> Result<TxnExtras, Status> {
         if api::has_crds(&write.server()) {
             return Ok(TxnExtras::default());
         }
         if write.resource().group.is_empty() {
-            guard_release(write, new).await?;
+            releases::check_record(write, new).await?;
             return approve_data(write, new).await;
         }
         if self.0() < format::APPLICATION {
@@ -50,6 +60,17 @@ impl Admitter for Admission {
             return Err(write.forbidden(new, &message));
         }
         admit(write, new).await
+    }
+
+    async fn validate_deletion(&self, write: &Write<'_>, old: &Value) -> Result<TxnExtras, Status> {
+        if api::has_crds(&write.server()) {
+            return Ok(TxnExtras::default());
+        }
+        if write.resource().group.is_empty() {
+            releases::check_record(write, &Value::Null).await?;
+            return Ok(TxnExtras::default());
+        }
+        admit_deletion(write, old).await
     }
 }
 
@@ -67,7 +88,14 @@ async fn may(write: &Write<'_>, namespace: &str, (verb, group, resource): (&str,
 }
 
 async fn is_admin(write: &Write<'_>) -> bool {
-    may(write, "", ("*", "*", "*")).await
+    write.server().is_administrator(write.user()).await
+}
+
+fn is_namespace_terminating(write: &Write<'_>, of: &Value) -> Result<bool, Status> {
+    let namespace = write
+        .server()
+        .get(&format!("{}{}", api::NAMESPACES, object::namespace(of)))?;
+    Ok(namespace.as_ref().is_some_and(object::is_terminating))
 }
 
 fn is_chart(write: &Write<'_>) -> bool {
@@ -78,8 +106,8 @@ fn is_chart(write: &Write<'_>) -> bool {
 async fn check_tenant(write: &Write<'_>, new: &Value, chart: &Value) -> Result<(), Status> {
     if !chart.is_null() && Chart(chart).service_account().is_none() {
         let message = format!(
-            "Helm runs as cluster-admin for this chart, and you do not have those rights; create a HelmChart with the \
-             annotation {SERVICE_ACCOUNT} to run it as a ServiceAccount of its namespace"
+            "Helm runs as cluster-admin for this chart, and you do not have those rights; ask a cluster administrator, or \
+             create a HelmChart with the annotation {SERVICE_ACCOUNT} to run Helm as a ServiceAccount of its namespace"
         );
         return Err(write.forbidden(new, &message));
     }
@@ -121,13 +149,11 @@ fn check_chart(write: &Write<'_>, new: Chart<'_>) -> Result<(), Status> {
 async fn admit(write: &Write<'_>, new: &Value) -> Result<TxnExtras, Status> {
     let (server, key, old) = (write.server(), api::key_of(new), write.old.unwrap_or(&Value::Null));
     let differs = |name| object::annotation(new, name) != object::annotation(old, name);
-    let is_edited = new["spec"] != old["spec"] || differs(SERVICE_ACCOUNT);
-    let gains_owner = object::owner_references(new)
-        .iter()
-        .any(|owner| !object::owner_references(old).contains(owner));
+    let is_edited = old.is_null() || new["spec"] != old["spec"] || differs(SERVICE_ACCOUNT);
+    let changes_deletion = Chart(new).claims_release() != Chart(old).claims_release()
+        || object::owner_references(new) != object::owner_references(old) && write.user().user != GARBAGE_COLLECTOR;
     let is_steered = [APPROVE, RERUN, UNMANAGED, MANAGED_BY].into_iter().any(differs) || new["status"] != old["status"];
-    // The garbage collector, for one, changes only other metadata.
-    if !is_edited && !gains_owner && !is_steered {
+    if !is_edited && !changes_deletion && !is_steered {
         return Ok(TxnExtras::default());
     }
     let is_chart = is_chart(write);
@@ -144,18 +170,27 @@ async fn admit(write: &Write<'_>, new: &Value) -> Result<TxnExtras, Status> {
     } else if is_edited && key.name.len() > api::NAME_BYTES_MAX {
         return Err(write.invalid(new, "metadata.name", "must be the name of a HelmChart"));
     }
+    if is_chart && !by_admin && !object::is_terminating(new) {
+        releases::check_rival(write, Chart(new))?;
+    }
     // A manifest that was saved with the annotation must not approve others' objects when it is created again.
     let approves_all = is_chart && !old.is_null() && differs(APPROVE) && object::annotation(new, APPROVE).is_some();
-    if !is_edited && !approves_all {
+    if !is_edited && !approves_all || write.user().user == CONTROLLERS {
         return Ok(TxnExtras::default());
     }
     let secret = server.get(&approval::storage_key(&key))?.unwrap_or_default();
     let mut approval = Approval::decode(&secret);
+    approval.adopts = !is_edited && (secret.is_null() || approval.adopts);
     if is_chart {
         approval.chart = Some(approval::chart_digest(Chart(chart)));
     }
-    if !is_chart || approves_all {
-        approval.config = Some(approval::config_digest(config, by_admin));
+    let has_config = !api::unless_deleted(config).is_null();
+    if has_config && (!is_chart || approves_all) {
+        // An administrator's patch or apply keeps the fields that a tenant wrote.
+        let was_tenants = !is_chart && approval.config == Some(approval::config_digest(old, false));
+        approval.config = Some(approval::config_digest(config, by_admin && !was_tenants));
+    } else if !has_config && (approves_all || old.is_null()) {
+        approval.config = None;
     }
     if by_admin && &*key.namespace != SYSTEM {
         let mut before = std::mem::take(&mut approval.references);
@@ -172,6 +207,30 @@ async fn admit(write: &Write<'_>, new: &Value) -> Result<TxnExtras, Status> {
             approval.references.entry(reference.id()).or_insert(digest);
         }
     }
+    approval.write(&server, &key, secret)
+}
+
+/// Admits the deletion of a HelmChart, which uninstalls the release, or of a HelmChartConfig, which upgrades it.
+async fn admit_deletion(write: &Write<'_>, old: &Value) -> Result<TxnExtras, Status> {
+    // A chart's owners were set with the rights to delete it. Helm does not run for a namespace that is deleted.
+    if write.user().user == GARBAGE_COLLECTOR || is_namespace_terminating(write, old)? {
+        return Ok(TxnExtras::default());
+    }
+    let (server, key) = (write.server(), api::key_of(old));
+    // The approval is read first, so that its write fails if a chart is created after the check.
+    let secret = server.get(&approval::storage_key(&key))?.unwrap_or_default();
+    if !is_admin(write).await {
+        let stored = server.get(&format!("{CHARTS}{key}"))?.unwrap_or_default();
+        check_tenant(write, old, if is_chart(write) { old } else { &stored }).await?;
+    }
+    if is_chart(write) || secret.is_null() {
+        return Ok(TxnExtras::default());
+    }
+    let approval = Approval {
+        config: None,
+        adopts: false,
+        ..Approval::decode(&secret)
+    };
     approval.write(&server, &key, secret)
 }
 
@@ -200,36 +259,9 @@ async fn approve_data(write: &Write<'_>, new: &Value) -> Result<TxnExtras, Statu
             }
         }
         if is_changed {
+            approval.adopts = false;
             extras.and(approval.write(&server, &chart, secret)?);
         }
     }
     Ok(extras)
-}
-
-/// Refuses a tenant's change to Helm's record of a release. Helm would run its hooks, and delete the objects that it
-/// lists, as cluster-admin.
-async fn guard_release(write: &Write<'_>, new: &Value) -> Result<(), Status> {
-    // Helm finds records both by label and by name.
-    let labelled = object::label(new, "name").filter(|_| object::label(new, "owner") == Some("helm"));
-    let named = release::parse_name(object::name(new)).map(|(name, _)| name);
-    let server = write.server();
-    for name in labelled.into_iter().chain(named.filter(|_| named != labelled)) {
-        for chart in api::charts_named(&server, name)?.iter().map(Chart) {
-            if chart.service_account().is_none()
-                && chart.target_namespace() == object::namespace(new)
-                && write
-                    .old
-                    .is_none_or(|old| old["data"] != new["data"] || object::labels(old) != object::labels(new))
-                && approval::is_in_force(&server, chart)?
-                && !is_admin(write).await
-            {
-                let message = format!(
-                    "the release belongs to the HelmChart {}, so only a cluster administrator can change it",
-                    api::key_of(chart.0)
-                );
-                return Err(write.forbidden(new, &message));
-            }
-        }
-    }
-    Ok(())
 }
