@@ -29,7 +29,7 @@ const PROBLEMS: [(&str, &str); 15] = [
 ];
 
 /// Phrases in a message without fields, and the text to show for each.
-const CAUSES: [(&str, &str); 8] = [
+const CAUSES: [(&str, &str); 11] = [
     ("error looking up service account", "its ServiceAccount does not exist"),
     ("illegal base64", "a value is not valid base64"),
     ("is being terminated", "its namespace is being deleted"),
@@ -37,6 +37,15 @@ const CAUSES: [(&str, &str); 8] = [
     ("violates PodSecurity", "it violates the namespace's Pod Security level"),
     ("ValidatingAdmissionPolicy", "a ValidatingAdmissionPolicy denied it"),
     ("managedFields must be nil", "metadata.managedFields must be removed"),
+    (
+        "uid mismatch",
+        "metadata.uid and metadata.resourceVersion must be removed",
+    ),
+    (
+        "the object has been modified",
+        "metadata.resourceVersion must be removed",
+    ),
+    ("`engenho upgrade finalize`", "it needs `engenho upgrade finalize`"),
     ("quantities must match", "a quantity is invalid"),
 ];
 
@@ -139,6 +148,17 @@ mod tests {
     fn described(code: u16, message: &str, causes: serde_json::Value) -> String {
         let status = json!({"code": code, "message": message, "details": {"causes": causes}});
         describe(&serde_json::from_value(status).unwrap())
+    }
+
+    #[test]
+    fn saved_object_and_low_format_level_get_their_remedies() {
+        for (code, message, remedy) in [
+            (409, "uid mismatch: the provided object specified UID 1", "metadata.uid"),
+            (409, "the object has been modified; please apply", "resourceVersion"),
+            (403, "needs format level 5; run `engenho upgrade finalize`", "finalize"),
+        ] {
+            assert!(described(code, message, json!([])).contains(remedy), "{message}");
+        }
     }
 
     proptest! {
