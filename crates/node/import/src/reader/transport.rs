@@ -49,6 +49,12 @@ impl Transport {
         if config.cluster_url.scheme().is_none() {
             bail!("the server in the kubeconfig {path} is not a URL: put https:// before it");
         }
+        let is_verified = config.cluster_url.scheme_str() == Some("https") && !config.accept_invalid_certs;
+        if is_verified && config.root_cert.as_ref().is_some_and(Vec::is_empty) {
+            bail!(
+                "the CA in the kubeconfig {path} is redacted or invalid: use the output of `kubectl config view --raw`"
+            );
+        }
         config.connect_timeout = Some(CONNECT_TIMEOUT);
         let server = config.cluster_url.to_string().trim_end_matches('/').to_owned();
         let client = match kube::Client::try_from(config.clone()) {

@@ -25,6 +25,18 @@ async fn encodings_credentials_and_contexts_are_accepted() {
     for content in [
         Vec::from_iter(windows.encode_utf16().flat_map(u16::to_le_bytes)),
         windows.into(),
+        plain
+            .replace(
+                "token: s3cret",
+                "{token: s3cret, client-certificate: '', client-key: '', username: '', password: ''}",
+            )
+            .into(),
+        plain
+            .replace(
+                "\nusers",
+                "\n    certificate-authority-data: |\n      YWJj\n      ZA==\nusers",
+            )
+            .into(),
         plain.replace("\nusers", "/\nusers").into(),
         plain.replace("token: s3cret", "tokenFile: token").into(),
         plain.replace("token: s3cret", &plugin).into(),
@@ -48,6 +60,12 @@ async fn errors_name_the_cause_and_no_credential() {
     for (old, new, message) in [
         ("current-context: old", "", "no current context"),
         ("current-context: old", "current-context: new", "no context \"new\""),
+        ("current-context: old", "current-context: ''", "no current context"),
+        (
+            "server: http",
+            "certificate-authority-data: DATA+OMITTED\n    server: https",
+            "--raw",
+        ),
         ("http://", "", "put https://"),
         ("\nusers", "/blog\nusers", "not a Kubernetes API server"),
         ("s3cret", "expired", "rejects the credentials"),
