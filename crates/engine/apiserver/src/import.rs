@@ -57,7 +57,11 @@ pub fn prepare(server: &Loopback, resource: &Arc<Resource>, json: &Bytes) -> Res
     if object::meta(&object, "creationTimestamp").is_empty() {
         object::set_meta(&mut object, "creationTimestamp", context.now());
     }
-    let allocations = strategy::hooks(resource).begin_create(&context, &mut object)?;
+    let allocations = match (&*resource.group, &*resource.plural) {
+        // The source may have had any node port range.
+        ("", "services") => strategy::services::create(&context, &mut object, 1..=u16::MAX)?,
+        _ => strategy::hooks(resource).begin_create(&context, &mut object)?,
+    };
     warnings.extend(validate(&context, &object)?);
     match context.custom_version() {
         Some((custom, _)) if custom.converter.is_some() => {}

@@ -7,9 +7,11 @@
 //! | `emptiness` | the check before the first pass |
 //! | `batch`, `sweep` | a pass: storing its objects, then removing those that it did not send |
 //! | `controller`, `orphans` | the leader's steps at the beginning and at the finish |
+//! | `bound_pods` | the refusal of pods that would mount a claim before the finish |
 //! | `webhooks` | the start of admission webhooks |
 
 mod batch;
+mod bound_pods;
 mod client;
 mod controller;
 mod emptiness;

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use engenho_apiserver::extension::{Extensions, Handler, Loopback, RequestInfo};
 use engenho_apiserver::import::NODE_PORTS;
-use engenho_apiserver::{Attributes, Body, Identity, Status, body};
+use engenho_apiserver::{Body, Identity, Status, body};
 use http::{Request, Response, header};
 use revoada_core::format;
 use serde_json::json;
 
+use crate::bound_pods::BoundPods;
 use crate::state::{State, refusal};
 use crate::transaction::{Transaction, linearize};
 use crate::webhooks::Waiver;
@@ -33,6 +34,7 @@ pub struct Cluster {
 pub fn install(extensions: &mut Extensions, cluster: Box<dyn Fn() -> Cluster + Send + Sync>) {
     extensions.handlers.push(Arc::new(Service(cluster)));
     extensions.admitters.push(Arc::new(Waiver::default()));
+    extensions.admitters.push(Arc::new(BoundPods));
 }
 
 struct Service(Box<dyn Fn() -> Cluster + Send + Sync>);
@@ -50,7 +52,11 @@ impl Handler for Service {
         user: &Identity,
         request: Request<Body>,
     ) -> Result<Response<Body>, Status> {
-        require_administrator(server, info, user).await?;
+        // An import writes any object without admission.
+        if !server.is_administrator(user).await {
+            let reason = "an import needs all rights";
+            return Err(Status::forbidden_path(&user.user, &info.verb, &info.path, reason));
+        }
         let sent = body::read(request.into_body(), wire::BATCH_BYTES_MAX).await;
         let sent = sent.map_err(|error| Status::bad_request(error.to_string()))?;
         linearize(server).await?;
@@ -79,28 +85,6 @@ impl Handler for Service {
 
 fn decode<T: serde::de::DeserializeOwned>(sent: &[u8]) -> Result<T, Status> {
     serde_json::from_slice(sent).map_err(|error| Status::bad_request(format!("invalid import request: {error}")))
-}
-
-/// Requires every right, because an import writes any object without admission.
-async fn require_administrator(server: &Loopback, info: &RequestInfo, user: &Identity) -> Result<(), Status> {
-    let everything = Attributes {
-        identity: user.clone(),
-        resource_request: true,
-        verb: "*".to_owned(),
-        group: "*".to_owned(),
-        version: "*".to_owned(),
-        resource: "*".to_owned(),
-        ..Attributes::default()
-    };
-    match server.allows(&everything).await {
-        true => Ok(()),
-        false => Err(Status::forbidden_path(
-            &user.user,
-            &info.verb,
-            &info.path,
-            "an import needs all rights",
-        )),
-    }
 }
 
 /// One request of an administrator.

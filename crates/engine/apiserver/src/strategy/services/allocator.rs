@@ -134,6 +134,8 @@ pub(crate) struct Allocator<'a> {
     freed: BTreeSet<String>,
     /// Node ports that a scan of this request has found in use, by offset in the range. Later scans skip the lookup.
     is_port_used: Vec<bool>,
+    /// The node ports that may be requested. Free ones always come from [`NODE_PORTS`].
+    pub allowed_ports: RangeInclusive<u16>,
 }
 
 impl<'a> Allocator<'a> {
@@ -156,6 +158,7 @@ impl<'a> Allocator<'a> {
             taken: BTreeSet::new(),
             freed: BTreeSet::new(),
             is_port_used: Vec::new(),
+            allowed_ports: NODE_PORTS,
         }
     }
 
@@ -264,7 +267,7 @@ impl<'a> Allocator<'a> {
 
     /// Allocates a requested node port.
     pub fn port(&mut self, port: u16) -> Result<(), AllocationError> {
-        if !NODE_PORTS.contains(&port) {
+        if !self.allowed_ports.contains(&port) {
             return Err(AllocationError::ForeignPort);
         }
         let key = format!("{NODE_PORT_KEYS}{port}");

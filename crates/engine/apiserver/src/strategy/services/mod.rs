@@ -6,6 +6,7 @@ mod families;
 mod fields;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use engenho_catalog::Catalog;
 use engenho_features::KubernetesVersion;
@@ -25,7 +26,7 @@ pub(super) struct Services;
 
 impl Hooks for Services {
     fn begin_create(&self, context: &Context, object: &mut Value) -> Result<TxnExtras, Status> {
-        create(context, object)
+        create(context, object, NODE_PORTS)
     }
 
     fn begin_update(&self, context: &Context, new: &mut Value, old: &Value) -> Result<TxnExtras, Status> {
@@ -118,9 +119,14 @@ fn check_port_numbers(context: &Context, service: &Value) -> Result<(), Status> 
 }
 
 /// Allocates the cluster IPs and node ports of a new Service. Returns the writes to commit with it.
-fn create(context: &Context, service: &mut Value) -> Result<TxnExtras, Status> {
+pub(crate) fn create(
+    context: &Context,
+    service: &mut Value,
+    allowed_ports: RangeInclusive<u16>,
+) -> Result<TxnExtras, Status> {
     let (namespace, name) = (context.info.namespace.clone(), object::name(service).to_owned());
     let mut allocator = allocator(context, (&namespace, &name), all_ranges(context)?);
+    allocator.allowed_ports = allowed_ports;
     check_port_numbers(context, service)?;
     fields::drop_internal_policy(service);
     fields::normalise_cluster_ips(service, None);

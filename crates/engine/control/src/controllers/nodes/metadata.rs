@@ -38,7 +38,10 @@ pub(super) fn merge(node: &mut Value, member_info: &MemberInfo) {
     set(node, "labels", MEMBER, Some(&member_info.member_id.short()));
     set(node, "labels", ROLE, Some(member_info.role.as_str()));
     let has_replica = matches!(member_info.role, Role::Voter | Role::Standby);
-    set(node, "labels", CONTROL_PLANE, has_replica.then_some(""));
+    // Manifests for k3s and k0s select the value `true`, which an import or an administrator may set.
+    if !has_replica || node["metadata"]["labels"][CONTROL_PLANE] != "true" {
+        set(node, "labels", CONTROL_PLANE, has_replica.then_some(""));
+    }
     // The node name, not the hostname: several members may share a host, and the scheduler must distinguish them.
     set(node, "labels", HOSTNAME, Some(&member_info.name));
     let Some(report) = &member_info.report else { return };

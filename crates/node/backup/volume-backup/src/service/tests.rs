@@ -15,6 +15,11 @@ type Commands = Arc<Mutex<Vec<String>>>;
 
 /// Returns a service with one volume, whose pod has the hooks `pre` and `thaw`.
 fn service(dir: &Path, pre: &str, commands: &Commands) -> Arc<Service> {
+    service_with(dir, pre, commands, &json!({}))
+}
+
+/// Like [`service`], with annotations on the PersistentVolume.
+fn service_with(dir: &Path, pre: &str, commands: &Commands, annotations: &serde_json::Value) -> Arc<Service> {
     let (path, records) = (dir.join("pvc-u"), dir.join("records"));
     std::fs::create_dir_all(&path).unwrap();
     std::fs::create_dir_all(&records).unwrap();
@@ -25,7 +30,8 @@ fn service(dir: &Path, pre: &str, commands: &Commands) -> Arc<Service> {
         "post.hook.backup.velero.io/command": "thaw",
     }));
     let on_node = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["n1"]}]});
-    let volume = json!({"metadata": {"name": "pvc-u"}, "status": {"phase": "Bound"}, "spec": {
+    let metadata = json!({"name": "pvc-u", "annotations": annotations});
+    let volume = json!({"metadata": metadata, "status": {"phase": "Bound"}, "spec": {
         "claimRef": {"namespace": "shop", "name": "data"}, "capacity": {"storage": "1Gi"},
         "accessModes": ["ReadWriteOnce"], "nodeAffinity": {"required": {"nodeSelectorTerms": [on_node]}},
     }});
@@ -136,5 +142,15 @@ async fn newer_state_file_is_refused_and_a_damaged_one_replaced() {
             is_newer.then_some(true)
         );
         assert_eq!(std::fs::read_to_string(file).unwrap() == content, is_newer);
+    }
+}
+
+#[tokio::test]
+async fn volume_of_an_unfinished_import_is_left_out_of_the_schedule() {
+    for (annotation, is_left_out) in [("engenho.io/import-pending", true), ("engenho.io/import-volume", false)] {
+        let dir = tempfile::tempdir().unwrap();
+        let service = service_with(dir.path(), "freeze", &Commands::default(), &json!({annotation: "true"}));
+        let (_, bound) = service.find(&"shop/data".parse().unwrap()).await.unwrap().unwrap();
+        assert_eq!(bound.opts_out, is_left_out);
     }
 }

@@ -15,6 +15,9 @@ use crate::{ClaimName, api};
 
 /// With the value `false` on a claim or a PersistentVolume, the schedule skips the volume.
 const BACKUP_ANNOTATION: &str = "engenho.io/backup";
+/// Marks a PersistentVolume until its import finishes. The schedule skips it, because the source's pods may be writing,
+/// and their hooks cannot run.
+const IMPORT_PENDING: &str = "engenho.io/import-pending";
 
 fn opts_out(object: &impl ResourceExt) -> bool {
     object
@@ -121,7 +124,7 @@ impl Service {
         let source = self.source(&volume, &held.claim).filter(|_| is_current);
         Ok(source.map(|source| Bound {
             source,
-            opts_out: opts_out(&*volume),
+            opts_out: opts_out(&*volume) || volume.annotations().contains_key(IMPORT_PENDING),
         }))
     }
 

@@ -49,7 +49,6 @@ pub fn pod(plan: &Plan, edit: &mut Edit<'_>) {
 
 /// Removes the readiness from a status, which would satisfy `kubectl wait` before any pod runs. Revisions stay.
 pub fn replicas(edit: &mut Edit<'_>) {
-    check_scaling(edit);
     edit.remove("status", "readyReplicas", NOT_READY);
     for field in ["availableReplicas", "numberReady", "numberAvailable"] {
         if int(&at(edit.object, "status")[field]) > 0 {
@@ -61,17 +60,6 @@ pub fn replicas(edit: &mut Edit<'_>) {
                 NOT_READY,
             );
         }
-    }
-}
-
-/// Reports a StatefulSet that must not be stopped by scaling.
-fn check_scaling(edit: &mut Edit<'_>) {
-    if at(edit.object, "spec.persistentVolumeClaimRetentionPolicy.whenScaled") == "Delete" {
-        edit.warn(
-            "scaling-deletes-claims",
-            "scaling a StatefulSet to 0 for the switch-over would delete its claims and their data",
-            "set its `persistentVolumeClaimRetentionPolicy.whenScaled` to Retain in the source first",
-        );
     }
 }
 

@@ -128,10 +128,8 @@ copy Service a/classed PORT 443}], loadBalancerClass: other}
 }
 
 #[test]
-fn work_and_claims_that_the_switch_over_would_lose_are_reported() {
+fn unfinished_pod_of_an_operator_is_reported() {
     let text = "
-copy!scaling-deletes-claims StatefulSet a/logs spec: {persistentVolumeClaimRetentionPolicy: {whenScaled: Delete}}
-copy StatefulSet a/db spec: {persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete}}
 -derived!work-interrupted Pod a/step ONCE tekton.dev/v1}]
 -derived Pod a/done ONCE tekton.dev/v1}], status: {phase: Succeeded}
 -derived Pod a/job ONCE batch/v1}]";

@@ -123,7 +123,7 @@ async fn bad_objects_are_named_and_do_not_stop_the_batch() {
             service("same-port", 2, 30_001),
             "node port 30001 belongs to the Service default/web",
         ),
-        (service("low-port", 3, 80), "range of valid ports"),
+        (service("bad_name", 3, 30_003), "metadata.name"),
         (service("kubernetes", 4, 30_004), "manages the object itself"),
         (core("Node", "n1"), "manages the object itself"),
         (core("Pod", "default/empty"), "spec.containers: Required"),
@@ -155,6 +155,34 @@ async fn bad_objects_are_named_and_do_not_stop_the_batch() {
     let progress = target.copy(&objects[..1]).await;
     assert_eq!((progress.removed.count, progress.rejected.count), (2, 0));
     assert!(target.stored("core/services/default/kubernetes").is_object());
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_port_outside_the_range_stays_with_its_service() {
+    let mut target = Target::begun().await;
+    let (web, path) = (service("web", 1, 8080), "/api/v1/namespaces/default/services");
+    let (written, _) = target.pass(&[web.clone(), service("same-port", 2, 8080)]).await;
+    assert_contains(&written.rejected[0].message, "node port 8080 belongs to");
+    target.copy(std::slice::from_ref(&web)).await;
+    target.finish().await;
+    let (status, updated) = target.world.send("PATCH", &format!("{path}/web"), web).await;
+    assert_eq!((status, &updated["spec"]["ports"][0]["nodePort"]), (200, &json!(8080)));
+    let (_, refusal) = target.world.send("POST", path, service("new", 3, 8081)).await;
+    assert_contains(&refusal.to_string(), "range of valid ports");
+}
+
+#[tokio::test(start_paused = true)]
+async fn control_plane_label_keeps_the_value_of_k3s() {
+    let (mut target, key) = (Target::begun().await, "node-role.kubernetes.io/control-plane");
+    let voter = engenho_controller_runtime::testing::member(1, revoada_core::Role::Voter);
+    target.world.members.change(|members| members.push(voter));
+    target.restart_controllers().await;
+    for (value, expected) in [("true", "true"), ("other", "")] {
+        let patch = json!({"metadata": {"labels": {key: value}}});
+        assert_eq!(target.world.send("PATCH", "/api/v1/nodes/n1", patch).await.0, 200);
+        target.restart_controllers().await;
+        assert_eq!(target.stored("core/nodes/n1")["metadata"]["labels"][key], expected);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -115,3 +115,19 @@ async fn objects_wait_until_the_controllers_have_stopped() {
     };
     assert_eq!(tokio::join!(client.write(1, &objects), late).0.unwrap().created, 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn pod_that_names_its_node_gets_no_claim_before_the_finish() {
+    let mut target = Target::begun().await;
+    target.copy(&[core("ServiceAccount", "default/default")]).await;
+    for (name, node, expected) in [("waits", "", 201), ("early", "n1", 403), ("late", "n1", 201)] {
+        if name == "late" {
+            target.finish().await;
+        }
+        let mut pod = object("v1", "Pod", name, json!({"spec": pod_spec()}));
+        pod["spec"]["nodeName"] = node.into();
+        pod["spec"]["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "db"}}]);
+        let (status, response) = target.world.send("POST", "/api/v1/namespaces/default/pods", pod).await;
+        assert_eq!(status, expected, "{response}");
+    }
+}
