@@ -165,6 +165,11 @@ fn pause(failures: u32) -> Duration {
     RETRY_BACKOFF.delay(failures.saturating_add(1))
 }
 
+/// Returns true if a failure needs no warning: the first attempt can fall between a plugin's `bind` and `listen`.
+fn is_starting(has_answered: bool, failures: u32) -> bool {
+    !has_answered && failures == 1
+}
+
 /// Syncs `known` with the directory, and returns the drivers whose sockets were removed or replaced.
 fn rescan(dir: &Path, known: &mut HashMap<PathBuf, PluginState>, handlers: &[&dyn PluginHandler]) -> Vec<String> {
     let mut found = HashMap::new();
@@ -222,7 +227,11 @@ async fn advance(
             Err(error) => {
                 known.failures += 1;
                 known.next = Some(Instant::now() + pause(known.failures));
-                tracing::warn!(socket = %socket.display(), %error, "failed to register kubelet plugin; will retry");
+                if is_starting(has_answered, known.failures) {
+                    tracing::debug!(socket = %socket.display(), %error, "kubelet plugin does not answer yet; will retry");
+                } else {
+                    tracing::warn!(socket = %socket.display(), %error, "failed to register kubelet plugin; will retry");
+                }
                 if has_answered {
                     notify(socket, Some(error.to_string())).await;
                 }
@@ -320,4 +329,16 @@ async fn notify(socket: &Path, error: Option<String>) -> bool {
         return false;
     }
     true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_first_unanswered_attempt_is_quiet() {
+        assert!(is_starting(false, 1));
+        assert!(!is_starting(false, 2));
+        assert!(!is_starting(true, 1));
+    }
 }
