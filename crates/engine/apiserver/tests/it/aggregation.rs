@@ -1,6 +1,7 @@
 //! The aggregation layer, against a mock aggregated API server over TLS.
 
 use std::convert::Infallible;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -215,6 +216,29 @@ async fn discovery_includes_the_aggregated_api() {
         failed.starts_with("failing or missing response from https://localhost:"),
         "{failed}"
     );
+}
+
+#[tokio::test]
+async fn probe_needs_one_success_and_aborts_no_request() {
+    static RECEIVED: AtomicU64 = AtomicU64::new(0);
+    static ANSWERED: AtomicU64 = AtomicU64::new(0);
+    let server = TlsServer::start(&["pets.default.svc"], |sent: Request<Body>| async move {
+        let mut response = Response::new(empty());
+        if sent.headers().get("accept").is_some_and(|accept| accept == "*/*") {
+            if RECEIVED.fetch_add(1, Ordering::SeqCst) > 0 {
+                tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+                *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+            }
+            ANSWERED.fetch_add(1, Ordering::SeqCst);
+        }
+        response
+    })
+    .await;
+    let world = world(&server).await;
+    let path = format!("{SERVICES}/v1.pets.example.org");
+    let (_, api) = world.call("GET", &path, None).await;
+    assert_eq!(world.api.probe(&api).await, Ok(()));
+    assert_eq!(ANSWERED.load(Ordering::SeqCst), 5);
 }
 
 #[tokio::test]

@@ -272,8 +272,9 @@ pub(crate) async fn probe(server: &ServerState, object: &serde_json::Value) -> R
             Err(format!("failing or missing response from {url}: {why}"))
         })
     };
-    let tried = futures_util::future::select_ok((0..PROBES).map(|_| once())).await;
-    tried.map(drop)
+    // Every request runs to its end, because the server logs an aborted one as an error.
+    let tried = futures_util::future::join_all((0..PROBES).map(|_| once())).await;
+    tried.into_iter().reduce(Result::or).unwrap_or(Ok(()))
 }
 
 #[cfg(test)]
