@@ -1,0 +1,3 @@
+image: {registry: addons.test, repository: kube-state-metrics, tag: v2.20.0}
+selfMonitor: {enabled: true}
+service: {type: NodePort}
