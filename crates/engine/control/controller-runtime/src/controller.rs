@@ -144,13 +144,10 @@ impl SingletonRunner {
                 Err(error) => {
                     let pause = backoff(failures);
                     failures = failures.saturating_add(1);
-                    // Conflicts resolve on retry, as does a 403 while a new cluster's RBAC roles are being created.
-                    // Persistent failures are reported at exponentially growing intervals.
-                    let is_transient = error.is_conflict() || error.is_forbidden();
-                    if !failures.is_power_of_two() || is_transient && failures <= 3 {
-                        tracing::debug!(controller = name, %error, failures, "failed to reconcile; retrying");
-                    } else {
+                    if should_warn(&error, failures) {
                         tracing::warn!(controller = name, %error, failures, "failed to reconcile; retrying");
+                    } else {
+                        tracing::debug!(controller = name, %error, failures, "failed to reconcile; retrying");
                     }
                     health.failed(name, error.to_string());
                     if failures >= STUCK_FAILURES && failures.is_power_of_two() {
@@ -189,6 +186,13 @@ fn backoff(failures: u32) -> Duration {
     Backoff::new(BACKOFF_MIN, BACKOFF_MAX).delay(failures.saturating_add(1))
 }
 
+/// Returns true at exponentially growing intervals. Conflicts resolve on retry, as does a 403 while a new cluster's
+/// RBAC roles are being created, so those count only once the controller is stuck.
+fn should_warn(error: &ControlError, failures: u32) -> bool {
+    let is_transient = error.is_conflict() || error.is_forbidden();
+    failures.is_power_of_two() && (!is_transient || failures >= STUCK_FAILURES)
+}
+
 async fn signalled(signal: &mut Option<watch::Receiver<u64>>) {
     if let Some(receiver) = signal {
         if receiver.changed().await.is_ok() {
@@ -209,5 +213,23 @@ mod tests {
         assert_eq!(backoff(0), BACKOFF_MIN);
         assert_eq!(backoff(1), BACKOFF_MIN * 2);
         assert_eq!(backoff(u32::MAX), BACKOFF_MAX);
+    }
+
+    #[test]
+    fn transient_errors_are_warned_of_only_once_the_controller_is_stuck() {
+        let warned = |code| {
+            let error = ControlError::Api {
+                method: "PUT",
+                path: String::new(),
+                code,
+                reason: String::new(),
+                message: String::new(),
+                causes: Vec::new(),
+            };
+            Vec::from_iter((1..=20).filter(|failures| should_warn(&error, *failures)))
+        };
+        assert_eq!(warned(409), [8, 16]);
+        assert_eq!(warned(403), [8, 16]);
+        assert_eq!(warned(500), [1, 2, 4, 8, 16]);
     }
 }
