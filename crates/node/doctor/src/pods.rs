@@ -20,7 +20,11 @@ const CRI_DEADLINE: Duration = Duration::from_secs(5);
 /// a member is running.
 pub fn checks(args: &CheckOptions) -> Vec<Check> {
     let (data_dir, running) = (args.data_dir.as_path(), args.is_member_running);
-    let (runtime, cni) = (&args.runtime, args.cni.as_deref());
+    let runtime = &args.runtime;
+    let cni = args
+        .cni
+        .as_deref()
+        .filter(|dir| *dir != Path::new(network::CNI_CHAINED));
     let options = Options {
         node: "doctor".to_owned(),
         foreign: cni.map(|dir| ExternalCni::new(dir.to_owned())),

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 /// Settings of the pod network, the Service proxy and DNS.
 #[derive(Debug, Clone)]
 pub struct NetworkConfig {
-    /// Configuration directory of external CNI plugins; `None` selects the built-in network.
+    /// Configuration directory of external CNI plugins; `None` and `chained` select the built-in network.
     pub cni: Option<PathBuf>,
     /// Use direct routes instead of the VXLAN overlay for members on the same link.
     pub direct_routes: bool,

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use engenho_engine::network::{CniInstall, ExternalCni, Options};
+use engenho_engine::network::{CNI_CHAINED, CniInstall, ExternalCni, Options};
 use engenho_host::paths::Paths;
 use engenho_host::runtime::Runtime;
 use foundation::file;
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 pub struct ExternalComponents {
     /// Socket of the CRI runtime.
     pub runtime: Option<PathBuf>,
-    /// Configuration directory of the CNI plugins.
+    /// Configuration directory of the CNI plugins, or [`CNI_CHAINED`].
     pub cni: Option<PathBuf>,
 }
 
@@ -57,14 +57,19 @@ impl ExternalComponents {
             .with_context(|| format!("failed to write {}", paths.external_components.display()))
     }
 
+    /// Returns true if pods reach the built-in network through other CNI plugins.
+    pub fn is_chained(&self) -> bool {
+        self.cni.as_deref() == Some(Path::new(CNI_CHAINED))
+    }
+
     /// Returns the pod network options for these components.
     pub fn network_options(&self, node: &str, paths: &Paths, program: &Path) -> Options {
-        let offers_own = self.runtime.is_some() && self.cni.is_none();
+        let offers_own = self.is_chained() || (self.runtime.is_some() && self.cni.is_none());
         Options {
             node: node.to_owned(),
             state_dir: paths.network(),
             install: offers_own.then(|| CniInstall::containerd(program.to_owned())),
-            foreign: self.cni.clone().map(ExternalCni::new),
+            foreign: self.cni.clone().filter(|_| !offers_own).map(ExternalCni::new),
             ..Options::default()
         }
     }
@@ -97,6 +102,7 @@ mod tests {
         assert!(own.install.is_none() && own.foreign.is_none());
         let offered = options(&cri, None);
         assert!(offered.install.is_some() && offered.foreign.is_none());
+        assert_eq!(options(&Runtime::Embedded, Some(Path::new(CNI_CHAINED))), offered);
         let foreign = options(&cri, net_d);
         assert!(foreign.install.is_none() && foreign.foreign.is_some());
     }

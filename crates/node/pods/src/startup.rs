@@ -143,7 +143,11 @@ fn open_network(
     });
     options.pod_ranges = ranges(&deps.info.pod_cidr);
     options.encryption = deps.network.is_encrypted.then(Encryption::default);
-    Network::open(options).context("failed to set up the pod network")
+    let network = match external.is_chained() {
+        true => Network::open_chained(options),
+        false => Network::open(options),
+    };
+    network.context("failed to set up the pod network")
 }
 
 /// Starts the tasks that keep the overlay in step with the Nodes, and with the members' addresses and keys.

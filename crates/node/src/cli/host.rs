@@ -123,7 +123,7 @@ pub struct DoctorArgs {
     #[arg(long, value_name = "CIDR", value_parser = values::service_cidr, value_delimiter = ',', default_value = "10.96.0.0/12")]
     pub service_cidr: Vec<ipnet::IpNet>,
     /// CNI configuration directory to check [default: the built-in pod network]
-    #[arg(long, value_name = "DIR", value_parser = values::absolute_path)]
+    #[arg(long, value_name = "DIR|chained", value_parser = values::cni)]
     pub cni: Option<PathBuf>,
     /// Check the prerequisites of WireGuard pod encryption
     #[arg(

@@ -173,8 +173,9 @@ pub struct NodeFlags {
     #[arg(long, value_name = "RUNTIME", value_parser = values::runtime, help_heading = PODS)]
     pub runtime: Option<Runtime>,
 
-    /// CNI configuration directory, such as /etc/cni/net.d; its first file is used [default: the built-in pod network]
-    #[arg(long, value_name = "DIR", value_parser = values::absolute_path, help_heading = NETWORK)]
+    /// CNI configuration directory, such as /etc/cni/net.d; its first file is used. `chained` keeps the built-in pod
+    /// network, and lets plugins such as Multus extend it [default: the built-in pod network]
+    #[arg(long, value_name = "DIR|chained", value_parser = values::cni, help_heading = NETWORK)]
     pub cni: Option<PathBuf>,
 
     /// Route pod traffic directly to members on the same link instead of through the VXLAN overlay; most clouds drop
@@ -378,7 +379,7 @@ impl NodeFlags {
                 "pass one address, or one IPv4 and one IPv6 address",
             ));
         }
-        if self.pod_encryption == Switch::On && self.cni.is_some() {
+        if self.pod_encryption == Switch::On && self.cni.as_deref().is_some_and(Path::is_absolute) {
             return Err(CommandError::usage(
                 "--pod-encryption on requires the built-in pod network, but --cni replaces it",
                 "remove one of the two flags; the CNI plugin may offer its own encryption",

@@ -245,6 +245,14 @@ pub fn absolute_path(text: &str) -> Result<PathBuf, String> {
     }
 }
 
+/// Parses the value of `--cni`.
+pub(crate) fn cni(text: &str) -> Result<PathBuf, String> {
+    match text {
+        engenho_engine::network::CNI_CHAINED => Ok(text.into()),
+        _ => absolute_path(text).map_err(|why| format!("{why} or `chained`")),
+    }
+}
+
 /// A listen address, or `None` for `off`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AddressOrOff(pub Option<SocketAddr>);

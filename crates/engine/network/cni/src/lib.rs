@@ -64,7 +64,7 @@ pub use kernel::scratch;
 pub use lan::Lan;
 pub use managers::interfering_managers;
 pub use network::{Network, Status};
-pub use options::{CniInstall, Encryption, ExternalCni, Options, VxlanOptions};
+pub use options::{CNI_CHAINED, CniInstall, Encryption, ExternalCni, Options, VxlanOptions};
 pub use plugin::{called_as_plugin, cni_main};
 pub use reset::reset;
 pub use wireguard::{

@@ -24,7 +24,7 @@ use crate::files;
 use crate::kernel::{InterfaceAddress, Kernel, Link, NetlinkMonitor, sysctl};
 use crate::masquerade::Bridge;
 use crate::names;
-use crate::options::Options;
+use crate::options::{CNI_CHAINED, Options};
 use crate::overlay::{self, NodeCache, NodeInfo, Plan};
 use crate::pods::Pods;
 use crate::settings::Settings;
@@ -71,7 +71,10 @@ struct Inner {
     keyring: watch::Sender<Option<Keyring>>,
     wireguard: Option<tokio::sync::Mutex<WireGuard>>,
     pods: Pods,
+    /// Plugins that replace the built-in network.
     plugins: Option<ExternalPlugins>,
+    /// Plugins through which pods are attached to the built-in network.
+    chain: Option<ExternalPlugins>,
     before: sysctl::SavedSysctls,
     loopback: loopback::Loopback,
     /// Index of the bridge that was last configured for `br_netfilter`, and whether bridged packets were filtered then.
@@ -87,6 +90,23 @@ impl Network {
     /// # Errors
     /// An option is invalid, or the state directory cannot be used.
     pub fn open(options: Options) -> Result<Self, Error> {
+        Self::with_chain(options, None)
+    }
+
+    /// Opens the built-in network, and attaches pods through the first CNI configuration in [`Options::install`], as an
+    /// external runtime does. Plugins such as Multus can then wrap or extend engenho's own.
+    ///
+    /// # Errors
+    /// As [`Network::open`], and if `install` is not set or `foreign` is.
+    pub fn open_chained(options: Options) -> Result<Self, Error> {
+        let Some(chain) = ExternalPlugins::installed(&options) else {
+            let why = "requires the built-in pod network and its CNI plugin";
+            return Err(Error::invalid("CNI setting", CNI_CHAINED, why));
+        };
+        Self::with_chain(options, Some(chain))
+    }
+
+    fn with_chain(options: Options, chain: Option<ExternalPlugins>) -> Result<Self, Error> {
         options.validate()?;
         files::private_dir(&options.state_dir)?;
         files::remove_leftovers(&options.state_dir)?;
@@ -124,6 +144,7 @@ impl Network {
             loopback: loopback::Loopback::default(),
             filtering: tokio::sync::Mutex::default(),
             plugins,
+            chain,
             services: watch::Sender::new(Vec::new()),
             members: watch::Sender::default(),
             settings: watch::Sender::new(settings),
@@ -158,6 +179,9 @@ impl Network {
                 let waiting = self.inner.status.borrow().waiting.clone();
                 return Err(Error::NotReady(waiting.unwrap_or_default()));
             };
+            if let Some(chain) = &self.inner.chain {
+                return chain.attach(pod).await;
+            }
             let bandwidth = Bandwidth::of_annotations(&pod.annotations)?;
             let given = self.inner.pods.attach(&settings, pod, bandwidth).await?;
             Ok(AttachResult {
@@ -173,6 +197,10 @@ impl Network {
     /// Teardown is incomplete. Calling again resumes it.
     pub fn detach<'a>(&'a self, id: &'a str, netns: Option<&'a Path>) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
+            // A pod from before chaining was turned on is unknown to the chain.
+            if let Some(chain) = self.inner.chain.as_ref().filter(|chain| chain.has_attached(id)) {
+                chain.detach(id, netns).await?;
+            }
             match &self.inner.plugins {
                 Some(plugins) => plugins.detach(id, netns).await,
                 None => self.inner.pods.detach_all(id, POD_INTERFACE).await,
@@ -190,7 +218,11 @@ impl Network {
             return plugins.retain(ids).await;
         }
         let attachments: Vec<_> = ids.iter().map(|id| (id.clone(), POD_INTERFACE.to_owned())).collect();
-        self.inner.pods.retain(&attachments).await
+        let chained = match &self.inner.chain {
+            Some(chain) => chain.detach_others(ids).await,
+            None => Ok(()),
+        };
+        chained.and(self.inner.pods.retain(&attachments).await)
     }
 
     /// Sets the additional host addresses for node-local services such as cluster DNS. Only the host and its pods can
@@ -507,11 +539,9 @@ impl Network {
             inner.settings.send_replace(Some(settings.clone()));
         }
         if let Some(install) = inner.options.install.clone() {
-            let dir = inner.options.state_dir.clone();
-            if let Err(error) = blocking(move || plugin::install(&install, &dir)).await {
-                problems.push(format!(
-                    "failed to install the CNI plugin for external runtimes: {error}"
-                ));
+            let (dir, is_chained) = (inner.options.state_dir.clone(), inner.chain.is_some());
+            if let Err(error) = blocking(move || plugin::install(&install, &dir, is_chained)).await {
+                problems.push(format!("failed to install the CNI plugin: {error}"));
             }
         }
         Ok(problems)

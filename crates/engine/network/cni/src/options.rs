@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::error::Error;
 use crate::wireguard;
 
+/// The value of `--cni` that selects [`crate::Network::open_chained`]. Any other value is an absolute path.
+pub const CNI_CHAINED: &str = "chained";
 /// Maximum length of a network interface name, in bytes.
 const INTERFACE_BYTES_MAX: usize = 15;
 /// Maximum VXLAN network identifier (VNI), a 24-bit number.

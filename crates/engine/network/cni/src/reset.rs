@@ -28,6 +28,9 @@ pub fn reset(options: &Options) -> BoxFuture<'_, Result<(), Error>> {
         if let Some(foreign) = &options.foreign {
             first = first.and(ExternalPlugins::new(foreign, &dir).retain(&[]).await);
         }
+        if let Some(chain) = ExternalPlugins::installed(options) {
+            first = first.and(chain.detach_others(&[]).await);
+        }
         let kernel = Kernel::open()?;
         let tunnel = options.tunnel.as_ref().map(|tunnel| tunnel.interface.as_str());
         first = first.and(overlay::clear(&kernel, tunnel).await);

@@ -23,7 +23,7 @@ use crate::error::Error;
 use crate::files;
 use crate::kernel::Namespace;
 use crate::network::POD_INTERFACE;
-use crate::options::ExternalCni;
+use crate::options::{ExternalCni, Options};
 
 /// Maximum size of a configuration or cache file, in bytes.
 const FILE_BYTES_MAX: u64 = 4 << 20;
@@ -60,6 +60,21 @@ impl ExternalPlugins {
             bin_dirs: foreign.bin_dirs.clone(),
             records: state_dir.join("attached"),
         }
+    }
+
+    /// Uses the directories that engenho's own plugin is installed in, if it is.
+    pub fn installed(options: &Options) -> Option<Self> {
+        let install = options.install.as_ref().filter(|_| options.foreign.is_none())?;
+        let dirs = ExternalCni {
+            conf_dir: install.conf_dir.clone(),
+            bin_dirs: install.bin_dirs.clone(),
+        };
+        Some(Self::new(&dirs, &options.state_dir))
+    }
+
+    /// Returns true if `ADD` has started for the sandbox, and `DEL` has not completed.
+    pub fn has_attached(&self, id: &str) -> bool {
+        self.path(id).exists()
     }
 
     /// Checks that the configuration and the plugin binaries exist, and calls `STATUS` if the version has it.
@@ -159,15 +174,20 @@ impl ExternalPlugins {
         files::remove(&self.path(id))
     }
 
-    /// Detaches every sandbox that is not in `ids`, then lets the plugins collect garbage (`GC`).
-    pub async fn retain(&self, ids: &[String]) -> Result<(), Error> {
+    /// Detaches every sandbox that is not in `ids`.
+    pub async fn detach_others(&self, ids: &[String]) -> Result<(), Error> {
         let known = self.known()?;
         let kept: BTreeSet<&String> = ids.iter().collect();
         let mut first = Ok(());
         for id in known.iter().filter(|id| !kept.contains(id)) {
             first = first.and(self.detach(id, None).await);
         }
-        first?;
+        first
+    }
+
+    /// Detaches every sandbox that is not in `ids`, then lets the plugins collect garbage (`GC`).
+    pub async fn retain(&self, ids: &[String]) -> Result<(), Error> {
+        self.detach_others(ids).await?;
         let list = match self.configuration().await {
             Ok(list) if list.supports("1.1.0") && list.collects => list,
             Ok(_) | Err(Error::NotReady(_)) => return Ok(()),

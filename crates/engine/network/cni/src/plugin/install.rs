@@ -6,7 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
 
 use foundation::file;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{ENGENHO, LOOPBACK};
 use crate::error::Error;
@@ -19,7 +19,8 @@ const CONFIGURATION: &str = "10-engenho.conflist";
 const CONFIGURATION_BYTES_MAX: u64 = 1 << 20;
 
 /// Installs the conflist and the symlinks. Up-to-date files are not touched, because runtimes reload at each change.
-pub(crate) fn install(install: &CniInstall, state_dir: &Path) -> Result<(), Error> {
+/// Neither is a conflist to which others, such as Istio's or Linkerd's installer, have added plugins.
+pub(crate) fn install(install: &CniInstall, state_dir: &Path, is_chained: bool) -> Result<(), Error> {
     for (at, dir) in install.bin_dirs.iter().enumerate() {
         if at == 0 {
             make_dir(dir)?;
@@ -32,22 +33,28 @@ pub(crate) fn install(install: &CniInstall, state_dir: &Path) -> Result<(), Erro
     }
     make_dir(&install.conf_dir)?;
     let path = install.conf_dir.join(CONFIGURATION);
-    // Runtimes that understand `cniVersions` pick the latest that they support. Older ones use `cniVersion`.
-    let configuration = json!({
-        "cniVersion": "0.4.0",
-        "cniVersions": ["0.4.0", "1.0.0", "1.1.0"],
-        "name": "engenho",
-        "plugins": [{
-            "type": ENGENHO,
-            "stateDir": state_dir,
-            "capabilities": {"portMappings": true, "bandwidth": true},
-        }],
+    let own = json!({
+        "type": ENGENHO,
+        "stateDir": state_dir,
+        "capabilities": {"portMappings": true, "bandwidth": true},
     });
+    let mut configuration = json!({"cniVersion": "0.4.0", "name": "engenho", "plugins": [&own]});
+    // Runtimes that understand `cniVersions` pick the latest that they support, which a chained plugin may refuse.
+    if !is_chained {
+        configuration["cniVersions"] = json!(["0.4.0", "1.0.0", "1.1.0"]);
+    }
     let configuration = format!("{configuration:#}\n").into_bytes();
     match files::read(&path, CONFIGURATION_BYTES_MAX) {
-        Ok(Some(present)) if present == configuration => Ok(()),
+        Ok(Some(present)) if present == configuration || extends(&present, &own) => Ok(()),
         _ => file::replace(&path, &configuration, file::PUBLIC).map_err(Error::file(&path)),
     }
+}
+
+/// Returns true if a conflist has the plugin `own` and others.
+fn extends(conflist: &[u8], own: &Value) -> bool {
+    let conflist: Value = serde_json::from_slice(conflist).unwrap_or_default();
+    let plugins = conflist["plugins"].as_array();
+    plugins.is_some_and(|plugins| plugins.len() > 1 && plugins.contains(own))
 }
 
 /// Removes the files that [`install`] created. Symlinks to other programs are kept.
@@ -97,6 +104,29 @@ mod tests {
     use super::*;
 
     #[test]
+    fn added_plugins_are_kept_and_a_stale_conflist_is_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let locations = CniInstall {
+            program: dir.path().join("engenho"),
+            conf_dir: dir.path().to_owned(),
+            bin_dirs: Vec::new(),
+        };
+        let path = dir.path().join(CONFIGURATION);
+        let installed = |state_dir: &str| -> Value {
+            install(&locations, Path::new(state_dir), false).unwrap();
+            serde_json::from_slice(&fs::read(&path).unwrap()).unwrap()
+        };
+        let mut extended = installed("/run/x");
+        extended["plugins"]
+            .as_array_mut()
+            .unwrap()
+            .push(json!({"type": "istio-cni"}));
+        fs::write(&path, extended.to_string()).unwrap();
+        assert_eq!(installed("/run/x"), extended);
+        assert_eq!(installed("/run/y")["plugins"][0]["stateDir"], "/run/y");
+    }
+
+    #[test]
     fn uninstall_removes_only_installed_files() {
         let dir = tempfile::tempdir().unwrap();
         let path = |name: &str| dir.path().join(name);
@@ -109,13 +139,13 @@ mod tests {
         fs::write(path("bin/b/loopback"), "of another").unwrap();
         symlink(path("gone"), path("bin/b/engenho")).unwrap();
         for _ in 0..2 {
-            super::install(&install, Path::new("/run/x")).unwrap();
+            super::install(&install, Path::new("/run/x"), false).unwrap();
         }
         for link in ["bin/a/engenho", "bin/a/loopback", "bin/b/engenho"] {
             assert_eq!(target(&path(link)), Some(install.program.clone()), "{link}");
         }
         let configuration = fs::read(path("net.d/10-engenho.conflist")).unwrap();
-        let configuration: serde_json::Value = serde_json::from_slice(&configuration).unwrap();
+        let configuration: Value = serde_json::from_slice(&configuration).unwrap();
         assert_eq!(configuration["plugins"][0]["stateDir"], "/run/x");
         assert!(!path("bin/none").exists());
         uninstall(&install).unwrap();

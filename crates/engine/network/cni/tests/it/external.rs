@@ -4,12 +4,12 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use engenho_cni::{ExternalCni, PortMapping, Protocol};
+use engenho_cni::{CniInstall, ExternalCni, Network, PortMapping, Protocol};
 use serde_json::{Value, json};
 
 use crate::api::Nodes;
 use crate::node::Node;
-use crate::testbed::Testbed;
+use crate::testbed::{Testbed, eventually};
 
 /// Creates a plugin that logs each invocation to a file in `log`, and runs `answer` for `ADD`.
 fn script(dir: &Path, name: &str, answer: &str) {
@@ -92,6 +92,53 @@ fn plugin_chain_runs_in_order_for_add_and_in_reverse_for_del() {
         .map(|(line, _)| line.split(" eth0 ").next().unwrap().to_owned())
         .collect();
     assert_eq!(rest, ["ADD first", "ADD broken", "DEL broken", "DEL first"]);
+}
+
+#[test]
+fn chained_plugin_runs_after_the_built_in_network_and_only_for_its_own_pods() {
+    let Some(mut testbed) = Testbed::new() else { return };
+    let [a] = testbed.machines(["a"]);
+    let nodes = Nodes::new(&[("a", "10.244.1.0/24", "192.168.9.1")]);
+    let mut node = Node::start(&a, "a", &nodes, |_, _| {});
+    let earlier = node.attach(testbed.netns("old"), &[], &[]).unwrap();
+    node.stop();
+    assert!(Network::open_chained(node.options.clone()).is_err());
+
+    // This binary is engenho's plugin, without the lines of the test harness.
+    let dir = node.dir.path().to_owned();
+    let (program, tests) = (dir.join("engenho"), std::env::current_exe().unwrap());
+    let entry = "--quiet --ignored --exact plugin::entry --nocapture | sed -n '/^{/,/^}/p'";
+    fs::write(&program, format!("#!/bin/sh\n'{}' {entry}\n", tests.display())).unwrap();
+    fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+    script(&dir, "mesh", r#"echo '{"ips": [{"address": "10.244.1.3/32"}]}'"#);
+    fs::create_dir_all(dir.join("net.d/engenho")).unwrap();
+    fs::write(dir.join("net.d/engenho/mesh.conf"), r#"{"type": "mesh"}"#).unwrap();
+    node.options.install = Some(CniInstall {
+        program,
+        conf_dir: dir.join("net.d"),
+        bin_dirs: vec![dir.join("bin")],
+    });
+    node.network = Network::open_chained(node.options.clone()).unwrap();
+    node.run(&nodes);
+    eventually("the conflist is installed", || {
+        let found = fs::metadata(dir.join("net.d/10-engenho.conflist"));
+        found.map(drop).map_err(|error| error.to_string())
+    });
+
+    let pod = node.attach(testbed.netns("pod"), &[], &[]).unwrap();
+    assert_eq!(earlier.netns.ask("10.244.1.3", 80), "10.244.1.2");
+    node.detach(&earlier);
+    node.detach(&pod);
+    assert_eq!(node.ports(), Vec::<String>::new());
+    let _left = node.attach(testbed.netns("left"), &[], &[]).unwrap();
+    node.stop();
+    a.block_on(async || engenho_cni::reset(&node.options).await).unwrap();
+
+    let calls = calls(&dir);
+    let commands: Vec<&str> = calls.iter().map(|(line, _)| &line[..3]).collect();
+    assert_eq!(commands, ["ADD", "DEL", "ADD", "DEL"]);
+    assert_eq!(calls[0].1["prevResult"]["ips"][0]["address"], "10.244.1.3/32");
+    assert_eq!(calls[0].1["cniVersion"], "0.4.0");
 }
 
 /// Uses the CNI reference plugins if they are installed (Debian's `containernetworking-plugins`).
