@@ -1,9 +1,11 @@
 # shellcheck shell=bash
+
+# Replaces the function of step.sh, because the operator exits once, after it has created its certificates.
+no_restarts() { prints '^keda-operator 1$' field pods "..containerStatuses[?(@.restartCount>0)]['name','restartCount']"; }
+
 setup() {
   deploy
-  # The operator exits once it has created its certificates. Replace its pod, so that any other restart fails the check.
-  eventually prints '^1$' kubectl get pods --selector=app=keda-operator -o 'jsonpath={..restartCount}'
-  kubectl delete pods --selector=app=keda-operator
+  eventually no_restarts
   eventually prints . field validatingwebhookconfiguration/keda-admission '.webhooks[0].clientConfig.caBundle'
 }
 
