@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use engenho_apiserver::ApiServer;
 use engenho_apiserver::body::{Body, boxed, empty, full};
+use engenho_features::KubernetesVersion;
 use futures_util::{StreamExt as _, stream};
 use http::{Request, Response, StatusCode};
 use http_body::Frame;
@@ -109,7 +110,10 @@ fn api_service(server: &TlsServer) -> Value {
 
 /// Returns a server with an ExternalName Service that points to the mock.
 async fn world(server: &TlsServer) -> World {
-    let world = World::new().await;
+    register(World::new().await, server).await
+}
+
+async fn register(world: World, server: &TlsServer) -> World {
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "pets"},
         "spec": {"type": "ExternalName", "externalName": "localhost", "ports": [{"port": 443}]}});
     let (code, response) = world
@@ -239,6 +243,22 @@ async fn probe_needs_one_success_and_aborts_no_request() {
     let (_, api) = world.call("GET", &path, None).await;
     assert_eq!(world.api.probe(&api).await, Ok(()));
     assert_eq!(ANSWERED.load(Ordering::SeqCst), 5);
+}
+
+#[tokio::test]
+async fn probe_verifies_the_certificate_from_1_36() {
+    let (server, stranger) = (pets().await, pets().await);
+    for (version, verifies) in [(KubernetesVersion::V1_34, false), (KubernetesVersion::V1_36, true)] {
+        let world = register(World::at(version).await, &server).await;
+        let path = format!("{SERVICES}/v1.pets.example.org");
+        let (_, mut api) = world.call("GET", &path, None).await;
+        assert_eq!(world.api.probe(&api).await, Ok(()));
+        api["spec"]["caBundle"] = base64(stranger.ca_pem.as_bytes()).into();
+        assert_eq!(world.api.probe(&api).await.is_err(), verifies, "{version:?}");
+        api["spec"]["caBundle"] = Value::Null;
+        api["spec"]["insecureSkipTLSVerify"] = true.into();
+        assert_eq!(world.api.probe(&api).await, Ok(()));
+    }
 }
 
 #[tokio::test]

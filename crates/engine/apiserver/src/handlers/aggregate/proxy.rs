@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use engenho_features::KubernetesVersion;
 use futures_util::stream;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use http_body_util::{BodyExt as _, StreamBody};
@@ -251,8 +252,9 @@ pub(crate) async fn probe(server: &ServerState, object: &serde_json::Value) -> R
     let Some(mut remote) = RemoteApiService::read(object) else {
         return Ok(());
     };
-    // The probe only checks availability, so it skips certificate verification.
-    remote.roots = Roots::Unverified;
+    if server.features().version() < KubernetesVersion::V1_36 {
+        remote.roots = Roots::Unverified;
+    }
     let path = format!("/apis/{}", remote.api_version());
     let once = || {
         let (remote, path) = (&remote, &path);
