@@ -86,10 +86,12 @@ fn node_info(node: &Node) -> NodeInfo {
         .unwrap_or_default();
     let of_type = |kind: &'static str| reported.iter().filter(move |address| address.type_ == kind);
     let addresses = ADDRESS_TYPES.into_iter().flat_map(of_type);
+    // The architecture arrives with the addresses. The kubelet may write other fields of the status earlier.
+    let machine = node.status.as_ref().and_then(|status| status.node_info.as_ref());
     NodeInfo {
         ranges,
         created_s: node.metadata.creation_timestamp.as_ref().map(|at| at.0.as_second()),
-        has_reported: node.status.as_ref().is_some_and(|status| status.capacity.is_some()),
+        has_reported: machine.is_some_and(|machine| !machine.architecture.is_empty()),
         addresses: addresses
             .filter_map(|address| address.address.parse::<IpAddr>().ok())
             .collect(),
@@ -106,7 +108,7 @@ mod tests {
         let value = json!({
             "metadata": {"name": name},
             "spec": {"podCIDR": ranges.get(0), "podCIDRs": ranges},
-            "status": {"capacity": {"pods": "110"}, "addresses": [
+            "status": {"nodeInfo": {"architecture": "amd64"}, "addresses": [
                 {"type": "Hostname", "address": name},
                 {"type": "ExternalIP", "address": "198.51.100.7"},
                 {"type": "InternalIP", "address": "192.0.2.7"},
@@ -124,6 +126,8 @@ mod tests {
         assert_eq!(ranges, ["10.244.1.0/24", "fd44:1::/64"]);
         assert_eq!(addresses, ["192.0.2.7", "fd99::7", "198.51.100.7"]);
         assert!(node_info.has_reported);
+        let early = json!({"status": {"capacity": {"hugepages-2Mi": "0"}, "nodeInfo": {"architecture": ""}}});
+        assert!(!super::node_info(&serde_json::from_value(early).unwrap()).has_reported);
         assert_eq!(super::node_info(&Node::default()), NodeInfo::default());
     }
 
