@@ -12,3 +12,7 @@ images:
     files: {/cainjector: 'programs:cert-manager-cainjector'}
     entrypoint: [/cainjector]
     user: '1000'
+known:
+- pattern: 'unable to fetch associated secret.*cert-manager-webhook-ca.. not found'
+  reason: The CA injector can start before the webhook has created its CA.
+  phase: before

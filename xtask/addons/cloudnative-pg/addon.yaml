@@ -24,3 +24,7 @@ known:
   reason: The check deletes the primary.
 - pattern: '"logging_pod":"db-[12]".*"error":".*context canceled"'
   reason: The deleted primary's instance manager cancels its reconcile.
+- pattern: '"logger":"instance-manager","lock":"cloudnative-pg/db","error":"context canceled"'
+  reason: The deleted primary's instance manager cancels the renewal of its Lease.
+- pattern: 'Failed to strip primary label from old primary.*pods ..db-[12].. not found'
+  reason: The check deletes the primary.

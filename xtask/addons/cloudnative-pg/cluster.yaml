@@ -7,3 +7,6 @@ spec:
   storage: {size: 1Gi}
   postgresql:
     parameters: {jit: 'off'}
+  probes:
+    liveness:
+      isolationCheck: {requestTimeout: 5000, connectionTimeout: 5000}

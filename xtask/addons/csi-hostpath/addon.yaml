@@ -63,3 +63,7 @@ known:
   reason: The volume is released when its pod is gone, and the provisioner retries until the attacher has detached it.
 - pattern: 'Failed to remove finalizer from PersistentVolume.*test .."?/metadata/finalizers/[0-9]'
   reason: The attacher removes its finalizer by index while other controllers remove theirs, and retries.
+- pattern: 'Failed to remove finalizer from PersistentVolume.*persistentvolumes ..pvc-[0-9a-f-]+.. not found'
+  reason: The attacher handles a deleted volume again before its cache has seen the deletion.
+- pattern: 'failed to delete VolumeSnapshotContent snapcontent-[0-9a-f-]+ from API server.*not found'
+  reason: The snapshot controller deletes a content again before its cache has seen the deletion.

@@ -10,7 +10,7 @@ images:
     files: {/keda-admission-webhooks: 'programs:keda-admission-webhooks'}
     user: '65532:65532'
 known:
-- pattern: 'validation error.*is already managed by the ScaledObject'
+- pattern: 'validation error.*is already managed by the (ScaledObject|hpa .keda-hpa-)'
   reason: The check asks for this refusal.
 - pattern: 'ENHANCE_YOUR_CALM.*too_many_pings'
   reason: The adapter pings the operator every 30 s, which is more often than the operator's gRPC server allows.

@@ -13,3 +13,6 @@ known:
 - pattern: 'Request attempt #[0-9]+/[0-9]+ failed; will retry.*(ClientConnectorError|ClientOSError|ServerDisconnectedError)'
   reason: The client reached the killed member.
   phase: after
+- pattern: 'will retry: GET \S+/apis/external.metrics.k8s.io/v1beta1 -> .*service unavailable'
+  reason: Kopf discovers every API, and KEDA's is unavailable while it starts in the same cluster.
+  phase: before

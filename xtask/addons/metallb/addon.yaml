@@ -23,3 +23,5 @@ known:
 - pattern: '"msg":"partial join"'
   reason: A speaker tries to join another that has an address but does not listen yet.
   phase: before
+- pattern: 'PoolStatusController.*the object has been modified'
+  reason: The controller updates a pool's status again before its cache has its first update.
