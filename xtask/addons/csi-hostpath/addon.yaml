@@ -67,3 +67,6 @@ known:
   reason: The attacher handles a deleted volume again before its cache has seen the deletion.
 - pattern: 'failed to delete VolumeSnapshotContent snapcontent-[0-9a-f-]+ from API server.*not found'
   reason: The snapshot controller deletes a content again before its cache has seen the deletion.
+- pattern: 'Error initially creating lease lock.*snapshot-controller-leader.. already exists'
+  reason: The snapshot controller's two replicas race for their Lease.
+  phase: before
