@@ -28,3 +28,5 @@ known:
   reason: The deleted primary's instance manager cancels the renewal of its Lease.
 - pattern: 'Failed to strip primary label from old primary.*pods ..db-[12].. not found'
   reason: The check deletes the primary.
+- pattern: 'failed to run wal-archive command.*switchover in progress, refusing archiving'
+  reason: The promoted instance archives nothing until the Cluster names it as the primary.
