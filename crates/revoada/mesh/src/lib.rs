@@ -6,6 +6,7 @@
 
 pub mod address_book;
 pub mod beacon;
+mod datagram;
 pub mod discovery;
 pub mod error;
 pub mod gossip;
@@ -13,11 +14,14 @@ mod identity;
 pub mod mesh;
 mod os;
 pub mod quic;
+pub mod relays;
+mod report;
 pub mod stream;
 pub mod trust;
 pub mod wire;
 
 pub use address_book::{AddressBook, AddressSource};
+pub use datagram::{DATAGRAM_BYTES_MAX, DATAGRAM_BYTES_UNSPLIT, DatagramChannel};
 pub use discovery::DiscoveryConfig;
 pub use error::{BindError, CLOCK_SKEW_MS_MAX, MeshError, Refusal};
 pub use gossip::{GossipDirectory, GossipFilter, GossipTransport, gossip_address};
@@ -25,5 +29,6 @@ pub use identity::Identity;
 pub use mesh::{GOSSIP_MESSAGE_BYTES_MAX, IncomingStream, Mesh, PeerStatus};
 pub use os::is_for_containers;
 pub use quic::{IncomingJoin, MeshConfig, MeshLimits, QuicMesh, connect_join};
+pub use report::{LinkPath, LinkReport, RelayStats};
 pub use stream::{MeshStream, StreamClass};
 pub use trust::{LocalHello, Standing, Trust};

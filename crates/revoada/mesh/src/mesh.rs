@@ -1,6 +1,8 @@
 //! The [`Mesh`] trait, through which higher layers reach their peers.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -8,7 +10,9 @@ use revoada_core::MemberId;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use crate::datagram::DatagramChannel;
 use crate::error::MeshError;
+use crate::report::{LinkPath, LinkReport, RelayStats};
 use crate::stream::{MeshStream, StreamClass};
 
 /// Maximum size of a gossip message.
@@ -33,7 +37,7 @@ pub struct PeerStatus {
     pub id: MemberId,
     /// True if a connection is established and received a packet within the idle timeout.
     pub connected: bool,
-    /// The remote address of that connection, or of the last one.
+    /// The remote address of that connection, or of the last one. `None` if it is relayed.
     pub address: Option<SocketAddr>,
     /// Smoothed round-trip time in milliseconds, while connected.
     pub rtt_ms: Option<u64>,
@@ -65,6 +69,32 @@ pub trait Mesh: Send + Sync + 'static {
 
     /// Returns the status of every admitted peer, sorted by id.
     fn peers(&self) -> Vec<PeerStatus>;
+
+    /// Returns the link to every connected peer, sorted by id.
+    fn links(&self) -> Vec<LinkReport> {
+        let report = |peer: PeerStatus| {
+            let address = peer.address.filter(|_| peer.connected)?;
+            let rtt = Duration::from_millis(peer.rtt_ms.unwrap_or(0));
+            Some(LinkReport::new(peer.id, LinkPath::Direct { address }, rtt))
+        };
+        self.peers().into_iter().filter_map(report).collect()
+    }
+
+    /// Returns this member's addresses as peers beyond a NAT report them. Do not announce them: a packet that arrives
+    /// before hole punching can make the NAT choose another port.
+    fn observed_addresses(&self) -> Vec<SocketAddr> {
+        Vec::new()
+    }
+
+    /// Returns the counters of the traffic that this member relays.
+    fn relay_stats(&self) -> RelayStats {
+        RelayStats::default()
+    }
+
+    /// Opens a datagram channel, in place of an earlier one with that number. Returns `None` if the mesh has none.
+    fn datagrams(&self, _channel: u8) -> Option<Arc<dyn DatagramChannel>> {
+        None
+    }
 
     /// Adds the addresses that `peer` announces (from gossip or replicated state). Other known addresses stay
     /// candidates.

@@ -48,6 +48,11 @@ pub trait Trust: Send + Sync + 'static {
         self.members()
     }
 
+    /// Returns false for a less trusted member, which relays only if no other offers to. A relay can drop packets.
+    fn is_preferred_relay(&self, _peer: MemberId) -> bool {
+        true
+    }
+
     /// Returns this member's handshake information.
     fn hello(&self) -> LocalHello;
 
