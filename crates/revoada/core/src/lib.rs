@@ -14,6 +14,7 @@ pub mod format;
 pub mod formation;
 pub mod id;
 pub mod key;
+pub mod links;
 #[cfg(any(test, feature = "model"))]
 pub mod model;
 pub mod planner;

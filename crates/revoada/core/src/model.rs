@@ -16,7 +16,8 @@ use crate::command::{Command, MeshCommand, RequestId};
 use crate::consensus::LogPosition;
 use crate::id::{Hash32, MemberId};
 use crate::key::SecretKey;
-use crate::planner::{Decision, plan, preempt};
+use crate::links::{Link, Links};
+use crate::planner::{Decision, plan_with_links, preempt_with_links};
 use crate::policy::Policy;
 use crate::role::Role;
 use crate::state::{MeshOutcome, MeshRefusal, MeshState};
@@ -104,6 +105,9 @@ pub struct Model {
     pub sealing: bool,
     /// Recorded events with their times. The caller drains this list.
     pub events: Vec<(u64, ModelEvent)>,
+    /// The reported links. They affect only the planner, and not who reaches whom.
+    reports: Vec<(MemberId, MemberId, Link)>,
+    links: Links,
     seq: u64,
     /// Mesh commands of the log.
     log: Vec<(LogPosition, Bytes)>,
@@ -126,6 +130,8 @@ impl Model {
             load: 1,
             sealing: false,
             events: Vec::new(),
+            reports: Vec::new(),
+            links: Links::default(),
             seq: 0,
             log: Vec::new(),
             answer: None,
@@ -215,6 +221,13 @@ impl Model {
         }
     }
 
+    /// Sets the link that two machines report.
+    pub fn set_link(&mut self, a: MemberId, b: MemberId, link: Link) {
+        self.reports
+            .retain(|(from, to, _)| ![(a, b), (b, a)].contains(&(*from, *to)));
+        self.reports.push((a, b, link));
+    }
+
     /// Commits a command through the leader and returns its outcome. Returns `None` without a leader or a quorum.
     pub fn propose(&mut self, command: MeshCommand) -> Option<MeshOutcome> {
         let leader = self.raft.leader?;
@@ -301,6 +314,7 @@ impl Model {
         self.raft.elect(self.now_ms, |id| reach(nodes, id));
         if self.raft.leader != self.last_leader {
             self.last_leader = self.raft.leader;
+            self.links = Links::default();
             self.record_event(ModelEvent::Leader(self.raft.leader));
         }
         let Some(leader) = self.raft.leader else { return };
@@ -423,9 +437,12 @@ impl Model {
 
     fn lead(&mut self, leader: MemberId, live: &BTreeSet<MemberId>) {
         let Some(view) = self.view(leader) else { return };
-        let decisions = plan(&view, &self.policy);
+        if !self.reports.is_empty() {
+            self.links.update(&self.reports, live.clone(), self.now_ms);
+        }
+        let decisions = plan_with_links(&view, &self.links, &self.policy);
         if decisions.is_empty() {
-            let urgent = preempt(&view, &self.policy);
+            let urgent = preempt_with_links(&view, &self.links, &self.policy);
             self.drive(leader, live, urgent);
         }
         for decision in decisions {

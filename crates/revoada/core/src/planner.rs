@@ -11,6 +11,7 @@
 //!   too.
 //! - Raft's configuration is authoritative. If the recorded roles differ from it, they are corrected first.
 
+mod links;
 mod standbys;
 mod voters;
 mod zones;
@@ -21,6 +22,7 @@ use std::collections::BTreeSet;
 use crate::command::Hold;
 use crate::formation::Spread;
 use crate::id::MemberId;
+use crate::links::Links;
 use crate::policy::{Policy, Target};
 use crate::role::Role;
 use crate::transition::{Phase, Step, TransitionSpec};
@@ -56,7 +58,12 @@ pub enum Decision {
 
 /// Returns the next decisions. Currently at most one; the list leaves room for independent decisions.
 pub fn plan(view: &View, policy: &Policy) -> Vec<Decision> {
-    Planner::new(view, policy).decide().into_iter().collect()
+    plan_with_links(view, &Links::default(), policy)
+}
+
+/// Like [`plan`], for a cluster in which some links are slow or relayed.
+pub fn plan_with_links(view: &View, links: &Links, policy: &Policy) -> Vec<Decision> {
+    Planner::new(view, links, policy).decide().into_iter().collect()
 }
 
 /// Returns the step that aborts the in-flight transition, if a more urgent change should preempt it.
@@ -65,6 +72,11 @@ pub fn plan(view: &View, policy: &Policy) -> Vec<Decision> {
 /// demotion that the voter's death made unsafe. A promotion is also aborted if an operator puts a conflicting hold on
 /// the member. A transition is only aborted before Raft has begun to change the voters.
 pub fn preempt(view: &View, policy: &Policy) -> Option<Step> {
+    preempt_with_links(view, &Links::default(), policy)
+}
+
+/// Like [`preempt`], for a transition that [`plan_with_links`] has started.
+pub fn preempt_with_links(view: &View, links: &Links, policy: &Policy) -> Option<Step> {
     let spec = &view
         .in_flight
         .as_ref()
@@ -74,7 +86,7 @@ pub fn preempt(view: &View, policy: &Policy) -> Option<Step> {
     if view.raft.is_joint() || demotes != view.raft.voters.contains(&spec.member) {
         return None;
     }
-    let planner = Planner::new(view, policy);
+    let planner = Planner::new(view, links, policy);
     if demotes {
         if !planner.has_quorum() || planner.is_safe(&spec.target_voters(&view.raft.voters)) {
             return None;
@@ -122,16 +134,18 @@ pub fn preempt(view: &View, policy: &Policy) -> Option<Step> {
 
 struct Planner<'a> {
     view: &'a View,
+    links: &'a Links,
     policy: &'a Policy,
     live: BTreeSet<MemberId>,
     target: Target,
 }
 
 impl<'a> Planner<'a> {
-    fn new(view: &'a View, policy: &'a Policy) -> Self {
+    fn new(view: &'a View, links: &'a Links, policy: &'a Policy) -> Self {
         let target = view.formation.resolve(view.eligible());
         Self {
             view,
+            links,
             policy,
             live: view.live(),
             target,
@@ -170,7 +184,8 @@ impl<'a> Planner<'a> {
             .or_else(|| self.seat_pinned())
             .or_else(|| self.vacate_standbys())
             .or_else(|| self.fill_standbys())
-            .or_else(|| self.spread_zones())?;
+            .or_else(|| self.spread_zones())
+            .or_else(|| self.improve_links())?;
         Some(Decision::Begin(spec))
     }
 
@@ -201,7 +216,15 @@ impl<'a> Planner<'a> {
             .filter(|id| raft.outgoing.as_ref().is_none_or(|outgoing| outgoing.contains(id)))
             .filter_map(|id| Some((id, self.view.members.get(id)?)))
             .filter(|(_, member)| member.storage_ok && member.may_be(Role::Voter) && self.is_caught_up(member))
-            .min_by_key(|(id, member)| (!member.replica_ready, !is_pinned_voter(member), member.lag, **id))?;
+            .min_by_key(|(id, member)| {
+                (
+                    !member.replica_ready,
+                    !is_pinned_voter(member),
+                    self.link_cost_ms(id, Some(leader)),
+                    member.lag,
+                    **id,
+                )
+            })?;
         Some(Decision::TransferLeadership { to: *to.0, reason })
     }
 
@@ -289,7 +312,7 @@ impl<'a> Planner<'a> {
 
     /// Returns the spares that can take `role` now, best first. The order of preference is: ready standbys (if the
     /// change is urgent), members promoted by an operator, standbys, the zone with the fewest voters (not counting
-    /// `leaving`), caught up, longest alive, then id.
+    /// `leaving`), the cheapest links to the voters, caught up, longest alive, then id.
     fn candidates(
         &self,
         role: Role,
@@ -329,6 +352,7 @@ impl<'a> Planner<'a> {
                 } else {
                     0
                 },
+                self.link_cost_ms(id, leaving),
                 !self.is_caught_up(member),
                 Reverse(member.liveness.alive_for_ms(self.view.now_ms)),
                 *id,
@@ -350,6 +374,19 @@ impl<'a> Planner<'a> {
             self.live.contains(id) && member.is_some_and(|member| !member.witness && member.storage_ok)
         };
         is_majority(after, &self.live) && after.iter().any(holds_data)
+    }
+
+    /// Returns true if all votes are filled, and no voter has failed or changed its role lately.
+    fn are_voters_quiet(&self) -> bool {
+        self.view.raft.voters.len() == self.target.votes()
+            && self
+                .voters()
+                .all(|(id, member)| *id == self.view.leader || self.is_quiet(member))
+    }
+
+    fn is_quiet(&self, member: &MemberView) -> bool {
+        let alive_ms = member.liveness.alive_for_ms(self.view.now_ms);
+        alive_ms.is_some_and(|ms| ms >= self.policy.zone_quiet_ms) && !self.is_cooling(member)
     }
 
     fn is_cooling(&self, member: &MemberView) -> bool {

@@ -34,7 +34,7 @@ pub struct Policy {
     pub sealed_ms: u64,
     /// Maximum lag behind the leader, in entries, at which a replica counts as caught up.
     pub lag_entries_max: u64,
-    /// Minimum uptime of every replica before a zone swap. Zones are rebalanced only while the cluster is stable.
+    /// Minimum uptime of every replica before a swap for zones or links, which happens only in a stable cluster.
     pub zone_quiet_ms: u64,
 }
 

@@ -140,7 +140,8 @@ impl Ticket {
     }
 }
 
-fn is_host_port(address: &str) -> bool {
+/// Returns whether `address` is a valid `host:port` for a ticket.
+pub fn is_host_port(address: &str) -> bool {
     if address.len() > TICKET_ADDRESS_BYTES_MAX || !address.bytes().all(|byte| byte.is_ascii_graphic()) {
         return false;
     }

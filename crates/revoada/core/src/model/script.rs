@@ -9,6 +9,7 @@
 //! > drain|promote|demote|free NAME > formation VOTERS|auto STANDBYS   > leave|expel NAME
 //! > catch-up NAME ENTRIES          > disk NAME ok|bad                 > load ENTRIES
 //! > crash-at PHASE                 > recover NAME keep NAME...        > show
+//! > link NAME PEER... rtt=MS [via=NAME]
 //! ```
 //!
 //! `crash-at` kills the leader once the in-flight transition reaches the phase (or, for `Raft`, as soon as joint
@@ -22,6 +23,7 @@ use super::{Model, TICK_MS};
 use crate::command::{Hold, MeshCommand};
 use crate::formation::Formation;
 use crate::id::MemberId;
+use crate::links::Link;
 use crate::role::Role;
 use crate::state::MeshOutcome;
 
@@ -121,6 +123,15 @@ impl Script {
             "disk" => {
                 let id = id(0)?;
                 model.nodes.get_mut(&id).ok_or("no such machine")?.storage_ok = args[1] == "ok";
+                return Ok(());
+            }
+            "link" => {
+                let ends = args.iter().take_while(|arg| !arg.contains('=')).count();
+                let (from, via) = (id(0)?, model.id(&option("via=")));
+                let rtt_ms = option("rtt=").parse().map_err(|_| "want rtt=MS")?;
+                for to in ids(&args[1..ends])? {
+                    model.set_link(from, to, Link { via, rtt_ms });
+                }
                 return Ok(());
             }
             "load" => {

@@ -5,6 +5,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::command::MeshCommand;
 use crate::formation::Formation;
+use crate::links::Link;
 use crate::model::{Model, ModelEvent};
 use crate::transition::Transition;
 use crate::view::{Liveness, RaftView};
@@ -509,4 +510,33 @@ fn dead_voter_replacement_preempts_an_unsafe_demotion() {
     assert_eq!(preempt(&alone, &policy), None);
     view.raft.outgoing = Some(view.raft.voters.clone());
     assert_eq!(preempt(&view, &policy), None);
+}
+
+proptest! {
+    #[test]
+    fn swaps_for_links_and_zones_never_cycle(
+        zones in proptest::collection::vec(0..3u8, 8),
+        reports in proptest::collection::vec((1..9u8, 1..9u8, proptest::option::of(1..3u8), 0..300u64), 0..60),
+        voters in prop_oneof![Just(3u8), Just(5)],
+    ) {
+        let mut view = view(&Vec::from_iter((0..8).map(|n| if n < voters { Voter } else { Worker })));
+        (view.formation.voters, view.formation.standbys) = (Some(voters), Some(0));
+        for (member, zone) in view.members.values_mut().zip(zones) {
+            member.zone = zone.to_string();
+        }
+        let report = |(a, b, via, rtt_ms): (u8, u8, Option<u8>, u64)| (id(a), id(b), Link { via: via.map(id), rtt_ms });
+        let mut links = Links::default();
+        links.update(&Vec::from_iter(reports.into_iter().map(report)), view.live(), 0);
+        let mut seen = BTreeSet::new();
+        while let [Decision::Begin(spec)] = &plan_with_links(&view, &links, &Policy::default())[..] {
+            prop_assert!(seen.insert(view.raft.voters.clone()), "{spec:?}");
+            let leaving = spec.replaces.unwrap();
+            view.raft.voters = spec.target_voters(&view.raft.voters);
+            view.members.get_mut(&leaving).unwrap().role = Worker;
+            view.members.get_mut(&spec.member).unwrap().role = Voter;
+            if leaving == view.leader {
+                view.leader = spec.member;
+            }
+        }
+    }
 }

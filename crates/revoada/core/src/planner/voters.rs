@@ -171,6 +171,7 @@ impl<'a> Planner<'a> {
                 self.live.contains(id),
                 is_pinned_voter(member),
                 Reverse(zones.get(member.zone.as_str()).copied().unwrap_or(0)),
+                Reverse(self.link_cost_ms(id, None)),
                 self.is_caught_up(member),
                 member.liveness.alive_for_ms(self.view.now_ms),
                 Reverse(**id),
@@ -201,6 +202,7 @@ impl<'a> Planner<'a> {
                 (
                     self.live.contains(id),
                     Reverse(zones.get(member.zone.as_str()).copied().unwrap_or(0)),
+                    Reverse(self.link_cost_ms(id, None)),
                     member.liveness.alive_for_ms(self.view.now_ms),
                     Reverse(**id),
                 )

@@ -13,17 +13,7 @@ impl<'a> Planner<'a> {
     /// While the cluster is stable, replaces a voter in a crowded zone with a spare in an emptier one. Each swap
     /// strictly improves the spread, so the process terminates.
     pub(super) fn spread_zones(&self) -> Option<TransitionSpec> {
-        if self.view.formation.spread != Spread::Zone || self.view.raft.voters.len() != self.target.votes() {
-            return None;
-        }
-        let quiet = |member: &MemberView| {
-            let alive_ms = member.liveness.alive_for_ms(self.view.now_ms);
-            alive_ms.is_some_and(|ms| ms >= self.policy.zone_quiet_ms) && !self.is_cooling(member)
-        };
-        if !self
-            .voters()
-            .all(|(id, member)| *id == self.view.leader || quiet(member))
-        {
+        if self.view.formation.spread != Spread::Zone || !self.are_voters_quiet() {
             return None;
         }
         let zones = self.zone_counts(None);
@@ -31,13 +21,20 @@ impl<'a> Planner<'a> {
         let candidate = self
             .candidates(Role::Voter, CooldownMode::Respected, None)
             .into_iter()
-            .filter(|(_, member)| quiet(member))
-            .min_by_key(|(id, member)| (count(member), member.role != Role::Standby, *id))?;
+            .filter(|(_, member)| self.is_quiet(member))
+            .min_by_key(|(id, member)| {
+                (
+                    count(member),
+                    self.link_cost_ms(id, None),
+                    member.role != Role::Standby,
+                    *id,
+                )
+            })?;
         let victim = self
             .voters()
             .filter(|(id, member)| **id != self.view.leader && !member.witness && !is_pinned_voter(member))
             .filter(|(_, member)| count(member) >= count(candidate.1) + 2)
-            .max_by_key(|(id, member)| (count(member), **id))?;
+            .max_by_key(|(id, member)| (count(member), self.link_cost_ms(id, None), **id))?;
         let (crowded, emptier) = (&victim.1.zone, &candidate.1.zone);
         self.swap_with(
             victim.0,
