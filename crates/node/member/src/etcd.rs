@@ -8,12 +8,12 @@ use anyhow::{Result, bail};
 use engenho_apiserver::{Body, Connection, ServeOptions, body, serve_corked, serve_stream};
 use engenho_etcd::{Cluster, ClusterMember, Etcd, EtcdOptions};
 use engenho_store::{Store, StoreClient};
-use foundation::task;
+use foundation::{Wait, task};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
 use http::{Request, Response};
-use revoada::Member;
-use revoada_core::{ClusterId, MemberId};
+use revoada::{Member, ReplicaPhase};
+use revoada_core::{ClusterId, MemberId, Role};
 use revoada_mesh::StreamClass;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -26,6 +26,8 @@ use super::api::{LocalApi, MeshApi};
 pub use crate::compat::Entrance;
 
 const MOVE_DEADLINE: Duration = Duration::from_secs(5);
+/// Time for which a connection waits for the service of a voter's own replica.
+const STARTUP_DEADLINE: Duration = Duration::from_secs(10);
 /// First bytes of the HTTP/2 connection preface.
 const PREFACE: &[u8] = b"PRI";
 
@@ -144,7 +146,11 @@ impl EtcdProxy {
     /// client.
     pub fn serve(self, mut connection: Box<dyn Connection>) -> BoxFuture<'static, Result<()>> {
         Box::pin(async move {
-            if let Some(service) = self.local.etcd() {
+            let state = || {
+                let phase = *self.member.watch_phase().borrow();
+                (self.member.membership_view().role(&self.member.id()), phase)
+            };
+            if let Some(service) = own_service(|| self.local.etcd(), state).await {
                 return service.serve(connection).await;
             }
             for peer in self.remote.candidates() {
@@ -155,5 +161,47 @@ impl EtcdProxy {
             }
             bail!("no member with a replica is reachable")
         })
+    }
+}
+
+/// Returns this member's service, and waits for that of a voter that is starting. A proxied connection would stay with
+/// the other replica for good, so the voter's endpoint would report two member IDs, and revisions that go backwards.
+async fn own_service<S>(
+    service: impl Fn() -> Option<S>,
+    state: impl Fn() -> (Option<Role>, ReplicaPhase),
+) -> Option<S> {
+    let is_expected = || {
+        matches!(
+            state(),
+            (Some(Role::Voter), ReplicaPhase::Opening | ReplicaPhase::Ready)
+        )
+    };
+    let wait = Wait::new("the local etcd service", STARTUP_DEADLINE);
+    wait.until_true(|| service().is_some() || !is_expected()).await.ok()?;
+    service()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_voter_with_an_open_replica_waits_for_its_own_service() {
+        for (role, phase, starts_after_s, expected) in [
+            (Role::Voter, ReplicaPhase::Opening, 3, (true, 3)),
+            (Role::Voter, ReplicaPhase::Ready, 60, (false, 10)),
+            (Role::Voter, ReplicaPhase::None, 3, (false, 0)),
+            (Role::Standby, ReplicaPhase::Ready, 0, (true, 0)),
+            (Role::Standby, ReplicaPhase::Opening, 3, (false, 0)),
+        ] {
+            let started = tokio::time::Instant::now();
+            let service = || (started.elapsed().as_secs() >= starts_after_s).then_some(());
+            let found = own_service(service, || (Some(role), phase)).await;
+            assert_eq!(
+                (found.is_some(), started.elapsed().as_secs()),
+                expected,
+                "{role:?} {phase:?}"
+            );
+        }
     }
 }
