@@ -56,13 +56,11 @@ impl Replica {
         }
         let is_point_read = is_point_read(&read);
         let work = move |store: &Store| {
+            // The header has the store's revision at the start, whichever revision is read. By the end, a compaction
+            // may have overtaken the read, which would have failed at any later revision.
+            let current = store.revision();
             let found = store.range(&read).map_err(status::of_store)?;
-            // The header has the store's current revision, whichever revision was read.
-            let revision = if read.revision.is_some() {
-                store.revision()
-            } else {
-                found.revision
-            };
+            let revision = current.max(found.revision);
             Ok((revision, response::range(&req, found, None)))
         };
         let (revision, reply) = if is_point_read {
