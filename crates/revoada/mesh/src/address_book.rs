@@ -142,6 +142,57 @@ impl AddressBook {
         entries.into_iter().map(|entry| entry.address).collect()
     }
 
+    /// Returns the order of a dial, which tries only the first few. The last successful address and the given ones follow
+    /// the best candidate, because a member behind NAT keeps announcing addresses that do not work.
+    pub(crate) fn dial_order(&self, member: MemberId) -> Vec<SocketAddr> {
+        let entries = self.entries(member).iter();
+        let successful = entries.clone().filter(|entry| entry.last_success.is_some());
+        let last = successful.max_by_key(|entry| entry.last_success);
+        let mut given: Vec<_> = entries
+            .filter(|entry| entry.source == AddressSource::Given && entry.seen > 0)
+            .collect();
+        given.sort_by_key(|entry| std::cmp::Reverse(entry.seen));
+        let early: Vec<_> = last
+            .into_iter()
+            .chain(given)
+            .take(4)
+            .map(|entry| entry.address)
+            .collect();
+        let mut addresses = self.candidates(member);
+        if let Some(rest) = addresses.get_mut(1..) {
+            rest.sort_by_key(|address| !early.contains(address));
+        }
+        addresses
+    }
+
+    /// Returns true if the address was announced or given, and not only seen as the source of a connection.
+    pub(crate) fn is_announced(&self, member: MemberId, address: SocketAddr) -> bool {
+        let mut entries = self.entries(member).iter();
+        entries.any(|entry| entry.address == address && entry.source != AddressSource::Observed)
+    }
+
+    /// Returns the members that may have an open port, the most likely first, and then by id.
+    pub(crate) fn public_members(&self) -> Vec<MemberId> {
+        let rank = |entry: &AddressEntry| {
+            let (ip, has_worked) = (entry.address.ip(), entry.last_success.is_some());
+            match entry.source {
+                AddressSource::Observed | AddressSource::Beacon => None,
+                // A given address is entered for every member.
+                AddressSource::Given if !has_worked => None,
+                // Every home has global IPv6 addresses, usually behind a firewall.
+                _ if is_global(ip) && (ip.is_ipv4() || has_worked) => Some(0),
+                _ if has_worked => Some(1),
+                _ => is_global(ip).then_some(2),
+            }
+        };
+        let members = self.members.iter();
+        let mut ranked: Vec<_> = members
+            .filter_map(|(id, entries)| Some((entries.iter().filter_map(rank).min()?, *id)))
+            .collect();
+        ranked.sort_unstable();
+        ranked.into_iter().map(|(_, id)| id).collect()
+    }
+
     /// Returns all hints for a member.
     pub fn entries(&self, member: MemberId) -> &[AddressEntry] {
         self.members.get(&member).map(Vec::as_slice).unwrap_or_default()
@@ -211,6 +262,16 @@ impl AddressBook {
     }
 }
 
+fn is_global(ip: IpAddr) -> bool {
+    match ip {
+        IpAddr::V4(v4) => {
+            let is_carrier_nat = matches!(v4.octets(), [100, 64..128, ..]);
+            !(v4.is_private() || v4.is_loopback() || v4.is_link_local() || is_carrier_nat)
+        }
+        IpAddr::V6(v6) => !(v6.is_loopback() || v6.is_unique_local() || v6.is_unicast_link_local()),
+    }
+}
+
 /// Returns the address in canonical form (never IPv4-mapped), or `None` if it cannot be dialled.
 pub fn usable(address: SocketAddr) -> Option<SocketAddr> {
     let ip = address.ip().to_canonical();
@@ -251,6 +312,17 @@ mod tests {
         assert_eq!(book.candidates(A)[0], address(3));
         book.wrong_key(A, address(3));
         assert_eq!(book.candidates(A), [address(1), address(2), address(3)]);
+    }
+
+    #[test]
+    fn announcements_do_not_displace_successful_or_given_addresses() {
+        let mut book = AddressBook::default();
+        book.add(A, address(1), AddressSource::Given, 1);
+        book.succeeded(A, address(2), 2);
+        for port in 10..20 {
+            book.add(A, address(port), AddressSource::Gossip, 3);
+        }
+        assert_eq!(book.dial_order(A)[..4], [10, 2, 1, 11].map(address));
     }
 
     #[test]

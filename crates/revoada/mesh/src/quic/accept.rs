@@ -16,6 +16,7 @@ use super::hello::{Side, exchange_hellos};
 use super::join::serve_join;
 use super::tls::{ALPN_JOIN, ALPN_MESH, peer_of, protocol_of};
 use crate::error::{MeshError, Refusal};
+use crate::router::is_circuit;
 use crate::trust::Standing;
 
 /// Timeout of the TLS handshake, and again of the hello exchange.
@@ -54,7 +55,11 @@ pub(crate) async fn accept_loop(inner: Arc<Inner>, endpoint: Endpoint) {
 
 async fn accept_connection(inner: &Arc<Inner>, incoming: Incoming, permit: OwnedSemaphorePermit) {
     let remote = incoming.remote_address();
-    let connecting = match incoming.accept() {
+    let accepted = match is_circuit(remote) {
+        true => incoming.accept_with(inner.circuit_server.clone()),
+        false => incoming.accept(),
+    };
+    let connecting = match accepted {
         Ok(connecting) => connecting,
         Err(error) => return debug!(%remote, %error, "QUIC handshake failed"),
     };
@@ -66,7 +71,8 @@ async fn accept_connection(inner: &Arc<Inner>, incoming: Incoming, permit: Owned
     let (Some(peer), Some(protocol)) = (peer_of(&connection), protocol_of(&connection)) else {
         return close(&connection, Refusal::Protocol, "no ed25519 key");
     };
-    if protocol == ALPN_JOIN {
+    // The rate limit of joins needs a real source address.
+    if protocol == ALPN_JOIN && !is_circuit(remote) {
         drop(permit);
         accept_join(inner, connection, peer).await;
     } else if protocol == ALPN_MESH {
@@ -101,7 +107,10 @@ async fn accept_member(inner: &Arc<Inner>, connection: Connection, peer: MemberI
     let hello = inner.hello();
     let greeting = exchange_hellos(Side::Acceptor, &connection, peer, &hello, &*inner.trust);
     let error = match tokio::time::timeout(HANDSHAKE_DEADLINE, greeting).await {
-        Ok(Ok(theirs)) => return inner.establish(&inner.peer(peer), connection, theirs, peer),
+        Ok(Ok(theirs)) => match inner.establish(&inner.peer(peer), connection, theirs, peer) {
+            Ok(()) => return,
+            Err(error) => error,
+        },
         Ok(Err(error)) => error,
         Err(_) => {
             close(&connection, Refusal::Protocol, "no hello in time");

@@ -99,7 +99,7 @@ impl Dialler<'_> {
 }
 
 /// Starts one attempt per address, [`STAGGER`] apart. Returns the first success and the failures before it.
-async fn race<T, F: Future<Output = Result<T, MeshError>>>(
+pub(super) async fn race<T, F: Future<Output = Result<T, MeshError>>>(
     addresses: &[SocketAddr],
     connect: impl Fn(SocketAddr) -> F,
 ) -> (Result<T, ()>, DialFailures) {

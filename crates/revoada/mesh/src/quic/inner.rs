@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, resume_unwind};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use foundation::task::{self, Task};
 use futures_util::FutureExt as _;
 use parking_lot::{Mutex, RwLock};
-use quinn::{Connection, Endpoint, TransportConfig, VarInt};
+use quinn::{Connection, Endpoint, ServerConfig, TransportConfig, VarInt};
 use revoada_core::MemberId;
 use revoada_core::env::Clock;
 use tokio::sync::{Notify, Semaphore, mpsc};
@@ -23,14 +23,16 @@ use super::dial::{self, Dialler};
 use super::hello::{self, Side};
 use super::join::{IncomingJoin, RateLimit};
 use super::link::{Inbox, Link, LinkOrigin};
+use super::paths::Paths;
 use super::peer::{Peer, Reach};
-use super::socket::{ClosedPorts, MeshSocket};
+use super::socket::ClosedPorts;
 use super::{tls, transport};
 use crate::address_book::{AddressBook, AddressSource};
 use crate::error::{MeshError, Refusal};
 use crate::identity::Identity;
 use crate::mesh::{IncomingStream, PeerStatus};
 use crate::os;
+use crate::router::is_circuit;
 use crate::trust::{Standing, Trust};
 use crate::wire::{ADDRESSES_MAX, Hello, describe};
 
@@ -42,11 +44,12 @@ pub(crate) struct Inner {
     pub(super) identity: Identity,
     pub(super) endpoint: RwLock<Option<Endpoint>>,
     pub(super) local: SocketAddr,
-    /// Weak, so that shutdown releases the port.
-    pub(super) socket: Weak<MeshSocket>,
+    pub(super) paths: Arc<Paths>,
     pub(super) closed_ports: Arc<ClosedPorts>,
     pub(super) tls: tls::Tls,
     pub(super) transport: Arc<TransportConfig>,
+    pub(super) circuit_transport: Arc<TransportConfig>,
+    pub(super) circuit_server: Arc<ServerConfig>,
     pub(super) trust: Arc<dyn Trust>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) boot: u64,
@@ -311,12 +314,13 @@ impl Inner {
         };
         let (dialler, id) = (&dialler, peer.id);
         let attempt = || {
-            let mut addresses = self.book.lock().candidates(id);
-            addresses.retain(|address| address.is_ipv4() || self.local.is_ipv6());
+            let mut addresses = self.book.lock().dial_order(id);
+            // Gossip soon brings the first address, and a connection that begins directly is cheaper.
             if addresses.is_empty() {
                 return None;
             }
-            Some(async move { dialler.dial(id, &addresses, tls::ALPN_MESH).await })
+            addresses.retain(|address| address.is_ipv4() || self.local.is_ipv6());
+            Some(async move { self.dial_any_path(dialler, id, &addresses).await })
         };
         let Some((connection, failures)) = dial::restarting(attempt, || peer.new_address()).await else {
             return Err(MeshError::NoAddress { peer: id });
@@ -342,8 +346,7 @@ impl Inner {
                 });
             }
         };
-        self.establish(peer, connection, theirs, self.me());
-        Ok(())
+        self.establish(peer, connection, theirs, self.me())
     }
 
     /// Installs a connection that both sides have accepted.
@@ -353,7 +356,7 @@ impl Inner {
         connection: Connection,
         hello: Hello,
         dialled_by: MemberId,
-    ) {
+    ) -> Result<(), MeshError> {
         transport::widen(&connection, &self.limits);
         let now_ms = self.clock.unix_ms();
         let remote = connection.remote_address();
@@ -362,20 +365,26 @@ impl Inner {
             for address in &hello.addresses {
                 book.add(peer.id, *address, AddressSource::Hello, now_ms);
             }
-            // Members dial from their listening UDP port, so the peer's source address can be dialled too.
+            // Members dial from their listening UDP port, so the peer's source address can be dialled too. The book
+            // ignores the address of a circuit.
             book.succeeded(peer.id, remote, now_ms);
         }
         self.book_changed.notify_one();
-        let link = Link::new(
-            peer.id,
-            LinkOrigin {
-                dialled_by,
-                peer_boot: hello.boot,
-            },
-            hello.epoch,
-            connection,
-        );
-        debug!(peer = %describe(peer.id, &hello), %remote, by_me = dialled_by == self.me(), "connected to a peer");
+        let origin = LinkOrigin {
+            dialled_by,
+            peer_boot: hello.boot,
+            is_circuit: is_circuit(remote),
+        };
+        if origin.is_circuit {
+            self.offer_own_addresses();
+        }
+        let (paths, is_preferred) = (self.paths.clone(), self.trust.is_preferred_relay(peer.id));
+        let Some(link) = Link::new(peer.id, origin, hello.epoch, connection, paths, is_preferred) else {
+            let cause = "the relayed handshake expired, or the relay named another member".to_owned();
+            return Err(MeshError::Lost { peer: peer.id, cause });
+        };
+        let path = link.report().map(|report| report.path);
+        debug!(peer = %describe(peer.id, &hello), ?path, by_me = dialled_by == self.me(), "connected to a peer");
         if let Some(loser) = peer.install(link.clone(), self.me(), now_ms) {
             self.spawn(task::isolated("mesh connection drain", loser.drain()));
         }
@@ -393,7 +402,28 @@ impl Inner {
                 info!(peer = %peer.id.short(), cause = %ended, "lost the connection to a peer");
                 inner.maintain.notify_one();
             }
+            let is_revoked = !inner.is_peer(peer.id);
+            inner.paths.with(|router| router.close(link.session, is_revoked));
         }));
+        Ok(())
+    }
+
+    fn offer_own_addresses(&self) {
+        let addresses = self.own_addresses();
+        self.paths.with(|router| router.set_own_addresses(addresses));
+    }
+
+    /// Returns the active connections, sorted by peer.
+    pub(super) fn links(&self) -> Vec<Arc<Link>> {
+        let peers: Vec<_> = self.peers.lock().values().cloned().collect();
+        peers.iter().filter_map(|peer| peer.link()).collect()
+    }
+
+    /// Returns the address at which a closed port means that the peer has crashed. A NAT also reports one when it has
+    /// only forgotten a mapping, so its address counts only if it was announced, as that of a forwarded port is.
+    pub(super) fn crash_address(&self, id: MemberId) -> Option<SocketAddr> {
+        let expected = self.find_peer(id)?.expected_address()?;
+        (!expected.is_mapped || self.book.lock().is_announced(id, expected.address)).then_some(expected.address)
     }
 
     pub(super) fn status(&self, id: MemberId, now_ms: u64) -> PeerStatus {
@@ -408,15 +438,11 @@ impl Inner {
             };
         };
         let state = peer.snapshot();
-        let address = state
-            .link
-            .as_ref()
-            .map(|link| link.connection.remote_address())
-            .or(state.last_address);
+        let address = state.last_address.map(|last| last.address);
         PeerStatus {
             id,
             connected: state.link.is_some(),
-            address: address.map(|address| SocketAddr::new(address.ip().to_canonical(), address.port())),
+            address: address.map(|address| SocketAddr::new(address.ip(), address.port())),
             rtt_ms: state.link.as_ref().map(|link| link.connection.rtt().as_millis() as u64),
             last_error: state
                 .last_error
@@ -440,7 +466,8 @@ pub(super) async fn maintenance_loop(inner: Arc<Inner>) {
             () = inner.maintain.notified() => {}
             () = tokio::time::sleep(pause) => {}
         }
-        pause = match inner.missing_peers().is_empty() {
+        let is_complete = inner.missing_peers().is_empty();
+        pause = match is_complete {
             true => CONNECTED_MAINTENANCE_INTERVAL,
             false => MAINTENANCE_INTERVAL,
         };
@@ -458,10 +485,20 @@ pub(super) async fn maintenance_loop(inner: Arc<Inner>) {
                 .lock()
                 .retain(|id, peer| !stale.contains(id) || peer.link().is_some());
         }
+        let links = inner.links();
+        links.iter().for_each(|link| link.follow_migration());
+        let has_circuits = links.iter().any(|link| link.origin.is_circuit);
+        if has_circuits {
+            inner.offer_own_addresses();
+        }
         if !inner.keep_connected {
             continue;
         }
-        for id in inner.trust.neighbours() {
+        let mut wanted = inner.trust.neighbours();
+        if !is_complete || has_circuits || !inner.paths.with(|router| router.observed_addresses()).is_empty() {
+            wanted.extend(inner.public_members());
+        }
+        for id in wanted {
             if id == inner.me() || inner.admission(id).is_err() || inner.book.lock().entries(id).is_empty() {
                 continue;
             }

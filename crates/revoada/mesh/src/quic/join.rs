@@ -1,5 +1,8 @@
 //! Join connections: any key, one stream, rate-limited, and bounded in size and time.
 
+pub(super) mod listener;
+pub(super) mod tunnel;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,10 +18,17 @@ use tokio::sync::mpsc;
 use tokio_util::task::TaskTracker;
 use tracing::debug;
 
+use super::paths::{Paths, ends};
 use crate::error::{MeshError, Refusal};
 use crate::mesh::{GOSSIP_MESSAGE_BYTES_MAX, IncomingStream};
+use crate::report::{LinkPath, LinkReport};
+use crate::router::{NewSession, PathStatus, SessionId};
 use crate::stream::{MeshStream, StreamClass};
 
+/// TLS exporter label (RFC 8446, section 7.5) of the secret from which the router derives its keys.
+const EXPORTER_LABEL: &[u8] = b"EXPORTER-engenho-mesh-frames-1";
+/// QUIC priority of Raft and gossip streams, which are sent before all others.
+const URGENT: i32 = 1;
 /// First byte of each datagram and unidirectional stream.
 const KIND_GOSSIP: u8 = 1;
 /// Timeout for the first byte of a stream, or for a whole gossip message.
@@ -39,6 +47,16 @@ pub(crate) struct LinkOrigin {
     pub(crate) dialled_by: MemberId,
     /// The peer's boot id.
     pub(crate) peer_boot: u64,
+    /// True if it was dialled through a relay.
+    pub(crate) is_circuit: bool,
+}
+
+/// The remote address of a direct link.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PeerAddress {
+    pub(crate) address: SocketAddr,
+    /// True if it belongs to a NAT, and not to the peer's host.
+    pub(crate) is_mapped: bool,
 }
 
 /// Queues for the streams and gossip messages from peers.
@@ -53,20 +71,81 @@ pub(crate) struct Link {
     pub(crate) peer: MemberId,
     pub(crate) origin: LinkOrigin,
     pub(crate) connection: Connection,
+    pub(crate) session: SessionId,
+    paths: Arc<Paths>,
     /// The cluster epoch that both sides agreed on in the hello exchange.
     epoch: u64,
     streams: AtomicUsize,
 }
 
 impl Link {
-    pub(crate) fn new(peer: MemberId, origin: LinkOrigin, epoch: u64, connection: Connection) -> Arc<Self> {
-        Arc::new(Self {
+    /// Creates the link and its session in the router. Returns `None` if the router refuses the connection's circuit.
+    pub(crate) fn new(
+        peer: MemberId,
+        origin: LinkOrigin,
+        epoch: u64,
+        connection: Connection,
+        paths: Arc<Paths>,
+        is_preferred_relay: bool,
+    ) -> Option<Arc<Self>> {
+        let mut secret = [0; 32];
+        connection
+            .export_keying_material(&mut secret, EXPORTER_LABEL, &[])
+            .ok()?;
+        let session = NewSession {
+            peer,
+            is_preferred_relay,
+            secret,
+            is_dialler: origin.dialled_by != peer,
+            ends: ends(connection.remote_address(), connection.local_ip()),
+        };
+        Some(Arc::new(Self {
             peer,
             origin,
             connection,
+            session: paths.with(|router| router.open(&session))?,
+            paths,
             epoch,
             streams: AtomicUsize::new(0),
+        }))
+    }
+
+    fn path_status(&self) -> Option<PathStatus> {
+        let mut status = self.paths.with(|router| router.status(self.session))?;
+        if !self.origin.is_circuit {
+            let address = ends(self.connection.remote_address(), None).remote;
+            status.path = LinkPath::Direct { address };
+        }
+        Some(status)
+    }
+
+    /// Returns the address that this link sends to, unless it is relayed.
+    pub(crate) fn address(&self) -> Option<PeerAddress> {
+        let status = self.path_status()?;
+        let LinkPath::Direct { address } = status.path else {
+            return None;
+        };
+        Some(PeerAddress {
+            address,
+            is_mapped: status.is_peer_mapped,
         })
+    }
+
+    pub(crate) fn report(&self) -> Option<LinkReport> {
+        let status = self.path_status()?;
+        Some(LinkReport {
+            is_translated: status.is_translated,
+            carries_datagrams: status.is_confirmed,
+            ..LinkReport::new(self.peer, status.path, self.connection.rtt())
+        })
+    }
+
+    /// Gives the router the connection's current address, because quinn does not announce a migration.
+    pub(crate) fn follow_migration(&self) {
+        if !self.origin.is_circuit {
+            let ends = ends(self.connection.remote_address(), self.connection.local_ip());
+            self.paths.with(|router| router.follow(self.session, ends));
+        }
     }
 
     /// Closes the connection if it was established in an epoch other than `epoch`, and returns true if so. On the next
@@ -98,6 +177,7 @@ impl Link {
             .open_bi()
             .await
             .map_err(|error| lost(error.to_string()))?;
+        prioritize(&send, class);
         send.write_all(&[class.to_byte()])
             .await
             .map_err(|error| lost(error.to_string()))?;
@@ -127,6 +207,7 @@ impl Link {
             .open_uni()
             .await
             .map_err(|error| lost(error.to_string()))?;
+        let _ = stream.set_priority(URGENT);
         stream
             .write_all(&[KIND_GOSSIP])
             .await
@@ -192,6 +273,13 @@ impl fmt::Debug for Link {
     }
 }
 
+fn prioritize(send: &SendStream, class: StreamClass) {
+    if class == StreamClass::Raft {
+        // Fails only if the stream is closed.
+        let _ = send.set_priority(URGENT);
+    }
+}
+
 async fn accept_stream(peer: MemberId, mut stream: LinkStream, streams: mpsc::Sender<IncomingStream>) {
     let mut first = [0; 1];
     let class = match tokio::time::timeout(FIRST_BYTES_DEADLINE, stream.recv.read_exact(&mut first)).await {
@@ -203,6 +291,7 @@ async fn accept_stream(peer: MemberId, mut stream: LinkStream, streams: mpsc::Se
         stream.abort(Refusal::Protocol);
         return;
     };
+    prioritize(&stream.send, class);
     match tokio::time::timeout(ACCEPT_DEADLINE, streams.reserve()).await {
         Ok(Ok(place)) => place.send(IncomingStream {
             peer,

@@ -1,13 +1,17 @@
 //! The QUIC mesh: one UDP port, one connection per pair of members, and mutual key authentication.
 
 mod accept;
+mod channel;
 mod config;
+mod congestion;
 mod dial;
 mod hello;
 mod inner;
 mod join;
 mod link;
+mod paths;
 mod peer;
+mod relayed;
 mod socket;
 mod tls;
 mod transport;
@@ -29,18 +33,23 @@ use tracing::{info, warn};
 
 pub use config::{MeshConfig, MeshLimits};
 pub(crate) use inner::Inner;
+pub use join::listener::JoinListener;
+pub use join::tunnel::{JOIN_TUNNEL_BYTE, accept_join_tunnel, open_join_tunnel};
 pub use join::{IncomingJoin, JOIN_BYTES_MAX, JOIN_DEADLINE, connect_join};
 
 use crate::address_book::{AddressBook, AddressSource};
+use crate::datagram::DatagramChannel;
 use crate::discovery::Discovery;
 use crate::error::{BindError, MeshError, Refusal};
 use crate::mesh::{GOSSIP_MESSAGE_BYTES_MAX, IncomingStream, Mesh, PeerStatus};
+use crate::report::{LinkReport, RelayStats};
 use crate::stream::{MeshStream, StreamClass};
 use crate::wire::ADDRESSES_MAX;
 use inner::maintenance_loop;
 use link::Inbox;
+use paths::{Paths, RoutedSocket};
 use peer::Peer;
-use socket::MeshSocket;
+use socket::{ClosedPorts, MeshSocket, Wire};
 
 const OPEN_DEADLINE: Duration = Duration::from_secs(3);
 const GOSSIP_DEADLINE: Duration = Duration::from_millis(200);
@@ -57,6 +66,17 @@ pub struct QuicMesh {
 impl QuicMesh {
     /// Binds the port and starts the mesh. Must be called within a tokio runtime.
     pub fn bind(config: MeshConfig) -> Result<Self, BindError> {
+        let socket = MeshSocket::new(transport::bind(config.listen)?);
+        let socket = Arc::new(socket.map_err(|source| BindError::from_io(config.listen, source))?);
+        let mesh = Self::start(config, socket.clone(), socket.closed.clone())?;
+        mesh.inner.supervise("ICMP errors", move || {
+            let socket = socket.clone();
+            async move { socket.read_errors().await }
+        });
+        Ok(mesh)
+    }
+
+    fn start(config: MeshConfig, wire: Arc<dyn Wire>, closed_ports: Arc<ClosedPorts>) -> Result<Self, BindError> {
         let MeshConfig {
             identity,
             listen,
@@ -71,13 +91,18 @@ impl QuicMesh {
         let tls = tls::Tls::new(&identity)?;
         let server = transport::server_config(&tls, &limits)?;
         let endpoint_config = transport::endpoint_config(&identity)?;
-        let socket = transport::bind(listen)?;
-        let local = socket
-            .local_addr()
-            .map_err(|source| BindError::from_io(listen, source))?;
-        let socket = Arc::new(MeshSocket::new(socket).map_err(|source| BindError::from_io(listen, source))?);
+        let (circuit_transport, mut circuit_server) = (transport::circuit_transport(&limits), server.clone());
+        circuit_server
+            .transport_config(circuit_transport.clone())
+            .migration(false);
+        let local = wire.local_addr().map_err(|source| BindError::from_io(listen, source))?;
+        let paths = Paths::new(&wire, local, transport::random_seed()?);
+        let socket = Arc::new(RoutedSocket {
+            wire,
+            paths: paths.clone(),
+        });
         let runtime = Arc::new(TokioRuntime);
-        let endpoint = Endpoint::new_with_abstract_socket(endpoint_config, Some(server), socket.clone(), runtime)
+        let endpoint = Endpoint::new_with_abstract_socket(endpoint_config, Some(server), socket, runtime)
             .map_err(|source| BindError::from_io(listen, source))?;
         let (streams_in, streams) = mpsc::channel(STREAMS_WAITING_MAX);
         let (gossip_in, gossip) = mpsc::channel(GOSSIP_WAITING_MAX);
@@ -86,8 +111,10 @@ impl QuicMesh {
             identity,
             endpoint: RwLock::new(Some(endpoint.clone())),
             local,
-            socket: Arc::downgrade(&socket),
-            closed_ports: Arc::clone(&socket.closed),
+            paths,
+            closed_ports,
+            circuit_transport,
+            circuit_server: Arc::new(circuit_server),
             tls,
             transport: transport::mesh_transport(&limits),
             trust,
@@ -121,10 +148,8 @@ impl QuicMesh {
         });
         let maintained = inner.clone();
         inner.supervise("connection maintenance", move || maintenance_loop(maintained.clone()));
-        inner.supervise("ICMP errors", move || {
-            let socket = socket.clone();
-            async move { socket.read_errors().await }
-        });
+        let paths = inner.paths.clone();
+        inner.supervise("mesh path timer", move || paths.clone().run_timer());
         if let Some(discovery) = discovery {
             let mesh = inner.clone();
             inner.supervise("peer discovery", move || {
@@ -293,6 +318,22 @@ impl Mesh for QuicMesh {
         members.into_iter().map(|id| inner.status(id, now_ms)).collect()
     }
 
+    fn links(&self) -> Vec<LinkReport> {
+        self.inner.links().iter().filter_map(|link| link.report()).collect()
+    }
+
+    fn observed_addresses(&self) -> Vec<SocketAddr> {
+        self.inner.paths.with(|router| router.observed_addresses())
+    }
+
+    fn relay_stats(&self) -> RelayStats {
+        self.inner.paths.with(|router| router.relay_stats())
+    }
+
+    fn datagrams(&self, channel: u8) -> Option<Arc<dyn DatagramChannel>> {
+        Some(Arc::new(channel::Channel::open(self.inner.clone(), channel)))
+    }
+
     fn update_addresses(&self, peer: MemberId, addresses: Vec<SocketAddr>) {
         self.inner
             .add_addresses(peer, addresses.into_iter().take(ADDRESSES_MAX), AddressSource::Gossip);
@@ -306,14 +347,14 @@ impl Mesh for QuicMesh {
     }
 
     fn probe(&self, peer: MemberId) {
-        let address = self.inner.find_peer(peer).and_then(|peer| peer.expected_address());
-        if let (Some(address), Some(socket)) = (address, self.inner.socket.upgrade()) {
-            socket.probe(address);
+        let paths = &self.inner.paths;
+        if let (Some(address), Some(wire)) = (self.inner.crash_address(peer), paths.wire.upgrade()) {
+            wire.probe(paths.for_socket(address));
         }
     }
 
     fn crashed_at(&self, peer: MemberId) -> Option<Instant> {
-        let address = self.inner.find_peer(peer)?.expected_address()?;
+        let address = self.inner.crash_address(peer)?;
         self.inner.closed_ports.since(address)
     }
 

@@ -1,7 +1,6 @@
 //! Per-peer connection state: the active connection, the dial in progress, and the backoff.
 
 use std::fmt;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use revoada_core::MemberId;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::link::{Link, LinkOrigin};
+use super::link::{Link, LinkOrigin, PeerAddress};
 use crate::error::{MeshError, Refusal};
 
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -29,9 +28,10 @@ pub(crate) enum TieBreak {
 }
 
 /// Chooses between duplicate connections. Both sides get the same result, in whichever order they see the two: after
-/// simultaneous dials, the connection dialled by the smaller id wins.
+/// simultaneous dials, a direct connection wins, and then the one dialled by the smaller id.
 pub(crate) fn tie_break(present: LinkOrigin, new: LinkOrigin, smaller: MemberId) -> TieBreak {
-    if present.peer_boot != new.peer_boot || present.dialled_by == new.dialled_by || new.dialled_by == smaller {
+    let rank = |origin: LinkOrigin| (origin.is_circuit, origin.dialled_by != smaller);
+    if present.peer_boot != new.peer_boot || present.dialled_by == new.dialled_by || rank(new) < rank(present) {
         TieBreak::Replace
     } else {
         TieBreak::Keep
@@ -67,7 +67,7 @@ struct State {
     not_before: Option<Instant>,
     quiet_until: Option<Instant>,
     last_error: Option<Arc<MeshError>>,
-    last_address: Option<SocketAddr>,
+    last_address: Option<PeerAddress>,
     last_seen_ms: Option<u64>,
     /// True if the peer closed the last connection because it was shutting down.
     has_shut_down: bool,
@@ -88,7 +88,7 @@ pub(crate) struct Peer {
 pub(crate) struct PeerSnapshot {
     pub(crate) link: Option<Arc<Link>>,
     pub(crate) last_error: Option<Arc<MeshError>>,
-    pub(crate) last_address: Option<SocketAddr>,
+    pub(crate) last_address: Option<PeerAddress>,
     pub(crate) last_seen_ms: Option<u64>,
 }
 
@@ -124,10 +124,10 @@ impl Peer {
     }
 
     /// Returns the address at which the peer should be listening: that of the last connection, unless it shut down.
-    pub(crate) fn expected_address(&self) -> Option<SocketAddr> {
+    pub(crate) fn expected_address(&self) -> Option<PeerAddress> {
         let state = self.state.lock();
-        let present = state.present.as_ref().map(|link| link.connection.remote_address());
-        present.or(state.last_address).filter(|_| !state.has_shut_down)
+        let present = state.present.as_ref().map(|link| link.address());
+        present.unwrap_or(state.last_address).filter(|_| !state.has_shut_down)
     }
 
     pub(crate) fn shut_down_at(&self) -> Option<Instant> {
@@ -202,7 +202,6 @@ impl Peer {
             present => (link, present),
         };
         state.present = Some(used);
-        state.last_address = state.present.as_ref().map(|link| link.connection.remote_address());
         state.draining.retain(|link| link.is_open());
         state.draining.extend(loser.clone());
         drop(state);
@@ -219,6 +218,7 @@ impl Peer {
         if !state.present.as_ref().is_some_and(|present| Arc::ptr_eq(present, link)) {
             return false;
         }
+        state.last_address = link.address();
         // The peer may consider the other connection the active one.
         state.present = state.draining.pop();
         state.last_seen_ms = Some(now_ms);
@@ -267,7 +267,7 @@ impl Peer {
         PeerSnapshot {
             link: state.present.clone().filter(|link| link.is_open()),
             last_error: state.last_error.clone(),
-            last_address: state.last_address,
+            last_address: state.present.as_ref().map_or(state.last_address, |link| link.address()),
             last_seen_ms: state.last_seen_ms,
         }
     }
@@ -287,21 +287,22 @@ mod tests {
     proptest! {
         /// Two members dial each other simultaneously, and each sees the two connections in any order.
         #[test]
-        fn both_sides_keep_the_same_connection(a: [u8; 32], b: [u8; 32], order_a: bool, order_b: bool) {
+        fn both_sides_keep_the_same_connection(a: [u8; 32], b: [u8; 32], order_a: bool, order_b: bool, relayed: [bool; 2]) {
             prop_assume!(a != b);
             let (a, b) = (MemberId(a), MemberId(b));
             let smaller = a.min(b);
             let kept = |peer_boot, a_first: bool| {
-                let by_a = LinkOrigin { dialled_by: a, peer_boot };
-                let by_b = LinkOrigin { dialled_by: b, peer_boot };
+                let by_a = LinkOrigin { dialled_by: a, peer_boot, is_circuit: relayed[0] };
+                let by_b = LinkOrigin { dialled_by: b, peer_boot, is_circuit: relayed[1] };
                 let (first, second) = if a_first { (by_a, by_b) } else { (by_b, by_a) };
                 match tie_break(first, second, smaller) {
                     TieBreak::Keep => first.dialled_by,
                     TieBreak::Replace => second.dialled_by,
                 }
             };
-            prop_assert_eq!(kept(1, order_a), smaller);
-            prop_assert_eq!(kept(2, order_b), smaller);
+            let (_, winner) = (relayed[0], a).min((relayed[1], b));
+            prop_assert_eq!(kept(1, order_a), winner);
+            prop_assert_eq!(kept(2, order_b), winner);
         }
 
         #[test]
@@ -331,10 +332,12 @@ mod tests {
         let stale = LinkOrigin {
             dialled_by: small,
             peer_boot: 1,
+            is_circuit: false,
         };
         let fresh = LinkOrigin {
             dialled_by: large,
             peer_boot: 2,
+            is_circuit: true,
         };
         assert_eq!(tie_break(stale, fresh, small), TieBreak::Replace);
     }

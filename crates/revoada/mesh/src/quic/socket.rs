@@ -5,7 +5,7 @@
 //! withdraws it.
 
 use std::collections::BTreeMap;
-use std::io::{self, IoSliceMut};
+use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd;
 use std::pin::Pin;
@@ -17,6 +17,7 @@ use nix::sys::socket::{ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, 
 use parking_lot::Mutex;
 use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
 use quinn::{AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
+use socket2::{MsgHdr, SockRef};
 use tokio::io::Interest;
 use tokio::time::Instant;
 
@@ -32,7 +33,7 @@ impl ClosedPorts {
         self.0.lock().get(&canonical(address)).copied()
     }
 
-    fn insert(&self, address: SocketAddr) {
+    pub fn insert(&self, address: SocketAddr) {
         let mut closed = self.0.lock();
         if closed.len() == CLOSED_PORTS_MAX {
             closed.clear();
@@ -43,6 +44,23 @@ impl ClosedPorts {
 
 fn canonical(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
+}
+
+/// The network below the router. Tests put an emulated one here.
+pub(super) trait Wire: AsyncUdpSocket {
+    /// Sends an IPv4 datagram that expires after `ttl` routers.
+    fn send_with_ttl(&self, destination: SocketAddr, contents: &[u8], ttl: u8);
+
+    /// Sends a datagram that a QUIC endpoint ignores, and that a closed port answers with an error.
+    fn probe(&self, destination: SocketAddr) {
+        let _ = self.try_send(&Transmit {
+            destination,
+            ecn: None,
+            contents: &[0],
+            segment_size: None,
+            src_ip: None,
+        });
+    }
 }
 
 /// A UDP socket for quinn with `IP_RECVERR` enabled.
@@ -80,17 +98,6 @@ impl MeshSocket {
         }
     }
 
-    /// Sends a datagram that a QUIC endpoint ignores, and that a closed port answers with an error.
-    pub fn probe(&self, destination: SocketAddr) {
-        self.send(&Transmit {
-            destination,
-            ecn: None,
-            contents: &[0],
-            segment_size: None,
-            src_ip: None,
-        });
-    }
-
     /// Sends a datagram or drops it, which QUIC treats as packet loss. It cannot wait for buffer space, because tokio
     /// reports a socket as writable forever after its first error.
     fn send(&self, transmit: &Transmit<'_>) {
@@ -98,6 +105,25 @@ impl MeshSocket {
         // The kernel also reports an ICMP error by failing the next send, whatever its destination.
         if let Err(error) = send().or_else(|_| send()) {
             tracing::trace!(%error, address = %transmit.destination, "failed to send a UDP datagram");
+        }
+    }
+}
+
+impl Wire for MeshSocket {
+    fn send_with_ttl(&self, destination: SocketAddr, contents: &[u8], ttl: u8) {
+        // A `cmsghdr` and its value. The socket option would also apply to the packets of other threads.
+        let fields = [libc::IPPROTO_IP, libc::IP_TTL, ttl.into()].map(libc::c_int::to_ne_bytes);
+        let length = size_of::<usize>() + size_of_val(&fields);
+        let mut control = [&length.to_ne_bytes(), fields.as_flattened()].concat();
+        control.resize(length.next_multiple_of(size_of::<usize>()), 0);
+        let (address, buffers) = (destination.into(), [IoSlice::new(contents)]);
+        let message = MsgHdr::new()
+            .with_addr(&address)
+            .with_buffers(&buffers)
+            .with_control(&control);
+        let send = || SockRef::from(&self.sender).sendmsg(&message, 0);
+        if let Err(error) = send().or_else(|_| send()) {
+            tracing::trace!(%error, address = %destination, "failed to send a UDP datagram");
         }
     }
 }
@@ -172,6 +198,22 @@ mod tests {
         let next = std::future::poll_fn(|cx| socket.poll_recv(cx, &mut [IoSliceMut::new(&mut buffer)], &mut meta));
         let received = tokio::time::timeout(Duration::from_secs(30), next).await;
         assert_eq!(received.unwrap().unwrap(), 1);
+    }
+
+    #[tokio::test]
+    async fn kernel_reads_the_ttl_of_one_datagram() {
+        let receiver = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let port = receiver.local_addr().unwrap().port();
+        for (listen, ip) in [("127.0.0.1:0", "127.0.0.1"), ("[::]:0", "::ffff:127.0.0.1")] {
+            let socket = MeshSocket::new(crate::quic::transport::bind(listen.parse().unwrap()).unwrap()).unwrap();
+            // The kernel refuses a TTL of 0.
+            for ttl in [0, 2] {
+                socket.send_with_ttl(SocketAddr::new(ip.parse().unwrap(), port), &[ttl], ttl);
+            }
+            let mut first = [9];
+            let received = tokio::time::timeout(Duration::from_secs(30), receiver.recv(&mut first)).await;
+            assert_eq!((received.unwrap().unwrap(), first), (1, [2]));
+        }
     }
 
     #[tokio::test]

@@ -1,5 +1,8 @@
 //! Tests with an admitted peer that violates the protocol after the TLS handshake.
 
+mod internet;
+mod nat;
+
 use std::net::SocketAddr;
 use std::time::{SystemTime, UNIX_EPOCH};
 

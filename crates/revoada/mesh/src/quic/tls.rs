@@ -33,7 +33,7 @@ fn spki(id: MemberId) -> Vec<u8> {
     [&SPKI_PREFIX[..], id.as_bytes()].concat()
 }
 
-fn member_of(spki: &[u8]) -> Option<MemberId> {
+pub(crate) fn member_of(spki: &[u8]) -> Option<MemberId> {
     let key: [u8; 32] = spki.strip_prefix(&SPKI_PREFIX)?.try_into().ok()?;
     // Signatures for a small-order point can be forged without a secret.
     let point = ed25519_dalek::VerifyingKey::from_bytes(&key).ok()?;
@@ -77,6 +77,13 @@ impl Tls {
     }
 
     pub(crate) fn server(&self) -> Result<QuicServerConfig, BindError> {
+        QuicServerConfig::try_from(self.stream_server()?).map_err(|error| BindError::Key {
+            detail: error.to_string(),
+        })
+    }
+
+    /// Like [`Tls::server`], for TLS over a byte stream.
+    pub(crate) fn stream_server(&self) -> Result<rustls::ServerConfig, BindError> {
         let refuse = |detail: String| BindError::Key { detail };
         let mut config = rustls::ServerConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
@@ -89,7 +96,7 @@ impl Tls {
         // No resumption: a resumed session would skip the proof of the key.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
-        QuicServerConfig::try_from(config).map_err(|error| refuse(error.to_string()))
+        Ok(config)
     }
 
     /// Builds a client configuration that accepts only `expected`, or any key. The returned cell receives the key that
@@ -99,6 +106,19 @@ impl Tls {
         expected: Option<MemberId>,
         alpn: &[u8],
     ) -> Result<(QuicClientConfig, Arc<OnceLock<MemberId>>), BindError> {
+        let (config, found) = self.stream_client(expected, alpn)?;
+        let config = QuicClientConfig::try_from(config).map_err(|error| BindError::Key {
+            detail: error.to_string(),
+        })?;
+        Ok((config, found))
+    }
+
+    /// Like [`Tls::client`], for TLS over a byte stream.
+    pub(crate) fn stream_client(
+        &self,
+        expected: Option<MemberId>,
+        alpn: &[u8],
+    ) -> Result<(rustls::ClientConfig, Arc<OnceLock<MemberId>>), BindError> {
         let refuse = |detail: String| BindError::Key { detail };
         let found = Arc::new(OnceLock::new());
         let verifier = PinnedKey {
@@ -115,7 +135,6 @@ impl Tls {
         config.alpn_protocols = vec![alpn.to_vec()];
         config.resumption = Resumption::disabled();
         config.enable_sni = false;
-        let config = QuicClientConfig::try_from(config).map_err(|error| refuse(error.to_string()))?;
         Ok((config, found))
     }
 }

@@ -12,6 +12,7 @@ use ring::rand::{SecureRandom, SystemRandom};
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::config::MeshLimits;
+use super::congestion::LowDelay;
 use super::tls::Tls;
 use crate::error::BindError;
 use crate::identity::Identity;
@@ -19,6 +20,8 @@ use crate::identity::Identity;
 /// A connection is closed after this long without a packet.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
+/// The acceptor waits longer, so that only one side of an idle connection sends keep-alives.
+const ACCEPTOR_KEEP_ALIVE: Duration = Duration::from_millis(1_250);
 /// RTT estimate before the first measurement. Members are usually close to each other.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
 const SOCKET_BUFFER_BYTES: usize = 2 * 1024 * 1024;
@@ -32,6 +35,21 @@ const GOSSIP_STREAMS_MAX: u32 = 16;
 /// Returns the initial transport parameters. The limits are tight because any key can complete a handshake; [`widen`]
 /// raises them for an admitted peer.
 pub(crate) fn mesh_transport(limits: &MeshLimits) -> Arc<TransportConfig> {
+    Arc::new(greeting_transport(limits))
+}
+
+/// Returns those of a connection through a relay. Its path changes unseen by QUIC, so it keeps the smallest MTU.
+pub(crate) fn circuit_transport(limits: &MeshLimits) -> Arc<TransportConfig> {
+    let mut transport = greeting_transport(limits);
+    let idle = VarInt::from_u32(crate::relays::IDLE_TIMEOUT.as_millis() as u32);
+    transport
+        .congestion_controller_factory(Arc::new(LowDelay))
+        .mtu_discovery_config(None)
+        .max_idle_timeout(Some(idle.into()));
+    Arc::new(transport)
+}
+
+fn greeting_transport(limits: &MeshLimits) -> TransportConfig {
     let mut transport = base_transport();
     transport
         .max_concurrent_bidi_streams(VarInt::from_u32(GREETING_STREAMS_MAX))
@@ -41,7 +59,7 @@ pub(crate) fn mesh_transport(limits: &MeshLimits) -> Arc<TransportConfig> {
         .send_window(u64::from(limits.connection_window_bytes))
         .datagram_receive_buffer_size(Some(256 * 1024))
         .datagram_send_buffer_size(256 * 1024);
-    Arc::new(transport)
+    transport
 }
 
 /// Raises a connection's limits to the configured values after the hello exchange.
@@ -79,12 +97,19 @@ fn base_transport() -> TransportConfig {
 pub(crate) fn endpoint_config(identity: &Identity) -> Result<EndpointConfig, BindError> {
     let reset = identity.derive("engenho mesh 2025-10 stateless reset key");
     let mut config = EndpointConfig::new(Arc::new(hmac::Key::new(hmac::HMAC_SHA256, &reset)));
+    let seed = random_seed()?;
+    config.cid_generator(move || Box::new(ConnectionIds { seed, next: 0 }));
+    // Peers must set the fixed bit, which tells their QUIC packets from the router's frames.
+    config.grease_quic_bit(false);
+    Ok(config)
+}
+
+pub(crate) fn random_seed() -> Result<[u8; 32], BindError> {
     let mut seed = [0; 32];
     SystemRandom::new().fill(&mut seed).map_err(|_| BindError::Key {
         detail: "failed to get random bytes from the operating system".into(),
     })?;
-    config.cid_generator(move || Box::new(ConnectionIds { seed, next: 0 }));
-    Ok(config)
+    Ok(seed)
 }
 
 /// Generator of unpredictable, fixed-length connection ids. quinn's default generator uses a new key after a restart,
@@ -112,8 +137,10 @@ impl ConnectionIdGenerator for ConnectionIds {
 
 pub(crate) fn server_config(tls: &Tls, limits: &MeshLimits) -> Result<ServerConfig, BindError> {
     let mut config = ServerConfig::with_crypto(Arc::new(tls.server()?));
+    let mut transport = greeting_transport(limits);
+    transport.keep_alive_interval(Some(ACCEPTOR_KEEP_ALIVE));
     config
-        .transport_config(mesh_transport(limits))
+        .transport_config(Arc::new(transport))
         .max_incoming(limits.handshakes_max)
         .incoming_buffer_size(64 * 1024)
         .incoming_buffer_size_total(4 * 1024 * 1024);

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
-use revoada_mesh::{AddressSource, BindError, Mesh, MeshConfig, MeshError, QuicMesh, StreamClass};
+use revoada_mesh::{AddressSource, BindError, LinkPath, Mesh, MeshConfig, MeshError, QuicMesh, StreamClass};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::support::{Options, TestClock, TestTrust, ask, echo, eventually, identity, pair, within};
@@ -189,6 +189,39 @@ async fn a_dual_stack_member_is_reached_over_ipv4() {
         .unwrap();
     assert_eq!(ask(stream, b"abc").await.unwrap(), b"cba");
     tokio::join!(a.mesh.shutdown(), b.mesh.shutdown());
+}
+
+#[tokio::test]
+async fn members_of_different_ip_families_meet_at_a_dual_stack_relay() {
+    let [a, b, relay] = [(1, "127.0.0.1:0"), (2, "[::1]:0"), (3, "[::]:0")].map(|(secret, listen)| {
+        let mut options = Options::new(secret, &[1, 2, 3]);
+        (options.listen, options.keep_connected) = (listen, true);
+        options.start()
+    });
+    for member in [&a, &b] {
+        let address = SocketAddr::new(member.mesh.local_addr().ip(), relay.mesh.local_addr().port());
+        member.mesh.add_address(relay.id(), address, AddressSource::Given);
+    }
+    b.knows(&a);
+    echo(&b);
+    let path = LinkPath::Relayed { via: relay.id() };
+    eventually("relayed", || {
+        a.mesh
+            .links()
+            .iter()
+            .any(|link| link.path == path && link.carries_datagrams)
+    })
+    .await;
+    assert!(relay.mesh.links().iter().all(|link| !link.is_translated));
+    let [sender, receiver] = [&a, &b].map(|member| member.mesh.datagrams(1).unwrap());
+    assert!(sender.send(b.id(), &[7; 9_000]));
+    assert_eq!(
+        within("datagram", receiver.recv()).await,
+        Some((a.id(), vec![7; 9_000].into()))
+    );
+    let (stream, text) = (a.mesh.open(b.id(), StreamClass::Api).await.unwrap(), vec![1; 1 << 20]);
+    assert!(ask(stream, &text).await.unwrap() == text);
+    tokio::join!(a.mesh.shutdown(), b.mesh.shutdown(), relay.mesh.shutdown());
 }
 
 #[tokio::test]
