@@ -265,6 +265,14 @@ impl Kernel {
         set.context(|| format!("set MTU {mtu} on {}", link.name))
     }
 
+    /// Sets the number of segments above which the kernel splits a packet before the interface gets it.
+    pub async fn limit_segments(&self, link: &Link, segments: u16) -> Result<(), Error> {
+        let mut message = LinkUnspec::new_with_index(link.index).build();
+        message.attributes.push(LinkAttribute::GsoMaxSegs(segments.into()));
+        let set = self.handle.link().change(message).execute().await;
+        set.context(|| format!("set gso_max_segs on {}", link.name))
+    }
+
     /// Brings an interface up.
     pub async fn up(&self, index: u32, name: &str) -> Result<(), Error> {
         let message = LinkUnspec::new_with_index(index).up().build();

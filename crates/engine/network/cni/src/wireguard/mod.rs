@@ -5,7 +5,7 @@
 //! | encryption state of each member, and its cache on disk | `peers.rs` |
 //! | changes to the device's peers; choice of endpoints | `plan.rs` |
 //! | the kernel's implementation | `kernel.rs` |
-//! | boringtun on a TUN device, and the process that runs it | `userspace.rs`, `helper.rs` |
+//! | boringtun on a TUN device, and the process that runs it | `userspace/`, `helper.rs` |
 //! | nftables rules against clear text | `guard.rs` |
 
 mod guard;
@@ -30,6 +30,7 @@ use self::peers::PeerCache;
 pub use self::peers::{EncryptedPeer, Keyring, Peer};
 pub(crate) use self::plan::DesiredPeer;
 use self::plan::Tracker;
+use self::userspace::{SEGMENTS_MAX, Tun};
 use crate::blocking::blocking;
 use crate::error::Error;
 use crate::kernel::{Kernel, Link};
@@ -176,12 +177,15 @@ async fn prepare(kernel: &Kernel, settings: &Settings) -> Result<Link, Error> {
 async fn ensure_link(kernel: &Kernel, mtu: u32) -> Result<Link, Error> {
     if kernel.link(INTERFACE).await?.is_none() {
         match kernel.add_wireguard(INTERFACE).await {
-            Err(error) if error.errno() == Some(Errno::OPNOTSUPP) => drop(os::open_tun(INTERFACE).map_err(no_tun)?),
+            Err(error) if error.errno() == Some(Errno::OPNOTSUPP) => Tun::create(INTERFACE).map_err(no_tun)?,
             added => added?,
         }
     }
     match kernel.link(INTERFACE).await? {
         Some(link) if matches!(link.kind, Some(InfoKind::Wireguard | InfoKind::Tun)) => {
+            if link.kind == Some(InfoKind::Tun) {
+                kernel.limit_segments(&link, SEGMENTS_MAX).await?;
+            }
             kernel.ensure_settings(link, None, Some(mtu)).await
         }
         _ => Err(Error::invalid(
@@ -196,7 +200,7 @@ async fn ensure_link(kernel: &Kernel, mtu: u32) -> Result<Link, Error> {
 pub(crate) async fn probe(kernel: &Kernel) -> Result<(), Error> {
     match kernel.add_wireguard(INTERFACE).await {
         Err(error) if error.errno() == Some(Errno::OPNOTSUPP) => {
-            crate::kernel::scratch(|| os::open_tun(INTERFACE).map(drop).map_err(no_tun)).await?
+            crate::kernel::scratch(|| Tun::create(INTERFACE).map_err(no_tun)).await?
         }
         added => added,
     }

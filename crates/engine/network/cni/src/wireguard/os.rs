@@ -5,32 +5,15 @@
     reason = "the standard library and rustix have no safe form of these calls"
 )]
 
-use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
-use std::os::unix::fs::OpenOptionsExt;
 use std::time::Duration;
 
-/// Attaches to the TUN device `name`, and creates it if necessary. The device outlives the file, so that its routes
-/// survive a restart of the process. Reads and writes do not block, and carry bare IP packets.
-pub(super) fn open_tun(name: &str) -> io::Result<File> {
-    let file = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .custom_flags(libc::O_NONBLOCK)
-        .open("/dev/net/tun")?;
-    // SAFETY: `ifreq` is plain data, for which all zeros are valid.
-    let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
-    for (to, byte) in request.ifr_name.iter_mut().zip(name.bytes().take(libc::IFNAMSIZ - 1)) {
-        *to = libc::c_char::from_ne_bytes([byte]);
-    }
-    request.ifr_ifru.ifru_flags = (libc::IFF_TUN | libc::IFF_NO_PI) as libc::c_short;
-    // SAFETY: TUNSETIFF reads and writes one `ifreq`, which lives for the whole call.
-    checked(unsafe { libc::ioctl(file.as_raw_fd(), libc::TUNSETIFF, &raw mut request) })?;
-    let persist: libc::c_ulong = 1;
-    // SAFETY: TUNSETPERSIST takes a number and touches no memory of this process.
-    checked(unsafe { libc::ioctl(file.as_raw_fd(), libc::TUNSETPERSIST, persist) })?;
-    Ok(file)
+/// Makes the kernel segment and checksum the packets of a TUN device.
+pub(super) fn disable_offloads(tun: BorrowedFd<'_>) -> io::Result<()> {
+    let offloads: libc::c_ulong = 0;
+    // SAFETY: TUNSETOFFLOAD takes a number and touches no memory of this process.
+    checked(unsafe { libc::ioctl(tun.as_raw_fd(), libc::TUNSETOFFLOAD, offloads) })
 }
 
 /// Sets a socket option whose value is an `int`.

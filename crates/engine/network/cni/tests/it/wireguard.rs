@@ -1,12 +1,13 @@
 //! WireGuard between nodes. Node `a` always runs it in user space; the others use the kernel's if there is one.
 
-use std::io::{BufRead, BufReader, Write};
-use std::net::{IpAddr, TcpStream, UdpSocket};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{IpAddr, Shutdown, SocketAddr, TcpStream, UdpSocket};
 use std::os::unix::net::UnixListener;
 use std::time::Duration;
 
 use boringtun::x25519::{PublicKey, StaticSecret};
 use engenho_cni::{EncryptedPeer, Encryption, Keyring, Network, Peer};
+use socket2::{Domain, Socket, Type};
 
 use crate::api::Nodes;
 use crate::node::{Node, Pod};
@@ -299,4 +300,56 @@ fn malformed_datagrams_and_a_restart_of_the_daemon_leave_the_tunnel_working() {
     // Repairing the route shows that the new daemon remembers the peer.
     pair.a.netns.ip("route del 10.244.2.0/24");
     pair.until_encrypted();
+}
+
+#[test]
+fn offloads_keep_streams_whole_with_small_segments_and_on_a_narrow_path() {
+    let Some(pair) = Pair::encrypted(IPV4) else { return };
+    let sent: Vec<u8> = (0..500_000u32).flat_map(u32::to_be_bytes).collect();
+    let transfer = |segment_bytes: u32| {
+        for to in &pair.b1.addresses {
+            let to = SocketAddr::new(*to, 80);
+            let open = || Socket::new(Domain::for_address(to), Type::STREAM, None).unwrap();
+            let socket = pair.a1.netns.inside(open);
+            socket.set_tcp_mss(segment_bytes).unwrap();
+            socket.connect_timeout(&to.into(), DEADLINE).unwrap();
+            socket.set_read_timeout(Some(DEADLINE)).unwrap();
+            socket.set_write_timeout(Some(DEADLINE)).unwrap();
+            let mut echoed = Vec::new();
+            std::thread::scope(|scope| {
+                scope.spawn(|| {
+                    (&socket).write_all(&sent).unwrap();
+                    socket.shutdown(Shutdown::Write).unwrap();
+                });
+                (&socket).read_to_end(&mut echoed).unwrap();
+            });
+            assert!(echoed.ends_with(&sent), "to {to} in segments of {segment_bytes}");
+        }
+    };
+    until_shown(&pair.a.netns, "-d link show engenho-wg", "gso_max_segs 64 ", true);
+    transfer(1460);
+    transfer(200);
+    pair.a.netns.ip(&format!("route add {} dev eth0 mtu 1000", IPV4[1]));
+    transfer(1460);
+}
+
+#[test]
+fn an_ipv6_datagram_whose_checksum_is_zero_arrives() {
+    let Some(pair) = Pair::encrypted(IPV4) else { return };
+    const PORT: u16 = 7000;
+    let mut words = vec![17, 10, PORT, PORT, 10];
+    let [from, to] = [&pair.a1, &pair.b1].map(|pod| {
+        let IpAddr::V6(address) = pod.addresses[1] else {
+            panic!("the pod has no IPv6 address")
+        };
+        words.extend(address.segments());
+        pod.netns.inside(|| UdpSocket::bind((address, PORT)).unwrap())
+    });
+    // The payload is the complement of the sum of the pseudo-header and the header.
+    let payload = (!(words.into_iter().map(u32::from).sum::<u32>() % 0xffff) as u16).to_be_bytes();
+    from.send_to(&payload, to.local_addr().unwrap()).unwrap();
+    to.set_read_timeout(Some(DEADLINE)).unwrap();
+    let mut received = [0; 2];
+    to.recv(&mut received).unwrap();
+    assert_eq!(received, payload);
 }

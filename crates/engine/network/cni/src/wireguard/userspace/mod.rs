@@ -1,9 +1,11 @@
 //! WireGuard in user space: moves packets between a TUN device and a UDP socket. boringtun implements the protocol.
 
+mod socket;
+mod tun;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
-use std::io::{self, ErrorKind, Read, Write};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::time::Instant;
@@ -14,19 +16,18 @@ use boringtun::noise::rate_limiter::RateLimiter;
 use boringtun::noise::{Packet, Tunn, TunnResult};
 use boringtun::x25519::{PublicKey, StaticSecret};
 use ipnet::IpNet;
-use socket2::{Domain, Type};
 
+use self::socket::Socket;
+pub(super) use self::tun::{SEGMENTS_MAX, Tun};
 use super::plan::{Device, ObservedPeer, PeerUpdate, Update};
-use super::{CONNECTED_S, INTERFACE, KEEPALIVE_S, Key, os};
+use super::{CONNECTED_S, INTERFACE, KEEPALIVE_S, Key};
 
 /// Maximum size of a packet or datagram, in bytes.
 const PACKET_BYTES_MAX: usize = 65_536;
 /// Buffer space that boringtun needs beyond a packet, in bytes.
 const HEADROOM_BYTES: usize = 148;
-/// Maximum number of packets handled in one direction before switching to the other.
-const BATCH_MAX: usize = 64;
-/// Size of the socket's buffers, in bytes.
-const SOCKET_BUFFER_BYTES: i32 = 4 << 20;
+/// Number of packets after which the other direction gets its turn.
+const BATCH_MAX: usize = 256;
 /// Handshakes per second above which a sender must prove its address with a cookie.
 const HANDSHAKES_PER_S: u64 = 100;
 /// boringtun numbers a session with its peer's index in the upper 24 bits.
@@ -37,7 +38,7 @@ pub(super) struct Userspace {
     secret: StaticSecret,
     public: PublicKey,
     port: u16,
-    tun: File,
+    tun: Tun,
     socket: Socket,
     /// Checks each datagram before its peer is known.
     limiter: RateLimiter,
@@ -69,7 +70,7 @@ impl Userspace {
         let public = PublicKey::from(&secret);
         Ok(Self {
             socket: Socket::bind(port).map_err(context(format!("UDP port {port}")))?,
-            tun: os::open_tun(INTERFACE).map_err(context(format!("TUN device {INTERFACE}")))?,
+            tun: Tun::open(INTERFACE).map_err(context(format!("TUN device {INTERFACE}")))?,
             limiter: RateLimiter::new(&public, HANDSHAKES_PER_S),
             unlimited: Arc::new(RateLimiter::new(&public, u64::MAX)),
             secret,
@@ -91,7 +92,7 @@ impl Userspace {
 
     /// Returns the files to poll for [`Userspace::encrypt`] and [`Userspace::decrypt`].
     pub fn files(&self) -> [BorrowedFd<'_>; 2] {
-        [self.tun.as_fd(), self.socket.udp.as_fd()]
+        [self.tun.as_fd(), self.socket.as_fd()]
     }
 
     pub fn state(&self) -> Device {
@@ -132,6 +133,7 @@ impl Userspace {
                 self.socket.forward(initiation, endpoint);
             }
         }
+        self.socket.flush();
         self.routes.clear();
         for (index, peer) in &self.peers {
             let routes = peer.ranges.iter().map(|range| (range.network(), (*range, *index)));
@@ -162,6 +164,7 @@ impl Userspace {
                 due => self.socket.forward(due, peer.endpoint),
             }
         }
+        self.socket.flush();
     }
 
     /// Encrypts pending packets and sends them to their peers.
@@ -169,41 +172,42 @@ impl Userspace {
     /// # Errors
     /// The TUN device was deleted.
     pub fn encrypt(&mut self) -> io::Result<()> {
-        for _ in 0..BATCH_MAX {
-            let packet = match self.tun.read(&mut self.input) {
-                Ok(length) => &self.input[..length],
-                Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => break,
-                Err(error) => return Err(error),
-            };
-            let index = Tunn::dst_address(packet).and_then(|destination| {
-                let (_, (range, index)) = self.routes.range(..=destination).next_back()?;
-                range.contains(&destination).then_some(index)
-            });
-            if let Some(peer) = index.and_then(|index| self.peers.get_mut(index)) {
-                let encrypted = peer.tunnel.encapsulate(packet, &mut self.output);
-                self.socket.forward(encrypted, peer.endpoint);
+        let mut handled = 0;
+        while handled < BATCH_MAX
+            && let Some(packets) = self.tun.read()?
+        {
+            handled += packets.len().max(1);
+            for packet in packets {
+                let index = Tunn::dst_address(packet).and_then(|destination| {
+                    let (_, (range, index)) = self.routes.range(..=destination).next_back()?;
+                    range.contains(&destination).then_some(index)
+                });
+                if let Some(peer) = index.and_then(|index| self.peers.get_mut(index)) {
+                    let encrypted = peer.tunnel.encapsulate(packet, &mut self.output);
+                    self.socket.forward(encrypted, peer.endpoint);
+                }
             }
         }
+        self.socket.flush();
         Ok(())
     }
 
     /// Handles pending datagrams.
     pub fn decrypt(&mut self) {
-        for _ in 0..BATCH_MAX {
-            let Ok((length, from)) = self.socket.udp.recv_from(&mut self.input) else {
-                break;
-            };
-            let from = match from.ip().to_canonical() {
-                IpAddr::V4(address) => SocketAddr::from((address, from.port())),
-                IpAddr::V6(_) => from,
-            };
-            self.receive(length, from);
+        let (mut input, now, mut handled) = (std::mem::take(&mut self.input), Instant::now(), 0);
+        while handled < BATCH_MAX
+            && let Some((datagrams, from)) = self.socket.receive(&mut input)
+        {
+            handled += datagrams.len().max(1);
+            datagrams.for_each(|datagram| self.receive(datagram, from, now));
         }
+        self.input = input;
+        self.tun.flush();
+        self.socket.flush();
     }
 
-    /// Handles the datagram at the start of `input`. Anything that no peer has authenticated is dropped.
-    fn receive(&mut self, length: usize, from: SocketAddr) {
-        let datagram = &self.input[..length];
+    /// Handles one datagram. Anything that no peer has authenticated is dropped.
+    fn receive(&mut self, datagram: &[u8], from: SocketAddr, now: Instant) {
         let packet = match self.limiter.verify_packet(Some(from.ip()), datagram, &mut self.output) {
             Ok(packet) => packet,
             Err(cookie) => return self.socket.forward(cookie, Some(from)),
@@ -221,8 +225,7 @@ impl Userspace {
         };
         let mut deliver = |inner: &[u8], source: IpAddr| {
             if peer.ranges.iter().any(|range| range.contains(&source)) {
-                // As on any link, a packet that the kernel rejects is lost.
-                let _ = self.tun.write_all(inner);
+                self.tun.write(inner);
             }
         };
         match peer.tunnel.decapsulate(Some(from.ip()), datagram, &mut self.output) {
@@ -236,65 +239,12 @@ impl Userspace {
             Packet::PacketCookieReply(_) => {}
             Packet::HandshakeInit(_) => peer.endpoint = Some(from),
             Packet::HandshakeResponse(_) | Packet::PacketData(_) => {
-                (peer.endpoint, peer.heard_at) = (Some(from), Some(Instant::now()));
+                (peer.endpoint, peer.heard_at) = (Some(from), Some(now));
                 // Flush the packets that were queued for a session.
                 while let TunnResult::WriteToNetwork(queued) = peer.tunnel.decapsulate(None, &[], &mut self.output) {
                     self.socket.send(queued, from);
                 }
             }
         }
-    }
-}
-
-/// A UDP socket for both IP versions, or for IPv4 on a host without IPv6.
-struct Socket {
-    udp: UdpSocket,
-    is_ipv6: bool,
-}
-
-impl Socket {
-    fn bind(port: u16) -> io::Result<Self> {
-        let (socket, any) = match socket2::Socket::new(Domain::IPV6, Type::DGRAM, None) {
-            Ok(socket) => {
-                socket.set_only_v6(false)?;
-                (socket, IpAddr::from(Ipv6Addr::UNSPECIFIED))
-            }
-            Err(_) => (
-                socket2::Socket::new(Domain::IPV4, Type::DGRAM, None)?,
-                IpAddr::from(Ipv4Addr::UNSPECIFIED),
-            ),
-        };
-        socket.set_nonblocking(true)?;
-        socket.bind(&SocketAddr::new(any, port).into())?;
-        // Like the kernel's WireGuard, let routers fragment where the path is narrower than the link.
-        let options = [
-            (libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, libc::IP_PMTUDISC_DONT),
-            (libc::SOL_SOCKET, libc::SO_RCVBUFFORCE, SOCKET_BUFFER_BYTES),
-            (libc::SOL_SOCKET, libc::SO_SNDBUFFORCE, SOCKET_BUFFER_BYTES),
-        ];
-        for (level, name, value) in options {
-            // A user namespace may refuse these. The defaults are only slower.
-            let _ = os::set_option(socket.as_fd(), level, name, value);
-        }
-        Ok(Self {
-            udp: socket.into(),
-            is_ipv6: any.is_ipv6(),
-        })
-    }
-
-    /// Sends the datagram that boringtun produced, if any.
-    fn forward(&self, result: TunnResult<'_>, to: Option<SocketAddr>) {
-        if let (TunnResult::WriteToNetwork(datagram), Some(to)) = (result, to) {
-            self.send(datagram, to);
-        }
-    }
-
-    fn send(&self, datagram: &[u8], to: SocketAddr) {
-        let to = match to {
-            SocketAddr::V4(to) if self.is_ipv6 => SocketAddr::from((to.ip().to_ipv6_mapped(), to.port())),
-            to => to,
-        };
-        // A datagram that cannot be sent is lost. The daemon reports peers that stay silent.
-        let _ = self.udp.send_to(datagram, to);
     }
 }
