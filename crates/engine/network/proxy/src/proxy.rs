@@ -1,6 +1,6 @@
 //! Entry point of the proxy: starts the watches and the sync loops for Services and NetworkPolicies.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use engenho_nft::reserved::Reserved;
@@ -71,6 +71,7 @@ pub enum NodePorts {
 pub struct Proxy {
     policies: Sender<Message>,
     without_policies: bool,
+    local_api: watch::Sender<Option<SocketAddr>>,
     stats: Arc<SharedStats>,
     warnings: Sender<Warning>,
     tasks: TaskTracker,
@@ -111,6 +112,7 @@ impl Proxy {
             warnings,
             policies: messages,
             without_policies: options.without_policies,
+            local_api: watch::Sender::default(),
             stats: Arc::default(),
             tasks: TaskTracker::new(),
         };
@@ -165,9 +167,14 @@ impl Proxy {
         };
         let mut cache = Services::new(layout, local_node);
         cache.apply(services::Change::Reserved(reserved.borrow_and_update().clone()));
+        let mut local_api = self.local_api.subscribe();
         let following = async move {
-            while reserved.changed().await.is_ok() {
-                let change = services::Change::Reserved(reserved.borrow_and_update().clone());
+            loop {
+                let change = tokio::select! {
+                    Ok(()) = reserved.changed() => services::Change::Reserved(reserved.borrow_and_update().clone()),
+                    Ok(()) = local_api.changed() => services::Change::LocalApi(*local_api.borrow_and_update()),
+                    else => return,
+                };
                 if changes.send(change).await.is_err() {
                     return;
                 }
@@ -247,6 +254,12 @@ impl Proxy {
             }
             Err(ProxyError::Stopped { pod })
         })
+    }
+
+    /// Sends the Service `kubernetes` to an address of this host instead of its endpoints, which NAT may hide.
+    pub fn set_local_api(&self, address: Option<SocketAddr>) {
+        self.local_api
+            .send_if_modified(|current| std::mem::replace(current, address) != address);
     }
 
     /// Returns the current statistics.

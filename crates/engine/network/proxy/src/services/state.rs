@@ -2,20 +2,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
-use engenho_nft::Flow;
 use engenho_nft::reserved::Reserved;
+use engenho_nft::{Flow, Protocol};
 
 use super::budget::{Budget, Excess};
 use super::conntrack::{self, Frontend, Frontends, UdpPort};
-use super::info::{NodeInfo, ServiceInfo, SliceInfo};
+use super::info::{EndpointInfo, NodeInfo, ServiceInfo, SliceInfo};
 use super::layout::Layout;
 use super::plan::{LocalNode, Plan, Planned};
 use crate::desired::{DesiredState, Owner};
 use crate::events::Warning;
 use crate::policies::info::namespace_of;
 use crate::watch::Update;
+
+/// The Service of the API servers.
+const API: &str = "default/kubernetes";
 
 /// A change to the cache.
 #[derive(Debug)]
@@ -24,6 +28,8 @@ pub enum Change {
     Slice(Update<SliceInfo>),
     Node(Update<NodeInfo>),
     Reserved(Arc<Reserved>),
+    /// See [`crate::Proxy::set_local_api`].
+    LocalApi(Option<SocketAddr>),
 }
 
 /// The state of a Service's `healthCheckNodePort`.
@@ -50,6 +56,8 @@ pub struct Services {
     seen: [bool; 3],
     changed: BTreeSet<Owner>,
     reserved: Arc<Reserved>,
+    /// The replacement of the API servers' EndpointSlice.
+    local_api: Option<SliceInfo>,
     budget: Budget,
     /// The current problem of each Service that has one.
     problems: BTreeMap<Owner, Warning>,
@@ -75,6 +83,7 @@ impl Services {
             seen: [false; 3],
             changed: BTreeSet::new(),
             reserved: Arc::default(),
+            local_api: None,
             budget: Budget::default(),
             problems: BTreeMap::new(),
             warnings: Vec::new(),
@@ -114,6 +123,10 @@ impl Services {
                 self.update_local_node();
             }
             Change::Reserved(reserved) => self.update_reserved(reserved),
+            Change::LocalApi(address) => {
+                self.local_api = address.map(api_slice);
+                changed.insert(API.into());
+            }
         }
     }
 
@@ -236,6 +249,9 @@ impl Services {
     }
 
     fn slices_of(&self, service: &Owner) -> Vec<&SliceInfo> {
+        if let Some(local) = self.local_api.as_ref().filter(|local| local.service == *service) {
+            return vec![local];
+        }
         let from = (service.clone(), Owner::default());
         let pairs = self.slices_of.range(from..).take_while(|(of, _)| of == service);
         pairs.filter_map(|(_, slice)| self.slices.get(slice)).collect()
@@ -288,6 +304,24 @@ impl Services {
     /// Returns the number of Services with a cluster IP.
     pub fn len(&self) -> usize {
         self.services.len()
+    }
+}
+
+fn api_slice(address: SocketAddr) -> SliceInfo {
+    SliceInfo {
+        name: API.into(),
+        service: API.into(),
+        ports: vec![("https".to_owned(), Protocol::Tcp, address.port())],
+        endpoints: vec![EndpointInfo {
+            address: address.ip(),
+            // As in the real slice, which names no nodes.
+            local: false,
+            ready: true,
+            serving: true,
+            terminating: false,
+            zones: Vec::new(),
+            hinted: None,
+        }],
     }
 }
 

@@ -567,3 +567,28 @@ fn loopback_listener_keeps_its_port_and_the_node_port_keeps_other_addresses() {
     reserve(&mut fixture, &[]);
     assert_eq!(fixture.ask("127.0.0.1", "127.0.0.1:30080"), "10.1.0.1:8080*");
 }
+
+#[test]
+fn local_api_replaces_the_endpoints_of_the_kubernetes_service_only() {
+    let objects = [("kubernetes", "10.96.0.1"), ("other", "10.96.0.2")].map(|(name, address)| {
+        let mut slice = slice(name, &ready(&["192.0.2.2"]));
+        slice["ports"] = json!([{"name": "https", "port": 6443}]);
+        [
+            service(
+                name,
+                json!({"clusterIP": address, "ports": [{"name": "https", "port": 443}]}),
+            ),
+            slice,
+        ]
+    });
+    let mut fixture = Fixture::new(objects.as_flattened());
+    for (local, reached) in [
+        ("192.0.2.1:6444".parse().ok(), "192.0.2.1:6444"),
+        (None, "192.0.2.2:6443"),
+    ] {
+        fixture.services.apply(Change::LocalApi(local));
+        fixture.sync();
+        assert_eq!(fixture.ask(POD, "10.96.0.1:443"), reached);
+        assert_eq!(fixture.ask(POD, "10.96.0.2:443"), "192.0.2.2:6443");
+    }
+}
