@@ -11,9 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use engenho_content::{Digest, Images, Peers, Reference};
 use foundation::task;
-use futures_util::StreamExt;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, select_ok};
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use iroh::endpoint::{Connection, RecvStream};
 use iroh::{EndpointAddr, PublicKey, TransportAddr};
 use parking_lot::Mutex;
@@ -46,6 +46,8 @@ const SLOW_MAX: Duration = Duration::from_secs(60);
 /// Idle timeout of a pooled connection.
 const UNUSED_MAX: Duration = Duration::from_secs(30);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
+/// Time for which only a member's own addresses are dialled, before its tunnel is too.
+const HEAD_START: Duration = Duration::from_millis(200);
 
 /// Another member that shares content.
 #[derive(Debug, Clone)]
@@ -64,6 +66,11 @@ pub trait Members: Send + Sync + 'static {
     /// Like `peers`, but returns the members whose heartbeats stopped recently. A congested link has that effect too.
     fn suspects(&self) -> Vec<Peer> {
         Vec::new()
+    }
+
+    /// Returns a local address that forwards to a member's [`Socket`], if NAT may hide the member's own addresses.
+    fn tunnel(&self, _id: &MemberId) -> Option<SocketAddr> {
+        None
     }
 
     /// Returns true if the key currently belongs to an admitted member.
@@ -478,6 +485,29 @@ impl Exchange {
             .inspect_err(|error| self.note_timeout(id, error))
     }
 
+    async fn connect(&self, peer: &Peer) -> io::Result<Connection> {
+        let key = PublicKey::from_bytes(peer.id.as_bytes()).map_err(io::Error::other)?;
+        let endpoint = self.socket.endpoint()?;
+        let dial = |addresses: &[SocketAddr]| {
+            let address = EndpointAddr::from_parts(key, addresses.iter().copied().map(TransportAddr::Ip));
+            endpoint.connect(address, ALPN).boxed()
+        };
+        let mut attempts = Vec::new();
+        if !peer.addresses.is_empty() {
+            let mut direct = dial(&peer.addresses);
+            match tokio::time::timeout(HEAD_START, &mut direct).await {
+                Ok(Ok(connection)) => return Ok(connection),
+                Ok(failed) => attempts.push(std::future::ready(failed).boxed()),
+                Err(_) => attempts.push(direct),
+            }
+        }
+        attempts.extend(self.members.tunnel(&peer.id).map(|tunnel| dial(&[tunnel])));
+        if attempts.is_empty() {
+            return Err(io::ErrorKind::HostUnreachable.into());
+        }
+        Ok(select_ok(attempts).await.map_err(io::Error::other)?.0)
+    }
+
     async fn open(&self, peer: &Peer, request: &Request) -> io::Result<RecvStream> {
         let kept = self
             .connections
@@ -486,13 +516,7 @@ impl Exchange {
             .map(|(connection, _)| connection.clone());
         let connection = match kept.filter(|kept| kept.close_reason().is_none()) {
             Some(kept) => kept,
-            None => {
-                let key = PublicKey::from_bytes(peer.id.as_bytes()).map_err(io::Error::other)?;
-                let address = EndpointAddr::from_parts(key, peer.addresses.iter().copied().map(TransportAddr::Ip));
-                Box::pin(self.socket.endpoint()?.connect(address, ALPN))
-                    .await
-                    .map_err(io::Error::other)?
-            }
+            None => self.connect(peer).await?,
         };
         self.connections
             .lock()

@@ -50,6 +50,11 @@ impl Socket {
         })
     }
 
+    /// Returns the bound address.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
     /// Returns the bound UDP port.
     pub fn port(&self) -> u16 {
         self.address.port()
