@@ -126,3 +126,62 @@ impl Router {
         )
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use revoada_core::MemberId;
+
+    use super::*;
+    use crate::router::NewSession;
+    use crate::router::frame::Cipher;
+
+    #[test]
+    fn unanswered_addresses_get_only_a_bounded_number_of_probes() {
+        let address = |n| SocketAddr::from(([192, 0, 2, n], 1));
+        let (peer, relay, secret) = (MemberId([1; 32]), MemberId([2; 32]), [3; 32]);
+        let (mut router, mut cipher) = (Router::new(address(99), [0; 32]), Cipher::new(&secret, true));
+        let ends = router.open_circuit(peer, relay).unwrap().into();
+        let id = router
+            .open(&NewSession {
+                peer,
+                is_preferred_relay: true,
+                secret,
+                is_dialler: false,
+                ends,
+            })
+            .unwrap();
+        let mut packets_after = |route, content: Vec<u8>| {
+            let (_, outputs) = router.step(Duration::ZERO, |router| {
+                router.receive(route, &mut cipher.seal(&content))
+            });
+            outputs
+                .iter()
+                .filter(|output| matches!(output, Output::Send { .. }))
+                .count()
+        };
+        let punch = |count, paid: usize| {
+            let (step, addresses) = (LAST_STEP, (0..count).map(address).collect());
+            Message::Punch { step, addresses }.encode(&vec![0; paid * PING_BYTES])
+        };
+        let (relayed, direct) = (Route::Relay(relay), Route::Direct(address(0).into()));
+        assert_eq!(packets_after(relayed, punch(8, 7)), 0);
+        assert_eq!(packets_after(relayed, punch(9, 9)), 0);
+        assert_eq!(
+            (0..100).map(|_| packets_after(relayed, punch(8, 8))).sum::<usize>(),
+            24 * 8
+        );
+        let guess = |nonce| {
+            Message::Pong {
+                nonce,
+                from: None,
+                to: None,
+            }
+            .encode(&[])
+        };
+        assert_eq!(
+            (0..200).map(|nonce| packets_after(direct, guess(nonce))).sum::<usize>(),
+            1
+        );
+        assert_eq!(router.sessions[&id].route, relayed);
+    }
+}

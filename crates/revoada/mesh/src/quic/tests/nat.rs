@@ -78,7 +78,7 @@ impl Cluster {
             meshes.push(QuicMesh::start(config, wire, closed).unwrap());
             views.push(view);
         }
-        for mesh in meshes.iter().cloned() {
+        for mesh in meshes.clone() {
             for other in &meshes {
                 mesh.update_addresses(other.me(), other.own_addresses());
             }
@@ -272,6 +272,32 @@ async fn stream_survives_a_new_public_address_of_a_home() {
         );
         echo(&mut stream, 100).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn links_return_after_an_outage_of_the_only_relay() {
+    let cluster = Cluster::new(&[Random, Random, Public]);
+    cluster.settled_stream().await;
+    cluster.site(2).has_crashed = true;
+    sleep(60 * SECOND).await;
+    assert_eq!(cluster.meshes[0].links(), []);
+    cluster.site(2).has_crashed = false;
+    sleep(15 * SECOND).await;
+    cluster.settled_stream().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn stream_survives_a_new_address_of_a_home_that_the_relay_dialled() {
+    let cluster = Cluster::new(&[Random, Random, Public]);
+    let mut stream = cluster.settled_stream().await;
+    let (relay, home) = (&cluster.meshes[2].inner, cluster.ids[0]);
+    cluster.meshes[0].inner.book.lock().retain(|_| false);
+    relay.connect(home).await.unwrap().close(Refusal::Superseded, "");
+    sleep(3 * SECOND).await;
+    assert_eq!(relay.connect(home).await.unwrap().origin.dialled_by, relay.me());
+    // QUIC cannot follow the side that accepted, so the link to the relay times out.
+    cluster.site(0).reconnect([198, 51, 100, 9].into());
+    assert!(slowest_heartbeat(&mut stream, 80).await < 2 * SECOND);
 }
 
 #[tokio::test(start_paused = true)]
