@@ -218,23 +218,22 @@ impl Resource {
     /// Returns the key prefix of all objects: `/registry/<group, or "core">/<plural>/`. Resources that share a storage
     /// version share the prefix.
     pub fn storage_prefix(&self) -> String {
+        self.key_of(["", "", ""])
+    }
+
+    fn key_of(&self, [namespace, slash, name]: [&str; 3]) -> String {
         let (group, _) = self.storage_group_version();
-        format!(
-            "/registry/{}/{}/",
-            if group.is_empty() { "core" } else { group },
-            self.plural
-        )
+        let group = if group.is_empty() { "core" } else { group };
+        ["/registry/", group, "/", &self.plural, "/", namespace, slash, name].concat()
     }
 
     /// Returns the storage key of an object. `namespace` is ignored for cluster-scoped resources.
     pub fn storage_key(&self, namespace: &str, name: &str) -> String {
-        let mut key = self.storage_prefix();
-        if self.namespaced {
-            key.push_str(namespace);
-            key.push('/');
-        }
-        key.push_str(name);
-        key
+        self.key_of(if self.namespaced {
+            [namespace, "/", name]
+        } else {
+            ["", "", name]
+        })
     }
 
     /// Returns the key prefix of the objects in a namespace, or of all objects if the resource is cluster-scoped.
@@ -256,10 +255,18 @@ impl Resource {
         self.subresources.iter().find(|sub| sub.name == name)
     }
 
+    /// Returns the schema of this resource's kind, if that is built in.
+    pub fn builtin_schema(&self) -> Option<Schema<'static>> {
+        match self.schema {
+            SchemaSource::Builtin(index) => definitions::containing(index)?.at(index),
+            SchemaSource::Owned(_) | SchemaSource::None => None,
+        }
+    }
+
     /// Returns the schema of this resource's kind.
     pub fn schema(&self) -> Option<Schema<'_>> {
         match &self.schema {
-            SchemaSource::Builtin(index) => definitions::containing(*index)?.at(*index),
+            SchemaSource::Builtin(_) => self.builtin_schema(),
             SchemaSource::Owned(of) => Some(Schema::new(&of.node)),
             SchemaSource::None => None,
         }
@@ -271,6 +278,6 @@ pub fn api_version(group: &str, version: &str) -> String {
     if group.is_empty() {
         version.to_owned()
     } else {
-        format!("{group}/{version}")
+        [group, "/", version].concat()
     }
 }

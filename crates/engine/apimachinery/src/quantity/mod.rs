@@ -3,6 +3,7 @@
 
 pub mod amounts;
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::fmt;
 
@@ -24,7 +25,7 @@ const DECIMAL: [(&str, i32); 10] = [
 /// Binary SI suffixes, indexed by power of 1024.
 const BINARY: [&str; 7] = ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
 /// All letters that occur in suffixes.
-const LETTERS: &str = "eEinumkKMGTP";
+const LETTERS: [char; 12] = ['e', 'E', 'i', 'n', 'u', 'm', 'k', 'K', 'M', 'G', 'T', 'P'];
 /// The smallest power of ten that a quantity can represent.
 const NANO: i32 = -9;
 /// The precision of resource lists, as a power of ten.
@@ -114,7 +115,7 @@ impl Quantity {
             _ => (false, text),
         };
         let (whole, fraction, suffix) = split_number(unsigned);
-        let power = suffix.trim_start_matches(|c| LETTERS.contains(c));
+        let power = suffix.trim_start_matches(LETTERS);
         let power = power.strip_prefix(['-', '+']).unwrap_or(power);
         if !power.bytes().all(|b| b.is_ascii_digit()) {
             return Err(QuantityError::Format);
@@ -124,14 +125,18 @@ impl Quantity {
         if whole.is_empty() && fraction.is_empty() && (factor >= 1 << 50 || exponent < NANO) {
             return Err(QuantityError::Number);
         }
-        Self::scaled(&format!("{whole}{fraction}"), factor, exponent, fraction.len())
+        let digits = Cow::Borrowed(whole) + fraction;
+        Self::scaled(&digits, factor, exponent, fraction.len())
             .map(|(digits, exponent)| Self {
                 digits: if negative { -digits } else { digits },
                 exponent,
                 format,
             })
             .map(Self::within_bounds)
-            .filter(|amount| amount.reduced().digits.unsigned_abs() < MAX_SIGNIFICANT)
+            .filter(|amount| {
+                amount.digits.unsigned_abs() < MAX_SIGNIFICANT
+                    || amount.reduced().digits.unsigned_abs() < MAX_SIGNIFICANT
+            })
             .ok_or(QuantityError::TooLong)
     }
 
@@ -298,6 +303,9 @@ impl Quantity {
 
 impl Ord for Quantity {
     fn cmp(&self, other: &Self) -> Ordering {
+        if self.exponent == other.exponent {
+            return self.digits.cmp(&other.digits);
+        }
         let signs = self.digits.signum().cmp(&other.digits.signum());
         if signs.is_ne() || self.digits == 0 {
             return signs;
@@ -396,6 +404,15 @@ pub fn canonical(text: &str) -> Option<String> {
     Quantity::parse(text).ok().map(|amount| amount.to_string())
 }
 
+/// Recognises the usual quantities, such as `100m` and `64Mi`, without parsing them. They are valid and canonical, and
+/// whole in thousandths.
+pub fn is_simple(text: &str) -> bool {
+    let (digits, suffix) = split_digits(text);
+    (1..=3).contains(&digits.len())
+        && !digits.starts_with('0')
+        && matches!(suffix, "" | "m" | "k" | "M" | "G" | "Ki" | "Mi" | "Gi" | "Ti")
+}
+
 /// Returns the string that upstream stores for a quantity field: the canonical form, or the text as sent where
 /// upstream's parser takes it for canonical (`1.125`, `+1`, `1E3`).
 ///
@@ -419,7 +436,7 @@ pub fn stored(value: &Value) -> Result<String, QuantityError> {
 fn is_kept_as_sent(text: &str) -> bool {
     let (whole, fraction, suffix) = split_number(text.trim_start_matches(['+', '-']));
     let whole = whole.trim_start_matches('0');
-    let digits = format!("{whole}{fraction}");
+    let digits = Cow::Borrowed(whole) + fraction;
     match unit(suffix) {
         _ if whole.is_empty() || digits.len() > 18 => false,
         Ok((factor, _, Format::Binary)) => {
@@ -625,5 +642,15 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn simple_quantities_are_canonical() {
+        let suffixes = DECIMAL.iter().map(|unit| unit.0).chain(BINARY);
+        let all = suffixes.flat_map(|suffix| (0..2100).map(move |number| format!("{number}{suffix}")));
+        for text in all.filter(|text| is_simple(text)) {
+            assert_eq!(Quantity::parse(&text).unwrap().in_milli().to_string(), text);
+        }
+        assert!(is_simple("64Mi") && !is_simple("064Mi"));
     }
 }

@@ -4,6 +4,7 @@ use crate::meta::FieldPath;
 use crate::prune::{Field, field};
 use crate::schema::{SchemaNode, TreeSchema};
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde_json::map::Entry;
 use serde_json::{Map, Number, Value};
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
@@ -80,11 +81,11 @@ fn decode<S: SchemaNode>(bytes: &[u8], on_duplicate: OnDuplicate, schema: Option
         });
     }
     // Invalid UTF-8 becomes U+FFFD, as in Go.
-    let text = String::from_utf8_lossy(bytes);
+    let text = str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::Borrowed);
     let text = without_lone_surrogates(&text);
     let state = State {
         on_duplicate,
-        path: RefCell::default(),
+
         strict_errors: RefCell::default(),
         memory_bytes: Cell::default(),
     };
@@ -92,7 +93,8 @@ fn decode<S: SchemaNode>(bytes: &[u8], on_duplicate: OnDuplicate, schema: Option
     let value = Seed {
         state: &state,
         schema,
-        embedded: false,
+        path: &Path::Root,
+        depth: 0,
     }
     .deserialize(&mut deserializer)
     .and_then(|value| deserializer.end().map(|()| value))
@@ -132,7 +134,7 @@ pub(crate) fn has_room(reported: &[String]) -> bool {
 
 struct State {
     on_duplicate: OnDuplicate,
-    path: RefCell<FieldPath>,
+
     strict_errors: RefCell<Vec<String>>,
     memory_bytes: Cell<usize>,
 }
@@ -148,24 +150,38 @@ impl State {
         Ok(())
     }
 
-    fn check_depth<E: serde::de::Error>(&self) -> Result<(), E> {
-        if self.path.borrow().depth() >= DEPTH_MAX {
-            Err(E::custom("recursion limit exceeded"))
-        } else {
-            Ok(())
-        }
-    }
-
-    /// Records a strict decoding error at the current path, unless already recorded.
-    fn note(&self, problem: &str) {
+    /// Records a strict decoding error, unless already recorded.
+    fn note(&self, problem: &str, path: &Path<'_>) {
         let mut errors = self.strict_errors.borrow_mut();
         if !has_room(&errors) {
             return;
         }
-        let text = format!("{problem} field {:?}", self.path.borrow().as_str());
+        let text = format!("{problem} field {:?}", path.shown().as_str());
         if !errors.contains(&text) {
             errors.push(text);
         }
+    }
+}
+
+/// The position of a value. It becomes text only for an error.
+enum Path<'a> {
+    Root,
+    Field(&'a Path<'a>, &'a str),
+    Item(&'a Path<'a>, usize),
+}
+
+impl Path<'_> {
+    fn shown(&self) -> FieldPath {
+        let mut shown = match self {
+            Self::Root => FieldPath::root(),
+            Self::Field(parent, _) | Self::Item(parent, _) => parent.shown(),
+        };
+        match *self {
+            Self::Root => {}
+            Self::Field(_, name) => shown.push_field(name),
+            Self::Item(_, index) => shown.push_index(index),
+        }
+        shown
     }
 }
 
@@ -173,8 +189,27 @@ struct Seed<'a, S> {
     state: &'a State,
     /// Schema of the value. Without one, all fields are accepted.
     schema: Option<S>,
-    /// True if the value is an embedded resource.
-    embedded: bool,
+    path: &'a Path<'a>,
+    depth: usize,
+}
+
+impl<S> Seed<'_, S> {
+    fn check_depth<E: serde::de::Error>(&self) -> Result<(), E> {
+        if self.depth >= DEPTH_MAX {
+            Err(E::custom("recursion limit exceeded"))
+        } else {
+            Ok(())
+        }
+    }
+
+    fn child<'a>(&'a self, schema: Option<S>, path: &'a Path<'a>) -> Seed<'a, S> {
+        Seed {
+            state: self.state,
+            schema,
+            path,
+            depth: self.depth + 1,
+        }
+    }
 }
 
 impl<'de, S: SchemaNode> DeserializeSeed<'de> for Seed<'_, S> {
@@ -231,19 +266,12 @@ impl<'de, S: SchemaNode> Visitor<'de> for Seed<'_, S> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
-        self.state.check_depth()?;
+        self.check_depth()?;
         let schema = self.schema.as_ref().and_then(SchemaNode::items);
         let mut items = Vec::new();
         loop {
-            self.state.path.borrow_mut().push_index(items.len());
-            let seed = Seed {
-                state: self.state,
-                schema: schema.clone(),
-                embedded: false,
-            };
-            let item = access.next_element_seed(seed)?;
-            self.state.path.borrow_mut().pop();
-            let Some(item) = item else {
+            let path = Path::Item(self.path, items.len());
+            let Some(item) = access.next_element_seed(self.child(schema.clone(), &path))? else {
                 return Ok(Value::Array(items));
             };
             // An empty map allocates nothing yet, but in a list it is usually a struct whose required fields are added
@@ -256,55 +284,47 @@ impl<'de, S: SchemaNode> Visitor<'de> for Seed<'_, S> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
-        self.state.check_depth()?;
-        let embedded = self.embedded || self.schema.as_ref().is_some_and(SchemaNode::embedded_resource);
+        self.check_depth()?;
+        let embedded = self.schema.as_ref().is_some_and(SchemaNode::embedded_resource);
         let preserved = self.schema.as_ref().is_some_and(SchemaNode::preserve_unknown);
         let mut object = Map::new();
-        while let Some(name) = access.next_key::<Cow<'de, str>>()? {
-            let name = name.into_owned();
-            self.state.path.borrow_mut().push_field(&name);
+        while let Some(name) = access.next_key::<String>()? {
             let known = match &self.schema {
                 None => Field::Free,
                 Some(schema) => field(schema, &name, preserved, embedded),
             };
-            if object.contains_key(&name) {
-                self.state.note("duplicate");
+            let bytes = if object.is_empty() { OBJECT_BYTES } else { VALUE_BYTES };
+            let entry = object.entry(name);
+            let path = Path::Field(self.path, entry.key());
+            if matches!(entry, Entry::Occupied(_)) {
+                self.state.note("duplicate", &path);
             }
             let schema = match known {
                 Field::Known(schema) => Some(schema),
                 Field::Free => None,
                 Field::Unknown => {
-                    self.state.note("unknown");
+                    self.state.note("unknown", &path);
                     access.next_value::<IgnoredAny>()?;
-                    self.state.path.borrow_mut().pop();
                     continue;
                 }
             };
-            let value = access.next_value_seed(Seed {
-                state: self.state,
-                schema,
-                embedded: false,
-            })?;
-            self.state.path.borrow_mut().pop();
-            self.state
-                .charge(if object.is_empty() { OBJECT_BYTES } else { VALUE_BYTES })?;
-            insert(&mut object, name, value, self.state.on_duplicate);
+            let value = access.next_value_seed(self.child(schema, &path))?;
+            self.state.charge(bytes)?;
+            insert(entry, value, self.state.on_duplicate);
         }
         Ok(Value::Object(object))
     }
 }
 
-fn insert(object: &mut Map<String, Value>, name: String, value: Value, on_duplicate: OnDuplicate) {
-    if on_duplicate == OnDuplicate::Merge
-        && let Some(Value::Object(before)) = object.get_mut(&name)
-        && let Value::Object(after) = value
-    {
-        for (key, value) in after {
-            insert(before, key, value, on_duplicate);
+fn insert(entry: Entry<'_>, value: Value, on_duplicate: OnDuplicate) {
+    match (entry.or_insert(Value::Null), value) {
+        (Value::Object(before), Value::Object(after)) if on_duplicate == OnDuplicate::Merge => {
+            for (key, value) in after {
+                insert(before.entry(key), value, on_duplicate);
+            }
         }
-        return;
+        (before, after) => *before = after,
     }
-    object.insert(name, value);
 }
 
 /// Translates a serde_json error to the message of Go's decoder.

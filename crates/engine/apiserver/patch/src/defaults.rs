@@ -3,6 +3,7 @@
 //! Defaults that depend on other fields (a Deployment's strategy, a Service's target ports) belong to the kind's
 //! [`Defaulter`], which runs afterwards.
 
+use crate::round_trip::is_stored_as_null;
 use crate::schema::{Additional, SchemaNode, SchemaType};
 use engenho_catalog::schema::Zero;
 use serde_json::{Map, Value};
@@ -34,10 +35,8 @@ pub fn apply<S: SchemaNode>(value: &mut Value, schema: &S) {
                     (None, _) => {}
                 }
             }
-            schema.each_property(&mut |name, property| {
-                // A zero default is skipped for an `omitempty` field.
-                let is_omitted = |default: &Value| property.zero() == Zero::Omitted && (default == "" || default == 0);
-                let default = property.default_value().filter(|default| !is_omitted(default));
+            schema.each_implied_property(&mut |name, property| {
+                let default = property.default_value();
                 if let Some(default) = default.filter(|_| !object.contains_key(name)) {
                     let mut default = default.into_owned();
                     apply(&mut default, &property);
@@ -57,6 +56,7 @@ pub fn apply<S: SchemaNode>(value: &mut Value, schema: &S) {
 }
 
 /// Returns whether a value is an object or array. Traversals skip the schema lookup for other values.
+#[inline]
 pub(crate) fn has_parts(value: &Value) -> bool {
     value.is_object() || value.is_array()
 }
@@ -75,24 +75,24 @@ fn apply_to_item<S: SchemaNode>(value: &mut Value, schema: &S) {
 /// Adds the fields that Go's encoder always writes for a built-in kind: empty structs, and zero values of fields
 /// without `omitempty`.
 pub fn fill_structure<S: SchemaNode>(value: &mut Value, schema: &S) {
+    fill(value, schema, false);
+}
+
+/// Does the work of [`fill_structure`], and with `is_stored` also that of [`crate::round_trip::stored`].
+pub(crate) fn fill<S: SchemaNode>(value: &mut Value, schema: &S, is_stored: bool) {
     match value {
         Value::Object(object) => {
             let additional = schema.additional_properties();
             for (name, value) in object.iter_mut().filter(|(_, value)| has_parts(value)) {
                 match (schema.property(name), &additional) {
-                    (Some(property), _) => fill_structure(value, &property),
-                    (None, Additional::Schema(values)) => fill_structure(value, values),
+                    (Some(property), _) if is_stored && is_stored_as_null(value, &property) => *value = Value::Null,
+                    (Some(property), _) => fill(value, &property, is_stored),
+                    (None, Additional::Schema(values)) => fill(value, values, is_stored),
                     (None, _) => {}
                 }
             }
-            schema.each_property(&mut |name, property| {
-                // Most fields have no zero value to write, so skip the lookup for them.
-                let has_zero = match property.zero() {
-                    Zero::Omitted => false,
-                    Zero::Unset => property.default_value().is_some(),
-                    Zero::Null | Zero::Written => true,
-                };
-                if has_zero
+            schema.each_implied_property(&mut |name, property| {
+                if property.zero() != Zero::Omitted
                     && object.get(name).is_none_or(Value::is_null)
                     && let Some(zero) = zero_field(&property)
                 {
@@ -102,7 +102,7 @@ pub fn fill_structure<S: SchemaNode>(value: &mut Value, schema: &S) {
         }
         Value::Array(list) => {
             if let Some(items) = schema.items() {
-                list.iter_mut().for_each(|value| fill_structure(value, &items));
+                list.iter_mut().for_each(|value| fill(value, &items, is_stored));
             }
         }
         _ => {}
@@ -139,7 +139,7 @@ fn zero_field<S: SchemaNode>(property: &S) -> Option<Value> {
 #[must_use]
 pub fn zero_object<S: SchemaNode>(schema: &S) -> Value {
     let mut object = Map::new();
-    schema.each_property(&mut |name, property| {
+    schema.each_implied_property(&mut |name, property| {
         if let Some(zero) = zero_field(&property) {
             object.insert(name.to_owned(), zero);
         }

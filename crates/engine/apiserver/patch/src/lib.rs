@@ -16,6 +16,7 @@
 //! | [`prune`] | `unknown_fields(&Value, &S) -> Vec<String>`, `prune(&mut Value, &S) -> Vec<String>` | fieldValidation |
 //! | [`typecheck`] | `check(&Value, &S) -> Result<(), Mismatch>` | decode errors |
 //! | [`decode`] | `json`, `json_typed(&[u8], &S)`, `json_untyped` `-> Result<Decoded, DecodeError>` | RFC 8259, strict |
+//! | [`encode`] | `value(&mut Vec<u8>, &Value)` | serde_json's compact form |
 //! | [`meta`] | `name`, `set_resource_version`, ... | ObjectMeta |
 //!
 //! Schemas of both built-in kinds and CRDs are accessed through [`schema::SchemaNode`].
@@ -24,6 +25,7 @@ mod compat;
 pub mod converter;
 pub mod decode;
 pub mod defaults;
+pub mod encode;
 pub mod error;
 mod go_text;
 pub mod json_patch;
@@ -44,4 +46,4 @@ pub use compat::restore;
 pub use decode::{DecodeError, Decoded};
 pub use error::PatchError;
 pub use managed::{Applied, ApplyError, FieldManager, FieldSet};
-pub use schema::SchemaNode;
+pub use schema::{IndexedSchema, SchemaNode};

@@ -20,6 +20,7 @@ mod reconcile;
 mod reset;
 mod scale;
 mod set;
+mod text;
 mod timestamps;
 mod typed;
 mod updater;

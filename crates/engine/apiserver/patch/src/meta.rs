@@ -84,10 +84,20 @@ pub fn go_json(value: &Value) -> String {
     text
 }
 
-fn write_json(value: &Value, text: &mut String) {
-    let string = |string: &str, text: &mut String| push_html_safe(text, &Value::from(string).to_string());
+pub(crate) fn write_json_string(string: &str, text: &mut String) {
+    if string
+        .bytes()
+        .all(|byte| matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\' | b'<' | b'>' | b'&'))
+    {
+        text.extend(["\"", string, "\""]);
+    } else {
+        push_html_safe(text, &Value::from(string).to_string());
+    }
+}
+
+pub(crate) fn write_json(value: &Value, text: &mut String) {
     match value {
-        Value::String(value) => string(value, text),
+        Value::String(value) => write_json_string(value, text),
         Value::Array(items) => {
             text.push('[');
             for (index, item) in items.iter().enumerate() {
@@ -104,7 +114,7 @@ fn write_json(value: &Value, text: &mut String) {
                 if index > 0 {
                     text.push(',');
                 }
-                string(key, text);
+                write_json_string(key, text);
                 text.push(':');
                 write_json(value, text);
             }

@@ -7,7 +7,7 @@
 use engenho_catalog::schema::Zero;
 use serde_json::Value;
 
-use crate::defaults::{fill_structure, has_parts};
+use crate::defaults::{fill, fill_structure, has_parts};
 use crate::prune::prune;
 use crate::scalar::Codec;
 use crate::schema::{Additional, SchemaNode, SchemaType};
@@ -19,18 +19,18 @@ const EMPTY_MATTERS: [(&str, &str); 1] = [("io.k8s.api.autoscaling.v2.HPAScaling
 /// Nulls in maps and lists become zero values, and [scalars](crate::scalar) get their canonical form. Free-form JSON is
 /// unchanged.
 pub fn decoded<S: SchemaNode>(value: &mut Value, schema: &S) {
-    if let Some(codec) = Codec::of(schema) {
+    if let Some(codec) = schema.codec() {
         return codec.normalize(value);
     }
     match value {
         Value::Object(object) if schema.has_properties() => {
-            object.retain(|name, value| {
+            retain(object, |name, value| {
                 let Some(property) = schema.property(name) else {
                     return true;
                 };
                 if is_schema_or_other(&property) {
                     decode_nested_schema(value, schema, name == "items");
-                } else {
+                } else if has_parts(value) || property.codec().is_some() {
                     decoded(value, &property);
                 }
                 match value {
@@ -50,6 +50,19 @@ pub fn decoded<S: SchemaNode>(value: &mut Value, schema: &S) {
             }
         }
         _ => {}
+    }
+}
+
+/// Like `Map::retain`, for a map from which usually nothing is removed.
+fn retain(object: &mut serde_json::Map<String, Value>, mut keep: impl FnMut(&str, &mut Value) -> bool) {
+    let mut removed = Vec::new();
+    for (name, value) in object.iter_mut() {
+        if !keep(name, value) {
+            removed.push(name.clone());
+        }
+    }
+    for name in removed {
+        object.remove(&name);
     }
 }
 
@@ -83,14 +96,14 @@ fn decode_nested_schema<S: SchemaNode>(value: &mut Value, schema: &S, is_items: 
 /// Canonicalises the scalars and null list items of a stored object as [`decoded`] does, and changes nothing else.
 /// Earlier releases stored them as sent; without this, an update would appear to change immutable fields.
 pub fn normalized<S: SchemaNode>(value: &mut Value, schema: &S) {
-    if let Some(codec) = Codec::of(schema) {
+    if let Some(codec) = schema.codec() {
         return codec.normalize(value);
     }
     match value {
         Value::Object(object) => {
             let additional = schema.additional_properties();
-            object.retain(|name, value| match (schema.property(name), &additional) {
-                (Some(_), _) if value.is_null() => true,
+            retain(object, |name, value| match (schema.property(name), &additional) {
+                (Some(property), _) if value.is_null() || (!has_parts(value) && property.codec().is_none()) => true,
                 (Some(property), _) => {
                     normalized(value, &property);
                     !value.is_null() || property.zero() == Zero::Null
@@ -127,7 +140,7 @@ pub fn stored<S: SchemaNode>(value: &mut Value, schema: &S) {
         Value::Object(object) if schema.has_properties() => {
             for (name, value) in object.iter_mut().filter(|(_, value)| has_parts(value)) {
                 if let Some(property) = schema.property(name) {
-                    if property.zero() == Zero::Null && is_empty_collection(value, &property) {
+                    if is_stored_as_null(value, &property) {
                         *value = Value::Null;
                     }
                     stored(value, &property);
@@ -148,7 +161,17 @@ pub fn stored<S: SchemaNode>(value: &mut Value, schema: &S) {
     }
 }
 
+/// Does the work of [`encoded`] and then that of [`stored`], in one traversal.
+pub fn encoded_and_stored<S: SchemaNode>(value: &mut Value, schema: &S) {
+    fill(value, schema, true);
+}
+
+pub(crate) fn is_stored_as_null<S: SchemaNode>(value: &Value, property: &S) -> bool {
+    property.zero() == Zero::Null && is_empty_collection(value, property)
+}
+
 /// Returns whether a value is its type's zero value, or an empty list or map.
+#[inline]
 fn is_zero(value: &Value) -> bool {
     match value {
         Value::Null => true,
@@ -185,7 +208,7 @@ fn empty_matters<S: SchemaNode>(schema: &S, field: &str) -> bool {
 
 /// Returns the value that a null decodes to as a map value or a list item.
 pub fn zero_value<S: SchemaNode>(schema: &S) -> Value {
-    match Codec::of(schema) {
+    match schema.codec() {
         Some(Codec::Quantity) => return "0".into(),
         Some(Codec::Time | Codec::MicroTime) => return Value::Null,
         _ => {}
@@ -377,6 +400,15 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn one_traversal_equals_encoded_then_stored(mut apart in pod_like()) {
+            let (schema, mut together) = (schema("", "v1", "Pod"), apart.clone());
+            encoded_and_stored(&mut together, &crate::IndexedSchema::builtin(schema));
+            encoded(&mut apart, &schema);
+            stored(&mut apart, &schema);
+            prop_assert_eq!(together, apart);
+        }
+
         #[test]
         fn every_step_is_idempotent(value in pod_like()) {
             for (group, kind) in [("", "Pod"), ("apps", "Deployment")] {

@@ -43,8 +43,24 @@ impl Codec {
 
     /// Rewrites a value as Go encodes it after decoding it. A value that Go cannot decode stays as it is.
     pub fn normalize(self, value: &mut Value) {
-        if let Some(canonical) = self.canonical(value) {
+        if !value.as_str().is_some_and(|text| self.keeps(text))
+            && let Some(canonical) = self.canonical(value)
+        {
             *value = canonical;
+        }
+    }
+
+    /// Recognises, without decoding them, most strings that are either canonical or invalid.
+    pub(crate) fn keeps(self, text: &str) -> bool {
+        match self {
+            Self::Time => text.len() == "2006-01-02T15:04:05Z".len() && text.ends_with('Z') && !text.starts_with('0'),
+            Self::Bytes => {
+                let (head, last) = text.as_bytes().split_at(text.len().saturating_sub(4));
+                b"=\r\n".iter().all(|special| !head.contains(special)) && BASE64.decode(last).is_ok()
+            }
+            Self::Quantity => engenho_apimachinery::quantity::is_simple(text),
+            Self::IntOrString | Self::Double => true,
+            Self::MicroTime => false,
         }
     }
 
@@ -156,6 +172,19 @@ mod tests {
         fn base64_accepted_by_go_is_decoded(text in "([A-Za-z0-9+/]\n?){0,9}(=\r?\n?){0,2}") {
             if go_text::check_base64(&text).is_ok() {
                 prop_assert!(decode_base64(&text).is_some());
+            }
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn strings_that_are_kept_have_no_other_canonical_form(
+            base64 in "(QUJD|QQ==|QR==|QUI=|\n|Q){0,4}",
+            time in "(0001|2026)-0[12]-(01|30)T0?0:00:00(\\.0?)?(Z|\\+01:00)",
+        ) {
+            for (codec, text) in [(Codec::Bytes, base64), (Codec::Time, time)] {
+                let canonical = codec.canonical(&json!(text)).unwrap_or(json!(text));
+                prop_assert!(!codec.keeps(&text) || canonical == text);
             }
         }
     }

@@ -1,10 +1,13 @@
 //! Schema abstraction over built-in kinds from the catalog and CRDs loaded at run time.
 
 mod catalog;
+mod indexed;
 mod tree;
 
+pub use indexed::IndexedSchema;
 pub use tree::{SchemaBuildError, TreeSchema};
 
+use crate::scalar::Codec;
 use engenho_catalog::schema::Zero;
 use serde_json::Value;
 use std::borrow::Cow;
@@ -82,6 +85,15 @@ impl PatchStrategy {
     }
 }
 
+fn is_implied<S: SchemaNode>(property: &S) -> bool {
+    match (property.zero(), property.default_value()) {
+        (Zero::Null | Zero::Written, _) => true,
+        // A zero default is skipped for an `omitempty` field.
+        (Zero::Omitted, Some(default)) => *default != "" && *default != 0,
+        (_, default) => default.is_some(),
+    }
+}
+
 /// One node of an OpenAPI schema, with references resolved.
 ///
 /// A node is a cheap handle (an index or an `Arc`). Children are returned by value, so that tables compiled into the
@@ -103,6 +115,20 @@ pub trait SchemaNode: Clone {
 
     /// Calls `visit` with each declared property, in the order of their names.
     fn each_property(&self, visit: &mut dyn FnMut(&str, Self));
+
+    /// Calls `visit` with each property that gets a value if it is absent: a default, or a zero value that Go encodes.
+    fn each_implied_property(&self, visit: &mut dyn FnMut(&str, Self)) {
+        self.each_property(&mut |name, property| {
+            if is_implied(&property) {
+                visit(name, property);
+            }
+        });
+    }
+
+    /// Returns the codec of a field of a built-in kind, if it has one.
+    fn codec(&self) -> Option<Codec> {
+        Codec::of(self)
+    }
 
     /// Returns whether the object declares any property.
     fn has_properties(&self) -> bool;

@@ -1,7 +1,7 @@
 //! Type checks of Go's typed JSON decoder: values must have their schema's JSON type, and times, quantities and base64
 //! must parse.
 
-use engenho_apimachinery::quantity::{Quantity, QuantityError};
+use engenho_apimachinery::quantity::{self, Quantity, QuantityError};
 use serde_json::Value;
 
 use crate::go_text::{self, TimeLayout};
@@ -43,42 +43,59 @@ pub enum Mismatch {
 /// # Errors
 /// Returns the first mismatch.
 pub fn check<S: SchemaNode>(value: &Value, schema: &S) -> Result<(), Mismatch> {
-    let kind = value["kind"].as_str().unwrap_or_default().to_owned();
+    check_declared(value, schema).map(drop)
+}
+
+/// Like [`check`], and returns whether the schema declares every field, so that there is nothing to prune.
+///
+/// # Errors
+/// Returns the first mismatch.
+pub fn check_declared<S: SchemaNode>(value: &Value, schema: &S) -> Result<bool, Mismatch> {
     let mut location = Location {
-        owner: kind,
-        path: Vec::new(),
+        root: value,
+        owner: None,
+        path: Vec::with_capacity(8),
+        is_all_declared: true,
     };
-    visit(value, schema, &mut location)
+    visit(value, schema, &mut location).map(|()| location.is_all_declared)
 }
 
 /// Position of a value in the object, for error messages.
-struct Location {
-    /// Name of the innermost struct.
-    owner: String,
+struct Location<'v, S> {
+    root: &'v Value,
+    /// The innermost named struct. Without one, the kind of `root` is shown.
+    owner: Option<S>,
     /// Field names from the root to the value.
-    path: Vec<String>,
+    path: Vec<&'v str>,
+    /// False once a field was skipped.
+    is_all_declared: bool,
 }
 
-impl Location {
+impl<S: SchemaNode> Location<'_, S> {
+    #[cold]
     fn mismatch(&self, found: String, wanted: String) -> Mismatch {
-        let path = [self.owner.as_str()]
+        let definition = self.owner.as_ref().and_then(SchemaNode::definition_name);
+        let path = [definition.as_deref().map_or(crate::meta::kind(self.root), short)]
             .into_iter()
             .filter(|owner| !owner.is_empty())
-            .chain(self.path.iter().map(String::as_str))
+            .chain(self.path.iter().copied())
             .collect::<Vec<_>>()
             .join(".");
         Mismatch::Type { path, found, wanted }
     }
 }
 
-fn visit<S: SchemaNode>(value: &Value, schema: &S, location: &mut Location) -> Result<(), Mismatch> {
+fn visit<'v, S: SchemaNode>(value: &'v Value, schema: &S, location: &mut Location<'v, S>) -> Result<(), Mismatch> {
     if value.is_null() {
         return Ok(());
     }
     let definition = schema.definition_name();
     let definition = definition.as_deref().unwrap_or_default();
     if definition.ends_with(".Quantity") {
-        return Ok(Quantity::read(value).map(|_| ())?);
+        return match value.as_str() {
+            Some(text) if quantity::is_simple(text) => Ok(()),
+            _ => Ok(Quantity::read(value).map(drop)?),
+        };
     }
     if definition.ends_with(".RawExtension") {
         return Ok(());
@@ -96,24 +113,24 @@ fn visit<S: SchemaNode>(value: &Value, schema: &S, location: &mut Location) -> R
         | (SchemaType::Number, Value::Number(_))
         | (SchemaType::Any, Value::Bool(_) | Value::Number(_)) => Ok(()),
         (SchemaType::Integer | SchemaType::IntOrString, Value::Number(number)) => {
-            let wanted = go_type(schema);
             let fits = number
                 .as_i64()
-                .is_some_and(|n| wanted != "int32" || i32::try_from(n).is_ok());
+                .is_some_and(|n| i32::try_from(n).is_ok() || go_type(schema) != "int32");
             if fits {
                 Ok(())
             } else {
-                Err(location.mismatch(found(value), wanted))
+                Err(location.mismatch(found(value), go_type(schema)))
             }
         }
         (SchemaType::Object | SchemaType::Any, Value::Object(object)) => {
             let additional = schema.additional_properties();
             let is_struct = schema.has_properties() && !definition.is_empty();
-            let outer = is_struct.then(|| std::mem::replace(&mut location.owner, short(definition).to_owned()));
+            let outer = is_struct.then(|| location.owner.replace(schema.clone()));
             for (name, value) in object {
                 match (schema.property(name), &additional) {
+                    (Some(property), _) if value.is_string() && is_free_text(&property) => {}
                     (Some(property), _) => {
-                        location.path.push(name.clone());
+                        location.path.push(name);
                         if is_schema_or_other(&property) {
                             visit_nested_schema(value, schema, name == "items", location)?;
                         } else {
@@ -122,7 +139,7 @@ fn visit<S: SchemaNode>(value: &Value, schema: &S, location: &mut Location) -> R
                         location.path.pop();
                     }
                     (None, Additional::Schema(values)) => visit(value, values, location)?,
-                    _ => {}
+                    _ => location.is_all_declared = false,
                 }
             }
             if let Some(outer) = outer {
@@ -139,11 +156,11 @@ fn visit<S: SchemaNode>(value: &Value, schema: &S, location: &mut Location) -> R
 }
 
 /// Checks `items`, `additionalItems` or `additionalProperties` of a CRD's schema, which contain nested schemas.
-fn visit_nested_schema<S: SchemaNode>(
-    value: &Value,
+fn visit_nested_schema<'v, S: SchemaNode>(
+    value: &'v Value,
     schema: &S,
     is_items: bool,
-    location: &mut Location,
+    location: &mut Location<'v, S>,
 ) -> Result<(), Mismatch> {
     match value {
         Value::Object(_) => visit(value, schema, location),
@@ -152,6 +169,11 @@ fn visit_nested_schema<S: SchemaNode>(
         Value::Null | Value::Bool(_) => Ok(()),
         _ => Err(Mismatch::SchemaOrBool),
     }
+}
+
+/// Returns whether a field accepts every string.
+fn is_free_text<S: SchemaNode>(schema: &S) -> bool {
+    schema.schema_type() == SchemaType::String && schema.codec().is_none()
 }
 
 /// Describes a value that does not fit an integer type.

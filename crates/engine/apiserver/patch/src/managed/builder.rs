@@ -2,13 +2,12 @@
 //! descendants it has.
 
 use super::element::PathElement;
-use super::set::FieldSet;
-use std::collections::btree_map::Entry;
+use super::set::{Branch, FieldSet};
 
 /// Builds `N` field sets of the same value, and tracks the current path.
 #[derive(Debug)]
 pub(super) struct FieldSetBuilder<const N: usize> {
-    done: [FieldSet; N],
+    done: [Vec<Branch>; N],
     open: Vec<Step<N>>,
 }
 
@@ -17,14 +16,14 @@ struct Step<const N: usize> {
     element: PathElement,
     /// For each set, true if this path is a member.
     marked: [bool; N],
-    below: [FieldSet; N],
+    below: [Vec<Branch>; N],
 }
 
 impl<const N: usize> FieldSetBuilder<N> {
     pub fn new() -> Self {
         Self {
-            done: std::array::from_fn(|_| FieldSet::new()),
-            open: Vec::new(),
+            done: [const { Vec::new() }; N],
+            open: Vec::with_capacity(8),
         }
     }
 
@@ -33,30 +32,49 @@ impl<const N: usize> FieldSetBuilder<N> {
         self.open.push(Step {
             element,
             marked: [false; N],
-            below: std::array::from_fn(|_| FieldSet::new()),
+            below: [const { Vec::new() }; N],
         });
     }
 
     /// Returns to the parent.
     pub fn leave(&mut self) {
-        let Some(step) = self.open.pop() else { return };
+        let Some(Step {
+            element,
+            marked,
+            mut below,
+        }) = self.open.pop()
+        else {
+            return;
+        };
         let above = match self.open.last_mut() {
             Some(above) => &mut above.below,
             None => &mut self.done,
         };
-        for ((above, below), marked) in above.iter_mut().zip(step.below).zip(step.marked) {
-            if marked {
-                above.members.insert(step.element.clone());
-            }
-            if below.is_empty() {
-                continue;
-            }
-            match above.children.entry(step.element.clone()) {
-                Entry::Vacant(place) => drop(place.insert(below)),
-                // The path was already visited as a different shape.
-                Entry::Occupied(mut before) => before.get_mut().extend(&below),
-            }
+        let is_used: [bool; N] = std::array::from_fn(|set| marked[set] || !below[set].is_empty());
+        let mut push = |set: usize, element| {
+            // An element repeats if its path was visited as two shapes.
+            let below = FieldSet::of_branches(std::mem::take(&mut below[set]), FieldSet::absorb);
+            above[set].push(Branch {
+                element,
+                is_member: marked[set],
+                below,
+            });
+        };
+        let mut sets = (0..N).filter(|set| is_used[*set]);
+        if let Some(first) = sets.next() {
+            sets.for_each(|set| push(set, element.clone()));
+            push(first, element);
         }
+    }
+
+    /// Adds the child `element` to a set.
+    pub fn mark_child(&mut self, set: usize, element: PathElement) {
+        let sets = self.open.last_mut().map_or(&mut self.done, |step| &mut step.below);
+        sets[set].push(Branch {
+            element,
+            is_member: true,
+            below: FieldSet::new(),
+        });
     }
 
     /// Adds the current path to a set. The root is never a member.
@@ -77,6 +95,7 @@ impl<const N: usize> FieldSetBuilder<N> {
             self.leave();
         }
         self.done
+            .map(|branches| FieldSet::of_branches(branches, FieldSet::absorb))
     }
 }
 

@@ -4,7 +4,7 @@
 //! children.
 
 use super::element::{ElementError, PathElement};
-use super::set::FieldSet;
+use super::set::{Branch, FieldSet};
 use crate::meta::json_type;
 use serde_json::{Map, Value};
 
@@ -41,7 +41,7 @@ fn read(fields: &Value) -> Result<(FieldSet, bool), CodecError> {
             });
         }
     };
-    let mut set = FieldSet::new();
+    let mut branches = Vec::with_capacity(object.len());
     let mut is_member = false;
     for (key, below) in object {
         if key == "." {
@@ -51,16 +51,14 @@ fn read(fields: &Value) -> Result<(FieldSet, bool), CodecError> {
         let Some(element) = PathElement::parse(key)? else {
             continue;
         };
-        let (children, member) = read(below)?;
-        if children.is_empty() {
-            set.members.insert(element);
-            continue;
-        }
-        if member {
-            set.members.insert(element.clone());
-        }
-        set.children.insert(element, children);
+        let (below, is_member) = read(below)?;
+        branches.push(Branch {
+            element,
+            is_member,
+            below,
+        });
     }
+    let set = FieldSet::of_branches(branches, |earlier, later| *earlier = later);
     let is_member = is_member || set.is_empty();
     Ok((set, is_member))
 }
@@ -70,15 +68,8 @@ fn write(set: &FieldSet, is_member: bool) -> Value {
     if is_member && !set.is_empty() {
         object.insert(".".to_owned(), Value::Object(Map::new()));
     }
-    for element in set
-        .members
-        .iter()
-        .filter(|element| !set.children.contains_key(*element))
-    {
-        object.insert(element.to_text(), Value::Object(Map::new()));
-    }
-    for (element, children) in &set.children {
-        object.insert(element.to_text(), write(children, set.members.contains(element)));
+    for branch in &set.branches {
+        object.insert(branch.element.to_text(), write(&branch.below, branch.is_member));
     }
     Value::Object(object)
 }

@@ -31,6 +31,34 @@ pub(crate) fn compare<S: SchemaNode>(node: &Node<S>, left: &Value, right: &Value
     })
 }
 
+/// Iterates over the names in either of two objects, with their values in each. It relies on `Map` being sorted.
+fn joined<'v>(
+    left: Option<&'v Map<String, Value>>,
+    right: Option<&'v Map<String, Value>>,
+) -> impl Iterator<Item = (&'v str, Option<&'v Value>, Option<&'v Value>)> {
+    let (mut lefts, mut rights) = (left.map(Map::iter), right.map(Map::iter));
+    let next = |fields: &mut Option<serde_json::map::Iter<'v>>| fields.as_mut()?.next();
+    let (mut left, mut right) = (next(&mut lefts), next(&mut rights));
+    std::iter::from_fn(move || {
+        let (in_left, in_right) = match left.zip(right).map(|(left, right)| left.0.cmp(right.0)) {
+            Some(order) => (order.is_le(), order.is_ge()),
+            None => (left.is_some(), right.is_some()),
+        };
+        let (before, after) = (left.filter(|_| in_left), right.filter(|_| in_right));
+        if in_left {
+            left = next(&mut lefts);
+        }
+        if in_right {
+            right = next(&mut rights);
+        }
+        Some((
+            before.or(after)?.0.as_str(),
+            before.map(|field| field.1),
+            after.map(|field| field.1),
+        ))
+    })
+}
+
 const REMOVED: usize = 0;
 const MODIFIED: usize = 1;
 const ADDED: usize = 2;
@@ -122,16 +150,17 @@ impl Comparer {
         left: Option<&Map<String, Value>>,
         right: Option<&Map<String, Value>>,
     ) -> Result<(), TypedErrors> {
-        let mut names: Vec<&String> = left.into_iter().chain(right).flat_map(Map::keys).collect();
-        names.sort();
-        names.dedup();
-        for name in names {
-            let [before, after] = [left, right].map(|side| side.and_then(|map| map.get(name)));
+        for (name, before, after) in joined(left, right) {
             if before == after {
                 continue;
             }
-            self.sets.enter(PathElement::field(name.as_str()));
-            self.visit(&node.field_or_deduced(name), before, after)?;
+            let (element, child) = (PathElement::field(name), node.field_or_deduced(name));
+            if before.is_none() && after.is_some_and(|after| child.is_scalar(after)) {
+                self.sets.mark_child(ADDED, element);
+                continue;
+            }
+            self.sets.enter(element);
+            self.visit(&child, before, after)?;
             self.sets.leave();
         }
         Ok(())

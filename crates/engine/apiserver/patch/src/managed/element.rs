@@ -1,6 +1,6 @@
 //! Field path elements, with the ordering and serialisation of structured-merge-diff.
 
-use crate::meta::go_json;
+use crate::meta::{go_json, write_json, write_json_string};
 use serde_json::{Number, Value};
 use std::cmp::Ordering;
 use std::fmt;
@@ -79,11 +79,16 @@ impl PathElement {
             Self::Value(value) => format!("v:{}", go_json(value)),
             Self::Index(index) => format!("i:{index}"),
             Self::Key(fields) => {
-                let fields: Vec<String> = fields
-                    .iter()
-                    .map(|(name, value)| format!("{}:{}", go_json(&Value::from(name.as_str())), go_json(value)))
-                    .collect();
-                format!("k:{{{}}}", fields.join(","))
+                let mut text = String::with_capacity(64) + "k:{";
+                for (index, (name, value)) in fields.iter().enumerate() {
+                    if index > 0 {
+                        text.push(',');
+                    }
+                    write_json_string(name, &mut text);
+                    text.push(':');
+                    write_json(value, &mut text);
+                }
+                text + "}"
             }
         }
     }
@@ -209,10 +214,7 @@ pub fn compare_values(left: &Value, right: &Value) -> Ordering {
                 .find(|order| order.is_ne())
                 .unwrap_or_else(|| left.len().cmp(&right.len()))
         }
-        (Value::Object(left), Value::Object(right)) => compare_fields(
-            crate::meta::sorted(left).into_iter(),
-            crate::meta::sorted(right).into_iter(),
-        ),
+        (Value::Object(left), Value::Object(right)) => compare_fields(left.iter(), right.iter()),
         _ => value_rank(left).cmp(&value_rank(right)),
     }
 }

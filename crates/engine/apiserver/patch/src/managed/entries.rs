@@ -24,7 +24,7 @@ pub enum Operation {
 }
 
 impl Operation {
-    fn as_str(self) -> &'static str {
+    pub(super) fn as_str(self) -> &'static str {
         match self {
             Self::Apply => "Apply",
             Self::Update => "Update",
@@ -147,21 +147,22 @@ impl Managers {
     /// subresource.
     #[must_use]
     pub fn encode(&self) -> Vec<Value> {
-        let mut entries: Vec<(&ManagerId, &Entry)> = self.entries.iter().collect();
-        entries.sort_by_cached_key(|(id, entry)| {
-            let seconds = self.seconds(id);
+        let entries = self.sorted().into_iter();
+        entries.map(|(id, entry)| self.encode_entry(id, entry)).collect()
+    }
+
+    pub(super) fn sorted(&self) -> Vec<(&ManagerId, &Entry)> {
+        let mut entries = Vec::from_iter(&self.entries);
+        entries.sort_by_cached_key(|&(id, entry)| {
             (
                 id.operation,
-                seconds,
-                id.manager.clone(),
-                entry.api_version.clone(),
-                id.subresource.clone(),
+                self.seconds(id),
+                &id.manager,
+                &entry.api_version,
+                &id.subresource,
             )
         });
         entries
-            .into_iter()
-            .map(|(id, entry)| self.encode_entry(id, entry))
-            .collect()
     }
 
     fn encode_entry(&self, id: &ManagerId, entry: &Entry) -> Value {
@@ -188,6 +189,9 @@ impl Managers {
 
     /// Merges the oldest updaters of a version until no more than [`UPDATERS_MAX`] are left.
     pub fn cap_updaters(&mut self) {
+        if self.entries.len() <= UPDATERS_MAX {
+            return;
+        }
         let mut updaters: Vec<ManagerId> = self
             .entries
             .keys()

@@ -107,41 +107,49 @@ impl<'a, S: SchemaNode> FieldManager<'a, S> {
         now: &str,
     ) -> Result<Applied, ApplyError> {
         self.check_config(config)?;
-        let zero;
-        let live = match live {
-            Some(live) => live,
-            None => {
-                zero = self.zero();
-                &zero
-            }
-        };
-        let managers = Managers::decode(meta::managed_fields(live).map(Vec::as_slice).unwrap_or_default())?;
-        let mut bare = live.clone();
-        meta::remove(&mut bare, "managedFields");
+        let stored = Managers::decode(live.and_then(meta::managed_fields).map_or(&[], Vec::as_slice))?;
+        let bare = live.map(meta::unmanaged);
+        let (mut applied, managers) = self.apply_detached(bare.as_ref(), stored, config, manager, force, now)?;
+        meta::set_managed_fields(&mut applied.object, managers.encode());
+        Ok(applied)
+    }
+
+    /// Like [`FieldManager::apply`], for objects without `metadata.managedFields`: takes and returns the entries apart.
+    pub fn apply_detached(
+        &self,
+        live: Option<&Value>,
+        stored: Managers,
+        config: &Value,
+        manager: &str,
+        force: bool,
+        now: &str,
+    ) -> Result<(Applied, Managers), ApplyError> {
+        self.check_config(config)?;
+        let bare = live.map_or_else(|| Cow::Owned(self.zero()), Cow::Borrowed);
         validate(&Node::root(&self.schema), config).map_err(|errors| ApplyError::Config {
             object: self.describe(config),
             errors,
         })?;
 
-        let attempt = |force| self.apply_bare(&bare, config, managers.clone(), manager, force, now);
-        let applied = match attempt(if force { Force::Yes } else { Force::No }) {
-            Err(ApplyError::Conflicts(conflicts)) if manager == KUBECTL => {
+        let attempt = |managers, force| self.apply_bare(&bare, config, managers, manager, force, now);
+        let for_retry = (manager == KUBECTL && !force).then(|| stored.clone());
+        let applied = match (attempt(stored, if force { Force::Yes } else { Force::No }), for_retry) {
+            (Err(ApplyError::Conflicts(conflicts)), Some(stored)) => {
                 // Fields that client-side apply set and that are unchanged since may be taken over without a conflict.
                 match last_applied::still_applied(&bare, self.api_version, &self.schema) {
                     None => Err(ApplyError::Conflicts(conflicts)),
-                    Some(allowed) => attempt(Force::Over(&allowed)),
+                    Some(allowed) => attempt(stored, Force::Over(&allowed)),
                 }
             }
-            result => result,
+            (result, _) => result,
         };
         let (object, managers) = applied?;
         let changed = object.is_some();
-        let mut object = object.unwrap_or(bare);
+        let mut object = object.unwrap_or_else(|| bare.into_owned());
         if manager == KUBECTL {
             last_applied::refresh(&mut object, config);
         }
-        meta::set_managed_fields(&mut object, managers.encode());
-        Ok(Applied { object, changed })
+        Ok((Applied { object, changed }, managers))
     }
 
     fn apply_bare(
@@ -183,18 +191,44 @@ impl<'a, S: SchemaNode> FieldManager<'a, S> {
     }
 
     fn record_update(&self, live: Option<&Value>, new: &mut Value, manager: &str, now: &str) -> Result<(), ApplyError> {
-        let managers = self.managers_for_update(live, new);
+        let stored = || Managers::decode(live.and_then(meta::managed_fields)?).ok();
+        let managers = self.sent_managers(new).or_else(stored).unwrap_or_default();
+        let managers = self.update_from(live, managers, new, manager, now)?;
+        meta::set_managed_fields(new, managers.encode());
+        Ok(())
+    }
+
+    /// Like [`FieldManager::update`], but takes the entries of `live` and returns those of `new` apart from the objects.
+    /// It removes `metadata.managedFields` from `new`.
+    pub fn update_detached(
+        &self,
+        live: Option<&Value>,
+        stored: Managers,
+        new: &mut Value,
+        manager: &str,
+        now: &str,
+    ) -> Result<Managers, ApplyError> {
+        let managers = self.sent_managers(new).unwrap_or(stored);
+        self.update_from(live, managers, new, manager, now)
+    }
+
+    fn update_from(
+        &self,
+        live: Option<&Value>,
+        managers: Managers,
+        new: &mut Value,
+        manager: &str,
+        now: &str,
+    ) -> Result<Managers, ApplyError> {
         meta::remove(new, "managedFields");
         // The live object's managedFields show up as removed in the comparison, which is harmless: no manager owns
         // them.
         let live = live.map_or_else(|| Cow::Owned(self.zero()), Cow::Borrowed);
         // An object without managedFields (never tracked, or reset) stays untracked until its next apply.
         if managers.entries.is_empty() && !meta::uid(&live).is_empty() {
-            return Ok(());
+            return Ok(managers);
         }
-        let managers = self.update_bare(&live, new, managers, manager, now)?;
-        meta::set_managed_fields(new, managers.encode());
-        Ok(())
+        self.update_bare(&live, new, managers, manager, now)
     }
 
     fn update_bare(
@@ -214,11 +248,7 @@ impl<'a, S: SchemaNode> FieldManager<'a, S> {
                 set: FieldSet::new(),
                 api_version: String::new(),
             });
-            if entry.set.is_empty() {
-                entry.set = written;
-            } else {
-                entry.set.extend(&written);
-            }
+            entry.set.absorb(written);
             self.api_version.clone_into(&mut entry.api_version);
             managers.times.insert(id, now.to_owned());
         }
@@ -226,26 +256,13 @@ impl<'a, S: SchemaNode> FieldManager<'a, S> {
         Ok(managers)
     }
 
-    /// Returns the entries that an update starts from: the request's own if present and valid, otherwise the stored
-    /// ones. Subresource requests always use the stored ones.
-    fn managers_for_update(&self, live: Option<&Value>, new: &Value) -> Managers {
-        let stored = || {
-            let list = live
-                .and_then(meta::managed_fields)
-                .map(Vec::as_slice)
-                .unwrap_or_default();
-            Managers::decode(list).unwrap_or_default()
-        };
-        if !self.subresource.is_empty() {
-            return stored();
-        }
-        match meta::managed_fields(new) {
-            None => stored(),
-            Some(sent) if is_reset(sent) => Managers::default(),
-            Some(sent) => match Managers::decode(sent) {
-                Ok(managers) if !managers.entries.is_empty() => managers,
-                _ => stored(),
-            },
+    /// Returns the request's own entries, if they are valid and replace the stored ones. They never do for a subresource.
+    fn sent_managers(&self, new: &Value) -> Option<Managers> {
+        match meta::managed_fields(new).filter(|_| self.subresource.is_empty())? {
+            sent if is_reset(sent) => Some(Managers::default()),
+            sent => Managers::decode(sent)
+                .ok()
+                .filter(|managers| !managers.entries.is_empty()),
         }
     }
 

@@ -3,191 +3,175 @@
 use super::element::PathElement;
 use super::node::{ListType, Node, Shape};
 use super::typed::{TypedErrors, check_scalar};
+use crate::defaults::has_parts;
 use crate::schema::SchemaNode;
+use engenho_apimachinery::json::items;
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Merges `config` into `live` without removing anything. If both have a value, the one in `config` wins.
 pub(crate) fn merge<S: SchemaNode>(node: &Node<S>, live: &Value, config: &Value) -> Result<Value, TypedErrors> {
-    let mut walk = Merger { path: Vec::new() };
-    Ok(walk.visit(node, Some(live), Some(config))?.unwrap_or(Value::Null))
+    let mut merged = live.clone();
+    visit(node, &mut merged, Some(config))?;
+    Ok(merged)
 }
 
-struct Merger {
-    path: Vec<PathElement>,
+/// Prepends a path element to the errors of a child.
+fn within(element: &PathElement, mut errors: TypedErrors) -> TypedErrors {
+    for error in &mut errors.0 {
+        error.path.insert_str(0, &element.to_string());
+    }
+    errors
 }
 
-type Merged = Result<Option<Value>, TypedErrors>;
-
-impl Merger {
-    fn visit<S: SchemaNode>(&mut self, node: &Node<S>, left: Option<&Value>, right: Option<&Value>) -> Merged {
-        let (left_shape, right_shape) = (node.shape(left), node.shape(right));
-        match (left, right) {
-            (None, None) => Ok(None),
-            (_, None) => self.visit_as(node, left_shape, left, right),
-            (Some(_), Some(_)) if left_shape != right_shape => {
-                self.visit_as(node, left_shape, left, right)?;
-                self.visit_as(node, right_shape, left, right)
-            }
-            _ => self.visit_as(node, right_shape, left, right),
-        }
+/// Merges `right` into `left`, which is null if it is absent. Without `right`, this only checks the keys of lists.
+fn visit<S: SchemaNode>(node: &Node<S>, left: &mut Value, right: Option<&Value>) -> Result<(), TypedErrors> {
+    let shape = node.shape(right.or(Some(left)));
+    if has_parts(left) && node.shape(Some(left)) != shape {
+        visit(node, left, None)?;
     }
-
-    fn visit_as<S: SchemaNode>(
-        &mut self,
-        node: &Node<S>,
-        shape: Shape,
-        left: Option<&Value>,
-        right: Option<&Value>,
-    ) -> Merged {
-        let keep_right = || Ok(right.or(left).cloned());
-        match shape {
-            Shape::Scalar => {
-                let check = |value: Option<&Value>| value.map_or(Ok(()), |value| check_scalar(node.scalar(), value));
-                if let (Err(_), Err(message)) = (check(left), check(right)) {
-                    return Err(TypedErrors::at(&self.path, message));
-                }
-                keep_right()
+    match shape {
+        Shape::Scalar => {
+            if let Some(right) = right
+                && let Err(message) = check_scalar(node.scalar(), right)
+                && check_scalar(node.scalar(), left).is_err()
+            {
+                return Err(TypedErrors::at([], message));
             }
-            Shape::Map => {
-                let (lefts, rights) = (left.and_then(Value::as_object), right.and_then(Value::as_object));
-                // Two empty values are not merged, so that empty and null stay distinct.
-                let empty = lefts.is_none_or(Map::is_empty) && rights.is_none_or(Map::is_empty);
-                if node.is_atomic_map() || empty {
-                    return keep_right();
-                }
-                self.maps(node, lefts, rights)
+        }
+        Shape::Map => {
+            let rights = right.and_then(Value::as_object);
+            // Two empty values are not merged, so that empty and null stay distinct.
+            let empty = left.as_object().is_none_or(Map::is_empty) && rights.is_none_or(Map::is_empty);
+            if !node.is_atomic_map() && !empty {
+                let lefts = left.as_object_mut().map(std::mem::take).unwrap_or_default();
+                *left = Value::Object(maps(node, lefts, rights)?);
+                return Ok(());
             }
-            Shape::List => {
-                let list = node.list();
-                let items = |value: Option<&'_ Value>| value.and_then(Value::as_array).cloned().unwrap_or_default();
-                let (lefts, rights) = (items(left), items(right));
-                if list.is_atomic() || (lefts.is_empty() && rights.is_empty()) {
-                    return keep_right();
-                }
-                self.lists(&list, &lefts, &rights)
+        }
+        Shape::List => {
+            let (list, rights) = (node.list(), right.map_or(&[][..], items));
+            let empty = items(left).is_empty() && rights.is_empty();
+            if !list.is_atomic() && !empty {
+                let lefts = left.as_array_mut().map(std::mem::take).unwrap_or_default();
+                *left = Value::Array(lists(&list, lefts, rights)?);
+                return Ok(());
             }
         }
     }
-
-    fn maps<S: SchemaNode>(
-        &mut self,
-        node: &Node<S>,
-        left: Option<&Map<String, Value>>,
-        right: Option<&Map<String, Value>>,
-    ) -> Merged {
-        let names: BTreeSet<&String> = left.into_iter().chain(right).flat_map(Map::keys).collect();
-        let mut merged = Map::new();
-        for name in names {
-            self.path.push(PathElement::field(name.as_str()));
-            let child = node.field_or_deduced(name);
-            let value = self.visit(
-                &child,
-                left.and_then(|map| map.get(name)),
-                right.and_then(|map| map.get(name)),
-            )?;
-            if let Some(value) = value {
-                merged.insert(name.clone(), value);
-            }
-            self.path.pop();
-        }
-        Ok((!merged.is_empty()).then_some(Value::Object(merged)))
+    if let Some(right) = right {
+        left.clone_from(right);
     }
+    Ok(())
+}
 
-    /// Merges associative lists. Shared items follow the configuration's order; items only in the live list keep their
-    /// relative position where possible.
-    fn lists<S: SchemaNode>(&mut self, list: &ListType<S>, left: &[Value], right: &[Value]) -> Merged {
-        let (lefts, left_items) = self.index(list, left, true)?;
-        let (rights, right_items) = self.index(list, right, false)?;
-        let mut shared: VecDeque<&PathElement> = rights
-            .iter()
-            .filter(|element| left_items.contains_key(element))
-            .collect();
-        let mut next_shared = shared.pop_front();
-        let mut taken: BTreeSet<&PathElement> = BTreeSet::new();
-        let mut merged = Vec::with_capacity(lefts.len().max(rights.len()));
-        let (mut l, mut r) = (0, 0);
-        while l < lefts.len() || r < rights.len() {
-            if l < lefts.len() && r < rights.len() {
-                let element = &lefts[l];
-                if *element == rights[r] {
-                    taken.insert(element);
-                    let (left, right) = (left_items.get(element).copied().flatten(), right_items.get(element));
-                    merged.extend(self.item(list, element, left, right.copied().flatten())?);
-                    l += 1;
-                    r += 1;
-                    next_shared = shared.pop_front();
-                    continue;
-                }
-                if right_items.contains_key(element) && next_shared.is_some_and(|next| next != element) {
-                    // A shared item, but the configuration puts another shared item first.
-                    l += 1;
-                    continue;
-                }
-            }
-            if l < lefts.len() {
-                let element = &lefts[l];
-                if !right_items.contains_key(element) {
-                    merged.extend(self.item(list, element, left.get(l), None)?);
-                    l += 1;
-                    continue;
-                }
-                if taken.contains(element) {
-                    // Already merged with the configuration's item.
-                    l += 1;
-                }
-            }
-            if let Some(element) = rights.get(r) {
+fn maps<S: SchemaNode>(
+    node: &Node<S>,
+    mut left: Map<String, Value>,
+    right: Option<&Map<String, Value>>,
+) -> Result<Map<String, Value>, TypedErrors> {
+    let field = |name: &str, left: &mut Value, right: Option<&Value>| {
+        visit(&node.field_or_deduced(name), left, right).map_err(|errors| within(&PathElement::field(name), errors))
+    };
+    // Both maps are sorted.
+    let (mut rights, mut added) = (right.into_iter().flatten().peekable(), Vec::new());
+    for (name, value) in &mut left {
+        while let Some(earlier) = rights.next_if(|next| next.0 < name) {
+            added.push(earlier);
+        }
+        let sent = rights.next_if(|next| next.0 == name).map(|next| next.1);
+        if sent.is_some() || has_parts(value) {
+            field(name, value, sent)?;
+        }
+    }
+    for (name, sent) in added.into_iter().chain(rights) {
+        field(name, left.entry(name).or_insert(Value::Null), Some(sent))?;
+    }
+    Ok(left)
+}
+
+/// Merges associative lists. Shared items follow the configuration's order; items only in the live list keep their
+/// relative position where possible.
+fn lists<S: SchemaNode>(list: &ListType<S>, mut left: Vec<Value>, right: &[Value]) -> Result<Vec<Value>, TypedErrors> {
+    let (lefts, left_items) = index(list, &left, true)?;
+    let (rights, right_items) = index(list, right, false)?;
+    let mut item = |element: &PathElement, at: Option<usize>, sent: Option<&Value>| {
+        let mut item = at.map(|at| left[at].take()).unwrap_or_default();
+        visit(&list.element, &mut item, sent).map_err(|errors| within(element, errors))?;
+        Ok::<_, TypedErrors>(item)
+    };
+    let mut shared: VecDeque<&PathElement> = rights
+        .iter()
+        .filter(|element| left_items.contains_key(element))
+        .collect();
+    let mut next_shared = shared.pop_front();
+    let mut taken: BTreeSet<&PathElement> = BTreeSet::new();
+    let mut merged = Vec::with_capacity(lefts.len().max(rights.len()));
+    let (mut l, mut r) = (0, 0);
+    while l < lefts.len() || r < rights.len() {
+        if l < lefts.len() && r < rights.len() {
+            let element = &lefts[l];
+            if *element == rights[r] {
                 taken.insert(element);
-                let (left, right) = (left_items.get(element).copied().flatten(), right_items.get(element));
-                merged.extend(self.item(list, element, left, right.copied().flatten())?);
+                merged.push(item(element, left_items.get(element).copied().flatten(), right.get(r))?);
+                l += 1;
                 r += 1;
-                if next_shared == Some(element) {
-                    next_shared = shared.pop_front();
-                }
+                next_shared = shared.pop_front();
+                continue;
+            }
+            if right_items.contains_key(element) && next_shared.is_some_and(|next| next != element) {
+                // A shared item, but the configuration puts another shared item first.
+                l += 1;
+                continue;
             }
         }
-        Ok((!merged.is_empty()).then_some(Value::Array(merged)))
-    }
-
-    fn item<S: SchemaNode>(
-        &mut self,
-        list: &ListType<S>,
-        element: &PathElement,
-        left: Option<&Value>,
-        right: Option<&Value>,
-    ) -> Merged {
-        self.path.push(element.clone());
-        let merged = self.visit(&list.element, left, right)?;
-        self.path.pop();
-        Ok(merged)
-    }
-
-    /// Returns the items' path elements in order, and a map from element to item. Live items with duplicate keys map to
-    /// `None` and are not merged.
-    fn index<'a, S: SchemaNode>(
-        &self,
-        list: &ListType<S>,
-        items: &'a [Value],
-        duplicates_allowed: bool,
-    ) -> Result<(Vec<PathElement>, BTreeMap<PathElement, Option<&'a Value>>), TypedErrors> {
-        let mut elements = Vec::with_capacity(items.len());
-        let mut found = BTreeMap::new();
-        for (index, item) in items.iter().enumerate() {
-            let at = |message: String| TypedErrors::at(&self.path, message);
-            let element = list
-                .element_of(item)
-                .map_err(|message| at(format!("element {index}: {message}")))?;
-            if found.contains_key(&element) {
-                if !duplicates_allowed {
-                    return Err(at(format!("duplicate entries for key {element}")));
-                }
-                found.insert(element.clone(), None);
-            } else {
-                found.insert(element.clone(), Some(item));
+        if l < lefts.len() {
+            let element = &lefts[l];
+            if !right_items.contains_key(element) {
+                merged.push(item(element, Some(l), None)?);
+                l += 1;
+                continue;
             }
-            elements.push(element);
+            if taken.contains(element) {
+                // Already merged with the configuration's item.
+                l += 1;
+            }
         }
-        Ok((elements, found))
+        if let Some(element) = rights.get(r) {
+            taken.insert(element);
+            merged.push(item(element, left_items.get(element).copied().flatten(), right.get(r))?);
+            r += 1;
+            if next_shared == Some(element) {
+                next_shared = shared.pop_front();
+            }
+        }
     }
+    Ok(merged)
+}
+
+/// Returns the items' path elements in order, and a map from element to index. Live items with duplicate keys map to
+/// `None` and are not merged.
+fn index<S: SchemaNode>(
+    list: &ListType<S>,
+    items: &[Value],
+    duplicates_allowed: bool,
+) -> Result<(Vec<PathElement>, BTreeMap<PathElement, Option<usize>>), TypedErrors> {
+    let mut elements = Vec::with_capacity(items.len());
+    let mut found = BTreeMap::new();
+    for (index, item) in items.iter().enumerate() {
+        let at = |message: String| TypedErrors::at([], message);
+        let element = list
+            .element_of(item)
+            .map_err(|message| at(format!("element {index}: {message}")))?;
+        if found.contains_key(&element) {
+            if !duplicates_allowed {
+                return Err(at(format!("duplicate entries for key {element}")));
+            }
+            found.insert(element.clone(), None);
+        } else {
+            found.insert(element.clone(), Some(index));
+        }
+        elements.push(element);
+    }
+    Ok((elements, found))
 }

@@ -84,6 +84,11 @@ impl<S: SchemaNode> Node<S> {
         }
     }
 
+    /// Returns whether a value is a string, number or boolean, and the type allows a scalar.
+    pub fn is_scalar(&self, value: &Value) -> bool {
+        !value.is_null() && !crate::defaults::has_parts(value) && self.shape(Some(value)) == Shape::Scalar
+    }
+
     pub fn scalar(&self) -> Scalar {
         let Self::Schema { schema, .. } = self else {
             return Scalar::Any;

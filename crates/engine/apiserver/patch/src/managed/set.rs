@@ -1,15 +1,29 @@
 //! Field sets, stored as a tree of path elements.
 
 use super::element::PathElement;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 
 /// A set of field paths. Membership of a path implies nothing about its ancestors or descendants.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FieldSet {
-    pub(super) members: BTreeSet<PathElement>,
-    /// Subtrees, none of which is empty.
-    pub(super) children: BTreeMap<PathElement, FieldSet>,
+    /// Sorted by element, without duplicates and without empty branches.
+    pub(super) branches: Vec<Branch>,
+}
+
+/// The paths of a set that start with one element.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Branch {
+    pub element: PathElement,
+    /// True if the element alone is a path of the set.
+    pub is_member: bool,
+    pub below: FieldSet,
+}
+
+impl Branch {
+    pub fn is_empty(&self) -> bool {
+        !self.is_member && self.below.is_empty()
+    }
 }
 
 /// A path, as the sequence of its elements; displays as `.spec.containers[name="a"].image`.
@@ -42,14 +56,75 @@ impl FieldSet {
 
     /// Adds a path. The empty path, which denotes the whole object, is ignored.
     pub fn insert(&mut self, path: &[PathElement]) {
-        let Some((last, parents)) = path.split_last() else {
+        let Some((element, rest)) = path.split_first() else {
             return;
         };
-        let mut set = self;
-        for element in parents {
-            set = set.children.entry(element.clone()).or_default();
+        let at = self.position(element).unwrap_or_else(|at| {
+            let branch = Branch {
+                element: element.clone(),
+                is_member: false,
+                below: Self::new(),
+            };
+            self.branches.insert(at, branch);
+            at
+        });
+        self.branches[at].is_member |= rest.is_empty();
+        self.branches[at].below.insert(rest);
+    }
+
+    /// Creates a set from non-empty branches in any order. `join` combines the subtrees of equal elements.
+    #[inline]
+    pub(super) fn of_branches(branches: Vec<Branch>, join: fn(&mut Self, Self)) -> Self {
+        if branches.is_sorted_by(|left, right| left.element < right.element) {
+            return Self { branches };
         }
-        set.members.insert(last.clone());
+        Self::of_unsorted(branches, join)
+    }
+
+    fn of_unsorted(branches: Vec<Branch>, join: fn(&mut Self, Self)) -> Self {
+        let mut sorted = BTreeMap::<PathElement, (bool, Self)>::new();
+        for branch in branches {
+            let (is_member, below) = sorted.entry(branch.element).or_default();
+            *is_member |= branch.is_member;
+            if !branch.below.is_empty() {
+                join(below, branch.below);
+            }
+        }
+        let branch = |(element, (is_member, below))| Branch {
+            element,
+            is_member,
+            below,
+        };
+        Self {
+            branches: sorted.into_iter().map(branch).collect(),
+        }
+    }
+
+    fn position(&self, element: &PathElement) -> Result<usize, usize> {
+        self.branches.binary_search_by(|branch| branch.element.cmp(element))
+    }
+
+    fn branch(&self, element: &PathElement) -> Option<&Branch> {
+        self.branches.get(self.position(element).ok()?)
+    }
+
+    /// Returns whether the path of one element is in the set.
+    pub(super) fn has_member(&self, element: &PathElement) -> bool {
+        self.branch(element).is_some_and(|branch| branch.is_member)
+    }
+
+    /// Iterates over the subtrees.
+    pub(super) fn children(&self) -> impl Iterator<Item = (&PathElement, &Self)> {
+        let parents = self.branches.iter().filter(|branch| !branch.below.is_empty());
+        parents.map(|branch| (&branch.element, &branch.below))
+    }
+
+    /// Returns whether every path of this set is in `other`.
+    pub(super) fn is_subset(&self, other: &Self) -> bool {
+        self.branches.iter().all(|own| {
+            let theirs = other.branch(&own.element);
+            theirs.is_some_and(|theirs| (theirs.is_member || !own.is_member) && own.below.is_subset(&theirs.below))
+        })
     }
 
     /// Returns whether exactly this path is in the set.
@@ -60,24 +135,26 @@ impl FieldSet {
         };
         let mut set = self;
         for element in parents {
-            match set.children.get(element) {
+            match set.below(element) {
                 Some(child) => set = child,
                 None => return false,
             }
         }
-        set.members.contains(last)
+        set.has_member(last)
     }
 
     /// Returns whether the set is empty.
     #[must_use]
+    #[inline]
     pub fn is_empty(&self) -> bool {
-        self.members.is_empty() && self.children.values().all(Self::is_empty)
+        self.branches.is_empty()
     }
 
     /// Returns the number of paths.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.members.len() + self.children.values().map(Self::len).sum::<usize>()
+        let count = |branch: &Branch| usize::from(branch.is_member) + branch.below.len();
+        self.branches.iter().map(count).sum()
     }
 
     /// Returns the paths in either set.
@@ -90,22 +167,44 @@ impl FieldSet {
 
     /// Adds the paths of another set.
     pub fn extend(&mut self, other: &Self) {
-        self.members.extend(other.members.iter().cloned());
-        for (element, child) in &other.children {
-            self.children.entry(element.clone()).or_default().extend(child);
+        self.absorb(other.clone());
+    }
+
+    /// Moves the paths of another set into this one.
+    pub(super) fn absorb(&mut self, other: Self) {
+        if self.is_empty() {
+            *self = other;
+        } else if !other.is_empty() {
+            let merged = Vec::with_capacity(self.branches.len() + other.branches.len());
+            let mut theirs = other.branches.into_iter().peekable();
+            for mut own in std::mem::replace(&mut self.branches, merged) {
+                while let Some(earlier) = theirs.next_if(|next| next.element < own.element) {
+                    self.branches.push(earlier);
+                }
+                if let Some(same) = theirs.next_if(|next| next.element == own.element) {
+                    own.is_member |= same.is_member;
+                    own.below.absorb(same.below);
+                }
+                self.branches.push(own);
+            }
+            self.branches.extend(theirs);
         }
     }
 
     /// Returns the paths in both sets.
     #[must_use]
     pub fn intersection(&self, other: &Self) -> Self {
-        let members = self.members.intersection(&other.members).cloned().collect();
-        Self::with(
-            members,
-            self.children.iter().filter_map(|(element, child)| {
-                Some((element.clone(), child.intersection(other.children.get(element)?)))
-            }),
-        )
+        let shared = self.branches.iter().filter_map(|own| {
+            let theirs = other.branch(&own.element)?;
+            Some(Branch {
+                element: own.element.clone(),
+                is_member: own.is_member && theirs.is_member,
+                below: own.below.intersection(&theirs.below),
+            })
+        });
+        Self {
+            branches: shared.filter(|branch| !branch.is_empty()).collect(),
+        }
     }
 
     /// Returns the paths of this set that are not in `other`. Ancestors and descendants of `other`'s paths are kept.
@@ -118,55 +217,45 @@ impl FieldSet {
 
     /// [`difference`](Self::difference) in place.
     pub(super) fn subtract(&mut self, other: &Self) {
-        self.members.retain(|element| !other.members.contains(element));
-        self.children.retain(|element, child| {
-            other.children.get(element).is_none_or(|taken| {
-                child.subtract(taken);
-                !child.is_empty()
-            })
-        });
+        self.remove(other, false);
     }
 
     /// Removes the paths of another set and all their descendants.
     pub(super) fn subtract_recursively(&mut self, other: &Self) {
-        self.members.retain(|element| !other.members.contains(element));
-        self.children.retain(|element, child| {
-            !other.members.contains(element)
-                && other.children.get(element).is_none_or(|taken| {
-                    child.subtract_recursively(taken);
-                    !child.is_empty()
-                })
+        self.remove(other, true);
+    }
+
+    fn remove(&mut self, other: &Self, with_descendants: bool) {
+        if other.is_empty() {
+            return;
+        }
+        self.branches.retain_mut(|own| {
+            let Some(taken) = other.branch(&own.element) else {
+                return true;
+            };
+            own.is_member &= !taken.is_member;
+            own.below.remove(&taken.below, with_descendants);
+            !(own.is_empty() || (with_descendants && taken.is_member))
         });
     }
 
     /// Returns the paths that have no descendants in the set.
     #[must_use]
     pub fn leaves(&self) -> Self {
-        let members = self
-            .members
-            .iter()
-            .filter(|element| !self.children.contains_key(*element))
-            .cloned()
-            .collect();
-        Self::with(
-            members,
-            self.children
-                .iter()
-                .map(|(element, child)| (element.clone(), child.leaves())),
-        )
-    }
-
-    fn with(members: BTreeSet<PathElement>, children: impl Iterator<Item = (PathElement, Self)>) -> Self {
+        let leaves = |branch: &Branch| Branch {
+            element: branch.element.clone(),
+            is_member: branch.below.is_empty(),
+            below: branch.below.leaves(),
+        };
         Self {
-            members,
-            children: children.filter(|(_, child)| !child.is_empty()).collect(),
+            branches: self.branches.iter().map(leaves).collect(),
         }
     }
 
     /// Returns the subtree below `element`.
     #[must_use]
     pub fn below(&self, element: &PathElement) -> Option<&Self> {
-        self.children.get(element)
+        Some(&self.branch(element)?.below).filter(|below| !below.is_empty())
     }
 
     /// Returns all paths, each level's members before its subtrees.
@@ -190,7 +279,7 @@ impl FieldSet {
         bytes_left: &mut usize,
         paths: &mut Vec<Path>,
     ) {
-        for element in &self.members {
+        for Branch { element, .. } in self.branches.iter().filter(|branch| branch.is_member) {
             if *bytes_left == 0 {
                 return;
             }
@@ -199,7 +288,7 @@ impl FieldSet {
             path.push(element.clone());
             paths.push(Path(path));
         }
-        for (element, child) in &self.children {
+        for (element, child) in self.children() {
             if *bytes_left == 0 {
                 return;
             }

@@ -3,7 +3,7 @@
 use super::builder::FieldSetBuilder;
 use super::element::PathElement;
 use super::node::{ListType, Node, Scalar, Shape};
-use super::set::FieldSet;
+use super::set::{Branch, FieldSet};
 use crate::meta::{go_format, go_type};
 use crate::schema::SchemaNode;
 use serde_json::Value;
@@ -85,8 +85,15 @@ fn validate_at<S: SchemaNode>(node: &Node<S>, value: &Value, path: &mut Vec<Path
     match (node.shape(Some(value)), value) {
         (Shape::Map, Value::Object(object)) => {
             for (name, value) in object {
+                let child = node.field(name);
+                if let Some(child) = &child
+                    && child.is_scalar(value)
+                    && check_scalar(child.scalar(), value).is_ok()
+                {
+                    continue;
+                }
                 path.push(PathElement::field(name.as_str()));
-                match node.field(name) {
+                match child {
                     Some(child) => validate_at(&child, value, path, errors),
                     None => errors.push(path, "field not declared in schema".to_owned()),
                 }
@@ -117,7 +124,7 @@ fn validate_items<S: SchemaNode>(
         } else {
             match list.element_of(item) {
                 Ok(element) => {
-                    if !seen.insert(element.clone()) {
+                    if items.len() > 1 && !seen.insert(element.clone()) {
                         errors.push(path, format!("duplicate entries for key {element}"));
                     }
                     element
@@ -170,8 +177,13 @@ fn collect<S: SchemaNode>(node: &Node<S>, value: &Value, set: &mut FieldSetBuild
         Shape::Map => {
             let Value::Object(object) = value else { return };
             for (name, value) in object {
-                set.enter(PathElement::field(name.as_str()));
-                collect(&node.field_or_deduced(name), value, set);
+                let (element, child) = (PathElement::field(name.as_str()), node.field_or_deduced(name));
+                if child.is_scalar(value) {
+                    set.mark_child(0, element);
+                    continue;
+                }
+                set.enter(element);
+                collect(&child, value, set);
                 let empty = value.is_null() || value.as_object().is_some_and(serde_json::Map::is_empty);
                 if empty || !node.declares(name) {
                     set.mark(0);
@@ -212,26 +224,21 @@ fn collect_items<S: SchemaNode>(list: &ListType<S>, items: &[Value], set: &mut F
 
 /// Returns the set extended by every declared field that has a descendant in it.
 pub(crate) fn with_named_fields<S: SchemaNode>(set: &FieldSet, node: Option<&Node<S>>) -> FieldSet {
-    let mut named = FieldSet {
-        members: set.members.clone(),
-        ..FieldSet::default()
-    };
-    for (element, below) in &set.children {
-        let child = match (element, node) {
-            (PathElement::Field(name), Some(node)) => {
-                if node.declares(name) {
-                    named.members.insert(element.clone());
-                }
-                node.field(name)
-            }
-            (PathElement::Key(_), Some(node)) => Some(node.list().element),
-            _ => None,
+    let named = |branch: &Branch| {
+        let (is_declared, child) = match (&branch.element, node.filter(|_| !branch.below.is_empty())) {
+            (PathElement::Field(name), Some(node)) => (node.declares(name), node.field(name)),
+            (PathElement::Key(_), Some(node)) => (false, Some(node.list().element)),
+            _ => (false, None),
         };
-        named
-            .children
-            .insert(element.clone(), with_named_fields(below, child.as_ref()));
+        Branch {
+            element: branch.element.clone(),
+            is_member: branch.is_member || is_declared,
+            below: with_named_fields(&branch.below, child.as_ref()),
+        }
+    };
+    FieldSet {
+        branches: set.branches.iter().map(named).collect(),
     }
-    named
 }
 
 /// Handling of a field whose last child is removed.
@@ -260,7 +267,7 @@ pub(crate) fn without<S: SchemaNode>(
             let mut kept = serde_json::Map::new();
             for (name, value) in object {
                 let element = PathElement::field(name.as_str());
-                if taken.members.contains(&element) {
+                if taken.has_member(&element) {
                     continue;
                 }
                 let value = match taken.below(&element) {
@@ -277,7 +284,7 @@ pub(crate) fn without<S: SchemaNode>(
                 return None;
             }
             let keep = |item: &Value| match list.element_of(item) {
-                Ok(element) if taken.members.contains(&element) => None,
+                Ok(element) if taken.has_member(&element) => None,
                 Ok(element) => match taken.below(&element) {
                     Some(below) => or_null(without(&list.element, item, below, emptied)),
                     None => Some(item.clone()),

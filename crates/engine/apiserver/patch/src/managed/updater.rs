@@ -71,7 +71,7 @@ impl<S: SchemaNode> Updater<'_, S> {
             modified,
             mut added,
         } = compare(&Node::root(schema), old, new).map_err(ApplyError::Compare)?;
-        added.extend(&modified);
+        added.absorb(modified);
         Ok(Change {
             written: self.filtered(added),
             removed: self.filtered(removed),
@@ -186,22 +186,31 @@ impl<S: SchemaNode> Updater<'_, S> {
             api_version: self.api_version.to_owned(),
         };
         let last = managers.entries.insert(own.clone(), entry);
-        let (compared, object) = self.pruned(merged, last.as_ref(), &managers);
-        self.take_over(live, &compared, &mut managers, Some(own), force)?;
-        let changed = !equal_values(live, &object) && !equal_values(live, &compared);
+        let is_one_version =
+            (managers.entries.values().chain(&last)).all(|entry| entry.api_version == self.api_version);
+        // A manager that still applies all its fields has nothing to prune.
+        let is_kept = |last: &Entry| is_one_version && last.set.is_subset(&managers.entries[own].set);
+        let last = last.filter(|last| !last.set.is_empty() && !is_kept(last));
+        let (compared, object) = match last.and_then(|last| self.pruned(&merged, &last, &managers)) {
+            Some((compared, object)) => (Some(compared), object),
+            None => (None, merged),
+        };
+        self.take_over(
+            live,
+            compared.as_ref().unwrap_or(&object),
+            &mut managers,
+            Some(own),
+            force,
+        )?;
+        let changed = !equal_values(live, &object) && compared.is_none_or(|compared| !equal_values(live, &compared));
         Ok((changed.then_some(object), managers))
     }
 
     /// Removes the fields that the manager applied last time, no longer applies, and does not share with another
     /// manager. Returns the object twice: with nulls for emptied structures, for comparison, and without them, for
-    /// storage.
-    fn pruned(&self, merged: Value, last: Option<&Entry>, managers: &Managers) -> (Value, Value) {
-        let Some(last) = last.filter(|last| !last.set.is_empty()) else {
-            return (merged.clone(), merged);
-        };
-        let Some((mut current, schema)) = self.convert(&merged, &last.api_version) else {
-            return (merged.clone(), merged);
-        };
+    /// storage. Returns `None` if a conversion fails.
+    fn pruned(&self, merged: &Value, last: &Entry, managers: &Managers) -> Option<(Value, Value)> {
+        let (mut current, schema) = self.convert(merged, &last.api_version)?;
         let node = Node::root(&schema);
         let named = |node: &Node<S>, set: &FieldSet| with_named_fields(set, Some(node));
         let remove = |node: &Node<S>, value: &Value, taken: &FieldSet, emptied: Emptied| {
@@ -247,9 +256,7 @@ impl<S: SchemaNode> Updater<'_, S> {
             let convert = |value: &Value| self.convert_between(value, &at_version, &last.api_version);
             convert(&current).zip(convert(&pruned))
         };
-        let Some(((current, schema), (pruned, _))) = back else {
-            return (merged.clone(), merged);
-        };
+        let ((current, schema), (pruned, _)) = back?;
         let node = Node::root(&schema);
         let had = named(&node, &to_set(&node, &current));
         let kept = named(&node, &to_set(&node, &pruned));
@@ -259,10 +266,7 @@ impl<S: SchemaNode> Updater<'_, S> {
             self.convert_between(&value, &last.api_version, self.api_version)
                 .map(|(value, _)| value)
         };
-        match (result(Emptied::Null), result(Emptied::Dropped)) {
-            (Some(compared), Some(object)) => (compared, object),
-            _ => (merged.clone(), merged),
-        }
+        result(Emptied::Null).zip(result(Emptied::Dropped))
     }
 
     fn schema_of(&self, version: &str, other: &S) -> S {

@@ -79,6 +79,18 @@ proptest! {
     }
 
     #[test]
+    fn apply_that_drops_no_field_equals_one_that_prunes(mut own in config(""), other in config("")) {
+        own["spec"]["replicas"] = 1.into();
+        let mut with_more = own.clone();
+        with_more["spec"]["paused"] = true.into();
+        let [kept, pruned] = [&own, &with_more].map(|first| {
+            let live = apply(Some(&apply(None, first, "alice")), &other, "bob");
+            ordered(apply(Some(&live), &own, "alice"))
+        });
+        prop_assert_eq!(kept, pruned);
+    }
+
+    #[test]
     fn apply_is_deterministic(first in config(""), second in config("")) {
         let bytes = || apply(Some(&apply(None, &first, "alice")), &second, "bob").to_string();
         prop_assert_eq!(bytes(), bytes());
