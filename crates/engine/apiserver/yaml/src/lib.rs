@@ -11,6 +11,7 @@ mod key;
 mod number;
 mod order;
 mod resolve;
+mod subset;
 mod timestamp;
 
 use serde_json::Value;
@@ -82,6 +83,16 @@ pub fn warnings(strict_error: &str) -> Vec<&str> {
 
 /// Decodes the first document of the input. Empty input decodes to null.
 pub fn decode(bytes: &[u8]) -> Result<Decoded, Error> {
+    match subset::decode(bytes) {
+        Some(value) => Ok(Decoded {
+            value,
+            duplicates: Vec::new(),
+        }),
+        None => decode_yaml(bytes),
+    }
+}
+
+fn decode_yaml(bytes: &[u8]) -> Result<Decoded, Error> {
     let document = document::parse(bytes)?;
     let (native, duplicates) = construct::construct(&document)?;
     Ok(Decoded {
