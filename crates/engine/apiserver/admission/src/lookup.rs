@@ -1,5 +1,7 @@
 //! The interface through which admission plugins read other objects.
 
+use std::sync::Arc;
+
 use serde_json::Value;
 
 /// Read access to the currently stored objects, in the API version that clients write.
@@ -18,6 +20,28 @@ pub trait Lookup {
     /// # Errors
     /// The read failed.
     fn list(&self, group: &str, plural: &str, namespace: &str) -> Result<Vec<Value>, Self::Error>;
+
+    /// Like [`Lookup::get`], for an object that many requests read. It may lack `metadata.managedFields`.
+    ///
+    /// # Errors
+    /// The read failed.
+    fn get_shared(
+        &self,
+        group: &str,
+        plural: &str,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<Arc<Value>>, Self::Error> {
+        Ok(self.get(group, plural, namespace, name)?.map(Arc::new))
+    }
+
+    /// Like [`Lookup::list`], for objects that many requests read. They may lack `metadata.managedFields`.
+    ///
+    /// # Errors
+    /// The read failed.
+    fn list_shared(&self, group: &str, plural: &str, namespace: &str) -> Result<Vec<Arc<Value>>, Self::Error> {
+        Ok(self.list(group, plural, namespace)?.into_iter().map(Arc::new).collect())
+    }
 }
 
 #[cfg(test)]

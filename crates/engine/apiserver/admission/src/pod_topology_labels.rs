@@ -21,7 +21,7 @@ pub(crate) fn mutate<L: Lookup>(request: &Request<'_>, object: &mut Value, looku
     if node.is_empty() {
         return Ok(());
     }
-    let Some(node) = lookup.get("", "nodes", "", node)? else {
+    let Some(node) = lookup.get_shared("", "nodes", "", node)? else {
         return Ok(());
     };
     for label in LABELS {

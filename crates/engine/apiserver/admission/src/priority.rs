@@ -1,5 +1,7 @@
 //! The Priority admission plugin: resolves a pod's priority from its PriorityClass, and allows only one default class.
 
+use std::sync::Arc;
+
 use engenho_apimachinery::json::{set, text};
 use serde_json::Value;
 
@@ -78,7 +80,7 @@ fn resolve<L: Lookup>(pod: &mut Value, lookup: &L) -> Outcome<L::Error> {
 }
 
 fn named<L: Lookup>(class: &str, lookup: &L) -> Result<(i64, String), AdmissionError<L::Error>> {
-    if let Some(found) = lookup.get(GROUP, "priorityclasses", "", class)? {
+    if let Some(found) = lookup.get_shared(GROUP, "priorityclasses", "", class)? {
         return Ok(priority_and_policy(&found));
     }
     match SYSTEM_CLASSES.iter().find(|(system, _)| *system == class) {
@@ -98,8 +100,8 @@ fn priority_and_policy(class: &Value) -> (i64, String) {
 }
 
 /// Returns the global default class. If concurrent writes created several, the one with the lowest value wins.
-fn default_class<L: Lookup>(lookup: &L) -> Result<Option<Value>, L::Error> {
-    let classes = lookup.list(GROUP, "priorityclasses", "")?;
+fn default_class<L: Lookup>(lookup: &L) -> Result<Option<Arc<Value>>, L::Error> {
+    let classes = lookup.list_shared(GROUP, "priorityclasses", "")?;
     let defaults = classes.into_iter().filter(|class| class["globalDefault"] == true);
     Ok(defaults.min_by_key(|class| class["value"].as_i64().unwrap_or_default()))
 }

@@ -1,6 +1,8 @@
 //! The ServiceAccount admission plugin: sets and checks a pod's service account, mounts its token, and enforces its
 //! mountable secrets.
 
+use std::sync::Arc;
+
 use engenho_apimachinery::json::{ensure_array, items, items_mut, set, text};
 use serde_json::{Value, json};
 
@@ -68,7 +70,7 @@ pub(crate) fn validate<L: Lookup>(request: &Request<'_>, pod: &Value, lookup: &L
                     crate::meta::name(pod)
                 )));
             }
-            check_secrets(&find(request, name, lookup)?, pod)
+            check_secrets(&*find(request, name, lookup)?, pod)
         }
         (Operation::Update, "ephemeralcontainers") => {
             let account = find(request, service_account(pod), lookup)?;
@@ -81,13 +83,15 @@ pub(crate) fn validate<L: Lookup>(request: &Request<'_>, pod: &Value, lookup: &L
     }
 }
 
-fn find<L: Lookup>(request: &Request<'_>, name: &str, lookup: &L) -> Result<Value, AdmissionError<L::Error>> {
+fn find<L: Lookup>(request: &Request<'_>, name: &str, lookup: &L) -> Result<Arc<Value>, AdmissionError<L::Error>> {
     let namespace = request.namespace;
-    lookup.get("", "serviceaccounts", namespace, name)?.ok_or_else(|| {
-        AdmissionError::forbidden(format!(
-            "error looking up service account {namespace}/{name}: serviceaccount {name:?} not found"
-        ))
-    })
+    lookup
+        .get_shared("", "serviceaccounts", namespace, name)?
+        .ok_or_else(|| {
+            AdmissionError::forbidden(format!(
+                "error looking up service account {namespace}/{name}: serviceaccount {name:?} not found"
+            ))
+        })
 }
 
 fn check_mirror<E>(pod: &Value) -> Outcome<E> {

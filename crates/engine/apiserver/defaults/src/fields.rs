@@ -19,14 +19,17 @@ pub fn set_if_missing(map: &mut Fields, field: &str, value: impl Into<Value>) {
 
 /// Sets a string field that is missing or empty.
 pub fn set_if_empty(map: &mut Fields, field: &str, value: &str) {
-    if is_missing(map, field) || map.get(field).and_then(Value::as_str) == Some("") {
+    if map.get(field).is_none_or(|have| have.is_null() || have == "") {
         map.insert(field.to_owned(), value.into());
     }
 }
 
 /// Sets a numeric field that is missing or zero.
 pub fn set_if_zero(map: &mut Fields, field: &str, value: impl Into<Value>) {
-    if is_missing(map, field) || map.get(field).and_then(Value::as_f64) == Some(0.0) {
+    if map
+        .get(field)
+        .is_none_or(|have| have.is_null() || have.as_f64() == Some(0.0))
+    {
         map.insert(field.to_owned(), value.into());
     }
 }

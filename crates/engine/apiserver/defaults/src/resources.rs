@@ -3,8 +3,8 @@
 use serde_json::Value;
 
 use crate::fields::{Fields, add_missing, is_empty_or_missing, object};
-use engenho_apimachinery::quantity::Quantity;
 use engenho_apimachinery::quantity::amounts::{Amounts, of_containers, read, written};
+use engenho_apimachinery::quantity::{Quantity, is_simple};
 
 /// The resource lists in the `resources` of a container or claim.
 const REQUIREMENTS: [&str; 2] = ["limits", "requests"];
@@ -17,6 +17,7 @@ pub fn round(map: &mut Fields, lists: &[&str]) {
         for value in object(map, list).into_iter().flat_map(Fields::values_mut) {
             let amount = match &*value {
                 Value::Null => Ok(Quantity::ZERO),
+                Value::String(text) if is_simple(text) => continue,
                 given => Quantity::read(given),
             };
             if let Ok(amount) = amount {

@@ -418,7 +418,10 @@ impl Levels {
             _ => "",
         };
         Classification {
-            hash: schema.map_or(0, |schema| schema.config.flow_hash(distinguisher)),
+            // The hash only chooses among queues.
+            hash: schema
+                .filter(|_| queued)
+                .map_or(0, |schema| schema.config.flow_hash(distinguisher)),
             distinguisher: distinguisher.to_owned(),
             schema: schema.map_or_else(|| CATCH_ALL.into(), |schema| schema.name.clone()),
             schema_uid: schema.map_or_else(|| "".into(), |schema| schema.uid.clone()),

@@ -130,6 +130,9 @@ impl Policy {
     pub fn from_labels_over(labels: &Value, defaults: &Self) -> (Self, Vec<FieldError>) {
         let mut policy = *defaults;
         let mut errors = Vec::new();
+        if !engenho_apimachinery::json::fields(labels).any(|(key, _)| key.starts_with(PREFIX)) {
+            return (policy, errors);
+        }
         let enforce_known = read_mode(labels, "enforce", &mut policy.enforce, Level::Restricted, &mut errors);
         read_mode(labels, "audit", &mut policy.audit, Level::Privileged, &mut errors);
         read_mode(labels, "warn", &mut policy.warn, Level::Privileged, &mut errors);

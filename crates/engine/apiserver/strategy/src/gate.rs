@@ -33,7 +33,9 @@ impl Gate {
 
     /// Drops the fields unless they are allowed. `old` is null on create.
     pub fn apply(&self, new: &mut Value, old: &Value, features: Features) {
-        if !self.allows(old, features) {
+        let is_on = self.feature.is_some_and(|feature| features.enabled(feature));
+        let is_sent = |pattern: &&str| json::any(new, pattern, &|_| true);
+        if !is_on && self.fields.iter().any(is_sent) && !self.allows(old, features) {
             self.fields.iter().for_each(|pattern| json::remove(new, pattern));
         }
     }

@@ -39,7 +39,8 @@ impl Generation {
             Self::Untracked => false,
             Self::Tracks(paths) | Self::TracksUpdates(paths) => paths
                 .iter()
-                .any(|path| !equal(json::at(new, path), json::at(old, path), false)),
+                .map(|path| (json::at(new, path), json::at(old, path)))
+                .any(|(new, old)| new != old && !equal(new, old, false)),
             Self::AllButMetadata => {
                 let mut fields = [&*new, old].into_iter().filter_map(Value::as_object).flatten();
                 fields.any(|(name, _)| name != "metadata" && new.get(name) != old.get(name))

@@ -35,7 +35,24 @@ pub(crate) fn put(value: &mut Value, path: &str, to: Value) {
 
 /// Copies the value at a path from `old` to `new`.
 pub(crate) fn restore(new: &mut Value, old: &Value, path: &str) {
-    put(new, path, at(old, path).clone());
+    let stored = at(old, path);
+    if stored.is_null() || at(new, path) != stored {
+        put(new, path, stored.clone());
+    }
+}
+
+/// Splits at the first separator. Patterns are too short to repay the setup of `str::split_once`.
+fn cut(text: &str, separator: u8) -> (&str, &str) {
+    let at = text.bytes().position(|byte| byte == separator);
+    at.map_or((text, ""), |at| (&text[..at], &text[at + 1..]))
+}
+
+fn alternatives(mut fields: &str) -> impl Iterator<Item = &str> {
+    std::iter::from_fn(move || {
+        let first;
+        (first, fields) = cut(fields, b'|');
+        (!first.is_empty()).then_some(first)
+    })
 }
 
 /// Calls `action` on every value that matches a pattern.
@@ -43,12 +60,12 @@ pub(crate) fn for_each(value: &mut Value, pattern: &str, action: &mut dyn FnMut(
     if pattern.is_empty() {
         return action(value);
     }
-    let (head, rest) = pattern.split_once('.').unwrap_or((pattern, ""));
+    let (head, rest) = cut(pattern, b'.');
     match (head, value) {
         ("*", Value::Array(items)) => items.iter_mut().for_each(|item| for_each(item, rest, action)),
         ("*", Value::Object(map)) => map.values_mut().for_each(|item| for_each(item, rest, action)),
         (_, Value::Object(map)) => {
-            for field in head.split('|') {
+            for field in alternatives(head) {
                 if let Some(child) = map.get_mut(field) {
                     for_each(child, rest, action);
                 }
@@ -63,12 +80,12 @@ pub(crate) fn any(value: &Value, pattern: &str, test: &dyn Fn(&Value) -> bool) -
     if pattern.is_empty() {
         return test(value);
     }
-    let (head, rest) = pattern.split_once('.').unwrap_or((pattern, ""));
+    let (head, rest) = cut(pattern, b'.');
     match (head, value) {
         ("*", Value::Array(items)) => items.iter().any(|item| any(item, rest, test)),
         ("*", Value::Object(map)) => map.values().any(|item| any(item, rest, test)),
         (_, Value::Object(map)) => {
-            let mut children = head.split('|').filter_map(|field| map.get(field));
+            let mut children = alternatives(head).filter_map(|field| map.get(field));
             children.any(|child| any(child, rest, test))
         }
         _ => false,
@@ -80,7 +97,7 @@ pub(crate) fn remove(value: &mut Value, pattern: &str) {
     let (parents, fields) = pattern.rsplit_once('.').unwrap_or(("", pattern));
     for_each(value, parents, &mut |parent| {
         if let Value::Object(map) = parent {
-            for field in fields.split('|') {
+            for field in alternatives(fields) {
                 map.remove(field);
             }
         }

@@ -6,7 +6,7 @@ use engenho_catalog::Resource;
 use engenho_defaults::Defaulter;
 use engenho_features::{Features, KubernetesVersion};
 use engenho_patch::managed::{FieldSet, PathElement};
-use engenho_patch::{defaults, meta, round_trip};
+use engenho_patch::{IndexedSchema, defaults, meta, round_trip};
 use engenho_validation::FieldError;
 use serde_json::{Map, Value};
 
@@ -93,11 +93,20 @@ impl<'a> Strategy<'a> {
 
     /// Drops zero values and applies defaults. Does nothing to a custom resource, whose defaults come from its CRD.
     pub fn default(&self, object: &mut Value) {
+        if let Some(schema) = self.schema() {
+            round_trip::decoded(object, &schema);
+        }
+        self.default_decoded(object);
+    }
+
+    fn schema(&self) -> Option<IndexedSchema<'static>> {
+        self.resource.builtin_schema().map(IndexedSchema::builtin)
+    }
+
+    /// Like [`Strategy::default`], for an object that has just passed [`round_trip::decoded`].
+    pub fn default_decoded(&self, object: &mut Value) {
         let resource = self.resource;
-        let Some(schema) = resource.schema().filter(|_| !resource.is_custom()) else {
-            return;
-        };
-        round_trip::decoded(object, &schema);
+        let Some(schema) = self.schema() else { return };
         defaults::apply(object, &schema);
         Defaulter::new(self.features).apply(&resource.group, &resource.version, &resource.plural, object);
         if let Some(on_decode) = self.kind.on_decode {
@@ -112,22 +121,23 @@ impl<'a> Strategy<'a> {
     /// Converts an object to the form in which it is stored and served. Idempotent.
     pub fn canonicalize(&self, object: &mut Value) {
         let resource = self.resource;
-        let Some(schema) = resource.schema().filter(|_| !resource.is_custom()) else {
+        let Some(schema) = self.schema() else {
             return;
         };
         if let Some(canonicalize) = self.kind.canonicalize {
             canonicalize(object);
         }
-        round_trip::encoded(object, &schema);
         // Upstream stores these two groups as JSON, and the others as protobuf, which has no empty lists.
-        if !matches!(&*resource.group, "apiextensions.k8s.io" | "apiregistration.k8s.io") {
-            round_trip::stored(object, &schema);
+        if matches!(&*resource.group, "apiextensions.k8s.io" | "apiregistration.k8s.io") {
+            round_trip::encoded(object, &schema);
+        } else {
+            round_trip::encoded_and_stored(object, &schema);
         }
     }
 
     /// Brings a stored object that is about to be changed into canonical form, which earlier releases did not store.
     pub fn normalize_stored(&self, object: &mut Value) {
-        if let Some(schema) = self.resource.schema().filter(|_| !self.resource.is_custom()) {
+        if let Some(schema) = self.schema() {
             round_trip::normalized(object, &schema);
         }
     }

@@ -1,7 +1,9 @@
 //! ObjectMeta coercion: decodes the metadata of custom resources and embedded resources as Go's typed decoder does.
 
-use engenho_catalog::{Catalog, Schema as CatalogSchema};
-use engenho_patch::{prune, round_trip, typecheck};
+use std::sync::LazyLock;
+
+use engenho_catalog::Catalog;
+use engenho_patch::{IndexedSchema, prune, round_trip, typecheck};
 use engenho_validation::Path;
 use serde_json::{Map, Value};
 
@@ -9,8 +11,12 @@ use super::{Additional, Schema};
 use crate::go;
 
 /// Returns the built-in ObjectMeta schema. A test of the catalog checks that all Kubernetes versions have the same.
-fn object_meta() -> Option<CatalogSchema<'static>> {
-    Catalog::builtin().schema("", "v1", "Pod")?.property("metadata")
+fn object_meta() -> Option<IndexedSchema<'static>> {
+    static SCHEMA: LazyLock<Option<IndexedSchema<'static>>> = LazyLock::new(|| {
+        let pod = Catalog::builtin().schema("", "v1", "Pod")?;
+        pod.property("metadata").map(IndexedSchema::builtin)
+    });
+    *SCHEMA
 }
 
 /// Decodes metadata, pruning unknown fields and returning their paths under `prefix`. Malformed fields fail with the
@@ -19,6 +25,10 @@ pub(crate) fn decode(metadata: &mut Value, prefix: &str, lenient: bool) -> Resul
     let Some(schema) = object_meta() else {
         return Ok(Vec::new());
     };
+    if metadata.is_object() && typecheck::check_declared(metadata, &schema) == Ok(true) {
+        round_trip::decoded(metadata, &schema);
+        return Ok(Vec::new());
+    }
     let map = match metadata {
         Value::Object(map) => map,
         Value::Null => {
@@ -52,7 +62,7 @@ pub(crate) fn decode(metadata: &mut Value, prefix: &str, lenient: bool) -> Resul
 }
 
 /// Returns the decoding error of one metadata field, if it is malformed.
-fn fault(name: &str, value: &Value, schema: &CatalogSchema<'static>) -> Option<String> {
+fn fault(name: &str, value: &Value, schema: &IndexedSchema<'static>) -> Option<String> {
     let field = Value::Object(Map::from_iter([
         // Supplies the struct name for the error message.
         ("kind".to_owned(), "ObjectMeta".into()),

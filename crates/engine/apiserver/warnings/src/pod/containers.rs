@@ -1,6 +1,7 @@
 //! Warnings for a single container.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 
 use engenho_apimachinery::json::{given, items, text};
 use engenho_apimachinery::quote::go_quoted;
@@ -12,7 +13,7 @@ use crate::amounts;
 const SECCOMP: &str = "container.seccomp.security.alpha.kubernetes.io/";
 
 /// Adds the warnings for the container at the path `at`.
-pub(super) fn check(target: &PodInfo<'_>, container: &Value, at: &str, warnings: &mut Vec<String>) {
+pub(super) fn check(target: &PodInfo<'_>, container: &Value, at: &dyn Display, warnings: &mut Vec<String>) {
     let key = format!("{SECCOMP}{}", text(&container["name"]));
     if !given(&container["securityContext"]["seccompProfile"]) && target.has_annotation(&key) {
         warnings.push(seccomp(target, &key));
@@ -38,7 +39,7 @@ pub(super) fn seccomp(target: &PodInfo<'_>, key: &str) -> String {
 }
 
 /// Adds a warning for each environment variable that hides an earlier one, unless it extends the earlier value.
-fn environment(variables: &[Value], at: &str, warnings: &mut Vec<String>) {
+fn environment(variables: &[Value], at: &dyn Display, warnings: &mut Vec<String>) {
     let mut seen = BTreeSet::new();
     for (i, variable) in variables.iter().enumerate() {
         let (name, value) = (text(&variable["name"]), text(&variable["value"]));

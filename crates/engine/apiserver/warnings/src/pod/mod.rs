@@ -10,6 +10,7 @@ mod volumes;
 mod tests;
 
 use std::collections::BTreeSet;
+use std::fmt::{self, Display, Formatter};
 
 use engenho_apimachinery::json::{given, items, optional_int, text, texts};
 use engenho_apimachinery::quote::go_quoted;
@@ -35,6 +36,16 @@ const DEAD_ANNOTATIONS: [(&str, &str); 3] = [
 ];
 const SECCOMP_OF_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
 
+/// Text that a function writes when it is displayed. Unlike the result of `fmt::from_fn`, it can be copied.
+#[derive(Clone, Copy)]
+struct Shown<F>(F);
+
+impl<F: Fn(&mut Formatter<'_>) -> fmt::Result> Display for Shown<F> {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        self.0(f)
+    }
+}
+
 /// A pod or pod template, with its field path.
 pub(super) struct PodInfo<'a> {
     /// Prefix of field paths: empty for a pod, otherwise the template's path and a dot.
@@ -54,9 +65,9 @@ impl<'a> PodInfo<'a> {
         }
     }
 
-    /// Returns the path of a spec field.
-    fn at(&self, field: &str) -> String {
-        format!("{}spec.{field}", self.prefix)
+    /// Returns the path of a spec field. Like the other paths, it is formatted only for a warning.
+    fn at(&self, field: impl Display + Copy) -> impl Display + Copy {
+        Shown(move |f: &mut Formatter<'_>| write!(f, "{}spec.{field}", self.prefix))
     }
 
     /// Returns the path of an annotation.
@@ -69,13 +80,13 @@ impl<'a> PodInfo<'a> {
     }
 
     /// Iterates over the init, regular and ephemeral containers with their paths.
-    fn containers(&self) -> impl Iterator<Item = (&'a Value, String)> {
+    fn containers(&self) -> impl Iterator<Item = (&'a Value, impl Display + Copy)> {
         ["initContainers", "containers", "ephemeralContainers"]
             .into_iter()
             .flat_map(|kind| {
                 let at = self.at(kind);
                 let list = items(&self.spec[kind]).iter().enumerate();
-                list.map(move |(i, container)| (container, format!("{at}[{i}]")))
+                list.map(move |(i, container)| (container, Shown(move |f: &mut Formatter<'_>| write!(f, "{at}[{i}]"))))
             })
     }
 }
@@ -138,7 +149,7 @@ fn check(target: &PodInfo<'_>, warnings: &mut Vec<String>) {
         }
     }
     for resource in ["memory", "ephemeral-storage"] {
-        let at = format!("{}[{resource}]", target.at("overhead"));
+        let at = format_args!("{}[{resource}]", target.at("overhead"));
         amounts::bytes(&target.spec["overhead"][resource], at, warnings);
     }
     if !given(&target.spec["securityContext"]["seccompProfile"]) && target.has_annotation(SECCOMP_OF_POD) {

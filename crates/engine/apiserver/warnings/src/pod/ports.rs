@@ -1,23 +1,24 @@
 //! Warnings for duplicate ports across the containers of a pod.
 
 use std::collections::BTreeMap;
+use std::fmt::{Display, Formatter};
 
 use engenho_apimachinery::json::{int, items, text};
 use engenho_apimachinery::quote::go_quoted;
 use serde_json::Value;
 
-use super::PodInfo;
+use super::{PodInfo, Shown};
 
-fn all<'a>(target: &PodInfo<'a>) -> impl Iterator<Item = (&'a Value, String)> {
+fn all<'a>(target: &PodInfo<'a>) -> impl Iterator<Item = (&'a Value, impl Display)> {
     target.containers().flat_map(|(container, at)| {
         let ports = items(&container["ports"]).iter().enumerate();
-        ports.map(move |(i, port)| (port, format!("{at}.ports[{i}]")))
+        ports.map(move |(i, port)| (port, Shown(move |f: &mut Formatter<'_>| write!(f, "{at}.ports[{i}]"))))
     })
 }
 
 /// Adds the warnings for ports with the same number and protocol.
 pub(super) fn definitions(target: &PodInfo<'_>, warnings: &mut Vec<String>) {
-    let mut earlier: BTreeMap<(i64, &str), Vec<(&Value, String)>> = BTreeMap::new();
+    let mut earlier: BTreeMap<(i64, &str), Vec<(&Value, _)>> = BTreeMap::new();
     for (port, at) in all(target) {
         let (host_port, host_ip) = (int(&port["hostPort"]), text(&port["hostIP"]));
         let (number, protocol) = (int(&port["containerPort"]), text(&port["protocol"]));
@@ -47,7 +48,7 @@ pub(super) fn definitions(target: &PodInfo<'_>, warnings: &mut Vec<String>) {
 
 /// Adds the warnings for ports with the same name.
 pub(super) fn names(target: &PodInfo<'_>, warnings: &mut Vec<String>) {
-    let mut first: BTreeMap<&str, String> = BTreeMap::new();
+    let mut first: BTreeMap<&str, _> = BTreeMap::new();
     for (port, at) in all(target) {
         let name = text(&port["name"]);
         if name.is_empty() {

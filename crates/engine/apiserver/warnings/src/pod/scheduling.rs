@@ -41,7 +41,7 @@ pub(super) fn spread(target: &PodInfo<'_>, warnings: &mut Vec<String>) {
 pub(super) fn pods(target: &PodInfo<'_>, warnings: &mut Vec<String>) {
     for kind in ["podAffinity", "podAntiAffinity"] {
         let affinity = &target.spec["affinity"][kind];
-        let at = target.at(&format!("affinity.{kind}"));
+        let at = format_args!("{}.{kind}", target.at("affinity"));
         for (i, term) in items(&affinity[REQUIRED]).iter().enumerate() {
             selector(term, &format!("{at}.{REQUIRED}[{i}]"), warnings);
         }

@@ -32,7 +32,7 @@ fn source_name(field: &str) -> &str {
 /// Adds the warnings for deprecated volume sources.
 pub(super) fn plugins(target: &PodInfo<'_>, warnings: &mut Vec<String>) {
     for (i, volume) in items(&target.spec["volumes"]).iter().enumerate() {
-        let at = format!("{}[{i}]", target.at("volumes"));
+        let at = format_args!("{}[{i}]", target.at("volumes"));
         for (field, message) in PLUGINS.into_iter().filter(|(field, _)| given(&volume[*field])) {
             if field == "ephemeral" {
                 let claim = &volume[field]["volumeClaimTemplate"]["spec"];
@@ -99,15 +99,23 @@ fn listed<'a>(source: &'a Value, name: &str) -> Option<Vec<File<'a>>> {
 pub(super) fn overlaps(volumes: &[Value], warnings: &mut Vec<String>) {
     for volume in volumes {
         let name = go_quoted(text(&volume["name"]));
-        let config_map = format!("ConfigMap {}", go_quoted(text(&volume["configMap"]["name"])));
-        let secret = format!("Secret {}", go_quoted(text(&volume["secret"]["secretName"])));
-        for (field, kind) in [
-            ("configMap", config_map.as_str()),
-            ("secret", secret.as_str()),
-            ("downwardAPI", "DownwardAPI"),
+        for (field, kind, named_by) in [
+            ("configMap", "ConfigMap", Some("name")),
+            ("secret", "Secret", Some("secretName")),
+            ("downwardAPI", "DownwardAPI", None),
         ] {
-            let files = listed(&volume[field], "").unwrap_or_default();
-            collide(&files, &mut Vec::new(), &format!("{name} ({kind})"), warnings);
+            let Some(files) = listed(&volume[field], "") else {
+                continue;
+            };
+            let source = named_by
+                .map(|key| format!(" {}", go_quoted(text(&volume[field][key]))))
+                .unwrap_or_default();
+            collide(
+                &files,
+                &mut Vec::new(),
+                format_args!("{name} ({kind}{source})"),
+                warnings,
+            );
         }
         projected(items(&volume["projected"]["sources"]), &name, warnings);
     }
@@ -129,15 +137,17 @@ fn projected(sources: &[Value], name: &str, warnings: &mut Vec<String>) {
         if let Some(of_source) = files_of(source) {
             files = of_source;
         }
-        collide(&files, &mut all, &format!("{name} (Projected)"), warnings);
+        collide(&files, &mut all, format_args!("{name} (Projected)"), warnings);
     }
 }
 
 fn files_of(source: &Value) -> Option<Vec<File<'_>>> {
     for (field, kind) in [("configMap", "ConfigMap"), ("secret", "Secret")] {
-        let name = format!("{kind} {}", go_quoted(text(&source[field]["name"])));
-        if let Some(files) = listed(&source[field], &name) {
-            return Some(files);
+        if source[field]["items"].is_array() {
+            return listed(
+                &source[field],
+                &format!("{kind} {}", go_quoted(text(&source[field]["name"]))),
+            );
         }
     }
     if let Some(files) = listed(&source["downwardAPI"], "DownwardAPI") {
@@ -163,7 +173,12 @@ const FILES_MAX: usize = 3000;
 const WARNINGS_MAX: usize = 100;
 
 /// Adds `files` to `all`, with a warning for each earlier file that one of them overlaps.
-fn collide<'a>(files: &[File<'a>], all: &mut Vec<File<'a>>, volume: &str, warnings: &mut Vec<String>) {
+fn collide<'a>(
+    files: &[File<'a>],
+    all: &mut Vec<File<'a>>,
+    volume: std::fmt::Arguments<'_>,
+    warnings: &mut Vec<String>,
+) {
     let room = FILES_MAX.saturating_sub(all.len());
     for file in files.iter().take(room).map(File::trimmed) {
         for other in all.iter().filter(|other| other.overlaps(&file)) {

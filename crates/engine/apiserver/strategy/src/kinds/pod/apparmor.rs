@@ -1,6 +1,6 @@
 //! Conversion of a new pod's deprecated AppArmor annotations to `appArmorProfile` fields.
 
-use engenho_apimachinery::json::text;
+use engenho_apimachinery::json::{fields, text};
 use engenho_warnings::apparmor_profile;
 use serde_json::Value;
 
@@ -13,10 +13,12 @@ const PROFILE_FIELD: &str = "securityContext.appArmorProfile";
 /// deprecation warning for each.
 pub(super) fn copy_annotations_to_fields(pod: &mut Value) -> Vec<String> {
     let mut warnings = Vec::new();
-    let annotations = pod["metadata"]["annotations"].clone();
-    if annotations.is_null() || pod["spec"]["os"]["name"] == "windows" {
+    let annotations = &pod["metadata"]["annotations"];
+    if !fields(annotations).any(|(key, _)| key.starts_with(ANNOTATION_PREFIX)) || pod["spec"]["os"]["name"] == "windows"
+    {
         return warnings;
     }
+    let annotations = annotations.clone();
     let pod_profile = json::at(&pod["spec"], PROFILE_FIELD).clone();
     json::for_each(
         pod,

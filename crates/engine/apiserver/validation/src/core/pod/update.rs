@@ -62,7 +62,7 @@ fn changes(new: &Value, old: &Value, errors: &mut Errors) {
         errors,
     );
     removed_gates(new, old, &path.child("schedulingGates"), errors);
-    if same(new, old) {
+    if new == old || same(new, old) {
         return;
     }
     let mut kept = with_old_values(new, old);
@@ -116,6 +116,9 @@ fn deadline(new: &Value, old: &Value, path: &Path, errors: &mut Errors) -> bool 
 
 fn added_tolerations(new: &Value, old: &Value, path: &Path, errors: &mut Errors) {
     const FIELDS: [&str; 4] = ["key", "operator", "value", "effect"];
+    if new == old {
+        return scheduling::tolerations(new, path, errors);
+    }
     let fields = |toleration: &Value| FIELDS.map(|field| text(&toleration[field]).to_owned());
     let kept: HashSet<[String; 4]> = items(new).iter().map(fields).collect();
     if items(old).iter().any(|old| !kept.contains(&fields(old))) {
