@@ -217,7 +217,7 @@ impl Recording {
     }
 }
 
-/// Returns the changes made by a batch of etcd transactions. Each writes only if its compares succeed, and several in
+/// Returns the changes made by a batch of transactions. Each writes only if its compares succeed, and several in
 /// one entry may write the same key.
 fn batch_changes(payload: &[u8], response: &[u8]) -> Vec<Change> {
     let Ok(Ok(StoreResponse::Batch(results))) = decode_response(response) else {
@@ -227,20 +227,29 @@ fn batch_changes(payload: &[u8], response: &[u8]) -> Vec<Change> {
         return Vec::new();
     };
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
-    let changes = txns.iter().zip(results).filter_map(|(txn, done)| {
-        let revision = done.ok().filter(|done| done.succeeded)?.revision;
-        let (key, value) = match txn.ops().next()? {
-            Op::Put { key, value, .. } => (key, Some(text(value))),
-            Op::DeleteRange { range, .. } => (range.single()?, None),
-            _ => return None,
+    let mut changes = Vec::new();
+    for (txn, done) in txns.iter().zip(results) {
+        let Some(done) = done.ok().filter(|done| done.succeeded) else {
+            continue;
         };
-        Some(Change {
-            key: text(key),
-            value,
-            revision,
-        })
-    });
-    changes.collect()
+        for op in &txn.0[0].success {
+            let (key, value) = match op {
+                Op::Put { key, value, .. } if key.starts_with(PREFIX.as_bytes()) => {
+                    (key, Some(value_of(value).unwrap_or_default()))
+                }
+                Op::Put { key, .. } if key.starts_with(b"/registry/") => (key, Some(String::new())),
+                Op::Put { key, value, .. } => (key, Some(text(value))),
+                Op::DeleteRange { range, .. } if range.single().is_some() => (&range.start, None),
+                _ => continue,
+            };
+            changes.push(Change {
+                key: text(key),
+                value,
+                revision: done.revision,
+            });
+        }
+    }
+    changes
 }
 
 /// Extracts the workload's value from a stored object.

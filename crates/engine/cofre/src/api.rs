@@ -30,6 +30,10 @@ pub struct SecretReferences;
 
 #[async_trait]
 impl Admitter for SecretReferences {
+    fn uses_managed_fields(&self) -> bool {
+        false
+    }
+
     fn handles(&self, group: &str, plural: &str, subresource: &str) -> bool {
         subresource.is_empty() && (group == GROUP || (group, plural) == ("", "secrets"))
     }

@@ -182,6 +182,10 @@ fn failure(image: &Covered, policy: &Policy, reason: &str) -> String {
 
 #[async_trait]
 impl Admitter for ImageAdmission {
+    fn uses_managed_fields(&self) -> bool {
+        false
+    }
+
     fn handles(&self, group: &str, plural: &str, subresource: &str) -> bool {
         matches!(subresource, "" | "ephemeralcontainers")
             && (group == GROUP || workload::pod_spec_pointer(group, plural).is_some())

@@ -8,18 +8,30 @@ mod reinvocation;
 mod webhooks;
 
 pub(crate) use plugins::{Admission, connect};
-use std::sync::LazyLock;
+
 pub(crate) use webhooks::may_call_webhooks;
 
-use crate::base::projection::Projection;
+use crate::admission_config::policies::PolicyHook;
 use crate::context::Context;
 use crate::protocol::status::{Cause, GroupResource, Status};
-use crate::storage::{TxnExtras, undecodable};
+use crate::storage::TxnExtras;
 
 const NAMESPACES: GroupResource<'static> = GroupResource {
     group: "",
     resource: "namespaces",
 };
+
+/// Returns whether a webhook, policy or extension may use the managedFields of a write. No built-in plugin does.
+pub(crate) fn uses_managed_fields(context: &Context, subresource: &str) -> Result<bool, Status> {
+    let (server, resource) = (&context.server, &context.resource);
+    let mut admitters = server.deps.options.extensions.admitters.iter();
+    let any_concerned = |hooks: &[PolicyHook]| hooks.iter().any(|hook| hook.policy.concerns(&resource.plural));
+    Ok(admitters.any(|admitter| {
+        admitter.handles(&resource.group, &resource.plural, subresource) && admitter.uses_managed_fields()
+    }) || may_call_webhooks(context)?
+        || any_concerned(&server.policies.current(&server.storage)?)
+        || (policies::may_mutate(context)? && any_concerned(&server.policies.mutating(&server.storage)?)))
+}
 
 /// NamespaceLifecycle admission: rejects a creation in a missing or terminating namespace. Returns the precondition
 /// that the namespace is unchanged at commit.
@@ -29,12 +41,11 @@ pub(crate) fn create(context: &Context, name: &str) -> Result<TxnExtras, Status>
     if !context.resource.namespaced {
         return Ok(extras);
     }
-    let key = format!("/registry/core/namespaces/{namespace}");
+    let key = ["/registry/core/namespaces/", namespace].concat();
     let Some(stored) = context.storage().get(&key)? else {
         return Err(Status::not_found(NAMESPACES, namespace));
     };
-    static DELETION: LazyLock<Projection> = LazyLock::new(|| Projection::of(["metadata.deletionTimestamp"]));
-    if crate::base::object::is_terminating(&DELETION.decode(&stored.bytes).map_err(undecodable)?) {
+    if crate::base::object::is_terminating(&*context.server.decoded.get(&stored)?) {
         let text = format!("unable to create new content in namespace {namespace} because it is being terminated");
         let cause = Cause {
             reason: "NamespaceTerminating".into(),

@@ -34,7 +34,7 @@ pub(super) fn check(
     if matches!(target, Target::Namespace) {
         return namespace(context, &config, object, old);
     }
-    let Some(namespace) = StoreLookup(context).get("", "namespaces", "", &context.info.namespace)? else {
+    let Some(namespace) = StoreLookup(context).get_shared("", "namespaces", "", &context.info.namespace)? else {
         return Ok(());
     };
     let request = Request {

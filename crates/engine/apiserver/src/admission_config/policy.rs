@@ -75,6 +75,14 @@ pub(crate) struct Policy {
 }
 
 impl Policy {
+    /// Returns whether the policy may match a resource of this name, in any group.
+    pub fn concerns(&self, plural: &str) -> bool {
+        let rules = items(&self.constraints["resourceRules"]);
+        let mut resources = rules.iter().flat_map(|rule| items(&rule["resources"]));
+        rules.is_empty()
+            || resources.any(|item| text(item).starts_with('*') || text(item).split('/').next() == Some(plural))
+    }
+
     /// Compiles a stored policy. Compile errors are reported when the policy is evaluated.
     pub fn new(object: &Value) -> Self {
         let spec = &object["spec"];

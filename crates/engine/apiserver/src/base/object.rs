@@ -4,7 +4,9 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 use bytes::Bytes;
-use serde_json::{Map, Value};
+use engenho_apimachinery::json::fields;
+use engenho_patch::encode::{close, member};
+use serde_json::Value;
 
 use super::projection::locate;
 
@@ -19,8 +21,9 @@ const AFTER_REVISION: [&str; 9] = [
     "annotations",
     "ownerReferences",
     "finalizers",
-    "managedFields",
+    MANAGED,
 ];
+const MANAGED: &str = "managedFields";
 
 pub use engenho_patch::meta::{
     annotation, annotations, creation_timestamp, finalizers, generate_name, generation, label, labels, metadata_mut,
@@ -107,46 +110,82 @@ pub fn type_prefix_len(kind: &str, api_version: &str) -> usize {
 /// Encodes an object for storage: `kind` and `apiVersion`, then `metadata` with an empty resourceVersion, then the
 /// other fields. `kind` and `api_version` must not need JSON escaping.
 pub fn encode(object: &Value, kind: &str, api_version: &str) -> Encoded {
-    let mut out = Vec::with_capacity(512);
-    out.extend_from_slice(format!(r#"{{"kind":"{kind}","apiVersion":"{api_version}","metadata":{{"#).as_bytes());
-    let empty = Map::new();
-    let meta = object["metadata"].as_object().unwrap_or(&empty);
-    for field in BEFORE_REVISION {
-        if let Some(value) = meta.get(field) {
-            member(&mut out, field, value);
-            out.push(b',');
+    encode_with(object, &[], kind, api_version)
+}
+
+/// Like [`encode`]. Unless `managed` is empty, it is the JSON of `metadata.managedFields`.
+pub(crate) fn encode_with(object: &Value, managed: &[u8], kind: &str, api_version: &str) -> Encoded {
+    // An object with many managed fields is about three times as large as they are.
+    let mut out = Vec::with_capacity(512 + 3 * managed.len());
+    for part in [
+        r#"{"kind":""#,
+        kind,
+        r#"","apiVersion":""#,
+        api_version,
+        r#"","metadata":{"#,
+    ] {
+        out.extend_from_slice(part.as_bytes());
+    }
+    let (mut before, mut after, mut rest) = ([None; BEFORE_REVISION.len()], [None; AFTER_REVISION.len()], Vec::new());
+    for field @ (name, _) in fields(&object["metadata"]) {
+        if let Some(at) = BEFORE_REVISION.iter().position(|known| known == name) {
+            before[at] = Some(field);
+        } else if let Some(at) = AFTER_REVISION.iter().position(|known| known == name) {
+            after[at] = Some(field).filter(|_| managed.is_empty() || name != MANAGED);
+        } else if name != "resourceVersion" {
+            rest.push(field);
         }
     }
+    members(&mut out, before.into_iter().flatten());
     out.extend_from_slice(br#""resourceVersion":""#);
     let offset = out.len();
-    out.push(b'"');
-    let known = |f: &str| f == "resourceVersion" || BEFORE_REVISION.contains(&f) || AFTER_REVISION.contains(&f);
-    let rest = meta.keys().map(String::as_str).filter(|f| !known(f));
-    for field in AFTER_REVISION.into_iter().chain(rest) {
-        if let Some(value) = meta.get(field) {
-            out.push(b',');
-            member(&mut out, field, value);
-        }
-    }
-    out.push(b'}');
-    for (field, value) in object.as_object().unwrap_or(&empty) {
-        if !matches!(field.as_str(), "kind" | "apiVersion" | "metadata") {
-            out.push(b',');
-            member(&mut out, field, value);
-        }
-    }
-    out.push(b'}');
+    out.extend_from_slice(b"\",");
+    members(&mut out, after.into_iter().flatten());
+    managed_member(&mut out, managed);
+    members(&mut out, rest);
+    close(&mut out, b'}');
+    out.push(b',');
+    members(
+        &mut out,
+        fields(object).filter(|(name, _)| !matches!(name.as_str(), "kind" | "apiVersion" | "metadata")),
+    );
+    close(&mut out, b'}');
     Encoded {
         bytes: out.into(),
         splice: u32::try_from(offset).unwrap_or(u32::MAX),
     }
 }
 
-fn member(out: &mut Vec<u8>, field: &str, value: &Value) {
-    // Writing JSON values into memory cannot fail: their keys are strings.
-    let _ = serde_json::to_writer(&mut *out, field);
-    out.push(b':');
-    let _ = serde_json::to_writer(out, value);
+/// Encodes an object with sorted fields, as serde_json would if `managed` were its `metadata.managedFields`.
+pub(crate) fn encode_sorted(object: &Value, managed: &[u8]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(512 + 3 * managed.len());
+    out.push(b'{');
+    for (name, value) in fields(object) {
+        if name != "metadata" || managed.is_empty() {
+            member(&mut out, name, value);
+            continue;
+        }
+        out.extend_from_slice(br#""metadata":{"#);
+        members(&mut out, fields(value).take_while(|(name, _)| name.as_str() < MANAGED));
+        managed_member(&mut out, managed);
+        members(&mut out, fields(value).skip_while(|(name, _)| name.as_str() <= MANAGED));
+        close(&mut out, b'}');
+        out.push(b',');
+    }
+    close(&mut out, b'}');
+    out
+}
+
+fn members<'a>(out: &mut Vec<u8>, all: impl IntoIterator<Item = (&'a String, &'a Value)>) {
+    all.into_iter().for_each(|(name, value)| member(out, name, value));
+}
+
+fn managed_member(out: &mut Vec<u8>, managed: &[u8]) {
+    if !managed.is_empty() {
+        out.extend_from_slice(br#""managedFields":"#);
+        out.extend_from_slice(managed);
+        out.push(b',');
+    }
 }
 
 #[cfg(test)]

@@ -14,14 +14,8 @@ pub fn uuid(entropy: &dyn Entropy) -> String {
     entropy.fill(&mut b);
     b[6] = (b[6] & 0x0f) | 0x40;
     b[8] = (b[8] & 0x3f) | 0x80;
-    let mut out = String::with_capacity(36);
-    for (i, byte) in b.iter().enumerate() {
-        if matches!(i, 4 | 6 | 8 | 10) {
-            out.push('-');
-        }
-        data_encoding::HEXLOWER.encode_append(&[*byte], &mut out);
-    }
-    out
+    let hex = data_encoding::HEXLOWER.encode(&b);
+    [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
 }
 
 /// Returns a random number below `bound`, which must not be zero.

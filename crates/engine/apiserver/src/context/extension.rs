@@ -48,6 +48,12 @@ pub trait Admitter: Send + Sync {
     /// Returns whether the plugin handles writes to this resource.
     fn handles(&self, group: &str, plural: &str, subresource: &str) -> bool;
 
+    /// Returns whether the plugin reads or changes `metadata.managedFields`. If not, the objects that it sees may lack them,
+    /// which makes writes cheaper.
+    fn uses_managed_fields(&self) -> bool {
+        true
+    }
+
     /// Changes the object, which has not been validated yet.
     async fn mutate(&self, _write: &Write<'_>, _object: &mut Value) -> Result<(), Status> {
         Ok(())

@@ -28,6 +28,7 @@ use crate::metrics::Metrics;
 use crate::outbound::Egress;
 use crate::protocol::body::Body;
 use crate::storage::Storage;
+use crate::storage::decoded::DecodedCache;
 
 /// Maximum number of users whose impersonation mode is remembered.
 const IMPERSONATORS_MAX: usize = 10_000;
@@ -39,6 +40,7 @@ type Loopback = for<'a> fn(&'a Arc<ServerState>, Request<Body>) -> BoxFuture<'a,
 pub(crate) struct ServerState {
     pub deps: Deps,
     pub storage: Storage,
+    pub decoded: DecodedCache,
     pub metrics: Metrics,
     pub flowcontrol: Arc<FlowController>,
     /// Limits the number of concurrent bearer token authentications.
@@ -100,6 +102,7 @@ impl ServerState {
         );
         Self {
             storage,
+            decoded: DecodedCache::default(),
             authn_permits: Semaphore::new(deps.options.requests_max),
             flowcontrol: Arc::new(flowcontrol),
             metrics,

@@ -9,34 +9,60 @@ use crate::protocol::options::WriteOptions;
 use crate::protocol::status::Status;
 use crate::strategy::{self, fields};
 
+/// A request body. Retries are rare, so each decodes it again instead of every request keeping a copy of its object.
+pub(crate) struct Sent {
+    bytes: Bytes,
+    format: Format,
+}
+
 /// Reads, decodes and defaults the request body.
-pub(crate) async fn body(context: &Context, options: &WriteOptions) -> Result<Value, Status> {
-    let format = codec::format(&context.headers)?;
-    let bytes = context.read_body().await?;
-    let expected = Expected::of(&context.resource);
-    let mut object = match context.custom_version() {
-        Some((custom, version)) => {
-            let mut warnings = Vec::new();
-            let object = codec::decode_custom(
-                &bytes,
-                format,
-                &expected,
-                &context.catalog,
-                (&custom.definition, version),
-                options.validation,
-                &mut warnings,
-            )?;
-            context.warn_all(warnings);
-            object
-        }
-        None => built_in(context, &bytes, format, &expected, options)?,
+pub(crate) async fn body(context: &Context, options: &WriteOptions) -> Result<(Value, Sent), Status> {
+    let sent = Sent {
+        format: codec::format(&context.headers)?,
+        bytes: context.read_body().await?,
     };
-    strategy::default(context, &mut object);
+    let object = sent.defaulted(context, options)?;
     context.audit_object(&object);
-    if object["metadata"]["managedFields"].is_null() && resets_managers(context, &bytes, format, &expected) {
-        fields::mark_reset(&mut object);
+    Ok((sent.with_reset(context, object), sent))
+}
+
+impl Sent {
+    /// Returns the object of [`body`] again.
+    pub fn decode(&self, context: &Context, options: &WriteOptions) -> Result<Value, Status> {
+        Ok(self.with_reset(context, self.defaulted(context, options)?))
     }
-    Ok(object)
+
+    fn defaulted(&self, context: &Context, options: &WriteOptions) -> Result<Value, Status> {
+        let expected = Expected::of(&context.resource);
+        let mut object = match context.custom_version() {
+            Some((custom, version)) => {
+                let mut warnings = Vec::new();
+                let object = codec::decode_custom(
+                    &self.bytes,
+                    self.format,
+                    &expected,
+                    &context.catalog,
+                    (&custom.definition, version),
+                    options.validation,
+                    &mut warnings,
+                )?;
+                context.warn_all(warnings);
+                object
+            }
+            None => built_in(context, &self.bytes, self.format, &expected, options)?,
+        };
+        strategy::default_decoded(context, &mut object);
+        Ok(object)
+    }
+
+    fn with_reset(&self, context: &Context, mut object: Value) -> Value {
+        if object["metadata"]["managedFields"].is_null()
+            && resets_managers(context, &self.bytes, self.format, &Expected::of(&context.resource))
+        {
+            fields::mark_reset(&mut object);
+        }
+        object
+    }
 }
 
 /// Returns whether the body has an empty `managedFields`. Only bodies that name the field are parsed again.

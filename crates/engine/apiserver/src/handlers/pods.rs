@@ -48,9 +48,10 @@ pub(super) async fn bind(context: &Context, binding: &Value, options: &WriteOpti
         options,
         create: false,
         input: Input::Admitted,
+        needs_managed_fields: false,
     };
     let now = context.now();
-    update::run(&pods, &plan, |live| {
+    update::run(&pods, &plan, &mut |live, _| {
         let mut pod = live.cloned().unwrap_or_default();
         let resource = GroupResource {
             group: "",

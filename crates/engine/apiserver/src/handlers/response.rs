@@ -38,6 +38,13 @@ impl Context {
                 return Ok(response);
             }
         }
+        if let Written::Decoded(object, managed) = &written
+            && (self.output.media, self.output.shape, self.output.pretty) == (Media::Json, Shape::Object, false)
+        {
+            let mut json = crate::base::object::encode_sorted(object, managed);
+            json.push(b'\n');
+            return Ok(respond::bytes(code, Media::Json.content_type(), json));
+        }
         self.object(code, &written.into_value()?)
     }
 

@@ -56,7 +56,7 @@ async fn put(context: &Context) -> Result<Response<Body>, Status> {
 async fn patch(context: &Context) -> Result<Response<Body>, Status> {
     let name = context.info.path_name.as_str();
     let request = PatchRequest::read(context).await?;
-    let schema = context.catalog.schema(SCALE.group, SCALE.version, SCALE.kind);
+    let schema = SCALE.schema(&context.catalog);
     let schema = schema.ok_or_else(|| Status::internal("the catalog has no schema of Scale"))?;
     let config = match &request.patch {
         Patch::Apply(config) => Some(config),
@@ -103,7 +103,7 @@ async fn change(
     context: &Context,
     options: &WriteOptions,
     config: Option<&Value>,
-    make: impl Fn(&Value) -> Result<Value, Status>,
+    make: impl Fn(&Value) -> Result<Value, Status> + Sync,
 ) -> Result<Response<Body>, Status> {
     let name = context.info.path_name.as_str();
     let plan = Plan {
@@ -112,9 +112,10 @@ async fn change(
         options,
         create: false,
         input: Input::Scale,
+        needs_managed_fields: true,
     };
     let now = context.now();
-    let (_, stored) = update::run(context, &plan, |live| {
+    let (_, stored) = update::run(context, &plan, &mut |live, _| {
         let live = live.ok_or_else(|| context.not_found(name))?;
         let mut wanted = make(&scale::view(context, live)?)?;
         codec::drop_nulls(&mut wanted);

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use engenho_catalog::{Catalog, Resource};
 use engenho_crd::{Definition, Version};
-use engenho_patch::{decode, prune, round_trip, typecheck};
+use engenho_patch::{IndexedSchema, decode, prune, round_trip, typecheck};
 use engenho_protobuf::{Codec, DecodeError};
 use http::HeaderMap;
 use serde_json::Value;
@@ -30,6 +30,18 @@ impl<'a> Expected<'a> {
             group: &resource.group,
             version: &resource.version,
             kind: &resource.kind,
+        }
+    }
+
+    /// Returns the schema of the kind.
+    pub(crate) fn schema<'c>(&self, catalog: &'c Catalog) -> Option<IndexedSchema<'c>> {
+        let Self { group, version, kind } = *self;
+        match catalog.kind(group, version, kind) {
+            Some(resource) => IndexedSchema::of(resource),
+            None => catalog
+                .definitions()
+                .by_kind(group, version, kind)
+                .map(IndexedSchema::builtin),
         }
     }
 
@@ -134,7 +146,7 @@ pub fn decode_object(
             summary(bytes)
         ))
     };
-    let schema = catalog.schema(expected.group, expected.version, expected.kind);
+    let schema = expected.schema(catalog);
     let parsed = match (&schema, format) {
         // Reports unknown and duplicate fields in document order.
         (Some(schema), Format::Json | Format::Yaml) => {
@@ -164,8 +176,9 @@ pub fn decode_object(
         ))
     };
     let mut strict_errors = parsed.strict_errors;
-    if let Some(schema) = &schema {
-        typecheck::check(&value, schema).map_err(|e| refuse(&e.to_string()))?;
+    if let Some(schema) = &schema
+        && !typecheck::check_declared(&value, schema).map_err(|e| refuse(&e.to_string()))?
+    {
         let pruned = prune::prune(&mut value, schema);
         // Unknown protobuf fields have no name to report.
         if format != Format::Protobuf {

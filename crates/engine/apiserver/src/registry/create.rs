@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::validate::meta;
 use super::written::{Pending, Written};
-use super::{Original, check_namespace, validate_against_namespace};
+use super::{Make, check_namespace, may_detach, validate_against_namespace};
 use crate::admission::{self, Admission};
 use crate::base::{object, random};
 use crate::context::Context;
@@ -17,18 +17,14 @@ use crate::protocol::options::WriteOptions;
 use crate::protocol::status::Status;
 use crate::storage::{Stored, TxnExtras, WriteFailure, parse_stored};
 use crate::strategy;
+use crate::strategy::ownership::Ownership;
 
 /// Maximum number of attempts after a generated name collides or a precondition fails.
 const GENERATE_MAX: usize = 8;
 
-/// Creates an object and returns it as stored. If `checks_revision`, a resourceVersion in the object is an error.
-pub(crate) async fn store(
-    context: &Context,
-    mut object: Value,
-    options: &WriteOptions,
-    checks_revision: bool,
-) -> Result<Written, Status> {
-    let resource = &context.resource;
+/// Returns the object of one attempt, without the metadata that only the server sets, and whether it had a resourceVersion.
+fn draft(context: &Context, make: &mut Make<'_>, ownership: &mut Ownership) -> Result<(Value, bool), Status> {
+    let (resource, mut object) = (&context.resource, make(None, ownership)?);
     context.strategy("").canonicalize(&mut object);
     check_namespace(context, &object)?;
     if resource.namespaced {
@@ -37,7 +33,7 @@ pub(crate) async fn store(
         object::remove_meta(&mut object, "namespace");
     }
     let revision = object::resource_version(&object).parse::<u64>();
-    let has_revision = checks_revision && revision.is_ok_and(|revision| revision != 0);
+    let has_revision = revision.is_ok_and(|revision| revision != 0);
     for field in [
         "resourceVersion",
         "deletionTimestamp",
@@ -46,14 +42,28 @@ pub(crate) async fn store(
     ] {
         object::remove_meta(&mut object, field);
     }
+    Ok((object, has_revision))
+}
+
+/// Creates the object that `make` builds, and returns it as stored. Unless this is for an `update` of a missing
+/// object, a resourceVersion is an error.
+pub(crate) async fn store(
+    context: &Context,
+    make: &mut Make<'_>,
+    options: &WriteOptions,
+    update: Option<&super::update::Plan<'_>>,
+) -> Result<Written, Status> {
+    let resource = &context.resource;
+    let is_needed = update.is_some_and(|plan| plan.needs_managed_fields);
+    let mut ownership = Ownership::of_new(!is_needed && may_detach(context, "")?);
+    let (object, has_revision) = draft(context, make, &mut ownership)?;
     let entropy = &*context.server.deps.entropy;
     let prefix = object::generate_name(&object).to_owned();
     let generated = object::name(&object).is_empty() && !prefix.is_empty();
-    object::set_meta(&mut object, "uid", random::uuid(entropy));
-    object::set_meta(&mut object, "creationTimestamp", context.now());
+    let uid = random::uuid(entropy);
     strategy::hooks(resource).wait_for_dependencies(context, &object).await;
     let _quota_lock = lock_quotas(context).await?;
-    let mut base = Original::new(object);
+    let mut first = Some(object);
     let mut linearized = admission::may_call_webhooks(context)?;
     if linearized {
         context.linearize().await?;
@@ -61,7 +71,13 @@ pub(crate) async fn store(
     let mut tries = 0;
     loop {
         tries += 1;
-        let mut object = base.get()?;
+        let mut ownership = std::mem::take(&mut ownership);
+        let mut object = match first.take() {
+            Some(object) => object,
+            None => draft(context, make, &mut ownership)?.0,
+        };
+        object::set_meta(&mut object, "uid", uid.as_str());
+        object::set_meta(&mut object, "creationTimestamp", context.now());
         if generated {
             object::set_meta(&mut object, "name", random::name(entropy, &prefix));
         }
@@ -80,15 +96,15 @@ pub(crate) async fn store(
             context.linearize().await?;
             return match context.storage().get(&key)? {
                 Some(existing) => Err(already_exists(context, &object, Some(&existing))),
-                None => Ok(Written::decoded(context, object)),
+                None => Ok(Written::decoded(context, object, &ownership)),
             };
         }
-        if has_revision {
+        if has_revision && update.is_none() {
             return Err(Status::untyped(
                 "resourceVersion should not be set on objects to be created",
             ));
         }
-        let pending = Pending::new(context, object).await?;
+        let pending = Pending::new(context, object, ownership).await?;
         match context
             .storage()
             .write(resource, &key, &pending.encoded, 0, extras)

@@ -255,7 +255,7 @@ async fn write(
     expected: u64,
     extras: TxnExtras,
 ) -> Result<u64, Failed> {
-    let encoded = custom::encode(context, object).await?;
+    let encoded = custom::encode(context, object, &[]).await?;
     let storage = context.storage();
     let revision = storage
         .write(&context.resource, key, &encoded, expected, extras)

@@ -15,11 +15,13 @@ mod written;
 use serde_json::Value;
 
 pub(crate) use self::written::Written;
+use crate::admission;
 use crate::base::object;
 use crate::context::Context;
 use crate::protocol::status::{FieldError, Status};
 use crate::storage::{Stored, parse_stored};
-use crate::strategy::custom;
+use crate::strategy::ownership::Ownership;
+use crate::strategy::{convert, custom};
 
 /// Maximum number of retries after a precondition on another object failed.
 const OVERTAKEN_MAX: usize = 32;
@@ -76,22 +78,16 @@ fn validate_against_namespace(
     })
 }
 
-/// A request's object, of which each attempt needs a copy. Retries are rare, so their copy is kept as JSON, which is
-/// cheaper to make than a clone and a tenth of its size.
-pub(crate) struct Original {
-    first: Option<Value>,
-    json: Vec<u8>,
-}
+/// Builds the new object of one attempt: decoded, defaulted and with its managed fields. It gets the stored object, if
+/// there is one.
+pub(crate) type Make<'a> = dyn FnMut(Option<&Value>, &mut Ownership) -> Result<Value, Status> + Send + 'a;
 
-impl Original {
-    pub fn new(object: Value) -> Self {
-        Self {
-            json: serde_json::to_vec(&object).expect("a value has a JSON form"),
-            first: Some(object),
-        }
-    }
-
-    pub fn get(&mut self) -> Result<Value, Status> {
-        self.first.take().map_or_else(|| parse_stored(&self.json), Ok)
-    }
+/// Returns whether no conversion or admission needs the managedFields of the request's objects.
+///
+/// Only a first attempt detaches them. A rejected one is always repeated, so error messages show whole objects.
+fn may_detach(context: &Context, subresource: &str) -> Result<bool, Status> {
+    Ok(context.resource.schema().is_some()
+        && !convert::is_converted(&context.resource)
+        && !custom::is_read_by_webhook(context)
+        && !admission::uses_managed_fields(context, subresource)?)
 }

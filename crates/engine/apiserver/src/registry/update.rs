@@ -9,7 +9,10 @@ use serde_json::Value;
 
 use super::validate::meta;
 use super::written::{Pending, Written};
-use super::{OVERTAKEN_MAX, check_name, check_namespace, create, newest, read_live, scale, validate_against_namespace};
+use super::{
+    Make, OVERTAKEN_MAX, check_name, check_namespace, create, may_detach, newest, read_live, scale,
+    validate_against_namespace,
+};
 use crate::admission::{self, Admission};
 use crate::base::object;
 use crate::context::Context;
@@ -17,6 +20,7 @@ use crate::protocol::options::WriteOptions;
 use crate::protocol::status::{FieldError, Status};
 use crate::storage::{Stored, TxnExtras, WriteFailure};
 use crate::strategy;
+use crate::strategy::ownership::Ownership;
 
 /// Maximum wait for the per-key lock that serialises this replica's writers, so that they do not conflict.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,6 +37,8 @@ pub(crate) struct Plan<'a> {
     pub create: bool,
     /// The form of the request body.
     pub input: Input,
+    /// True if the request reads or changes the stored `metadata.managedFields` itself.
+    pub needs_managed_fields: bool,
 }
 
 /// The form of an update's request body. It decides which preconditions apply and what admission sees.
@@ -61,7 +67,7 @@ enum Attempt {
 pub(crate) async fn run(
     context: &Context,
     plan: &Plan<'_>,
-    mut make: impl FnMut(Option<&Value>) -> Result<Value, Status>,
+    make: &mut Make<'_>,
 ) -> Result<(StatusCode, Written), Status> {
     let key = context.key(plan.name);
     let mut fresh = admission::may_call_webhooks(context)?;
@@ -79,7 +85,7 @@ pub(crate) async fn run(
     };
     let mut overtaken = 0;
     loop {
-        match attempt(context, plan, &key, current.as_ref(), &mut make).await {
+        match attempt(context, plan, &key, current.as_ref(), !fresh, make).await {
             Ok(Attempt::Done(code, written)) => return Ok((code, written)),
             Ok(Attempt::Conflict(now)) => {
                 fresh = true;
@@ -115,17 +121,27 @@ async fn attempt(
     plan: &Plan<'_>,
     key: &str,
     current: Option<&Stored>,
-    make: &mut impl FnMut(Option<&Value>) -> Result<Value, Status>,
+    is_first: bool,
+    make: &mut Make<'_>,
 ) -> Result<Attempt, Status> {
     let Some(current) = current else {
         if !plan.create {
             return Err(context.not_found(plan.name));
         }
-        let object = make(None)?;
-        return Box::pin(create_missing(context, plan, object)).await;
+
+        return Box::pin(create_missing(context, plan, make)).await;
     };
-    let old = read_live(context, current).await?;
-    let mut new = make(Some(&old))?;
+    let detaches = is_first && !plan.needs_managed_fields && may_detach(context, plan.subresource)?;
+    let detached = detaches.then(|| Ownership::detach(&current.bytes, plan.input == Input::Admitted));
+    let (mut old, mut ownership) = match detached.flatten() {
+        Some((stored, ownership)) => {
+            let mut old = strategy::custom::from_storage(context, stored);
+            context.strategy("").normalize_stored(&mut old);
+            (old, ownership)
+        }
+        None => (read_live(context, current).await?, Ownership::default()),
+    };
+    let mut new = make(Some(&old), &mut ownership)?;
     context.strategy(plan.subresource).canonicalize(&mut new);
     check_name(plan.name, &new)?;
     check_namespace(context, &new)?;
@@ -135,23 +151,29 @@ async fn attempt(
     check_revision(context, plan, &new, current.revision)?;
     let extras = prepare(context, plan, &mut new, &old).await?;
     object::set_meta(&mut new, "resourceVersion", current.revision.to_string());
-    engenho_patch::managed::ignore_timestamps(&old, &mut new);
+    let is_no_op = is_no_op(context, plan, &mut new, &mut old, &mut ownership)?;
     let is_finalized = is_finalized(context, &new, &old);
-    if plan.options.dry_run || (new == old && !is_finalized) {
-        return Ok(Attempt::Done(StatusCode::OK, Written::decoded(context, new)));
+    if plan.options.dry_run || (is_no_op && !is_finalized) {
+        return Ok(Attempt::Done(
+            StatusCode::OK,
+            Written::decoded(context, new, &ownership),
+        ));
     }
     let storage = context.storage();
     if is_finalized {
         // Discard the update's own allocations and releases: a transaction can change a key only once.
         let extras = strategy::hooks(&context.resource).release(context, &old)?;
         return match storage.delete(key, current.revision, extras).await {
-            Ok(_) => Ok(Attempt::Done(StatusCode::OK, Written::decoded(context, new))),
+            Ok(_) => Ok(Attempt::Done(
+                StatusCode::OK,
+                Written::decoded(context, new, &ownership),
+            )),
             Err(failure) => failed(failure),
         };
     }
     // Free the memory early: hundreds of writes may be waiting for the Raft log.
     drop(old);
-    let pending = Pending::new(context, new).await?;
+    let pending = Pending::new(context, new, ownership).await?;
     match storage
         .write(&context.resource, key, &pending.encoded, current.revision, extras)
         .await
@@ -161,8 +183,31 @@ async fn attempt(
     }
 }
 
-/// Creates the missing object of a PUT or an apply. A uid is rejected, because it refers to a deleted object.
-async fn create_missing(context: &Context, plan: &Plan<'_>, object: Value) -> Result<Attempt, Status> {
+/// Returns whether an update changes nothing but timestamps in managedFields, and if so restores them.
+fn is_no_op(
+    context: &Context,
+    plan: &Plan<'_>,
+    new: &mut Value,
+    old: &mut Value,
+    ownership: &mut Ownership,
+) -> Result<bool, Status> {
+    if !ownership.json().is_empty() {
+        // The status would be compared last, and changes most often.
+        let is_same = new.get("status") == old.get("status") && new == old;
+        if !is_same || ownership.is_unchanged() {
+            return Ok(is_same);
+        }
+    }
+    if ownership.attach(new, old)? && context.resource.is_custom() {
+        // Ratcheting may have taken the whole object for unchanged.
+        validate(context, plan, new, old, &[])?;
+    }
+    engenho_patch::managed::ignore_timestamps(old, new);
+    Ok(new == old)
+}
+
+/// Checks the object that a PUT or an apply is about to create. A uid is rejected, because it refers to a deleted object.
+fn check_missing(context: &Context, plan: &Plan<'_>, object: Value) -> Result<Value, Status> {
     let uid = object::uid(&object);
     if plan.input == Input::Object {
         check_uid(context, plan.name, uid, "")?;
@@ -173,7 +218,13 @@ async fn create_missing(context: &Context, plan: &Plan<'_>, object: Value) -> Re
     check_namespace(context, &object)?;
     check_name(plan.name, &object)?;
     revision_of(&object)?;
-    match create::store(context, object, plan.options, false).await {
+    Ok(object)
+}
+
+/// Creates the missing object of a PUT or an apply.
+async fn create_missing(context: &Context, plan: &Plan<'_>, make: &mut Make<'_>) -> Result<Attempt, Status> {
+    let make: &mut Make<'_> = &mut |_, ownership| check_missing(context, plan, make(None, ownership)?);
+    match create::store(context, make, plan.options, Some(plan)).await {
         Ok(created) => Ok(Attempt::Done(StatusCode::CREATED, created)),
         // Another request created the object first. Retry as an update.
         Err(status) if status.reason == "AlreadyExists" => Ok(Attempt::Overtaken),

@@ -2,7 +2,9 @@
 //! rest.
 
 pub(crate) mod change_detector;
+pub(crate) mod decoded;
 pub mod encryption;
+mod group_commit;
 pub(crate) mod quota;
 mod reencrypt;
 pub mod retry;
@@ -26,6 +28,7 @@ use crate::base::object::{self, Encoded};
 pub use crate::compat::{Along, repeat, seal};
 use crate::protocol::status::Status;
 use crate::storage::encryption::{EncryptionPolicy, MAGIC};
+use crate::storage::group_commit::GroupCommit;
 use crate::storage::quota::{StoreQuota, Writer};
 use crate::storage::retry::{SlotError, Slots};
 
@@ -158,6 +161,7 @@ pub struct Storage {
     read_timeout: Duration,
     member_name: MemberName,
     writes: Writes,
+    groups: Arc<GroupCommit>,
     /// The store quota, if it applies to these writes.
     quota: Option<(StoreQuota, Writer)>,
 }
@@ -179,6 +183,7 @@ impl Storage {
             read_timeout,
             member_name,
             writes: Writes::Proposed(None),
+            groups: Arc::new(GroupCommit::new()),
             quota: None,
         }
     }
@@ -256,11 +261,14 @@ impl Storage {
     /// Returns whether the resource is encrypted at rest.
     pub fn is_encrypted(&self, resource: &Resource) -> bool {
         let plural = &*resource.plural;
-        let qualified = || format!("{plural}.{}", resource.group);
-        self.encryption
+        let mut rests = self
+            .encryption
             .resources
             .iter()
-            .any(|r| r == plural && resource.group.is_empty() || *r == qualified())
+            .filter_map(|name| name.strip_prefix(plural));
+        rests.any(|rest| {
+            (rest.is_empty() && resource.group.is_empty()) || rest.strip_prefix('.') == Some(&resource.group)
+        })
     }
 
     /// Converts the error of a linearizable read to a 503.
@@ -478,7 +486,7 @@ impl Storage {
         let (client, timeout) = (&self.client, WRITE_TIMEOUT);
         let slots = match &self.writes {
             Writes::Proposed(fence) => {
-                let response = client.txn(txn, *fence, timeout).await;
+                let response = self.groups.commit(client, txn, *fence).await;
                 return response.map_err(|e| self.write_status(e));
             }
             Writes::InSlots(slots) => slots,
@@ -523,7 +531,10 @@ pub(crate) fn is_encrypted_value(value: &[u8]) -> bool {
 
 /// Parses the JSON of a stored object.
 pub(crate) fn parse_stored(bytes: &[u8]) -> Result<Value, Status> {
-    serde_json::from_slice(bytes).map_err(undecodable)
+    // One UTF-8 check of the whole text saves one for each string.
+    str::from_utf8(bytes)
+        .map_or_else(|_| serde_json::from_slice(bytes), serde_json::from_str)
+        .map_err(undecodable)
 }
 
 /// Returns the error for a stored object that is not valid JSON.

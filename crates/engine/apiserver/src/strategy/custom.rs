@@ -127,15 +127,20 @@ pub(crate) async fn stored(context: &Context, mut object: Value) -> Result<Value
     Ok(object)
 }
 
-/// Converts an object to the storage version and encodes it.
-pub(crate) async fn encode(context: &Context, object: &Value) -> Result<object::Encoded, Status> {
+/// Converts an object to the storage version and encodes it, with its detached managedFields if there are any.
+pub(crate) async fn encode(context: &Context, object: &Value, managed: &[u8]) -> Result<object::Encoded, Status> {
     let (kind, api_version) = convert::stored_as(&context.resource);
     let converted = if is_converted(context) {
         Some(stored(context, object.clone()).await?)
     } else {
         None
     };
-    Ok(object::encode(converted.as_ref().unwrap_or(object), kind, &api_version))
+    Ok(object::encode_with(
+        converted.as_ref().unwrap_or(object),
+        managed,
+        kind,
+        &api_version,
+    ))
 }
 
 /// Converts a stored object to the requested version, without a conversion webhook.

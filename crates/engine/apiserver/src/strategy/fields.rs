@@ -3,6 +3,7 @@
 use engenho_catalog::{Resource, Schema};
 use engenho_crd::Definition;
 use engenho_features::Features;
+use engenho_patch::IndexedSchema;
 use engenho_patch::managed::{ApplyError, Conversion, FieldManager};
 use engenho_strategy::Strategy;
 use serde_json::Value;
@@ -42,28 +43,28 @@ impl<'a> From<&'a Resource> for Kind<'a> {
 /// Conversion between CRD versions for the field manager. It assumes that fields have the same names in all versions.
 struct Versions<'a>(&'a Definition);
 
-impl<'a> Conversion<Schema<'a>> for Versions<'a> {
-    fn convert(&self, object: &Value, _from: &str, to: &str) -> Option<(Value, Schema<'a>)> {
+impl<'a> Conversion<IndexedSchema<'a>> for Versions<'a> {
+    fn convert(&self, object: &Value, _from: &str, to: &str) -> Option<(Value, IndexedSchema<'a>)> {
         let Versions(definition) = self;
         let version = definition.version(to.strip_prefix(definition.group.as_str())?.strip_prefix('/')?)?;
         let schema = version.published.as_ref()?;
         let mut object = object.clone();
         definition.convert(version, &mut object);
-        Some((object, Schema::new(&schema.node)))
+        Some((object, Schema::new(&schema.node).into()))
     }
 }
 
 /// Runs `work` with the field manager of a resource or subresource; `None` if the kind has no schema.
-fn with_manager<T>(
+pub(super) fn with_manager<T>(
     Kind {
         resource,
         definition,
         features,
     }: Kind<'_>,
     subresource: &str,
-    work: impl FnOnce(&FieldManager<'_, Schema<'_>>) -> T,
+    work: impl FnOnce(&FieldManager<'_, IndexedSchema<'_>>) -> T,
 ) -> Option<T> {
-    let schema = resource.schema()?;
+    let schema = IndexedSchema::of(resource)?;
     let (api_version, reset) = (
         resource.api_version(),
         Strategy::of(resource, subresource)

@@ -8,6 +8,7 @@ pub(crate) mod convert;
 pub(crate) mod custom;
 pub(crate) mod fields;
 pub(crate) mod leases;
+pub(crate) mod ownership;
 mod pods;
 mod policy_params;
 mod protected;
@@ -121,6 +122,14 @@ pub(crate) fn default(context: &Context, object: &mut Value) {
     match context.custom_version() {
         Some((_, version)) => version.default(object),
         None => context.strategy("").default(object),
+    }
+}
+
+/// Like [`default`], for an object that has just been decoded.
+pub(crate) fn default_decoded(context: &Context, object: &mut Value) {
+    match context.custom_version() {
+        Some((_, version)) => version.default(object),
+        None => context.strategy("").default_decoded(object),
     }
 }
 

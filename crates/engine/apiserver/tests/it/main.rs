@@ -18,6 +18,7 @@ mod mutating_policies;
 mod node_access;
 mod objects;
 mod outbound;
+mod ownership;
 mod permissions;
 mod policies;
 mod protobuf;

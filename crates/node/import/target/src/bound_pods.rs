@@ -12,6 +12,10 @@ pub struct BoundPods;
 
 #[async_trait::async_trait]
 impl Admitter for BoundPods {
+    fn uses_managed_fields(&self) -> bool {
+        false
+    }
+
     fn handles(&self, group: &str, plural: &str, subresource: &str) -> bool {
         (plural, group, subresource) == ("pods", "", "")
     }

@@ -1,6 +1,7 @@
 //! The `create` verb: POST of a new object.
 
 use http::{Response, StatusCode};
+use serde_json::Value;
 
 use crate::base::object;
 use crate::context::Context;
@@ -8,19 +9,31 @@ use crate::handlers::decode;
 use crate::protocol::body::Body;
 use crate::protocol::options::WriteOptions;
 use crate::protocol::status::Status;
-use crate::registry::create;
-use crate::strategy::{fields, hooks};
+use crate::registry::{Make, create};
+use crate::strategy::hooks;
 
 pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> {
     let options = WriteOptions::read(&context.info.query, &context.headers, "CreateOptions", false)?;
-    let mut object = decode::body(context, &options).await?;
-    for field in ["deletionTimestamp", "deletionGracePeriodSeconds", "selfLink"] {
-        object::remove_meta(&mut object, field);
-    }
+    let (object, sent) = decode::body(context, &options).await?;
+    let object = without_server_fields(object);
     if let Some(written) = hooks(&context.resource).write_virtual(context, object::name(&object), &object) {
         return context.object(StatusCode::CREATED, &written);
     }
-    let object = fields::update(context, "", None, object, &options.manager, &context.now());
-    let created = create::store(context, object, &options, true).await?;
+    let mut first = Some(object);
+    let make: &mut Make<'_> = &mut |_, ownership| {
+        let object = match first.take() {
+            Some(object) => object,
+            None => without_server_fields(sent.decode(context, &options)?),
+        };
+        Ok(ownership.update(context, None, object, &options))
+    };
+    let created = create::store(context, make, &options, None).await?;
     context.written(StatusCode::CREATED, created)
+}
+
+fn without_server_fields(mut object: Value) -> Value {
+    for field in ["deletionTimestamp", "deletionGracePeriodSeconds", "selfLink"] {
+        object::remove_meta(&mut object, field);
+    }
+    object
 }

@@ -1,11 +1,11 @@
 //! The `patch` verb: JSON patch, merge patch, strategic merge patch and server-side apply.
 
 use bytes::Bytes;
-use engenho_patch::{PatchError, converter, json_patch, merge_patch, prune, round_trip, strategic, typecheck};
+use engenho_patch::{
+    IndexedSchema, PatchError, converter, json_patch, merge_patch, prune, round_trip, strategic, typecheck,
+};
 use http::{Response, StatusCode};
 use serde_json::Value;
-
-use engenho_catalog::Schema;
 
 use crate::base::object;
 use crate::context::Context;
@@ -95,8 +95,18 @@ impl Patch {
         }
     }
 
+    /// Returns whether the result may depend on the stored `metadata.managedFields`. Removing them restores them.
+    fn may_touch_managed_fields(&self) -> bool {
+        match self {
+            Self::Json(_) => true,
+            Self::Merge(patch) | Self::Strategic(patch) | Self::Apply(patch) => {
+                engenho_apimachinery::json::fields(&patch["metadata"]).any(|(name, _)| name.ends_with("managedFields"))
+            }
+        }
+    }
+
     /// Applies the patch to `live`. Server-side apply goes through the field manager instead.
-    pub fn apply(&self, live: &Value, schema: Option<Schema<'_>>) -> Result<Value, Status> {
+    pub fn apply(&self, live: &Value, schema: Option<IndexedSchema<'_>>) -> Result<Value, Status> {
         let patched = match self {
             Self::Json(patch) => patch.apply(live.clone()),
             Self::Merge(patch) => Ok(merge_patch::apply(live.clone(), patch)),
@@ -161,7 +171,7 @@ impl PatchRequest {
     fn decode(&self, context: &Context, object: &mut Value) -> Result<(), Status> {
         let expected = Expected::of(&context.resource);
         let Some((custom, version)) = context.custom_version() else {
-            return self.decode_builtin(context, object, &expected, context.resource.schema());
+            return self.decode_builtin(context, object, &expected, IndexedSchema::of(&context.resource));
         };
         // Validation rejects a different kind or version.
         if object["kind"].as_str().is_none_or(str::is_empty) {
@@ -183,7 +193,7 @@ impl PatchRequest {
         context: &Context,
         object: &mut Value,
         expected: &Expected<'_>,
-        schema: Option<Schema<'_>>,
+        schema: Option<IndexedSchema<'_>>,
     ) -> Result<(), Status> {
         self.complete_type(context, object, expected)?;
         if object["kind"] != expected.kind || object["apiVersion"] != expected.api_version() {
@@ -193,16 +203,20 @@ impl PatchRequest {
             codec::drop_nulls(object);
             return self.validate_fields(context, expected, None, Vec::new());
         };
-        if let Patch::Strategic(patch) = &self.patch {
+        let checked = typecheck::check_declared(object, schema);
+        if let (Patch::Strategic(patch), Err(_)) = (&self.patch, &checked) {
             // Upstream converts the result without serialising it, so its error shows the patch.
             converter::check(object, schema).map_err(|error| strategic_refusal(patch, &error))?;
         }
-        typecheck::check(object, schema).map_err(|error| match &self.patch {
+        let is_all_declared = checked.map_err(|error| match &self.patch {
             Patch::Apply(_) => conversion_refusal(object, expected, &error.to_string()),
             _ => patched_refusal(object, &error.to_string()),
         })?;
-        let unpruned = self.unpruned(object);
-        let unknown = prune::prune(object, schema);
+        let (unpruned, unknown) = if is_all_declared && self.duplicates.is_empty() {
+            (None, Vec::new())
+        } else {
+            (self.unpruned(object), prune::prune(object, schema))
+        };
         self.validate_fields(context, expected, unpruned.as_ref(), unknown)?;
         round_trip::decoded(object, schema);
         Ok(())
@@ -277,7 +291,7 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
     let request = PatchRequest::read(context).await?;
     let (patch, options, resource) = (&request.patch, &request.options, &context.resource);
     if let Some(current) = strategy::virtual_object(context, name) {
-        let patched = patch.apply(&current, resource.schema())?;
+        let patched = patch.apply(&current, IndexedSchema::of(resource))?;
         if let Some(written) = strategy::hooks(resource).write_virtual(context, name, &patched) {
             return context.object(StatusCode::OK, &written);
         }
@@ -289,15 +303,13 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
         options,
         create: is_apply && subresource.is_empty(),
         input: Input::Patch,
+        needs_managed_fields: patch.may_touch_managed_fields(),
     };
-    let now = context.now();
-    let (code, stored) = update::run(context, &plan, |live| {
+
+    let (code, stored) = update::run(context, &plan, &mut |live, ownership| {
         let mut object = match (patch, live) {
-            (Patch::Apply(config), live) => {
-                let force = options.force.unwrap_or(false);
-                fields::apply(context, subresource, live, config, &options.manager, force, &now)?
-            }
-            (patch, Some(live)) => patch.apply(live, resource.schema())?,
+            (Patch::Apply(config), live) => ownership.apply(context, live, config, options)?,
+            (patch, Some(live)) => patch.apply(live, IndexedSchema::of(resource))?,
             (_, None) => return Err(context.not_found(name)),
         };
         let resets = !is_apply && fields::asks_for_reset(&object);
@@ -305,18 +317,11 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
         if resets {
             fields::mark_reset(&mut object);
         }
-        strategy::default(context, &mut object);
+        strategy::default_decoded(context, &mut object);
         if is_apply {
             return Ok(object);
         }
-        Ok(fields::update(
-            context,
-            subresource,
-            live,
-            object,
-            &options.manager,
-            &now,
-        ))
+        Ok(ownership.update(context, live, object, options))
     })
     .await?;
     context.written(code, stored)

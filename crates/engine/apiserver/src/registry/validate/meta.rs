@@ -46,11 +46,10 @@ pub(crate) fn validate_with(object: &Value, resource: &Resource, features: Featu
     };
     let generate = object::generate_name(object);
     // A prefix may end with a dash, unlike a name.
-    for wrong in check(&mask_trailing_dash(generate))
-        .into_iter()
-        .filter(|_| !generate.is_empty() && !is_long_name)
-    {
-        errors.push(FieldError::invalid("metadata.generateName", generate, &wrong));
+    if !generate.is_empty() && !is_long_name {
+        for wrong in check(&mask_trailing_dash(generate)) {
+            errors.push(FieldError::invalid("metadata.generateName", generate, &wrong));
+        }
     }
     let name = object::name(object);
     if name.is_empty() {

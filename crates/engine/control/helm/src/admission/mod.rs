@@ -32,6 +32,10 @@ pub struct Admission(pub Box<dyn Fn() -> u32 + Send + Sync>);
 
 #[async_trait]
 impl Admitter for Admission {
+    fn uses_managed_fields(&self) -> bool {
+        false
+    }
+
     fn handles(&self, group: &str, plural: &str, _: &str) -> bool {
         group == GROUP && matches!(plural, "helmcharts" | "helmchartconfigs")
             || group.is_empty() && matches!(plural, "secrets" | "configmaps")
