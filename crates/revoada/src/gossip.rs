@@ -3,6 +3,7 @@
 
 mod decode;
 mod duplicates;
+pub(crate) mod links;
 mod pace;
 mod signed;
 
@@ -225,9 +226,12 @@ pub struct Gossip {
     peer_states: watch::Sender<PeerStates>,
     /// The values that were published last, and whether they were signed.
     published: parking_lot::Mutex<[(String, bool); 3]>,
+    /// The inputs of those values. Comparing them in each round is cheaper than encoding them.
+    inputs: parking_lot::Mutex<Option<(Announcement, links::Report, HeartbeatPayload, bool)>>,
     decoder: parking_lot::Mutex<Decoder>,
     duplicates: parking_lot::Mutex<DuplicateDetector>,
     pacer: parking_lot::Mutex<Pacer>,
+    pub(crate) links: links::LinkReports,
 }
 
 impl Gossip {
@@ -256,9 +260,11 @@ impl Gossip {
             counters: parking_lot::Mutex::default(),
             peer_states: watch::Sender::new(PeerStates::default()),
             published: parking_lot::Mutex::default(),
+            inputs: parking_lot::Mutex::default(),
             decoder: parking_lot::Mutex::default(),
             duplicates: parking_lot::Mutex::default(),
             pacer: parking_lot::Mutex::new(Pacer::new(me)),
+            links: links::LinkReports::default(),
         })
     }
 
@@ -279,6 +285,7 @@ impl Gossip {
         *running = ChitchatInstance { handle, generation };
         // The new generation has published nothing yet.
         *self.published.lock() = Default::default();
+        *self.inputs.lock() = None;
         self.decoder.lock().clear();
         Ok(())
     }
@@ -328,12 +335,18 @@ impl Gossip {
 
     /// Publishes this member's announcement and heartbeat payload, signed if `signer` is given.
     pub async fn publish(&self, announcement: &Announcement, heartbeat: &HeartbeatPayload, signer: Option<&SecretKey>) {
-        let fresh =
-            [encode(announcement), encode(heartbeat), encode(&heartbeat.hashes)].map(|json| (json, signer.is_some()));
-        let published = std::mem::replace(&mut *self.published.lock(), fresh.clone());
-        if published == fresh {
+        let report = self.links.own.lock().clone();
+        let inputs = Some((announcement.clone(), report, heartbeat.clone(), signer.is_some()));
+        if !update(&mut *self.inputs.lock(), &inputs) {
             return;
         }
+        let fresh = [
+            self.links.encode(announcement),
+            encode(heartbeat),
+            encode(&heartbeat.hashes),
+        ]
+        .map(|json| (json, signer.is_some()));
+        let published = std::mem::replace(&mut *self.published.lock(), fresh.clone());
         let keys = [KEY_ANNOUNCEMENT, KEY_PULSE, KEY_HASHES];
         let running = self.running.read().await;
         let set = |chitchat: &mut chitchat::Chitchat| {
@@ -388,6 +401,8 @@ impl Gossip {
             decoder.newest_states(self.cluster, chitchat, needs_signature)
         };
         let seen = self.running.read().await.handle.with_chitchat(decode).await;
+        let members = seen.iter().filter(|(id, _)| admitted.contains_key(id));
+        self.links.receive(members.map(|(id, state)| (id, &state.values.links)));
         let (now_ms, unknown) = (self.now_ms(), Values::default());
         let is_replica = membership.config().contains(&self.me);
         let mut counters = self.counters.lock();

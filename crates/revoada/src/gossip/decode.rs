@@ -6,6 +6,7 @@ use std::sync::Arc;
 use chitchat::{Chitchat, ChitchatId, NodeState};
 use revoada_core::{ClusterId, MemberId};
 
+use super::links::Report;
 use super::signed::{Slot, VerifiedValues};
 use super::{Announcement, HeartbeatPayload, KEY_ANNOUNCEMENT, KEY_HASHES, KEY_PULSE, VALUE_BYTES_MAX};
 
@@ -14,6 +15,7 @@ use super::{Announcement, HeartbeatPayload, KEY_ANNOUNCEMENT, KEY_HASHES, KEY_PU
 pub(super) struct Values {
     pub announcement: Announcement,
     pub heartbeat: HeartbeatPayload,
+    pub links: Arc<Report>,
 }
 
 /// The state of a member's newest process.
@@ -115,6 +117,7 @@ impl Decoder {
             return None;
         }
         let values = Values {
+            links: Arc::new(value(announcement.clone())),
             announcement: value(announcement),
             heartbeat: HeartbeatPayload {
                 hashes: value(hashes),

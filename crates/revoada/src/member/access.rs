@@ -98,27 +98,6 @@ impl Member {
         Ok(ticket)
     }
 
-    /// Returns this member's addresses, then one address of each other live control member, so that a ticket works
-    /// after its issuer is gone.
-    fn ticket_addresses(&self) -> Vec<String> {
-        let peer_states = self.shared.gossip.peer_states().borrow().clone();
-        let membership = self.membership_view();
-        let others = peer_states
-            .iter()
-            .filter(|(id, peer_state)| **id != self.shared.me && peer_state.liveness.is_alive())
-            .filter(|(id, _)| membership.chain().class(id) == Some(Class::Control))
-            .filter_map(|(_, peer_state)| peer_state.announcement.addresses.first());
-        let mine = self.shared.addresses();
-        let mut addresses: Vec<String> = Vec::new();
-        for address in mine.iter().take(8).chain(others) {
-            let address = address.to_string();
-            if !addresses.contains(&address) && addresses.len() < revoada_core::ticket::TICKET_ADDRESSES_MAX {
-                addresses.push(address);
-            }
-        }
-        addresses
-    }
-
     /// Revokes all tickets.
     pub async fn revoke_tickets(&self) -> Result<(), AdminError> {
         self.shared.admin(MeshCommand::RevokeTickets).await.map(|_| ())

@@ -11,6 +11,7 @@ use revoada_core::MemberId;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Shared;
+use crate::raft::pace::HeartbeatPace;
 use crate::raft::replica::Replica;
 
 /// Delay between the pre-votes of two candidates, so that they do not split the vote.
@@ -22,20 +23,25 @@ const ROUNDS: usize = 3;
 /// Sends or watches the leader's heartbeats until the replica closes. openraft's own timer wakes 50 times a second, so
 /// it runs only while an election may be needed.
 pub(super) async fn run(shared: Arc<Shared>, replica: Arc<Replica>) {
-    let interval = Duration::from_millis(replica.timing().heartbeat_ms);
-    let overdue = interval * 3 / 2;
+    let mut pace = HeartbeatPace::new(replica.timing(), Instant::now());
     let (mut server_state, mut handled) = (replica.watch_server_state(), None);
     while shared.is_current(&replica) {
         // Unlike the replica's status, the server state is up to date when its change is announced.
         let (contact, followers) = (replica.last_append(), server_state.followers());
         let leader = server_state.leader().filter(|leader| *leader != shared.me);
+        pace.observe(replica.status().last_log_index, Instant::now());
+        let overdue = pace.overdue(contact);
         let is_following = leader.is_some() && contact.elapsed() < overdue;
         replica.enable_ticks(followers.is_none() && !is_following);
         let next = match leader {
             _ if followers.is_some() => {
+                let interval = match followers {
+                    Some(0) => Duration::from_millis(replica.timing().heartbeat_ms * 10),
+                    _ => pace.interval(replica.quorum_ack_age(), Instant::now()),
+                };
                 // A failure means that Raft has stopped, which ends this loop below.
                 let _ = replica.trigger_heartbeat().await;
-                shared.tick(if followers == Some(0) { interval * 10 } else { interval })
+                shared.tick(interval)
             }
             _ if contact.elapsed() < overdue => sleep_until(contact + overdue),
             Some(leader) if handled != Some(contact) => {
@@ -109,6 +115,11 @@ impl Silence<'_> {
         candidates.retain(|id| *id != self.leader && shared.is_trusted(id));
         let slot = shared.deadlines.scale(SLOT) + Duration::from_millis(2 * replica.sync_ms());
         sleep(slot / 3).await;
+        // A candidate's pre-vote and vote must reach the next one before its slot begins.
+        let links = shared.link_graph();
+        let pairs = candidates.iter().zip(candidates.iter().skip(1));
+        let round_trip_ms = pairs.map(|(a, b)| links.between(a, b).rtt_ms).max().unwrap_or(0);
+        let slot = slot + Duration::from_millis(round_trip_ms.min(replica.timing().heartbeat_ms) * 3 / 2);
         for candidate in std::iter::repeat_n(&candidates, ROUNDS).flatten() {
             if *candidate == shared.me {
                 // The stored term, unlike the metrics, already shows a vote that is being fsynced.

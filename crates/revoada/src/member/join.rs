@@ -1,5 +1,7 @@
 //! The join protocol. The joining member verifies that the peer belongs to the ticket's cluster, then sends the secret.
 
+mod tunnel;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,10 +18,12 @@ use revoada_core::key::SecretKey;
 use revoada_core::state::{MeshOutcome, MeshRefusal};
 use revoada_core::ticket::{Ticket, is_issued_by, secret_hash};
 use revoada_core::{Class, MemberId};
-use revoada_mesh::{IncomingJoin, MeshStream};
+use revoada_mesh::quic::open_join_tunnel;
+use revoada_mesh::{Identity, IncomingJoin, MeshStream};
 use tonic::transport::Endpoint;
 use tonic::{Request, Response, Status};
 
+pub(super) use self::tunnel::Joins;
 use super::{Member, Shared};
 use crate::gossip::MEMBERS_MAX;
 use crate::membership::MembershipView;
@@ -111,6 +115,11 @@ pub enum JoinError {
 pub trait JoinDialer: Send + Sync {
     /// Connects to `address` as `key`, and returns the peer's key with the stream.
     async fn dial(&self, address: &str, key: &SecretKey) -> Result<(MemberId, MeshStream), String>;
+
+    /// Returns the socket addresses that `address` stands for.
+    async fn resolve(&self, address: &str) -> Result<Vec<SocketAddr>, String> {
+        Ok(Vec::from_iter(address.parse().ok()))
+    }
 }
 
 /// Joins the ticket's cluster through the first of its addresses that succeeds.
@@ -203,9 +212,18 @@ async fn attempt(
     };
     let (server, stream) = dialer.dial(address, key).await.map_err(silent)?;
     let mut client = client_over(stream).await.map_err(|error| silent(error.to_string()))?;
-    if server != params.ticket.issuer {
-        prove(&mut client, server, params, address).await?;
+    if server != params.ticket.issuer && prove(&mut client, server, params, address).await? != Class::Control {
+        let failed = |cause: String| silent(format!("the member at {address} reaches no control member ({cause})"));
+        let (_, stream) = dialer.dial(address, key).await.map_err(silent)?;
+        let tunnel = open_join_tunnel(&Identity::from_secret(key.expose_bytes()), stream).await;
+        let (control, stream) = tunnel.map_err(|error| failed(error.to_string()))?;
+        client = client_over(stream).await.map_err(|error| failed(error.to_string()))?;
+        if control != params.ticket.issuer && prove(&mut client, control, params, address).await? != Class::Control {
+            return Err(failed(format!("{} answered instead", control.short())));
+        }
     }
+    // The member may not know the address that has just worked, for example behind a port forward.
+    let reached = (server, dialer.resolve(address).await.unwrap_or_default());
     if let Some(check) = check
         && let Ok(proof) = client.prove(pb::ProveRequest {}).await
         && let Ok(bundle) = Bundle::from_json(&proof.get_ref().bundle_json)
@@ -231,7 +249,11 @@ async fn attempt(
         .map_err(|status| silent(status.message().to_owned()))?
         .into_inner();
     match reply.result {
-        Some(pb::join_reply::Result::Joined(joined)) => accept(joined, params, address),
+        Some(pb::join_reply::Result::Joined(joined)) => {
+            let mut joined = accept(joined, params, address)?;
+            joined.peers.push(reached);
+            Ok(joined)
+        }
         Some(pb::join_reply::Result::Refused(failure)) if failure.outcome_unknown => Err(silent(failure.message)),
         Some(pb::join_reply::Result::Refused(failure)) => Err(JoinError::Refused {
             reason: failure.message,
@@ -258,9 +280,14 @@ async fn client_over(stream: MeshStream) -> Result<JoinClient, tonic::transport:
     Ok(JoinClient::new(channel).max_decoding_message_size(crate::rpc::MESSAGE_BYTES_MAX))
 }
 
-/// Verifies a peer other than the issuer. It must present a chain that starts with the ticket's genesis and admits its
-/// key, under a seal that it cannot have made itself.
-async fn prove(client: &mut JoinClient, server: MemberId, params: &JoinParams, address: &str) -> Result<(), JoinError> {
+/// Verifies a peer other than the issuer, and returns its class. It must present a chain that starts with the ticket's
+/// genesis and admits its key. A control member also needs a seal that it cannot have made itself.
+async fn prove(
+    client: &mut JoinClient,
+    server: MemberId,
+    params: &JoinParams,
+    address: &str,
+) -> Result<Class, JoinError> {
     let wrong = |reason: String| JoinError::WrongCluster {
         address: address.to_owned(),
         cluster: params.ticket.cluster.short(),
@@ -273,19 +300,21 @@ async fn prove(client: &mut JoinClient, server: MemberId, params: &JoinParams, a
         .into_inner();
     let bundle = Bundle::from_json(&proof.bundle_json).map_err(|error| wrong(error.to_string()))?;
     let verified = verify_bundle(&bundle, Some(params.ticket.cluster)).map_err(|error| wrong(error.to_string()))?;
-    if verified.state.class(&server) != Some(Class::Control) {
+    let Some(class) = verified.state.class(&server) else {
         return Err(wrong(format!(
-            "its chain does not admit the key {} that answered as a control member",
+            "its chain does not admit the key {} that answered",
             server.short()
         )));
-    }
-    if !super::join_proof::vouched_control_members(&bundle, params.ticket.issuer).contains(&server) {
+    };
+    if class == Class::Control
+        && !super::join_proof::vouched_control_members(&bundle, params.ticket.issuer).contains(&server)
+    {
         return Err(wrong(format!(
             "no control member has sealed the admission of the key {} that answered",
             server.short()
         )));
     }
-    Ok(())
+    Ok(class)
 }
 
 fn accept(joined: pb::Joined, params: &JoinParams, address: &str) -> Result<Joined, JoinError> {
@@ -348,6 +377,7 @@ impl Member {
         let stop = self.shared.stop.clone();
         let (streams, server) = crate::rpc::join_server(self.join_service(version), stop.clone());
         self.run(server);
+        self.shared.joins.server.get_or_init(|| streams.clone());
         let shared = Arc::clone(&self.shared);
         self.supervise("join streams", async move {
             loop {
@@ -360,7 +390,9 @@ impl Member {
                     member: incoming.peer,
                     remote: incoming.remote,
                 };
-                if streams.send(PeerStream::new(incoming.stream, peer)).await.is_err() {
+                if shared.require_control().is_err() {
+                    shared.pass_join_on(incoming.stream, peer);
+                } else if streams.send(PeerStream::new(incoming.stream, peer)).await.is_err() {
                     return shared.report_exit(crate::rpc::JOIN_SERVER);
                 }
             }
@@ -505,6 +537,8 @@ impl JoinService {
             .map(|(id, peer_state)| wire_peer(id, &peer_state.announcement.addresses))
             .collect();
         peers.push(wire_peer(&self.shared.me, &self.shared.addresses()));
+        let observed = self.shared.relay_addresses();
+        peers.extend(observed.iter().map(|(id, addresses)| wire_peer(id, addresses)));
         Ok(pb::Joined {
             name,
             known: Some(envelope(&*membership)),

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use revoada_core::MemberId;
 use revoada_core::command::MeshCommand;
-use revoada_core::planner::{Decision, plan, preempt};
+use revoada_core::links::Links;
+use revoada_core::planner::{Decision, plan_with_links, preempt_with_links};
 use revoada_core::state::MeshOutcome;
 use revoada_core::transition::{Phase, PhaseClock, ProgressView, Step, Transition, next_step};
 use revoada_core::view::{CooldownTracker, Observation, View};
@@ -119,6 +120,7 @@ impl PhaseTimers {
 async fn lead(shared: &Arc<Shared>, replica: &Arc<Replica>, term: u64) {
     let mut clocks = PhaseTimers::default();
     let mut cooling = CooldownTracker::default();
+    let mut links = Links::default();
     let mut span = TransitionSpan::default();
     let mut view_changes = shared.trust.watch();
     let mut peer_states = shared.gossip.peer_states();
@@ -146,7 +148,10 @@ async fn lead(shared: &Arc<Shared>, replica: &Arc<Replica>, term: u64) {
         }
         span.update(membership.state());
         super::seal::start(shared, &membership);
-        if let Err(reason) = reconcile_roles(shared, replica, &membership, &mut clocks, &mut cooling, &span).await {
+        shared.update_links(&mut links);
+        if let Err(reason) =
+            reconcile_roles(shared, replica, &membership, &links, &mut clocks, &mut cooling, &span).await
+        {
             tracing::info!(%reason, "failed to advance the role transition; retrying");
             tokio::time::sleep(TICK).await;
         }
@@ -158,6 +163,7 @@ async fn reconcile_roles(
     shared: &Arc<Shared>,
     replica: &Arc<Replica>,
     membership: &MembershipView,
+    links: &Links,
     clocks: &mut PhaseTimers,
     cooling: &mut CooldownTracker,
     span: &TransitionSpan,
@@ -165,7 +171,7 @@ async fn reconcile_roles(
     let policy = &shared.options.policy;
     let mut view = view(shared, replica, membership);
     cooling.apply(&mut view, membership.state());
-    let decisions = plan(&view, policy);
+    let decisions = plan_with_links(&view, links, policy);
     if let Some(hand_over @ Decision::TransferLeadership { .. }) = decisions.first() {
         return decide(shared, replica, hand_over.clone()).await;
     }
@@ -177,8 +183,8 @@ async fn reconcile_roles(
             lag: replica.lag(&transition.spec.member),
         };
         // Replacing a dead voter does not wait for a slow learner.
-        let step =
-            preempt(&view, policy).unwrap_or_else(|| next_step(transition, &view.raft, &progress, clock, policy));
+        let step = preempt_with_links(&view, links, policy)
+            .unwrap_or_else(|| next_step(transition, &view.raft, &progress, clock, policy));
         if step != Step::Wait {
             return execute_step(shared, replica, transition, step)
                 .instrument(span.current())

@@ -20,7 +20,9 @@ mod join;
 mod join_proof;
 mod leader;
 mod lifecycle;
+mod links;
 mod propose;
+mod reachable;
 mod read;
 mod reapply;
 mod rebuild;
@@ -62,6 +64,7 @@ pub use alarms::Alarm;
 pub use departure::Departure;
 pub use file::MEMBER_FILE;
 pub use join::{JoinCheck, JoinDialer, JoinError, JoinParams, Joined, RequestedName, join, join_checked};
+pub use links::{LinkStatus, PathKind, SoleRelay};
 pub use propose::ConsensusHandle;
 pub(crate) use reapply::SupersededFiles;
 pub use reapply::{METHOD_SUPERSEDED, RecoveryReport, SUPERSEDED_DIR};
@@ -205,6 +208,7 @@ pub(crate) struct Shared {
     advertised: advertised::Advertised,
     health: health::Health,
     tasks: tasks::Tasks,
+    pub(crate) joins: join::Joins,
     /// Set while a round of seal collection runs.
     sealing: Mutex<bool>,
     api_streams:
@@ -293,6 +297,7 @@ impl Member {
 
     /// Replaces this member's announcement.
     pub fn announce(&self, announcement: Announcement) {
+        self.shared.trust.set_addresses(announcement.addresses.clone());
         self.shared.advertised.announcement.send_if_modified(|current| {
             let changed = *current != announcement;
             *current = announcement;

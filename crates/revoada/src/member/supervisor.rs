@@ -91,6 +91,7 @@ pub(super) async fn start(
         advertised: Advertised::new(&options),
         health: Health::default(),
         tasks: Tasks::on_current_runtime(),
+        joins: super::join::Joins::default(),
         sealing: Mutex::default(),
         api_streams: Mutex::default(),
         options,
@@ -191,6 +192,10 @@ async fn accept_streams(
             () = shared.stop.cancelled() => return,
         };
         let Some(incoming) = incoming else { return };
+        if shared.is_join_tunnel(&incoming.peer, incoming.class) {
+            shared.answer_join_tunnel(incoming.stream);
+            continue;
+        }
         if !shared.allows(incoming.peer, Call::Stream(incoming.class)) {
             continue;
         }
@@ -219,6 +224,7 @@ async fn gossip_loop(shared: Arc<Shared>) {
         shared.advertised.announcement.subscribe(),
         shared.lifecycle.watch_phase(),
     );
+    let mut links = super::links::LinkReporter::default();
     let (mut peer_states, mut addresses_at) = (shared.gossip.peer_states(), Instant::now());
     loop {
         tokio::select! {
@@ -227,6 +233,7 @@ async fn gossip_loop(shared: Arc<Shared>) {
             Ok(()) = announcement.changed() => {}
             () = shared.stop.cancelled() => break,
         }
+        links.measure(&shared);
         let announced = announcement.borrow_and_update().clone();
         let membership = shared.trust.membership_view();
         let signer = (membership.state().level() >= revoada_core::format::CLASSES).then_some(&shared.options.key);

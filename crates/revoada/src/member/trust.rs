@@ -272,6 +272,10 @@ impl Trust for MemberTrust {
         }
     }
 
+    fn is_preferred_relay(&self, peer: MemberId) -> bool {
+        self.membership.borrow().state().is_trusted(&peer)
+    }
+
     fn hello(&self) -> LocalHello {
         self.hello.lock().clone()
     }

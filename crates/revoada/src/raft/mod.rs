@@ -11,6 +11,7 @@ mod heartbeat;
 pub mod inspect;
 pub mod log_store;
 pub mod network;
+pub(crate) mod pace;
 pub mod read_index;
 pub mod replica;
 pub mod salvage;

@@ -173,6 +173,16 @@ impl Node {
     }
 
     pub async fn join_as(root: &Path, n: u8, ticket: &Ticket, version: &str) -> Result<Self, revoada::JoinError> {
+        let joined = Self::admitted(&QuicJoinDialer, n, ticket, version).await?;
+        Ok(Self::start_joined(root, n, joined, "127.0.0.1:0").await)
+    }
+
+    pub async fn admitted(
+        dialer: &dyn revoada::JoinDialer,
+        n: u8,
+        ticket: &Ticket,
+        version: &str,
+    ) -> Result<revoada::Joined, revoada::JoinError> {
         let intent = JoinParams {
             ticket: ticket.clone(),
             name: RequestedName {
@@ -182,16 +192,12 @@ impl Node {
             witness: false,
             version: version.into(),
         };
-        let joined = join(&QuicJoinDialer, &key(n), &intent, &OsClock).await?;
-        Ok(Self::start(
-            root,
-            n,
-            joined.membership.clone(),
-            Start::Continue(joined.membership),
-            joined.peers,
-            "127.0.0.1:0",
-        )
-        .await)
+        join(dialer, &key(n), &intent, &OsClock).await
+    }
+
+    pub async fn start_joined(root: &Path, n: u8, joined: revoada::Joined, listen: &str) -> Self {
+        let start = Start::Continue(joined.membership.clone());
+        Self::start(root, n, joined.membership, start, joined.peers, listen).await
     }
 
     /// Restarts a member from its own files, at another address.

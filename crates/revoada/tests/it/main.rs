@@ -4,4 +4,5 @@ mod accidents;
 mod cluster;
 mod harness;
 mod muted_gossip;
+mod reachable;
 mod slow_disk;

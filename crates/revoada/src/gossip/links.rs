@@ -1,0 +1,184 @@
+//! Link reports: each member gossips its links that are relayed, slow, or end at an address that the peer does not
+//! announce. On one LAN, all reports are empty.
+//!
+//! A report travels as extra fields of the announcement, which older releases pass on and ignore.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use revoada_core::MemberId;
+use revoada_core::links::{FAST_RTT_MS, Link};
+use serde::{Deserialize, Serialize};
+
+use super::Announcement;
+
+/// Maximum number of links in a report, which keeps it below half of a gossip value.
+const LINKS_MAX: usize = 32;
+
+/// Maximum number of host names in a report.
+pub(crate) const NAMES_MAX: usize = 2;
+
+/// A round trip is reported again once it has differed by a quarter for this long.
+const SETTLE_MS: u64 = 10_000;
+
+/// One link of the reporting member.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReportedLink {
+    #[serde(flatten)]
+    pub link: Link,
+    /// The peer's address on a direct link, if the peer does not announce it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<SocketAddr>,
+}
+
+/// The report of one member.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Report {
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub links: BTreeMap<MemberId, ReportedLink>,
+    /// The member's own mesh port by host name, as `host:port`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub mesh_names: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct Published<'a> {
+    #[serde(flatten)]
+    announcement: &'a Announcement,
+    #[serde(flatten)]
+    report: &'a Report,
+}
+
+/// This member's report, and those that it has received.
+#[derive(Default)]
+pub(crate) struct LinkReports {
+    pub own: Mutex<Report>,
+    received: Mutex<BTreeMap<MemberId, Arc<Report>>>,
+}
+
+impl LinkReports {
+    /// Returns the reports that are not empty, including this member's.
+    pub fn all(&self) -> BTreeMap<MemberId, Arc<Report>> {
+        self.received.lock().clone()
+    }
+
+    pub(super) fn encode(&self, announcement: &Announcement) -> String {
+        let report = &*self.own.lock();
+        super::encode(&Published { announcement, report })
+    }
+
+    pub(super) fn receive<'a>(&self, reports: impl Iterator<Item = (&'a MemberId, &'a Arc<Report>)>) {
+        let filled = reports.filter(|(_, report)| ***report != Report::default());
+        *self.received.lock() = filled.map(|(id, report)| (*id, Arc::clone(report))).collect();
+    }
+}
+
+#[derive(Default)]
+struct Tracked {
+    reported: ReportedLink,
+    /// Start of the time in which the round trip has differed, and its lowest value since.
+    differs: Option<(u64, u64)>,
+}
+
+/// Turns measurements into links that rarely change. A link keeps its last state while it is down.
+#[derive(Default)]
+pub(crate) struct LinkTracker(BTreeMap<MemberId, Tracked>);
+
+impl LinkTracker {
+    /// Records a measurement. A new path counts at once, and a new round trip after [`SETTLE_MS`].
+    pub fn observe(&mut self, peer: MemberId, measured: ReportedLink, now_ms: u64) {
+        let Tracked { reported, differs } = self.0.entry(peer).or_default();
+        let Link { via, rtt_ms } = measured.link;
+        #[cfg(feature = "mutations")]
+        let via = via.filter(|_| !sim_mutation::is("ignore-relays"));
+        reported.address = measured.address;
+        if via != reported.link.via {
+            (reported.link, *differs) = (
+                Link {
+                    via,
+                    rtt_ms: slow_or_zero(rtt_ms),
+                },
+                None,
+            );
+        }
+        let [old_ms, new_ms] = [reported.link.rtt_ms, rtt_ms].map(|ms| ms.max(FAST_RTT_MS));
+        let has_recovered = reported.link.rtt_ms > 0 && rtt_ms < FAST_RTT_MS / 2;
+        if old_ms.abs_diff(new_ms) <= old_ms / 4 && !has_recovered {
+            *differs = None;
+            return;
+        }
+        let (since_ms, lowest_ms) = differs.get_or_insert((now_ms, rtt_ms));
+        *lowest_ms = rtt_ms.min(*lowest_ms);
+        if now_ms - *since_ms >= SETTLE_MS {
+            (reported.link.rtt_ms, *differs) = (slow_or_zero(*lowest_ms), None);
+        }
+    }
+
+    /// Returns the links to report, and forgets other peers than `members`. Earlier members have priority.
+    pub fn report(&mut self, members: &[MemberId]) -> BTreeMap<MemberId, ReportedLink> {
+        if self.0.len() >= members.len() {
+            self.0.retain(|id, _| members.contains(id));
+        }
+        let links = members.iter().filter_map(|id| Some((*id, self.0.get(id)?.reported)));
+        let unusual = links.filter(|(_, link)| *link != ReportedLink::default());
+        unusual.take(LINKS_MAX).collect()
+    }
+}
+
+fn slow_or_zero(rtt_ms: u64) -> u64 {
+    if rtt_ms > FAST_RTT_MS { rtt_ms } else { 0 }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PEER: MemberId = MemberId([1; 32]);
+
+    fn measured(via: Option<MemberId>, rtt_ms: u64) -> ReportedLink {
+        ReportedLink {
+            link: Link { via, rtt_ms },
+            address: None,
+        }
+    }
+
+    #[test]
+    fn only_a_new_path_or_a_lasting_change_of_the_round_trip_is_reported() {
+        let (mut tracker, mut now_ms) = (LinkTracker::default(), 0);
+        let mut after = |via, rtts_ms: &[u64]| {
+            for rtt_ms in rtts_ms {
+                now_ms += SETTLE_MS / 2;
+                tracker.observe(PEER, measured(via, *rtt_ms), now_ms);
+            }
+            tracker.report(&[PEER]).remove(&PEER)
+        };
+        assert_eq!(after(None, &[1, 400, 300, 2, 500, 19]), None);
+        assert_eq!(after(None, &[90, 80, 400]), Some(measured(None, 80)));
+        assert_eq!(after(None, &[95, 70, 99, 65]), Some(measured(None, 80)));
+        assert_eq!(after(Some(PEER), &[2]), Some(measured(Some(PEER), 0)));
+        assert_eq!(after(None, &[22]), Some(measured(None, 22)));
+        assert_eq!(after(None, &[1, 1, 1]), None);
+    }
+
+    #[test]
+    fn announcement_with_the_largest_report_stays_small_and_readable() {
+        let announcement = Announcement {
+            name: "n1".into(),
+            ..Announcement::default()
+        };
+        let (reports, mut tracker) = (LinkReports::default(), LinkTracker::default());
+        assert_eq!(reports.encode(&announcement), super::super::encode(&announcement));
+        let members = Vec::from_iter((0..250).map(|n| MemberId([n; 32])));
+        for id in &members {
+            tracker.observe(*id, measured(Some(PEER), 10_000), 0);
+        }
+        reports.own.lock().links = tracker.report(&members);
+        let json = reports.encode(&announcement);
+        assert!(json.len() < super::super::VALUE_BYTES_MAX / 2);
+        assert_eq!(serde_json::from_str::<Announcement>(&json).unwrap(), announcement);
+        assert_eq!(serde_json::from_str::<Report>(&json).unwrap(), *reports.own.lock());
+    }
+}
