@@ -1,6 +1,6 @@
 //! Parsing of image references.
 
-use oci_spec::distribution::Reference;
+use engenho_content::{Reference, Version};
 
 /// A parsed image reference.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,13 +23,13 @@ impl ImageName {
 /// Parses an image reference.
 ///
 /// # Errors
-/// The reference is invalid. The message is upstream's.
+/// The reference is invalid. The message begins like upstream's.
 pub(super) fn parse(image: &str) -> Result<ImageName, String> {
     let reference: Reference = image
         .parse()
         .map_err(|error| format!("couldn't parse image name {image:?}: invalid reference format: {error}"))?;
     let mut full = image.to_owned();
-    if let (Some(tag), None) = (reference.tag(), reference.digest())
+    if let Version::Tag(tag) = reference.version()
         && !image.ends_with(&format!(":{tag}"))
     {
         full.push(':');
@@ -44,12 +44,7 @@ pub(super) fn parse(image: &str) -> Result<ImageName, String> {
 
 /// Returns a reference as runtimes list it in `repo_digests` or `repo_tags`, or `None` if it is invalid.
 pub(super) fn canonical(image: &str) -> Option<String> {
-    let reference: Reference = image.parse().ok()?;
-    let repository = format!("{}/{}", reference.registry(), reference.repository());
-    Some(match reference.digest() {
-        Some(digest) => format!("{repository}@{digest}"),
-        None => format!("{repository}:{}", reference.tag().unwrap_or("latest")),
-    })
+    Some(image.parse::<Reference>().ok()?.to_string())
 }
 
 #[cfg(test)]
@@ -67,6 +62,7 @@ mod tests {
                 "localhost:5000",
                 "a/b",
             ),
+            ("[fd00::1]:5000/a", "[fd00::1]:5000/a:latest", "[fd00::1]:5000", "a"),
             ("quay.io/a/b:1", "quay.io/a/b:1", "quay.io", "a/b"),
             (&digest, &digest, "docker.io", "library/busybox"),
         ];
