@@ -3,11 +3,11 @@
 //! At any nice value, a waking thread may have to wait for the end of an image thread's time slice, at each of the many
 //! steps of a heartbeat. A `SCHED_IDLE` thread is preempted at once. But it barely runs next to a busy thread, and
 //! holds its locks meanwhile. So a monitor switches the threads back to `SCHED_OTHER` for a while after one of them has
-//! starved.
+//! starved. It also does so while they have no work, and can then sleep itself.
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::mpsc::{self, TryRecvError};
 use std::time::{Duration, Instant};
 
 use foundation::task::Thread;
@@ -26,10 +26,13 @@ const WAIT_PER_RUN_MAX: u32 = 9;
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(300);
 /// Time under `SCHED_OTHER` after a thread has starved.
 const FALLBACK_PERIOD: Duration = Duration::from_secs(60);
+/// Number of checks without a sign of work after which the monitor sleeps. They outlast an unused blocking thread, so
+/// the next blocking task starts a new one.
+const QUIET_CHECKS_MAX: u32 = 40;
 
-/// Monitors the threads of this process that have the nice value `nice`, until the returned sender is dropped.
-/// Returns `None` if they cannot use `SCHED_IDLE` safely.
-pub(super) fn watch(nice: i32) -> io::Result<Option<mpsc::Sender<()>>> {
+/// Monitors the threads of this process that have the nice value `nice`, until the returned sender is dropped. A
+/// message tells it that they have work. Returns `None` if they cannot use `SCHED_IDLE` safely.
+pub(super) fn watch(nice: i32) -> io::Result<Option<mpsc::SyncSender<()>>> {
     let mut watch = match StarvationMonitor::new(nice) {
         Ok(watch) => watch,
         Err(error) => {
@@ -37,9 +40,20 @@ pub(super) fn watch(nice: i32) -> io::Result<Option<mpsc::Sender<()>>> {
             return Ok(None);
         }
     };
-    let (watched, dropped) = mpsc::channel();
+    let (watched, work) = mpsc::sync_channel(1);
     Thread::critical("content-watch").spawn(move || {
-        while dropped.recv_timeout(watch.check(Instant::now())) == Err(RecvTimeoutError::Timeout) {}
+        loop {
+            std::thread::sleep(watch.check(Instant::now()));
+            let received = match watch.may_sleep() {
+                true => work.recv().map_err(TryRecvError::from),
+                false => work.try_recv(),
+            };
+            match received {
+                Ok(()) => watch.quiet_checks = 0,
+                Err(TryRecvError::Empty) => {}
+                Err(TryRecvError::Disconnected) => break,
+            }
+        }
         watch.set(SCHED_OTHER);
     })?;
     Ok(Some(watched))
@@ -76,6 +90,8 @@ struct StarvationMonitor {
     /// The threads at the last check.
     threads: Sample,
     starved: Option<Instant>,
+    /// Number of checks since the last sign of work.
+    quiet_checks: u32,
 }
 
 impl StarvationMonitor {
@@ -94,6 +110,7 @@ impl StarvationMonitor {
             nice,
             threads: HashMap::new(),
             starved: None,
+            quiet_checks: 0,
         })
     }
 
@@ -109,11 +126,23 @@ impl StarvationMonitor {
             self.threads = threads;
         }
         let has_starved = self.starved.is_some_and(|at| now < at + FALLBACK_PERIOD);
-        self.set(if has_starved { SCHED_OTHER } else { SCHED_IDLE });
-        match self.threads.values().any(Option::is_some) {
+        let is_runnable = self.threads.values().any(Option::is_some);
+        self.quiet_checks = if is_runnable { 0 } else { self.quiet_checks + 1 };
+        let is_quiet = self.quiet_checks >= QUIET_CHECKS_MAX;
+        self.set(if has_starved || is_quiet {
+            SCHED_OTHER
+        } else {
+            SCHED_IDLE
+        });
+        match is_runnable {
             true => STARVATION_THRESHOLD,
             false => IDLE_CHECK_INTERVAL,
         }
+    }
+
+    /// Returns true after two checks have set `SCHED_OTHER`. The first can miss a new thread that inherits `SCHED_IDLE`.
+    fn may_sleep(&self) -> bool {
+        self.quiet_checks > QUIET_CHECKS_MAX
     }
 
     /// Returns the image threads. They are identified by their nice value, because libraries start some of them.
@@ -185,6 +214,35 @@ mod tests {
         (wanted, id.recv().unwrap())
     }
 
+    fn policy(id: i32) -> i32 {
+        let stat = Process::myself().unwrap().task_from_tid(id).unwrap().stat();
+        stat.unwrap().policy.unwrap().cast_signed()
+    }
+
+    #[test]
+    fn monitor_sleeps_only_after_its_threads_have_left_sched_idle() {
+        let (own, nice) = (getpriority_process(None).unwrap(), NICE - 1);
+        let Some(mut watch) = StarvationMonitor::new(nice).ok().filter(|_| own < nice) else {
+            return println!("skipped: leaving SCHED_IDLE needs CAP_SYS_NICE");
+        };
+        let ((started, id), (_wanted, ended)) = (mpsc::channel(), mpsc::channel::<()>());
+        std::thread::spawn(move || {
+            setpriority_process(None, nice).unwrap();
+            started.send(gettid().as_raw_nonzero().get()).unwrap();
+            ended.recv()
+        });
+        let id = id.recv().unwrap();
+        watch.check(Instant::now());
+        assert_eq!((policy(id), watch.may_sleep()), (SCHED_IDLE, false));
+        let wait = foundation::Wait::new("the monitor to sleep", FALLBACK_PERIOD).every(Duration::from_millis(1));
+        let asleep = wait.block_until(|| {
+            watch.check(Instant::now());
+            watch.may_sleep().then_some(()).ok_or("it is awake")
+        });
+        asleep.unwrap();
+        assert_eq!(policy(id), SCHED_OTHER);
+    }
+
     #[test]
     fn trickle_of_cpu_time_is_starvation() {
         let sample = |threads: &[[u64; 2]]| -> Sample {
@@ -210,10 +268,6 @@ mod tests {
         let (own, start) = (getpriority_process(None).unwrap(), Instant::now());
         let Some(mut watch) = StarvationMonitor::new(NICE).ok().filter(|_| own < NICE) else {
             return println!("skipped: leaving SCHED_IDLE needs CAP_SYS_NICE");
-        };
-        let policy = |id| {
-            let stat = Process::myself().unwrap().task_from_tid(id).unwrap().stat();
-            stat.unwrap().policy.unwrap().cast_signed()
         };
         let processor = sched_getcpu();
         let ((_puller, puller), (_rival, rival)) = (busy(processor, NICE), busy(processor, own));

@@ -1,6 +1,7 @@
 //! Low-priority tokio runtime for image work, so that decrypting and unpacking layers does not delay Raft heartbeats.
 
 use std::io;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use foundation::task::ThreadPool;
 use rustix::process::{getpriority_process, setpriority_process};
@@ -14,6 +15,8 @@ const NICE_INCREMENT_WITHOUT_IDLE: i32 = 10;
 const NICE_MAX: i32 = 19;
 /// Maximum number of worker threads. A connection uses one thread at a time, and a member has few busy connections.
 const WORKERS_MAX: usize = 4;
+/// Number of the workers' wakeups that count as work. A transfer has these at once, and idle timers in minutes.
+const WAKEUPS_PER_REPORT: u32 = 128;
 
 /// The image threads. Dropping this shuts them down without waiting for running tasks, because the image store is
 /// crash-safe.
@@ -21,7 +24,6 @@ pub struct ImageThreads {
     /// Handle of the runtime. Threads that its tasks start inherit the nice value.
     pub handle: Handle,
     _pool: ThreadPool,
-    _watched: Option<std::sync::mpsc::Sender<()>>,
 }
 
 impl ImageThreads {
@@ -35,17 +37,30 @@ impl ImageThreads {
         } else {
             NICE_INCREMENT_WITHOUT_IDLE
         });
+        // If the channel is full, the monitor has a report already.
+        let report_work = move || _ = watched.as_ref().map(|monitor| monitor.try_send(()));
+        let (report_start, wakeups) = (report_work.clone(), AtomicU32::new(0));
         let runtime = Builder::new_multi_thread()
             .worker_threads((cores / 2).clamp(1, WORKERS_MAX))
             .thread_name("content")
-            // On Linux the nice value is per thread. If setting it fails, the thread runs at normal priority.
-            .on_thread_start(move || setpriority_process(None, nice).unwrap_or_default())
+            .on_thread_start(move || {
+                // On Linux the nice value is per thread. If setting it fails, the thread runs at normal priority.
+                let _ = setpriority_process(None, nice);
+                report_start();
+            })
+            .on_thread_unpark(move || {
+                if wakeups
+                    .fetch_add(1, Ordering::Relaxed)
+                    .is_multiple_of(WAKEUPS_PER_REPORT)
+                {
+                    report_work();
+                }
+            })
             .enable_all()
             .build()?;
         Ok(Self {
             handle: runtime.handle().clone(),
             _pool: ThreadPool::new(runtime),
-            _watched: watched,
         })
     }
 }
