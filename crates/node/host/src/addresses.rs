@@ -1,11 +1,17 @@
 //! Node address detection. Uses the configured addresses, or else the host's, preferring the interface of the default
 //! route.
 
+mod cache;
+
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Instant;
 
 use anyhow::{Context, Result};
 use engenho_announce::OwnAddresses;
 use ipnet::IpNet;
+
+use self::cache::NetworkCache;
 
 /// Maximum number of addresses that a member announces.
 const ADDRESSES_MAX: usize = 8;
@@ -94,10 +100,28 @@ fn distinct<'a>(all: impl Iterator<Item = &'a IpAddr>) -> Vec<IpAddr> {
     distinct
 }
 
+/// All addresses of the host, and the result of [`of_host`].
+struct Listing {
+    all: Vec<if_addrs::Interface>,
+    ranked: Vec<HostAddress>,
+}
+
+fn listing() -> std::io::Result<Arc<Listing>> {
+    static CACHE: NetworkCache<Arc<Listing>> = NetworkCache::new();
+    CACHE.get(Instant::now(), || {
+        let all = if_addrs::get_if_addrs()?;
+        let ranked = usable(all.clone());
+        Ok(Arc::new(Listing { all, ranked }))
+    })
+}
+
 /// Returns the addresses at which other machines may reach this host, in order of preference.
 pub fn of_host() -> Result<Vec<HostAddress>> {
-    let all =
-        if_addrs::get_if_addrs().context("failed to list network interfaces: set the address with --advertise ADDR")?;
+    let listing = listing().context("failed to list network interfaces: set the address with --advertise ADDR")?;
+    Ok(listing.ranked.clone())
+}
+
+fn usable(all: Vec<if_addrs::Interface>) -> Vec<HostAddress> {
     let read = |name: &str| std::fs::read_to_string(format!("/proc/net/{name}")).unwrap_or_default();
     let unstable = unstable_v6(&read("if_inet6"));
     let address = |interface: if_addrs::Interface| {
@@ -113,12 +137,13 @@ pub fn of_host() -> Result<Vec<HostAddress>> {
         })
     };
     let defaults = default_interfaces(&read("route"), &read("ipv6_route"));
-    Ok(rank(all.into_iter().filter_map(address).collect(), &defaults))
+    rank(all.into_iter().filter_map(address).collect(), &defaults)
 }
 
 /// Returns the addresses of an interface, except link-local ones. Empty if it does not exist.
 pub fn of_interface(name: &str) -> Vec<IpAddr> {
-    let all = if_addrs::get_if_addrs().unwrap_or_default().into_iter();
+    let Ok(listing) = listing() else { return Vec::new() };
+    let all = listing.all.iter();
     let named = all.filter(|interface| interface.name == name && !interface.is_link_local());
     named.map(|interface| interface.ip()).collect()
 }
