@@ -1,4 +1,6 @@
-//! The listening sockets of the host's network namespace, from `/proc/net`.
+//! The listening sockets of the host's network namespace.
+
+mod diag;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -50,6 +52,8 @@ fn scans_needed(protocol: Protocol, port: u16) -> u8 {
 /// Lists sockets repeatedly.
 #[derive(Debug, Default)]
 pub struct Scanner {
+    /// Set once sock_diag has failed, because each attempt can make the kernel run `modprobe`.
+    lacks_diag: bool,
     /// By inode: the number of scans that saw a socket, and whether it is ours once that is known.
     seen: BTreeMap<u64, (u8, Option<bool>)>,
     /// The servers of the last scan. `None` before the first.
@@ -59,12 +63,12 @@ pub struct Scanner {
 impl Scanner {
     /// Returns the host's servers. Blocking.
     pub fn scan(&mut self) -> Vec<Socket> {
+        let tcp = (!self.lacks_diag).then(diag::tcp_listeners).flatten();
+        self.lacks_diag = tcp.is_none();
+        let tcp = tcp.unwrap_or_else(|| read_tables("tcp", Protocol::Tcp));
         let mut found = Vec::new();
-        for (protocol, tables) in [(Protocol::Tcp, ["tcp", "tcp6"]), (Protocol::Udp, ["udp", "udp6"])] {
-            let files = tables.map(|table| File::open(format!("/proc/thread-self/net/{table}")));
-            let files = files.into_iter().flatten();
-            let listed = files.flat_map(|file| listening(BufReader::new(file), protocol));
-            found.extend(listed.map(|(address, inode)| (protocol, address, inode)));
+        for (protocol, listed) in [(Protocol::Tcp, tcp), (Protocol::Udp, read_tables("udp", Protocol::Udp))] {
+            found.extend(listed.into_iter().map(|(address, inode)| (protocol, address, inode)));
         }
         self.servers_among(&found)
     }
@@ -94,6 +98,15 @@ impl Scanner {
         self.servers = Some(sockets.iter().map(|socket| (socket.protocol, socket.address)).collect());
         sockets
     }
+}
+
+/// Returns the servers in a protocol's tables in `/proc/net`.
+fn read_tables(name: &str, protocol: Protocol) -> Vec<(SocketAddr, u64)> {
+    let files = ["", "6"].map(|family| File::open(format!("/proc/thread-self/net/{name}{family}")));
+    let files = files.into_iter().flatten();
+    files
+        .flat_map(|file| listening(BufReader::new(file), protocol))
+        .collect()
 }
 
 /// Returns the address and inode of each server in a socket table.
@@ -185,6 +198,21 @@ mod tests {
         assert!(has(Protocol::Tcp, tcp.local_addr()));
         assert!((0..SCANS_MAX).all(|_| !has(Protocol::Udp, client.local_addr())));
         assert!(has(Protocol::Udp, server.local_addr()));
+    }
+
+    #[test]
+    fn sock_diag_lists_the_same_listeners_as_proc() {
+        let hosts = ["127.0.0.1", "0.0.0.0", "::1", "::", "::ffff:127.0.0.1"].repeat(20);
+        let listeners = Vec::from_iter(hosts.into_iter().flat_map(|host| TcpListener::bind((host, 0))));
+        let bound = listeners.iter().map(|listener| listener.local_addr().unwrap());
+        let bound = BTreeSet::from_iter(bound.map(|at| SocketAddr::new(at.ip().to_canonical(), at.port())));
+        let ours =
+            |all: Vec<(SocketAddr, u64)>| BTreeMap::from_iter(all.into_iter().filter(|(at, _)| bound.contains(at)));
+        let Some(listed) = diag::tcp_listeners().map(ours) else {
+            return println!("skipped: the kernel has no tcp_diag");
+        };
+        assert_eq!(listed.len(), bound.len());
+        assert_eq!(listed, ours(read_tables("tcp", Protocol::Tcp)));
     }
 
     #[test]
