@@ -76,6 +76,7 @@ const STALE_AFTER: Duration = Duration::from_secs(3);
 /// Factory of the store. Opens a new store each time the replica opens, and holds the current one.
 pub struct Stores {
     history: bool,
+    watch_cache_bytes: usize,
     current: Mutex<Option<Arc<Store>>>,
     /// The history of the newest store, which a request can keep alive after its replica has closed.
     last_history: Mutex<Option<engenho_store::HistoryCloser>>,
@@ -85,6 +86,7 @@ impl Default for Stores {
     fn default() -> Self {
         Self {
             history: true,
+            watch_cache_bytes: StoreOptions::default().rings_bytes_max,
             current: Mutex::default(),
             last_history: Mutex::default(),
         }
@@ -101,6 +103,13 @@ impl Stores {
         }
     }
 
+    /// Replaces the size of the watch cache with `scale` of it.
+    #[must_use]
+    pub fn scale_watch_cache(mut self, scale: fn(usize) -> usize) -> Self {
+        self.watch_cache_bytes = scale(self.watch_cache_bytes);
+        self
+    }
+
     /// Returns the store of the open replica.
     pub fn current(&self) -> Option<Arc<Store>> {
         self.current.lock().clone()
@@ -109,10 +118,10 @@ impl Stores {
 
 impl ApplicationFactory for Stores {
     fn open(&self, dir: &Path) -> std::io::Result<Arc<dyn Application>> {
-        let options = if self.history {
-            StoreOptions::with_history(dir.join("history"))
-        } else {
-            StoreOptions::default()
+        let options = StoreOptions {
+            history_dir: self.history.then(|| dir.join("history")),
+            rings_bytes_max: self.watch_cache_bytes,
+            ..StoreOptions::default()
         };
         let mut last_history = self.last_history.lock();
         if let Some(history) = last_history.take() {

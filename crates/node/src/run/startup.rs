@@ -11,6 +11,7 @@ use engenho_host::addresses::MemberAddresses;
 use engenho_host::announcer::Announcer;
 use engenho_host::data_dir::DataDir;
 use engenho_host::failure::refused;
+use engenho_host::machine_info::cache_bytes;
 use engenho_host::paths::Paths;
 use engenho_host::{addresses, identity, listen};
 use engenho_images::ImageThreads;
@@ -95,7 +96,7 @@ pub async fn run(
     let listeners = startup.listeners(&mesh, &tcp, image_address)?;
     let announcement = startup.announcement(&listeners, &found, minor)?;
 
-    let stores = Arc::new(Stores::default());
+    let stores = Arc::new(Stores::default().scale_watch_cache(cache_bytes));
     let calls = startup.call_handler(&key_store);
     let options = startup.member_options(announcement.clone(), &stores, &calls, &mesh);
     progress.step("starting consensus");
@@ -328,7 +329,10 @@ impl Startup<'_> {
             levels: revoada_core::format::SUPPORTED,
             policy: Policy::default(),
             disk: self.data_dir.disk(),
-            log: LogOptions::default(),
+            log: LogOptions {
+                cache_bytes: cache_bytes(LogOptions::default().cache_bytes),
+                ..LogOptions::default()
+            },
             clock: Arc::new(OsClock),
             entropy: Arc::new(OsEntropy),
             application: Arc::clone(stores) as Arc<dyn revoada::ApplicationFactory>,
