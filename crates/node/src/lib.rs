@@ -1,6 +1,7 @@
 //! The `engenho` binary: command line, configuration, and composition of the distribution layer and the engine.
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
+mod allocator;
 pub mod cli;
 pub mod commands;
 mod compat;
@@ -13,6 +14,7 @@ pub mod run;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
+pub use self::allocator::Allocator;
 #[allow(deprecated)]
 pub use self::compat::{admin, snapshot, upgrade};
 

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: engenho_node::Allocator = engenho_node::Allocator;
 
 fn main() -> ExitCode {
     foundation::task::set_failure_handler(Arc::new(exit_after_panic));

@@ -151,6 +151,7 @@ fn serve(
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(cores.clamp(2, WORKERS_MAX))
         .thread_keep_alive(BLOCKING_THREAD_KEEP_ALIVE)
+        .on_thread_park(crate::allocator::collect_when_due)
         .enable_all()
         .build()
         .map_err(|error| {

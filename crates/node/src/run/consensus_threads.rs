@@ -27,6 +27,7 @@ impl ConsensusThreads {
         let runtime = Builder::new_multi_thread()
             .worker_threads((cores / 2).clamp(WORKERS_MIN, WORKERS_MAX))
             .thread_name("consensus")
+            .on_thread_park(crate::allocator::collect_when_due)
             .enable_all()
             .build()?;
         Ok(Self(ThreadPool::new(runtime)))
