@@ -1,7 +1,34 @@
 //! Passes the commit to the compiler as `ENGENHO_COMMIT`. Packagers who build without git set that variable themselves.
+//!
+//! Also selects the linker options that make a release smaller.
 
 use std::path::Path;
 use std::process::Command;
+
+/// Folding of identical functions, which GNU ld lacks, and packed relocations, which need glibc 2.36. The loader reads
+/// all relocations, so their size also counts as memory.
+const LINKER_OPTIONS: [&str; 2] = ["-Wl,--icf=all", "-Wl,-z,pack-relative-relocs"];
+
+/// Returns whether an empty program links with `option`, and then runs. Returns `None` unless this is a native release
+/// build.
+fn links_and_runs(option: &str) -> Option<bool> {
+    let variable = |name| std::env::var(name).ok();
+    if variable("PROFILE")? != "release" || variable("HOST")? != variable("TARGET")? {
+        return None;
+    }
+    let program = Path::new(&variable("OUT_DIR")?).join("probe");
+    let source = program.with_extension("rs");
+    std::fs::write(&source, "fn main() {}").ok()?;
+    let mut rustc = Command::new(variable("RUSTC")?);
+    rustc.args(variable("CARGO_ENCODED_RUSTFLAGS")?.split_terminator('\x1f'));
+    rustc.args(variable("RUSTC_LINKER").map(|linker| format!("-Clinker={linker}")));
+    rustc
+        .arg(format!("-Clink-arg={option}"))
+        .arg(source)
+        .arg("-o")
+        .arg(&program);
+    Some(rustc.output().ok()?.status.success() && Command::new(program).output().ok()?.status.success())
+}
 
 fn git(arguments: &[&str]) -> Option<String> {
     let output = Command::new("git").args(arguments).output().ok()?;
@@ -10,6 +37,11 @@ fn git(arguments: &[&str]) -> Option<String> {
 }
 
 fn main() {
+    for option in LINKER_OPTIONS {
+        if links_and_runs(option) == Some(true) {
+            println!("cargo::rustc-link-arg-bins={option}");
+        }
+    }
     println!("cargo::rerun-if-env-changed=ENGENHO_COMMIT");
     let given = std::env::var("ENGENHO_COMMIT").ok();
     let commit = given.or_else(|| git(&["rev-parse", "HEAD"]));
