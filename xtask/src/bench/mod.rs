@@ -42,6 +42,8 @@ enum Benchmark {
     Control(ControlArgs),
     /// Measure pod startup, memory, idle CPU and Services on one host; compare with containerd if installed
     Node(NodeArgs),
+    /// Run a member, its gateway and 20 pods in little memory through a failover and an upgrade; measure idle writes
+    Small(SmallArgs),
     /// Measure pod-to-pod throughput and latency across two hosts, with and without --pod-encryption
     Encryption,
     /// Measure the time to refuse a start or a write, to stop, to delete abusive pods and to leave a dead host
@@ -70,6 +72,17 @@ pub struct VolumesArgs {
     trials: u32,
     #[command(flatten)]
     programs: crate::host_programs::HostPrograms,
+}
+
+/// Arguments of `bench small`.
+#[derive(clap::Args)]
+pub struct SmallArgs {
+    /// Duration without the failover and the upgrade, in seconds; the last quarter is idle
+    #[arg(long, default_value_t = 3_600, value_parser = clap::value_parser!(u64).range(4..=604_800))]
+    seconds: u64,
+    /// Memory limit of the member, its helpers and its pods together, in MB
+    #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u64).range(16..=1_000_000))]
+    memory_mb: u64,
 }
 
 /// Arguments of `bench node`.
@@ -152,6 +165,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         Benchmark::Api(args) => runtime.block_on(api::measure(&binary, &args)),
         Benchmark::Control(args) => runtime.block_on(control::measure(&binary, &args)),
         Benchmark::Node(args) => node::measure(&binary, &args),
+        Benchmark::Small(args) => node::measure_small(&binary, &args),
         Benchmark::Encryption => node::measure_encryption(&binary),
         Benchmark::Deadlines => deadlines::measure(&runtime, &binary),
         Benchmark::Content(args) => runtime.block_on(content::measure(&binary, &args)),
@@ -183,6 +197,11 @@ fn release(binary: Option<&Path>) -> anyhow::Result<PathBuf> {
 
 /// Builds the engenho binary with `profile` (`dev`, `release` or `dist`) and returns its path.
 pub fn build(profile: &str) -> anyhow::Result<PathBuf> {
+    build_with(profile, &[])
+}
+
+/// [`build`] with further flags for cargo.
+pub fn build_with(profile: &str, flags: &[String]) -> anyhow::Result<PathBuf> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let arguments = [
         "build",
@@ -196,6 +215,7 @@ pub fn build(profile: &str) -> anyhow::Result<PathBuf> {
     ];
     let output = Command::new(cargo)
         .args(arguments)
+        .args(flags)
         .args((profile == "dist").then_some(crate::dist::FEATURES))
         .current_dir(crate::workspace())
         .stderr(std::process::Stdio::inherit())

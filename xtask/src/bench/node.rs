@@ -7,6 +7,7 @@ mod encryption;
 mod failures;
 mod pods;
 mod services;
+mod small;
 mod volumes;
 mod wasm;
 
@@ -21,7 +22,7 @@ use engenho_harness::{
 use self::containerd::Containerd;
 use super::api::progress;
 use super::report::{Report, Row};
-use super::{NodeArgs, VolumesArgs};
+use super::{NodeArgs, SmallArgs, VolumesArgs};
 
 const NAMESPACE: &str = "bench";
 const MIB: f64 = 1024.0 * 1024.0;
@@ -70,6 +71,16 @@ pub fn measure_failures(binary: &Path) -> anyhow::Result<Vec<Row>> {
     let mut rows = Vec::new();
     Testbed::with(binary, "embedded", &mut rows, failures::measure)?;
     Ok(rows)
+}
+
+/// Runs a host with pods under a memory limit, beside two other voters.
+pub fn measure_small(binary: &Path, args: &SmallArgs) -> anyhow::Result<Report> {
+    require_pods()?;
+    let mut rows = Vec::new();
+    Testbed::with(binary, "embedded", &mut rows, async |testbed, rows| {
+        small::measure(testbed, args, rows).await
+    })?;
+    Ok(Report::new(rows))
 }
 
 /// Measures volumes on two hosts and a witness.
