@@ -3,6 +3,7 @@
 //! [`engenho_crd::conditions`] computes the status.
 
 use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment, times};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +24,8 @@ pub(crate) struct Crds {
     clock: Arc<dyn Clock>,
     /// Key ranges in which custom resources remained after the last reconcile.
     remaining: Vec<KeyRange>,
+    /// The revisions of each API group's CRDs at the last reconcile that left nothing to do.
+    settled: BTreeMap<Vec<u8>, Vec<u64>>,
 }
 
 impl Crds {
@@ -31,6 +34,7 @@ impl Crds {
             client: Client::control(deps.api.clone(), deps.term, Self::NAME),
             clock: deps.clock.clone(),
             remaining: Vec::new(),
+            settled: BTreeMap::new(),
         }
     }
 
@@ -98,6 +102,12 @@ fn name(object: &Value) -> &str {
     text(object, "name")
 }
 
+/// Returns the API group in a CRD's storage key, which ends with `PLURAL.GROUP`.
+fn group_of(key: &[u8]) -> &[u8] {
+    let name = key.get(PREFIX.len()..).unwrap_or_default();
+    name.splitn(2, |byte| *byte == b'.').nth(1).unwrap_or_default()
+}
+
 /// Returns the API path of a custom resource, in a version through which it can be deleted.
 fn path_of(definition: &Definition, instance: &Value) -> String {
     let version = definition.deleted_in().map_or("", |version| version.name.as_str());
@@ -119,7 +129,17 @@ impl Controller for Crds {
 
     async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
         self.remaining.clear();
-        let mut crds = self.client.stored(PREFIX)?;
+        let mut revisions: BTreeMap<Vec<u8>, Vec<u64>> = BTreeMap::new();
+        self.client.stored_where(PREFIX, |kv| {
+            revisions
+                .entry(group_of(&kv.key).to_vec())
+                .or_default()
+                .push(kv.mod_revision);
+            false
+        })?;
+        // CRDs are large, and their names conflict only within a group, so only changed groups are decoded.
+        let is_changed = |group: &[u8]| revisions.get(group) != self.settled.get(group);
+        let mut crds = self.client.stored_where(PREFIX, |kv| is_changed(group_of(&kv.key)))?;
         let (of, mut errors, mut remain) = (crds.len(), Vec::new(), false);
         for at in 0..crds.len() {
             let crd = crds[at].clone();
@@ -147,7 +167,10 @@ impl Controller for Crds {
         match ControlError::partial("CustomResourceDefinitions", of, errors) {
             Some(error) => Err(error),
             None if remain => Ok(Requeue::After(REMAINING)),
-            None => Ok(Requeue::OnChange),
+            None => {
+                self.settled = revisions;
+                Ok(Requeue::OnChange)
+            }
         }
     }
 }

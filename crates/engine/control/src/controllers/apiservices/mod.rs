@@ -3,6 +3,7 @@
 mod plan;
 
 use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment, times};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +29,8 @@ pub(crate) struct ApiServices {
     clock: Arc<dyn Clock>,
     /// Key ranges of the Services and EndpointSlices behind aggregated APIs.
     followed: Vec<KeyRange>,
+    /// The [outline](plan::outline) of each CRD, by storage key and revision.
+    outlines: BTreeMap<(Vec<u8>, u64), Value>,
 }
 
 impl ApiServices {
@@ -36,11 +39,29 @@ impl ApiServices {
             client: Client::control(deps.api.clone(), deps.term, "kube-apiserver"),
             clock: deps.clock.clone(),
             followed: Vec::new(),
+            outlines: BTreeMap::new(),
         }
     }
 
-    async fn register(&self, services: &[Value]) -> Result<(), ControlError> {
-        let definitions = self.client.stored(DEFINITIONS)?;
+    /// Returns the outlines of all CRDs, and decodes only those that have changed.
+    fn definitions(&mut self) -> Result<Vec<Value>, ControlError> {
+        let (mut current, mut changed) = (BTreeMap::new(), Vec::new());
+        let decoded = self.client.stored_where(DEFINITIONS, |kv| {
+            let id = (kv.key.to_vec(), kv.mod_revision);
+            let Some(outline) = self.outlines.remove(&id) else {
+                changed.push(id);
+                return true;
+            };
+            current.insert(id, outline);
+            false
+        })?;
+        current.extend(changed.into_iter().zip(decoded.iter().map(plan::outline)));
+        self.outlines = current;
+        Ok(self.outlines.values().cloned().collect())
+    }
+
+    async fn register(&mut self, services: &[Value]) -> Result<(), ControlError> {
+        let definitions = self.definitions()?;
         let builtin = Catalog::for_version(self.client.features().version());
         for write in plan::registrations(builtin, &definitions, services) {
             let written = match write {

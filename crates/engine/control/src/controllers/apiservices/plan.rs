@@ -20,6 +20,13 @@ pub(super) enum Write {
     Delete { name: String, uid: String },
 }
 
+/// Returns the fields of a CRD that [`registrations`] reads.
+pub(super) fn outline(definition: &Value) -> Value {
+    let version = |version: &Value| json!({"name": version["name"], "served": version["served"]});
+    let versions: Vec<Value> = items(&definition["spec"]["versions"]).iter().map(version).collect();
+    json!({"spec": {"group": definition["spec"]["group"], "versions": versions}})
+}
+
 /// Returns the writes that make the auto-registered APIServices match the CRDs, except in `builtin`'s groups.
 pub(super) fn registrations(builtin: &Catalog, definitions: &[Value], services: &[Value]) -> Vec<Write> {
     let mut wanted = BTreeMap::new();
