@@ -13,6 +13,8 @@ use crate::model::{Event, KeyRange};
 
 /// Maximum number of rings. Further prefixes share the general ring.
 const RINGS_MAX: usize = 1024;
+/// Most watchers are fewer events behind, and are found without a binary search.
+const RECENT_EVENTS: usize = 8;
 
 /// Returns the length of the key prefix that selects a ring, or `None` for the general ring. Every key that starts with
 /// that prefix must yield the same prefix.
@@ -84,7 +86,11 @@ impl Ring {
         if after < inner.floor {
             return None;
         }
-        let first = inner.events.partition_point(|event| event.mod_revision <= after);
+        let is_delivered = |event: &Arc<Event>| event.mod_revision <= after;
+        let first = match inner.events.iter().rev().take(RECENT_EVENTS).position(is_delivered) {
+            Some(newer) => inner.events.len() - newer,
+            None => inner.events.partition_point(is_delivered),
+        };
         let mut events: Vec<Arc<Event>> = Vec::new();
         for event in inner
             .events

@@ -130,6 +130,24 @@ impl Watcher {
         }
     }
 
+    /// Returns true if the range has certainly not changed up to [`Store::revision`], which is ahead of the published
+    /// events while a batch of log entries is applied. Consumes the events that it finds.
+    pub fn is_unchanged(&mut self) -> bool {
+        let newest = self.store.revision();
+        matches!(self.step(u64::MAX), Ok(Step::Idle))
+            && (self.position >= newest || self.collect(newest).is_some_and(|(events, _)| events.is_empty()))
+    }
+
+    fn collect(&self, upto: u64) -> Option<(Vec<Arc<Event>>, u64)> {
+        match &self.selection {
+            Selection::One(ring) => ring.collect(&self.range, self.position, upto, BATCH_EVENTS),
+            Selection::All => self
+                .store
+                .rings()
+                .collect_all(&self.range, self.position, upto, BATCH_EVENTS),
+        }
+    }
+
     fn step(&mut self, revision_max: u64) -> Result<Step, WatchError> {
         let (restores, restored) = self.store.restores();
         if restores != self.restores {
@@ -143,14 +161,7 @@ impl Watcher {
             if upto <= self.position {
                 return Ok(Step::Idle);
             }
-            let collected = match &self.selection {
-                Selection::One(ring) => ring.collect(&self.range, self.position, upto, BATCH_EVENTS),
-                Selection::All => self
-                    .store
-                    .rings()
-                    .collect_all(&self.range, self.position, upto, BATCH_EVENTS),
-            };
-            let Some((events, reached)) = collected else {
+            let Some((events, reached)) = self.collect(upto) else {
                 return Ok(Step::Behind(upto));
             };
             self.position = reached;

@@ -64,7 +64,7 @@ impl Policies {
 }
 
 fn hooks(state: &mut State, storage: &Storage, prefix: &'static str) -> Result<Arc<Vec<PolicyHook>>, Status> {
-    if !state.change_detector.is_unchanged(&storage.client().store) {
+    if !state.change_detector.is_unchanged() {
         read(state, storage, prefix)?;
     }
     Ok(state.hooks.clone())

@@ -58,7 +58,7 @@ impl Webhooks {
 }
 
 fn current(state: &mut State, prefix: &str, storage: &Storage) -> Result<WebhookList, Status> {
-    let unchanged = state.change_detector.is_unchanged(&storage.client().store);
+    let unchanged = state.change_detector.is_unchanged();
     if !unchanged {
         let found = storage.list(prefix)?;
         let mut known = BTreeMap::new();

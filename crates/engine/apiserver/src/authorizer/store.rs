@@ -78,7 +78,7 @@ impl StoreAuthorizer {
     /// Returns the RBAC policy as of the local replica's latest revision.
     pub fn policy(&self) -> Arc<Policy> {
         let mut state = self.state.lock();
-        let unchanged = state.change_detector.is_unchanged(&self.store);
+        let unchanged = state.change_detector.is_unchanged();
         if !unchanged {
             self.compile(&mut state);
         }

@@ -116,7 +116,7 @@ impl Aggregator {
     /// Returns the remote APIServices as of the local replica's latest revision. Those of built-in groups are ignored.
     pub fn current(&self, storage: &Storage) -> Result<Arc<RemoteApiServices>, Status> {
         let mut state = self.state.lock();
-        let unchanged = state.change_detector.is_unchanged(&storage.client().store);
+        let unchanged = state.change_detector.is_unchanged();
         if !unchanged {
             let found = storage.list(PREFIX)?;
             let mut all = BTreeMap::new();

@@ -278,7 +278,7 @@ impl CustomResources {
     /// Returns the served APIs as of the local replica's latest revision.
     pub fn served(&self, store: &Arc<Store>) -> Arc<ServedApis> {
         let mut state = self.state.lock();
-        let unchanged = state.change_detector.is_unchanged(store);
+        let unchanged = state.change_detector.is_unchanged();
         match state.served.as_ref().filter(|_| unchanged) {
             Some(served) => served.clone(),
             None => compile(&mut state, self.kubernetes, self.has_usage, store),

@@ -377,15 +377,7 @@ impl FlowController {
 
     /// Reloads the FlowSchemas and priority levels if they have changed.
     fn refresh(&self, state: &mut State, store: &Arc<Store>) {
-        let unchanged = match &mut state.watcher {
-            Some(watcher) => match watcher.progress() {
-                // No events at an older revision means that the watcher has fallen behind the in-memory history.
-                Ok(batch) => batch.events.is_empty() && batch.revision >= store.revision(),
-                Err(_) => false,
-            },
-            None => false,
-        };
-        if unchanged {
+        if state.watcher.as_mut().is_some_and(Watcher::is_unchanged) {
             return;
         }
         let read = match store.range(&RangeRequest::new(KeyRange::prefix(PREFIX))) {

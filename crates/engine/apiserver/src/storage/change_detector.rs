@@ -11,14 +11,8 @@ pub(crate) struct ChangeDetector(Option<Watcher>);
 impl ChangeDetector {
     /// Returns whether the range is unchanged up to the local replica's latest revision. Initially and after a change,
     /// it returns false until [`ChangeDetector::follow`] is called.
-    pub fn is_unchanged(&mut self, store: &Store) -> bool {
-        let newest = store.revision();
-        // No events at an older revision means that the watcher has fallen behind the in-memory history.
-        let unchanged = self
-            .0
-            .as_mut()
-            .and_then(|watcher| watcher.progress().ok())
-            .is_some_and(|batch| batch.events.is_empty() && batch.revision >= newest);
+    pub fn is_unchanged(&mut self) -> bool {
+        let unchanged = self.0.as_mut().is_some_and(Watcher::is_unchanged);
         if !unchanged {
             self.0 = None;
         }

@@ -253,3 +253,17 @@ fn watch_moves(store: &Arc<Store>, mut watcher: Watcher, range: KeyRange, until:
         }
     }
 }
+
+#[test]
+fn unpublished_writes_change_only_their_own_range() {
+    for prefix in ["/registry/rbac/", "/registry/rbac/roles/"] {
+        let store = Store::open(StoreOptions::default());
+        let mut watcher = store.watch(KeyRange::prefix(prefix), 1).unwrap();
+        for (index, key, is_unchanged) in [(1, "/registry/core/pods/a", true), (2, "/registry/rbac/roles/a", false)] {
+            store.apply(LogPosition { index, term: 1 }, &put(key, "x").encode().unwrap());
+            assert_eq!(watcher.is_unchanged(), is_unchanged, "{key}");
+            store.applied(index);
+            assert_eq!(watcher.is_unchanged(), is_unchanged, "{key}");
+        }
+    }
+}
