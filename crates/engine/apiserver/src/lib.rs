@@ -66,7 +66,7 @@ pub use authorizer::{
     Attributes, Authorizer, AuthorizerChain, ConfigurationFiles, Decision, Endpoint, Identity, StoreAuthorizer,
     Verdict, WebhookDeps,
 };
-pub use base::object;
+pub use base::{object, projection};
 pub use bootstrap::{bootstrap, bootstrap_node_controller, roles};
 #[allow(deprecated)]
 pub use compat::{

@@ -9,6 +9,8 @@ use engenho_store::{Event, EventKind, KeyRange, RangeRequest, Store, Watcher};
 use parking_lot::Mutex;
 use serde_json::Value;
 
+use crate::base::object::without_managed_fields;
+
 /// The graph's source resources and their key prefixes.
 const PARTS: [(Vertex, &str); 4] = [
     (Vertex::Pod, "/registry/core/pods/"),
@@ -99,6 +101,6 @@ fn set(graph: &mut NodeGraph, vertex: Vertex, prefix: &str, key: &[u8], value: O
     let rest = String::from_utf8_lossy(rest);
     let (namespace, name) = rest.split_once('/').unwrap_or(("", &rest));
     // An unreadable object has no edges.
-    let object: Option<Value> = value.and_then(|value| serde_json::from_slice(value).ok());
+    let object: Option<Value> = value.and_then(|value| serde_json::from_slice(&without_managed_fields(value)).ok());
     graph.set(vertex, namespace, name, object.as_ref());
 }

@@ -2,7 +2,7 @@
 
 pub(crate) mod base64;
 pub mod object;
-pub(crate) mod projection;
+pub mod projection;
 pub(crate) mod random;
 pub(crate) mod selector;
 pub(crate) mod ttl_cache;

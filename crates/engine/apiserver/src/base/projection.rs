@@ -1,13 +1,12 @@
-//! Partial decoding of JSON: only the wanted fields become values, and the rest is skipped without allocation.
+//! Partial decoding of stored JSON: only the wanted fields become values, and the rest is skipped without validation.
 
-use std::cell::Cell;
-use std::fmt;
+mod cursor;
+
 use std::ops::Range;
 
-use serde::Deserialize;
-use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
-use serde_json::value::RawValue;
 use serde_json::{Map, Value};
+
+use self::cursor::Cursor;
 
 /// A tree of field names. A node without children stands for the whole value, so the default keeps everything.
 #[derive(Debug, Clone, Default)]
@@ -34,152 +33,99 @@ impl Projection {
 
     /// Decodes at least the wanted fields. The text after the last of them is not read.
     pub fn decode(&self, json: &[u8]) -> serde_json::Result<Value> {
-        let (mut value, is_complete) = (Value::Null, Cell::new(false));
-        let reader = Reader {
-            wanted: self,
-            into: &mut value,
-            is_complete: Some(&is_complete),
-        };
-        match reader.deserialize(&mut serde_json::Deserializer::from_slice(json)) {
-            // A path through a scalar fails.
-            Err(_) if !is_complete.get() => serde_json::from_slice(json),
-            _ => Ok(value),
+        let projected = (!self.0.is_empty()).then(|| self.read_item(&mut Cursor::new(json), true));
+        // A path through a scalar fails.
+        projected.flatten().map_or_else(|| serde_json::from_slice(json), Ok)
+    }
+
+    /// Decodes the wanted fields of one value. `is_last` is true if nothing after it is wanted.
+    fn read(&self, cursor: &mut Cursor<'_>, is_last: bool) -> Option<Value> {
+        if self.0.is_empty() {
+            let range = cursor.value()?;
+            return serde_json::from_slice(&cursor.json[range]).ok();
         }
-    }
-}
-
-/// Returns the error that ends decoding early. serde has no other way to do that.
-fn stop<E: Error>() -> E {
-    E::custom("")
-}
-
-/// Decodes the wanted fields of one value.
-struct Reader<'a> {
-    wanted: &'a Projection,
-    into: &'a mut Value,
-    /// `Some` if nothing after this value is wanted. It is set before decoding ends early.
-    is_complete: Option<&'a Cell<bool>>,
-}
-
-impl<'de> DeserializeSeed<'de> for Reader<'_> {
-    type Value = ();
-
-    fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<(), D::Error> {
-        match self.wanted.0.is_empty() {
-            true => Value::deserialize(json).map(|value| *self.into = value),
-            false => json.deserialize_any(self),
+        if !cursor.eat(b'[') {
+            return self.read_item(cursor, is_last);
         }
-    }
-}
-
-impl<'de> Visitor<'de> for Reader<'_> {
-    type Value = ();
-
-    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("an object or a list")
+        let mut items = Vec::new();
+        while cursor.has_more(b']') {
+            items.push(self.read_item(cursor, false)?);
+        }
+        Some(items.into())
     }
 
-    fn visit_unit<E: Error>(self) -> Result<(), E> {
-        Ok(())
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<(), A::Error> {
-        let next = || {
-            let mut item = Value::Null;
-            let read = items.next_element_seed(Reader {
-                wanted: self.wanted,
-                into: &mut item,
-                is_complete: None,
-            });
-            read.transpose().map(|read| read.map(|()| item))
-        };
-        *self.into = std::iter::from_fn(next).collect::<Result<_, _>>()?;
-        Ok(())
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<(), A::Error> {
-        *self.into = Value::Object(Map::new());
-        let mut missing = self.wanted.0.len();
-        while let Some(name) = members.next_key::<&str>()? {
-            let Some((_, wanted)) = self.wanted.0.iter().find(|(wanted, _)| wanted == name) else {
-                members.next_value::<IgnoredAny>()?;
-                continue;
-            };
-            missing = missing.saturating_sub(1);
-            let is_complete = self.is_complete.filter(|_| missing == 0);
-            members.next_value_seed(Reader {
-                wanted,
-                into: &mut self.into[name],
-                is_complete,
-            })?;
-            if let Some(is_complete) = is_complete {
-                is_complete.set(true);
-                return Err(stop());
+    /// Like [`Projection::read`], for an object or null.
+    fn read_item(&self, cursor: &mut Cursor<'_>, is_last: bool) -> Option<Value> {
+        if !cursor.eat(b'{') {
+            let range = cursor.value()?;
+            return (cursor.json[range] == *b"null").then_some(Value::Null);
+        }
+        let mut members = Map::new();
+        while !(is_last && members.len() == self.0.len()) && cursor.has_more(b'}') {
+            let name = cursor.name()?;
+            match self.0.iter().find(|(wanted, _)| wanted.as_bytes() == name) {
+                Some((name, wanted)) => {
+                    let value = wanted.read(cursor, is_last && members.len() + 1 == self.0.len())?;
+                    members.insert(name.clone(), value).is_none().then_some(())?;
+                }
+                None => _ = cursor.value()?,
             }
         }
-        Ok(())
+        Some(members.into())
     }
 }
 
 /// Returns the position of the value at a path of field names. The text after it is not read.
-pub(crate) fn locate(json: &[u8], path: &[&str]) -> Option<Range<usize>> {
-    let mut found = None;
-    let locator = Locator {
-        path,
-        found: &mut found,
-    };
-    // A search that succeeds also ends with an error.
-    let _ = locator.deserialize(&mut serde_json::Deserializer::from_slice(json));
-    let text = found?.get();
-    let begin = text.as_ptr().addr() - json.as_ptr().addr();
-    Some(begin..begin + text.len())
-}
-
-struct Locator<'a, 'de> {
-    path: &'a [&'a str],
-    found: &'a mut Option<&'de RawValue>,
-}
-
-impl<'de> DeserializeSeed<'de> for Locator<'_, 'de> {
-    type Value = ();
-
-    fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<(), D::Error> {
-        match self.path.is_empty() {
-            true => <&RawValue>::deserialize(json).map(|text| *self.found = Some(text)),
-            false => json.deserialize_map(self),
+pub fn locate(json: &[u8], path: &[&str]) -> Option<Range<usize>> {
+    let mut cursor = Cursor::new(json);
+    for wanted in path {
+        cursor.eat(b'{').then_some(())?;
+        while cursor.name()? != wanted.as_bytes() {
+            cursor.value().filter(|_| cursor.eat(b','))?;
         }
     }
-}
-
-impl<'de> Visitor<'de> for Locator<'_, 'de> {
-    type Value = ();
-
-    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("an object")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<(), A::Error> {
-        while let Some(name) = members.next_key::<&str>()? {
-            if let [first, path @ ..] = self.path
-                && *first == name
-            {
-                members.next_value_seed(Locator {
-                    path,
-                    found: self.found,
-                })?;
-                return Err(stop());
-            }
-            members.next_value::<IgnoredAny>()?;
-        }
-        Ok(())
-    }
+    cursor.value()
 }
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
     use serde_json::json;
 
     use super::*;
+
+    const TRICKY: &str = r#"[\[\]{}"\\,: aé\n]{0,40}"#;
+
+    fn any_json() -> impl Strategy<Value = Value> {
+        let leaf = prop_oneof![Just(Value::Null), any::<i32>().prop_map_into(), TRICKY.prop_map_into()];
+        leaf.prop_recursive(4, 40, 4, |inner| {
+            prop_oneof![
+                prop::collection::vec(inner.clone(), 0..4).prop_map(Value::Array),
+                prop::collection::vec((TRICKY, inner), 0..4).prop_map(Value::from_iter),
+            ]
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn skipping_agrees_with_the_parser(skipped in any_json(), wanted in any_json()) {
+            let inner = json!({"a": skipped, "b": wanted, "c": skipped});
+            let object = json!({"a": skipped, "list": [inner, inner], "z": inner});
+            for json in [format!("{object}"), format!("{object:#}")] {
+                let range = locate(json.as_bytes(), &["z", "b"]).unwrap();
+                prop_assert_eq!(&serde_json::from_str::<Value>(&json[range]).unwrap(), &wanted);
+                let (decoded, kept) = (Projection::of(["list.b", "z.b"]).decode(json.as_bytes()), json!({"b": wanted}));
+                prop_assert_eq!(decoded.unwrap(), json!({"list": [kept, kept], "z": kept}));
+            }
+        }
+
+        #[test]
+        fn malformed_text_causes_no_panic(rest in TRICKY) {
+            let json = format!(r#"{{"a":{rest}"#).into_bytes();
+            let _ = Projection::of(["a.a", "b"]).decode(&json);
+            prop_assert!(locate(&json, &["a"]).is_none_or(|range| json.get(range).is_some()));
+        }
+    }
 
     #[test]
     fn only_the_wanted_paths_are_decoded() {

@@ -3,7 +3,7 @@
 //! A resource gets an index at its first such list. Writes do not maintain it: each list first applies the events since
 //! the previous one. The index holds hashes, so it returns candidates that the selector still has to test.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::{Arc, LazyLock};
 
@@ -137,7 +137,7 @@ struct Entry {
 struct Index {
     /// At the revision of the index; `None` while the index is incomplete.
     watcher: Option<Watcher>,
-    slots: BTreeMap<Bytes, u32>,
+    slots: HashMap<Bytes, u32>,
     entries: Vec<Entry>,
     free: Vec<u32>,
     postings: BTreeMap<Term, BTreeSet<u32>>,
@@ -171,6 +171,7 @@ impl Index {
         let is_gone = |key: &&Bytes| current.kvs.binary_search_by(|kv| kv.key.cmp(key)).is_err();
         let gone: Vec<Bytes> = self.slots.keys().filter(is_gone).cloned().collect();
         gone.iter().for_each(|key| self.remove(key));
+        self.slots.reserve(current.kvs.len() - self.slots.len());
         for kv in &current.kvs {
             self.put(storage, &kv.key, &kv.value, kv.mod_revision)?;
             tokio::task::consume_budget().await;

@@ -12,6 +12,7 @@ use crate::storage::{is_encrypted_value, parse_stored, undecodable};
 use crate::strategy::custom;
 
 /// One object of a get, list or watch.
+#[derive(Clone)]
 pub(crate) struct Item {
     /// The stored JSON, decrypted.
     pub bytes: Bytes,

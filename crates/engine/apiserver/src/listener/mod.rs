@@ -3,7 +3,6 @@
 
 mod authenticate;
 mod connections;
-mod cork;
 mod dispatch;
 mod forward;
 mod front_proxy;

@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use engenho_cork::Corked;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
@@ -15,7 +16,6 @@ use tokio_util::sync::CancellationToken;
 use tower::util::BoxCloneService;
 use tower_service::Service;
 
-use super::cork::Corked;
 use super::io::LingeringIo;
 use crate::protocol::body::{Body, BoxError, boxed};
 

@@ -44,6 +44,14 @@ impl Segments {
         self.parts.push_back(bytes);
     }
 
+    /// Appends another body without copying it.
+    pub fn append(&mut self, mut other: Self) {
+        self.end_part();
+        self.length += other.length;
+        self.parts.append(&mut other.parts);
+        self.pending = other.pending;
+    }
+
     fn end_part(&mut self) {
         if !self.pending.is_empty() {
             self.parts.push_back(self.pending.split().freeze());

@@ -129,6 +129,14 @@ async fn cached_encodings_follow_writes_and_the_clock() {
     let account = json!({"metadata": {"name": "default"}});
     w.call("POST", "/api/v1/namespaces/default/serviceaccounts", Some(account))
         .await;
+    // A list of this size is encoded in several chunks.
+    for number in 0..260 {
+        let account = json!({"metadata": {"name": format!("s{number}")}});
+        let (code, _) = w
+            .call("POST", "/api/v1/namespaces/default/serviceaccounts", Some(account))
+            .await;
+        assert_eq!(code, 201);
+    }
     for number in 0..3 {
         create_pod(&w, PODS, number).await;
     }

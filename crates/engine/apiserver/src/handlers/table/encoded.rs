@@ -80,11 +80,10 @@ impl<'a> RowEncoder<'a> {
 
     /// Returns the row, and whether it stays correct as time passes.
     fn encode(&self, stored: &[u8]) -> Result<(EncodedRow, bool), Status> {
-        let short = object::without_managed_fields(stored);
-        let metadata = object::metadata_range(&short).map_err(undecodable)?;
+        let metadata = object::metadata_range(stored).map_err(undecodable)?;
         let object = match &self.pod_fields {
-            Some(fields) => fields.decode(&short).map_err(undecodable)?,
-            None => parse_stored(&short)?,
+            Some(fields) => fields.decode(stored).map_err(undecodable)?,
+            None => parse_stored(&object::without_managed_fields(stored))?,
         };
         let row = Row::new(&object, self.now_ms, self.context.features().version());
         let cells = row.cells(&self.context.resource, &self.columns);
@@ -109,7 +108,7 @@ impl<'a> RowEncoder<'a> {
         let encoded = EncodedRow {
             json: Bytes::copy_from_slice(&json),
             age,
-            metadata: metadata.start..metadata.end + stored.len() - short.len(),
+            metadata,
         };
         Ok((encoded, row.relative_times.get() == usize::from(age.is_some())))
     }

@@ -3,6 +3,8 @@
 mod assemble;
 mod token;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use engenho_store::{KeyRange, KeyValue, RangeRequest, RangeResponse, StoreError};
 use engenho_validation::Validator;
@@ -66,6 +68,7 @@ pub(crate) fn prefix(context: &Context) -> String {
 }
 
 /// One page of a list.
+#[derive(Clone)]
 pub(crate) struct Page {
     /// Objects, in key order.
     pub items: Vec<Item>,
@@ -80,13 +83,13 @@ pub(crate) struct Page {
 pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> {
     let options = ListOptions::read(&context.info.query, false)?;
     let selector = selector(context)?;
-    let page = read(context, &options, &selector).await?;
+    let page = Arc::new(read(context, &options, &selector).await?);
     let output = &context.output;
     if let Some(body) = assemble::list(context, &page).await? {
         return Ok(body.into_response(output.media.content_type()));
     }
     let (own, meta) = (own_meta(context, &page), list_meta(&page));
-    let values = page
+    let values = Arc::unwrap_or_clone(page)
         .items
         .into_iter()
         .map(|item| item.value(context))

@@ -14,7 +14,7 @@ use http::{Method, Response, StatusCode};
 use http_body::Frame;
 use http_body_util::StreamBody;
 use serde_json::{Value, json};
-use tokio::time::{Instant, Interval, MissedTickBehavior, Sleep};
+use tokio::time::{Instant, Sleep};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use crate::base::object;
@@ -86,6 +86,7 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
             Start::State
         }
     };
+    let has_leases = context.resource.group == "coordination.k8s.io";
     let mut watch = Watch {
         context: context.for_stream(),
         selector,
@@ -95,10 +96,8 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
         columns_sent: false,
         ended: false,
         bookmarks: options.bookmarks,
-        deadline: Box::pin(tokio::time::sleep(timeout(context, options.timeout))),
-        drained: Box::pin(server.drain.clone().cancelled_owned()),
-        bookmark_tick: ticks(BOOKMARK_INTERVAL),
-        lease_tick: ticks(leases::WATCH_INTERVAL),
+        timers: Timers::new(timeout(context, options.timeout), options.bookmarks, has_leases),
+        drained: Box::pin(server.drain.child_token().cancelled_owned()),
         leases: hooks(&context.resource).virtual_objects(context),
         revision: 0,
         next_write: Instant::now(),
@@ -138,10 +137,47 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
     Ok(response)
 }
 
-fn ticks(every: Duration) -> Interval {
-    let mut interval = tokio::time::interval_at(Instant::now() + every, every);
-    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    interval
+/// The timeout and the periodic work of a watch. They share one timer, because it is polled after every event.
+struct Timers {
+    sleep: Pin<Box<Sleep>>,
+    deadline: Instant,
+    bookmark: Option<Instant>,
+    leases: Option<Instant>,
+}
+
+impl Timers {
+    fn new(timeout: Duration, has_bookmarks: bool, has_leases: bool) -> Self {
+        let (now, sleep) = (Instant::now(), Box::pin(tokio::time::sleep(timeout)));
+        Self {
+            deadline: sleep.deadline(),
+            sleep,
+            bookmark: has_bookmarks.then_some(now + BOOKMARK_INTERVAL),
+            leases: has_leases.then_some(now + leases::WATCH_INTERVAL),
+        }
+    }
+
+    /// Waits for the next timer. Cancel-safe.
+    async fn next(&mut self) -> Polled {
+        let due = self
+            .bookmark
+            .into_iter()
+            .chain(self.leases)
+            .fold(self.deadline, Ord::min);
+        if self.sleep.deadline() != due {
+            self.sleep.as_mut().reset(due);
+        }
+        self.sleep.as_mut().await;
+        let now = Instant::now();
+        if now >= self.deadline {
+            Polled::Deadline
+        } else if self.bookmark == Some(due) {
+            self.bookmark = Some(now + BOOKMARK_INTERVAL);
+            Polled::Bookmark
+        } else {
+            self.leases = Some(now + leases::WATCH_INTERVAL);
+            Polled::Leases
+        }
+    }
 }
 
 fn timeout(context: &Context, requested: Option<Duration>) -> Duration {
@@ -165,10 +201,9 @@ struct Watch {
     ended: bool,
     bookmarks: bool,
     /// These two stay registered between events, because registering takes locks that all watches share.
-    deadline: Pin<Box<Sleep>>,
+    timers: Timers,
+    /// Of a child token, because each poll locks the token.
     drained: Pin<Box<WaitForCancellationFutureOwned>>,
-    bookmark_tick: Interval,
-    lease_tick: Interval,
     /// The virtual Leases as they were last sent.
     leases: Vec<Value>,
     revision: u64,
@@ -272,9 +307,7 @@ impl Watch {
                     Err(_) => Polled::End,
                 },
                 batch = watcher.next() => Polled::Batch(batch),
-                () = &mut self.deadline => Polled::Deadline,
-                _ = self.bookmark_tick.tick() => Polled::Bookmark,
-                _ = self.lease_tick.tick() => Polled::Leases,
+                due = self.timers.next() => due,
             };
             match polled {
                 Polled::End => self.ended = true,
@@ -287,11 +320,9 @@ impl Watch {
                     self.ended = true;
                 }
                 Polled::Bookmark => {
-                    if self.bookmarks {
-                        let position = self.watcher.as_ref().map_or(0, Watcher::position);
-                        self.revision = self.revision.max(position);
-                        self.push_bookmark(false);
-                    }
+                    let position = self.watcher.as_ref().map_or(0, Watcher::position);
+                    self.revision = self.revision.max(position);
+                    self.push_bookmark(false);
                 }
                 Polled::Leases => self.push_leases(),
                 Polled::Batch(Ok(batch)) => {
@@ -324,6 +355,10 @@ impl Watch {
 
     /// Waits out the batching delay after a recent write, and queues the events that arrived meanwhile.
     async fn gather(&mut self) {
+        let delay = gathering(self.context.server.open_watches());
+        if delay.is_zero() {
+            return;
+        }
         if Instant::now() < self.next_write {
             tokio::time::sleep_until(self.next_write).await;
             // An error recurs at the next poll and is handled there.
@@ -331,7 +366,7 @@ impl Watch {
                 self.events(&batch).await;
             }
         }
-        self.next_write = Instant::now() + gathering(self.context.server.open_watches());
+        self.next_write = Instant::now() + delay;
     }
 
     fn drain_pending(&mut self) -> Option<Bytes> {

@@ -1,0 +1,93 @@
+//! A cursor that skips JSON values with vectorised searches. It does not validate them, so it is for stored objects.
+
+use std::ops::Range;
+
+use memchr::{memchr_iter, memchr2, memchr3_iter};
+
+/// A position in JSON text. Its methods return `None` for text that they cannot follow.
+pub(super) struct Cursor<'a> {
+    pub json: &'a [u8],
+    at: usize,
+}
+
+impl<'a> Cursor<'a> {
+    pub fn new(json: &'a [u8]) -> Self {
+        Self { json, at: 0 }
+    }
+
+    /// Skips whitespace, and returns the next byte.
+    fn peek(&mut self) -> Option<u8> {
+        while self.json.get(self.at)?.is_ascii_whitespace() {
+            self.at += 1;
+        }
+        Some(self.json[self.at])
+    }
+
+    /// Consumes `byte` if it is next.
+    pub fn eat(&mut self, byte: u8) -> bool {
+        let is_next = self.peek() == Some(byte);
+        self.at += usize::from(is_next);
+        is_next
+    }
+
+    /// Consumes a comma or the closing bracket, and returns whether another member or item follows.
+    pub fn has_more(&mut self, close: u8) -> bool {
+        self.eat(b',') || !self.eat(close)
+    }
+
+    /// Reads a member's name and its colon. The name must have no escapes.
+    pub fn name(&mut self) -> Option<&'a [u8]> {
+        let rest = self.eat(b'"').then(|| &self.json[self.at..])?;
+        let length = memchr2(b'"', b'\\', rest)?;
+        self.at += length;
+        (self.eat(b'"') && self.eat(b':')).then_some(&rest[..length])
+    }
+
+    /// Skips a value, and returns its position.
+    pub fn value(&mut self) -> Option<Range<usize>> {
+        let first = self.peek()?;
+        let (start, rest) = (self.at, &self.json[self.at..]);
+        self.at += match first {
+            b'"' => string_length(rest),
+            b'{' => nested_length(rest, b'{', b'}'),
+            b'[' => nested_length(rest, b'[', b']'),
+            _ => rest
+                .iter()
+                .position(|byte| matches!(byte, b',' | b'}' | b']' | ..=b' ')),
+        }?;
+        (self.at > start).then_some(start..self.at)
+    }
+}
+
+fn string_length(json: &[u8]) -> Option<usize> {
+    let mut at = 1;
+    loop {
+        at += memchr2(b'"', b'\\', json.get(at..)?)?;
+        if json[at] == b'"' {
+            return Some(at + 1);
+        }
+        at += 2;
+    }
+}
+
+/// Visits only backslashes and one type of bracket. An odd number of quotes before a bracket puts it in a string.
+fn nested_length(json: &[u8], open: u8, close: u8) -> Option<usize> {
+    let (mut depth, mut counted, mut is_in_string) = (0_usize, 0, false);
+    for at in memchr3_iter(open, close, b'\\', json) {
+        // This byte is escaped.
+        let Some(between) = json.get(counted..at) else { continue };
+        if json[at] == b'\\' {
+            (counted, is_in_string) = (at + 2, true);
+            continue;
+        }
+        is_in_string ^= memchr_iter(b'"', between).count() % 2 == 1;
+        counted = at + 1;
+        match (is_in_string, json[at] == open) {
+            (true, _) => {}
+            (false, true) => depth += 1,
+            (false, false) if depth == 1 => return Some(counted),
+            (false, false) => depth -= 1,
+        }
+    }
+    None
+}
