@@ -73,8 +73,7 @@ struct Entries {
 }
 
 impl Entries {
-    /// Stores a version, and returns the one that it replaces.
-    fn insert(&mut self, key: &Key, version: Version, indexes: &Indexes<'_>) -> Option<Version> {
+    fn insert(&mut self, key: &Key, version: Version, indexes: &Indexes<'_>) {
         let owner = indexes
             .owner
             .map_or_else(|| orphan_key(&key.namespace).into(), Cow::from);
@@ -83,7 +82,7 @@ impl Entries {
             let value = indexes.value.map(|value| self.by_value.link(value, key));
             self.by_key.insert(key.clone(), Entry { version, owner, value });
             *self.namespaces.entry(Arc::clone(&key.namespace)).or_default() += 1;
-            return None;
+            return;
         };
         if *entry.owner != *owner {
             self.by_owner.unlink(&entry.owner, key);
@@ -95,7 +94,7 @@ impl Entries {
             }
             entry.value = indexes.value.map(|value| self.by_value.link(value, key));
         }
-        Some(std::mem::replace(&mut entry.version, version))
+        entry.version = version;
     }
 
     fn remove(&mut self, key: &Key) -> Option<Version> {
@@ -217,34 +216,27 @@ impl Indexer {
         self.list(|entries| entries.lookup(&entries.by_value, value))
     }
 
-    /// Stores an object that was decoded from `json`, and returns the one that it replaces.
-    pub fn insert(
-        &self,
-        key: &Key,
-        json: &Bytes,
-        revision: u64,
-        indexes: Indexes<'_>,
-        object: Object,
-    ) -> Option<Object> {
+    /// Returns an object with its JSON, without counting as a read.
+    pub fn peek(&self, key: &Key) -> Option<(Bytes, Object)> {
+        let version = self.entries.read().by_key.get(key)?.version.clone();
+        let object = self.cached_or_decoded(self.changed.peek(key).or_else(|| self.read.peek(key)), &version);
+        Some((version.json, object))
+    }
+
+    /// Stores an object that was decoded from `json`.
+    pub fn insert(&self, key: &Key, json: &Bytes, revision: u64, indexes: Indexes<'_>, object: Object) {
         let mut entries = self.entries.write();
         let version = Version {
             json: json.clone(),
             revision,
         };
-        let before = entries.insert(key, version, &indexes);
-        let cached = match self.read.get(key) {
-            Some(cached) => {
-                self.read.insert(key.clone(), (revision, object));
-                Some(cached)
-            }
-            None => {
-                let cached = self.changed.remove(key).map(|(_, cached)| cached);
-                self.changed.insert(key.clone(), (revision, object));
-                cached
-            }
-        };
-        drop(entries);
-        Some(self.cached_or_decoded(cached, &before?))
+        entries.insert(key, version, &indexes);
+        if self.read.get(key).is_some() {
+            self.read.insert(key.clone(), (revision, object));
+        } else {
+            self.changed.remove(key);
+            self.changed.insert(key.clone(), (revision, object));
+        }
     }
 
     pub fn remove(&self, key: &Key) -> Option<Object> {
@@ -305,7 +297,9 @@ mod tests {
         let key = |number: u64| Key::new("ns", &format!("{number:03}"));
         let put = |number: u64, revision: u64, owner| {
             let (json, indexes) = (Bytes::from(revision.to_string()), Indexes { owner, value: owner });
-            numbers(indexer.insert(&key(number), &json, revision, indexes, Arc::new(revision)))
+            let before = indexer.peek(&key(number));
+            indexer.insert(&key(number), &json, revision, indexes, Arc::new(revision));
+            numbers(before.map(|(_, object)| object))
         };
         for number in 0..100 {
             assert!(put(number, number, (number < 3).then_some("a")).is_empty());

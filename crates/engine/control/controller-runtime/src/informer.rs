@@ -141,25 +141,28 @@ impl<T: Kind> AnyInformer for Informer<T> {
     }
 
     fn put(&self, key: Key, value: &Bytes, revision: u64) -> Option<Notification> {
-        let object = match decode::<T>(value) {
-            Ok(object) => downcast::<T>(object),
+        let key = self.indexer.intern(key);
+        let before = self
+            .indexer
+            .peek(&key)
+            .map(|(json, object)| (json, downcast::<T>(object)));
+        let object = match T::from_update(value, before.as_ref().map(|(json, object)| (&**json, &**object))) {
+            Ok(object) => Arc::new(object),
             Err(error) => {
                 // Dropping the object would look like a deletion, and controllers would clean up after it.
                 log_decode_error(T::KIND, &key, &error);
                 return None;
             }
         };
-        let key = self.indexer.intern(key);
         let indexes = Indexes {
             owner: controller_of(object.metadata()).map(|owner| owner.uid.as_str()),
             value: object.index_value(),
         };
-        let before = self
-            .indexer
+        self.indexer
             .insert(&key, value, revision, indexes, Arc::<T>::clone(&object));
         self.notification(Change {
             key,
-            before: before.map(downcast::<T>),
+            before: before.map(|(_, object)| object),
             after: Some(object),
         })
     }
@@ -183,9 +186,7 @@ fn log_decode_error(kind: &'static str, key: &Key, error: &serde_json::Error) {
 }
 
 fn decode<T: Kind>(json: &[u8]) -> serde_json::Result<Object> {
-    // Decoding leaves spare capacity in every list, and a clone has none. Items such as a container's status take a
-    // kilobyte each.
-    Ok(Arc::new(T::from_json(json)?.clone()))
+    Ok(Arc::new(T::from_update(json, None)?))
 }
 
 fn downcast<T: Kind>(object: Object) -> Arc<T> {

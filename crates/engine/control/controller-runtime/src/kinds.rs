@@ -37,6 +37,13 @@ pub trait Kind:
     /// them unchanged.
     fn from_json(bytes: &[u8]) -> serde_json::Result<Self>;
 
+    /// Like [`from_json`](Self::from_json), for an object that stays in memory. Unchanged parts may be copied from the
+    /// previous version, which is given with its JSON.
+    fn from_update(bytes: &[u8], _before: Option<(&[u8], &Self)>) -> serde_json::Result<Self> {
+        // Decoding leaves spare capacity in every list, and a clone has none. Some items take a kilobyte each.
+        Ok(Self::from_json(bytes)?.clone())
+    }
+
     /// Encodes the object as JSON.
     fn to_json(&self) -> serde_json::Result<String>;
 }
@@ -98,6 +105,10 @@ kinds!(
 
 impl Kind for Pod {
     codec!();
+
+    fn from_update(bytes: &[u8], before: Option<(&[u8], &Self)>) -> serde_json::Result<Self> {
+        crate::pod_codec::decode(bytes, before)
+    }
 
     fn index_value(&self) -> Option<&str> {
         self.spec.as_ref()?.node_name.as_deref().filter(|node| !node.is_empty())

@@ -30,6 +30,7 @@ mod kinds;
 mod manager;
 mod members;
 mod panics;
+mod pod_codec;
 pub mod quarantine;
 mod range_watch;
 mod reconciler;

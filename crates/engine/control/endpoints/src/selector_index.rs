@@ -2,10 +2,11 @@
 //!
 //! Matching every Service against every Pod would cost their product on each change. Instead, each Service is indexed
 //! under one label of its selector, and a Pod looks up candidates by its own labels. The index takes memory in
-//! proportion to the Services plus the Pods, however many of them match.
+//! proportion to the Services plus the Pods, however many of them match. Of a Pod that no Service has selected, it keeps
+//! only the labels.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use engenho_controller_runtime::{Cache, Change, Key};
 use k8s_openapi::api::core::v1::{Pod, Service};
@@ -66,13 +67,30 @@ impl Selection {
     }
 }
 
+/// One version of a Pod.
+struct IndexedPod {
+    key: Key,
+    /// Shared with a neighbour that has equal labels.
+    labels: Arc<Labels>,
+    /// Set once a Service has read the Pod.
+    decoded: OnceLock<Arc<Pod>>,
+}
+
+impl IndexedPod {
+    /// Returns the Pod. `get` can be ahead of the index, and the pending event then replaces this entry.
+    fn read(&self, get: impl Fn(&Key) -> Option<Arc<Pod>>) -> Option<Arc<Pod>> {
+        let pod = self.decoded.get().cloned().or_else(|| get(&self.key))?;
+        Some(self.decoded.get_or_init(|| pod).clone())
+    }
+}
+
 /// The Services and Pods of one Namespace.
 #[derive(Default)]
 struct Matches {
     by_pair: BTreeMap<Pair, BTreeSet<Key>>,
     services: BTreeMap<Key, Selection>,
     /// The Pods whose events have been handled. The cache can be ahead of them.
-    pods: BTreeMap<Key, Arc<Pod>>,
+    pods: BTreeMap<Key, Arc<IndexedPod>>,
     budget: Budget,
 }
 
@@ -98,24 +116,21 @@ impl Matches {
             listed: Some(BTreeSet::new()),
         };
         let Some(pair) = new.pair() else { return };
-        self.scan(selector).for_each(|(pod, _)| new.add(pod));
+        self.scan(selector).for_each(|pod| new.add(&pod.key));
         self.budget.replace(0, new.cost());
         self.by_pair.entry(pair).or_default().insert(service.clone());
         self.services.insert(service.clone(), new);
     }
 
-    fn scan<'a>(&'a self, selector: &'a Labels) -> impl Iterator<Item = (&'a Key, &'a Arc<Pod>)> {
-        self.pods.iter().filter(|(_, pod)| is_selected(selector, labels(pod)))
+    fn scan<'a>(&'a self, selector: &'a Labels) -> impl Iterator<Item = &'a Arc<IndexedPod>> {
+        self.pods.values().filter(|pod| is_selected(selector, &pod.labels))
     }
 
     /// Returns the Pods that a Service selects, sorted by name.
-    fn selected(&self, service: &Key) -> Vec<Arc<Pod>> {
-        let Some(selection) = self.services.get(service) else {
-            return Vec::new();
-        };
+    fn selected(&self, selection: &Selection) -> Vec<Arc<IndexedPod>> {
         match &selection.listed {
             Some(listed) => listed.iter().filter_map(|pod| self.pods.get(pod)).cloned().collect(),
-            None => self.scan(&selection.selector).map(|(_, pod)| pod.clone()).collect(),
+            None => self.scan(&selection.selector).cloned().collect(),
         }
     }
 
@@ -130,14 +145,35 @@ impl Matches {
         selecting.cloned().collect()
     }
 
+    /// Stores a Pod, and returns the entry that it replaces.
+    fn insert(&mut self, key: &Key, pod: &Pod) -> Option<Arc<IndexedPod>> {
+        // This is the Pod's own entry, or often one of the same workload.
+        let nearest = self.pods.range(key..).next().map(|(_, nearest)| &nearest.labels);
+        let shared = nearest.filter(|shared| ***shared == *labels(pod)).cloned();
+        let indexed = IndexedPod {
+            key: key.clone(),
+            labels: shared.unwrap_or_else(|| Arc::new(labels(pod).clone())),
+            decoded: OnceLock::new(),
+        };
+        self.pods.insert(key.clone(), Arc::new(indexed))
+    }
+
     /// Stores or removes a Pod. Returns the affected Services, each with its number of Pods and whether this one is new.
-    fn set_pod(&mut self, key: &Key, pod: Option<&Arc<Pod>>) -> Vec<(Key, usize, bool)> {
+    fn set_pod(&mut self, change: &Change<Pod>) -> Vec<(Key, usize, bool)> {
+        let (key, pod) = (&change.key, change.after.as_deref());
         let old = match pod {
-            Some(pod) => self.pods.insert(key.clone(), pod.clone()),
+            Some(pod) => self.insert(key, pod),
             None => self.pods.remove(key),
         };
-        let is_other = old.as_ref().zip(pod).is_none_or(|(old, pod)| pods::differ(old, pod));
-        let (before, after) = (old.as_deref().map(labels), pod.map(|pod| labels(pod)));
+        if self.services.is_empty() {
+            return Vec::new();
+        }
+        let is_other = change
+            .before
+            .as_ref()
+            .zip(pod)
+            .is_none_or(|(old, pod)| pods::differ(old, pod));
+        let (before, after) = (old.as_ref().map(|old| &*old.labels), pod.map(labels));
         if !is_other && before == after {
             return Vec::new();
         }
@@ -217,11 +253,21 @@ impl SelectorIndex {
     }
 
     /// Returns the Pods that a Service selects, sorted by name, and the limit on their cost for [`pods::limit`].
-    pub fn pods(&self, service: &Key) -> (Vec<Arc<Pod>>, usize) {
-        match self.namespaces.lock().get(&service.namespace) {
-            Some(matches) => (matches.selected(service), matches.budget.limit()),
-            None => (Vec::new(), pods::PORTS_TIMES_PODS_MAX),
-        }
+    /// `get` reads a Pod from the cache.
+    pub fn pods(&self, service: &Key, get: impl Fn(&Key) -> Option<Arc<Pod>>) -> (Vec<Arc<Pod>>, usize) {
+        let found = self.namespaces.lock().get(&service.namespace).and_then(|matches| {
+            let selection = matches.services.get(service)?;
+            Some((
+                matches.selected(selection),
+                selection.selector.clone(),
+                matches.budget.limit(),
+            ))
+        });
+        let Some((indexed, selector, limit)) = found else {
+            return (Vec::new(), pods::PORTS_TIMES_PODS_MAX);
+        };
+        let pods = indexed.iter().filter_map(|pod| pod.read(&get));
+        (pods.filter(|pod| is_selected(&selector, labels(pod))).collect(), limit)
     }
 
     /// Returns the Services that select a Pod.
@@ -264,7 +310,7 @@ impl SelectorIndex {
     }
 
     fn pod_changed(&self, change: &Change<Pod>) {
-        let set = |matches: &mut Matches| matches.set_pod(&change.key, change.after.as_ref());
+        let set = |matches: &mut Matches| matches.set_pod(change);
         for (service, pods, is_new) in self.update(&change.key.namespace, set) {
             let event = PodChange {
                 service: &service,

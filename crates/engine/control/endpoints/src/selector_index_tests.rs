@@ -31,6 +31,36 @@ fn pod(key: &Key, labels: &Labels) -> Arc<Pod> {
     Arc::new(pod)
 }
 
+fn added(key: &Key, pod: &Arc<Pod>) -> Change<Pod> {
+    Change {
+        key: key.clone(),
+        before: None,
+        after: Some(pod.clone()),
+    }
+}
+
+#[test]
+fn pods_are_kept_only_once_selected_and_the_cache_may_be_ahead() {
+    let (index, service) = (SelectorIndex::default(), key("s", 0));
+    let web = Labels::from([("app".to_owned(), "web".to_owned())]);
+    let keys = [0, 1, 2].map(|number| key("p", number));
+    let mut cache = BTreeMap::from(keys.clone().map(|key| (key.clone(), pod(&key, &web))));
+    for (key, pod) in &cache {
+        index.pod_changed(&added(key, pod));
+        assert_eq!(Arc::strong_count(pod), 1);
+    }
+    index.update(&service.namespace, |matches| {
+        matches.set_service(&service, Some((&web, 1)))
+    });
+    cache.remove(&keys[1]);
+    cache.insert(keys[2].clone(), pod(&keys[2], &Labels::new()));
+    assert_eq!(
+        index.pods(&service, |key| cache.get(key).cloned()).0,
+        [pod(&keys[0], &web)]
+    );
+    assert_eq!(index.pods(&service, |_| None).0, [pod(&keys[0], &web)]);
+}
+
 #[test]
 fn full_namespace_lowers_the_limit_of_its_own_services_until_there_is_room() {
     let (index, reported) = (SelectorIndex::default(), Arc::new(Mutex::new(BTreeSet::new())));
@@ -41,17 +71,15 @@ fn full_namespace_lowers_the_limit_of_its_own_services_until_there_is_room() {
     let other = Key::new("other", "s");
     set(&other, Some((&web, 1)));
     for pod_key in (0..100).map(|number| key("p", number)) {
-        index.update(&pod_key.namespace, |matches| {
-            matches.set_pod(&pod_key, Some(&pod(&pod_key, &web)))
-        });
+        index.pod_changed(&added(&pod_key, &pod(&pod_key, &web)));
     }
     (0..100).for_each(|number| set(&key("s", number), Some((&web, 10))));
-    assert_eq!(index.pods(&key("s", 0)).1, pods::PORTS_TIMES_PODS_MAX);
+    assert_eq!(index.pods(&key("s", 0), |_| None).1, pods::PORTS_TIMES_PODS_MAX);
     assert!(reported.lock().is_empty());
     for (terms, limit, services) in [(Some((&web, 10)), 512, 101), (None, pods::PORTS_TIMES_PODS_MAX, 100)] {
         set(&key("s", 100), terms);
-        assert_eq!(index.pods(&key("s", 0)).1, limit);
-        assert_eq!(index.pods(&other).1, pods::PORTS_TIMES_PODS_MAX);
+        assert_eq!(index.pods(&key("s", 0), |_| None).1, limit);
+        assert_eq!(index.pods(&other, |_| None).1, pods::PORTS_TIMES_PODS_MAX);
         assert_eq!(std::mem::take(&mut *reported.lock()).len(), services);
     }
 }
@@ -74,11 +102,12 @@ proptest! {
                 Step::Pod(number, labels) => {
                     let key = key("p", number);
                     let pod = labels.map(|labels| pod(&key, &labels));
-                    matches.set_pod(&key, pod.as_ref());
-                    match pod {
-                        Some(pod) => pods.insert(key, pod),
+                    let before = match &pod {
+                        Some(pod) => pods.insert(key.clone(), pod.clone()),
                         None => pods.remove(&key),
                     };
+                    matches.set_pod(&Change { key, before, after: pod });
+                    matches.pods.values().for_each(|pod| _ = pod.read(|key| pods.get(key).cloned()));
                 }
             }
         }
@@ -87,7 +116,8 @@ proptest! {
             let selection = &matches.services[service];
             prop_assert_eq!(selection.count, wanted.len());
             prop_assert!(selection.listed.as_ref().is_none_or(|listed| listed.len() <= LISTED_MAX));
-            prop_assert_eq!(matches.selected(service), wanted);
+            let selected = matches.selected(selection);
+            prop_assert_eq!(Vec::from_iter(selected.iter().filter_map(|pod| pod.read(|_| None))), wanted);
         }
         prop_assert_eq!(matches.services.len(), services.len());
         prop_assert!(matches.by_pair.len() <= services.len());

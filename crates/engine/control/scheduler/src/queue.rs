@@ -327,6 +327,10 @@ impl SchedulingQueue {
 
     /// Requeues the pods that an event may help, and returns their number.
     pub fn changed(&mut self, event: Event<'_>, now_ms: u64) -> usize {
+        if self.unschedulable.is_empty() && matches!(event, Event::PodPlaced(_) | Event::PodLeft(_)) {
+            self.changes += 1;
+            return 0;
+        }
         let Some(change) = Change::new(event) else {
             return 0;
         };

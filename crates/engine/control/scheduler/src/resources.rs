@@ -96,7 +96,15 @@ impl PodRequests {
     /// Computes a pod's requests: the larger of its containers' sum and its init containers' peak, taking into account
     /// pod-level requests, in-place resizes and the runtime overhead.
     pub fn new(pod: &Pod) -> Self {
-        let asked = requests(pod, &Amounts::new());
+        let (asked, needs_defaults) = requests(pod, &Amounts::new());
+        if !needs_defaults {
+            let requests = Resources::new(&asked);
+            return Self {
+                cpu_scored: requests.cpu,
+                memory_scored: requests.memory,
+                requests,
+            };
+        }
         let mut defaults = Amounts::new();
         let pod_level = !pod_requests(pod).is_empty();
         for (name, amount) in [("cpu", DEFAULT_CPU_REQUEST), ("memory", DEFAULT_MEMORY_REQUEST)] {
@@ -104,7 +112,7 @@ impl PodRequests {
                 defaults.insert(name.to_owned(), Quantity::parse(amount).unwrap_or(Quantity::ZERO));
             }
         }
-        let scored = Resources::new(&requests(pod, &defaults));
+        let scored = Resources::new(&requests(pod, &defaults).0);
         Self {
             requests: Resources::new(&asked),
             cpu_scored: scored.cpu,
@@ -135,10 +143,11 @@ fn pod_requests(pod: &Pod) -> Amounts {
     own
 }
 
-/// Sums the pod's requests, using `defaults` for containers that lack one.
-fn requests(pod: &Pod, defaults: &Amounts) -> Amounts {
+/// Sums the pod's requests, using `defaults` for containers that lack one. Also returns whether a container lacks a
+/// request for CPU or memory.
+fn requests(pod: &Pod, defaults: &Amounts) -> (Amounts, bool) {
     let Some(spec) = &pod.spec else {
-        return Amounts::new();
+        return (Amounts::new(), false);
     };
     let status = pod.status.as_ref();
     let statuses = |init: bool| {
@@ -149,8 +158,10 @@ fn requests(pod: &Pod, defaults: &Amounts) -> Amounts {
         list.map(Vec::as_slice).unwrap_or_default()
     };
     let infeasible = status.is_some_and(|status| status.conditions.iter().flatten().any(is_infeasible));
-    let of = |container: &Container, statuses: &[ContainerStatus]| {
+    let mut needs_defaults = false;
+    let mut of = |container: &Container, statuses: &[ContainerStatus]| {
         let mut own = in_force(container, statuses, infeasible);
+        needs_defaults |= !own.contains_key("cpu") || !own.contains_key("memory");
         for (name, amount) in defaults {
             own.entry(name.clone()).or_insert(*amount);
         }
@@ -176,7 +187,7 @@ fn requests(pod: &Pod, defaults: &Amounts) -> Amounts {
     amounts::largest(&mut total, &starting);
     total.extend(pod_requests(pod));
     amounts::add(&mut total, &read(spec.overhead.as_ref()));
-    total
+    (total, needs_defaults)
 }
 
 /// Returns whether a condition marks an in-place resize as infeasible.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use engenho_apimachinery::label_selector;
 use engenho_controller_runtime::{Cache, Change, Key, Kind};
-use engenho_scheduler::{Cluster, Event, OwnerKind, PvInfo, PvcInfo, StorageClassInfo, resource_claims};
+use engenho_scheduler::{Cluster, Config, Event, OwnerKind, PvInfo, PvcInfo, StorageClassInfo, resource_claims};
 use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::{
     Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController, Service,
@@ -18,7 +18,10 @@ use super::{Scheduler, State};
 
 /// Adds event handlers for every kind that scheduling depends on.
 pub(super) fn subscribe(scheduler: &Arc<Scheduler>, cache: &Cache) {
-    on(scheduler, cache, pod);
+    let config = Arc::clone(&scheduler.config);
+    on(scheduler, cache, move |state, change, now| {
+        pod(state, &config, change, now)
+    });
     on(scheduler, cache, node);
     on::<Namespace>(scheduler, cache, |state, change, _| {
         match &change.after {
@@ -129,7 +132,7 @@ fn is_terminal(pod: &Pod) -> bool {
     matches!(phase, Some("Succeeded" | "Failed"))
 }
 
-fn pod(state: &mut State, change: &Change<Pod>, now_unix_ms: u64) -> bool {
+fn pod(state: &mut State, config: &Config, change: &Change<Pod>, now_unix_ms: u64) -> bool {
     let State { cluster, queue, .. } = state;
     let key = change.key.to_string();
     let before = change.before.as_deref();
@@ -163,6 +166,12 @@ fn pod(state: &mut State, change: &Change<Pod>, now_unix_ms: u64) -> bool {
         .as_ref()
         .and_then(|status| status.nominated_node_name.as_deref());
     cluster.nominate(pod, nominated.unwrap_or_default());
+    let wanted = pod.spec.as_ref().and_then(|spec| spec.scheduler_name.as_deref());
+    if config.profile(wanted).is_none() {
+        // After a relist, the queue may hold an earlier Pod of this name.
+        queue.remove(&key);
+        return false;
+    }
     queue.upsert(Arc::clone(pod), now_unix_ms);
     true
 }

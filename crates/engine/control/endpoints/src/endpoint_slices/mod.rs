@@ -128,7 +128,7 @@ impl Reconciler for EndpointSliceController {
             self.last_outcomes.lock().remove(key);
             return Ok(Requeue::OnChange);
         };
-        let (mut pods, limit) = self.selection.pods(key);
+        let (mut pods, limit) = self.selection.pods(key, |pod| self.cache.get(pod));
         if pods::limit(&service, &mut pods, limit) > 0 {
             let message = match limit {
                 pods::PORTS_TIMES_PODS_MAX => format!(

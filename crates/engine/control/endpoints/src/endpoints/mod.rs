@@ -95,7 +95,7 @@ impl Reconciler for EndpointsController {
             self.triggers.forget(key);
             return Ok(Requeue::OnChange);
         }
-        let (mut pods, limit) = self.selection.pods(key);
+        let (mut pods, limit) = self.selection.pods(key, |pod| self.cache.get(pod));
         crate::pods::limit(&service, &mut pods, limit);
         let existing = self.cache.get::<Endpoints>(key);
         let trigger = self.triggers.take(key, &service);

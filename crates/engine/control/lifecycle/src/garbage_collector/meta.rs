@@ -44,6 +44,7 @@ fn without_nulls<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::E
 impl Meta {
     /// Decodes the metadata of a stored object, which begins with `kind`, `apiVersion` and `metadata`.
     pub fn read(object: &[u8]) -> Result<Self, serde_json::Error> {
+        let object = &*engenho_apiserver::object::without_managed_fields(object);
         let head = &object[..object.len().min(BEFORE_BYTES_MAX)];
         if let Some(at) = head.windows(BEFORE.len()).position(|part| part == BEFORE) {
             return Self::deserialize(&mut serde_json::Deserializer::from_slice(&object[at + BEFORE.len()..]));

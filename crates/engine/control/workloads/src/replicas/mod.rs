@@ -70,7 +70,7 @@ impl<T: Replicated> Replicas<T> {
         let active = self.summaries.of(metadata.uid.as_deref()?);
         let orphans = self.context.cache.orphans::<Pod>(metadata.namespace.as_deref()?);
         let needs_pods = matches!(plan::step(set, active.len()), plan::Step::Delete(_))
-            || active.iter().any(|pod| !selects!(selector, Some(&*pod.labels)))
+            || Summary::count_matching(&active, |labels| selects!(selector, Some(labels))) < active.len()
             || orphans
                 .iter()
                 .any(|pod| pods::is_active(pod) && matches_selector(set, pod));
@@ -81,12 +81,9 @@ impl<T: Replicated> Replicas<T> {
     fn count_terminating(&self, set: &ReplicaSet) -> Option<usize> {
         let selector = &set.spec.as_ref()?.selector;
         let owned = self.terminating.as_ref()?.of(set.metadata.uid.as_deref()?);
-        Some(
-            owned
-                .iter()
-                .filter(|pod| selects!(selector, Some(&*pod.labels)))
-                .count(),
-        )
+        Some(Summary::count_matching(&owned, |labels| {
+            selects!(selector, Some(labels))
+        }))
     }
 
     /// Counts the active Pods on each node, across all ReplicaSets with the same owner.

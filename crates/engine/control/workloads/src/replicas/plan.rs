@@ -67,10 +67,10 @@ pub(crate) fn status(
         .as_ref()
         .and_then(|spec| spec.template.as_ref()?.metadata.as_ref());
     let wanted = template.and_then(|metadata| metadata.labels.as_ref());
-    let is_labeled = |pod: &Summary| {
+    let labeled = Summary::count_matching(active, |labels| {
         let mut wanted = wanted.into_iter().flatten();
-        wanted.all(|(key, value)| pod.labels.get(key) == Some(value))
-    };
+        wanted.all(|(key, value)| labels.get(key) == Some(value))
+    });
     let count = |counts: &dyn Fn(&Summary) -> bool| {
         let count = active.iter().filter(|pod| counts(pod)).count();
         i32::try_from(count).ok().filter(|count| *count != 0)
@@ -94,7 +94,7 @@ pub(crate) fn status(
     }
     ReplicaSetStatus {
         replicas: count(&|_| true).unwrap_or(0),
-        fully_labeled_replicas: count(&is_labeled),
+        fully_labeled_replicas: i32::try_from(labeled).ok().filter(|count| *count != 0),
         ready_replicas: count(&|pod| pod.readiness != Readiness::NotReady),
         available_replicas: count(&|pod| pod.readiness.is_available(min_ready_s, now_unix_ms)),
         observed_generation: set.metadata.generation,

@@ -24,6 +24,12 @@ impl Summary {
         Self::sharing(pod, None)
     }
 
+    /// Counts the Pods whose labels match. Neighbours that share their labels are tested once.
+    pub fn count_matching(pods: &[Self], matches: impl Fn(&Labels) -> bool) -> usize {
+        let runs = pods.chunk_by(|one, next| Arc::ptr_eq(&one.labels, &next.labels));
+        runs.filter(|run| matches(&run[0].labels)).map(<[_]>::len).sum()
+    }
+
     fn sharing(pod: &Pod, sibling: Option<&Self>) -> Self {
         let labels = pod.metadata.labels.as_ref();
         let shared = sibling.map(|sibling| &sibling.labels);
