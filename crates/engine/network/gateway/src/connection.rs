@@ -251,5 +251,5 @@ impl AsyncRead for Rewound {
 }
 
 impl AsyncWrite for Rewound {
-    crate::tcp::write_to_stream!();
+    crate::tcp::write_to_stream!(crate::tcp::poll_write_joined);
 }

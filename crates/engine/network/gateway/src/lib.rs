@@ -22,6 +22,7 @@ mod compat;
 mod connection;
 mod control;
 mod draining;
+mod hash;
 #[cfg(test)]
 mod ingress_tests;
 mod limits;

@@ -13,6 +13,8 @@ const CONNECTIONS_PER_ADDRESS_MAX: usize = 8_192;
 
 /// Size of a request's line and headers.
 pub const HEAD_BYTES_MAX: usize = 64 * 1024;
+/// Size of a response's status line and headers.
+pub const RESPONSE_HEAD_BYTES_MAX: usize = 2 * HEAD_BYTES_MAX;
 /// Worst-case work on the conditions of routes for one request. A worker serves the routes of all namespaces.
 pub const MATCH_STEPS_MAX: usize = 64 << 20;
 /// Time for a TLS handshake, or for the first bytes of a connection.

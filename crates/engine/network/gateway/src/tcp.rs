@@ -1,14 +1,21 @@
 //! TCP socket options, and connections to endpoints.
 
+use std::cell::RefCell;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::Pin;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
+use tokio::io::AsyncWrite;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::limits::STALL_TIMEOUT;
+
+/// Largest write whose parts are joined.
+const JOINED_BYTES_MAX: usize = 4_096;
 
 /// Makes the kernel end a connection whose peer is gone, or has stopped reading.
 pub fn configure(stream: &TcpStream) -> io::Result<()> {
@@ -34,9 +41,26 @@ pub fn allow_stall(stream: &TcpStream, stall: Duration) -> io::Result<()> {
     SockRef::from(stream).set_tcp_user_timeout(Some(stall.min(Duration::from_millis(i32::MAX as u64))))
 }
 
-/// Implements `AsyncWrite` through the field `stream`.
+/// Writes several slices. Small ones are joined, because the copy costs less than `writev`'s way through the VFS.
+pub fn poll_write_joined(
+    stream: Pin<&mut TcpStream>,
+    cx: &mut Context<'_>,
+    slices: &[io::IoSlice<'_>],
+) -> Poll<io::Result<usize>> {
+    thread_local!(static JOINED: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) });
+    if slices.iter().map(|slice| slice.len()).sum::<usize>() > JOINED_BYTES_MAX {
+        return stream.poll_write_vectored(cx, slices);
+    }
+    JOINED.with_borrow_mut(|joined| {
+        joined.clear();
+        slices.iter().for_each(|slice| joined.extend_from_slice(slice));
+        stream.poll_write(cx, joined)
+    })
+}
+
+/// Implements `AsyncWrite` through the field `stream`, with the given function for vectored writes.
 macro_rules! write_to_stream {
-    () => {
+    ($vectored:path) => {
         fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
             Pin::new(&mut self.stream).poll_write(cx, bytes)
         }
@@ -46,7 +70,7 @@ macro_rules! write_to_stream {
             cx: &mut Context<'_>,
             slices: &[io::IoSlice<'_>],
         ) -> Poll<io::Result<usize>> {
-            Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
+            $vectored(Pin::new(&mut self.stream), cx, slices)
         }
 
         fn is_write_vectored(&self) -> bool {

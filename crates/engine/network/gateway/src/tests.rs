@@ -258,6 +258,67 @@ async fn nothing_is_read_after_a_request_with_two_framings() {
     assert!(!site.seen.lock().iter().any(|seen| seen.contains("hidden")));
 }
 
+/// Starts a site whose only endpoint is the returned listener.
+async fn site_with_raw_backend() -> (Site, TcpListener) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let backend = entry(json!({"backend": {"endpoints": [listener.local_addr().unwrap()]}}));
+    (Site::start_with(Entries::from([("b".into(), backend)])).await, listener)
+}
+
+/// Reads the head of a request and answers it. Returns false if the gateway has closed the connection instead.
+async fn respond(stream: &mut TcpStream, response: &str) -> bool {
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") {
+        let Ok(byte) = stream.read_u8().await else { return false };
+        head.push(byte);
+    }
+    stream
+        .write_all(response.replace('\n', "\r\n").as_bytes())
+        .await
+        .is_ok()
+}
+
+#[tokio::test]
+async fn only_an_idempotent_request_without_any_response_is_repeated() {
+    for (method, first, status) in [
+        ("GET", "", 204),
+        ("POST", "", 502),
+        ("GET", "HTTP/1.1 200 OK\nContent-Length: 9\n\ncut", 200),
+        ("GET", "HTTP/1.1 200 OK\nTransfer-Encoding: chunked\n\n1\na\nzz\n", 200),
+        ("GET", "HTTP/1.1 101 Switching Protocols\n\n", 502),
+    ] {
+        let (site, listener) = site_with_raw_backend().await;
+        tokio::spawn(async move {
+            for response in [first, "HTTP/1.1 204 No Content\n\n"] {
+                respond(&mut listener.accept().await.unwrap().0, response).await;
+            }
+        });
+        let request = format!("{method} / HTTP/1.1\nHost: a\nConnection: close\n\n");
+        assert_eq!(site.statuses(&request).await, [status], "{method} {first}");
+    }
+}
+
+#[tokio::test]
+async fn unread_or_surplus_bytes_of_a_backend_reach_no_other_request() {
+    for first in [
+        "HTTP/1.1 200 OK\nContent-Length: 9\n\n",
+        "HTTP/1.1 200 OK\nContent-Length: 0\n\nHTTP/1.1 418 A\n\n",
+    ] {
+        let (site, listener) = site_with_raw_backend().await;
+        let backend = tokio::spawn(async move {
+            let (mut spoiled, _) = listener.accept().await.unwrap();
+            assert!(respond(&mut spoiled, first).await && !respond(&mut spoiled, first).await);
+            respond(&mut listener.accept().await.unwrap().0, "HTTP/1.1 204 No Content\n\n").await
+        });
+        let mut client = site.http2().await;
+        for status in [200, 204] {
+            let request = Request::post("http://a/").body(Empty::new()).unwrap();
+            assert_eq!(client.send_request(request).await.unwrap().status(), status);
+        }
+        assert!(backend.await.unwrap());
+    }
+}
+
 #[tokio::test]
 async fn a_silent_client_is_dropped() {
     assert!(Site::start().await.statuses("").await.is_empty());

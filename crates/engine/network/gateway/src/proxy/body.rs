@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, Sleep};
 
-use super::pool::Lease;
+use super::pool::{Lease, Sender};
 use super::{OpenRequest, claims};
 use crate::usage::Slot;
 
@@ -107,13 +107,17 @@ impl Upload {
         Ok(())
     }
 
+    pub fn is_in_memory(&self) -> bool {
+        self.rest.is_none()
+    }
+
     /// Returns a copy for another attempt, if the whole body is in memory.
     pub fn try_clone(&self) -> Option<Self> {
         let copy = |frame: &Frame<Bytes>| match frame.data_ref() {
             Some(data) => Frame::data(data.clone()),
             None => Frame::trailers(frame.trailers_ref().cloned().unwrap_or_default()),
         };
-        self.rest.is_none().then(|| Self {
+        self.is_in_memory().then(|| Self {
             buffered: self.buffered.iter().map(copy).collect(),
             rest: None,
         })
@@ -219,10 +223,19 @@ impl Download {
         body
     }
 
-    pub fn proxied(proxied: Incoming, lease: Option<Lease>) -> Self {
+    /// Returns a backend's body. Without `proxied`, it is read from the direct connection of `lease`.
+    pub fn proxied(proxied: Option<Incoming>, lease: Option<Lease>) -> Self {
         let mut body = Self::default();
-        (body.proxied, body.lease) = (Some(proxied), lease);
+        (body.proxied, body.lease) = (proxied, lease);
         body
+    }
+
+    /// Returns the length of the rest of a body that does not come from hyper, if it is known.
+    fn remaining(&self) -> Option<u64> {
+        match self.lease.as_ref().map(|lease| &lease.sender) {
+            Some(Sender::Direct(connection)) => connection.remaining(),
+            _ => Some(self.text.as_ref().map_or(0, Bytes::len) as u64),
+        }
     }
 
     /// Aborts the response if the backend sends nothing for this long.
@@ -248,10 +261,12 @@ impl Body for Download {
         {
             return Poll::Ready(Some(Err("the route's timeout has expired".into())));
         }
-        let Some(proxied) = &mut self.proxied else {
-            return Poll::Ready(self.text.take().map(|text| Ok(Frame::data(text))));
+        let this = &mut *self;
+        let polled: Polled = match (&mut this.proxied, this.lease.as_mut().map(|lease| &mut lease.sender)) {
+            (Some(proxied), _) => Pin::new(proxied).poll_frame(cx).map_err(Error::from),
+            (None, Some(Sender::Direct(connection))) => connection.poll_frame(cx).map_err(Error::from),
+            _ => return Poll::Ready(this.text.take().map(|text| Ok(Frame::data(text)))),
         };
-        let polled = Pin::new(proxied).poll_frame(cx);
         if let Some(pauses) = &mut self.pauses
             && pauses.is_exceeded(polled.is_pending(), cx)
         {
@@ -263,14 +278,16 @@ impl Body for Download {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.proxied.as_ref().map_or(self.text.is_none(), Body::is_end_stream)
+        self.proxied
+            .as_ref()
+            .map_or_else(|| self.remaining() == Some(0), Body::is_end_stream)
     }
 
     fn size_hint(&self) -> SizeHint {
-        let length = self.text.as_ref().map_or(0, Bytes::len) as u64;
-        self.proxied
-            .as_ref()
-            .map_or(SizeHint::with_exact(length), Body::size_hint)
+        match &self.proxied {
+            Some(proxied) => proxied.size_hint(),
+            None => self.remaining().map(SizeHint::with_exact).unwrap_or_default(),
+        }
     }
 }
 

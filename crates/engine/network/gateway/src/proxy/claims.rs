@@ -76,6 +76,23 @@ const OUTSIDE_PREFIXES: &[&str] = &[
 /// Headers that frame a message. Only their other spellings are dropped.
 const FRAMING: &[&str] = &["content-length", "transfer-encoding"];
 
+/// For each length, a bit for the first letter of each of [`NAMES`]. It spares most headers the search.
+const INITIALS: [u32; 32] = {
+    let (mut initials, mut at) = ([0; 32], 0);
+    while at < NAMES.len() {
+        initials[NAMES[at].len()] |= initial(NAMES[at]);
+        at += 1;
+    }
+    initials
+};
+
+const fn initial(name: &str) -> u32 {
+    match name.as_bytes() {
+        [first, ..] => 1 << (*first % 32),
+        [] => 0,
+    }
+}
+
 fn canonical(name: &str) -> impl Iterator<Item = u8> {
     name.bytes()
         .map(|byte| if byte.is_ascii_alphanumeric() { byte } else { b'-' })
@@ -88,7 +105,10 @@ pub fn is_same(one: &str, other: &str) -> bool {
 
 fn is_claim(name: &str, is_outside: bool) -> bool {
     let has_prefix = |prefix: &&str| name.get(..prefix.len()).is_some_and(|start| is_same(start, prefix));
-    NAMES.iter().any(|known| is_same(name, known))
+    let may_be_known = INITIALS
+        .get(name.len())
+        .is_some_and(|initials| initials & initial(name) != 0);
+    may_be_known && NAMES.iter().any(|known| is_same(name, known))
         || FRAMING.iter().any(|known| is_same(name, known) && name != *known)
         || is_outside && OUTSIDE_PREFIXES.iter().any(has_prefix)
 }

@@ -1,5 +1,6 @@
 //! One HTTP request: its response from [`route`], and its entry in the counters and the access log.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -13,7 +14,10 @@ use super::route::{self, Outcome};
 use crate::access_log::{Record, RequestLine};
 
 /// Returns the response to a request.
-pub(super) async fn handle(mut open: OpenRequest, request: Request<Incoming>) -> Response<Download> {
+pub(super) async fn handle(
+    mut open: OpenRequest,
+    request: Request<Incoming>,
+) -> Result<Response<Download>, Infallible> {
     let (client, started) = (&open.client, Instant::now());
     let (shared, (head, body)) = (&client.worker.shared, request.into_parts());
     let line = shared.access_log.load().as_ref().map(|_| RequestLine::of(&head));
@@ -51,5 +55,5 @@ pub(super) async fn handle(mut open: OpenRequest, request: Request<Incoming>) ->
     }
     open.is_answered = true;
     response.body_mut().open = Some(open);
-    response
+    Ok(response)
 }

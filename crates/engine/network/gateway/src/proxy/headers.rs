@@ -1,6 +1,6 @@
 //! The headers that a proxy must check, remove or add (RFC 9110, section 7.6).
 
-use http::header::{CONNECTION, COOKIE, HOST, TE, TRANSFER_ENCODING, UPGRADE};
+use http::header::{CONNECTION, CONTENT_LENGTH, COOKIE, HOST, TE, TRANSFER_ENCODING, UPGRADE};
 use http::request::Parts;
 use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version};
@@ -18,6 +18,8 @@ const SCHEME: HeaderName = HeaderName::from_static("x-scheme");
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 /// The number of times that a request has left for a server outside the cluster. Routes cannot change it.
 pub const HOPS: HeaderName = HeaderName::from_static("x-engenho-hops");
+/// The number of headers that [`forward`] sets.
+pub const FORWARDED_COUNT: usize = 6;
 
 /// Rejects requests that another server could read differently, and returns the authority.
 pub fn validate(head: &Parts) -> Result<Authority, Refusal> {
@@ -61,13 +63,18 @@ pub fn validate(head: &Parts) -> Result<Authority, Refusal> {
 
 /// Returns the items of a header whose value is a list.
 pub fn tokens<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-    let values = headers.get_all(name).into_iter();
-    values
-        .flat_map(|value| value.as_bytes().split(|byte| *byte == b','))
-        .map(<[u8]>::trim_ascii)
+    headers
+        .get_all(name)
+        .into_iter()
+        .flat_map(|value| items(value.as_bytes()))
 }
 
-fn has_token(headers: &HeaderMap, name: &HeaderName, token: &str) -> bool {
+/// Splits one value at its commas.
+pub fn items(list: &[u8]) -> impl Iterator<Item = &[u8]> {
+    list.split(|byte| *byte == b',').map(<[u8]>::trim_ascii)
+}
+
+pub fn has_token(headers: &HeaderMap, name: &HeaderName, token: &str) -> bool {
     tokens(headers, name).any(|found| found.eq_ignore_ascii_case(token.as_bytes()))
 }
 
@@ -105,6 +112,17 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
     }
 }
 
+/// Turns a backend's headers into those for the client.
+pub fn clean_response(headers: &mut HeaderMap) {
+    if headers.keys().any(is_hop_by_hop) {
+        // With both, the body was read as chunks, and the length may be wrong.
+        if headers.contains_key(TRANSFER_ENCODING) {
+            headers.remove(CONTENT_LENGTH);
+        }
+        remove_hop_by_hop(headers);
+    }
+}
+
 /// Turns a client's headers into those for the backend. The client's own [`claims`] are dropped.
 pub fn forward(head: &mut Parts, authority: &Authority, client: &Client) {
     let headers = &mut head.headers;
@@ -117,7 +135,7 @@ pub fn forward(head: &mut Parts, authority: &Authority, client: &Client) {
         join_cookies(headers);
     }
     claims::remove(headers, client.destination.is_none());
-    headers.reserve(6);
+    headers.reserve(FORWARDED_COUNT);
     if let Some(host) = host.or_else(|| HeaderValue::from_str(authority.as_str()).ok()) {
         headers.insert(FORWARDED_HOST, host.clone());
         headers.insert(HOST, host);

@@ -2,6 +2,7 @@
 
 mod body;
 mod claims;
+mod direct;
 mod exchange;
 mod headers;
 pub mod pool;
@@ -10,13 +11,13 @@ pub mod route;
 mod targets;
 mod upstream;
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use engenho_cork::Corked;
 use engenho_gateway_config::{Key, Socket};
 use foundation::task;
 use http::HeaderValue;
@@ -149,7 +150,7 @@ pub async fn serve(client: Arc<Client>, stream: impl AsyncRead + AsyncWrite + Se
     let service = service_fn(move |request| {
         let open = OpenRequest::new(&owner);
         // Boxed, because hyper moves this future and it is large.
-        Box::pin(async move { Ok::<_, Infallible>(exchange::handle(open, request).await) })
+        Box::pin(exchange::handle(open, request))
     });
     if is_http2 {
         let mut builder = http2::Builder::new(TokioExecutor::new());
@@ -158,11 +159,13 @@ pub async fn serve(client: Arc<Client>, stream: impl AsyncRead + AsyncWrite + Se
             // A busy worker reads requests together with their resets. By default, h2 closes the connection after 20.
             .max_pending_accept_reset_streams(CANCELS_MAX as usize)
             .max_header_list_size(HEAD_BYTES_MAX as u32);
-        let connection = Box::pin(builder.serve_connection(TokioIo::new(stream), service));
-        supervise(&client, connection, Duration::ZERO, |connection| {
-            connection.graceful_shutdown()
-        })
-        .await;
+        let serving = Corked::drive(stream, |stream| {
+            let connection = Box::pin(builder.serve_connection(TokioIo::new(stream), service));
+            supervise(&client, connection, Duration::ZERO, |connection| {
+                connection.graceful_shutdown()
+            })
+        });
+        let _ = serving.await;
     } else {
         let mut builder = http1::Builder::new();
         builder

@@ -1,10 +1,10 @@
 //! One worker's connections to backends.
 
-use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::{Wake, Waker};
 use std::time::{Duration, Instant};
 
 use foundation::task;
@@ -13,13 +13,15 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio::sync::Notify;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::body::{Progress, Upload};
-use crate::limits::{HANDSHAKE_TIMEOUT, HEAD_BYTES_MAX, STALL_TIMEOUT};
+use super::direct::{self, Stream};
+use crate::hash::HashMap;
+use crate::limits::{HANDSHAKE_TIMEOUT, HEAD_BYTES_MAX, RESPONSE_HEAD_BYTES_MAX, STALL_TIMEOUT};
 use crate::tcp::{allow_stall, connect};
 use crate::tls::{BackendVerifier, Certificate};
 use crate::unverified;
@@ -29,7 +31,9 @@ use crate::unverified;
 const IDLE_MAX: Duration = Duration::from_secs(4);
 /// The same for HTTP/2, where servers announce a close.
 const SHARED_IDLE_MAX: Duration = Duration::from_secs(60);
-/// Unused HTTP/1 connections to one endpoint.
+/// Least time between two searches for unused connections to close.
+const SWEEP_PAUSE: Duration = Duration::from_millis(50);
+/// Unused HTTP/1 connections of one kind to one endpoint.
 const IDLE_PER_ENDPOINT_MAX: usize = 512;
 /// Concurrent streams that an HTTP/2 connection gets before another one is opened. Servers allow at least 100.
 const STREAMS_PER_CONNECTION: usize = 100;
@@ -46,26 +50,30 @@ pub struct Dialer {
     pub patience_ms: u64,
 }
 
-/// The endpoint, the ids of the TLS settings, and [`Dialer::patience_ms`].
-type PoolKey = (SocketAddr, u64, u64, u64);
+/// The endpoint, the ids of the TLS settings, [`Dialer::patience_ms`], and whether the connection is [`direct`].
+type PoolKey = (SocketAddr, u64, u64, u64, bool);
 
 impl Dialer {
-    fn key(&self, endpoint: SocketAddr) -> PoolKey {
+    fn key(&self, endpoint: SocketAddr, is_direct: bool) -> PoolKey {
         let Some((verifier, identity)) = &self.tls else {
-            return (endpoint, 0, 0, self.patience_ms);
+            return (endpoint, 0, 0, self.patience_ms, is_direct);
         };
         (
             endpoint,
             verifier.id,
             identity.as_ref().map_or(0, |identity| identity.id),
             self.patience_ms,
+            is_direct,
         )
     }
 
-    async fn dial(&self, endpoint: SocketAddr) -> io::Result<Sender> {
+    async fn dial(&self, endpoint: SocketAddr, is_direct: bool) -> io::Result<Sender> {
         let Some((verifier, identity)) = &self.tls else {
             let stream = self.connect(endpoint).await?;
-            return self.handshake(stream).await.map_err(io::Error::other);
+            return self
+                .handshake(Box::new(stream), is_direct)
+                .await
+                .map_err(io::Error::other);
         };
         let config = verifier
             .client_config(identity.as_ref(), self.http2)
@@ -77,7 +85,7 @@ impl Dialer {
                 .map_err(io::Error::other)?;
             secured = self.connect_tls(endpoint, verifier, config).await;
         }
-        self.handshake(secured?).await.map_err(io::Error::other)
+        self.handshake(secured?, is_direct).await.map_err(io::Error::other)
     }
 
     async fn connect(&self, endpoint: SocketAddr) -> io::Result<TcpStream> {
@@ -103,7 +111,10 @@ impl Dialer {
         Ok(Box::new(tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await??))
     }
 
-    async fn handshake(&self, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> hyper::Result<Sender> {
+    async fn handshake(&self, stream: Box<dyn Stream>, is_direct: bool) -> hyper::Result<Sender> {
+        if is_direct {
+            return Ok(Sender::Direct(Box::new(direct::Connection::new(stream))));
+        }
         let stream = TokioIo::new(stream);
         if self.http2 {
             let mut builder = http2::Builder::new(TokioExecutor::new());
@@ -115,7 +126,7 @@ impl Dialer {
             return Ok(Sender::Http2(sender, Arc::default()));
         }
         let (sender, connection) = http1::Builder::new()
-            .max_buf_size(2 * HEAD_BYTES_MAX)
+            .max_buf_size(RESPONSE_HEAD_BYTES_MAX)
             .handshake(stream)
             .await?;
         task::isolated("gateway HTTP/1 backend connection", connection.with_upgrades()).spawn();
@@ -125,9 +136,21 @@ impl Dialer {
 
 /// A connection that can take a request.
 pub enum Sender {
+    Direct(Box<direct::Connection>),
     Http1(http1::SendRequest<Upload>),
     /// The reference count tells how many streams are open.
     Http2(http2::SendRequest<Upload>, Arc<()>),
+}
+
+impl Sender {
+    /// Returns true for an HTTP/1 connection that may wait for another request.
+    fn is_reusable(&mut self, waker: &Waker) -> bool {
+        match self {
+            Self::Direct(connection) => connection.is_reusable(waker),
+            Self::Http1(sender) => !sender.is_closed(),
+            Self::Http2(..) => false,
+        }
+    }
 }
 
 /// A connection that a request is using.
@@ -142,15 +165,15 @@ pub struct Lease {
 
 impl Lease {
     /// Returns the connection to the pool. Call it once the whole response has been read.
-    pub fn release(self) {
+    pub fn release(mut self) {
         let is_sent = self
             .upload
             .is_none_or(|upload| upload.has_ended.load(Ordering::Relaxed));
-        if let (Sender::Http1(sender), true) = (self.sender, is_sent) {
+        if is_sent && self.sender.is_reusable(&self.pool.waker) {
             let mut idle = self.pool.idle.lock();
             let idle = idle.entry(self.key).or_default();
             if idle.len() < IDLE_PER_ENDPOINT_MAX {
-                idle.push((sender, Instant::now()));
+                idle.push((self.sender, Instant::now()));
             }
         }
     }
@@ -162,16 +185,46 @@ struct Multiplexed {
     used: Instant,
 }
 
+/// The signal that a backend has closed an unused direct connection, which has no task that would notice.
 #[derive(Default)]
+struct Closed(Notify);
+
+impl Wake for Closed {
+    fn wake(self: Arc<Self>) {
+        self.0.notify_one();
+    }
+}
+
 pub struct Pool {
-    idle: Mutex<HashMap<PoolKey, Vec<(http1::SendRequest<Upload>, Instant)>>>,
+    idle: Mutex<HashMap<PoolKey, Vec<(Sender, Instant)>>>,
     shared: Mutex<HashMap<PoolKey, Vec<Multiplexed>>>,
+    closed: Arc<Closed>,
+    /// The waker of `closed`.
+    waker: Waker,
+}
+
+impl Default for Pool {
+    fn default() -> Self {
+        let closed = Arc::<Closed>::default();
+        Self {
+            idle: Mutex::default(),
+            shared: Mutex::default(),
+            waker: Arc::clone(&closed).into(),
+            closed,
+        }
+    }
 }
 
 impl Pool {
     /// Returns a connection to an endpoint. With `is_fresh`, it is a new one.
-    pub async fn lease(self: &Arc<Self>, dialer: &Dialer, endpoint: SocketAddr, is_fresh: bool) -> io::Result<Lease> {
-        let key = dialer.key(endpoint);
+    pub async fn lease(
+        self: &Arc<Self>,
+        dialer: &Dialer,
+        endpoint: SocketAddr,
+        is_direct: bool,
+        is_fresh: bool,
+    ) -> io::Result<Lease> {
+        let key = dialer.key(endpoint, is_direct);
         let reused = match dialer.http2 {
             _ if is_fresh => None,
             true => self.share(&key),
@@ -181,7 +234,7 @@ impl Pool {
         let sender = match reused {
             Some(sender) => sender,
             // Boxed, because a TLS handshake is large and most requests need none.
-            None => Box::pin(dialer.dial(endpoint)).await?,
+            None => Box::pin(dialer.dial(endpoint, is_direct)).await?,
         };
         if let (Sender::Http2(sender, streams), false) = (&sender, is_reused) {
             self.shared.lock().entry(key).or_default().push(Multiplexed {
@@ -202,9 +255,14 @@ impl Pool {
     async fn take_idle(&self, key: &PoolKey) -> Option<Sender> {
         loop {
             let (mut sender, since) = self.idle.lock().get_mut(key)?.pop()?;
-            // The connection's task may not have seen the end of the last response yet.
-            if since.elapsed() < IDLE_MAX && sender.ready().await.is_ok() {
-                return Some(Sender::Http1(sender));
+            let is_ready = since.elapsed() < IDLE_MAX
+                && match &mut sender {
+                    // The connection's task may not have seen the end of the last response yet.
+                    Sender::Http1(sender) => sender.ready().await.is_ok(),
+                    other => other.is_reusable(&self.waker),
+                };
+            if is_ready {
+                return Some(sender);
             }
         }
     }
@@ -223,9 +281,11 @@ impl Pool {
     /// Closes unused connections. Never returns.
     pub async fn close_idle(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(IDLE_MAX).await;
+            if tokio::time::timeout(IDLE_MAX, self.closed.0.notified()).await.is_ok() {
+                tokio::time::sleep(SWEEP_PAUSE).await;
+            }
             self.idle.lock().retain(|_, all| {
-                all.retain(|(_, since)| since.elapsed() < IDLE_MAX);
+                all.retain_mut(|(sender, since)| since.elapsed() < IDLE_MAX && sender.is_reusable(&self.waker));
                 !all.is_empty()
             });
             self.shared.lock().retain(|_, all| {
@@ -238,7 +298,30 @@ impl Pool {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn unused_connection_is_closed_soon_after_the_backend_closes_it() {
+        let (pool, (near, mut far)) = (Arc::<Pool>::default(), tokio::io::duplex(1_024));
+        let mut connection = Box::new(direct::Connection::new(Box::new(near)));
+        far.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+        connection.send(&http::Request::default()).await.unwrap();
+        let lease = Lease {
+            pool: Arc::clone(&pool),
+            key: (SocketAddr::from(([192, 0, 2, 1], 80)), 0, 0, 0, true),
+            sender: Sender::Direct(connection),
+            is_reused: false,
+            upload: None,
+        };
+        lease.release();
+        tokio::spawn(pool.close_idle());
+        let started = tokio::time::Instant::now();
+        far.shutdown().await.unwrap();
+        far.read_to_end(&mut Vec::new()).await.unwrap();
+        assert_eq!(started.elapsed(), SWEEP_PAUSE);
+    }
 
     #[tokio::test]
     async fn kernel_waits_longer_than_the_rule() {

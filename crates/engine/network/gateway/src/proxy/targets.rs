@@ -176,7 +176,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Escaping<S> {
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for Escaping<S> {
-    crate::tcp::write_to_stream!();
+    crate::tcp::write_to_stream!(S::poll_write_vectored);
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use engenho_gateway_config::{Retry, Timeouts};
-use http::header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING};
+use http::header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING, UPGRADE};
 use http::uri::{Authority, Scheme};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, Version};
 use http_body::Body;
@@ -44,17 +44,27 @@ pub struct Call<'a> {
 /// A failed attempt.
 struct Failure {
     refusal: Refusal,
-    /// The request, if none of it was sent.
-    unsent: Option<Request<Upload>>,
+    /// True if none of the request was sent.
+    is_unsent: bool,
     /// True if a connection from the pool was closed before any response.
     was_stale: bool,
+}
+
+impl Failure {
+    fn of_connection(error: &dyn std::error::Error, is_unsent: bool, was_stale: bool) -> Self {
+        Self {
+            refusal: Refusal::new(StatusCode::BAD_GATEWAY, "the connection to the backend failed").because(error),
+            is_unsent,
+            was_stale,
+        }
+    }
 }
 
 impl From<Refusal> for Failure {
     fn from(refusal: Refusal) -> Self {
         Self {
             refusal,
-            unsent: None,
+            is_unsent: false,
             was_stale: false,
         }
     }
@@ -77,13 +87,13 @@ fn earliest(one: Option<Instant>, other: Option<Instant>) -> Option<Instant> {
 }
 
 impl Call<'_> {
-    /// Sends a request whose target is in origin form.
+    /// Sends a request whose target is in origin form, and may leave it empty.
     ///
     /// Any request tries further endpoints if it could not be sent. An idempotent one without a body is also repeated if
     /// its connection fails. The rule's retry policy applies to all other failures.
-    pub async fn send(&mut self, mut request: Request<Upload>) -> Result<Response<Download>, Refusal> {
+    pub async fn send(&mut self, request: &mut Request<Upload>) -> Result<Response<Download>, Refusal> {
         let end = deadline(self.timeouts.request_ms);
-        self.set_protocol(&mut request)?;
+        self.set_protocol(request)?;
         let progress = request.body().progress();
         if self.retry.is_some() && progress.is_some() {
             let buffering = Box::pin(request.body_mut().buffer(RETRY_BODY_BYTES_MAX));
@@ -111,36 +121,35 @@ impl Call<'_> {
                 .ok_or_else(|| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "the backend has no ready endpoints"))?;
             self.endpoint = Some(endpoint);
             let is_idempotent = request.method().is_idempotent();
-            let spare = (retries > 0 || is_idempotent).then(|| copy(&request)).flatten();
+            let is_kept = (retries > 0 || is_idempotent) && request.body().is_in_memory();
             let attempt_end = earliest(end, deadline(self.timeouts.attempt_ms));
-            let result = self.attempt(request, endpoint, is_fresh, attempt_end, &progress).await;
-            let has_time = end.is_none_or(|end| Instant::now() < end);
-            let is_retried = has_time && retries > 0;
-            let is_listed = |status: StatusCode| self.retry.is_some_and(|retry| retry.codes.contains(&status.as_u16()));
-            let (next, is_repeat) = match (result, spare) {
-                (Ok((response, _)), Some(spare)) if is_retried && is_listed(response.status()) => (spare, false),
-                (Ok((response, lease)), _) => return Ok(download(response, lease, attempt_end)),
-                (
-                    Err(Failure {
-                        unsent: Some(unsent),
-                        was_stale,
-                        ..
-                    }),
-                    _,
-                ) if has_time && (repeats > 0 || retries > 0) => {
-                    is_fresh |= was_stale;
-                    (unsent, repeats > 0)
+            let is_repeat = {
+                let attempt = std::pin::pin!(self.attempt(request, is_kept, endpoint, is_fresh, &progress));
+                let result = self.wait(attempt, attempt_end, progress.as_deref()).await;
+                let has_time = end.is_none_or(|end| Instant::now() < end);
+                let is_retried = is_kept && has_time && retries > 0;
+                let is_listed =
+                    |status: StatusCode| self.retry.is_some_and(|retry| retry.codes.contains(&status.as_u16()));
+                match result.unwrap_or_else(|refusal| Err(refusal.into())) {
+                    Ok((response, _)) if is_retried && is_listed(response.status()) => false,
+                    Ok((response, lease)) => return Ok(download(response, lease, attempt_end)),
+                    Err(failure) if failure.is_unsent && has_time && (repeats > 0 || retries > 0) => {
+                        is_fresh |= failure.was_stale;
+                        repeats > 0
+                    }
+                    Err(failure)
+                        if is_kept
+                            && is_idempotent
+                            && repeats > 0
+                            && failure.refusal.status() == StatusCode::BAD_GATEWAY =>
+                    {
+                        is_fresh |= failure.was_stale;
+                        true
+                    }
+                    Err(_) if is_retried => false,
+                    Err(failure) => return Err(client_fault(progress.as_deref()).unwrap_or(failure.refusal)),
                 }
-                (Err(failure), Some(spare))
-                    if is_idempotent && repeats > 0 && failure.refusal.status() == StatusCode::BAD_GATEWAY =>
-                {
-                    is_fresh |= failure.was_stale;
-                    (spare, true)
-                }
-                (Err(_), Some(spare)) if is_retried => (spare, false),
-                (Err(failure), _) => return Err(client_fault(progress.as_deref()).unwrap_or(failure.refusal)),
             };
-            request = next;
             if is_repeat {
                 repeats -= 1;
             } else {
@@ -180,38 +189,38 @@ impl Call<'_> {
         Ok(())
     }
 
+    /// Sends the request once. It stays intact if `is_kept`, or if none of it was sent.
     async fn attempt(
         &self,
-        request: Request<Upload>,
+        request: &mut Request<Upload>,
+        is_kept: bool,
         endpoint: SocketAddr,
         is_fresh: bool,
-        end: Option<Instant>,
         progress: &Option<Arc<Progress>>,
-    ) -> Result<(Response<Incoming>, Lease), Failure> {
-        let failed = |error: &dyn std::error::Error, unsent, was_stale| Failure {
-            refusal: Refusal::new(StatusCode::BAD_GATEWAY, "the connection to the backend failed").because(error),
-            unsent,
-            was_stale,
-        };
-        let exchange = async {
-            let mut lease = match self.pool.lease(&self.dialer, endpoint, is_fresh).await {
-                Ok(lease) => lease,
-                Err(error) => return Err(failed(&error, Some(request), false)),
-            };
-            lease.upload.clone_from(progress);
-            let sent = match &mut lease.sender {
-                Sender::Http1(sender) => sender.try_send_request(request).await,
-                Sender::Http2(sender, _) => sender.try_send_request(request).await,
-            };
-            match sent {
-                Ok(response) => Ok((response, lease)),
-                Err(mut error) => {
-                    let unsent = error.take_message();
-                    Err(failed(&error.into_error(), unsent, lease.is_reused))
-                }
+    ) -> Result<(Response<Option<Incoming>>, Lease), Failure> {
+        let is_direct =
+            !self.dialer.http2 && request.body().is_end_stream() && !request.headers().contains_key(UPGRADE);
+        let leased = self.pool.lease(&self.dialer, endpoint, is_direct, is_fresh).await;
+        let mut lease = leased.map_err(|error| Failure::of_connection(&error, true, false))?;
+        lease.upload.clone_from(progress);
+        // Boxed, because these futures have room for a whole request, which a direct one does not need.
+        let sent = match &mut lease.sender {
+            Sender::Http1(sender) => Box::pin(sender.try_send_request(take(request, is_kept))).await,
+            Sender::Http2(sender, _) => Box::pin(sender.try_send_request(take(request, is_kept))).await,
+            Sender::Direct(connection) => {
+                return match connection.send(request).await {
+                    Ok(response) => Ok((response.map(|()| None), lease)),
+                    Err(error) => Err(Failure::of_connection(&error, false, lease.is_reused)),
+                };
             }
         };
-        self.wait(std::pin::pin!(exchange), end, progress.as_deref()).await?
+        match sent {
+            Ok(response) => Ok((response.map(Some), lease)),
+            Err(mut error) => {
+                let is_unsent = error.take_message().map(|unsent| *request = unsent).is_some();
+                Err(Failure::of_connection(&error.into_error(), is_unsent, lease.is_reused))
+            }
+        }
     }
 
     /// Waits for `work` until `end`, or until the request's body has not moved for the send or idle timeout.
@@ -281,9 +290,12 @@ fn client_fault(progress: Option<&Progress>) -> Option<Refusal> {
     has_failed.then(|| Refusal::new(StatusCode::BAD_REQUEST, "the request's body is invalid"))
 }
 
-/// Returns a copy of a request whose body is in memory.
-fn copy(request: &Request<Upload>) -> Option<Request<Upload>> {
-    Some(with_body(request, request.body().try_clone()?))
+/// Takes a request. With `is_kept`, one whose body is in memory is copied instead.
+fn take(request: &mut Request<Upload>, is_kept: bool) -> Request<Upload> {
+    match is_kept.then(|| request.body().try_clone()).flatten() {
+        Some(body) => with_body(request, body),
+        None => std::mem::take(request),
+    }
 }
 
 /// Returns a request with the same head.
@@ -294,16 +306,11 @@ pub fn with_body(request: &Request<Upload>, body: Upload) -> Request<Upload> {
     copy
 }
 
-fn download(response: Response<Incoming>, lease: Lease, end: Option<Instant>) -> Response<Download> {
+fn download(response: Response<Option<Incoming>>, lease: Lease, end: Option<Instant>) -> Response<Download> {
     let is_switching = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     let mut response = response.map(|body| Download::proxied(body, (!is_switching).then_some(lease)));
     if !is_switching {
-        let headers = response.headers_mut();
-        // With both, the body was read as chunks, and the length may be wrong.
-        if headers.contains_key(TRANSFER_ENCODING) {
-            headers.remove(CONTENT_LENGTH);
-        }
-        headers::remove_hop_by_hop(headers);
+        headers::clean_response(response.headers_mut());
         response.body_mut().end_by(end);
     }
     *response.version_mut() = Version::HTTP_11;

@@ -1,13 +1,13 @@
 //! Indexes of routes by host name and path, in Gateway API's order of precedence.
 
 use std::cmp::Reverse;
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use engenho_gateway_config::hostname::wildcard_suffixes;
 
 use super::matching::{Match, Path, Request};
 use super::route::{Route, Rule};
+use crate::hash::HashMap;
 
 /// Longest DNS name.
 const NAME_BYTES_MAX: usize = 253;

@@ -12,7 +12,7 @@ pub mod policy;
 pub mod ranges;
 pub mod route;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -24,6 +24,7 @@ use self::edge::Edge;
 use self::hosts::{ByHost, Hosts, Paths};
 use self::policy::Policy;
 use self::route::Route;
+use crate::hash::HashMap;
 use crate::stats::RouteCounters;
 use crate::tls::{self, Certificate, Resolver};
 
@@ -130,7 +131,7 @@ impl Compiler {
     }
 
     fn index_contracts(&mut self) {
-        let mut interceptions = HashMap::new();
+        let mut interceptions = HashMap::default();
         for (key, entry) in &self.entries {
             if let Entry::Interception(interception) = &**entry {
                 interceptions.extend(interception.pairs().map(|pair| (pair, Arc::clone(key))));
@@ -148,7 +149,7 @@ impl Compiler {
     fn index_routes(&self) -> HashMap<Key, Hosts> {
         let mut routes: Vec<&Arc<Route>> = self.routes.values().collect();
         routes.sort_by_key(|route| (route.created, route.name.split_once('/').map(|(_, name)| name)));
-        let mut listeners: HashMap<Key, Hosts> = HashMap::new();
+        let mut listeners: HashMap<Key, Hosts> = HashMap::default();
         for route in routes {
             for attachment in &route.attachments {
                 let hosts = listeners.entry(Arc::clone(&attachment.listener)).or_default();
@@ -168,7 +169,7 @@ impl Compiler {
     }
 
     fn compile_frontends(&mut self) {
-        let (mut frontends, mut challenges) = (HashMap::new(), HashMap::new());
+        let (mut frontends, mut challenges) = (HashMap::default(), HashMap::default());
         for entry in self.entries.values() {
             match &**entry {
                 Entry::Frontend(frontend) => {
@@ -193,7 +194,7 @@ impl Compiler {
     fn frontend(&self, frontend: &config::Frontend) -> Frontend {
         let mut listeners = ByHost::default();
         // Items with the same id are one listener with several hostnames.
-        let mut settings = HashMap::new();
+        let mut settings = HashMap::default();
         let (clients, edge) = (frontend.client_validation.as_ref(), frontend.edge.as_deref());
         let asks = edge.is_some_and(|edge| !edge.client_certificate_hosts.is_empty());
         let any = ClientValidation {

@@ -1,12 +1,12 @@
 //! The choice of a backend, and of the protocol towards it.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_gateway_config::Key;
 use http::StatusCode;
 
+use crate::hash::HashMap;
 use crate::limits::CONNECT_TIMEOUT;
 use crate::proxy::pool::Dialer;
 use crate::proxy::reply::Refusal;

@@ -76,7 +76,7 @@ pub async fn serve<'a>(
     let mut response = match prepared {
         Ok(ControlFlow::Continue(mut outbound)) => {
             outbound.preferred = hashed.and_then(|key| outbound.destination.backend.affinity_of(&key));
-            let sent = Box::pin(forward(client, rule, policy, outbound, Some(&relocation), outcome)).await;
+            let sent = Box::pin(forward(client, rule, policy, &mut outbound, Some(&relocation), outcome)).await;
             sent.unwrap_or_else(|refusal| outcome.refuse(refusal))
         }
         Ok(ControlFlow::Break(reply)) => outcome.reply(reply),

@@ -26,7 +26,7 @@ pub fn send(client: &Client, destination: Destination, request: &mut Request<Upl
     }
     let Ok(permit) = MIRRORS.try_acquire() else { return };
     let body = request.body_mut().mirror();
-    let (copy, pool) = (upstream::with_body(request, body), Arc::clone(&client.worker.pool));
+    let (mut copy, pool) = (upstream::with_body(request, body), Arc::clone(&client.worker.pool));
     let Destination { backend, dialer } = destination;
     let mirroring = async move {
         let mut call = Call {
@@ -41,7 +41,7 @@ pub fn send(client: &Client, destination: Destination, request: &mut Request<Upl
             preferred: None,
             endpoint: None,
         };
-        if let Ok(mut response) = call.send(copy).await {
+        if let Ok(mut response) = call.send(&mut copy).await {
             while let Some(Ok(_)) = response.frame().await {}
         }
         drop(permit);

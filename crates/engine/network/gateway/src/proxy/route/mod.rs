@@ -152,10 +152,10 @@ pub(super) async fn serve(
         ))
         .await
     } else {
-        let prepared = prepare(rule, &subject, &backends, &mut effects, request);
+        let mut prepared = prepare(rule, &subject, &backends, &mut effects, request);
         drop(backends);
         match prepared {
-            Ok(ControlFlow::Continue(outbound)) => forward(client, rule, policy, outbound, None, outcome).await,
+            Ok(ControlFlow::Continue(ref mut outbound)) => forward(client, rule, policy, outbound, None, outcome).await,
             Ok(ControlFlow::Break(reply)) => Ok(outcome.reply(reply)),
             Err(refusal) => Err(refusal),
         }
@@ -217,7 +217,7 @@ async fn forward(
     client: &Arc<Client>,
     rule: &Rule,
     policy: Option<&Policy>,
-    outbound: Outbound,
+    outbound: &mut Outbound,
     relocation: Option<&Relocation>,
     outcome: &mut Outcome,
 ) -> Result<Response<Download>, Refusal> {
@@ -226,19 +226,19 @@ async fn forward(
     let mut call = Call {
         pool: &client.worker.pool,
         backend: &outbound.destination.backend,
-        dialer: outbound.destination.dialer,
+        dialer: outbound.destination.dialer.clone(),
         timeouts: rule.timeouts,
         retry: rule.retry.as_deref(),
         preferred: match sticky {
             Some(sticky) => affinity::preferred(sticky, outbound.request.headers()),
-            None => outbound.preferred,
+            None => outbound.preferred.take(),
         },
         endpoint: None,
     };
     if let Some(admission) = &admission {
         admission.configure(&mut call, outbound.request.method());
     }
-    let sent = call.send(outbound.request).await;
+    let sent = call.send(&mut outbound.request).await;
     outcome.endpoint = call.endpoint;
     if let Some(admission) = admission {
         admission.record(&sent);
@@ -256,6 +256,6 @@ async fn forward(
             response.headers_mut(),
         );
     }
-    upgrade::complete(client, outbound.upgrade, &mut response)?;
+    upgrade::complete(client, outbound.upgrade.take(), &mut response)?;
     Ok(response)
 }

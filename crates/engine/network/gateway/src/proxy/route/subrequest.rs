@@ -48,5 +48,5 @@ pub async fn send(client: &Client, destination: Destination, head: Parts) -> Res
         preferred: None,
         endpoint: None,
     };
-    Box::pin(call.send(Request::from_parts(head, Upload::default()))).await
+    Box::pin(call.send(&mut Request::from_parts(head, Upload::default()))).await
 }
