@@ -13,6 +13,7 @@ mod gateway_conformance;
 mod golden;
 mod host_programs;
 mod netns;
+mod robustness;
 mod tidy;
 mod upstream;
 
@@ -50,6 +51,8 @@ enum Command {
     Critest(critest::Args),
     /// Run seeded operator actions, tenant actions and faults against members with pods and data
     Chaos(chaos::Args),
+    /// Run etcd's robustness checker against three members while their leaders are killed and partitioned
+    Robustness(robustness::Args),
     /// Benchmark real processes and compare the results with their targets
     Bench(bench::Args),
     /// Replay recorded API requests against a member and count the responses that differ
@@ -72,6 +75,7 @@ fn main() -> ExitCode {
         Command::Addons(args) => addons::run(&args),
         Command::Critest(args) => critest::run(&args),
         Command::Chaos(args) => chaos::run(&args),
+        Command::Robustness(args) => robustness::run(&args),
         Command::Bench(args) => bench::run(args),
         Command::Golden(args) => golden::run(args),
         Command::Diff(args) => diff::run(args),
