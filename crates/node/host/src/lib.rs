@@ -13,10 +13,13 @@ pub mod identity;
 pub mod listen;
 pub mod machine_info;
 pub mod paths;
+pub mod peer_names;
 pub mod process_metrics;
+pub mod reach;
 pub mod runtime;
 pub mod systemd;
 pub mod text;
+pub mod udp_proxy;
 pub mod warnings;
 
 /// The engenho version, as announced to peers.

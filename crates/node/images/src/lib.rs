@@ -21,7 +21,9 @@ use anyhow::{Context, Result};
 use engenho_content::{GcPolicy, Images, ImagesOptions, Registries};
 use engenho_cri::Runtime as PodRuntime;
 use engenho_host::paths::Paths;
+use engenho_host::reach::Reach;
 use engenho_host::runtime::Runtime;
+use engenho_host::udp_proxy::{CONTENT_CHANNEL, UdpProxy};
 use engenho_member::announce::{NodeAnnouncement, OwnAddresses};
 use engenho_member::api::ApiRouter;
 use engenho_peers::{Exchange, Members, Peer, Socket};
@@ -98,20 +100,39 @@ pub fn addresses(bound: SocketAddr, mesh: SocketAddr, own: &OwnAddresses) -> Vec
     ips.map(|ip| SocketAddr::new(ip, bound.port())).collect()
 }
 
-/// The members for image sharing, according to gossip and the chain.
-struct ClusterMembers(Member);
+/// The members for image sharing, according to gossip and the chain, and the tunnels to them.
+struct ClusterMembers {
+    member: Member,
+    tunnels: Option<UdpProxy>,
+    threads: Handle,
+}
 
 impl ClusterMembers {
     fn select(&self, is_wanted: impl Fn(&PeerState) -> bool) -> Vec<Peer> {
-        let peer_states = self.0.watch_peer_states().borrow().clone();
+        let peer_states = self.member.watch_peer_states().borrow().clone();
         let wanted = peer_states
             .iter()
-            .filter(|(id, peer_state)| **id != self.0.id() && is_wanted(peer_state) && self.is_admitted(id));
+            .filter(|(id, peer_state)| **id != self.member.id() && is_wanted(peer_state) && self.is_admitted(id));
         let peers = wanted.map(|(id, peer_state)| Peer {
             id: *id,
             addresses: NodeAnnouncement::of(&peer_state.announcement).content,
         });
-        peers.filter(|peer| !peer.addresses.is_empty()).collect()
+        let mut peers: Vec<Peer> = peers.filter(|peer| !peer.addresses.is_empty()).collect();
+        for link in self.member.mesh().links() {
+            // A private address behind NAT may belong to another host here, or to this one.
+            if Reach::of(&self.member, &link).is_some_and(|reach| !reach.is_routable())
+                && let Some(peer) = peers.iter_mut().find(|peer| peer.id == link.peer)
+            {
+                peer.addresses.clear();
+            }
+        }
+        peers
+    }
+
+    async fn serve_tunnels(self: Arc<Self>) {
+        if let Some(tunnels) = &self.tunnels {
+            tunnels.receive(&|id| self.is_admitted(id)).await;
+        }
     }
 }
 
@@ -121,18 +142,32 @@ impl Members for ClusterMembers {
     }
 
     fn suspects(&self) -> Vec<Peer> {
-        let since_ms = self.0.now_ms().saturating_sub(SUSPECT_MS);
+        let since_ms = self.member.now_ms().saturating_sub(SUSPECT_MS);
         self.select(|peer_state| !peer_state.liveness.is_alive() && peer_state.heartbeat_ms > since_ms)
     }
 
+    fn tunnel(&self, id: &MemberId) -> Option<SocketAddr> {
+        let link = self.member.mesh().links().into_iter().find(|link| link.peer == *id);
+        if link.is_some_and(|link| Reach::of(&self.member, &link).is_none_or(Reach::is_neighbour)) {
+            return None;
+        }
+        let tunnels = self.tunnels.as_ref()?;
+        tunnels.retain(&|id| self.is_admitted(id));
+        let _threads = self.threads.enter();
+        let opened = tunnels.open(*id);
+        opened
+            .inspect_err(|error| tracing::debug!(%error, "failed to open a tunnel for image sharing"))
+            .ok()
+    }
+
     fn is_admitted(&self, id: &MemberId) -> bool {
-        self.0.membership_view().chain().standing(id).is_admitted()
+        self.member.membership_view().chain().standing(id).is_admitted()
     }
 
     /// Stricter than `MeshState::is_trusted`, which also accepts a witness below format level 3: a witness cannot read
     /// pull secrets, so it must not get the blobs of private images.
     fn is_trusted(&self, id: &MemberId) -> bool {
-        self.0.membership_view().chain().class(id) == Some(Class::Control)
+        self.member.membership_view().chain().class(id) == Some(Class::Control)
     }
 }
 
@@ -266,12 +301,16 @@ impl ImageService {
             .context("failed to open the image store")?;
         images.protect_images_of(self.workloads.clone());
         let exchange = self.socket.clone().map(|socket| {
-            let exchange = Exchange::new(
-                socket,
-                images.clone(),
-                Arc::new(ClusterMembers(self.member.clone())),
-                self.member.stop_token(),
-            );
+            let channel = self.member.mesh().datagrams(CONTENT_CHANNEL);
+            let members = Arc::new(ClusterMembers {
+                member: self.member.clone(),
+                tunnels: channel.map(|channel| UdpProxy::new(channel, socket.address())),
+                threads: self.threads.clone(),
+            });
+            let serving = Arc::clone(&members);
+            let serve = move || Arc::clone(&serving).serve_tunnels();
+            task::restarting_until("image sharing tunnels", self.member.stop_token(), serve).spawn_on(&self.threads);
+            let exchange = Exchange::new(socket, images.clone(), members, self.member.stop_token());
             let running = task::critical("image exchange", Arc::clone(&exchange).run()).spawn_on(&self.threads);
             // The member's shutdown waits for the exchange, which reports its own failure.
             let ended = async move { running.await.unwrap_or_default() };

@@ -14,6 +14,7 @@ mod encryption;
 mod external;
 mod local_volumes;
 mod metrics;
+mod nat;
 mod network;
 mod node_settings;
 mod node_shutdown;

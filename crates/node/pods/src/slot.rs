@@ -46,6 +46,7 @@ pub struct KubeletSlot {
     network: Mutex<ClusterNetwork>,
     reserved: watch::Sender<Arc<Reserved>>,
     volume_agent: Mutex<Weak<Agent>>,
+    is_separated: Mutex<Option<bool>>,
 }
 
 impl KubeletSlot {
@@ -82,6 +83,15 @@ impl KubeletSlot {
 
     pub(super) fn set_cluster_network(&self, network: ClusterNetwork) {
         *self.network.lock() = network;
+    }
+
+    /// Returns whether NAT or a firewall separates this node from another member, or `None` until that is known.
+    pub(super) fn is_separated(&self) -> Option<bool> {
+        *self.is_separated.lock()
+    }
+
+    pub(super) fn set_separated(&self, is_separated: bool) {
+        *self.is_separated.lock() = Some(is_separated);
     }
 
     pub(super) fn reserved(&self) -> watch::Receiver<Arc<Reserved>> {

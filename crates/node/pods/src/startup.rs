@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 use super::external::ExternalComponents;
 use super::slot::{ClusterNetwork, KubeletHandles};
 use super::{
-    KubeletDeps, RunningKubelet, client, condition, dns, encryption, fail, local_volumes, metrics, network,
+    KubeletDeps, RunningKubelet, client, condition, dns, encryption, fail, local_volumes, metrics, nat, network,
     node_settings, ranges,
 };
 
@@ -57,6 +57,9 @@ pub(super) async fn start(deps: &KubeletDeps, stop: &CancellationToken) -> Resul
     let dns = start_dns(deps, &cluster.domain, served_dns, &reader, stop).await;
     let dns = dns.context("failed to set up the cluster DNS")?;
     let proxy = start_proxy(deps, served_dns, reader, client.clone(), stop)?;
+    let (own, services) = (deps.clone(), proxy.clone());
+    let follow_nat = move |_, network| nat::follow(own.clone(), network, services.clone());
+    spawn_follower("NAT follower", deps, &network, stop, follow_nat);
 
     let mut settings = node_settings::settings(deps, &cluster, dns_address);
     let (runtime, embedded): (Arc<dyn PodRuntime>, _) = match &deps.runtime {

@@ -6,11 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use engenho_engine::network::WIREGUARD_INTERFACE;
+use engenho_host::addresses;
 use engenho_volume_agent::{Agent, DRIVER, Directories, FORMAT_LEVEL, Host, Options, PORT};
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::Node;
 
-use crate::{KubeletDeps, RETRY, node_clients};
+use crate::{KubeletDeps, RETRY, node_clients, ranges};
 
 /// Interval at which the first start checks for the kubelet.
 const POLL: Duration = Duration::from_secs(1);
@@ -19,6 +21,19 @@ const POLL: Duration = Duration::from_secs(1);
 impl Host for KubeletDeps {
     fn address(&self) -> Option<IpAddr> {
         self.announcer.extra().ips.first().copied()
+    }
+
+    fn overlay_address(&self, published: Option<IpAddr>) -> Option<IpAddr> {
+        let is_separated = self.slot.is_separated();
+        if !self.network.is_encrypted || is_separated == Some(false) {
+            return None;
+        }
+        let pods = ranges(&self.info.pod_cidr);
+        let kept = published.filter(|published| pods.iter().any(|pods| pods.contains(published)));
+        let (is_ipv6, gateways) = (self.address()?.is_ipv6(), addresses::of_interface(WIREGUARD_INTERFACE));
+        let gateway = gateways.into_iter().find(|gateway| gateway.is_ipv6() == is_ipv6);
+        // A restart must not change the address, because peers would drop their links.
+        is_separated.and(gateway).or(kept)
     }
 
     fn node(&self) -> Option<Arc<Node>> {

@@ -23,6 +23,11 @@ use crate::{Directories, Space, closing, csi, objects, offer, release, superviso
 pub trait Host: Send + Sync {
     /// Returns the address at which peers reach this node.
     fn address(&self) -> Option<IpAddr>;
+    /// Returns this node's address in the pod network, if NAT makes peers use that instead. `published` is the address
+    /// that they use now.
+    fn overlay_address(&self, _published: Option<IpAddr>) -> Option<IpAddr> {
+        None
+    }
     /// Returns the Node, as the kubelet last saw it.
     fn node(&self) -> Option<Arc<Node>>;
     /// Begins to restart the pods that have the volume mounted, and returns their number.

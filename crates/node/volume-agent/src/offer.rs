@@ -97,11 +97,13 @@ async fn publish(agent: &Agent, problem: Option<String>) -> Result<()> {
         capacity_bytes,
         free_bytes,
     } = space.unwrap_or_default();
+    let before = published.as_ref().and_then(|published| Some(published.address?.ip()));
+    let address = port.and_then(|_| options.host.overlay_address(before).or(options.host.address()));
     let offer = NodeStorage {
         capacity_bytes,
         free_bytes,
         key,
-        address: options.host.address().zip(port).map(SocketAddr::from),
+        address: address.zip(port).map(SocketAddr::from),
         problem: problem.or(measured.err().map(|error| format!("{error:#}"))),
     };
     if published.is_none_or(|published| offer.supersedes(&published)) {

@@ -68,5 +68,6 @@ pub use options::{CNI_CHAINED, CniInstall, Encryption, ExternalCni, Options, Vxl
 pub use plugin::{called_as_plugin, cni_main};
 pub use reset::reset;
 pub use wireguard::{
-    EncryptedPeer, INTERFACE as WIREGUARD_INTERFACE, Keyring, Peer, WIREGUARD_HELPER, serve_wireguard, wireguard_main,
+    EncryptedPeer, INTERFACE as WIREGUARD_INTERFACE, Keyring, MeshTunnel, Peer, WIREGUARD_HELPER, serve_wireguard,
+    wireguard_main,
 };

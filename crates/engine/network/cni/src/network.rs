@@ -28,7 +28,7 @@ use crate::options::{CNI_CHAINED, Options};
 use crate::overlay::{self, NodeCache, NodeInfo, Plan};
 use crate::pods::Pods;
 use crate::settings::Settings;
-use crate::wireguard::{self, Keyring, WireGuard};
+use crate::wireguard::{self, Keyring, MeshTunnel, WireGuard};
 use crate::{firewall, loopback, managers, masquerade, plugin, requirements};
 
 /// Name of a pod's interface, by Kubernetes convention.
@@ -69,6 +69,8 @@ struct Inner {
     members: watch::Sender<BTreeSet<IpAddr>>,
     /// Keys from [`Network::set_keyring`].
     keyring: watch::Sender<Option<Keyring>>,
+    /// Tunnels from [`Network::set_mesh_tunnels`].
+    tunnels: watch::Sender<BTreeMap<String, MeshTunnel>>,
     wireguard: Option<tokio::sync::Mutex<WireGuard>>,
     pods: Pods,
     /// Plugins that replace the built-in network.
@@ -138,6 +140,7 @@ impl Network {
             .map(|encryption| WireGuard::new(encryption, dir).into());
         let inner = Inner {
             keyring: watch::Sender::default(),
+            tunnels: watch::Sender::default(),
             wireguard,
             pods,
             before,
@@ -250,6 +253,21 @@ impl Network {
     pub fn set_keyring(&self, keyring: Keyring) {
         if self.inner.keyring.borrow().as_ref() != Some(&keyring) {
             self.inner.keyring.send_replace(Some(keyring));
+        }
+    }
+
+    /// Sets WireGuard's fallback for members behind NAT, by Node name. Unencrypted traffic never takes it.
+    pub fn set_mesh_tunnels(&self, tunnels: BTreeMap<String, MeshTunnel>) {
+        if *self.inner.tunnels.borrow() != tunnels {
+            self.inner.tunnels.send_replace(tunnels);
+        }
+    }
+
+    /// Returns whether WireGuard reaches any member through the mesh.
+    pub async fn uses_mesh_tunnels(&self) -> bool {
+        match &self.inner.wireguard {
+            Some(wireguard) => wireguard.lock().await.uses_tunnels,
+            None => false,
         }
     }
 
@@ -377,7 +395,7 @@ impl Network {
         let mut watch = std::pin::pin!(watch);
         let mut changes = NetlinkMonitor::follow(&self.inner.options.interfaces());
         let (mut nodes, mut members) = (NodeCache::default(), self.inner.members.subscribe());
-        let mut keyring = self.inner.keyring.subscribe();
+        let (mut keyring, mut tunnels) = (self.inner.keyring.subscribe(), self.inner.tunnels.subscribe());
         let (mut next, mut backoff) = (Instant::now() + RESYNC, SYNC_BACKOFF);
         let (mut checks, mut firewall_state) = (tokio::time::interval(FIREWALL_CHECK), None);
         checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -410,6 +428,7 @@ impl Network {
                 }
                 _ = members.changed() => next = next.min(Instant::now() + DEBOUNCE),
                 _ = keyring.changed() => next = next.min(Instant::now() + DEBOUNCE),
+                _ = tunnels.changed() => next = next.min(Instant::now() + DEBOUNCE),
                 () = changes.next() => next = next.min(Instant::now() + DEBOUNCE),
                 () = tokio::time::sleep_until(next) => {
                     let pause = match self.sync(&nodes).await {
@@ -445,7 +464,7 @@ impl Network {
             (Some(_), None) => return Ok(()),
             (None, _) => BTreeMap::new(),
         };
-        let Some(plan) = overlay::plan(&inner.options, nodes, &peers, &machine) else {
+        let Some(mut plan) = overlay::plan(&inner.options, nodes, &peers, &machine) else {
             // Keep a previously assigned pod CIDR, because the Node will be registered again.
             if inner.settings.borrow().is_none() {
                 self.publish(Status {
@@ -457,7 +476,10 @@ impl Network {
         };
         // Set up encryption before any pod can send.
         let mut encrypted = None;
-        if let (Some(wireguard), Some(keyring), Some(wanted)) = (&inner.wireguard, &keyring, &plan.encrypted) {
+        if let (Some(wireguard), Some(keyring), Some(wanted)) = (&inner.wireguard, &keyring, &mut plan.encrypted) {
+            for peer in wanted.peers.values_mut() {
+                peer.tunnel = inner.tunnels.borrow().get(&peer.name).copied();
+            }
             let mut wireguard = wireguard.lock().await;
             let (index, found) = wireguard
                 .apply(&kernel, keyring.private_key, &plan.settings, wanted)

@@ -176,7 +176,7 @@ fn add_member(reserved: &mut Reserved, host: &Host, member: &Peer) {
         addresses.filter(is_credible).take(ADDRESSES_MAX).collect()
     };
     let api = api_address(announcement);
-    let node_ips = credible(&mut api.map(|api| api.ip()).into_iter().chain(extra.ips.iter().copied()));
+    let mut node_ips = credible(&mut api.map(|api| api.ip()).into_iter().chain(extra.ips.iter().copied()));
     insert_both(reserved, &node_ips, &member_ports(announcement, extra), Holder::Member);
     for (sockets, also) in [
         (&announcement.addresses, &OVERLAY_PORTS[..]),
@@ -196,6 +196,8 @@ fn add_member(reserved: &mut Reserved, host: &Host, member: &Peer) {
         insert(reserved, &addresses, Protocol::Tcp, &[api.port()], Holder::Member);
     }
     if let Some(report) = extra.ports.as_ref().filter(|_| !member.is_self) {
+        // A member in another private network can have this host's address, whose own sockets are known.
+        node_ips.retain(|address| !host.node_ips.contains(address));
         insert_both(reserved, &node_ips, &report.host, Holder::Host);
         insert_both(reserved, &node_ips, &report.gateway, Holder::Gateway);
     }
@@ -348,5 +350,18 @@ mod tests {
             "held only with volumes"
         );
         assert!(ports.udp.contains(&BEACON_PORT) && ports.udp.contains(&crate::dns::PORT));
+    }
+
+    #[test]
+    fn host_port_of_a_member_with_the_same_address_stays_free_here() {
+        let twin = member(
+            2,
+            7443,
+            6443,
+            json!({"ips": ["192.0.2.1"], "ports": {"host": {"tcp": [8080]}}}),
+        );
+        let reserved = plan(&host(), &[twin]);
+        let holder = |last| reserved.holder(&Destination::new(Protocol::Tcp, ([192, 0, 2, last], 8080)));
+        assert_eq!([holder(1), holder(2)], [None, Some(Holder::Host)]);
     }
 }

@@ -306,6 +306,7 @@ impl Planner<'_> {
             endpoints,
             boot_id: peer.boot_id.clone(),
             is_alive: peer.is_alive,
+            tunnel: None,
         });
         if wanted.name != name {
             return Err(format!("the node has the WireGuard key of {}", wanted.name));

@@ -27,7 +27,7 @@ use tokio::time::Instant;
 use self::helper::HelperClient;
 pub use self::helper::{WIREGUARD_HELPER, serve_wireguard, wireguard_main};
 use self::peers::PeerCache;
-pub use self::peers::{EncryptedPeer, Keyring, Peer};
+pub use self::peers::{EncryptedPeer, Keyring, MeshTunnel, Peer};
 pub(crate) use self::plan::DesiredPeer;
 use self::plan::Tracker;
 use self::userspace::{SEGMENTS_MAX, Tun};
@@ -57,6 +57,8 @@ pub(crate) struct WireGuard {
     started: Instant,
     target: Option<Target>,
     problems: Vec<String>,
+    /// True if a peer was connected through its [`MeshTunnel`] at the last check.
+    pub uses_tunnels: bool,
 }
 
 /// The desired state of the device.
@@ -76,6 +78,7 @@ impl WireGuard {
             started: Instant::now(),
             target: None,
             problems: Vec::new(),
+            uses_tunnels: false,
         }
     }
 
@@ -142,6 +145,8 @@ impl WireGuard {
             true => (kernel::read().await?, Vec::new()),
             false => self.helper.read().await?,
         };
+        let connected = device.peers.iter().filter(|peer| peer.is_connected);
+        self.uses_tunnels = connected.filter_map(|peer| peer.endpoint).any(plan::is_tunnel);
         let now = self.started.elapsed();
         if !former.is_empty() {
             // Lets the tracker learn the former helper's endpoints. The update is discarded.

@@ -1,7 +1,7 @@
 //! Encryption state of the other members, cached in a file across restarts of the daemon.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -46,6 +46,17 @@ pub struct EncryptedPeer {
     /// True if the member is running. A missing handshake is a problem only then.
     #[serde(skip)]
     pub is_alive: bool,
+}
+
+/// A way to a member's WireGuard device through the mesh, for use while none of its own endpoints responds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MeshTunnel {
+    /// The loopback address that stands for the member's device.
+    pub endpoint: SocketAddr,
+    /// The address at which the mesh reaches the member; `None` if it needs a relay.
+    pub address: Option<IpAddr>,
+    /// True if that address is the member's own, and not its router's.
+    pub is_routable: bool,
 }
 
 /// The last known state of each member.

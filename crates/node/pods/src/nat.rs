@@ -1,0 +1,212 @@
+//! Adaptation of a node to NAT between members: WireGuard's tunnels through the mesh, and the Service `kubernetes`.
+
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use engenho_engine::network::{Encryption, MeshTunnel, Network};
+use engenho_engine::proxy::Proxy;
+use engenho_host::addresses;
+use engenho_host::reach::Reach;
+use engenho_host::udp_proxy::{UdpProxy, WIREGUARD_CHANNEL};
+use engenho_member::announce::NodeAnnouncement;
+use engenho_member::ports::api_address;
+use revoada_core::MemberId;
+use revoada_mesh::LinkReport;
+use tokio::time::Instant;
+
+use crate::{KubeletDeps, ranges};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Time after which a relay or a tunnel counts as lasting. Either can also bridge a short fault.
+const LASTING: Duration = Duration::from_secs(10);
+/// Time without any sign of NAT after which there is none. It covers the links' return after a restart.
+const ABSENT: Duration = Duration::from_secs(60);
+/// Maximum number of members that the warning names.
+const NAMES_MAX: usize = 8;
+
+/// Evidence that NAT or a firewall separates this node from another member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Evidence {
+    None,
+    /// A relay or a tunnel is in use.
+    Detour,
+    /// An address is translated.
+    Translation,
+}
+
+impl Evidence {
+    /// Returns whether the node is separated, if the evidence has lasted long enough to tell.
+    fn verdict(self, lasted: Duration) -> Option<bool> {
+        match self {
+            Self::None => (lasted >= ABSENT).then_some(false),
+            Self::Detour => (lasted >= LASTING).then_some(true),
+            Self::Translation => Some(true),
+        }
+    }
+}
+
+/// The last known way to a member.
+struct Route {
+    reach: Reach,
+    is_neighbour: bool,
+}
+
+struct Follower<'a> {
+    deps: &'a KubeletDeps,
+    routes: BTreeMap<MemberId, Route>,
+}
+
+/// Follows the mesh's links, and carries WireGuard's tunnels. Never returns.
+pub(super) async fn follow(deps: KubeletDeps, network: Network, proxy: Proxy) {
+    let channel = deps
+        .network
+        .is_encrypted
+        .then(|| deps.member.mesh().datagrams(WIREGUARD_CHANNEL));
+    let device = SocketAddr::from((Ipv4Addr::LOCALHOST, Encryption::default().port));
+    let ports = channel.flatten().map(|channel| UdpProxy::new(channel, device));
+    let receive = async {
+        if let Some(ports) = &ports {
+            ports.receive(&|_| false).await;
+        }
+    };
+    let follower = Follower {
+        deps: &deps,
+        routes: BTreeMap::new(),
+    };
+    tokio::join!(receive, follower.run(&network, &proxy, ports.as_ref()));
+}
+
+impl Follower<'_> {
+    async fn run(mut self, network: &Network, proxy: &Proxy, ports: Option<&UdpProxy>) {
+        let (deps, mut evidence, mut since) = (self.deps, Evidence::None, Instant::now());
+        let local_api = local_api(deps);
+        loop {
+            let links = deps.member.mesh().links();
+            self.update_routes(&links);
+            let found = self.evidence(network.uses_mesh_tunnels().await);
+            if found != evidence {
+                (evidence, since) = (found, Instant::now());
+            }
+            if let Some(is_separated) = evidence.verdict(since.elapsed()) {
+                deps.slot.set_separated(is_separated);
+            }
+            let is_separated = deps.slot.is_separated() == Some(true);
+            proxy.set_local_api(local_api.filter(|_| is_separated));
+            if let Some(ports) = ports {
+                network.set_mesh_tunnels(self.tunnels(ports, is_separated));
+            }
+            let warning = is_separated.then(|| self.warning(&links)).flatten();
+            deps.warnings.set("NAT", Vec::from_iter(warning));
+            deps.member.tick(INTERVAL).await;
+        }
+    }
+
+    fn update_routes(&mut self, links: &[LinkReport]) {
+        for link in links {
+            if let Some(reach) = Reach::of(&self.deps.member, link)
+                && self.routes.get(&link.peer).is_none_or(|route| route.reach != reach)
+            {
+                let is_neighbour = reach.is_neighbour();
+                self.routes.insert(link.peer, Route { reach, is_neighbour });
+            }
+        }
+        let view = self.deps.member.membership_view();
+        let admitted = view.chain().admitted();
+        self.routes
+            .retain(|id, _| admitted.get(id).is_some_and(|admitted| !admitted.witness));
+    }
+
+    /// Returns whether other members see this one at an address that it does not announce.
+    fn is_behind_nat(&self) -> bool {
+        self.deps.member.mesh().observed_addresses().iter().any(|observed| {
+            let announced = self.deps.announcer.announcement().addresses;
+            announced.iter().all(|own| own.ip() != observed.ip().to_canonical())
+        })
+    }
+
+    fn evidence(&self, uses_tunnels: bool) -> Evidence {
+        let distant = || {
+            self.routes
+                .values()
+                .filter(|route| !route.is_neighbour)
+                .map(|route| route.reach)
+        };
+        if distant().any(|reach| matches!(reach, Reach::Translated(_)))
+            || distant().next().is_some() && self.is_behind_nat()
+        {
+            Evidence::Translation
+        } else if uses_tunnels || distant().any(|reach| reach == Reach::Relayed) {
+            Evidence::Detour
+        } else {
+            Evidence::None
+        }
+    }
+
+    /// Opens a port for each member beyond this host's networks, and closes the others.
+    fn tunnels(&self, ports: &UdpProxy, is_separated: bool) -> BTreeMap<String, MeshTunnel> {
+        let (member, view) = (&self.deps.member, self.deps.member.membership_view());
+        let admitted = view.chain().admitted();
+        let reach = |id: &MemberId| match self.routes.get(id) {
+            Some(route) => (!route.is_neighbour).then_some(route.reach),
+            // A large cluster has no link between most pairs. The tunnel's first packet makes one.
+            None if is_separated && *id != member.id() && !admitted.get(id)?.witness => {
+                let states = member.watch_peer_states();
+                let announced = *states.borrow().get(id)?.announcement.addresses.first()?;
+                Some(Reach::Routable(announced.ip()))
+            }
+            None => None,
+        };
+        ports.retain(&|id| reach(id).is_some());
+        let tunnels = admitted.iter().filter_map(|(id, admitted)| {
+            let reach = reach(id)?;
+            let opened = ports.open(*id);
+            let opened = opened.inspect_err(|error| tracing::debug!(%error, "failed to open a tunnel for WireGuard"));
+            let tunnel = MeshTunnel {
+                endpoint: opened.ok()?,
+                address: reach.address(),
+                is_routable: reach.is_routable(),
+            };
+            Some((admitted.name.clone(), tunnel))
+        });
+        tunnels.collect()
+    }
+
+    /// Returns the warning about members that VXLAN cannot reach. With encryption, the network reports those itself.
+    fn warning(&self, links: &[LinkReport]) -> Option<String> {
+        let config = &self.deps.network;
+        if config.is_encrypted || config.cni.as_ref().is_some_and(|cni| cni.is_absolute()) {
+            return None;
+        }
+        let (states, is_behind_nat) = (
+            self.deps.member.watch_peer_states().borrow().clone(),
+            self.is_behind_nat(),
+        );
+        let names = links.iter().filter_map(|link| {
+            let is_hidden = !self.routes.get(&link.peer)?.reach.is_routable() || is_behind_nat && link.is_translated;
+            let announcement = &states.get(&link.peer)?.announcement;
+            (is_hidden && NodeAnnouncement::of(announcement).agent.is_some()).then_some(announcement.name.as_str())
+        });
+        let mut names: Vec<&str> = names.take(NAMES_MAX).collect();
+        names.sort_unstable();
+        (!names.is_empty()).then(|| {
+            format!(
+                "NAT or a firewall separates this node from {}, and only encrypted pod traffic crosses it: set \
+                 `--pod-encryption on` on all members",
+                names.join(", ")
+            )
+        })
+    }
+}
+
+/// Returns the address of this member's API listener in the primary IP family of Services. The announced one may belong
+/// to a router.
+fn local_api(deps: &KubeletDeps) -> Option<SocketAddr> {
+    let announced = api_address(&deps.announcer.announcement()).filter(|api| !api.ip().is_loopback())?;
+    let is_ipv6 = ranges(&deps.info.service_cidr).first()?.addr().is_ipv6();
+    let own = addresses::of_host().ok()?.into_iter().map(|own| own.net.addr());
+    let own = own
+        .filter(|own| own.is_ipv6() == is_ipv6)
+        .min_by_key(|own| *own != announced.ip())?;
+    Some(SocketAddr::new(own, announced.port()))
+}
