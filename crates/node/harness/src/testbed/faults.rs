@@ -23,7 +23,8 @@ impl NetnsTestbed {
     pub fn link(&self, host: &str, is_up: bool) -> anyhow::Result<()> {
         let host = self.host(host)?;
         let state = if is_up { "up" } else { "down" };
-        self.outside.ip(&format!("link set {} {state}", host.name))
+        self.outside.ip(&format!("link set {} {state}", host.name))?;
+        if is_up { self.route_to_home(host) } else { Ok(()) }
     }
 
     /// Silently drops packets between two hosts, including VXLAN traffic.

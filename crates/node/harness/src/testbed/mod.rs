@@ -8,6 +8,7 @@ mod cleanup;
 mod faults;
 mod netns;
 mod record;
+mod sites;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -19,6 +20,7 @@ use anyhow::{Context, ensure};
 pub use self::faults::Direction;
 pub use self::netns::NetNamespace;
 use self::record::{Owner, TestbedRecord};
+pub use self::sites::Uplink;
 use crate::process::{Addresses, MemberProcess};
 
 /// Maximum number of hosts.
@@ -43,7 +45,7 @@ const RESOLV_CONF: [&str; 2] = ["/etc/resolv.conf", "/run/systemd/resolve/resolv
 pub struct Host {
     /// Name of the host and its member: `n1`, `n2` and so on.
     pub name: String,
-    /// Address on the bridge.
+    /// Address on the bridge, or on the host's site.
     pub address: Ipv4Addr,
     /// Data directory of the host's member.
     pub data_dir: PathBuf,
@@ -75,19 +77,28 @@ impl NetnsTestbed {
     /// Creates hosts with data directories in `root`, owned by this process. First removes testbeds left by crashed
     /// runs.
     pub fn new(hosts: u8, root: &Path) -> anyhow::Result<Self> {
+        Self::owned(hosts, &[], root)
+    }
+
+    /// Like [`Self::new`], with each host on a site of its own. Needs `nft`. [`Self::cut`] has no effect there.
+    pub fn with_uplinks(uplinks: &[Uplink], root: &Path) -> anyhow::Result<Self> {
+        Self::owned(uplinks.len().try_into()?, uplinks, root)
+    }
+
+    fn owned(hosts: u8, uplinks: &[Uplink], root: &Path) -> anyhow::Result<Self> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         for record in TestbedRecord::all().into_iter().filter(TestbedRecord::is_orphaned) {
             eprintln!("removing the testbed {}, left by an earlier run", record.name);
             Self::of(record).remove_with_files()?;
         }
         let name = format!("{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-        Self::make(&name, hosts, root, Some(Owner::current()?))
+        Self::make(&name, hosts, uplinks, root, Some(Owner::current()?))
     }
 
     /// Creates hosts that outlive this process, until a later one [finds](Self::find) and removes them.
     pub fn persistent(name: &str, hosts: u8, root: &Path) -> anyhow::Result<Self> {
         ensure!(Self::find(name).is_none(), "the testbed {name} already exists");
-        Self::make(name, hosts, root, None)
+        Self::make(name, hosts, &[], root, None)
     }
 
     /// Returns the persistent testbed with this name.
@@ -96,7 +107,7 @@ impl NetnsTestbed {
         found.map(Self::of)
     }
 
-    fn make(name: &str, hosts: u8, root: &Path, owner: Option<Owner>) -> anyhow::Result<Self> {
+    fn make(name: &str, hosts: u8, uplinks: &[Uplink], root: &Path, owner: Option<Owner>) -> anyhow::Result<Self> {
         ensure!(
             (1..=HOSTS_MAX).contains(&hosts),
             "want 1 to {HOSTS_MAX} hosts, not {hosts}"
@@ -104,6 +115,7 @@ impl NetnsTestbed {
         let record = TestbedRecord {
             name: name.to_owned(),
             hosts,
+            uplinks: uplinks.to_vec(),
             root: root.to_owned(),
             owner,
         };
@@ -123,8 +135,9 @@ impl NetnsTestbed {
         let netns = |of: u8| NetNamespace::named(format!("engenho-{}-{of}", record.name));
         let host = |number: u8| {
             let name = format!("n{number}");
+            let uplink = record.uplinks.get(usize::from(number) - 1);
             Host {
-                address: address(HOSTS + number),
+                address: uplink.map_or(address(HOSTS + number), |uplink| uplink.host_address(number)),
                 data_dir: record.root.join(&name),
                 netns: netns(number),
                 name,
@@ -156,6 +169,9 @@ impl NetnsTestbed {
     /// Creates a host's network namespace and connects it to the bridge. The host keeps its MAC address across reboots.
     pub fn power_on(&self, host: &Host) -> anyhow::Result<()> {
         host.netns.make()?;
+        if let Some(uplink) = self.uplink(host) {
+            return self.connect_site(host, uplink);
+        }
         let (name, netns, address) = (&host.name, host.netns.name(), host.address);
         let (mac, outside) = (
             format!("{MAC_PREFIX}:{:02x}", address.octets()[3]),
@@ -173,7 +189,7 @@ impl NetnsTestbed {
     pub fn power_off(&self, host: &Host) -> anyhow::Result<()> {
         self.outside.ip(&format!("link del {}", host.name))?;
         cleanup::clear(host)?;
-        host.netns.remove()
+        host.netns.remove().and(host.router().remove())
     }
 
     /// Returns the machine's first non-loopback IPv4 resolver. The outside namespace takes that address, so that a test
@@ -282,7 +298,10 @@ impl NetnsTestbed {
         self.keep_on_drop = true;
         let mut first = Ok(());
         for host in &self.hosts {
-            first = first.and(cleanup::clear(host)).and(host.netns.remove());
+            first = first
+                .and(cleanup::clear(host))
+                .and(host.netns.remove())
+                .and(host.router().remove());
         }
         first.and(self.outside.remove())?;
         self.record.remove()

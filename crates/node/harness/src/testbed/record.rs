@@ -16,6 +16,9 @@ const FOLDER: &str = "/run/engenho-ground";
 pub(super) struct TestbedRecord {
     pub(super) name: String,
     pub(super) hosts: u8,
+    /// The uplink of each host. Empty if all are on the bridge.
+    #[serde(default)]
+    pub(super) uplinks: Vec<super::Uplink>,
     /// Parent of the hosts' data directories.
     pub(super) root: PathBuf,
     /// The process that removes the testbed; `None` if it is persistent.
