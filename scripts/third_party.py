@@ -186,8 +186,8 @@ def sbom(graph: Graph, packages: dict[Crate, Package], product: Crate, target: s
     }
 
 
-def generate(out: Path, features: str) -> None:
-    target = host_target()
+def generate(out: Path, features: str, target: str | None = None) -> None:
+    target = target or host_target()
     graph = linked_crates(target, features)
     metadata = json.loads(cargo("metadata", "--format-version", "1", "--all-features", "--filter-platform", target))
     packages = {(package["name"], package["version"]): package for package in metadata["packages"]}
@@ -201,5 +201,6 @@ def generate(out: Path, features: str) -> None:
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--features", default="", help="features of the binary, separated by commas")
+    parser.add_argument("--target", help="target triple of the binary (default: the host's)")
     parser.add_argument("out", type=Path, help="output directory")
     generate(**vars(parser.parse_args()))
