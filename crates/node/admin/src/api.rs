@@ -7,6 +7,7 @@ pub use engenho_host::failure::{Failure, FailureKind};
 pub use engenho_images_api::{BinaryRow, BlobPeers, ImageEvent, ImagePeers, ImageRequest, ImageRow};
 use engenho_snapshot::{LastSnapshot, Manifest, Passphrase};
 use futures_util::stream::BoxStream;
+use revoada::member::LinkStatus;
 use revoada_core::chain::{Build, Bundle};
 use revoada_core::formation::Formation;
 use serde::{Deserialize, Serialize};
@@ -53,7 +54,7 @@ pub struct FullStatus {
     pub pod_encryption: Option<PodEncryption>,
 }
 
-/// The response to a status request: the fields of [`FullStatus`], `kubernetes`, `volumeBackups` and `volumes`.
+/// The response to a status request: the fields of [`FullStatus`], `kubernetes`, `volumeBackups`, `volumes` and `links`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct StatusReply {
@@ -69,6 +70,9 @@ pub struct StatusReply {
     /// The sized and replicated volumes; empty on a member without a replica of the store.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub volumes: Vec<VolumeRow>,
+    /// This member's links to its connected peers; empty from older releases.
+    #[serde(default)]
+    pub links: Vec<LinkStatus>,
 }
 
 /// Names of the members that run pods, grouped by their `--pod-encryption`.
@@ -262,6 +266,19 @@ pub trait AdminApi: Send + Sync + 'static {
 
     /// Issues a join ticket.
     async fn ticket(&self, request: TicketRequest) -> Result<TicketReply, Failure>;
+
+    /// Issues a join ticket, and dials the new machine at `HOST` or `HOST:PORT` until it has joined.
+    async fn invite(&self, _request: TicketRequest, _address: &str) -> Result<TicketReply, Failure> {
+        Err(Failure {
+            kind: FailureKind::Refused,
+            message: "this member cannot dial a new machine: omit --dial".to_owned(),
+        })
+    }
+
+    /// Returns this member's links to its connected peers.
+    fn links(&self) -> Vec<LinkStatus> {
+        Vec::new()
+    }
 
     /// Lists tickets and kubeconfigs.
     fn access(&self) -> AccessLists;

@@ -253,6 +253,15 @@ impl Client {
         Box::pin(async move { self.post(wire::TICKETS, request).await })
     }
 
+    /// See [`super::api::AdminApi::invite`].
+    pub fn invite(&self, ticket: TicketRequest, address: &str) -> LocalBoxFuture<'_, Result<TicketReply, ClientError>> {
+        let address = address.to_owned();
+        Box::pin(async move {
+            self.post(wire::INVITATIONS, &wire::InvitationBody { ticket, address })
+                .await
+        })
+    }
+
     /// See [`super::api::AdminApi::access`].
     pub fn access(&self) -> LocalBoxFuture<'_, Result<AccessLists, ClientError>> {
         Box::pin(async move { self.get(wire::ACCESS).await })

@@ -127,8 +127,8 @@ pub(crate) async fn exchange(
 fn is_cluster_wide(path: &str, body: &[u8]) -> bool {
     use wire::*;
     match path {
-        STATUS | EXPLAIN | TICKETS | ACCESS | KEYS | FORMATION | ROLE | EXPEL | IMAGE_PEERS | BINARIES | CHAIN
-        | ATTACHMENTS | RECEIPTS | COMPLIANCE | KUBECONFIG | UPGRADE_KUBERNETES | VOLUMES => true,
+        STATUS | EXPLAIN | TICKETS | INVITATIONS | ACCESS | KEYS | FORMATION | ROLE | EXPEL | IMAGE_PEERS
+        | BINARIES | CHAIN | ATTACHMENTS | RECEIPTS | COMPLIANCE | KUBECONFIG | UPGRADE_KUBERNETES | VOLUMES => true,
         UPGRADE => matches!(
             serde_json::from_slice(body),
             Ok(UpgradeRequest::Abort | UpgradeRequest::Finalize | UpgradeRequest::ForceFinalize)

@@ -287,6 +287,7 @@ pub(crate) async fn route(method: &Method, path: &str, body: &[u8], api: &dyn Ad
             kubernetes: api.kubernetes(),
             volume_backups: api.volume_backups(),
             volumes: api.stored_volumes(),
+            links: api.links(),
         }),
         ("GET", wire::VOLUMES) => write(&api.volumes().await?),
         ("POST", wire::VOLUMES) => write(&api.change_volumes(read(body)?).await?),
@@ -295,6 +296,10 @@ pub(crate) async fn route(method: &Method, path: &str, body: &[u8], api: &dyn Ad
             write(&api.explain(&pod).await?)
         }
         ("POST", wire::TICKETS) => write(&api.ticket(read(body)?).await?),
+        ("POST", wire::INVITATIONS) => {
+            let wire::InvitationBody { ticket, address } = read(body)?;
+            write(&api.invite(ticket, &address).await?)
+        }
         ("GET", wire::KEYS) => write(&api.keys().await?),
         ("POST", wire::KEYS) => write(&api.change_keys(read(body)?).await?),
         ("GET", wire::PASSPHRASE) => write(&api.snapshot_passphrase()?),

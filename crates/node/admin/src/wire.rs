@@ -16,6 +16,8 @@ pub const STATUS: &str = "/v1/status";
 pub const EXPLAIN: &str = "/v1/explain";
 /// `POST` [`super::api::TicketRequest`]: [`super::api::TicketReply`].
 pub const TICKETS: &str = "/v1/tickets";
+/// `POST` [`InvitationBody`]: [`super::api::TicketReply`].
+pub const INVITATIONS: &str = "/v1/invitations";
 /// `GET`: [`super::access::AccessLists`]. `POST` [`super::access::AccessRequest`]: [`super::access::AccessReply`].
 pub const ACCESS: &str = "/v1/access";
 /// `GET`: [`super::keys::KeysStatus`]. `POST` [`super::keys::KeysRequest`]: [`super::access::AccessReply`].
@@ -73,6 +75,16 @@ pub const FILE_DEADLINE: std::time::Duration = std::time::Duration::from_secs(36
 pub struct ExplainBody {
     /// `namespace/name`
     pub pod: String,
+}
+
+/// Request for a ticket whose issuer dials the new machine.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct InvitationBody {
+    /// The ticket to issue.
+    pub ticket: super::api::TicketRequest,
+    /// `HOST` or `HOST:PORT` of the new machine.
+    pub address: String,
 }
 
 /// Request to change a member's role.

@@ -3,6 +3,7 @@
 mod access;
 pub mod controllers;
 mod keys;
+mod links;
 mod pod_encryption;
 mod recovery;
 mod remote;
@@ -246,6 +247,7 @@ impl AdminApi for AdminService {
                 Vec::from_iter(import),
                 self.warnings.all(&self.member),
                 recovery::warnings(&self.member),
+                links::warnings(&self.member, |ids| self.names(ids)),
                 volumes::warnings(&self.stored_rows()),
             ]
             .concat(),
@@ -324,6 +326,20 @@ impl AdminApi for AdminService {
             uses: request.uses,
             raised_level,
         })
+    }
+
+    async fn invite(&self, request: TicketRequest, address: &str) -> Result<TicketReply, Failure> {
+        self.require_control()?;
+        let addresses = links::invited_addresses(&request, address).await?;
+        let mut reply = self.ticket(request).await?;
+        let mut ticket: revoada_core::ticket::Ticket = reply.ticket.parse().map_err(failed)?;
+        revoada::quic::invite(&self.member, &mut ticket, addresses);
+        reply.ticket = ticket.encode().map_err(failed)?;
+        Ok(reply)
+    }
+
+    fn links(&self) -> Vec<revoada::member::LinkStatus> {
+        self.member.links()
     }
 
     async fn keys(&self) -> Result<KeysStatus, Failure> {
