@@ -28,6 +28,14 @@ pub struct TicketArgs {
     pub command: Option<CredentialCommand>,
 }
 
+/// Returns the flag `--dial` of `ticket`.
+pub(super) fn dial_flag() -> clap::Arg {
+    clap::Arg::new("dial")
+        .long("dial")
+        .value_name("HOST[:PORT]")
+        .help("Dial the new machine at this address, because it cannot reach any member; the default port is 7443")
+}
+
 /// Arguments of `kubeconfig`.
 #[derive(Debug, Args)]
 pub struct KubeconfigArgs {

@@ -178,9 +178,11 @@ pub enum Command {
         engenho ticket                        # admit one control member within 24 hours\n  \
         engenho ticket --expires 1h --uses 5  # admit five within an hour\n  \
         engenho ticket --node                 # admit a machine that only runs pods\n  \
-        engenho ticket --witness              # admit a machine that only votes\n\n\
+        engenho ticket --witness              # admit a machine that only votes\n  \
+        engenho ticket --dial 203.0.113.7     # admit a public machine to a cluster behind NAT\n\n\
         Pass the ticket to `engenho install` or `engenho join` on the new machine. Keep it secret: without --node or\n\
         --witness, it grants full control of the cluster.")]
+    #[command(arg = access::dial_flag())]
     Ticket(TicketArgs),
     /// Show the cluster's members, roles, leader and health
     #[command(after_help = "Examples:\n  \

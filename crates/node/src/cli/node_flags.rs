@@ -148,7 +148,7 @@ pub struct NodeFlags {
     /// Additional hostname or IP address (SAN) for the API server certificate; repeatable
     #[arg(long, value_name = "NAME", value_parser = values::host, value_delimiter = ',')]
     pub tls_san: Vec<String>,
-    /// Mesh address of another member, tried in addition to the saved addresses; repeatable
+    /// Mesh address of another member, tried in addition to the ticket's and the saved addresses; repeatable
     #[arg(long, value_name = "ADDR:PORT", value_parser = values::socket_address, value_delimiter = ',')]
     pub peer: Vec<SocketAddr>,
 

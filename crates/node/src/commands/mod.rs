@@ -88,7 +88,7 @@ fn dispatch(cli: Cli) -> Result<(), CommandError> {
                 "pass an existing, writable directory",
             )
         }),
-        Command::Ticket(args) => block_on(ticket::ticket(args, target)),
+        Command::Ticket(args) => block_on(ticket::ticket(args, cli.effective.values("dial").first(), target)),
         Command::Status(args) => block_on(status::status(args, target)),
         Command::Explain { command } => block_on(explain::explain(command, target)),
         Command::Binary { command } => block_on(binary::binary(command, target)),

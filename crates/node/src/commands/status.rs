@@ -9,7 +9,9 @@ use serde_json::{Value, json};
 
 use super::{now_ms, print_json, unencodable};
 use crate::cli::{Output, StatusArgs};
-use crate::output::{CommandError, changes, print, print_screen, rfc3339, status_json, status_table_with};
+use crate::output::{
+    CommandError, changes, link_changes, print, print_screen, rfc3339, status_json, status_table_with,
+};
 
 /// Polling interval of `--watch`.
 const PERIOD: Duration = Duration::from_millis(500);
@@ -32,15 +34,16 @@ pub async fn status(args: StatusArgs, target: &Target) -> Result<(), CommandErro
     }
 }
 
-/// Prints one JSON document per line whenever the status changes.
+/// Prints one JSON document per line whenever the status changes in more than a round trip.
 async fn watch_json(client: &Client, mut status: StatusReply) -> Result<(), CommandError> {
-    let mut last = String::new();
+    let mut last = Value::Null;
     loop {
-        let value = as_json(&status)?;
-        let line = value.to_string();
-        if line != last {
+        let line = as_json(&status)?.to_string();
+        status.links.iter_mut().for_each(|link| link.rtt_ms = 0);
+        let compared = as_json(&status)?;
+        if compared != last {
             print(&line)?;
-            last = line;
+            last = compared;
         }
         status = next(client).await?;
     }
@@ -51,7 +54,8 @@ async fn watch_lines(client: &Client, mut status: StatusReply, wide: bool) -> Re
     print(&as_table(&status, wide))?;
     loop {
         let after = next(client).await?;
-        for line in changes(&status.status, &after.status) {
+        let links = link_changes(&after.status.cluster, &status.links, &after.links);
+        for line in changes(&status.status, &after.status).into_iter().chain(links) {
             print(&format!("{} {line}", rfc3339(now_ms())))?;
         }
         status = after;
@@ -72,7 +76,7 @@ async fn next(client: &Client) -> Result<StatusReply, CommandError> {
 }
 
 fn as_table(reply: &StatusReply, wide: bool) -> String {
-    let text = status_table_with(&reply.status, reply.kubernetes.as_ref(), wide, now_ms());
+    let text = status_table_with(&reply.status, reply.kubernetes.as_ref(), &reply.links, wide, now_ms());
     match reply.volume_backups.as_slice() {
         [] => text,
         records => format!("{}\n\n{}", text.trim_end(), super::volume_backup::status_table(records)),
@@ -90,5 +94,6 @@ fn as_json(reply: &StatusReply) -> Result<Value, CommandError> {
     if !reply.volumes.is_empty() {
         value["volumes"] = json!(reply.volumes);
     }
+    value["links"] = json!(reply.links);
     Ok(value)
 }

@@ -13,7 +13,7 @@ use crate::cli::{Output, TicketArgs};
 use crate::output::{CommandError, plural, print, rfc3339};
 
 /// Creates a ticket and prints it, or runs a subcommand.
-pub async fn ticket(args: TicketArgs, target: &Target) -> Result<(), CommandError> {
+pub async fn ticket(args: TicketArgs, dial: Option<&String>, target: &Target) -> Result<(), CommandError> {
     if let Some(command) = args.command {
         return super::access::tickets(command, target).await;
     }
@@ -24,7 +24,10 @@ pub async fn ticket(args: TicketArgs, target: &Target) -> Result<(), CommandErro
         witness: args.witness,
         node: args.node,
     };
-    let reply = client.ticket(&request).await?;
+    let reply = match dial {
+        Some(address) => client.invite(request, address).await?,
+        None => client.ticket(&request).await?,
+    };
     super::access::note_level(reply.raised_level);
     let (class, noun, grants) = match (args.node, args.witness) {
         (true, _) => (Class::Node, "node", "runs pods and can read only their Secrets"),

@@ -2,7 +2,7 @@
 
 use engenho_admin::api::{FullStatus, UpgradeStatus};
 use engenho_admin::kubernetes::KubernetesStatus;
-use revoada::member::{MemberStatus, Status, TransitionStatus};
+use revoada::member::{LinkStatus, MemberStatus, Status, TransitionStatus};
 use revoada_core::MemberId;
 use serde_json::{Value, json};
 
@@ -24,13 +24,14 @@ pub fn status_json(status: &FullStatus) -> Result<Value, serde_json::Error> {
 
 /// Formats the status as a table. `now_ms` is the current time in milliseconds since the Unix epoch.
 pub fn status_table(status: &FullStatus, wide: bool, now_ms: u64) -> String {
-    status_table_with(status, None, wide, now_ms)
+    status_table_with(status, None, &[], wide, now_ms)
 }
 
-/// Like [`status_table`], with the cluster's Kubernetes version.
+/// Like [`status_table`], with the cluster's Kubernetes version and this member's links.
 pub fn status_table_with(
     status: &FullStatus,
     kubernetes: Option<&KubernetesStatus>,
+    links: &[LinkStatus],
     wide: bool,
     now_ms: u64,
 ) -> String {
@@ -155,11 +156,21 @@ pub fn status_table_with(
     if wide {
         header.extend(["APPLIED", "HOLD", "ADDRESSES", "FULL ID"]);
     }
-    let rows = cluster
-        .members
-        .iter()
-        .map(|member| row(cluster, member, wide))
-        .collect();
+    header.extend(links.first().map(|_| "LINK"));
+    let linked_row = |member: &MemberStatus| {
+        let mut row = row(cluster, member, wide);
+        row.extend(
+            links
+                .first()
+                .map(|_| match links.iter().find(|link| link.member == member.id) {
+                    Some(link) if link.rtt_ms == 0 => format!("{}, <1 ms", path(cluster, link)),
+                    Some(link) => format!("{}, {} ms", path(cluster, link), link.rtt_ms),
+                    None => "-".to_owned(),
+                }),
+        );
+        row
+    };
+    let rows = cluster.members.iter().map(linked_row).collect();
     format!("{}\n\n{}\n", lines.join("\n"), table(&header, rows))
 }
 
@@ -225,6 +236,30 @@ fn row(cluster: &Status, member: &MemberStatus, wide: bool) -> Vec<String> {
 fn name_of(cluster: &Status, id: &MemberId) -> String {
     let member = cluster.members.iter().find(|member| member.id == *id);
     member.map_or_else(|| id.short(), |member| clean(&member.name))
+}
+
+fn path(cluster: &Status, link: &LinkStatus) -> String {
+    match &link.via {
+        Some(relay) => format!("relayed by {}", name_of(cluster, relay)),
+        None => "direct".to_owned(),
+    }
+}
+
+/// Returns one line for each link that has got another relay, or no longer needs one.
+pub(crate) fn link_changes(cluster: &Status, before: &[LinkStatus], after: &[LinkStatus]) -> Vec<String> {
+    let relay_before = |link: &LinkStatus| before.iter().find(|was| was.member == link.member)?.via;
+    let line = |link: &LinkStatus| {
+        format!(
+            "the link to {} is {}",
+            name_of(cluster, &link.member),
+            path(cluster, link)
+        )
+    };
+    after
+        .iter()
+        .filter(|link| link.via != relay_before(link))
+        .map(line)
+        .collect()
 }
 
 fn leader_name(cluster: &Status) -> String {
@@ -412,6 +447,30 @@ n3    0303030303  worker          alive  https://127.0.0.1:6443  no     -    -  
         assert_eq!(status_table(&status(), false, 1_760_000_012_345), want);
         let wide = status_table(&status(), true, 0);
         assert!(wide.contains("ADDRESSES") && wide.contains("127.0.0.1:7441") && wide.contains(&"03".repeat(32)));
+    }
+
+    #[test]
+    fn links_show_their_path_and_round_trip() {
+        let (status, n2, n3) = (status(), "02".repeat(32), "03".repeat(32));
+        let links = json!([
+            {"member": n2, "path": "direct", "address": "203.0.113.7:7443", "rttMs": 0},
+            {"member": n3, "path": "relayed", "via": n2, "rttMs": 48},
+        ]);
+        let links: Vec<LinkStatus> = serde_json::from_value(links).unwrap();
+        let text = status_table_with(&status, None, &links, false, 0);
+        for end in [
+            "  LINK\n",
+            "  -\nn2 ",
+            "  direct, <1 ms\nn3 ",
+            "  relayed by n2, 48 ms\n",
+        ] {
+            assert!(text.contains(end), "{text}");
+        }
+        assert_eq!(
+            link_changes(&status.cluster, &[], &links),
+            ["the link to n3 is relayed by n2"]
+        );
+        assert!(link_changes(&status.cluster, &links, &links).is_empty());
     }
 
     #[test]

@@ -9,13 +9,15 @@ use engenho_member::keys::{ClusterKeys, KeyStore};
 use engenho_member::os::{OsClock, OsEntropy};
 use engenho_member::settings::{ClusterSettings, RequestedSettings};
 use foundation::file;
-use revoada::member::{Departure, join_checked};
-use revoada::quic::QuicJoinDialer;
+use revoada::member::{Departure, JoinCheck, JoinError, Joined, join_checked};
+use revoada::quic::{Invited, QuicJoinDialer, is_invitation};
 use revoada::{JoinParams, MembershipView, RequestedName, Start};
 use revoada_core::chain::{Block, Genesis};
 use revoada_core::env::{Clock, Entropy};
 use revoada_core::key::SecretKey;
 use revoada_core::{Hash32, MemberId};
+use revoada_mesh::Identity;
+use revoada_mesh::quic::JoinListener;
 
 use super::config::{Mode, RunConfig};
 use super::{Removed, VERSION};
@@ -139,11 +141,6 @@ pub async fn bootstrap(
             })
         }
         Mode::Join { ticket, witness } => {
-            progress.step(&format!(
-                "joining cluster {} through {}",
-                ticket.cluster.short(),
-                ticket.addresses.join(", ")
-            ));
             let intent = JoinParams {
                 ticket: ticket.clone(),
                 name: RequestedName {
@@ -154,18 +151,7 @@ pub async fn bootstrap(
                 version: VERSION.to_owned(),
             };
             let check = |blocks: &[Block]| requested.check(blocks).err().map(|error| error.to_string());
-            let joined = Box::pin(join_checked(&QuicJoinDialer, key, &intent, &OsClock, Some(&check)))
-                .await
-                .map_err(|error| {
-                    let kind = match &error {
-                        revoada::JoinError::Unreachable { .. } => FailureKind::Failed,
-                        _ => FailureKind::Refused,
-                    };
-                    Failure {
-                        kind,
-                        message: error.to_string(),
-                    }
-                })?;
+            let joined = Box::pin(join(config, key, intent, &check, progress)).await?;
             progress.step(&format!("admitted as {}", joined.name));
             Ok(InitialState {
                 name: joined.name,
@@ -175,6 +161,49 @@ pub async fn bootstrap(
             })
         }
     }
+}
+
+/// Joins through the ticket's addresses and those of `--peer`, or waits for the call of an invitation's issuer.
+async fn join(
+    config: &RunConfig,
+    key: &SecretKey,
+    mut intent: JoinParams,
+    check: JoinCheck<'_>,
+    progress: &dyn Progress,
+) -> Result<Joined> {
+    let (cluster, is_invited) = (intent.ticket.cluster.short(), is_invitation(&intent.ticket));
+    let joined = if is_invited {
+        progress.step(&format!("waiting for cluster {cluster} to dial this machine"));
+        let listener = JoinListener::bind(&Identity::from_secret(key.expose_bytes()), config.mesh)?;
+        let invited = Invited::new(&listener, &intent.ticket);
+        let joined = join_checked(&invited, key, &intent, &OsClock, Some(check)).await;
+        listener.close().await;
+        joined
+    } else {
+        let addresses = &mut intent.ticket.addresses;
+        for peer in config.peers.iter().map(ToString::to_string) {
+            if !addresses.contains(&peer) {
+                addresses.push(peer);
+            }
+        }
+        progress.step(&format!("joining cluster {cluster} through {}", addresses.join(", ")));
+        join_checked(&QuicJoinDialer, key, &intent, &OsClock, Some(check)).await
+    };
+    let message = match joined {
+        Ok(joined) => return Ok(joined),
+        Err(JoinError::Unreachable { last, .. }) if is_invited => format!(
+            "the ticket's issuer did not reach this machine ({last}): check that UDP port {} is open here, and \
+             make a new ticket if this one was used or its issuer has restarted",
+            config.mesh.port()
+        ),
+        Err(error @ JoinError::Unreachable { .. }) => format!(
+            "{error}; check that the UDP port is open; across NAT, add a member's public address with \
+             --peer ADDR:PORT, or let the cluster dial this machine with `engenho ticket --dial HOST`"
+        ),
+        Err(error) => return Err(refused(error.to_string())),
+    };
+    let kind = FailureKind::Failed;
+    Err(Failure { kind, message }.into())
 }
 
 /// Refuses to start the only replica if its copy of the cluster's keys is missing, because no other member can supply

@@ -1,15 +1,29 @@
-//! Upkeep of the data directory: the address book of peers and the reserve of disk space.
+//! Upkeep of the data directory: the peers' addresses and host names, and the reserve of disk space.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use engenho_host::address_book::remember_peers;
+use engenho_host::peer_names;
 use revoada_mesh::QuicMesh;
 
 use super::Context;
 use crate::run::startup::ADDRESS_BOOK;
 
-/// Starts both tasks.
+/// Starts the tasks.
 pub fn start(cx: &Context<'_>, mesh: Arc<QuicMesh>) {
+    let names = cx
+        .config
+        .advertise
+        .iter()
+        .filter(|host| host.parse::<IpAddr>().is_err());
+    let port = mesh.local_addr().port();
+    cx.member
+        .announce_mesh_names(names.map(|name| format!("{name}:{port}")).collect());
+    cx.supervise(
+        "peer names",
+        peer_names::follow(cx.member.clone(), cx.data_dir.join(peer_names::FILE)),
+    );
     let address_book = remember_peers(mesh, cx.data_dir.join(ADDRESS_BOOK), cx.ending.clone());
     cx.member.supervise("peer addresses", address_book);
     cx.supervise("disk reserve", cx.data_dir.keep_reserve());

@@ -78,6 +78,27 @@ pub(super) fn collect_mesh(out: &mut Families, member: &Member) {
             .iter()
             .filter_map(|peer| Some((peer.id.short(), peer.rtt_ms? as f64))),
     );
+    out.gauge(
+        "engenho_mesh_peers_relayed",
+        "Number of mesh peers that are connected through a relay.",
+        member.links().iter().filter(|link| link.via.is_some()).count() as f64,
+    );
+    out.gauge(
+        "engenho_mesh_sole_relays",
+        "Number of relays whose loss would cut members off or end the quorum.",
+        member.sole_relays().len() as f64,
+    );
+    let relayed = member.mesh().relay_stats();
+    out.counter(
+        "engenho_mesh_relay_bytes_total",
+        "Bytes that this member has relayed for others.",
+        relayed.forwarded_bytes as f64,
+    );
+    out.counter(
+        "engenho_mesh_relay_dropped_packets_total",
+        "Number of packets that this member has dropped instead of relaying them.",
+        relayed.dropped_packets as f64,
+    );
 }
 
 pub(super) fn collect_transitions(out: &mut Families, status: &Status) {
