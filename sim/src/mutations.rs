@@ -36,7 +36,11 @@ pub fn switch_on(name: &str) -> anyhow::Result<()> {
 pub fn find_all(jobs: usize, only: Option<&str>) -> anyhow::Result<ExitCode> {
     for mutation in MUTATIONS {
         for short in mutation.caught_by.iter().filter(|short| **short != RUN) {
-            let named = sim_check::NAMES.iter().filter(|name| name.starts_with(short)).count();
+            let named = sim_check::NAMES
+                .iter()
+                .chain([&sim_check::relays::NAME])
+                .filter(|name| name.starts_with(short))
+                .count();
             ensure!(
                 named == 1,
                 "mutation {}: {short:?} matches {named} invariants, expected 1",

@@ -15,6 +15,7 @@ mod host;
 mod leases;
 mod lifecycle;
 mod mesh;
+mod nat;
 mod observe;
 mod operator;
 mod recorder;

@@ -7,6 +7,7 @@ mod display;
 pub mod history;
 pub mod invariants;
 pub mod record;
+pub mod relays;
 #[cfg(test)]
 mod testing;
 mod timeline;

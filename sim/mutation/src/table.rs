@@ -62,6 +62,18 @@ pub const MUTATIONS: &[Mutation] = &[
         cases: &[("recover-after-lost-majority", 8)],
     },
     Mutation {
+        name: "ignore-links",
+        description: "votes do not move to members with better links",
+        caught_by: &["progress"],
+        cases: &[("relay-stops-mattering", 0)],
+    },
+    Mutation {
+        name: "ignore-relays",
+        description: "members report relayed links as direct",
+        caught_by: &["relays"],
+        cases: &[("relay-is-lost", 0)],
+    },
+    Mutation {
         name: "keep-surplus",
         description: "voters in excess of the formation are not demoted",
         caught_by: &["liveness"],

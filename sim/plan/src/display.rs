@@ -15,6 +15,9 @@ impl fmt::Display for Plan {
             None => writeln!(f, "  default formation")?,
         }
         writeln!(f, "  network {}", self.network)?;
+        if let Some(layout) = self.layout() {
+            writeln!(f, "  sites {layout}")?;
+        }
         writeln!(f, "  workload {}", self.workload)?;
         writeln!(f, "  certificates live {} s", self.certificate_life_s)?;
         for step in &self.steps {

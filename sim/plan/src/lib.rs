@@ -6,6 +6,7 @@
 
 mod display;
 mod kind;
+pub mod layout;
 pub mod plan;
 pub mod random;
 pub mod rng;

@@ -6,6 +6,7 @@
 
 mod categories;
 mod lifecycle;
+pub(crate) mod relays;
 mod world;
 
 use categories::FaultCategory;
@@ -24,6 +25,9 @@ pub const HEAL_MS: u64 = 60_000;
 /// First seed whose plan also includes upgrades, restores, mistaken recoveries, lost logs or cluster-wide slow disks.
 /// Lower seeds keep the plans that the corpus refers to.
 pub const LIFECYCLE_SEEDS: u64 = 1_000_000;
+
+/// Seeds whose plans also have homes behind NAT, and lose their relay. They exceed [`STEPS`] and [`FAULTS_END_MS`].
+pub const RELAY_SEEDS: std::ops::Range<u64> = 50_000_000..60_000_000;
 
 /// Returns the random plan for `seed`. The result is stable across versions and platforms.
 pub fn random(seed: u64) -> Plan {
@@ -60,6 +64,9 @@ pub fn random(seed: u64) -> Plan {
     }
     plan.steps.sort_by_key(|step| step.at_ms);
     tighten(&mut rng, &mut plan);
+    if RELAY_SEEDS.contains(&seed) {
+        relays::add_losses(&mut rng, &mut plan);
+    }
     plan
 }
 

@@ -5,6 +5,7 @@
 
 mod script;
 
+use crate::layout::Layout;
 use crate::plan::Plan;
 
 /// A named, scripted plan.
@@ -88,6 +89,11 @@ scenarios! {
     reads_by_lease
     recover_after_lost_majority
     recover_beside_a_quorum
+    relay_and_recovery
+    relay_is_far_away
+    relay_is_lost
+    relay_is_replaced
+    relay_stops_mattering
     restore_from_snapshot
     servers_go_down_in_turn
     slow_disks
@@ -103,6 +109,21 @@ scenarios! {
     two_partitions_one_way
     upgrade_under_load
     witness_hands_over_entries
+}
+
+/// Returns the layout of a scenario with NAT.
+pub(crate) fn layout(name: &str, seed: u64) -> Option<Layout> {
+    let all = [
+        (relay_and_recovery::SCENARIO.name, relay_and_recovery::layout(seed)),
+        (relay_is_far_away::SCENARIO.name, relay_is_far_away::layout(seed)),
+        (relay_is_lost::SCENARIO.name, relay_is_lost::layout(seed)),
+        (relay_is_replaced::SCENARIO.name, relay_is_replaced::layout(seed)),
+        (
+            relay_stops_mattering::SCENARIO.name,
+            relay_stops_mattering::layout(seed),
+        ),
+    ];
+    all.into_iter().find(|(of, _)| *of == name).map(|(_, layout)| layout)
 }
 
 /// Returns the scenario called `name`.
@@ -155,7 +176,11 @@ mod tests {
                     assert_eq!((plan.name.as_str(), plan.seed), (s.name, seed));
                     assert_eq!(rules::check(&plan), Ok(()), "{plan}");
                     assert_eq!(plan, (s.plan)(seed));
-                    assert!(plan.faults_end_ms <= 60_000, "{plan}");
+                    // The planner waits a minute before it moves a vote for its links.
+                    assert!(
+                        plan.faults_end_ms <= 60_000 || s.name == relay_stops_mattering::SCENARIO.name,
+                        "{plan}"
+                    );
                     format!("{:?}", Plan { seed: 0, ..plan })
                 })
                 .collect();

@@ -175,7 +175,9 @@ impl World<'_> {
                 if from == to || self.held.contains(&(from.min(to), from.max(to))) {
                     return None;
                 }
-                self.sim.partition_oneway(self.name(from), self.name(to));
+                if self.router.is_none() {
+                    self.sim.partition_oneway(self.name(from), self.name(to));
+                }
                 self.one_way.push((from, to));
                 Some(vec![from, to])
             }
@@ -323,7 +325,9 @@ impl World<'_> {
         {
             return;
         }
-        self.sim.hold(self.name(a), self.name(b));
+        if self.router.is_none() {
+            self.sim.hold(self.name(a), self.name(b));
+        }
         self.held.push(pair);
     }
 
@@ -332,13 +336,21 @@ impl World<'_> {
         for host in &self.hosts {
             let mut closed_ports = host.closed_ports.lock();
             closed_ports.retain(|other| *other != machine);
-            closed_ports.extend(is_closed.then_some(machine));
+            let is_told = self
+                .router
+                .as_ref()
+                .is_none_or(|router| router.layout.can_dial(host.number, machine));
+            closed_ports.extend((is_closed && is_told).then_some(machine));
         }
     }
 
     pub(super) fn heal(&mut self) {
         for machine in (0..self.hosts.len() as u16).filter(|machine| self.is_running(*machine)) {
             self.report_port(machine, false);
+        }
+        if self.router.is_some() {
+            self.held.clear();
+            self.one_way.clear();
         }
         for (a, b) in std::mem::take(&mut self.held) {
             self.sim.release(self.name(a), self.name(b));
@@ -495,7 +507,10 @@ impl World<'_> {
     /// During a partition or without a leader, there may be no member that can reject it.
     pub(super) fn check_return(&mut self, machine: u16, member: Option<MemberId>, since: u64) {
         let (now, status) = (self.now_ms(), self.status(machine));
-        let hindered = !self.held.is_empty() || !self.one_way.is_empty() || self.leader().is_none();
+        let hindered = !self.held.is_empty()
+            || !self.one_way.is_empty()
+            || self.leader().is_none()
+            || (self.router.is_some() && !self.is_running(0));
         let since = if hindered { now } else { since };
         if status.halted.is_none() && now < since + RETURN_MS {
             let again = Deferred::CheckReturn(machine, member, since);

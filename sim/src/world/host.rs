@@ -173,6 +173,7 @@ pub struct Host {
     pub closed_ports: Mutex<Vec<u16>>,
     /// Round-trip time to any other machine, as QUIC would estimate it.
     pub rtt_ms: AtomicU64,
+    pub nat: super::nat::State,
     pub lifecycle: lifecycle::State,
     pub dishonest: dishonest::State,
 }
@@ -207,6 +208,7 @@ impl Host {
             cut: Mutex::default(),
             closed_ports: Mutex::default(),
             rtt_ms: AtomicU64::new(u64::from(world.network.latency_min_ms + world.network.latency_max_ms)),
+            nat: Default::default(),
             lifecycle: lifecycle::State::new(number, world),
             dishonest: dishonest::State::default(),
         }

@@ -4,6 +4,8 @@
 //! link closes with all its streams after the idle timeout; and the handshake carries proof of a newer epoch. There is
 //! no TLS, so keys are claimed but not authenticated.
 
+mod join;
+
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -13,13 +15,11 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use revoada::JoinDialer;
 use revoada_core::env::Clock;
-use revoada_core::key::SecretKey;
 use revoada_core::{ClusterId, MemberId};
 use revoada_mesh::{
-    CLOCK_SKEW_MS_MAX, GOSSIP_MESSAGE_BYTES_MAX, IncomingJoin, IncomingStream, LocalHello, Mesh, MeshError, MeshStream,
-    PeerStatus, Refusal, Standing, StreamClass, Trust,
+    CLOCK_SKEW_MS_MAX, GOSSIP_MESSAGE_BYTES_MAX, IncomingJoin, IncomingStream, LinkPath, LinkReport, LocalHello, Mesh,
+    MeshError, MeshStream, PeerStatus, Refusal, Standing, StreamClass, Trust, relays,
 };
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -28,11 +28,12 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use turmoil::net::{TcpListener, TcpStream, UdpSocket};
 
+pub use self::join::SimJoinDialer;
 use super::host::Host;
 use super::recorder::Recorder;
 
 /// Same value as in the real mesh.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 const KEEP_ALIVE: Duration = Duration::from_millis(500);
 const OPEN_DEADLINE: Duration = Duration::from_millis(2_700);
 const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(3);
@@ -304,6 +305,12 @@ impl Inner {
             peer.greeted.get_or_insert(theirs.epoch);
         }
         streams
+    }
+
+    /// Returns the relay and the round trip of the link to a peer.
+    fn route(&self, id: MemberId) -> (Option<MemberId>, u64) {
+        let route = self.host.nat.routes.lock().get(&id).copied();
+        route.unwrap_or((None, self.host.rtt_ms.load(Ordering::Relaxed)))
     }
 
     fn members(&self) -> Vec<MemberId> {
@@ -595,13 +602,17 @@ async fn keep_alive_loop(inner: Arc<Inner>) {
                 }
             }
         }
+        inner.host.nat.connected.lock().clear();
         for id in inner.members() {
             let address = {
                 let mut peers = inner.peers.lock();
                 let peer = peers.entry(id).or_default();
-                if peer.heard.is_some_and(|at| at.elapsed() > IDLE_TIMEOUT) {
+                let timeout = inner.route(id).0.map_or(IDLE_TIMEOUT, |_| relays::IDLE_TIMEOUT);
+                if peer.heard.is_some_and(|at| at.elapsed() > timeout) {
                     peer.drop_link();
                 }
+                let connected = peer.heard.map(|_| (id, inner.trust.is_preferred_relay(id)));
+                inner.host.nat.connected.lock().extend(connected);
                 peer.addresses.first().copied()
             };
             if let Some(address) = address {
@@ -713,9 +724,7 @@ impl Mesh for SimMesh {
                     id,
                     connected: known.is_some_and(|known| known.heard.is_some()),
                     address: known.and_then(|known| known.addresses.first().copied()),
-                    rtt_ms: known
-                        .and_then(|known| known.heard)
-                        .map(|_| self.inner.host.rtt_ms.load(Ordering::Relaxed)),
+                    rtt_ms: known.and_then(|known| known.heard).map(|_| self.inner.route(id).1),
                     last_error: known
                         .and_then(|known| known.backoff.as_ref())
                         .map(|(_, _, error)| error.clone()),
@@ -723,6 +732,17 @@ impl Mesh for SimMesh {
                 }
             })
             .collect()
+    }
+
+    fn links(&self) -> Vec<LinkReport> {
+        let link = |peer: PeerStatus| {
+            let path = match self.inner.route(peer.id).0 {
+                Some(via) => LinkPath::Relayed { via },
+                None => LinkPath::Direct { address: peer.address? },
+            };
+            Some(LinkReport::new(peer.id, path, Duration::from_millis(peer.rtt_ms?)))
+        };
+        self.peers().into_iter().filter_map(link).collect()
     }
 
     fn update_addresses(&self, peer: MemberId, addresses: Vec<SocketAddr>) {
@@ -752,28 +772,5 @@ impl Mesh for SimMesh {
 
     fn crashed_at(&self, peer: MemberId) -> Option<Instant> {
         self.inner.peers.lock().get(&peer)?.closed_port
-    }
-}
-
-/// `JoinDialer` over simulated TCP.
-pub struct SimJoinDialer;
-
-#[async_trait]
-impl JoinDialer for SimJoinDialer {
-    async fn dial(&self, address: &str, key: &SecretKey) -> Result<(MemberId, MeshStream), String> {
-        let address: SocketAddr = address.parse().map_err(|error| format!("{address}: {error}"))?;
-        let dialling = async {
-            let mut stream = TcpStream::connect(address).await?;
-            write_frame(&mut stream, &HandshakeRequest::Join { from: key.member_id() }).await?;
-            match read_frame(&mut stream).await? {
-                HandshakeResponse::Join { me } => Ok((me, pump(stream, CancellationToken::new()))),
-                HandshakeResponse::Stream { .. } => Err(std::io::Error::other("unexpected handshake response")),
-            }
-        };
-        match tokio::time::timeout(HANDSHAKE_DEADLINE, dialling).await {
-            Ok(Ok(joined)) => Ok(joined),
-            Ok(Err(error)) => Err(format!("{address}: {error}")),
-            Err(_) => Err(format!("{address}: no answer")),
-        }
     }
 }

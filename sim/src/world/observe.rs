@@ -95,6 +95,9 @@ pub async fn follow(
             }
             led = leads;
         }
+        if !host.nat.routes.lock().is_empty() {
+            *host.nat.status.lock() = (member.sole_relays(), member.status().quorum);
+        }
         {
             let mut status = host.status.lock();
             let chain = membership.chain();

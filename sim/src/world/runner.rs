@@ -20,6 +20,7 @@ use super::client::Clients;
 use super::dishonest;
 use super::host::{Host, HostCommand, HostStatus, run_process};
 use super::mesh::BeaconDirectory;
+use super::nat::Router;
 use super::recorder::Recorder;
 
 /// Simulated time per step of all hosts.
@@ -60,6 +61,8 @@ pub(super) enum Deferred {
     /// Checks that a returning member was rejected. Fields: machine, member, and the time since which the cluster has
     /// been healthy.
     CheckReturn(u16, Option<MemberId>, u64),
+    /// Records the effect of the loss of a relay.
+    ObserveRelayLoss,
 }
 
 pub(super) struct World<'a> {
@@ -76,6 +79,8 @@ pub(super) struct World<'a> {
     pub(super) one_way: Vec<(u16, u16)>,
     pub(super) held: Vec<(u16, u16)>,
     pub(super) loss: Arc<std::sync::atomic::AtomicU64>,
+    /// With a layout, the router applies `one_way` and `held`, and finds paths around them.
+    pub(super) router: Option<Router>,
 }
 
 /// Runs a plan. `root` is an empty directory for member files that are not on the simulated disk.
@@ -138,6 +143,7 @@ pub fn run(plan: &Plan, root: &Path) -> anyhow::Result<Outcome> {
         one_way: Vec::new(),
         held: Vec::new(),
         loss,
+        router: plan.layout().map(Router::new),
     };
     world.run_faults()?;
     world.finish()
@@ -153,6 +159,7 @@ impl World<'_> {
             .step()
             .map_err(|error| anyhow::anyhow!("a simulated host failed: {error}"))?;
         let now = self.now_ms();
+        self.route();
         let mut due = Vec::new();
         self.deferred.retain_mut(|(at, deferred)| {
             let is_due = *at <= now;
@@ -165,6 +172,7 @@ impl World<'_> {
             match deferred {
                 Deferred::Start(machine) => self.start_when_stopped(machine),
                 Deferred::CheckReturn(machine, member, since) => self.check_return(machine, member, since),
+                Deferred::ObserveRelayLoss => self.observe_relay_loss(),
             }
         }
         if !self.joining.is_empty() {
@@ -207,9 +215,10 @@ impl World<'_> {
             host.fenced_writes.store(true, Ordering::Relaxed);
         }
         self.note(begun, "cluster-ready", "the cluster is ready".into(), Vec::new());
-        for step in &self.plan.steps {
+        for (index, step) in self.plan.steps.iter().enumerate() {
             self.until(begun + step.at_ms)?;
             let before = self.now_ms();
+            self.predict_relay_loss(index);
             self.execute_step(&step.action)?;
             begun += self.now_ms() - before;
         }
@@ -445,7 +454,9 @@ impl World<'_> {
         }
         let ended = self.recorder.stamp_at(simulated_ms);
         self.recorder.add(|record| record.ended = ended);
-        let Self { sim, recorder, .. } = self;
+        let Self {
+            sim, recorder, router, ..
+        } = self;
         // The simulation's tasks hold recorder handles. Leak them, so that their destructors record nothing.
         std::mem::forget(sim);
         let (record, trace) = recorder.finish();
@@ -453,7 +464,8 @@ impl World<'_> {
         for fault in &record.faults {
             *faults.entry(fault.kind).or_default() += 1;
         }
-        let broken = check_all(&record);
+        let mut broken = check_all(&record);
+        broken.extend(router.and_then(|router| sim_check::relays::check(&router.losses).err()));
         Ok(Outcome {
             record,
             trace,
