@@ -1,7 +1,7 @@
 //! The ServiceAccount admission plugin: sets and checks a pod's service account, mounts its token, and enforces its
 //! mountable secrets.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use engenho_apimachinery::json::{ensure_array, items, items_mut, set, text};
 use serde_json::{Value, json};
@@ -138,7 +138,11 @@ fn mount_token(spec: &mut Value, random_suffix: &mut dyn FnMut() -> String) {
         && !has_volume
         && let Some(volumes) = ensure_array(spec, "volumes")
     {
-        volumes.push(json!({"name": name, "projected": token_volume()}));
+        static PROJECTED: LazyLock<Value> = LazyLock::new(token_volume);
+        volumes.push(Value::from_iter([
+            ("name", Value::from(name)),
+            ("projected", PROJECTED.clone()),
+        ]));
     }
 }
 

@@ -297,6 +297,11 @@ pub fn check_kind(value: &mut Value, expected: &Expected<'_>, catalog: &Catalog)
         }
     }
     let want_version = expected.api_version();
+    if top.get("kind").is_some_and(|kind| kind == want_kind)
+        && top.get("apiVersion").is_some_and(|version| *version == want_version)
+    {
+        return Ok(());
+    }
     let text = |key: &str| top.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
     let (mut api_version, mut kind) = (text("apiVersion"), text("kind"));
     if kind.is_empty() {

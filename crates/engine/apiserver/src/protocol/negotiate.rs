@@ -142,7 +142,7 @@ pub fn object_output(headers: &HeaderMap, pretty: Option<bool>, offer: Offer) ->
             agent.starts_with("curl") || agent.starts_with("Wget") || agent.starts_with("Mozilla/5.0")
         });
     let pretty = pretty.unwrap_or(browser);
-    if accept.trim().is_empty() {
+    if matches!(accept.trim(), "" | "application/json") {
         return Ok(Output { pretty, ..Output::JSON });
     }
     let clauses = clauses(&accept);
@@ -205,7 +205,7 @@ fn shape(clause: &Clause<'_>) -> Option<Shape> {
 /// Negotiates the media type of a response that has no other representation: JSON, YAML, or protobuf if `protobuf`.
 pub fn plain_output(headers: &HeaderMap, protobuf: bool) -> Result<Media, Status> {
     let accept = accept(headers);
-    if accept.trim().is_empty() {
+    if matches!(accept.trim(), "" | "application/json") {
         return Ok(Media::Json);
     }
     for clause in clauses(&accept) {

@@ -51,7 +51,10 @@ impl RequestInfo {
             query: Query::parse(uri.query().unwrap_or_default()),
             ..Self::default()
         };
-        let decoded = |s: &str| percent_decode_str(s).decode_utf8_lossy().into_owned();
+        let decoded = |s: &str| match s.as_bytes().contains(&b'%') {
+            true => percent_decode_str(s).decode_utf8_lossy().into_owned(),
+            false => s.to_owned(),
+        };
         let all: Vec<String> = path.trim_matches('/').split('/').map(decoded).collect();
         let mut parts = all.as_slice();
         if parts.len() < 3 {

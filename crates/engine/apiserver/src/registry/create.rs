@@ -184,10 +184,7 @@ async fn prepare(context: &Context, object: &mut Value, dry_run: bool, generated
     context.warn_all(warnings);
     extras.and(admission.validate(object, None).await?);
     // Also default the fields that admission plugins added.
-    if context.custom_version().is_none() {
-        strategy::default(context, object);
-        context.strategy("").canonicalize(object);
-    }
+    context.strategy("").default_and_canonicalize(object);
     Ok(extras)
 }
 

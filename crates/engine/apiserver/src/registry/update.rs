@@ -142,7 +142,10 @@ async fn attempt(
         None => (read_live(context, current).await?, Ownership::default()),
     };
     let mut new = make(Some(&old), &mut ownership)?;
-    context.strategy(plan.subresource).canonicalize(&mut new);
+    // For admission and validation. `prepare` does it again for storage.
+    if plan.input != Input::Admitted {
+        context.strategy(plan.subresource).canonicalize(&mut new);
+    }
     check_name(plan.name, &new)?;
     check_namespace(context, &new)?;
     if plan.input == Input::Object {
@@ -392,7 +395,8 @@ fn keep_system_fields(context: &Context, new: &mut Value, old: &Value) {
         object::remove_meta(new, "namespace");
     }
     for field in ["namespace", "uid", "deletionGracePeriodSeconds"] {
-        if new["metadata"][field].is_null() || new["metadata"][field] == "" {
+        let sent = &new["metadata"][field];
+        if sent.is_null() || sent == "" {
             keep(new, old, field);
         }
     }
@@ -404,6 +408,7 @@ fn keep_system_fields(context: &Context, new: &mut Value, old: &Value) {
 
 fn keep(new: &mut Value, old: &Value, field: &str) {
     match old["metadata"].get(field) {
+        stored if stored == new["metadata"].get(field) => {}
         Some(value) => object::set_meta(new, field, value.clone()),
         None => drop(object::remove_meta(new, field)),
     }

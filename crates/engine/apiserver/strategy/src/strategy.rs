@@ -107,15 +107,33 @@ impl<'a> Strategy<'a> {
     pub fn default_decoded(&self, object: &mut Value) {
         let resource = self.resource;
         let Some(schema) = self.schema() else { return };
+        self.set_defaults(object, schema);
+        round_trip::encoded(object, &schema);
+        if resource.subresource("status").is_none() && object["status"].as_object().is_some_and(Map::is_empty) {
+            json::remove(object, "status");
+        }
+    }
+
+    fn set_defaults(&self, object: &mut Value, schema: IndexedSchema<'_>) {
+        let resource = self.resource;
         defaults::apply(object, &schema);
         Defaulter::new(self.features).apply(&resource.group, &resource.version, &resource.plural, object);
         if let Some(on_decode) = self.kind.on_decode {
             on_decode(object);
         }
-        round_trip::encoded(object, &schema);
-        if resource.subresource("status").is_none() && object["status"].as_object().is_some_and(Map::is_empty) {
-            json::remove(object, "status");
+    }
+
+    /// Does the work of [`Strategy::default`] and then that of [`Strategy::canonicalize`].
+    pub fn default_and_canonicalize(&self, object: &mut Value) {
+        match self.schema() {
+            // Both add the zero values. Once is enough if nothing reads or removes one in between.
+            Some(schema) if self.kind.canonicalize.is_none() && self.resource.subresource("status").is_some() => {
+                round_trip::decoded(object, &schema);
+                self.set_defaults(object, schema);
+            }
+            _ => self.default(object),
         }
+        self.canonicalize(object);
     }
 
     /// Converts an object to the form in which it is stored and served. Idempotent.
