@@ -45,6 +45,19 @@ impl<'a> Cursor<'a> {
 
     /// Skips a value, and returns its position.
     pub fn value(&mut self) -> Option<Range<usize>> {
+        if !self.eat(b'{') {
+            return self.whole_value();
+        }
+        // Most braces are inside lists, such as `managedFields`, which are faster to skip by their own brackets.
+        let start = self.at - 1;
+        while self.has_more(b'}') {
+            self.whole_value().filter(|_| self.eat(b':'))?;
+            self.whole_value()?;
+        }
+        Some(start..self.at)
+    }
+
+    fn whole_value(&mut self) -> Option<Range<usize>> {
         let first = self.peek()?;
         let (start, rest) = (self.at, &self.json[self.at..]);
         self.at += match first {
