@@ -19,6 +19,7 @@ mod images;
 mod keys;
 mod lifecycle;
 mod namespaced;
+mod nat;
 mod node_lost;
 mod objects;
 mod own_cluster;

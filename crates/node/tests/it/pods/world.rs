@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use engenho_harness::images::{self, Images};
-use engenho_harness::{Cluster, Host, Kubectl, NetnsTestbed, eventually};
+use engenho_harness::{Cluster, Host, Kubectl, NetnsTestbed, Uplink, eventually};
 
 use super::containerd::Containerd;
 use super::session::{ProbeResult, Session};
@@ -35,6 +35,8 @@ evictionHard: {memory.available: 100Mi, nodefs.available: 35Mi, imagefs.availabl
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HostKind {
     RunsPods,
+    /// Runs pods with `--pod-encryption`.
+    Encrypts,
     /// Runs dual-stack pods, with direct routes instead of the overlay.
     HasDualStack,
     /// Runs pods with containerd and external CNI plugins.
@@ -78,6 +80,16 @@ pub fn on_hosts(
     voters: Option<u8>,
     test: impl AsyncFnOnce(&mut World) -> anyhow::Result<()> + Send,
 ) {
+    on_sites(machines, &[], voters, test);
+}
+
+/// Like [`on_hosts`], with each host on a site of its own, unless `uplinks` is empty.
+pub fn on_sites(
+    machines: &[HostKind],
+    uplinks: &[Uplink],
+    voters: Option<u8>,
+    test: impl AsyncFnOnce(&mut World) -> anyhow::Result<()> + Send,
+) {
     let others = || match machines.contains(&HostKind::RunsContainerd) {
         true => containerd::missing(),
         false => None,
@@ -87,7 +99,7 @@ pub fn on_hosts(
         return;
     }
     let run = || {
-        let mut world = World::new(machines.len()).expect("hosts");
+        let mut world = World::with_uplinks(machines.len(), uplinks).expect("hosts");
         // A runtime's threads inherit the network namespace of the thread that creates it.
         world
             .ground
@@ -108,12 +120,19 @@ pub fn on_hosts(
 
 impl World {
     pub fn new(hosts: usize) -> anyhow::Result<Self> {
+        Self::with_uplinks(hosts, &[])
+    }
+
+    fn with_uplinks(hosts: usize, uplinks: &[Uplink]) -> anyhow::Result<Self> {
         let images = images::make(Path::new(env!("CARGO_TARGET_TMPDIR")))?;
         let cluster = Cluster::empty(binary())?;
         let cache = cluster.root().join("kubectl-cache");
         Ok(Self {
             kubectl: Kubectl::all(&cache).into_iter().next().context("no kubectl")?,
-            ground: NetnsTestbed::new(u8::try_from(hosts)?, cluster.root())?,
+            ground: match uplinks {
+                [] => NetnsTestbed::new(u8::try_from(hosts)?, cluster.root())?,
+                _ => NetnsTestbed::with_uplinks(uplinks, cluster.root())?,
+            },
             images,
             containerd: None,
             cluster,
@@ -142,6 +161,10 @@ impl World {
                     member.flags.extend(quota.map(str::to_owned));
                 }
                 HostKind::IsNode => member.runtime = "embedded".to_owned(),
+                HostKind::Encrypts => {
+                    member.runtime = "embedded".to_owned();
+                    member.flags.push("--pod-encryption=on".to_owned());
+                }
                 HostKind::HasDualStack => {
                     member.runtime = "embedded".to_owned();
                     member.flags.extend(DUAL_STACK.map(str::to_owned));
