@@ -68,6 +68,9 @@ async fn api_is_reachable(world: &World) -> anyhow::Result<()> {
             let is_ready = conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
             ensure!(is_ready, "{} is not Ready", machine.name());
         }
+        if world.layout.has_nat {
+            return Ok(());
+        }
         let (member, path) = (&world.any()?.member, world.root.join("vip.kubeconfig"));
         let own = fs::read_to_string(member.kubeconfig())?;
         fs::write(

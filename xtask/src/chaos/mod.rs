@@ -29,7 +29,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use engenho_harness::{NetnsTestbed, images, volumes};
+use engenho_harness::{NetnsTestbed, Uplink, images, volumes};
 
 use self::plan::{Action, Plan};
 pub use self::workload::collection;
@@ -57,6 +57,9 @@ pub struct Args {
     /// Inject no faults
     #[arg(long)]
     no_faults: bool,
+    /// Use a public machine with one open port, and two homes behind NAT whose addresses change after a partition
+    #[arg(long, conflicts_with_all = ["failovers", "previous"])]
+    nat: bool,
     /// Instead of the steps, fail the machine of replicated volumes this many times, under fio and pgbench
     #[arg(long, value_name = "N", conflicts_with_all = ["steps", "minutes", "only", "no_faults", "previous"])]
     #[arg(requires = "seeds", value_parser = clap::value_parser!(u32).range(1..))]
@@ -161,6 +164,7 @@ fn replay_flags(args: &Args, seed: u64, binary: &Path) -> anyhow::Result<Vec<Str
     });
     flags.extend(args.only.iter().map(|action| format!("--only={action}")));
     flags.extend(args.no_faults.then(|| "--no-faults".to_owned()));
+    flags.extend(args.nat.then(|| "--nat".to_owned()));
     if let Some(previous) = &args.previous {
         flags.push(format!("--previous={}", existing(previous)?.display()));
     }
@@ -205,8 +209,14 @@ fn run_inside(args: &Args, binary: &Path, root: &Path) -> anyhow::Result<()> {
         plan.layout.machines = 3;
         plan.layout.provider_at = 0;
     }
+    if args.nat {
+        plan.layout = plan.layout.behind_nat();
+    }
     println!("{}", plan.layout);
-    let testbed = NetnsTestbed::new(plan.layout.machines, root)?;
+    let testbed = match args.nat {
+        true => NetnsTestbed::with_uplinks(&Uplink::TWO_HOMES, root)?,
+        false => NetnsTestbed::new(plan.layout.machines, root)?,
+    };
     // Before the runtime, whose threads inherit the namespace.
     testbed.outside().enter()?;
     tokio::runtime::Runtime::new()?.block_on(async {

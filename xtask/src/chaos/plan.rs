@@ -12,10 +12,29 @@ use rand::{RngExt, SeedableRng};
 pub struct Layout {
     /// Number of machines.
     pub machines: u8,
-    /// True if Services and Ingresses get virtual IPs. The API always has one.
+    /// True if Services and Ingresses get virtual IPs. The API has one, except with NAT.
     pub has_pool: bool,
     /// Index of the machine whose keys are wrapped by a key provider.
     pub provider_at: usize,
+    /// True if all machines but the first are behind NAT.
+    pub has_nat: bool,
+}
+
+impl Layout {
+    /// Returns the layout with a public machine and two homes. They share no link for virtual IPs.
+    pub fn behind_nat(self) -> Self {
+        Self {
+            machines: 3,
+            has_pool: false,
+            provider_at: self.provider_at % 3,
+            has_nat: true,
+        }
+    }
+
+    /// Returns whether the others have no quorum without this machine.
+    pub fn is_only_relay(self, machine: usize) -> bool {
+        self.has_nat && machine == 0
+    }
 }
 
 /// An action of an operator or a tenant.
@@ -147,6 +166,7 @@ impl Plan {
                 machines,
                 has_pool: rng.random_bool(0.5),
                 provider_at: rng.random_range(0..usize::from(machines)),
+                has_nat: false,
             },
             actions: weighted.collect(),
             has_faults,
@@ -166,9 +186,11 @@ impl Plan {
             is_during: rng.random_bool(0.6) && action.tolerates_faults() && fault != Blackout,
             hold_ms: rng.random_range(500..if fault == FullDisk { 15_000 } else { 6_000 }),
         };
+        let machine = rng.random_range(machines);
+        let is_needed = matches!(action, Action::Expel | Action::Leave) && self.layout.is_only_relay(machine);
         Step {
             action,
-            machine: rng.random_range(machines),
+            machine: machine + usize::from(is_needed),
             variant: rng.random_range(0..1_000_000),
             injection: (rng.random_bool(0.5) && self.has_faults).then_some(injection),
         }
@@ -179,9 +201,10 @@ impl fmt::Display for Layout {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let pool = if self.has_pool { "an" } else { "no" };
         let (machines, provider) = (self.machines, self.provider_at + 1);
+        let nat = if self.has_nat { " across NAT" } else { "" };
         write!(
             f,
-            "{machines} machines, {pool} address pool, a key provider on n{provider}"
+            "{machines} machines{nat}, {pool} address pool, a key provider on n{provider}"
         )
     }
 }

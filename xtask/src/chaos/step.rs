@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::Context;
+use engenho_harness::Uplink;
 
 use super::plan::{Action, Fault, Injection, Step};
 use super::tenant::Tenant;
@@ -14,6 +15,9 @@ pub async fn run(world: &mut World, step: &Step) -> anyhow::Result<()> {
     let (started, mut ongoing) = (SystemTime::now(), None);
     if let Some(injection) = step.injection.filter(|injection| injection.is_during) {
         ongoing = Some(Ongoing::inject(world, injection).await?);
+        if let Some(ongoing) = ongoing.take_if(|ongoing| world.layout.is_only_relay(ongoing.machines[0])) {
+            ongoing.repair(world, step).await?;
+        }
         has_quorum(world).await?;
     }
     let tenant = Box::pin(act(world, step)).await?;
@@ -21,7 +25,7 @@ pub async fn run(world: &mut World, step: &Step) -> anyhow::Result<()> {
         ongoing = Some(Ongoing::inject(world, injection).await?);
     }
     if let Some(ongoing) = ongoing {
-        ongoing.repair(world).await?;
+        ongoing.repair(world, step).await?;
     }
     if step.action == Action::Rotate {
         operator::finish_rotation(world, started).await?;
@@ -106,7 +110,7 @@ impl Ongoing {
         })
     }
 
-    async fn repair(self, world: &mut World) -> anyhow::Result<()> {
+    async fn repair(self, world: &mut World, step: &Step) -> anyhow::Result<()> {
         tokio::time::sleep_until(self.ends.into()).await;
         for index in &self.machines {
             let machine = &mut world.machines[*index];
@@ -116,7 +120,18 @@ impl Ongoing {
                     machine.power_on(&world.testbed)?;
                     machine.member.up()?;
                 }
-                Fault::Partition => world.testbed.link(machine.name(), true)?,
+                Fault::Partition => {
+                    if let Some(nat) = world
+                        .testbed
+                        .uplink(&machine.host)
+                        .filter(|uplink| *uplink != Uplink::Public)
+                    {
+                        world
+                            .testbed
+                            .reconnect_home(machine.name(), nat, 10 + (step.variant % 200) as u8)?;
+                    }
+                    world.testbed.link(machine.name(), true)?;
+                }
                 Fault::FullDisk => machine.disk.free()?,
             }
         }

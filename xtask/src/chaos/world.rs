@@ -94,7 +94,10 @@ impl World {
             let mut machine = Machine::new(host, root, binary)?;
             let flags = &mut machine.member.flags;
             flags.push(format!("--kubelet-config={}", config.display()));
-            flags.push(format!("--api-vip={API_VIP}"));
+            flags.push(match layout.has_nat {
+                true => "--pod-encryption=on".to_owned(),
+                false => format!("--api-vip={API_VIP}"),
+            });
             flags.extend(level.map(|level| format!("--format-level={level}")));
             flags.extend(layout.has_pool.then(|| format!("--lb-pool={POOL}")));
             flags.extend((index == layout.provider_at).then(|| format!("--key-provider=file:{}", key.display())));
