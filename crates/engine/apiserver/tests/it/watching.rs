@@ -118,6 +118,22 @@ async fn initial_events_end_with_a_bookmark() {
     );
 }
 
+#[tokio::test(start_paused = true)]
+async fn bookmarks_of_a_quiet_resource_follow_other_writes() {
+    let w = World::new().await;
+    let mut watch = Lines::open(&w, "/api/v1/podtemplates?watch=1&allowWatchBookmarks=true").await;
+    for name in ["a", "b"] {
+        let early = tokio::time::timeout(Duration::from_secs(58), watch.body.frame()).await;
+        assert!(early.is_err());
+        let (_, written) = w.call("POST", CMS, Some(config_map(name))).await;
+        let bookmark = watch.next().await.expect("a bookmark");
+        assert_eq!(
+            bookmark["object"]["metadata"]["resourceVersion"],
+            written["metadata"]["resourceVersion"]
+        );
+    }
+}
+
 #[tokio::test]
 async fn a_drained_server_ends_its_watches() {
     let w = World::new().await;

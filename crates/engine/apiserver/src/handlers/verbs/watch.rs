@@ -232,10 +232,15 @@ impl Watch {
             return;
         }
         // Deliver the events that preceded the change.
+        self.catch_up().await;
+        self.ended = true;
+    }
+
+    /// Queues the events that are available now. An error recurs at the next poll and is handled there.
+    async fn catch_up(&mut self) {
         if let Some(Ok(batch)) = self.watcher.as_mut().map(Watcher::progress) {
             self.events(&batch).await;
         }
-        self.ended = true;
     }
 
     async fn events(&mut self, batch: &WatchBatch) {
@@ -320,9 +325,11 @@ impl Watch {
                     self.ended = true;
                 }
                 Polled::Bookmark => {
-                    let position = self.watcher.as_ref().map_or(0, Watcher::position);
-                    self.revision = self.revision.max(position);
-                    self.push_bookmark(false);
+                    // Writes to other resources do not wake the watcher, but advance the bookmark.
+                    self.catch_up().await;
+                    if !self.ended {
+                        self.push_bookmark(false);
+                    }
                 }
                 Polled::Leases => self.push_leases(),
                 Polled::Batch(Ok(batch)) => {
@@ -361,10 +368,7 @@ impl Watch {
         }
         if Instant::now() < self.next_write {
             tokio::time::sleep_until(self.next_write).await;
-            // An error recurs at the next poll and is handled there.
-            if let Some(Ok(batch)) = self.watcher.as_mut().map(Watcher::progress) {
-                self.events(&batch).await;
-            }
+            self.catch_up().await;
         }
         self.next_write = Instant::now() + delay;
     }
