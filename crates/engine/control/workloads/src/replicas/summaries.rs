@@ -11,6 +11,9 @@ use crate::pods::Readiness;
 
 type Labels = BTreeMap<String, String>;
 
+/// Number of label sets that are searched for an equal one. A ReplicaSet usually has one for each zone.
+const LABEL_SETS_MAX: usize = 16;
+
 /// The fields of a Pod that its ReplicaSet's status depends on.
 #[derive(Debug, Clone)]
 pub(crate) struct Summary {
@@ -21,19 +24,28 @@ pub(crate) struct Summary {
 
 impl Summary {
     pub fn of(pod: &Pod) -> Self {
-        Self::sharing(pod, None)
+        Self::sharing(pod, std::iter::empty())
     }
 
-    /// Counts the Pods whose labels match. Neighbours that share their labels are tested once.
+    /// Counts the Pods whose labels match. Shared labels are tested once.
     pub fn count_matching(pods: &[Self], matches: impl Fn(&Labels) -> bool) -> usize {
-        let runs = pods.chunk_by(|one, next| Arc::ptr_eq(&one.labels, &next.labels));
-        runs.filter(|run| matches(&run[0].labels)).map(<[_]>::len).sum()
+        let mut tested: Vec<(&Arc<Labels>, bool)> = Vec::new();
+        let results = pods.iter().map(|pod| {
+            let known = tested.iter().find(|(labels, _)| Arc::ptr_eq(labels, &pod.labels));
+            known.map(|(_, result)| *result).unwrap_or_else(|| {
+                let result = matches(&pod.labels);
+                tested.truncate(LABEL_SETS_MAX - 1);
+                tested.push((&pod.labels, result));
+                result
+            })
+        });
+        results.map(usize::from).sum()
     }
 
-    fn sharing(pod: &Pod, sibling: Option<&Self>) -> Self {
+    fn sharing<'a>(pod: &Pod, siblings: impl Iterator<Item = &'a Self>) -> Self {
         let labels = pod.metadata.labels.as_ref();
-        let shared = sibling.map(|sibling| &sibling.labels);
-        let shared = shared.filter(|shared| labels == Some(shared)).cloned();
+        let mut known = siblings.take(LABEL_SETS_MAX).map(|sibling| &sibling.labels);
+        let shared = known.find(|shared| labels == Some(shared)).cloned();
         Self {
             labels: shared.unwrap_or_else(|| Arc::new(labels.cloned().unwrap_or_default())),
             readiness: Readiness::of(pod),
@@ -61,7 +73,7 @@ impl Summaries {
             && let Some(owner) = controller_of(&pod.metadata).filter(|owner| owner.kind == kind)
         {
             let owned = owners.entry(owner.uid.clone()).or_default();
-            let summary = Summary::sharing(pod, owned.values().next());
+            let summary = Summary::sharing(pod, owned.values());
             owned.insert(change.key.clone(), summary);
         }
     }
@@ -92,6 +104,22 @@ mod tests {
             ..OwnerReference::default()
         }]);
         Some(Arc::new(pod))
+    }
+
+    #[test]
+    fn labels_are_tested_once_for_each_zone() {
+        let mut summaries = Vec::new();
+        for number in 0..30 {
+            let mut pod = Pod::default();
+            pod.metadata.labels = Some([("zone".to_owned(), (number % 3).to_string())].into());
+            summaries.push(Summary::sharing(&pod, summaries.iter()));
+        }
+        let tests = std::cell::Cell::new(0);
+        let count = Summary::count_matching(&summaries, |labels| {
+            tests.update(|tests| tests + 1);
+            labels["zone"] == "1"
+        });
+        assert_eq!((count, tests.get()), (10, 3));
     }
 
     #[test]
