@@ -1,6 +1,6 @@
 //! Parsing of image references.
 
-use engenho_content::{Reference, Version};
+use engenho_content::Reference;
 
 /// A parsed image reference.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,26 +25,35 @@ impl ImageName {
 /// # Errors
 /// The reference is invalid. The message begins like upstream's.
 pub(super) fn parse(image: &str) -> Result<ImageName, String> {
-    let reference: Reference = image
-        .parse()
-        .map_err(|error| format!("couldn't parse image name {image:?}: invalid reference format: {error}"))?;
-    let mut full = image.to_owned();
-    if let Version::Tag(tag) = reference.version()
-        && !image.ends_with(&format!(":{tag}"))
-    {
-        full.push(':');
-        full.push_str(tag);
+    let is_sha384 = |hex: &str| hex.len() == 96 && hex.bytes().all(|byte| byte.is_ascii_hexdigit());
+    // The content store takes neither SHA-384 nor an underscore in a host name, but an external runtime may.
+    let name = match image.split_once('@') {
+        Some((name, digest)) if digest.strip_prefix("sha384:").is_some_and(is_sha384) => name,
+        _ => image,
+    };
+    let host = name.split_once('/').map(|(host, _)| host);
+    let odd_host = host.filter(|host| host.contains('.') && host.contains('_'));
+    let reference: Reference = match odd_host {
+        Some(_) => format!("localhost/{name}").parse(),
+        None => name.parse(),
     }
+    .map_err(|error| format!("couldn't parse image name {image:?}: invalid reference format: {error}"))?;
+    let (registry, repository) = odd_host
+        .and(reference.repository().split_once('/'))
+        .unwrap_or((reference.registry(), reference.repository()));
+    let has_version = image.rsplit('/').next().is_some_and(|last| last.contains(':'));
     Ok(ImageName {
-        image: full,
-        registry: reference.registry().to_owned(),
-        repository: reference.repository().to_owned(),
+        image: format!("{image}{}", if has_version { "" } else { ":latest" }),
+        registry: registry.to_owned(),
+        repository: repository.to_owned(),
     })
 }
 
 /// Returns a reference as runtimes list it in `repo_digests` or `repo_tags`, or `None` if it is invalid.
 pub(super) fn canonical(image: &str) -> Option<String> {
-    Some(image.parse::<Reference>().ok()?.to_string())
+    let name = parse(image).ok()?;
+    let version = name.image.find('@').or_else(|| name.image.rfind(':'))?;
+    Some(name.qualified() + &name.image[version..])
 }
 
 #[cfg(test)]
@@ -54,7 +63,10 @@ mod tests {
     #[test]
     fn missing_tag_defaults_to_latest() {
         let digest = format!("busybox@sha256:{}", "a".repeat(64));
+        let sha384 = format!("a/b@sha384:{}", "a".repeat(96));
         let table = [
+            (sha384.as_str(), sha384.as_str(), "docker.io", "a/b"),
+            ("my_host.lan/a", "my_host.lan/a:latest", "my_host.lan", "a"),
             ("busybox", "busybox:latest", "docker.io", "library/busybox"),
             (
                 "localhost:5000/a/b",
@@ -71,7 +83,7 @@ mod tests {
             let parts = (named.image.as_str(), named.registry.as_str(), named.repository.as_str());
             assert_eq!(parts, (full, registry, repository));
         }
-        for image in ["", "UPPER", "a:b:c", "http://a/b"] {
+        for image in ["", "UPPER", "a:b:c", "a@sha384:0", "http://a/b"] {
             assert!(parse(image).is_err(), "{image}");
         }
     }
