@@ -27,6 +27,7 @@ pub fn checks(default_name: &str) -> Vec<Check> {
         kernel(),
         open_files(),
         memory(),
+        page_size(rustix::param::page_size()),
         clock(),
         hardware_clock(),
         time_service(),
@@ -99,6 +100,16 @@ fn available_bytes(meminfo: &str) -> Option<u64> {
     let line = meminfo.lines().find_map(|line| line.strip_prefix("MemAvailable:"))?;
     let kib: u64 = line.split_whitespace().next()?.parse().ok()?;
     kib.checked_mul(1024)
+}
+
+fn page_size(page_bytes: usize) -> Check {
+    let found = format!("{} KiB", page_bytes >> 10);
+    let advice = "images that assume 4 KiB pages, such as many with jemalloc, fail on this host: for those, boot a kernel \
+                  with 4 KiB pages (kernel=kernel8.img in /boot/firmware/config.txt on a Raspberry Pi 5)";
+    match page_bytes {
+        4096 => Check::ok("page size", found),
+        _ => Check::new("page size", Level::Info, found, advice),
+    }
 }
 
 fn clock() -> Check {
@@ -178,6 +189,12 @@ fn host_name(label: &str) -> Check {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_large_pages_get_advice() {
+        assert_eq!(page_size(4 << 10).level, Level::Ok);
+        assert_eq!(page_size(16 << 10).level, Level::Info);
+    }
 
     #[test]
     fn kernel_version_and_available_memory_are_parsed() {

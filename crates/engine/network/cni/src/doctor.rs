@@ -74,7 +74,8 @@ pub fn missing(options: &Options) -> BoxFuture<'_, Vec<MissingPrerequisite>> {
             if let Err(error) = kernel.ensure_vxlan("tunnel", link, names::tunnel_mac(PROBE), MTU).await {
                 note(
                     error.to_string(),
-                    "without the VXLAN overlay, pods on other nodes are reachable only through direct routes",
+                    "without the VXLAN overlay, pods on other nodes are reachable only through direct routes: load the \
+                     kernel module `vxlan`, which Ubuntu 22.04 on a Raspberry Pi has in linux-modules-extra-raspi",
                 );
             }
         }

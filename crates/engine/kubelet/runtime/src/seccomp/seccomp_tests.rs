@@ -161,8 +161,8 @@ fn docker_format_profiles_are_compiled() {
         "syscalls": [
             { "names": ["read", "no_such_call"], "action": "SCMP_ACT_ALLOW", "args": null },
             { "name": "write", "action": "SCMP_ACT_LOG" },
-            { "names": ["mkdir"], "action": "SCMP_ACT_ERRNO", "errnoRet": 38 },
-            { "names": ["unlink"], "action": "SCMP_ACT_ERRNO" },
+            { "names": ["mkdirat"], "action": "SCMP_ACT_ERRNO", "errnoRet": 38 },
+            { "names": ["unlinkat"], "action": "SCMP_ACT_ERRNO" },
             { "names": ["chroot"], "action": "SCMP_ACT_ALLOW", "includes": { "caps": ["CAP_SYS_CHROOT"] } },
             { "names": ["fsync"], "action": "SCMP_ACT_ALLOW", "excludes": { "caps": ["CAP_SYS_CHROOT"] } },
             { "names": ["socket"], "action": "SCMP_ACT_ALLOW", "args": [
@@ -175,9 +175,9 @@ fn docker_format_profiles_are_compiled() {
     for (name, first, expected) in [
         ("read", 0, ALLOW),
         ("write", 0, libc::SECCOMP_RET_LOG),
-        ("mkdir", 0, ENOSYS),
-        ("unlink", 0, EPERM),
-        ("open", 0, EPERM),
+        ("mkdirat", 0, ENOSYS),
+        ("unlinkat", 0, EPERM),
+        ("openat", 0, EPERM),
         ("chroot", 0, ALLOW),
         ("fsync", 0, EPERM),
         ("socket", 2, ALLOW),
@@ -190,12 +190,12 @@ fn docker_format_profiles_are_compiled() {
 #[test]
 fn deny_list_profiles_are_compiled() {
     let text =
-        r#"{"defaultAction":"SCMP_ACT_ALLOW","syscalls":[{"names":["mkdir"],"action":"SCMP_ACT_KILL_PROCESS"}]}"#;
+        r#"{"defaultAction":"SCMP_ACT_ALLOW","syscalls":[{"names":["mkdirat"],"action":"SCMP_ACT_KILL_PROCESS"}]}"#;
     let programs = compile(&Profile::read(text).expect("a profile"), 0).expect("programs");
     assert_eq!(answer(&programs, "read", 0), ALLOW);
-    assert_eq!(answer(&programs, "mkdir", 0), libc::SECCOMP_RET_KILL_PROCESS);
+    assert_eq!(answer(&programs, "mkdirat", 0), libc::SECCOMP_RET_KILL_PROCESS);
     if cfg!(target_arch = "x86_64") {
-        assert_eq!(answer_in(&programs, Abi::X86_64, 0x4000_0053, 0), ENOSYS);
+        assert_eq!(answer_in(&programs, Abi::X86_64, 0x4000_0102, 0), ENOSYS);
     }
 }
 
