@@ -96,7 +96,7 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
         columns_sent: false,
         ended: false,
         bookmarks: options.bookmarks,
-        timers: Timers::new(timeout(context, options.timeout), options.bookmarks, has_leases),
+        timers: Timers::new(timeout(context, options.timeout), has_leases),
         drained: Box::pin(server.drain.child_token().cancelled_owned()),
         leases: hooks(&context.resource).virtual_objects(context),
         revision: 0,
@@ -141,17 +141,17 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
 struct Timers {
     sleep: Pin<Box<Sleep>>,
     deadline: Instant,
-    bookmark: Option<Instant>,
+    bookmark: Instant,
     leases: Option<Instant>,
 }
 
 impl Timers {
-    fn new(timeout: Duration, has_bookmarks: bool, has_leases: bool) -> Self {
+    fn new(timeout: Duration, has_leases: bool) -> Self {
         let (now, sleep) = (Instant::now(), Box::pin(tokio::time::sleep(timeout)));
         Self {
             deadline: sleep.deadline(),
             sleep,
-            bookmark: has_bookmarks.then_some(now + BOOKMARK_INTERVAL),
+            bookmark: now + BOOKMARK_INTERVAL,
             leases: has_leases.then_some(now + leases::WATCH_INTERVAL),
         }
     }
@@ -159,10 +159,10 @@ impl Timers {
     /// Waits for the next timer. Cancel-safe.
     async fn next(&mut self) -> Polled {
         let due = self
-            .bookmark
-            .into_iter()
-            .chain(self.leases)
-            .fold(self.deadline, Ord::min);
+            .leases
+            .unwrap_or(self.deadline)
+            .min(self.deadline)
+            .min(self.bookmark);
         if self.sleep.deadline() != due {
             self.sleep.as_mut().reset(due);
         }
@@ -170,8 +170,8 @@ impl Timers {
         let now = Instant::now();
         if now >= self.deadline {
             Polled::Deadline
-        } else if self.bookmark == Some(due) {
-            self.bookmark = Some(now + BOOKMARK_INTERVAL);
+        } else if self.bookmark == due {
+            self.bookmark = now + BOOKMARK_INTERVAL;
             Polled::Bookmark
         } else {
             self.leases = Some(now + leases::WATCH_INTERVAL);
@@ -325,9 +325,9 @@ impl Watch {
                     self.ended = true;
                 }
                 Polled::Bookmark => {
-                    // Writes to other resources do not wake the watcher, but advance the bookmark.
+                    // Writes to other resources do not wake the watcher, so it would fall behind compaction.
                     self.catch_up().await;
-                    if !self.ended {
+                    if self.bookmarks && !self.ended {
                         self.push_bookmark(false);
                     }
                 }
