@@ -12,6 +12,7 @@ fi
 install "$1" /usr/local/bin/engenho
 install "$2" /usr/local/bin/kubectl
 export KUBECONFIG=/var/lib/engenho/admin.kubeconfig
+scripts=$(dirname "$(realpath "$0")")
 cd "$(mktemp -d)"
 trap 'kubectl describe pods | tail -n 40; journalctl -n 30 -o cat -u engenho' ERR
 
@@ -20,16 +21,8 @@ ip address add 192.0.2.2/24 dev eth0
 ip link set eth0 up
 ip route add default via 192.0.2.1
 
-# Busybox as an archive of `docker save`. It serves as the first process of containerd's pods, too.
-mkdir -p root/bin
-cp /bin/busybox root/bin
-for name in sh sleep httpd wget cat; do ln -s busybox "root/bin/$name"; done
-echo hello >root/index.html
-tar -cf layer.tar -C root .
-echo '{"architecture": "amd64", "os": "linux", "config": {"Env": ["PATH=/bin"], "Cmd": ["sleep", "1000000"]},
-  "rootfs": {"type": "layers", "diff_ids": ["sha256:'"$(sha256sum <layer.tar | cut -d' ' -f1)"'"]}}' >config.json
-echo '[{"Config": "config.json", "RepoTags": ["localhost/box:1"], "Layers": ["layer.tar"]}]' >manifest.json
-tar -cf box.tar layer.tar config.json manifest.json
+# The image serves as the first process of containerd's pods, too.
+"$scripts/busybox-image.sh" /bin/busybox amd64
 
 has_no() { if grep "$@"; then return 1; fi; }
 

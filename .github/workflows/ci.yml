@@ -36,3 +36,18 @@ jobs:
       # As root, because the tests of pods, mounts and networks need it.
       - name: Run .ci/run
         run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" "ENGENHO_JOBS=$(nproc)" .ci/run
+
+  # The crates with `unsafe`, system calls or stored formats.
+  arm64:
+    runs-on: ubuntu-24.04-arm
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: rustup update stable
+      - run: >-
+          cargo test --locked --lib -p foundation -p revoada-core -p revoada-log -p engenho-store -p engenho-runtime
+          -p engenho-mounts -p engenho-content -p engenho-nft -p engenho-cni -p engenho-blockdev -p engenho-replica-store
+        env:
+          CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUNNER: sudo --preserve-env
