@@ -20,6 +20,7 @@ pub(crate) struct RootCa {
     /// Revision at which each Namespace's ConfigMap was last verified. Saves decoding it whenever another ConfigMap
     /// changes.
     verified: BTreeMap<String, u64>,
+    namespaces: active::Cached,
 }
 
 impl RootCa {
@@ -28,6 +29,7 @@ impl RootCa {
             client: Client::service_account(deps.api.clone(), deps.term, Self::NAME),
             root_ca_pem: deps.root_ca_pem.clone(),
             verified: BTreeMap::new(),
+            namespaces: active::Cached::default(),
         }
     }
 
@@ -62,7 +64,7 @@ impl Controller for RootCa {
     }
 
     async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
-        let namespaces = active::active(&self.client)?;
+        let namespaces = self.namespaces.get(&self.client)?;
         let before = std::mem::take(&mut self.verified);
         let (of, mut errors) = (namespaces.len(), Vec::new());
         for namespace in namespaces {
