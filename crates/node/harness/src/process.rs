@@ -199,10 +199,11 @@ impl MemberProcess {
     pub fn is_running(&self) -> bool {
         let Some(pid) = self.pid() else { return false };
         // An exited process is a zombie until it is reaped. Its state follows the command name, which is in
-        // parentheses.
+        // parentheses. That is the main thread's state: the others hold the ports until the last one has exited.
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+        let has_other_threads = || std::fs::read_dir(format!("/proc/{pid}/task")).is_ok_and(|all| all.count() > 1);
         stat.rsplit_once(") ")
-            .is_some_and(|(_, rest)| !rest.starts_with(['Z', 'X']))
+            .is_some_and(|(_, rest)| !rest.starts_with(['Z', 'X']) || has_other_threads())
     }
 
     /// Starts `engenho up`.
