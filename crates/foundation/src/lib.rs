@@ -5,6 +5,7 @@ pub mod boot;
 pub mod file;
 pub mod helper;
 pub mod mountinfo;
+pub mod sock_diag;
 pub mod task;
 mod wait;
 

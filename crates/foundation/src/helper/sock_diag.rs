@@ -1,22 +1,18 @@
 //! Lookup of the Unix socket that is bound to a file, as `ss -xe` does it. See sock_diag(7).
 
 use std::fs::{self, File};
-use std::io::{self, Read as _};
+use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
-use netlink_packet_core::{NLM_F_DUMP, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
 use netlink_packet_sock_diag::SockDiagMessage;
 use netlink_packet_sock_diag::constants::{SOCK_DGRAM, TCP_LISTEN};
 use netlink_packet_sock_diag::unix::nlas::{Nla, Vfs};
 use netlink_packet_sock_diag::unix::{ShowFlags, StateFlags, UnixRequest, UnixResponse};
-use socket2::{Socket, Type};
 
-use crate::mountinfo;
+use crate::{mountinfo, sock_diag};
 
-/// The largest datagram of a netlink dump.
-const DATAGRAM_BYTES_MAX: usize = 32 << 10;
 /// The width of the minor number in the kernel's own device numbers.
 const MINOR_BITS: u32 = 20;
 
@@ -48,33 +44,16 @@ fn superblock_device(file: &File) -> Option<u32> {
 
 /// Lists the Unix sockets of this network namespace.
 fn unix_sockets() -> io::Result<Vec<UnixResponse>> {
-    let mut request = NetlinkMessage::from(SockDiagMessage::UnixRequest(UnixRequest {
+    let request = SockDiagMessage::UnixRequest(UnixRequest {
         state_flags: StateFlags::from_bits_retain(u32::MAX),
         inode: 0,
         show_flags: ShowFlags::VFS,
         cookie: [0; 8],
-    }));
-    request.header.flags = NLM_F_REQUEST | NLM_F_DUMP;
-    request.finalize();
-    let mut buffer = vec![0; request.buffer_len()];
-    request.serialize(&mut buffer);
-    let protocol = Some(libc::NETLINK_SOCK_DIAG.into());
-    let mut netlink = Socket::new(libc::AF_NETLINK.into(), Type::DGRAM.nonblocking(), protocol)?;
-    netlink.send(&buffer)?;
-
-    buffer.resize(DATAGRAM_BYTES_MAX, 0);
-    let mut sockets = Vec::new();
-    loop {
-        let received = netlink.read(&mut buffer)?;
-        let mut rest = &buffer[..received];
-        while !rest.is_empty() {
-            let message = NetlinkMessage::deserialize(rest).map_err(io::Error::other)?;
-            rest = rest.get(message.header.length as usize..).unwrap_or_default();
-            match message.payload {
-                NetlinkPayload::InnerMessage(SockDiagMessage::UnixResponse(socket)) => sockets.push(*socket),
-                NetlinkPayload::Error(error) => return Err(error.to_io()),
-                _ => return Ok(sockets),
-            }
-        }
-    }
+    });
+    let responses = sock_diag::dump(request, usize::MAX)?;
+    let sockets = responses.into_iter().filter_map(|response| match response {
+        SockDiagMessage::UnixResponse(socket) => Some(*socket),
+        _ => None,
+    });
+    Ok(sockets.collect())
 }
