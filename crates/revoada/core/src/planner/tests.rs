@@ -87,6 +87,26 @@ fn converged_cluster_needs_no_decision() {
 }
 
 #[test]
+fn promoted_member_replaces_the_leader_only_if_all_other_voters_are_promoted() {
+    let three = &[Voter, Voter, Voter, Standby][..];
+    for (roles, promoted, replaced) in [
+        (&[Voter, Standby][..], &[2][..], Some(1)),
+        (&[Voter, Standby], &[1, 2], None),
+        (three, &[3, 4], Some(2)),
+        (three, &[2, 3, 4], Some(1)),
+    ] {
+        let mut view = view(roles);
+        // The youngest voter is otherwise the first choice.
+        view.members.get_mut(&id(1)).unwrap().liveness = Liveness::Alive { since_ms: 1 };
+        for n in promoted {
+            view.members.get_mut(&id(*n)).unwrap().hold = Some(Hold::Pinned(Voter));
+        }
+        let found = begun(&view).and_then(|(.., replaces)| replaces);
+        assert_eq!(found, replaced.map(id), "{roles:?} {promoted:?}");
+    }
+}
+
+#[test]
 fn unfit_spare_is_skipped() {
     let shape = [Voter, Voter, Voter, Standby, Standby, Worker];
     let fixed = Formation {
@@ -416,6 +436,9 @@ proptest! {
         prop_assert_eq!(got, (target.voters, target.witnesses, target.standbys), "{:?}", model.roles());
         let held = view.members.values().all(|member| member.may_be(member.role));
         prop_assert!(held, "{:?}", model.roles());
+        let promoted = || view.members.values().filter(|member| !member.witness && is_pinned_voter(member));
+        let seated = promoted().filter(|member| member.role == Voter).count();
+        prop_assert_eq!(seated, promoted().count().min(target.voters), "{:?}", model.roles());
     }
 }
 

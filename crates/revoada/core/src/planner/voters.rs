@@ -187,7 +187,8 @@ impl<'a> Planner<'a> {
             .find_map(|(id, member)| self.take_vote(id, member, reason.clone()))
     }
 
-    /// Promotes a member that an operator pinned as a voter, replacing a voter that is not pinned.
+    /// Promotes a member that an operator pinned as a voter, replacing a voter that is not pinned. The leader is the
+    /// last choice.
     pub(super) fn seat_pinned(&self) -> Option<TransitionSpec> {
         let pinned = |member: &MemberView| is_pinned_voter(member);
         let candidate = self
@@ -197,9 +198,10 @@ impl<'a> Planner<'a> {
         let zones = self.zone_counts(None);
         let victim = self
             .voters()
-            .filter(|(id, member)| **id != self.view.leader && !member.witness && !pinned(member))
+            .filter(|(_, member)| !member.witness && !pinned(member))
             .min_by_key(|(id, member)| {
                 (
+                    **id == self.view.leader,
                     self.live.contains(id),
                     Reverse(zones.get(member.zone.as_str()).copied().unwrap_or(0)),
                     Reverse(self.link_cost_ms(id, None)),
