@@ -291,6 +291,38 @@ fn user_fields_are_kept_and_dropped_configuration_is_removed() {
 }
 
 #[test]
+fn joining_member_is_not_ready_until_it_reports_so() {
+    let unheard = MemberInfo {
+        report: None,
+        ..member_info()
+    };
+    let admitted = settled(None, &unheard, NOW);
+    assert_eq!(condition(&admitted, "Ready")["status"], "False");
+    assert!(taints(&admitted).contains(&"node.kubernetes.io/not-ready=:NoSchedule".to_owned()));
+
+    let without_runtime = settled(Some(admitted.clone()), &member_info(), NOW);
+    assert!(is_ready(&without_runtime));
+    assert_eq!(taints(&without_runtime), taints(&settled(None, &member_info(), NOW)));
+
+    let kubelet = |is_starting: bool| {
+        let mut member_info = member_info();
+        member_info.report.as_mut().unwrap().agent = Some(KubeletHealth {
+            not_ready: is_starting.then(|| "starting".to_owned()),
+            is_starting,
+            ..KubeletHealth::default()
+        });
+        member_info
+    };
+    let mut node = settled(Some(admitted), &kubelet(true), NOW);
+    assert!(!is_ready(&node));
+    // The kubelet becomes ready, and then the member restarts.
+    for member_info in [kubelet(false), unheard, kubelet(true)] {
+        node = settled(Some(node), &member_info, NOW);
+        assert!(is_ready(&node));
+    }
+}
+
+#[test]
 fn member_without_report_keeps_node_fields() {
     let node = settled(None, &member_info(), NOW);
     let silent = MemberInfo {
@@ -341,7 +373,7 @@ proptest! {
         steps in proptest::collection::vec((any::<bool>(), 0..3_usize, any::<bool>(), any::<bool>(), any::<bool>()), 1..8),
         keys in proptest::collection::btree_set("[a-c]", 0..3),
     ) {
-        let mut node = None;
+        let (mut node, mut has_reported) = (None, false);
         for (step, (is_alive, role, runs, heard, cordoned)) in steps.into_iter().enumerate() {
             let mut member_info = member_info();
             member_info.is_alive = is_alive;
@@ -359,7 +391,8 @@ proptest! {
             }
             let had = node.is_some();
             let after = settled(node, &member_info, NOW + step as u64 * 1000);
-            prop_assert_eq!(is_ready(&after), is_alive);
+            has_reported |= heard;
+            prop_assert_eq!(is_ready(&after), is_alive && has_reported);
             prop_assert_eq!(!after["metadata"]["labels"]["node-role.kubernetes.io/control-plane"].is_null(), role < 2);
             prop_assert!(!had || after["metadata"]["labels"]["mine"] == "1");
             let unreachable = taints(&after).iter().filter(|t| t.contains("unreachable")).count();

@@ -12,6 +12,8 @@ use serde_json::{Map, Value, json};
 const NO_RUNTIME: &str = "none://";
 /// Reason of the true `Ready` condition of a member with a kubelet.
 const KUBELET_READY: &str = "KubeletReady";
+/// Reason of a false `Ready` condition.
+const KUBELET_NOT_READY: &str = "KubeletNotReady";
 
 /// Updates the status fields that the controller manages.
 pub(super) fn merge(node: &mut Value, member_info: &MemberInfo, features: Features, now_unix_ms: u64) {
@@ -36,7 +38,10 @@ pub(super) fn merge(node: &mut Value, member_info: &MemberInfo, features: Featur
     let mut conditions = status["conditions"].as_array().cloned().unwrap_or_default();
     // The last reported conditions stay until there is a newer report.
     let is_reported = member_info.report.is_some() || !member_info.is_alive;
-    for wanted in wanted_conditions(member_info) {
+    let has_node_info = status["nodeInfo"]["kubeletVersion"]
+        .as_str()
+        .is_some_and(|version| !version.is_empty());
+    for wanted in wanted_conditions(member_info, !is_reported && !has_node_info) {
         let is_known = conditions
             .iter()
             .any(|c| c["type"] == wanted.name && c["status"] != "Unknown");
@@ -192,7 +197,9 @@ const PRESSURE_CONDITIONS: [PressureCondition; 3] = [
 
 /// Returns the conditions of a member: from its kubelet, defaults if it has no kubelet, or `Unknown` if it is
 /// unreachable, as upstream's node lifecycle controller sets them.
-fn wanted_conditions(member_info: &MemberInfo) -> [DesiredCondition; 4] {
+///
+/// A member `is_joining` from its admission until its first report, which says whether it has a kubelet.
+fn wanted_conditions(member_info: &MemberInfo, is_joining: bool) -> [DesiredCondition; 4] {
     let wanted = |name, status, [reason, message]: [&'static str; 2]| DesiredCondition {
         name,
         status,
@@ -220,7 +227,10 @@ fn wanted_conditions(member_info: &MemberInfo) -> [DesiredCondition; 4] {
                 "False",
                 ["NoPIDPressure", "the member reports no PID pressure"],
             ),
-            wanted("Ready", "True", ["MemberAlive", "the member is alive"]),
+            match is_joining {
+                true => wanted("Ready", "False", [KUBELET_NOT_READY, "the member has not reported yet"]),
+                false => wanted("Ready", "True", ["MemberAlive", "the member is alive"]),
+            },
         ];
     };
     let [memory, disk, pids] = PRESSURE_CONDITIONS;
@@ -233,7 +243,7 @@ fn wanted_conditions(member_info: &MemberInfo) -> [DesiredCondition; 4] {
         Some(reason) => DesiredCondition {
             name: "Ready",
             status: "False",
-            reason: "KubeletNotReady",
+            reason: KUBELET_NOT_READY,
             message: reason.clone(),
         },
     };
