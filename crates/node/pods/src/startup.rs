@@ -249,9 +249,12 @@ async fn start_embedded_runtime(
     );
     options.cgroup.clone_from(&paths.runtime_cgroup);
     options.stop = stop.clone();
-    Embedded::start(options)
+    let runtime = Embedded::start(options)
         .await
-        .context("failed to start the embedded container runtime")
+        .context("failed to start the embedded container runtime")?;
+    let logs = deps.kubelet.tuning.logs;
+    runtime.limit_logs(logs.bytes_max, logs.files_max);
+    Ok(runtime)
 }
 
 /// Serves the kubelet's HTTPS port, and returns the task that holds it. Returns `None` if the port cannot be bound.

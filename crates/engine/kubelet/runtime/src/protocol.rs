@@ -69,6 +69,9 @@ pub(crate) struct Start {
     pub(crate) exit: PathBuf,
     /// Log file; `None` disables logging.
     pub(crate) log: Option<PathBuf>,
+    /// `None` leaves rotation to the kubelet, as do the shims of releases before 0.3.0.
+    #[serde(default)]
+    pub(crate) log_limits: Option<LogLimits>,
     pub(crate) terminal: bool,
     /// True to keep stdin open.
     pub(crate) stdin: bool,
@@ -83,6 +86,15 @@ pub(crate) struct Start {
     /// shutdown.
     #[serde(default)]
     pub(crate) pause: bool,
+}
+
+/// Limits at which a shim rotates a container's log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LogLimits {
+    /// Maximum size of one file.
+    pub(crate) bytes_max: u64,
+    /// Maximum number of files, including the current one.
+    pub(crate) files_max: usize,
 }
 
 /// A response from a shim. Times are nanoseconds since the Unix epoch.

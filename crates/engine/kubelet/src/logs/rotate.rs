@@ -1,7 +1,12 @@
 //! Container log rotation: renames oversized logs, compresses rotated files and removes the oldest.
+//!
+//! Polling cannot bound a log, so the embedded runtime's shims rotate before a log is oversized. Their files are only
+//! compressed here.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +25,9 @@ use crate::source_sync::Progress;
 
 /// Interval between checks of the log sizes. A container can write a hundred megabytes a second.
 const PERIOD: Duration = Duration::from_secs(1);
+
+/// The inode and size of each log at the last check.
+type Seen = BTreeMap<PathBuf, (u64, u64)>;
 
 /// Limits for container log rotation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,6 +60,7 @@ pub(crate) struct LogRotator {
 impl LogRotator {
     /// Runs until the future is dropped.
     pub async fn run(self) {
+        let mut seen = Seen::new();
         loop {
             // Sleep a full period after each pass, because rotated files are named by the second.
             tokio::time::sleep(PERIOD).await;
@@ -75,23 +84,52 @@ impl LogRotator {
                 }
             }
             running.retain(|(_, log)| !log.as_os_str().is_empty());
-            rotate_all(&self.runtime, self.rotation, running).await;
+            seen = rotate_all(&self.runtime, self.rotation, running, seen).await;
         }
     }
 }
 
 /// Rotates the oversized logs among these, one at a time. `logs` holds the ID and log path of each running container.
-async fn rotate_all(runtime: &Arc<dyn Runtime>, rotation: LogRotation, logs: Vec<(String, PathBuf)>) {
-    let long = blocking::run("log size check", move || {
-        let is_long = |log: &PathBuf| std::fs::metadata(log).is_ok_and(|metadata| metadata.len() > rotation.bytes_max);
-        let long = logs.into_iter().filter(|(_, log)| is_long(log));
-        long.collect::<Vec<_>>()
-    });
-    for (id, log) in long.await.unwrap_or_default() {
+async fn rotate_all(
+    runtime: &Arc<dyn Runtime>,
+    rotation: LogRotation,
+    logs: Vec<(String, PathBuf)>,
+    before: Seen,
+) -> Seen {
+    let checked = blocking::run("log size check", move || check(rotation, logs, &before));
+    let (long, seen) = checked.await.unwrap_or_default();
+    for (id, log) in long {
         if let Err(problem) = rotate(runtime, rotation, &id, log).await {
             tracing::warn!(id, problem, "failed to rotate container log");
         }
     }
+    seen
+}
+
+/// Returns the oversized logs, and compresses the files of those that have been rotated since the last check.
+fn check(rotation: LogRotation, logs: Vec<(String, PathBuf)>, before: &Seen) -> (Vec<(String, PathBuf)>, Seen) {
+    let (mut long, mut seen) = (Vec::new(), Seen::new());
+    for (id, log) in logs {
+        let Ok(now) = std::fs::metadata(&log) else { continue };
+        let is_same = before
+            .get(&log)
+            .is_some_and(|&(inode, size)| inode == now.ino() && size <= now.len());
+        if now.len() > rotation.bytes_max {
+            long.push((id, log.clone()));
+        } else if !is_same && let Err(error) = compress_older(&log) {
+            tracing::warn!(id, %error, "failed to compress rotated container logs");
+        }
+        seen.insert(log, (now.ino(), now.len()));
+    }
+    (long, seen)
+}
+
+/// Compresses the rotated files except the newest, which log collectors may still be reading.
+fn compress_older(log: &Path) -> io::Result<()> {
+    log.parent().map_or(Ok(()), file::remove_leftovers)?;
+    let mut old = rotated_files(log)?;
+    old.pop();
+    compress_all(&old)
 }
 
 async fn rotate(runtime: &Arc<dyn Runtime>, rotation: LogRotation, id: &str, log: PathBuf) -> Result<(), String> {
@@ -109,9 +147,16 @@ async fn rotate(runtime: &Arc<dyn Runtime>, rotation: LogRotation, id: &str, log
         .map_err(|error| error.to_string())?;
     match runtime.reopen_container_log(id).await {
         Ok(()) => Ok(()),
-        // The container may have exited. Move the log back to where users expect it.
+        // The container may have exited. Move the log back to where users expect it, unless it has a successor.
         Err(error) => {
-            let back = tokio::task::spawn_blocking(move || std::fs::rename(old, log)).await;
+            let restore = move || {
+                if log.exists() {
+                    Ok(())
+                } else {
+                    std::fs::rename(old, log)
+                }
+            };
+            let back = tokio::task::spawn_blocking(restore).await;
             let is_over = matches!(error, RuntimeError::NotFound(_));
             match back {
                 Ok(Err(error)) => Err(error.to_string()),
@@ -137,20 +182,33 @@ fn make_room(log: &Path, files_max: usize) -> io::Result<()> {
     for path in old.drain(..old.len().saturating_sub(kept)) {
         std::fs::remove_file(path)?;
     }
-    for path in old {
-        if path.extension().is_none_or(|extension| extension != "gz") {
-            compress(&path)?;
+    compress_all(&old)
+}
+
+fn compress_all(rotated: &[PathBuf]) -> io::Result<()> {
+    let is_plain = |path: &&PathBuf| {
+        path.extension()
+            .is_none_or(|extension| extension != "gz" && extension != "tmp")
+    };
+    for path in rotated.iter().filter(is_plain) {
+        let target = with_suffix(path, "gz");
+        match compress(path, &target) {
+            // The shim has pruned the file meanwhile, so its copy must go too.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => drop(std::fs::remove_file(target)),
+            other => other?,
         }
     }
     Ok(())
 }
 
-fn compress(path: &Path) -> io::Result<()> {
-    let packed = Staged::create(&with_suffix(path, "gz"), file::PUBLIC)?;
+fn compress(path: &Path, target: &Path) -> io::Result<()> {
+    let mut plain = File::open(path)?;
     // Compress fast and without fsync, because the live log grows until this is done.
-    let mut encoder = GzEncoder::new(packed, Compression::fast());
-    io::copy(&mut File::open(path)?, &mut encoder)?;
+    let mut encoder = GzEncoder::new(Staged::create(target, file::PUBLIC)?, Compression::fast());
+    io::copy(&mut plain, &mut encoder)?;
     encoder.finish()?.commit_volatile()?;
+    // A follower that has fallen behind finds its place by this time.
+    File::open(target)?.set_modified(plain.metadata()?.modified()?)?;
     std::fs::remove_file(path)
 }
 
@@ -164,6 +222,22 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn files_that_a_shim_rotated_are_compressed_and_keep_their_time() {
+        let dir = tempfile::tempdir().unwrap();
+        let (log, mut seen) = (dir.path().join("0.log"), Seen::new());
+        let time = std::time::UNIX_EPOCH + Duration::from_secs(1000);
+        File::create(&log).unwrap().set_modified(time).unwrap();
+        for suffix in ["1", "2", "3"] {
+            std::fs::rename(&log, with_suffix(&log, suffix)).unwrap();
+            File::create(&log).unwrap();
+            seen = check(LogRotation::default(), vec![(String::new(), log.clone())], &seen).1;
+        }
+        let expected = ["1.gz", "2.gz", "3"].map(|suffix| with_suffix(&log, suffix));
+        assert_eq!(rotated_files(&log).unwrap(), expected);
+        assert_eq!(expected[0].metadata().unwrap().modified().unwrap(), time);
+    }
 
     #[test]
     fn rotation_keeps_at_most_max_files() {

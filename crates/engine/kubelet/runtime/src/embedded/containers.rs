@@ -157,6 +157,7 @@ impl Embedded {
             state: container.sandbox.dirs.state(),
             exit: container.dirs.exit(),
             log: log.map(PathBuf::from),
+            log_limits: *self.0.log_limits.read(),
             terminal: record.terminal,
             stdin: record.stdin,
             stdin_once: record.stdin_once,

@@ -34,6 +34,7 @@ use crate::client::Executable;
 use crate::guest::{self, cache::CodeCache};
 use crate::layout::Layout;
 use crate::network::PodNetwork;
+use crate::protocol::LogLimits;
 use crate::spec::Host;
 use state::{Container, Sandbox};
 
@@ -113,6 +114,7 @@ struct Inner {
     cgroups: Hierarchies,
     executable: Executable,
     code_cache: CodeCache,
+    log_limits: RwLock<Option<LogLimits>>,
     sandboxes: RwLock<BTreeMap<String, Arc<Sandbox>>>,
     containers: RwLock<BTreeMap<String, Arc<Container>>>,
     events: broadcast::Sender<v1::ContainerEventResponse>,
@@ -128,6 +130,12 @@ impl Embedded {
             runtime.recover().await;
             Ok(runtime)
         })
+    }
+
+    /// Limits the log of each container that starts from now on to `files_max` files (at least 2) of `bytes_max` bytes
+    /// (at least 128 KiB). The pod's shim rotates the log, even while this process is down.
+    pub fn limit_logs(&self, bytes_max: u64, files_max: usize) {
+        *self.0.log_limits.write() = Some(LogLimits { bytes_max, files_max });
     }
 
     /// Waits for the runtime's tasks to finish after [`EmbeddedOptions::stop`] is cancelled.

@@ -65,6 +65,7 @@ pub(super) async fn prepare(options: EmbeddedOptions) -> Result<Embedded, StartE
             cgroups,
             layout,
             options,
+            log_limits: RwLock::new(None),
             sandboxes: RwLock::new(BTreeMap::new()),
             containers: RwLock::new(BTreeMap::new()),
             events: broadcast::Sender::new(EVENTS_KEPT),

@@ -213,6 +213,7 @@ impl Embedded {
             state: sandbox.dirs.state(),
             exit: sandbox.dirs.run.join("pause-exit"),
             log: None,
+            log_limits: None,
             terminal: false,
             stdin: false,
             stdin_once: false,

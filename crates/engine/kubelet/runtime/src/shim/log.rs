@@ -1,12 +1,13 @@
 //! Container log writer, in the CRI format: time, stream, `F` or `P`, text.
 
-use std::fs::{File, OpenOptions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use jiff::Timestamp;
+
+use super::log_file::LogFile;
+use crate::protocol::LogLimits;
 
 /// Maximum text per log line, in bytes. Longer lines are split, with all but the last part tagged `P`.
 const TEXT_BYTES_MAX: usize = 16 * 1024;
@@ -16,37 +17,26 @@ const WRITE_BYTES: usize = 64 * 1024;
 
 /// The log file of a container.
 pub(super) struct Log {
-    path: Option<PathBuf>,
-    file: Option<File>,
+    file: Option<LogFile>,
 }
 
 impl Log {
     /// Opens the log file, creating its directory if necessary. Without a path, output is discarded.
-    pub(super) fn open(path: Option<&Path>) -> io::Result<Log> {
-        let mut log = Log {
-            path: path.map(Path::to_owned),
-            file: None,
-        };
-        log.reopen()?;
-        Ok(log)
+    pub(super) fn open(path: Option<&Path>, limits: Option<LogLimits>) -> io::Result<Log> {
+        let file = path.map(|path| LogFile::open(path, limits)).transpose()?;
+        Ok(Log { file })
     }
 
     /// Reopens the log path, after rotation.
     pub(super) fn reopen(&mut self) -> io::Result<()> {
-        if let Some(path) = &self.path {
-            if let Some(dir) = path.parent() {
-                std::fs::create_dir_all(dir)?;
-            }
-            self.file = Some(OpenOptions::new().append(true).create(true).mode(0o640).open(path)?);
-        }
-        Ok(())
+        self.file.as_mut().map_or(Ok(()), LogFile::reopen)
     }
 
     /// Appends container output. A full disk loses lines but never blocks the container.
     pub(super) fn write(&mut self, lines: &mut Lines, data: &[u8]) {
         if let Some(file) = &mut self.file {
             lines.add(data, &timestamp(now()), &mut |text| {
-                let _ = file.write_all(text);
+                let _ = file.append(text, now());
             });
         }
     }
@@ -55,7 +45,7 @@ impl Log {
     pub(super) fn finish(&mut self, lines: &mut Lines) {
         if let Some(file) = &mut self.file {
             lines.finish(&timestamp(now()), &mut |text| {
-                let _ = file.write_all(text);
+                let _ = file.append(text, now());
             });
         }
     }

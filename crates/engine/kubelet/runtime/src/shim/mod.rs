@@ -6,6 +6,7 @@
 mod guest;
 mod launcher;
 mod log;
+mod log_file;
 mod pod;
 mod streams;
 mod task;

@@ -34,7 +34,7 @@ impl Task {
     /// pipes.
     pub(super) fn new(start: Start) -> io::Result<(Task, Streams)> {
         let mut task = Task {
-            log: Log::open(start.log.as_deref())?,
+            log: Log::open(start.log.as_deref(), start.log_limits)?,
             pid: None,
             started_at: 0,
             ended: false,

@@ -76,6 +76,28 @@ async fn log_flood_bypasses_the_runtime() {
     pod.ended(&flood).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn log_flood_is_bounded_without_a_kubelet() {
+    const BYTES_MAX: u64 = 256 << 10;
+    let Some(fixture) = Fixture::new().await else {
+        return;
+    };
+    let runtime = fixture.start().await;
+    runtime.limit_logs(BYTES_MAX, 3);
+    let pod = Pod::new(&runtime, "bounded", fixture.dir.path()).await;
+    let flood = pod.start(pod.container("flood", "seq 50000")).await;
+    pod.ended(&flood).await;
+    let dir = Path::new(&pod.config.log_directory);
+    let files = std::fs::read_dir(dir).expect("a directory").flatten();
+    let sizes = Vec::from_iter(files.map(|file| file.metadata().expect("a file").len()));
+    assert!(
+        sizes.len() == 3 && sizes.iter().all(|size| *size <= BYTES_MAX),
+        "{sizes:?}"
+    );
+    let current = std::fs::read_to_string(dir.join("flood.log")).expect("a log");
+    assert!(current.ends_with(" F 50000\n"));
+}
+
 fn own_cpu() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").expect("numbers");
     let after_name = stat.rsplit(") ").next().expect("fields");

@@ -83,12 +83,12 @@ impl LogReader {
 
     /// Handles rotation or truncation at the end of the open file. Returns false if there is nothing more to read yet.
     fn reopen_if_rotated(&mut self) -> io::Result<bool> {
-        let (own, next) = (self.current.metadata()?, std::fs::metadata(&self.log));
-        let next = match next {
+        let file = match File::open(&self.log) {
             // The log was rotated, and the new file does not exist yet.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-            next => next?,
+            file => file?,
         };
+        let (own, next) = (self.current.metadata()?, file.metadata()?);
         if next.ino() == own.ino() {
             // Same file, but it may have been truncated.
             let is_shorter = own.len() < self.position;
@@ -101,14 +101,20 @@ impl LogReader {
         }
         // The log may have been rotated more than once.
         let old = rotated_files(&self.log)?;
-        let is_own = |path: &PathBuf| std::fs::metadata(path).is_ok_and(|one| one.ino() == own.ino());
-        if let Some(index) = old.iter().position(is_own) {
-            for later in &old[index + 1..] {
-                let opened = open_old(later, u64::MAX, next.ino())?;
-                self.before.extend(opened.map(|(reader, _)| reader));
-            }
+        let old = Vec::from_iter(old.iter().filter_map(|path| Some((path, path.metadata().ok()?))));
+        let first = match old.iter().position(|(_, one)| one.ino() == own.ino()) {
+            Some(index) => index + 1,
+            // The open file has been compressed or removed.
+            None => old
+                .iter()
+                .rposition(|(_, one)| one.modified().ok() <= own.modified().ok())
+                .map_or(0, |index| index + 1),
+        };
+        for (later, _) in old[first..].iter().take_while(|(_, one)| one.ino() != next.ino()) {
+            let opened = open_old(later, u64::MAX, next.ino())?;
+            self.before.extend(opened.map(|(reader, _)| reader));
         }
-        self.current = File::open(&self.log)?;
+        self.current = file;
         self.position = 0;
         Ok(true)
     }
@@ -273,6 +279,24 @@ mod tests {
         assert_eq!(rest(&mut reader), "");
         std::fs::write(&log, "g\n").unwrap();
         assert_eq!(rest(&mut reader), "g\n");
+    }
+
+    #[test]
+    fn follower_of_a_compressed_file_continues_with_the_next() {
+        let dir = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str, seconds| {
+            let mut file = File::create(dir.path().join(name)).unwrap();
+            file.write_all(text.as_bytes()).unwrap();
+            file.set_modified(std::time::UNIX_EPOCH + std::time::Duration::from_secs(seconds))
+                .unwrap();
+        };
+        write("0.log", "a\n", 1);
+        let mut reader = LogReader::open(dir.path().join("0.log"), None, true).unwrap();
+        std::fs::remove_file(&reader.log).unwrap();
+        write("0.log.1.gz", "never read", 1);
+        write("0.log.2", "b\n", 2);
+        write("0.log", "c\n", 3);
+        assert_eq!(rest(&mut reader), "a\nb\nc\n");
     }
 
     proptest! {
