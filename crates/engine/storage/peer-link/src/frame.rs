@@ -8,6 +8,8 @@ use crate::error::Error;
 
 /// Sent in place of a length.
 pub(crate) const HEARTBEAT: [u8; 4] = [0xff; 4];
+/// The part of a frame that counts as progress: the content of one TLS record.
+const PART_BYTES: usize = 16 << 10;
 
 /// Returns the start of a frame of this length.
 pub(crate) fn prefix(bytes: usize, bytes_max: usize) -> Result<[u8; 4], Error> {
@@ -15,8 +17,8 @@ pub(crate) fn prefix(bytes: usize, bytes_max: usize) -> Result<[u8; 4], Error> {
     length.map(i32::to_be_bytes).ok_or(Error::TooLarge { bytes, bytes_max })
 }
 
-/// Reads the next frame, and skips heartbeats.
-pub(crate) fn read(stream: &mut impl Read, bytes_max: usize) -> Result<Bytes, Error> {
+/// Reads the next frame, and skips heartbeats. Calls `on_progress` between the parts of a long frame.
+pub(crate) fn read(stream: &mut impl Read, bytes_max: usize, on_progress: &mut dyn FnMut()) -> Result<Bytes, Error> {
     let mut length = HEARTBEAT;
     while length == HEARTBEAT {
         stream.read_exact(&mut length)?;
@@ -24,7 +26,12 @@ pub(crate) fn read(stream: &mut impl Read, bytes_max: usize) -> Result<Bytes, Er
     let bytes = u32::from_be_bytes(length) as usize;
     prefix(bytes, bytes_max)?;
     let mut frame = vec![0; bytes];
-    stream.read_exact(&mut frame)?;
+    for (index, part) in frame.chunks_mut(PART_BYTES).enumerate() {
+        if index > 0 {
+            on_progress();
+        }
+        stream.read_exact(part)?;
+    }
     Ok(frame.into())
 }
 
@@ -34,6 +41,16 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn only_received_parts_of_a_frame_are_progress() {
+        let start = [&HEARTBEAT.repeat(PART_BYTES)[..], &prefix(1 << 20, 1 << 20).unwrap()].concat();
+        for parts in [0, 3] {
+            let (stream, mut calls) = ([start.clone(), vec![7; parts * PART_BYTES + 1]].concat(), 0);
+            read(&mut &stream[..], 1 << 20, &mut || calls += 1).unwrap_err();
+            assert_eq!(calls, parts);
+        }
+    }
 
     proptest! {
         #[test]
@@ -47,12 +64,12 @@ mod tests {
                 complete.extend((stream.len() <= cut).then_some(frame));
             }
             let mut stream = &stream[..cut.min(stream.len())];
-            prop_assert_eq!(std::iter::from_fn(|| read(&mut stream, 40).ok()).collect::<Vec<_>>(), complete);
+            prop_assert_eq!(std::iter::from_fn(|| read(&mut stream, 40, &mut || ()).ok()).collect::<Vec<_>>(), complete);
         }
 
         #[test]
         fn long_frame_is_refused_before_its_body(length in 41..u32::MAX) {
-            let is_refused = matches!(read(&mut &length.to_be_bytes()[..], 40), Err(Error::TooLarge { .. }));
+            let is_refused = matches!(read(&mut &length.to_be_bytes()[..], 40, &mut || ()), Err(Error::TooLarge { .. }));
             prop_assert!(is_refused);
         }
     }

@@ -130,8 +130,13 @@ impl Receiver {
 
     /// Waits for the next frame. An error closes the link.
     pub fn recv(&mut self) -> Result<Bytes, Error> {
+        self.recv_with_progress(&mut || ())
+    }
+
+    /// [`Self::recv`] that calls `on_progress` for every 16 KiB of an unfinished frame.
+    pub fn recv_with_progress(&mut self, on_progress: &mut dyn FnMut()) -> Result<Bytes, Error> {
         let bytes_max = self.plaintext.shared.config.frame_bytes_max;
-        frame::read(&mut self.plaintext, bytes_max).inspect_err(|_| self.plaintext.shared.close())
+        frame::read(&mut self.plaintext, bytes_max, on_progress).inspect_err(|_| self.plaintext.shared.close())
     }
 }
 

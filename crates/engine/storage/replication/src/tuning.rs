@@ -16,7 +16,7 @@ pub struct Tuning {
     pub region_bytes: u64,
     /// The time for which a replica may be disconnected before the primary asks to drop it.
     pub absent_ms: u64,
-    /// The time for which a connected replica may owe an answer before the primary asks to drop it.
+    /// The time for which a connected replica may owe an answer without progress before the primary asks to drop it.
     pub silent_ms: u64,
     /// The interval of pings on an idle connection.
     pub ping_ms: u64,

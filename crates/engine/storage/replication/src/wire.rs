@@ -232,6 +232,14 @@ impl Request {
 }
 
 impl Response {
+    /// A sign of life that answers no request. It stands for a part of a long message, in either direction.
+    ///
+    /// A replica sends it only while it owes no answer, so that it cannot hide a hung disk.
+    pub const PROGRESS: Self = Self {
+        id: 0,
+        result: Ok(Reply::Done),
+    };
+
     /// Returns the disk's error, if the request failed with one.
     pub fn disk_error(&self) -> Option<&DiskError> {
         match &self.result {

@@ -1,6 +1,7 @@
 //! The queue of a replica's requests.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Instant;
 
 use engenho_peer_link::Sender;
@@ -22,6 +23,8 @@ pub(super) struct Caller {
     pub sender: Sender,
     /// The time since which the link is not read, because its thread waits for the disk.
     pub unread_since: Mutex<Option<Instant>>,
+    /// The number of requests that were received and not yet answered.
+    pub unanswered: AtomicUsize,
 }
 
 pub(super) struct Job {

@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -22,6 +23,8 @@ const OUTAGE_GRACE: Duration = Duration::from_secs(3);
 const START_GRACE: Duration = Duration::from_secs(8);
 /// The time after which an unread link no longer shows that the primary lives, so that a hung disk cannot veto a failover.
 const UNREAD_MAX: Duration = Duration::from_secs(15);
+/// The interval at which the primary learns that a long message is still arriving.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
 enum DialError {
@@ -94,9 +97,17 @@ impl Volume {
         let _ = sender.send(head.into(), body);
     }
 
-    fn receive(&self, receiver: &mut Receiver) -> Result<Bytes, engenho_peer_link::Error> {
+    /// Waits for a message, and calls `on_progress` at intervals while its parts arrive.
+    fn receive(&self, receiver: &mut Receiver, on_progress: &dyn Fn()) -> Result<Bytes, engenho_peer_link::Error> {
+        let mut since = None;
+        let mut on_part = || {
+            if since.get_or_insert_with(Instant::now).elapsed() >= PROGRESS_INTERVAL {
+                since = Some(Instant::now());
+                on_progress();
+            }
+        };
         receiver
-            .recv()
+            .recv_with_progress(&mut on_part)
             .inspect(|message| self.statistics.lock().received_bytes += message.len() as u64)
     }
 
@@ -178,13 +189,16 @@ impl Volume {
             }
         });
         outcome?;
-        loop {
-            let response = Response::decode(&self.receive(&mut link.receiver)?)?;
+        let deliver = |response| {
             self.drive(|driver| {
                 if dialler.link(driver).is_some() {
                     driver.machine.receive(&dialler.node, response);
                 }
             });
+        };
+        loop {
+            let message = self.receive(&mut link.receiver, &|| deliver(Response::PROGRESS))?;
+            deliver(Response::decode(&message)?);
         }
     }
 
@@ -232,15 +246,21 @@ impl Volume {
             return hello::refuse(link);
         };
         hello::admit(&link);
+        let send_progress = || {
+            if caller.unanswered.load(Relaxed) == 0 {
+                self.send(&caller.sender, (Response::PROGRESS.encode(), Bytes::new()));
+            }
+        };
         while self.inbox.await_room() {
             *caller.unread_since.lock() = None;
-            let Ok(message) = self.receive(&mut link.receiver) else {
+            let Ok(message) = self.receive(&mut link.receiver, &send_progress) else {
                 break;
             };
             let Ok(request) = Request::decode_shared(&message) else {
                 break;
             };
             *caller.unread_since.lock() = Some(Instant::now());
+            caller.unanswered.fetch_add(1, Relaxed);
             self.inbox.push(
                 Job {
                     caller: Some(caller.clone()),
@@ -275,6 +295,7 @@ impl Volume {
             connection: incoming.connections,
             sender: link.sender.clone(),
             unread_since: Mutex::default(),
+            unanswered: 0.into(),
         });
         if let Some(earlier) = incoming.caller.replace(caller.clone()) {
             earlier.sender.close();

@@ -165,7 +165,10 @@ impl Volume {
             self.publish_replica(machine);
         }
         match &job.caller {
-            Some(caller) => self.send(&caller.sender, (response.encode(), Bytes::new())),
+            Some(caller) => {
+                caller.unanswered.fetch_sub(1, Relaxed);
+                self.send(&caller.sender, (response.encode(), Bytes::new()));
+            }
             None => self.drive(|driver| driver.machine.receive(from, response)),
         }
     }

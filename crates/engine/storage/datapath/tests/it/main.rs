@@ -12,4 +12,5 @@ mod lifecycle;
 mod os;
 mod power_cuts;
 mod pressure;
+mod slow_link;
 mod workload;

@@ -21,6 +21,10 @@ const RECONCILE_JOBS_MAX: usize = 4;
 const BACKGROUND_JOBS_MAX: usize = 2;
 /// The unused time that the rate limit carries over.
 const BURST_US: u64 = 50_000;
+/// The time for one region's copy from which the link counts as slow. I/O queues behind each copy.
+const SLOW_COPY_MS: u64 = 3_000;
+/// The longest time for which I/O has a slow link to itself between two copies.
+const YIELD_MS_MAX: u64 = 10_000;
 
 /// The work on one region.
 #[derive(Default)]
@@ -32,6 +36,8 @@ pub(super) struct Job {
     suspect: bool,
     /// The members that were asked for a digest, and later those whose copy is wrong.
     members: Vec<usize>,
+    /// The time at which the right copy was requested.
+    fetch_ms: u64,
 }
 
 /// One member's view of a region.
@@ -78,6 +84,8 @@ pub(super) struct Copies {
     /// The source's changes at the start of the session, and the stamp that they reach back to.
     missed: (Regions, Stamp),
     jobs: usize,
+    /// Whether the last copy was slow. Only one job then runs beside I/O.
+    is_slow: bool,
     locked: Vec<u64>,
     surveying: bool,
     /// The time until which the rate limit is used up.
@@ -254,7 +262,8 @@ impl Primary {
         {
             resync.left.merge(&std::mem::take(&mut resync.unreadable));
         }
-        while self.copies.jobs < BACKGROUND_JOBS_MAX
+        let jobs_max = if self.copies.is_slow { 1 } else { BACKGROUND_JOBS_MAX };
+        while self.copies.jobs < jobs_max
             && let Some(region) = self.copies.next_region()
             && self.is_due(self.copies.paced_until_us / 1000)
         {
@@ -370,6 +379,7 @@ impl Primary {
             return;
         }
         self.copies.locked.push(job.region);
+        job.fetch_ms = self.now_ms;
         self.call(
             vec![source.member],
             Command::Fetch { region: job.region },
@@ -408,10 +418,21 @@ impl Primary {
 
     pub(super) fn replaced(&mut self, job: &Job) {
         self.copies.jobs -= 1;
+        self.yield_slow_link(self.now_ms - job.fetch_ms);
         for member in job.members.iter().map(|member| &self.members[*member]) {
             if member.complete && self.stage == Stage::Serving {
                 *self.copies.repaired.entry(member.node.clone()).or_default() += 1;
             }
+        }
+    }
+
+    /// Pauses after a slow copy that held up I/O, which would otherwise get one round trip for each region.
+    fn yield_slow_link(&mut self, copy_ms: u64) {
+        let is_io = |call: &super::Call| matches!(call.purpose, Purpose::Device { .. });
+        self.copies.is_slow = copy_ms >= SLOW_COPY_MS;
+        if self.copies.is_slow && self.calls.values().any(is_io) {
+            let until_us = (self.now_ms + copy_ms.min(YIELD_MS_MAX)) * 1000;
+            self.copies.paced_until_us = self.copies.paced_until_us.max(until_us);
         }
     }
 

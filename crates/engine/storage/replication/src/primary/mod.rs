@@ -8,6 +8,8 @@ mod copy;
 pub(crate) mod device;
 mod rollback;
 mod session;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -56,7 +58,7 @@ struct Member {
     /// Whether it was told that its resync has ended.
     joining: bool,
     unanswered: usize,
-    /// The time at which it last answered, or began to owe an answer.
+    /// The time at which it last answered or made progress, or began to owe an answer.
     heard_ms: u64,
     open_at_ms: u64,
 }
@@ -315,7 +317,8 @@ impl Primary {
 
     fn dispatch(&mut self, member: usize, Response { id, result }: Response) {
         if !self.calls.get(&id).is_some_and(|call| call.waiting.contains(&member)) {
-            return;
+            // On a slow link, this session's requests can wait long behind those of the last one.
+            return self.note_progress(member);
         }
         let Some(mut call) = self.calls.remove(&id) else { return };
         call.waiting.retain(|waiting| *waiting != member);

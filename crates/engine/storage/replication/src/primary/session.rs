@@ -104,8 +104,15 @@ impl Primary {
     }
 
     pub(super) fn heard_from(&mut self, index: usize) {
-        let member = &mut self.members[index];
-        member.unanswered -= 1;
+        self.note_progress(index);
+        self.members[index].unanswered -= 1;
+    }
+
+    /// Restarts the timeout of a member that owes an answer.
+    pub(super) fn note_progress(&mut self, index: usize) {
+        let Some(member) = self.members.get_mut(index).filter(|member| member.unanswered > 0) else {
+            return;
+        };
         member.heard_ms = self.now_ms;
         if member.opened.is_some() {
             self.clear_absence(index);
