@@ -2,7 +2,7 @@
 //!
 //! Each voter gossips the timeout that its latest WAL fsync and its round trips require. The cluster requires the
 //! timeout of its fastest live majority. A replica adopts a longer timeout only while it has no working leader, so that
-//! a transient delay does not slow down the next failover.
+//! a transient delay does not slow down the next failover. A leader that is too far from that majority steps down.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use super::supervisor::restart_replica;
 use crate::raft::replica::Replica;
 use crate::raft::timing::Timing;
 
-/// Interval between checks. A leader with an extended timeout also sends heartbeats at this rate.
+/// Interval between checks.
 const TICK: Duration = Duration::from_millis(200);
 
 /// The timeout doubles until it covers the delays, or reaches at least this value.
@@ -26,7 +26,7 @@ const TIMEOUT_MS_MAX: u64 = 9_600;
 /// candidacy first.
 const SYNCS: u64 = 3;
 
-/// Round trips per timeout. A heartbeat must be acknowledged within a third of the timeout.
+/// Round trips per timeout. A leader of 0.2.0 needs each heartbeat acknowledged within a third of the timeout.
 const ROUND_TRIPS: u64 = 4;
 
 /// A follower extends its timeout after this long without a leader, which leaves time for one election.
@@ -34,6 +34,10 @@ const LEADERLESS: Duration = Duration::from_millis(1_500);
 
 /// A leader must step down to extend its timeout, so it waits until the need has lasted this long.
 const LEADER_EXTEND_AFTER: Duration = Duration::from_secs(3);
+
+/// A leader steps down once its round trip to a majority has exceeded the cluster's timeout for this long. It could not
+/// win an election, and reads through it time out, but its heartbeats keep the others from replacing it.
+const STEP_DOWN_AFTER: Duration = Duration::from_secs(10);
 
 /// A follower shortens its timeout after it has been longer than required for this long.
 const SHORTEN_AFTER: Duration = Duration::from_secs(30);
@@ -52,15 +56,11 @@ fn slowest_of_fastest(count: usize, values: impl Iterator<Item = u64>) -> Option
 }
 
 impl Shared {
-    fn own_need_ms(&self, replica: &Replica, voters: &BTreeSet<MemberId>) -> u64 {
+    /// Returns the round-trip time to the nearest majority, or 0 if none is connected.
+    fn round_trip_ms(&self, voters: &BTreeSet<MemberId>) -> u64 {
         let peers = self.mesh.peers().into_iter();
         let peers = peers.filter(|peer| voters.contains(&peer.id) && !self.is_dead(&peer.id));
-        let round_trip_ms = slowest_of_fastest(voters.len() / 2, peers.filter_map(|peer| peer.rtt_ms));
-        needed_ms(
-            self.options.timing.election_min_ms,
-            replica.sync_ms(),
-            round_trip_ms.unwrap_or(0),
-        )
+        slowest_of_fastest(voters.len() / 2, peers.filter_map(|peer| peer.rtt_ms)).unwrap_or(0)
     }
 
     /// Returns the timeout that the cluster requires, or `None` without a live majority, where no timeout would help.
@@ -101,6 +101,8 @@ pub(super) async fn run(shared: Arc<Shared>) {
     let shortest = shared.options.timing;
     // The last times at which the timeout was long enough, and not longer than required.
     let (mut sufficed, mut needed) = (Instant::now(), Instant::now());
+    // The last time at which this member was no distant leader, and whether it has warned of a silent quorum.
+    let (mut near, mut has_warned) = (Instant::now(), false);
     loop {
         tokio::select! {
             () = shared.tick(TICK) => {}
@@ -115,10 +117,12 @@ pub(super) async fn run(shared: Arc<Shared>) {
             continue;
         };
         let voters = shared.trust.membership_view().config().voters.clone();
-        let own_ms = shared.own_need_ms(&replica, &voters);
+        let (round_trip_ms, sync_ms) = (shared.round_trip_ms(&voters), replica.sync_ms());
+        let own_ms = needed_ms(shortest.election_min_ms, sync_ms, round_trip_ms);
         shared.advertised.set_election_timeout_ms(own_ms);
         let timing = replica.timing();
-        let need_ms = shared.cluster_need_ms(&voters).unwrap_or(timing.election_min_ms);
+        let cluster_need_ms = shared.cluster_need_ms(&voters);
+        let need_ms = cluster_need_ms.unwrap_or(timing.election_min_ms);
         shared.deadlines.set(need_ms);
         let (now, leads) = (Instant::now(), replica.status().is_leader);
         if need_ms <= timing.election_min_ms {
@@ -127,27 +131,39 @@ pub(super) async fn run(shared: Arc<Shared>) {
         if need_ms >= timing.election_min_ms {
             needed = now;
         }
-        if leads && timing != shortest {
-            // Followers may have a shorter timeout. A failure means that Raft has stopped, which `follow_replica`
-            // reports.
-            let _ = replica.trigger_heartbeat().await;
+        if !leads || cluster_need_ms.is_none_or(|need_ms| round_trip_ms <= need_ms) {
+            near = now;
         }
         let lease = Duration::from_millis(timing.election_max_ms);
+        let is_unanswered = leads && !replica.has_quorum_ack_within(lease.max(LEADER_EXTEND_AFTER));
+        if !std::mem::replace(&mut has_warned, is_unanswered) && is_unanswered {
+            tracing::warn!(
+                missing_voters = shared.missing_voters().0.len(),
+                round_trip_ms,
+                sync_ms,
+                "no majority answers the leader's heartbeats, so writes wait; check the voters' links and disks"
+            );
+        }
         let stretches = match leads {
             true => now - sufficed > LEADER_EXTEND_AFTER && !replica.has_quorum_ack_within(lease),
             false => need_ms > timing.election_min_ms && voters.len() > 1 && !shared.has_leader_contact(),
         };
         let shortens = !leads && now - needed > SHORTEN_AFTER && shared.has_leader_contact();
-        if !stretches && !shortens {
+        if stretches || shortens {
+            tracing::warn!(
+                from_ms = timing.election_min_ms,
+                to_ms = need_ms,
+                sync_ms,
+                "changing the election timeout to suit the voters' disks and network"
+            );
+        } else if now - near > STEP_DOWN_AFTER {
+            tracing::warn!(
+                round_trip_ms,
+                "stepping down because the other voters are much closer to each other"
+            );
+        } else {
             continue;
         }
-        let (from_ms, sync_ms) = (timing.election_min_ms, replica.sync_ms());
-        tracing::warn!(
-            from_ms,
-            to_ms = need_ms,
-            sync_ms,
-            "changing the election timeout to suit the voters' disks and network"
-        );
         let timing = match need_ms == shortest.election_min_ms {
             true => shortest,
             false => Timing {

@@ -17,6 +17,9 @@ use crate::raft::replica::Replica;
 /// Delay between the pre-votes of two candidates, so that they do not split the vote.
 const SLOT: Duration = Duration::from_millis(30);
 
+/// Longest heartbeat interval of a leader with an extended election timeout. Its followers may have a shorter one.
+const EXTENDED_INTERVAL_MAX: Duration = Duration::from_millis(200);
+
 /// Pre-votes per candidate. The first can arrive before another voter has given up on the leader.
 const ROUNDS: usize = 3;
 
@@ -37,6 +40,9 @@ pub(super) async fn run(shared: Arc<Shared>, replica: Arc<Replica>) {
             _ if followers.is_some() => {
                 let interval = match followers {
                     Some(0) => Duration::from_millis(replica.timing().heartbeat_ms * 10),
+                    _ if replica.timing() != shared.options.timing => {
+                        EXTENDED_INTERVAL_MAX.min(Duration::from_millis(replica.timing().heartbeat_ms))
+                    }
                     _ => pace.interval(replica.quorum_ack_age(), Instant::now()),
                 };
                 // A failure means that Raft has stopped, which ends this loop below.

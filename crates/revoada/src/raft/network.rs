@@ -43,6 +43,10 @@ const UNARY_DEADLINE: Duration = Duration::from_millis(500);
 /// Maximum time that a replication stream may stall with unanswered requests.
 const APPEND_STALL: Duration = Duration::from_millis(2_500);
 
+/// Rate of the slowest supported link. A request also gets the time that it takes at this rate, because after a timeout
+/// it is sent again from its start.
+const BYTES_PER_MS_MIN: u64 = 32;
+
 /// Metadata key of every call: the caller's recovery epoch.
 pub(super) const EPOCH_KEY: &str = "engenho-epoch";
 
@@ -158,7 +162,7 @@ impl RaftNetworkFactory<C> for Network {
 
     async fn new_heartbeat_client(&mut self, target: MemberId, node: &()) -> PeerNetwork {
         PeerNetwork {
-            heartbeats: Some(Arc::default()),
+            heartbeats: Some(Heartbeats::default()),
             ..self.new_client(target, node).await
         }
     }
@@ -174,7 +178,7 @@ pub struct PeerNetwork {
     /// Counts consecutive failures to open an append stream.
     reopen: Backoff,
     /// Set if this client sends only heartbeats.
-    heartbeats: Option<Arc<Heartbeats>>,
+    heartbeats: Option<Heartbeats>,
 }
 
 /// Wraps one encoded message in an envelope.
@@ -224,8 +228,9 @@ impl PeerNetwork {
         let unanswered = Arc::new(Unanswered::default());
         let (sent, network) = (Arc::clone(&unanswered), self.network.clone());
         let requests = input.map(move |request| {
-            sent.push(SentAppend::of(&request));
-            network.append_envelope(peer, &request)
+            let envelope = network.append_envelope(peer, &request);
+            sent.push(SentAppend::of(&request), envelope.body.len());
+            envelope
         });
         let requests = self.network.with_epoch(requests);
         // Opening must wait only for the peer, not for the first request to be produced.
@@ -253,7 +258,7 @@ impl PeerNetwork {
                     return None;
                 }
                 let next = next_reply(&mut replies, &unanswered, peer, stall).await?;
-                let sent = unanswered.requests.lock().pop_front();
+                let sent = unanswered.requests.lock().pop_front().map(|(sent, _)| sent);
                 let next = next.and_then(|answer| {
                     network.checked(peer, answer, |answers, answer| {
                         answers.streamed(sent.ok_or(ImplausibleResponse)?, answer)
@@ -315,7 +320,7 @@ impl RaftNetworkV2<C> for PeerNetwork {
         async move {
             let gate = self.network.gate.clone();
             let closed = |closing: Closing| RPCError::Unreachable(Unreachable::new(&closing));
-            let Some(heartbeats) = self.heartbeats.clone() else {
+            let Some(heartbeats) = &mut self.heartbeats else {
                 if let Err(closing) = gate.check() {
                     self.pause().await;
                     return Err(closed(closing));
@@ -323,9 +328,15 @@ impl RaftNetworkV2<C> for PeerNetwork {
                 // Polling the input reads the log, which closes after the gate.
                 return Ok(self.open_append(gate.cut(input), &option).await?.0 as BoxStream<'s, _>);
             };
+            let (peer, network, timeout) = (self.peer, &self.network, option.hard_ttl());
+            let stall = network.deadlines.scale(APPEND_STALL);
             let mut results = Vec::new();
             while let Some(request) = input.next().await {
-                let sent = gate.run(heartbeats.send(self, request, &option)).await;
+                let open = move |requests| {
+                    let (mut network, option) = (network.clone(), RPCOption::new(stall));
+                    async move { network.new_client(peer, &()).await.open_append(requests, &option).await }.boxed()
+                };
+                let sent = gate.run(heartbeats.send(request, timeout, stall, open)).await;
                 results.push(Ok(sent.map_err(closed)??));
             }
             Ok(Box::pin(futures_util::stream::iter(results)) as BoxStream<'s, _>)
@@ -429,26 +440,32 @@ impl RaftNetworkV2<C> for PeerNetwork {
 /// The unanswered requests of an append stream.
 #[derive(Default)]
 struct Unanswered {
-    /// Oldest first.
-    requests: Mutex<VecDeque<SentAppend>>,
+    /// Oldest first, each with the time allowed for its transfer.
+    requests: Mutex<VecDeque<(SentAppend, Duration)>>,
     no_longer_empty: tokio::sync::Notify,
 }
 
 impl Unanswered {
-    fn push(&self, request: SentAppend) {
+    fn push(&self, request: SentAppend, bytes: usize) {
         let mut requests = self.requests.lock();
-        requests.push_back(request);
+        requests.push_back((request, Duration::from_millis(bytes as u64 / BYTES_PER_MS_MIN)));
         if requests.len() == 1 {
             self.no_longer_empty.notify_one();
         }
     }
 
-    /// Completes `time` after the first moment at which a request is unanswered.
-    async fn stalled_for(&self, time: Duration) {
+    /// Waits for an unanswered request, and then for `time` and the time of its transfer. Returns their sum.
+    async fn stalled_for(&self, time: Duration) -> Duration {
         while self.requests.lock().is_empty() {
             self.no_longer_empty.notified().await;
         }
+        let time = self
+            .requests
+            .lock()
+            .front()
+            .map_or(time, |(_, transfer)| time + *transfer);
         tokio::time::sleep(time).await;
+        time
     }
 }
 
@@ -466,10 +483,10 @@ async fn next_reply(
             Ok(reply) => v1::open("append response", &reply).map_err(bad_answer),
             Err(status) => Err(rpc_error(from_status(peer, &status))),
         }),
-        () = unanswered.stalled_for(stall) => {
+        waited = unanswered.stalled_for(stall) => {
             let error = RpcError::Timeout {
                 peer: peer.short(),
-                waited_ms: stall.as_millis() as u64,
+                waited_ms: waited.as_millis() as u64,
             };
             Some(Err(RPCError::Unreachable(Unreachable::new(&error))))
         }

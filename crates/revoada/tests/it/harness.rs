@@ -155,15 +155,51 @@ fn boot() -> u64 {
         .as_nanos() as u64
 }
 
+pub fn genesis(n: u8) -> Genesis {
+    Genesis {
+        founder: key(n).member_id(),
+        founder_name: format!("n{n}"),
+        created_ms: OsClock.unix_ms(),
+        salt: Hash32([n; 32]),
+    }
+}
+
+pub fn trust(root: &Path, n: u8, membership: MembershipView) -> Arc<MemberTrust> {
+    let (me, name, disk) = (key(n).member_id(), format!("n{n}"), Arc::new(revoada_log::OsDisk));
+    let file = root.join(&name).join("member.bin");
+    Arc::new(MemberTrust::new(me, disk, &file, membership, VERSION, &name))
+}
+
+pub fn options(root: &Path, n: u8, addresses: Vec<SocketAddr>) -> MemberOptions {
+    let host = HOST.try_with(Host::clone).unwrap_or_else(|_| Host {
+        timing: Timing::default(),
+        disk: Arc::new(revoada_log::OsDisk),
+    });
+    MemberOptions {
+        key: key(n),
+        dir: root.join(format!("n{n}")),
+        announcement: Announcement {
+            name: format!("n{n}"),
+            addresses,
+            version: VERSION.into(),
+            ..Default::default()
+        },
+        timing: host.timing,
+        levels: revoada_core::format::SUPPORTED,
+        policy: Policy::default(),
+        disk: host.disk,
+        log: revoada_log::LogOptions::default(),
+        clock: Arc::new(OsClock),
+        entropy: Arc::new(CountingEntropy(AtomicU64::new(boot()))),
+        application: Arc::new(Lists::default()),
+        calls: Arc::new(NoCalls),
+        trust_changed: Arc::new(|| ()),
+    }
+}
+
 impl Node {
     pub async fn found(root: &Path, n: u8) -> Self {
-        let key = key(n);
-        let genesis = Genesis {
-            founder: key.member_id(),
-            founder_name: format!("n{n}"),
-            created_ms: OsClock.unix_ms(),
-            salt: Hash32([n; 32]),
-        };
+        let genesis = genesis(n);
         let membership = MembershipView::founding(&genesis).unwrap();
         Self::start(root, n, membership, Start::Found(genesis), Vec::new(), "127.0.0.1:0").await
     }
@@ -217,17 +253,9 @@ impl Node {
         peers: Vec<(MemberId, Vec<SocketAddr>)>,
         listen: &str,
     ) -> Self {
-        let dir = root.join(format!("n{n}"));
         let key = key(n);
         let name = format!("n{n}");
-        let trust = Arc::new(MemberTrust::new(
-            key.member_id(),
-            Arc::new(revoada_log::OsDisk),
-            &dir.join("member.bin"),
-            membership,
-            VERSION,
-            &name,
-        ));
+        let trust = trust(root, n, membership);
         let boot = boot();
         let identity = Identity::from_secret(key.expose_bytes());
         let mut config = MeshConfig::new(
@@ -247,29 +275,10 @@ impl Node {
         }
         let lists = Arc::new(Lists::default());
         let hook = mesh.clone();
-        let host = HOST.try_with(Host::clone).unwrap_or_else(|_| Host {
-            timing: Timing::default(),
-            disk: Arc::new(revoada_log::OsDisk),
-        });
         let options = MemberOptions {
-            key: key.clone(),
-            dir: dir.clone(),
-            announcement: Announcement {
-                name: name.clone(),
-                addresses: mesh.own_addresses(),
-                version: VERSION.into(),
-                ..Default::default()
-            },
-            timing: host.timing,
-            levels: revoada_core::format::SUPPORTED,
-            policy: Policy::default(),
-            disk: host.disk,
-            log: revoada_log::LogOptions::default(),
-            clock: Arc::new(OsClock),
-            entropy: Arc::new(CountingEntropy(AtomicU64::new(boot))),
             application: lists.clone(),
-            calls: Arc::new(NoCalls),
             trust_changed: Arc::new(move || hook.trust_changed()),
+            ..options(root, n, mesh.own_addresses())
         };
         let member = Member::start(
             options,

@@ -6,3 +6,4 @@ mod harness;
 mod muted_gossip;
 mod reachable;
 mod slow_disk;
+mod slow_links;
