@@ -40,10 +40,24 @@ async fn request_role(
 ) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
     client.role_with(&args.member, request, force).await?;
-    let words = format!(
+    let mut words = format!(
         "{} {done}; `engenho status --watch` shows role changes",
         clean(&args.member)
     );
+    if matches!(request, RoleRequest::Promote)
+        && let Ok(status) = client.status().await
+    {
+        let members = status.cluster.members.iter();
+        let promoted = members.filter(|member| member.hold.as_deref() == Some("voter"));
+        let names: Vec<&str> = promoted.map(|member| member.name.as_str()).collect();
+        if names.len() > status.cluster.formation.voters {
+            words += &format!(
+                "\nwarning: only {} of the promoted members ({}) can vote; a promoted voter keeps its vote until `engenho release MEMBER`",
+                status.cluster.formation.voters,
+                clean(&names.join(", "))
+            );
+        }
+    }
     print_result(
         args.output.output,
         &json!({ "member": args.member, "request": request }),
