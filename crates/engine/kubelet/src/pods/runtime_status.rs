@@ -8,7 +8,7 @@ use engenho_cri::v1::{ContainerState, PodSandboxState};
 pub struct RuntimeStatus {
     /// Newest first.
     pub sandboxes: Vec<v1::PodSandboxStatus>,
-    /// Newest first.
+    /// Among the instances of one container, newest first.
     pub containers: Vec<ContainerInstance>,
 }
 
@@ -69,12 +69,12 @@ impl ContainerInstance {
 }
 
 impl RuntimeStatus {
-    /// Sorts both lists newest first.
+    /// Sorts both lists newest first. The attempt decides, because a board without a battery boots with an old date.
     pub fn sort(&mut self) {
         self.sandboxes
-            .sort_by_key(|sandbox| std::cmp::Reverse((sandbox.created_at, attempt(sandbox))));
+            .sort_by_key(|sandbox| std::cmp::Reverse((attempt(sandbox), sandbox.created_at)));
         self.containers
-            .sort_by_key(|run| std::cmp::Reverse((run.status.created_at, run.attempt())));
+            .sort_by_key(|run| std::cmp::Reverse((run.attempt(), run.status.created_at)));
     }
 
     /// Returns the latest instance of a container, in any sandbox.

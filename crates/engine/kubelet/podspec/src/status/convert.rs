@@ -51,10 +51,10 @@ impl<'a> ContainerRun<'a> {
     }
 }
 
-/// Returns all container instances, newest first.
+/// Returns all container instances, the newest of each container first, even if the clock was set back.
 pub(super) fn runs<'a>(observed: &Observed<'a>) -> Vec<ContainerRun<'a>> {
     let mut runs: Vec<ContainerRun<'a>> = observed.containers.iter().copied().map(ContainerRun::new).collect();
-    runs.sort_by_key(|run| std::cmp::Reverse((run.status.created_at, run.restart_count)));
+    runs.sort_by_key(|run| std::cmp::Reverse((run.restart_count, run.status.created_at)));
     runs
 }
 

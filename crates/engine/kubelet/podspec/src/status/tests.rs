@@ -534,3 +534,11 @@ fn pod_level_resources_are_reported_from_1_36() {
     assert_eq!(json!(fixture.status().resources), resources);
     assert_eq!(json!(fixture.status().allocated_resources), resources["requests"]);
 }
+
+#[test]
+fn latest_instance_is_reported_after_the_clock_was_set_back() {
+    let mut fixture = Fixture::new(json!({"containers": [{"name": "a"}]}));
+    fixture.ended("a", 255).run("a", 1, ContainerState::ContainerRunning, 0);
+    fixture.containers[1].1.created_at = 0;
+    assert_eq!(fixture.status().container_statuses.unwrap()[0].restart_count, 1);
+}

@@ -395,7 +395,9 @@ impl SyncInput<'_> {
             .containers
             .iter()
             .find(exited)
-            .map(ContainerInstance::finished_ms);
+            .map(ContainerInstance::finished_ms)
+            // An exit well in the future means that the clock was set back, possibly by years.
+            .filter(|ended| ended.saturating_sub(self.now_ms) <= crate::backoff::INITIAL_MS);
         if let Some(until) = self.retry_at_ms.get(name).filter(|until| **until > self.now_ms) {
             actions.push(Action::Wait { until_ms: *until });
             return false;

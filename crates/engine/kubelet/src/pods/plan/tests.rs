@@ -816,3 +816,17 @@ fn restart_of_all_containers_removes_the_trigger_last() {
     world.is_restarting_all = true;
     assert_eq!(world.actions(), ["remove b#0 i#0 a#0"]);
 }
+
+#[test]
+fn pod_starts_once_after_a_boot_with_an_old_date() {
+    let history = ["sandbox#0 stopped", "a#0 exited 1 @9000", "sandbox#1 ready"];
+    let mut world = World::new(pod("Always", &[], &["a"]), &history);
+    world.runtime.sandboxes[0].created_at = 0;
+    world.runtime.sort();
+    assert_eq!(world.actions(), ["start a#1"]);
+    world.add("a#1 running");
+    world.runtime.containers[0].status.created_at = 0;
+    world.runtime.sort();
+    assert_eq!(world.plan(), []);
+    assert_eq!(world.runtime.last("a").unwrap().attempt(), 1);
+}
