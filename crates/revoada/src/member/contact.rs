@@ -1,9 +1,11 @@
 //! This member's contact with the cluster: when it last heard from a leader, and whether peers refuse it.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use revoada_core::MemberId;
 use tokio::time::Instant;
 
 #[derive(Default)]
@@ -11,6 +13,8 @@ pub(crate) struct Contact {
     silent_since: Mutex<Option<Instant>>,
     has_met_leader: AtomicBool,
     is_refused: AtomicBool,
+    /// The peers that last refused this member because of clock skew.
+    pub(super) skewed_peers: Mutex<BTreeSet<MemberId>>,
 }
 
 impl Contact {

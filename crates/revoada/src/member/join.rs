@@ -36,6 +36,9 @@ const LEVEL_1_VERSION: &str = "0.1.0";
 /// Timeout for one address, including proof and admission.
 const ADDRESS_DEADLINE: Duration = Duration::from_secs(12);
 
+/// Number of proofs, one a second, in which a peer that has just joined can show the seal of its admission.
+const PROOFS_MAX: usize = 8;
+
 /// Timeout of the admission on the serving member.
 const ADMIT_DEADLINE: Duration = Duration::from_secs(10);
 
@@ -293,28 +296,32 @@ async fn prove(
         cluster: params.ticket.cluster.short(),
         reason,
     };
-    let proof = client
-        .prove(pb::ProveRequest {})
-        .await
-        .map_err(|status| wrong(status.message().to_owned()))?
-        .into_inner();
-    let bundle = Bundle::from_json(&proof.bundle_json).map_err(|error| wrong(error.to_string()))?;
-    let verified = verify_bundle(&bundle, Some(params.ticket.cluster)).map_err(|error| wrong(error.to_string()))?;
-    let Some(class) = verified.state.class(&server) else {
-        return Err(wrong(format!(
-            "its chain does not admit the key {} that answered",
-            server.short()
-        )));
-    };
-    if class == Class::Control
-        && !super::join_proof::vouched_control_members(&bundle, params.ticket.issuer).contains(&server)
-    {
-        return Err(wrong(format!(
-            "no control member has sealed the admission of the key {} that answered",
-            server.short()
-        )));
+    for _ in 0..PROOFS_MAX {
+        let proof = client
+            .prove(pb::ProveRequest {})
+            .await
+            .map_err(|status| wrong(status.message().to_owned()))?
+            .into_inner();
+        let bundle = Bundle::from_json(&proof.bundle_json).map_err(|error| wrong(error.to_string()))?;
+        let verified = verify_bundle(&bundle, Some(params.ticket.cluster)).map_err(|error| wrong(error.to_string()))?;
+        let Some(class) = verified.state.class(&server) else {
+            return Err(wrong(format!(
+                "its chain does not admit the key {} that answered",
+                server.short()
+            )));
+        };
+        if class != Class::Control
+            || super::join_proof::vouched_control_members(&bundle, params.ticket.issuer).contains(&server)
+        {
+            return Ok(class);
+        }
+        // Across NAT, this may be the only member in reach.
+        tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    Ok(class)
+    Err(wrong(format!(
+        "no control member has sealed the admission of the key {} that answered",
+        server.short()
+    )))
 }
 
 fn accept(joined: pb::Joined, params: &JoinParams, address: &str) -> Result<Joined, JoinError> {

@@ -93,13 +93,18 @@ impl RecoveryGuard {
         *self.refused.lock()
     }
 
+    /// Returns whether this member has just seen a quorum.
+    pub fn has_quorum(&self) -> bool {
+        self.quorum_seen.lock().is_some_and(|at| at.elapsed() < QUORUM_FRESH)
+    }
+
     /// Returns whether the recovery by `survivor` is refused.
     pub fn refuses(&self, survivor: MemberId) -> bool {
         #[cfg(feature = "mutations")]
         if sim_mutation::is("obey-recovery") {
             return false;
         }
-        let has_quorum = self.quorum_seen.lock().is_some_and(|at| at.elapsed() < QUORUM_FRESH);
+        let has_quorum = self.has_quorum();
         if has_quorum && self.refused.lock().replace(survivor) != Some(survivor) {
             tracing::error!(survivor = %survivor.short(), "refused a recovery, because this side has a quorum");
             if let Err(error) = revoada_log::write_file(&*self.disk, &self.path, format!("{survivor}\n").as_bytes()) {

@@ -394,6 +394,8 @@ async fn claim_loop(shared: Arc<Shared>) {
             EpochClaim::None => {}
             EpochClaim::Kept { epoch } => {
                 tracing::warn!(epoch, "closing the replica of the old epoch");
+                // A replica can take seconds to close. Peers of the old epoch must not count it for a quorum meanwhile.
+                (shared.options.trust_changed)();
                 close_replica(&shared).await;
                 // The new epoch's membership view arrives only over connections of the new epoch.
                 (shared.options.trust_changed)();

@@ -319,6 +319,12 @@ impl Trust for MemberTrust {
             }
             return;
         }
+        // Gossip still counts a voter that has just followed. A quorum that needs it justifies no permanent refusal.
+        let voters = &membership.config().voters;
+        let others = voters.iter().filter(|id| ![peer, *survivor].contains(id)).count();
+        if peer != *survivor && voters.contains(&peer) && others <= voters.len() / 2 && self.guard.has_quorum() {
+            return;
+        }
         if self.guard.refuses(*survivor) || self.guard.defers() {
             return;
         }

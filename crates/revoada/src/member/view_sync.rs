@@ -9,7 +9,7 @@ use revoada_mesh::Refusal;
 use tokio::time::Instant;
 use tokio_stream::StreamExt;
 
-use super::{Departure, Shared};
+use super::{Departure, Member, Shared};
 use crate::gossip::PeerStates;
 use crate::membership::MembershipView;
 use crate::raft::network::open;
@@ -37,6 +37,16 @@ const STREAM_TIME: Duration = Duration::from_secs(60);
 /// second-hand. A stream from a replica that is not current also ends after this long.
 const SHORT_STREAM_TIME: Duration = Duration::from_secs(3);
 
+impl Member {
+    /// Returns the peers that refuse this member because their clocks differ. Empty while it has a quorum.
+    pub fn skewed_peers(&self) -> Vec<MemberId> {
+        match self.shared.quorum_lost() {
+            Some(_) => self.shared.contact.skewed_peers.lock().iter().copied().collect(),
+            None => Vec::new(),
+        }
+    }
+}
+
 pub(super) async fn run(shared: Arc<Shared>) {
     // Members start at different peers, so that one replica does not send every view to all of them.
     let mut next_peer = usize::from(shared.me.as_bytes()[0]);
@@ -56,6 +66,8 @@ pub(super) async fn run(shared: Arc<Shared>) {
             () = tokio::time::sleep(pause) => {}
         }
         if !needs_peer(&shared) {
+            clock_refused_by.clear();
+            shared.contact.skewed_peers.lock().clear();
             continue;
         }
         let candidates = candidates(&shared, &refused_by);
@@ -104,13 +116,16 @@ pub(super) async fn run(shared: Arc<Shared>) {
                 }
             },
         }
-        if clock_refused_by.len() * 2 > trusted_peer_count(&shared.trust.membership_view(), shared.me)
+        shared.contact.skewed_peers.lock().clone_from(&clock_refused_by);
+        // Behind NAT, a member that its relay refuses reaches nobody else.
+        let is_cut_off = !clock_refused_by.is_empty() && shared.mesh.links().is_empty();
+        if (is_cut_off || clock_refused_by.len() * 2 > trusted_peer_count(&shared.trust.membership_view(), shared.me))
             && warned.is_none_or(|at| at.elapsed() > WARN_AGAIN)
         {
             warned = Some(Instant::now());
             tracing::error!(
                 peers = clock_refused_by.len(),
-                "most members refuse this member because of clock skew: correct this machine's clock, for example with NTP"
+                "most members in reach refuse this member because of clock skew: correct the clocks, for example with NTP"
             );
         }
         shared.contact.set_refused(refused_since.is_some());

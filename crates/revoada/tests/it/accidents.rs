@@ -105,11 +105,9 @@ async fn diverged_replica_is_rebuilt_and_an_unknown_entry_stops_one() {
     }
 }
 
-#[test(flavor = "multi_thread", worker_threads = 2)]
-async fn majority_refuses_a_recovery_also_after_a_restart() {
-    let _alone = alone().await;
-    let root = tempfile::tempdir().unwrap();
-    let [first, second, third] = three(root.path()).await;
+/// Recovers the third of three voters alone, stops all, and returns the survivor with its proof.
+async fn recovered_alone(root: &Path) -> (revoada_core::MemberId, bytes::Bytes) {
+    let [first, second, third] = three(root).await;
     first.kill().await;
     second.kill().await;
     wait(&third, "the others are dead", |status| {
@@ -121,6 +119,38 @@ async fn majority_refuses_a_recovery_also_after_a_restart() {
     let (survivor, proof) = (third.member.id(), third.trust.evidence());
     assert!(!proof.is_empty());
     third.kill().await;
+    (survivor, proof)
+}
+
+#[test(flavor = "multi_thread", worker_threads = 2)]
+async fn recovery_is_not_refused_on_a_quorum_with_a_voter_that_has_followed() {
+    let _alone = alone().await;
+    let root = tempfile::tempdir().unwrap();
+    let (_, proof) = recovered_alone(root.path()).await;
+    let first = restart(root.path(), 1, &[]).await;
+    let second = restart(root.path(), 2, &[&first]).await;
+    let sees_both = |status: &Status| status.members.iter().filter(|member| member.state == "alive").count() == 2;
+    wait(&second, "a quorum", |status| status.quorum && sees_both(status)).await;
+    // The guard learns of the quorum in the next round of gossip.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+
+    let (follower, claim) = (first.member.id(), second.trust.watch_claim());
+    second.trust.on_evidence(follower, 2, proof.clone());
+    assert!(!root.path().join(&second.name).join("refused-recovery").exists());
+    first.kill().await;
+    wait(&second, "the proof is accepted", |_| {
+        second.trust.on_evidence(follower, 2, proof.clone());
+        claim.has_changed().unwrap()
+    })
+    .await;
+    second.kill().await;
+}
+
+#[test(flavor = "multi_thread", worker_threads = 2)]
+async fn majority_refuses_a_recovery_also_after_a_restart() {
+    let _alone = alone().await;
+    let root = tempfile::tempdir().unwrap();
+    let (survivor, proof) = recovered_alone(root.path()).await;
 
     // The proof first arrives when Raft has a quorum and gossip does not see one yet.
     let muted = Arc::new(AtomicBool::new(true));

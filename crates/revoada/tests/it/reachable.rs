@@ -84,3 +84,21 @@ async fn tickets_have_the_names_and_addresses_that_only_peers_know() {
             .unwrap();
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn join_waits_for_the_seal_of_the_only_member_in_reach() {
+    let root = tempfile::tempdir().unwrap();
+    let home = Node::found(root.path(), 221).await;
+    let mut ticket = home.ticket().await;
+    let mut joined = Node::admitted(&revoada::quic::QuicJoinDialer, 222, &ticket, VERSION)
+        .await
+        .unwrap();
+    // The two never connect, so the seal stays away.
+    joined.peers.clear();
+    home.kill().await;
+    let vm = Node::start_joined(root.path(), 222, joined, "127.0.0.1:0").await;
+    ticket.addresses = vec![vm.mesh.local_addr().to_string()];
+    let started = std::time::Instant::now();
+    let error = Node::join(root.path(), 223, &ticket).await.err().unwrap();
+    assert!(started.elapsed().as_secs() >= 5, "{error}");
+}
