@@ -17,6 +17,9 @@ pub(super) const RUNNING: &str = "/proc/self/exe";
 /// Deadline for a binary to print its version.
 const VERSION_DEADLINE: Duration = Duration::from_secs(30);
 
+/// Releases that support this format level can relay, and connect through a relay.
+const RELAYING_LEVEL: u32 = 5;
+
 /// Maximum size of the version output.
 const VERSION_BYTES_MAX: u64 = 4096;
 
@@ -71,6 +74,17 @@ impl Release {
             release.version
         );
         Ok(release)
+    }
+
+    /// Fails if the cluster depends on `relay`, and this release has no relays. A rollback would cut members off.
+    pub(super) fn check_relay(&self, relay: Option<&str>) -> Result<()> {
+        match relay {
+            Some(relay) if self.format_levels.max < RELAYING_LEVEL => bail!(
+                "engenho {} has no relays, but members reach each other only through {relay}: use 0.3.0 or later",
+                self.version
+            ),
+            _ => Ok(()),
+        }
     }
 }
 
@@ -169,4 +183,19 @@ pub fn installed_path() -> std::io::Result<PathBuf> {
 pub fn is_replaceable() -> bool {
     let is_writable = |dir: &Path| rustix::fs::access(dir, rustix::fs::Access::WRITE_OK).is_ok();
     installed_path().is_ok_and(|path| path.parent().is_some_and(is_writable))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn release_without_relays_is_refused_only_if_one_is_needed() {
+        let mut release = Release::own("");
+        release.check_relay(Some("vm")).unwrap();
+        release.format_levels.max = 4;
+        release.check_relay(None).unwrap();
+        let error = release.check_relay(Some("vm")).unwrap_err().to_string();
+        assert!(error.contains("only through vm"), "{error}");
+    }
 }

@@ -224,14 +224,20 @@ impl Upgrades {
             // Members of other architectures run this check before they restart.
             if built_for == architecture() {
                 let staged = staging::path(&self.data_dir, hash);
-                version = Release::check(
+                let release = Release::check(
                     &staged,
                     &path.display().to_string(),
                     level,
                     minor_version(&self.member.membership_view()),
                 )
-                .await?
-                .version;
+                .await?;
+                let relay = self
+                    .member
+                    .sole_relays()
+                    .first()
+                    .map(|sole| member_name(&self.member, &sole.relay));
+                release.check_relay(relay.as_deref())?;
+                version = release.version;
             }
             let architecture = built_for.to_owned();
             builds.push(Build { architecture, hash });
