@@ -51,6 +51,11 @@ impl AddressEntry {
     fn rank(&self) -> u64 {
         self.seen.max(self.last_success.unwrap_or(0))
     }
+
+    /// Returns true if only hole punching has found the address.
+    fn is_punched(&self) -> bool {
+        self.source == AddressSource::Observed && self.last_success.is_none() && self.seen > 0
+    }
 }
 
 /// Error loading a stored address book.
@@ -127,6 +132,14 @@ impl AddressBook {
         }
     }
 
+    /// Records the address that hole punching has found, in place of the last one. Returns true if it is new.
+    pub(crate) fn punched(&mut self, member: MemberId, address: SocketAddr, now_ms: u64) -> bool {
+        if let Some(entries) = self.members.get_mut(&member) {
+            entries.retain(|entry| !entry.is_punched() || entry.address == address);
+        }
+        self.add(member, address, AddressSource::Observed, now_ms)
+    }
+
     /// Records that another key answered at the address, which is then tried last.
     pub fn wrong_key(&mut self, member: MemberId, address: SocketAddr) {
         if let Some(entry) = self.find(member, address) {
@@ -144,8 +157,11 @@ impl AddressBook {
 
     /// Returns the order of a dial, which tries only the first few. The last successful address and the given ones follow
     /// the best candidate, because a member behind NAT keeps announcing addresses that do not work.
-    pub(crate) fn dial_order(&self, member: MemberId) -> Vec<SocketAddr> {
+    ///
+    /// A punched address may be a forwarded port, but a dial to any other spoils hole punching. It is the last resort.
+    pub(crate) fn dial_order(&self, member: MemberId, is_last_resort: bool) -> Vec<SocketAddr> {
         let entries = self.entries(member).iter();
+        let punched = entries.clone().find(|entry| entry.is_punched());
         let successful = entries.clone().filter(|entry| entry.last_success.is_some());
         let last = successful.max_by_key(|entry| entry.last_success);
         let mut given: Vec<_> = entries
@@ -154,11 +170,15 @@ impl AddressBook {
         given.sort_by_key(|entry| std::cmp::Reverse(entry.seen));
         let early: Vec<_> = last
             .into_iter()
+            .chain(punched)
             .chain(given)
             .take(4)
             .map(|entry| entry.address)
             .collect();
         let mut addresses = self.candidates(member);
+        if !is_last_resort && addresses.len() > 1 {
+            addresses.retain(|address| punched.is_none_or(|punched| punched.address != *address));
+        }
         if let Some(rest) = addresses.get_mut(1..) {
             rest.sort_by_key(|address| !early.contains(address));
         }
@@ -322,7 +342,17 @@ mod tests {
         for port in 10..20 {
             book.add(A, address(port), AddressSource::Gossip, 3);
         }
-        assert_eq!(book.dial_order(A)[..4], [10, 2, 1, 11].map(address));
+        assert_eq!(book.dial_order(A, false)[..4], [10, 2, 1, 11].map(address));
+    }
+
+    #[test]
+    fn newest_punched_address_is_stored_and_dialled_only_as_the_last_resort() {
+        let mut book = AddressBook::default();
+        book.add(A, address(1), AddressSource::Gossip, 9);
+        assert_eq!([2, 3, 3].map(|n| book.punched(A, address(n), 5)), [true, true, false]);
+        let book = AddressBook::from_json(book.to_json().as_bytes()).unwrap();
+        assert_eq!(book.dial_order(A, false), [address(1)]);
+        assert_eq!(book.dial_order(A, true), [1, 3].map(address));
     }
 
     #[test]

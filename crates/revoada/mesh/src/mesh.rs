@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use revoada_core::MemberId;
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::datagram::DatagramChannel;
@@ -78,6 +79,12 @@ pub trait Mesh: Send + Sync + 'static {
             Some(LinkReport::new(peer.id, LinkPath::Direct { address }, rtt))
         };
         self.peers().into_iter().filter_map(report).collect()
+    }
+
+    /// Subscribes to changes of [`Mesh::links`], except in round trips, and of [`Mesh::observed_addresses`]. The channel
+    /// is closed if the mesh does not report them.
+    fn watch_links(&self) -> watch::Receiver<()> {
+        watch::channel(()).1
     }
 
     /// Returns this member's addresses as peers beyond a NAT report them. Do not announce them: a packet that arrives

@@ -314,7 +314,8 @@ impl Inner {
         };
         let (dialler, id) = (&dialler, peer.id);
         let attempt = || {
-            let mut addresses = self.book.lock().dial_order(id);
+            let is_last_resort = peer.failed_dials().0 > 0 && !self.paths.with(|router| router.has_outside_relay());
+            let mut addresses = self.book.lock().dial_order(id, is_last_resort);
             // Gossip soon brings the first address, and a connection that begins directly is cheaper.
             if addresses.is_empty() {
                 return None;
@@ -388,6 +389,7 @@ impl Inner {
         if let Some(loser) = peer.install(link.clone(), self.me(), now_ms) {
             self.spawn(task::isolated("mesh connection drain", loser.drain()));
         }
+        self.paths.changes.send_replace(());
         // Membership or the epoch may have changed during the hello exchange.
         if let Err((refusal, reason)) = self.admission(peer.id) {
             link.close(refusal, reason);
@@ -397,6 +399,7 @@ impl Inner {
         // Critical, because keep-alives would hold open a connection that nobody reads.
         self.spawn(task::critical("mesh connection", async move {
             let ended = link.serve(&inner.inbox, &inner.tasks).await;
+            inner.remember_punched(&link);
             let error = dial::connection_error(peer.id, None, &ended);
             if peer.lost(&link, error, inner.clock.unix_ms()) && !inner.stop.is_cancelled() {
                 info!(peer = %peer.id.short(), cause = %ended, "lost the connection to a peer");
@@ -406,6 +409,19 @@ impl Inner {
             inner.paths.with(|router| router.close(link.session, is_revoked));
         }));
         Ok(())
+    }
+
+    /// Stores the address of a circuit's direct path, so that the pair can meet again without its relay.
+    fn remember_punched(&self, link: &Link) {
+        if link.origin.is_circuit
+            && let Some(direct) = link.address().filter(|direct| direct.is_mapped)
+            && self
+                .book
+                .lock()
+                .punched(link.peer, direct.address, self.clock.unix_ms())
+        {
+            self.book_changed.notify_one();
+        }
     }
 
     fn offer_own_addresses(&self) {
@@ -490,6 +506,7 @@ pub(super) async fn maintenance_loop(inner: Arc<Inner>) {
         let has_circuits = links.iter().any(|link| link.origin.is_circuit);
         if has_circuits {
             inner.offer_own_addresses();
+            links.iter().for_each(|link| inner.remember_punched(link));
         }
         if !inner.keep_connected {
             continue;

@@ -25,7 +25,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use quinn::{Endpoint, TokioRuntime, VarInt};
 use revoada_core::MemberId;
-use tokio::sync::{Notify, Semaphore, mpsc};
+use tokio::sync::{Notify, Semaphore, mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -320,6 +320,10 @@ impl Mesh for QuicMesh {
 
     fn links(&self) -> Vec<LinkReport> {
         self.inner.links().iter().filter_map(|link| link.report()).collect()
+    }
+
+    fn watch_links(&self) -> watch::Receiver<()> {
+        self.inner.paths.changes.subscribe()
     }
 
     fn observed_addresses(&self) -> Vec<SocketAddr> {

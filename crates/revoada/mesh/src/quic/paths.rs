@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use revoada_core::MemberId;
-use tokio::sync::{Notify, broadcast, mpsc};
+use tokio::sync::{Notify, broadcast, mpsc, watch};
 use tokio::time::Instant;
 use tracing::info;
 
@@ -38,6 +38,8 @@ pub(crate) struct Paths {
     /// Pairs of a peer and a relay that offers to reach it.
     pub(super) offers: broadcast::Sender<(MemberId, MemberId)>,
     pub(super) channels: Mutex<BTreeMap<u8, mpsc::Sender<(MemberId, Bytes)>>>,
+    /// The sender of [`Mesh::watch_links`](crate::Mesh::watch_links).
+    pub(super) changes: watch::Sender<()>,
 }
 
 impl Paths {
@@ -51,6 +53,7 @@ impl Paths {
             unwrapped: Mutex::default(),
             offers: broadcast::Sender::new(OFFERS_WAITING_MAX),
             channels: Mutex::default(),
+            changes: watch::Sender::default(),
         })
     }
 
@@ -117,6 +120,7 @@ impl Paths {
                         info!(peer = %peer.short(), relay = %via.short(), "moved a link to a relay")
                     }
                 },
+                Output::Changed => self.changes.send_replace(()),
                 Output::Wake => self.timer.notify_one(),
             }
         }

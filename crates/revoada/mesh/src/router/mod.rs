@@ -57,6 +57,8 @@ pub(crate) enum Output {
     Offer { peer: MemberId, relay: MemberId },
     /// Log a change of path.
     Moved { peer: MemberId, path: LinkPath },
+    /// Report that a session's status or observed address has changed.
+    Changed,
     /// Read [`Router::deadline`] again, because it is earlier now.
     Wake,
 }
@@ -174,6 +176,7 @@ impl Router {
             return;
         };
         (session.expires_at, session.is_revoked) = (Some(self.now + LINGER), is_revoked);
+        self.outputs.push(Output::Changed);
         let peer = session.peer;
         if self.usable_session(peer).is_none() {
             let sessions = self.sessions.values_mut();
@@ -224,6 +227,7 @@ impl Router {
         }
         let content = session.cipher.open(frame)?;
         if !std::mem::replace(&mut session.is_confirmed, true) {
+            self.outputs.push(Output::Changed);
             self.wake_at(self.now);
         }
         if let Route::Direct(from) = route {

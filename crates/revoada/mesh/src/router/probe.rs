@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::frame::OVERHEAD_BYTES;
 use super::message::{Message, Priority};
 use super::session::{Ends, Route};
-use super::{Router, SessionId};
+use super::{Output, Router, SessionId};
 
 /// Size of a probe's frame. No response is larger.
 pub(super) const PING_BYTES: usize = 112;
@@ -204,9 +204,13 @@ impl Router {
         }
         let hop = &mut self.sessions.get_mut(&id)?.hop;
         hop.heard_at = now;
+        let before = (hop.observed, hop.is_peer_mapped);
         hop.observed = from.filter(|from| own.is_some_and(|own| own != *from));
         // The scope of a link-local address is not sent.
         hop.is_peer_mapped = to.is_some_and(|to| (to.ip(), to.port()) != (remote.ip(), remote.port()));
+        if before != (hop.observed, hop.is_peer_mapped) {
+            self.outputs.push(Output::Changed);
+        }
         hop.shaper.on_response(rtt, now);
         if let Some(index) = MTUS.iter().position(|size| *size == probe.bytes) {
             hop.mtu.valid_until[index] = now + MTU_LIFETIME;

@@ -85,6 +85,12 @@ impl Router {
         self.forwarding.stats
     }
 
+    /// Returns true if a member beyond this one's NAT is connected, and so can relay to other sites.
+    pub fn has_outside_relay(&self) -> bool {
+        let mut sessions = self.sessions.values();
+        sessions.any(|session| session.is_usable() && session.is_beyond_nat())
+    }
+
     /// Returns the members to try as relays to `peer` in one round.
     pub fn relays_to(&mut self, peer: MemberId, round: u32) -> Vec<MemberId> {
         self.rotation = self.rotation.wrapping_add(usize::from(round > 0));
@@ -95,7 +101,7 @@ impl Router {
         let candidates = hops.map(|session| Candidate {
             id: session.peer,
             is_preferred: session.is_preferred_relay,
-            is_beyond_nat: session.circuit.is_none() && session.hop.observed.is_some(),
+            is_beyond_nat: session.is_beyond_nat(),
         });
         relays::to_ask(candidates.collect(), round, self.rotation)
     }

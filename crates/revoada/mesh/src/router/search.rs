@@ -96,7 +96,7 @@ impl Router {
             if was_direct {
                 session.punching.restart(self.now);
             }
-            self.outputs.push(Output::Moved { peer, path });
+            self.outputs.extend([Output::Moved { peer, path }, Output::Changed]);
             self.wake_at(self.now);
         }
         (!last_sent.is_empty()).then(|| self.send(id, last_sent, Priority::Normal))?

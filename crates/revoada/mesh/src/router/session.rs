@@ -104,6 +104,11 @@ impl Session {
         self.route.ends().is_some()
     }
 
+    /// Returns true if the connection crosses this member's NAT, and began without a relay.
+    pub fn is_beyond_nat(&self) -> bool {
+        self.circuit.is_none() && self.hop.observed.is_some()
+    }
+
     pub fn status(&self) -> PathStatus {
         PathStatus {
             path: match self.route {

@@ -26,6 +26,8 @@ const QUEUE: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Public,
+    /// A cloud's 1:1 NAT: the port is open, but the host does not know its public address.
+    Forwarded,
     /// A NAT that keeps the source port if it is free.
     Preserving,
     /// A NAT with another port for each destination.
@@ -74,7 +76,7 @@ impl Site {
             .iter()
             .find(|((remote, _), flow)| *remote == to && flow.is_outgoing);
         let port = match (self.kind, known) {
-            (Kind::Public, _) => return (self.public, PORT).into(),
+            (Kind::Public | Kind::Forwarded, _) => return (self.public, PORT).into(),
             (_, Some(((_, port), _))) => *port,
             (Kind::Preserving, None) if !self.flows.contains_key(&(to, PORT)) => PORT,
             _ => {
@@ -99,7 +101,7 @@ impl Site {
             used_at: now,
         });
         flow.used_at = now;
-        !self.has_crashed && (flow.is_outgoing || self.kind == Kind::Public)
+        !self.has_crashed && (flow.is_outgoing || matches!(self.kind, Kind::Public | Kind::Forwarded))
     }
 }
 

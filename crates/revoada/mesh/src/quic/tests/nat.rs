@@ -6,7 +6,7 @@ use parking_lot::{MappedMutexGuard, MutexGuard};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{sleep, timeout};
 
-use super::internet::Kind::{self, Preserving, Public, Random};
+use super::internet::Kind::{self, Forwarded, Preserving, Public, Random};
 use super::internet::{Internet, LATENCY, Site};
 use super::*;
 use crate::{DATAGRAM_BYTES_MAX, DATAGRAM_BYTES_UNSPLIT, LinkPath};
@@ -202,6 +202,36 @@ async fn random_ports_stay_relayed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn every_change_of_a_link_is_signalled_and_an_idle_mesh_is_silent() {
+    let cluster = Cluster::punchable();
+    let mesh = &cluster.meshes[0];
+    let state = || {
+        let links = mesh.links().into_iter().map(|link| LinkReport { rtt: SECOND, ..link });
+        (Vec::from_iter(links), mesh.observed_addresses())
+    };
+    let (mut changes, mut known) = (mesh.watch_links(), state());
+    let mut is_signalled = async || {
+        let mut is_signalled = false;
+        for _ in 0..2_000 {
+            let current = state();
+            match timeout(LATENCY / 2, changes.changed()).await {
+                Ok(_) => (known, is_signalled) = (state(), true),
+                Err(_) => assert_eq!(known, current),
+            }
+        }
+        is_signalled
+    };
+    assert!(is_signalled().await);
+    assert!(!is_signalled().await);
+    cluster.internet.state.lock().cuts.extend([(0, 1)]);
+    assert!(is_signalled().await);
+    cluster.site(0).reconnect([198, 51, 100, 9].into());
+    assert!(is_signalled().await);
+    cluster.site(1).has_crashed = true;
+    assert!(is_signalled().await);
+}
+
+#[tokio::test(start_paused = true)]
 async fn punched_path_outlives_its_relay() {
     let cluster = Cluster::punchable();
     let mut stream = cluster.settled_stream().await;
@@ -210,6 +240,21 @@ async fn punched_path_outlives_its_relay() {
     sleep(60 * SECOND).await;
     assert_eq!(echo(&mut stream, 1).await, 2 * LATENCY);
     assert!(cluster.link(0, 1).unwrap().is_translated && cluster.carries(1_452).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn forwarded_port_is_found_again_without_the_relay_that_revealed_it() {
+    let cluster = Cluster::new(&[Random, Forwarded, Public]);
+    cluster.settled_stream().await;
+    assert_eq!(cluster.relays(), [None; 2]);
+    cluster.site(2).has_crashed = true;
+    cluster.internet.state.lock().cuts.extend([(0, 1), (1, 0)]);
+    sleep(20 * SECOND).await;
+    assert_eq!(cluster.link(0, 1), None);
+    cluster.site(0).reconnect([198, 51, 100, 9].into());
+    cluster.internet.state.lock().cuts.clear();
+    sleep(45 * SECOND).await;
+    assert_eq!(cluster.relays(), [None; 2]);
 }
 
 #[tokio::test(start_paused = true)]
