@@ -33,12 +33,13 @@ pub fn follow(member: Member, path: PathBuf) -> BoxFuture<'static, ()> {
     let mut saved: PeerNames = stored.unwrap_or_default();
     Box::pin(async move {
         let mut names = saved.clone();
+        let (mut announced, mut states) = (member.watch_mesh_names(), member.watch_peer_states());
         loop {
-            let (peer_states, membership) = (member.watch_peer_states().borrow().clone(), member.membership_view());
+            let (peer_states, membership) = (states.borrow_and_update().clone(), member.membership_view());
             let is_alive = |id: &MemberId| peer_states.get(id).is_some_and(|state| state.liveness.is_alive());
             // Gossip forgets a dead member, whose names are the ones that matter.
             names.members.retain(|id, _| !is_alive(id));
-            names.members.extend(member.mesh_names());
+            names.members.extend(announced.borrow_and_update().clone());
             names
                 .members
                 .retain(|id, _| *id != member.id() && membership.chain().member(id).is_some());
@@ -50,8 +51,17 @@ pub fn follow(member: Member, path: PathBuf) -> BoxFuture<'static, ()> {
                 }
             }
             let missing = names.members.iter().filter(|(id, _)| !is_alive(id));
-            join_all(Vec::from_iter(missing.map(|(id, names)| look_up(&member, *id, names)))).await;
-            member.tick(INTERVAL).await;
+            let lookups = Vec::from_iter(missing.map(|(id, names)| look_up(&member, *id, names)));
+            if lookups.is_empty() && names == saved {
+                // The member holds both senders, so neither fails.
+                tokio::select! {
+                    _ = announced.changed() => {}
+                    _ = states.changed(), if !names.members.is_empty() => {}
+                }
+            } else {
+                join_all(lookups).await;
+                member.tick(INTERVAL).await;
+            }
         }
     })
 }

@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use crate::{KubeletDeps, ranges};
 
+/// Minimum interval between updates. It is also the maximum while there is any sign of NAT.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Time after which a relay or a tunnel counts as lasting. Either can also bridge a short fault.
 const LASTING: Duration = Duration::from_secs(10);
@@ -50,6 +51,13 @@ impl Evidence {
 struct Route {
     reach: Reach,
     is_neighbour: bool,
+    is_translated: bool,
+}
+
+/// Forgets the relayed routes whose link is down. A member that died during a short fault would otherwise count as a
+/// lasting detour.
+fn forget_lost_detours(routes: &mut BTreeMap<MemberId, Route>, links: &[LinkReport]) {
+    routes.retain(|id, route| route.reach != Reach::Relayed || links.iter().any(|link| link.peer == *id));
 }
 
 struct Follower<'a> {
@@ -81,10 +89,14 @@ impl Follower<'_> {
     async fn run(mut self, network: &Network, proxy: &Proxy, ports: Option<&UdpProxy>) {
         let (deps, mut evidence, mut since) = (self.deps, Evidence::None, Instant::now());
         let local_api = local_api(deps);
+        let (mut link_changes, mut states) = (deps.member.mesh().watch_links(), deps.member.watch_peer_states());
+        let mut uses_tunnels = network.uses_mesh_tunnels().await;
         loop {
+            link_changes.mark_unchanged();
+            states.mark_unchanged();
             let links = deps.member.mesh().links();
             self.update_routes(&links);
-            let found = self.evidence(network.uses_mesh_tunnels().await);
+            let found = self.evidence(*uses_tunnels.borrow_and_update());
             if found != evidence {
                 (evidence, since) = (found, Instant::now());
             }
@@ -99,17 +111,34 @@ impl Follower<'_> {
             let warning = is_separated.then(|| self.warning(&links)).flatten();
             deps.warnings.set("NAT", Vec::from_iter(warning));
             deps.member.tick(INTERVAL).await;
+            if evidence == Evidence::None && deps.slot.is_separated() == Some(false) {
+                tokio::select! {
+                    _ = link_changes.changed() => {}
+                    _ = states.changed() => {}
+                    Ok(()) = uses_tunnels.changed() => {}
+                }
+            }
         }
     }
 
     fn update_routes(&mut self, links: &[LinkReport]) {
         for link in links {
             if let Some(reach) = Reach::of(&self.deps.member, link)
-                && self.routes.get(&link.peer).is_none_or(|route| route.reach != reach)
+                && self
+                    .routes
+                    .get(&link.peer)
+                    .is_none_or(|route| (route.reach, route.is_translated) != (reach, link.is_translated))
             {
-                let is_neighbour = reach.is_neighbour();
-                self.routes.insert(link.peer, Route { reach, is_neighbour });
+                let route = Route {
+                    reach,
+                    is_neighbour: reach.is_neighbour(),
+                    is_translated: link.is_translated,
+                };
+                self.routes.insert(link.peer, route);
             }
+        }
+        if self.deps.slot.is_separated() != Some(true) {
+            forget_lost_detours(&mut self.routes, links);
         }
         let view = self.deps.member.membership_view();
         let admitted = view.chain().admitted();
@@ -166,6 +195,7 @@ impl Follower<'_> {
                 endpoint: opened.ok()?,
                 address: reach.address(),
                 is_routable: reach.is_routable(),
+                is_translated: self.routes.get(id).is_some_and(|route| route.is_translated),
             };
             Some((admitted.name.clone(), tunnel))
         });
@@ -209,4 +239,31 @@ fn local_api(deps: &KubeletDeps) -> Option<SocketAddr> {
         .filter(|own| own.is_ipv6() == is_ipv6)
         .min_by_key(|own| *own != announced.ip())?;
     Some(SocketAddr::new(own, announced.port()))
+}
+
+#[cfg(test)]
+mod tests {
+    use revoada_mesh::LinkPath;
+
+    use super::*;
+
+    #[test]
+    fn detour_ends_with_its_link_but_a_translation_is_remembered() {
+        let [dead, live, home, via] = [1, 2, 3, 4].map(|n| MemberId([n; 32]));
+        let route = |reach| Route {
+            reach,
+            is_neighbour: false,
+            is_translated: false,
+        };
+        let mut routes = BTreeMap::from([
+            (dead, route(Reach::Relayed)),
+            (live, route(Reach::Relayed)),
+            (home, route(Reach::Translated([192, 0, 2, 1].into()))),
+        ]);
+        forget_lost_detours(
+            &mut routes,
+            &[LinkReport::new(live, LinkPath::Relayed { via }, Duration::ZERO)],
+        );
+        assert_eq!(Vec::from_iter(routes.into_keys()), [live, home]);
+    }
 }

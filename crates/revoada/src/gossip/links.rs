@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use revoada_core::MemberId;
 use revoada_core::links::{FAST_RTT_MS, Link};
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 
 use super::Announcement;
 
@@ -57,6 +58,8 @@ struct Published<'a> {
 pub(crate) struct LinkReports {
     pub own: Mutex<Report>,
     received: Mutex<BTreeMap<MemberId, Arc<Report>>>,
+    /// The valid host names in the received reports.
+    pub names: watch::Sender<BTreeMap<MemberId, Vec<String>>>,
 }
 
 impl LinkReports {
@@ -72,7 +75,17 @@ impl LinkReports {
 
     pub(super) fn receive<'a>(&self, reports: impl Iterator<Item = (&'a MemberId, &'a Arc<Report>)>) {
         let filled = reports.filter(|(_, report)| ***report != Report::default());
-        *self.received.lock() = filled.map(|(id, report)| (*id, Arc::clone(report))).collect();
+        let received: BTreeMap<_, _> = filled.map(|(id, report)| (*id, Arc::clone(report))).collect();
+        let mut names: BTreeMap<MemberId, Vec<String>> = BTreeMap::new();
+        for (id, report) in &received {
+            let announced = report.mesh_names.iter().take(NAMES_MAX);
+            for name in announced.filter(|name| revoada_core::ticket::is_host_port(name)) {
+                names.entry(*id).or_default().push(name.clone());
+            }
+        }
+        *self.received.lock() = received;
+        self.names
+            .send_if_modified(|known| std::mem::replace(known, names) != *known);
     }
 }
 
@@ -161,6 +174,24 @@ mod tests {
         assert_eq!(after(Some(PEER), &[2]), Some(measured(Some(PEER), 0)));
         assert_eq!(after(None, &[22]), Some(measured(None, 22)));
         assert_eq!(after(None, &[1, 1, 1]), None);
+    }
+
+    #[test]
+    fn only_a_change_of_the_valid_names_wakes_their_watchers() {
+        let reports = LinkReports::default();
+        let mut names = reports.names.subscribe();
+        let wakes = |name: &str| {
+            let report = Arc::new(Report {
+                mesh_names: vec![name.to_owned()],
+                ..Report::default()
+            });
+            reports.receive([(&PEER, &report)].into_iter());
+            names.borrow_and_update().has_changed()
+        };
+        assert_eq!(
+            ["no port", "a:1", "a:1", "b:1", ""].map(wakes),
+            [false, true, false, true, true]
+        );
     }
 
     #[test]

@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use revoada_core::ticket::TICKET_ADDRESSES_MAX;
 use revoada_core::{Class, MemberId};
 use revoada_mesh::address_book::usable;
+use tokio::sync::watch;
 
 use super::{Member, Shared};
 use crate::gossip::links::NAMES_MAX;
@@ -73,14 +74,12 @@ impl Member {
 
     /// Returns the names from each member's [`Member::announce_mesh_names`]. Members without any are left out.
     pub fn mesh_names(&self) -> BTreeMap<MemberId, Vec<String>> {
-        let mut all: BTreeMap<MemberId, Vec<String>> = BTreeMap::new();
-        for (id, report) in self.shared.gossip.links.all() {
-            let names = report.mesh_names.iter().take(NAMES_MAX);
-            for name in names.filter(|name| revoada_core::ticket::is_host_port(name)) {
-                all.entry(id).or_default().push(name.clone());
-            }
-        }
-        all
+        self.watch_mesh_names().borrow().clone()
+    }
+
+    /// Watches [`Member::mesh_names`].
+    pub fn watch_mesh_names(&self) -> watch::Receiver<BTreeMap<MemberId, Vec<String>>> {
+        self.shared.gossip.links.names.subscribe()
     }
 
     pub(super) fn ticket_addresses(&self) -> Vec<String> {

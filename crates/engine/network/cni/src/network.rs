@@ -263,11 +263,11 @@ impl Network {
         }
     }
 
-    /// Returns whether WireGuard reaches any member through the mesh.
-    pub async fn uses_mesh_tunnels(&self) -> bool {
+    /// Watches whether WireGuard reaches any member through the mesh. The channel is closed if encryption is off.
+    pub async fn uses_mesh_tunnels(&self) -> watch::Receiver<bool> {
         match &self.inner.wireguard {
-            Some(wireguard) => wireguard.lock().await.uses_tunnels,
-            None => false,
+            Some(wireguard) => wireguard.lock().await.uses_tunnels.subscribe(),
+            None => watch::channel(false).1,
         }
     }
 

@@ -11,7 +11,7 @@ use nl_wireguard::{
 };
 
 use super::plan::{Device, ObservedPeer, PeerUpdate, Update};
-use super::{CONNECTED_S, INTERFACE, KEEPALIVE_S, Key};
+use super::{CONNECTED_S, INTERFACE, KEEPALIVE_S, Key, NAT_KEEPALIVE_S};
 use crate::error::Error;
 
 /// Returns the state of the device.
@@ -57,7 +57,11 @@ fn peer(update: &PeerUpdate) -> WireguardPeerParsed {
     let mut peer = WireguardPeerParsed::default();
     peer.public_key = Some(BASE64.encode(&update.key));
     peer.endpoint = update.endpoint;
-    peer.persistent_keepalive = Some(KEEPALIVE_S);
+    peer.persistent_keepalive = Some(if update.crosses_nat {
+        NAT_KEEPALIVE_S
+    } else {
+        KEEPALIVE_S
+    });
     peer.allowed_ips = Some(update.ranges.iter().map(allowed).collect());
     peer.flags = Some(vec![WireguardParsedPeerFlags::ReplaceAllowedIps]);
     peer

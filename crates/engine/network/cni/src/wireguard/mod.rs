@@ -22,6 +22,7 @@ use std::path::{Path, PathBuf};
 use boringtun::x25519::{PublicKey, StaticSecret};
 use netlink_packet_route::link::InfoKind;
 use rustix::io::Errno;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::helper::HelperClient;
@@ -40,8 +41,10 @@ use crate::settings::Settings;
 
 /// Name of the WireGuard interface.
 pub const INTERFACE: &str = "engenho-wg";
-/// Persistent keepalive interval, in seconds. Keepalives hold NAT mappings open.
+/// Persistent keepalive interval, in seconds.
 const KEEPALIVE_S: u16 = 25;
+/// The interval across NAT. Once a router has forgotten the mapping, its member is unreachable until the next keepalive.
+const NAT_KEEPALIVE_S: u16 = 5;
 /// A peer counts as connected for this long after a handshake: a session's 180 s, and the keepalive that renews it.
 const CONNECTED_S: u64 = 210;
 
@@ -58,7 +61,7 @@ pub(crate) struct WireGuard {
     target: Option<Target>,
     problems: Vec<String>,
     /// True if a peer was connected through its [`MeshTunnel`] at the last check.
-    pub uses_tunnels: bool,
+    pub uses_tunnels: watch::Sender<bool>,
 }
 
 /// The desired state of the device.
@@ -78,7 +81,7 @@ impl WireGuard {
             started: Instant::now(),
             target: None,
             problems: Vec::new(),
-            uses_tunnels: false,
+            uses_tunnels: watch::Sender::default(),
         }
     }
 
@@ -146,7 +149,9 @@ impl WireGuard {
             false => self.helper.read().await?,
         };
         let connected = device.peers.iter().filter(|peer| peer.is_connected);
-        self.uses_tunnels = connected.filter_map(|peer| peer.endpoint).any(plan::is_tunnel);
+        let is_used = connected.filter_map(|peer| peer.endpoint).any(plan::is_tunnel);
+        self.uses_tunnels
+            .send_if_modified(|was_used| std::mem::replace(was_used, is_used) != is_used);
         let now = self.started.elapsed();
         if !former.is_empty() {
             // Lets the tracker learn the former helper's endpoints. The update is discarded.

@@ -57,6 +57,8 @@ pub struct MeshTunnel {
     pub address: Option<IpAddr>,
     /// True if that address is the member's own, and not its router's.
     pub is_routable: bool,
+    /// True if the path to that address has a NAT on either side.
+    pub is_translated: bool,
 }
 
 /// The last known state of each member.

@@ -69,6 +69,9 @@ pub(super) struct PeerUpdate {
     pub ranges: BTreeSet<IpNet>,
     /// `None` keeps the current one.
     pub endpoint: Option<SocketAddr>,
+    /// True if the peer needs the keepalives that hold a NAT mapping open.
+    #[serde(default)]
+    pub crosses_nat: bool,
 }
 
 impl Update {
@@ -98,6 +101,8 @@ struct PeerAttempts {
     has_tried: bool,
     /// True if the peer's own address was tried after the tunnel had shown its device to be up.
     has_retried: bool,
+    /// The last [`PeerUpdate::crosses_nat`].
+    crosses_nat: bool,
 }
 
 impl Tracker {
@@ -127,11 +132,16 @@ impl Tracker {
                 update.remove.push(*key);
             }
             let endpoint = trial.or(track.next_endpoint(peer, seen, now));
-            if endpoint.is_some() || seen.is_none_or(|seen| seen.ranges != peer.ranges) {
+            // The mesh holds its own mapping open.
+            let current = endpoint.or(seen.and_then(|seen| seen.endpoint));
+            let crosses_nat = peer.tunnel.is_some_and(|tunnel| tunnel.is_translated) && !current.is_some_and(is_tunnel);
+            let has_changed = std::mem::replace(&mut track.crosses_nat, crosses_nat) != crosses_nat;
+            if has_changed || endpoint.is_some() || seen.is_none_or(|seen| seen.ranges != peer.ranges) {
                 update.set.push(PeerUpdate {
                     key: *key,
                     ranges: peer.ranges.clone(),
                     endpoint,
+                    crosses_nat,
                 });
             }
         }
@@ -167,6 +177,7 @@ impl PeerAttempts {
             trials: VecDeque::new(),
             has_tried: false,
             has_retried: false,
+            crosses_nat: false,
         }
     }
 
@@ -330,12 +341,28 @@ mod tests {
             endpoint: TUNNEL.parse().unwrap(),
             address: via.map(|via| via.parse::<SocketAddr>().unwrap().ip()),
             is_routable: via == Some(endpoints[0]),
+            is_translated: via == Some(MAPPED),
         });
         peers
     }
 
     fn trial(endpoint: &str) -> String {
         format!("remove {endpoint}")
+    }
+
+    #[test]
+    fn only_an_endpoint_across_nat_gets_frequent_keepalives_and_keeps_its_session() {
+        let mut tracker = Tracker::default();
+        let mut changes = |via, endpoint| {
+            let peers = tunnelled(&[PRIVATE], Some(via));
+            let update = tracker.step(&peers, &observed(endpoint, true), Duration::ZERO);
+            assert!(update.remove.is_empty());
+            update.set.first().map(|peer| (peer.endpoint, peer.crosses_nat))
+        };
+        assert_eq!(changes(PUBLIC, PUBLIC), None);
+        assert_eq!(changes(MAPPED, MAPPED), Some((None, true)));
+        assert_eq!(changes(MAPPED, MAPPED), None);
+        assert_eq!(changes(MAPPED, TUNNEL), Some((None, false)));
     }
 
     #[test]

@@ -20,7 +20,7 @@ use ipnet::IpNet;
 use self::socket::Socket;
 pub(super) use self::tun::{SEGMENTS_MAX, Tun};
 use super::plan::{Device, ObservedPeer, PeerUpdate, Update};
-use super::{CONNECTED_S, INTERFACE, KEEPALIVE_S, Key};
+use super::{CONNECTED_S, INTERFACE, KEEPALIVE_S, Key, NAT_KEEPALIVE_S};
 
 /// Maximum size of a packet or datagram, in bytes.
 const PACKET_BYTES_MAX: usize = 65_536;
@@ -61,6 +61,8 @@ struct Peer {
     endpoint: Option<SocketAddr>,
     /// Arrival time of the last packet of an established session.
     heard_at: Option<Instant>,
+    /// Time of the last keepalive for a NAT, if there is one. boringtun's own interval is fixed for a tunnel's life.
+    nat_refreshed_at: Option<Instant>,
 }
 
 impl Userspace {
@@ -113,7 +115,13 @@ impl Userspace {
         for index in update.remove.iter().filter_map(|key| self.indexes.remove(key)) {
             self.peers.remove(&index);
         }
-        for PeerUpdate { key, ranges, endpoint } in update.set {
+        for PeerUpdate {
+            key,
+            ranges,
+            endpoint,
+            crosses_nat,
+        } in update.set
+        {
             let index = self.indexes.get(&key).copied().unwrap_or_else(|| self.free_index());
             self.indexes.insert(key, index);
             let peer = self.peers.entry(index).or_insert_with(|| {
@@ -124,9 +132,11 @@ impl Userspace {
                     ranges: BTreeSet::new(),
                     endpoint: None,
                     heard_at: None,
+                    nat_refreshed_at: None,
                 }
             });
             peer.ranges = ranges;
+            peer.nat_refreshed_at = crosses_nat.then(Instant::now);
             if endpoint.is_some() {
                 peer.endpoint = endpoint;
                 let initiation = peer.tunnel.format_handshake_initiation(&mut self.output, true);
@@ -162,6 +172,14 @@ impl Userspace {
                     self.socket.forward(initiation, peer.endpoint);
                 }
                 due => self.socket.forward(due, peer.endpoint),
+            }
+            if let Some(at) = &mut peer.nat_refreshed_at
+                && at.elapsed().as_secs() >= u64::from(NAT_KEEPALIVE_S)
+                && peer.tunnel.time_since_last_handshake().is_some()
+            {
+                *at = Instant::now();
+                let keepalive = peer.tunnel.encapsulate(&[], &mut self.output);
+                self.socket.forward(keepalive, peer.endpoint);
             }
         }
         self.socket.flush();
