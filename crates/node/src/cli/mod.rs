@@ -292,13 +292,13 @@ pub enum Command {
     #[command(after_help = "Examples:\n  \
         engenho leave\n\n\
         To rejoin, run `engenho reset --archive` and use a new ticket.")]
-    #[command(arg = force("Leave"))]
+    #[command(arg = force("Leave even if the cluster needs the member as a relay, and"))]
     Leave(LeaveArgs),
     /// Remove a lost or stolen member and ban its key permanently
     #[command(after_help = "Examples:\n  \
         engenho expel n3 --reason 'disk stolen'\n\n\
         This also revokes the kubeconfigs and tickets that the member issued.")]
-    #[command(arg = force("Expel"))]
+    #[command(arg = force("Expel even if the cluster needs the member as a relay, and"))]
     Expel(ExpelArgs),
     /// Inspect, verify or export the chain, the signed history of membership and role changes
     #[command(after_help = "Examples:\n  \

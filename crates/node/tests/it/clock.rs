@@ -63,6 +63,8 @@ fn clock_skew_of_an_hour_is_reported() {
         eventually("the member logs the clock skew", Duration::from_secs(30), async || {
             let text = std::fs::read_to_string(&log)?;
             ensure!(text.contains("clock"), "no such log line");
+            let status = cluster.member("n3")?.cli(&["status"]).await?.stdout;
+            ensure!(status.contains("clock skew"), "{status}");
             Ok(())
         })
         .await

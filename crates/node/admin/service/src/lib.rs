@@ -274,7 +274,14 @@ impl AdminApi for AdminService {
     }
 
     async fn check_removal(&self, removal: Removal<'_>) -> Result<(), Failure> {
-        self.guard_copies(removal).await
+        self.guard_copies(removal).await?;
+        let id = match removal {
+            // A drained member still relays.
+            Removal::Drain(_) => return Ok(()),
+            Removal::Expel(member) => self.find(member)?,
+            Removal::Leave => self.member.id(),
+        };
+        links::guard_relay(&self.member, id, |ids| self.names(ids))
     }
 
     fn diagnostics(&self) -> Diagnostics {

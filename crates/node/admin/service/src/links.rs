@@ -1,8 +1,9 @@
-//! Members behind NAT: the warnings about relays, and the address of `ticket --dial`.
+//! Members behind NAT: the warnings about links, the guard of relays, and the address of `ticket --dial`.
 
 use std::net::{Ipv6Addr, SocketAddr};
 
 use engenho_admin::api::{Failure, FailureKind, TicketRequest};
+use revoada::member::SoleRelay;
 use revoada::quic::QuicJoinDialer;
 use revoada::{JoinDialer, Member};
 use revoada_core::MemberId;
@@ -10,17 +11,40 @@ use revoada_core::ticket::is_host_port;
 
 const DEFAULT_MESH_PORT: u16 = 7443;
 
-/// Returns a warning for each relay that the cluster depends on.
+/// Returns a warning for each relay that the cluster depends on, and one for links that clock skew prevents.
 pub(crate) fn warnings(member: &Member, names: impl Fn(&[MemberId]) -> Vec<String>) -> Vec<String> {
-    let warning = |sole: revoada::member::SoleRelay| {
-        let effect = match &sole.cuts_off {
-            Some(members) => format!("cut off {}", names(members).join(", ")),
-            None => "end the quorum".to_owned(),
-        };
-        let relay = names(&[sole.relay]).concat();
-        format!("the loss of the relay {relay} would {effect}: make another member's mesh port reachable from outside")
+    let mut warnings = Vec::from_iter(member.sole_relays().iter().map(|sole| describe_loss(sole, &names)));
+    let skewed = names(&member.skewed_peers()).join(", ");
+    if !skewed.is_empty() {
+        warnings.push(format!(
+            "clock skew keeps this member from connecting to {skewed}: correct the clocks, for example with NTP"
+        ));
+    }
+    warnings
+}
+
+/// Refuses to remove a relay that the cluster depends on. Without a quorum, no other relay could join.
+pub(crate) fn guard_relay(
+    member: &Member,
+    id: MemberId,
+    names: impl Fn(&[MemberId]) -> Vec<String>,
+) -> Result<(), Failure> {
+    match member.sole_relays().iter().find(|sole| sole.relay == id) {
+        Some(sole) => Err(Failure {
+            kind: FailureKind::Refused,
+            message: format!("{} first, or pass --force", describe_loss(sole, names)),
+        }),
+        None => Ok(()),
+    }
+}
+
+fn describe_loss(sole: &SoleRelay, names: impl Fn(&[MemberId]) -> Vec<String>) -> String {
+    let effect = match &sole.cuts_off {
+        Some(members) => format!("cut off {}", names(members).join(", ")),
+        None => "end the quorum".to_owned(),
     };
-    member.sole_relays().into_iter().map(warning).collect()
+    let relay = names(&[sole.relay]).concat();
+    format!("the loss of the relay {relay} would {effect}: make another member's mesh port reachable from outside")
 }
 
 /// Checks an invitation, and resolves its address.

@@ -31,6 +31,7 @@ fn cluster_works_across_nat() {
             parts.run("NAT: pods talk", pods_talk(world, &pods)).await;
             parts.run("NAT: kubelet", kubelet(world, &pods[2])).await;
             parts.run("NAT: image", image(world)).await;
+            parts.run("NAT: the only relay stays", relay_stays(world)).await;
             parts.run("NAT: new address", new_address(world, &pods)).await;
             parts.run("NAT: leader killed", leader_killed(world, &pods)).await;
             parts.end()
@@ -97,6 +98,21 @@ async fn image(world: &World) -> anyhow::Result<()> {
     let image = ImageBuilder::new().file("content", 0o644, content).build();
     world.cluster.members[2].import(&image, IMAGE).await?;
     world.cluster.members[1].pull(IMAGE).await?
+}
+
+async fn relay_stays(world: &World) -> anyhow::Result<()> {
+    const LOSS: &str = "the loss of the relay n1";
+    for (member, command) in world.cluster.members.iter().zip([&["leave"][..], &["expel", "n1"]]) {
+        eventually("the status warns about the relay", SOON, async || {
+            let status = member.cli(&["status"]).await?.ok()?;
+            ensure!(status.contains(LOSS), "{status}");
+            Ok(())
+        })
+        .await?;
+        let error = member.cli(command).await?.refused(4)?;
+        ensure!(error.contains(LOSS), "{error}");
+    }
+    Ok(())
 }
 
 /// n3's router gets another public address, and from then on keeps ports.
