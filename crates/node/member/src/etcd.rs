@@ -26,7 +26,7 @@ use super::api::{LocalApi, MeshApi};
 pub use crate::compat::Entrance;
 
 const MOVE_DEADLINE: Duration = Duration::from_secs(5);
-/// Time for which a connection waits for the service of a voter's own replica.
+/// Time for which a connection waits for the service of this member's own replica.
 const STARTUP_DEADLINE: Duration = Duration::from_secs(10);
 /// First bytes of the HTTP/2 connection preface.
 const PREFACE: &[u8] = b"PRI";
@@ -164,8 +164,8 @@ impl EtcdProxy {
     }
 }
 
-/// Returns this member's service, and waits for that of a voter that is starting. A proxied connection would stay with
-/// the other replica for good, so the voter's endpoint would report two member IDs, and revisions that go backwards.
+/// Returns this member's service, and waits for that of a replica that is starting. A proxied connection would stay with
+/// the other replica for good, so this endpoint would report two member IDs, and revisions that go backwards.
 async fn own_service<S>(
     service: impl Fn() -> Option<S>,
     state: impl Fn() -> (Option<Role>, ReplicaPhase),
@@ -173,7 +173,10 @@ async fn own_service<S>(
     let is_expected = || {
         matches!(
             state(),
-            (Some(Role::Voter), ReplicaPhase::Opening | ReplicaPhase::Ready)
+            (
+                Some(Role::Voter | Role::Standby),
+                ReplicaPhase::Opening | ReplicaPhase::Ready
+            )
         )
     };
     let wait = Wait::new("the local etcd service", STARTUP_DEADLINE);
@@ -186,13 +189,15 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_voter_with_an_open_replica_waits_for_its_own_service() {
+    async fn only_a_voter_or_standby_with_an_open_replica_waits_for_its_own_service() {
         for (role, phase, starts_after_s, expected) in [
             (Role::Voter, ReplicaPhase::Opening, 3, (true, 3)),
             (Role::Voter, ReplicaPhase::Ready, 60, (false, 10)),
             (Role::Voter, ReplicaPhase::None, 3, (false, 0)),
             (Role::Standby, ReplicaPhase::Ready, 0, (true, 0)),
-            (Role::Standby, ReplicaPhase::Opening, 3, (false, 0)),
+            (Role::Standby, ReplicaPhase::Opening, 3, (true, 3)),
+            (Role::Worker, ReplicaPhase::Opening, 3, (false, 0)),
+            (Role::Witness, ReplicaPhase::Ready, 3, (false, 0)),
         ] {
             let started = tokio::time::Instant::now();
             let service = || (started.elapsed().as_secs() >= starts_after_s).then_some(());
