@@ -1,6 +1,8 @@
 //! etcd's KV service: Range, Put, DeleteRange, Txn and Compact.
 
-use engenho_store::{Op, OpResult, RESPONSE_BYTES_MAX, RangeRequest, Store, StoreCommand, StoreError, TxnResponse};
+use engenho_store::{
+    Op, OpResult, RESPONSE_BYTES_MAX, RangeRequest, RangeResponse, Store, StoreCommand, StoreError, TxnResponse,
+};
 use prost::Message;
 use tonic::Status;
 use tonic::body::Body;
@@ -23,6 +25,16 @@ fn is_point_read(read: &RangeRequest) -> bool {
 fn is_serializable(req: &pb::TxnRequest) -> bool {
     let mut ops = req.success.iter().chain(&req.failure).peekable();
     ops.peek().is_some() && ops.all(|op| matches!(&op.request, Some(Step::RequestRange(range)) if range.serializable))
+}
+
+/// Runs `read`, and also returns the revision for its header: the store's at the start, whichever revision is read. By
+/// the end, a compaction may have overtaken the read, which would have failed at any later revision.
+fn with_header_revision(
+    store: &Store,
+    read: impl FnOnce() -> Result<RangeResponse, StoreError>,
+) -> Result<(u64, RangeResponse), StoreError> {
+    let current = store.revision();
+    read().map(|found| (current.max(found.revision), found))
 }
 
 /// Runs a transaction's deferred reads at older revisions.
@@ -56,11 +68,7 @@ impl Replica {
         }
         let is_point_read = is_point_read(&read);
         let work = move |store: &Store| {
-            // The header has the store's revision at the start, whichever revision is read. By the end, a compaction
-            // may have overtaken the read, which would have failed at any later revision.
-            let current = store.revision();
-            let found = store.range(&read).map_err(status::of_store)?;
-            let revision = current.max(found.revision);
+            let (revision, found) = with_header_revision(store, || store.range(&read)).map_err(status::of_store)?;
             Ok((revision, response::range(&req, found, None)))
         };
         let (revision, reply) = if is_point_read {
@@ -153,5 +161,50 @@ impl Replica {
             "Compact" => unary::call(body, |req| self.compact(req)),
             _ => return None,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use engenho_store::{KeyRange, StoreOptions, Txn, testing};
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn read_reports_a_revision_at_which_it_was_possible() {
+        let dir = tempfile::tempdir().unwrap();
+        let client = testing::client_with(StoreOptions::with_history(dir.path()));
+        let store = &client.store;
+        let commit = |command| {
+            let committed = client.propose(&command, None, Duration::MAX).now_or_never();
+            committed.unwrap().unwrap();
+            store.revision()
+        };
+        let put = || {
+            commit(StoreCommand::Txn(Txn {
+                success: vec![Op::put("a", "1")],
+                ..Txn::default()
+            }))
+        };
+        let latest = RangeRequest::new(KeyRange::prefix("a"));
+        let (old, revision) = (latest.clone().at(put()), put());
+
+        let overtaken = with_header_revision(store, || {
+            let found = store.range(&old);
+            commit(StoreCommand::Compact { revision });
+            put();
+            found
+        });
+        assert_eq!(overtaken.unwrap().0, revision);
+        assert!(matches!(store.range(&old), Err(StoreError::Compacted { .. })));
+
+        let after_a_write = with_header_revision(store, || {
+            put();
+            store.range(&latest)
+        });
+        assert_eq!(after_a_write.unwrap().0, revision + 2);
     }
 }

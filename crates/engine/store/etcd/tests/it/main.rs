@@ -147,40 +147,6 @@ fn all_from(start_revision: i64) -> pb::WatchCreateRequest {
 }
 
 #[tokio::test]
-async fn old_read_reports_a_revision_at_which_it_was_not_compacted() {
-    let fixture = Fixture::new(EtcdOptions::default());
-    let mut kv = KvClient::new(fixture.etcd.clone());
-    // These keys make each read long enough for compactions to overtake it.
-    futures_util::future::try_join_all((0..1_000).map(|key| fixture.put(format!("k{key}"), 1)))
-        .await
-        .unwrap();
-    for round in 0..12 {
-        let revision = fixture.put("a", 1).await.unwrap();
-        let last_readable = fixture.put("a", 1).await.unwrap();
-        let read = pb::RangeRequest {
-            key: "k".into(),
-            range_end: "l".into(),
-            revision,
-            count_only: true,
-            ..Default::default()
-        };
-        let overtake = async {
-            tokio::time::sleep(Duration::from_millis(round % 4)).await;
-            let compaction = pb::CompactionRequest {
-                revision: last_readable,
-                physical: false,
-            };
-            KvClient::new(fixture.etcd.clone()).compact(compaction).await.unwrap();
-            fixture.put("a", 1).await.unwrap();
-        };
-        match tokio::join!(kv.range(read), overtake).0 {
-            Ok(found) => assert_eq!(found.into_inner().header.unwrap().revision, last_readable),
-            Err(error) => assert_eq!(error.code(), Code::OutOfRange),
-        }
-    }
-}
-
-#[tokio::test]
 async fn concurrent_writes_share_log_entries_and_get_distinct_revisions() {
     let fixture = Fixture::new(EtcdOptions::default());
     let mut revisions = futures_util::future::try_join_all((0..200).map(|_| fixture.put("k", 1)))
