@@ -1,5 +1,7 @@
 //! Network interfaces: the bridge, veth pairs of pods, and the VXLAN and WireGuard interfaces.
 
+use std::net::{IpAddr, Ipv6Addr};
+
 use futures_util::TryStreamExt;
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::link::{
@@ -52,9 +54,8 @@ pub(crate) struct VxlanLink {
     pub port: u16,
     /// True if the underlay is IPv6.
     pub over_ipv6: bool,
-    /// IPv6 source address of the underlay. By default the kernel prefers a temporary address, which other nodes do not
-    /// know.
-    pub source: Option<std::net::Ipv6Addr>,
+    /// Source address of the underlay. `None` leaves the choice to the kernel.
+    pub source: Option<IpAddr>,
 }
 
 impl VxlanLink {
@@ -116,7 +117,8 @@ impl Link {
                         match item {
                             InfoVxlan::Id(vni) => tunnel.vni = vni,
                             InfoVxlan::Port(port) => tunnel.port = port,
-                            InfoVxlan::Local6(source) => tunnel.source = Some(source),
+                            InfoVxlan::Local(source) => tunnel.source = Some(source.into()),
+                            InfoVxlan::Local6(source) => tunnel.source = Some(source.into()),
                             _ => {}
                         }
                     }
@@ -201,15 +203,18 @@ impl Kernel {
                 if other.is_some() {
                     self.delete_link(name).await?;
                 }
-                let mut message = LinkMessageBuilder::<LinkVxlan>::new(name)
+                let message = LinkMessageBuilder::<LinkVxlan>::new(name)
                     .id(tunnel.vni)
                     .port(tunnel.port)
                     .learning(false)
                     .address(mac.to_vec());
-                if tunnel.over_ipv6 {
+                let message = match tunnel.source {
+                    Some(IpAddr::V4(source)) => message.local(source),
+                    Some(IpAddr::V6(source)) => message.local6(source),
                     // The kernel derives the underlay's IP family only from the local address.
-                    message = message.local6(tunnel.source.unwrap_or(std::net::Ipv6Addr::UNSPECIFIED));
-                }
+                    None if tunnel.over_ipv6 => message.local6(Ipv6Addr::UNSPECIFIED),
+                    None => message,
+                };
                 let made = self.handle.link().add(message.build()).execute().await;
                 made.context(|| {
                     let VxlanLink { vni, port, .. } = tunnel;

@@ -106,6 +106,16 @@ pub(crate) struct VxlanPlan {
     pub node_addresses: BTreeMap<IpAddr, IpAddr>,
 }
 
+/// Returns the node's address if the kernel could send from another one, which other nodes would not accept. It prefers
+/// a temporary IPv6 address, and the first IPv4 address of a subnet.
+fn underlay_source(own: &NodeInfo, machine: &HostInterfaces, over_ipv6: bool) -> Option<IpAddr> {
+    let assigned = || machine.interfaces.iter().flat_map(|interface| &interface.addresses);
+    let is_local = |address: &IpAddr| address.is_ipv6() == over_ipv6 && machine.with_address(*address).is_some();
+    let address = own.addresses.iter().copied().find(is_local)?;
+    let first = assigned().find(|subnet| subnet.contains(&address))?;
+    (over_ipv6 || first.addr() != address).then_some(address)
+}
+
 /// Plans the network of the node `options.node`. Returns `None` while that node has no pod CIDR. `peers` is used only
 /// with encryption.
 pub(crate) fn plan(
@@ -136,10 +146,7 @@ pub(crate) fn plan(
                     vni: tunnel.vni,
                     port: tunnel.port,
                     over_ipv6,
-                    source: own.addresses.iter().find_map(|address| match address {
-                        IpAddr::V6(v6) if over_ipv6 && machine.with_address(*address).is_some() => Some(*v6),
-                        _ => None,
-                    }),
+                    source: underlay_source(own, machine, over_ipv6),
                 },
                 mac: names::tunnel_mac(&options.node),
                 mtu,

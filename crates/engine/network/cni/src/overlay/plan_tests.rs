@@ -153,6 +153,30 @@ fn mtu_is_derived_from_the_interface_with_the_node_address() {
 }
 
 #[test]
+fn underlay_has_a_fixed_source_where_the_kernel_could_choose_another() {
+    let machine = machine(&[
+        ("eth0", 1500, "192.0.2.1/24 192.0.2.2/24 192.0.2.3/32 2001:db8::1/64"),
+        ("wlan0", 1500, "192.0.2.4/24 198.51.100.1/24"),
+    ]);
+    for (address, is_fixed) in [
+        ("192.0.2.1", false),
+        ("192.0.2.2", true),
+        ("192.0.2.3", true),
+        ("192.0.2.4", true),
+        ("192.0.2.9", false),
+        ("198.51.100.1", false),
+        ("2001:db8::1", true),
+    ] {
+        let plan = plan(&options(false), &nodes(&[("a", "10.0.1.0/24", address)]), &machine).unwrap();
+        assert_eq!(
+            plan.tunnel.unwrap().link.source,
+            is_fixed.then(|| address.parse().unwrap()),
+            "{address}"
+        );
+    }
+}
+
+#[test]
 fn all_nodes_choose_the_same_underlay_family() {
     let table = [
         (["192.0.2.1 2001:db8::1", "2001:db8::2 192.0.2.2"], false),
