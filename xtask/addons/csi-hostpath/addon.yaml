@@ -70,3 +70,5 @@ known:
 - pattern: 'Error initially creating lease lock.*snapshot-controller-leader.. already exists'
   reason: The snapshot controller's two replicas race for their Lease.
   phase: before
+- pattern: 'error syncing volume.*persistentvolumes ..pvc-[0-9a-f-]+.. not found'
+  reason: The provisioner deletes a volume again before its cache has seen the deletion (external-provisioner issue 1235).

@@ -34,3 +34,5 @@ known:
   reason: Each pod watches a template's kind at once, and retries until the audit pod has created its CRD.
 - pattern: 'podstatuses.status.gatekeeper.sh .*(the object has been modified|already exists)'
   reason: Gatekeeper writes a status according to its informer cache, and retries.
+- pattern: 'customresourcedefinitions.apiextensions.k8s.io ..ban(before|after).constraints.gatekeeper.sh.. already exists'
+  reason: The audit pod creates a CRD again before its cache has seen it.

@@ -14,3 +14,6 @@ known:
   reason: The check asks for this refusal.
 - pattern: 'ENHANCE_YOUR_CALM.*too_many_pings'
   reason: The adapter pings the operator every 30 s, which is more often than the operator's gRPC server allows.
+- pattern: 'cert-rotation\s+Error updating webhook with certificate.*APIService.*the object has been modified'
+  reason: The operator updates the APIService from its cache while the availability condition changes, and retries.
+  phase: before

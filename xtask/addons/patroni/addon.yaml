@@ -24,3 +24,6 @@ known:
   reason: Patroni polls PostgreSQL while it starts or stops.
 - pattern: 'replication slot "patroni_[012]" does not exist'
   reason: The primary creates a replica's slot in its next loop.
+- pattern: 'Request to server https://10.96.0.1:443 failed.*Connection refused|ObjectCache.run K8sConnectionFailed\(.No more API server'
+  reason: The client reached the killed member.
+  phase: after
