@@ -196,6 +196,9 @@ pub async fn restart(world: &mut World) -> anyhow::Result<()> {
 
 /// Runs the previous release on one member until the cluster has settled, then the current binary again.
 pub async fn roll_back(world: &mut World, step: &Step) -> anyhow::Result<()> {
+    // The flag matters only to a new cluster, and the previous release may not know it.
+    let flags = &mut world.machines[step.machine].member.flags;
+    flags.retain(|flag| !flag.starts_with("--format-level="));
     for binary in world.previous.clone().into_iter().chain([world.binary.clone()]) {
         let machine = &mut world.machines[step.machine];
         machine.member.stop(DEADLINE).await?;
