@@ -122,6 +122,19 @@ async fn recovered_alone(root: &Path) -> (revoada_core::MemberId, bytes::Bytes) 
     (survivor, proof)
 }
 
+/// Waits until `node`, whose API is not ready, has run a whole round of gossip. Each round starts by publishing the
+/// readiness, so one lies between two changes that `observer` sees.
+async fn wait_for_gossip_round(node: &Node, observer: &Node) {
+    for ready in [true, false] {
+        node.member.set_api_ready(ready);
+        wait(observer, "the readiness is gossiped", |status| {
+            let mut members = status.members.iter();
+            members.any(|member| member.name == node.name && member.state == "alive" && member.api_ready == ready)
+        })
+        .await;
+    }
+}
+
 #[test(flavor = "multi_thread", worker_threads = 2)]
 async fn recovery_is_not_refused_on_a_quorum_with_a_voter_that_has_followed() {
     let _alone = alone().await;
@@ -132,7 +145,7 @@ async fn recovery_is_not_refused_on_a_quorum_with_a_voter_that_has_followed() {
     let sees_both = |status: &Status| status.members.iter().filter(|member| member.state == "alive").count() == 2;
     wait(&second, "a quorum", |status| status.quorum && sees_both(status)).await;
     // The guard learns of the quorum in the next round of gossip.
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    wait_for_gossip_round(&second, &first).await;
 
     let (follower, claim) = (first.member.id(), second.trust.watch_claim());
     second.trust.on_evidence(follower, 2, proof.clone());
