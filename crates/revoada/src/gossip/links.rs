@@ -13,7 +13,7 @@ use revoada_core::links::{FAST_RTT_MS, Link};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::Announcement;
+use super::{Announcement, SMALL_CLUSTER_MAX};
 
 /// Maximum number of links in a report, which keeps it below half of a gossip value.
 const LINKS_MAX: usize = 32;
@@ -23,6 +23,10 @@ pub(crate) const NAMES_MAX: usize = 2;
 
 /// A round trip is reported again once it has differed by a quarter for this long.
 const SETTLE_MS: u64 = 10_000;
+
+/// Further wait for each member beyond a small cluster. Every member verifies each report, and load lengthens all round
+/// trips at once, so the whole cluster should send only about one report in this time.
+const PAUSE_PER_MEMBER_MS: u64 = 1_000;
 
 /// One link of the reporting member.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,6 +72,13 @@ impl LinkReports {
         self.received.lock().clone()
     }
 
+    /// Returns whether any report has a relayed link.
+    pub fn has_relayed(&self) -> bool {
+        let received = self.received.lock();
+        let mut links = received.values().flat_map(|report| report.links.values());
+        links.any(|reported| reported.link.via.is_some())
+    }
+
     pub(super) fn encode(&self, announcement: &Announcement) -> String {
         let report = &*self.own.lock();
         super::encode(&Published { announcement, report })
@@ -98,12 +109,18 @@ struct Tracked {
 
 /// Turns measurements into links that rarely change. A link keeps its last state while it is down.
 #[derive(Default)]
-pub(crate) struct LinkTracker(BTreeMap<MemberId, Tracked>);
+pub(crate) struct LinkTracker {
+    links: BTreeMap<MemberId, Tracked>,
+    /// Least time between two reports of new round trips, by the cluster's size at the last report.
+    pause_ms: u64,
+    /// Last time that a new round trip counted.
+    changed_ms: u64,
+}
 
 impl LinkTracker {
-    /// Records a measurement. A new path counts at once, and a new round trip after [`SETTLE_MS`].
+    /// Records a measurement. A new path counts at once, and a new round trip after [`SETTLE_MS`] and the pause.
     pub fn observe(&mut self, peer: MemberId, measured: ReportedLink, now_ms: u64) {
-        let Tracked { reported, differs } = self.0.entry(peer).or_default();
+        let Tracked { reported, differs } = self.links.entry(peer).or_default();
         let Link { via, rtt_ms } = measured.link;
         #[cfg(feature = "mutations")]
         let via = via.filter(|_| !sim_mutation::is("ignore-relays"));
@@ -125,17 +142,22 @@ impl LinkTracker {
         }
         let (since_ms, lowest_ms) = differs.get_or_insert((now_ms, rtt_ms));
         *lowest_ms = rtt_ms.min(*lowest_ms);
-        if now_ms - *since_ms >= SETTLE_MS {
+        let may_change = now_ms == self.changed_ms || now_ms - self.changed_ms >= self.pause_ms;
+        if may_change && now_ms - *since_ms >= SETTLE_MS + self.pause_ms {
+            self.changed_ms = now_ms;
             (reported.link.rtt_ms, *differs) = (slow_or_zero(*lowest_ms), None);
         }
     }
 
     /// Returns the links to report, and forgets other peers than `members`. Earlier members have priority.
     pub fn report(&mut self, members: &[MemberId]) -> BTreeMap<MemberId, ReportedLink> {
-        if self.0.len() >= members.len() {
-            self.0.retain(|id, _| members.contains(id));
+        self.pause_ms = PAUSE_PER_MEMBER_MS * members.len().saturating_sub(SMALL_CLUSTER_MAX) as u64;
+        if self.links.len() >= members.len() {
+            self.links.retain(|id, _| members.contains(id));
         }
-        let links = members.iter().filter_map(|id| Some((*id, self.0.get(id)?.reported)));
+        let links = members
+            .iter()
+            .filter_map(|id| Some((*id, self.links.get(id)?.reported)));
         let unusual = links.filter(|(_, link)| *link != ReportedLink::default());
         unusual.take(LINKS_MAX).collect()
     }
@@ -174,6 +196,25 @@ mod tests {
         assert_eq!(after(Some(PEER), &[2]), Some(measured(Some(PEER), 0)));
         assert_eq!(after(None, &[22]), Some(measured(None, 22)));
         assert_eq!(after(None, &[1, 1, 1]), None);
+    }
+
+    #[test]
+    fn large_cluster_reports_round_trips_rarely_and_paths_at_once() {
+        let members = Vec::from_iter((0..116).map(|n| MemberId([n; 32])));
+        let (mut tracker, mut changes) = (LinkTracker::default(), Vec::new());
+        let mut last = tracker.report(&members);
+        for second in (0..400).step_by(2) {
+            // Seven links become slow, 20 s apart. Then the first moves to a relay.
+            for (id, slow_from) in members.iter().zip((0..=120).step_by(20)) {
+                let via = (slow_from == 0 && second >= 320).then_some(PEER);
+                let rtt_ms = if second >= slow_from { 90 } else { 1 };
+                tracker.observe(*id, measured(via, rtt_ms), second * 1_000);
+            }
+            if std::mem::replace(&mut last, tracker.report(&members)) != last {
+                changes.push((second, last.len()));
+            }
+        }
+        assert_eq!(changes, [(110, 1), (210, 6), (310, 7), (320, 7)]);
     }
 
     #[test]

@@ -115,6 +115,10 @@ impl Shared {
     /// Returns the observed addresses of relays. Those of other members are not for the address book: a dial to a NAT
     /// leaves a conntrack entry there, which defeats hole punching.
     pub(super) fn relay_addresses(&self) -> BTreeMap<MemberId, Vec<SocketAddr>> {
+        // Every member calls this every few seconds, and the graph of a large cluster with slow links is costly.
+        if !self.gossip.links.has_relayed() {
+            return BTreeMap::new();
+        }
         let (mut observed, relays) = (self.observed_addresses(), self.link_graph().relays());
         observed.retain(|id, _| relays.contains(id));
         observed
