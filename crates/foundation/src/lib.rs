@@ -4,6 +4,7 @@ mod backoff;
 pub mod boot;
 pub mod file;
 pub mod helper;
+pub mod input;
 pub mod mountinfo;
 pub mod sock_diag;
 pub mod task;

@@ -1,0 +1,90 @@
+//! Size-limited reads of whole files.
+//!
+//! A path that a user gives can name a disk image or `/dev/zero`. Pipes are accepted, for `<(command)` and `/dev/stdin`.
+
+use std::fs::File;
+use std::io::{self, ErrorKind, Read};
+use std::path::Path;
+
+pub const KIB: u64 = 1024;
+pub const MIB: u64 = 1024 * KIB;
+
+/// Reads the file at `path`. Fails with [`ErrorKind::FileTooLarge`] if it has more than `bytes_max` bytes.
+///
+/// As with [`std::fs::read`], an error does not name the path.
+pub fn read(path: impl AsRef<Path>, bytes_max: u64) -> io::Result<Vec<u8>> {
+    read_path(path.as_ref(), bytes_max)
+}
+
+/// [`read`] for UTF-8 text, which is returned unchanged. Other content fails with [`ErrorKind::InvalidData`].
+pub fn read_to_string(path: impl AsRef<Path>, bytes_max: u64) -> io::Result<String> {
+    String::from_utf8(read_path(path.as_ref(), bytes_max)?)
+        .map_err(|_| io::Error::new(ErrorKind::InvalidData, "the file is not UTF-8 text"))
+}
+
+/// [`read`] for an open file or a stream, such as standard input. Consumes at most one byte more than `bytes_max`.
+pub fn read_from(reader: &mut dyn Read, bytes_max: u64) -> io::Result<Vec<u8>> {
+    read_sized(reader, 0, bytes_max)
+}
+
+fn read_path(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
+    let mut file = File::open(path)?;
+    let metadata = file.metadata()?;
+    let bytes_expected = if metadata.is_file() { metadata.len() } else { 0 };
+    read_sized(&mut file, bytes_expected, bytes_max)
+}
+
+fn read_sized(reader: &mut dyn Read, bytes_expected: u64, bytes_max: u64) -> io::Result<Vec<u8>> {
+    if bytes_expected > bytes_max {
+        return Err(too_large(bytes_max));
+    }
+    // One allocation, so that a growing buffer leaves no copy of a key behind.
+    let mut content = Vec::new();
+    content.try_reserve_exact(usize::try_from(bytes_expected).unwrap_or(usize::MAX))?;
+    (&mut *reader).take(bytes_max).read_to_end(&mut content)?;
+    if content.len() as u64 == bytes_max && io::copy(&mut reader.take(1), &mut io::sink())? > 0 {
+        return Err(too_large(bytes_max));
+    }
+    Ok(content)
+}
+
+fn too_large(bytes_max: u64) -> io::Error {
+    io::Error::new(
+        ErrorKind::FileTooLarge,
+        format!("the file is larger than {bytes_max} bytes"),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn content_is_returned_whole_or_refused(content in prop::collection::vec(any::<u8>(), 0..16), bytes_max in 0..16u64) {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write(file.path(), &content).unwrap();
+            let expected = if content.len() as u64 <= bytes_max { Ok(content.clone()) } else { Err(ErrorKind::FileTooLarge) };
+            prop_assert_eq!(&read(file.path(), bytes_max).map_err(|error| error.kind()), &expected);
+            prop_assert_eq!(&read_from(&mut content.as_slice(), bytes_max).map_err(|error| error.kind()), &expected);
+        }
+    }
+
+    #[test]
+    fn endless_device_is_refused() {
+        let error = read("/dev/zero", KIB).unwrap_err();
+        assert_eq!(error.to_string(), "the file is larger than 1024 bytes");
+    }
+
+    #[test]
+    fn other_errors_keep_their_kind() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("text");
+        assert_eq!(read(directory.path(), 1).unwrap_err().kind(), ErrorKind::IsADirectory);
+        assert_eq!(read(&path, KIB).unwrap_err().kind(), ErrorKind::NotFound);
+        std::fs::write(&path, b"\xff\xfe").unwrap();
+        assert_eq!(read_to_string(&path, KIB).unwrap_err().kind(), ErrorKind::InvalidData);
+    }
+}
