@@ -1,13 +1,68 @@
-//! Size-limited reads of whole files.
+//! Reads of whole files, limited in size and in the time that a pipe may stay silent.
 //!
 //! A path that a user gives can name a disk image or `/dev/zero`. Pipes are accepted, for `<(command)` and `/dev/stdin`.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
+use std::time::{Duration, Instant};
+
+use rustix::fs::{Mode, OFlags};
+use rustix::io::Errno;
 
 pub const KIB: u64 = 1024;
 pub const MIB: u64 = 1024 * KIB;
+
+/// Time that a FIFO may be without its first writer.
+const WRITER_WAIT: Duration = Duration::from_secs(2);
+
+/// Time that a writer may be silent. It may be asking for a PIN.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+
+const POLL: Duration = Duration::from_millis(1);
+
+/// A file, pipe or device that is open for reading. Every wait for a writer has a limit.
+pub struct Input {
+    file: File,
+    /// True for a FIFO that has delivered nothing yet. Without a writer, it reads like an empty file.
+    awaits_writer: bool,
+}
+
+impl Input {
+    /// Opens `path` without waiting for a writer.
+    pub fn open(path: &Path) -> io::Result<Self> {
+        let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
+        let file = match rustix::fs::open(path, flags, Mode::empty()) {
+            // A file server holds a lease on this regular file. The kernel limits the wait for it.
+            Err(Errno::WOULDBLOCK) => File::open(path)?,
+            opened => File::from(opened?),
+        };
+        let awaits_writer = file.metadata()?.file_type().is_fifo();
+        Ok(Self { file, awaits_writer })
+    }
+}
+
+impl Read for Input {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let started = Instant::now();
+        loop {
+            let limit = match self.file.read(buffer) {
+                Ok(0) if self.awaits_writer && !buffer.is_empty() => WRITER_WAIT,
+                Err(error) if error.kind() == ErrorKind::WouldBlock => SILENCE_MAX,
+                read => {
+                    self.awaits_writer = false;
+                    return read;
+                }
+            };
+            if started.elapsed() > limit {
+                let message = format!("nothing was written to it for {} s", limit.as_secs());
+                return Err(io::Error::new(ErrorKind::TimedOut, message));
+            }
+            std::thread::sleep(POLL);
+        }
+    }
+}
 
 /// Reads the file at `path`. Fails with [`ErrorKind::FileTooLarge`] if it has more than `bytes_max` bytes.
 ///
@@ -28,10 +83,10 @@ pub fn read_from(reader: &mut dyn Read, bytes_max: u64) -> io::Result<Vec<u8>> {
 }
 
 fn read_path(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
-    let mut file = File::open(path)?;
-    let metadata = file.metadata()?;
+    let mut input = Input::open(path)?;
+    let metadata = input.file.metadata()?;
     let bytes_expected = if metadata.is_file() { metadata.len() } else { 0 };
-    read_sized(&mut file, bytes_expected, bytes_max)
+    read_sized(&mut input, bytes_expected, bytes_max)
 }
 
 fn read_sized(reader: &mut dyn Read, bytes_expected: u64, bytes_max: u64) -> io::Result<Vec<u8>> {
@@ -86,5 +141,16 @@ mod tests {
         assert_eq!(read(&path, KIB).unwrap_err().kind(), ErrorKind::NotFound);
         std::fs::write(&path, b"\xff\xfe").unwrap();
         assert_eq!(read_to_string(&path, KIB).unwrap_err().kind(), ErrorKind::InvalidData);
+    }
+
+    #[test]
+    fn fifo_is_read_with_a_writer_and_fails_without_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("fifo");
+        rustix::fs::mkfifoat(rustix::fs::CWD, &path, Mode::RUSR | Mode::WUSR).unwrap();
+        let mut input = Input::open(&path).unwrap();
+        assert_eq!(input.read(&mut [0]).unwrap_err().kind(), ErrorKind::TimedOut);
+        std::fs::write(&path, "piped").unwrap();
+        assert_eq!(io::read_to_string(input).unwrap(), "piped");
     }
 }
