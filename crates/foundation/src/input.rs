@@ -14,6 +14,9 @@ use rustix::io::Errno;
 pub const KIB: u64 = 1024;
 pub const MIB: u64 = 1024 * KIB;
 
+/// Limit for a configuration or state file whose format has none of its own.
+pub const FILE_BYTES_MAX: u64 = 64 * MIB;
+
 /// Time that a FIFO may be without its first writer.
 const WRITER_WAIT: Duration = Duration::from_secs(2);
 
