@@ -186,13 +186,15 @@ impl<S: SchemaNode> Updater<'_, S> {
             api_version: self.api_version.to_owned(),
         };
         let last = managers.entries.insert(own.clone(), entry);
-        let is_one_version =
-            (managers.entries.values().chain(&last)).all(|entry| entry.api_version == self.api_version);
         // A manager that still applies all its fields has nothing to prune.
-        let is_kept = |last: &Entry| is_one_version && last.set.is_subset(&managers.entries[own].set);
+        let is_kept =
+            |last: &Entry| last.api_version == self.api_version && last.set.is_subset(&managers.entries[own].set);
         let last = last.filter(|last| !last.set.is_empty() && !is_kept(last));
+        // Pruning also removes a map or list that it empties. If the configuration has it as null or empty, that is its
+        // value, which validation has to see.
+        let restored = |pruned: &Value| merge(&node, pruned, config).map_err(ApplyError::Merge);
         let (compared, object) = match last.and_then(|last| self.pruned(&merged, &last, &managers)) {
-            Some((compared, object)) => (Some(compared), object),
+            Some((compared, object)) => (Some(restored(&compared)?), restored(&object)?),
             None => (None, merged),
         };
         self.take_over(
@@ -208,15 +210,18 @@ impl<S: SchemaNode> Updater<'_, S> {
 
     /// Removes the fields that the manager applied last time, no longer applies, and does not share with another
     /// manager. Returns the object twice: with nulls for emptied structures, for comparison, and without them, for
-    /// storage. Returns `None` if a conversion fails.
+    /// storage. Returns `None` if there is nothing to remove, or the version of the last apply no longer exists.
     fn pruned(&self, merged: &Value, last: &Entry, managers: &Managers) -> Option<(Value, Value)> {
-        let (mut current, schema) = self.convert(merged, &last.api_version)?;
+        let (whole, schema) = self.convert(merged, &last.api_version)?;
+        let mut current = whole.clone();
         let node = Node::root(&schema);
         let named = |node: &Node<S>, set: &FieldSet| with_named_fields(set, Some(node));
         let remove = |node: &Node<S>, value: &Value, taken: &FieldSet, emptied: Emptied| {
             without(node, value, taken, emptied).unwrap_or_else(|| Value::Object(Map::new()))
         };
-        let last_named = named(&node, &last.set);
+        let mut last_named = named(&node, &last.set);
+        // A conversion webhook needs the object's name.
+        last_named.subtract(&FieldSet::of_fields(&[&["metadata"]]));
         let mut pruned = remove(&node, &current, &last_named, Emptied::Null);
 
         // Add back the fields that any manager owns, one version at a time, starting with the version of the last
@@ -250,19 +255,18 @@ impl<S: SchemaNode> Updater<'_, S> {
         }
 
         // Also add back unowned fields that the manager never applied.
-        let back = if at_version == last.api_version {
-            Some(((current, schema.clone()), (pruned, schema)))
-        } else {
-            let convert = |value: &Value| self.convert_between(value, &at_version, &last.api_version);
-            convert(&current).zip(convert(&pruned))
-        };
-        let ((current, schema), (pruned, _)) = back?;
-        let node = Node::root(&schema);
-        let had = named(&node, &to_set(&node, &current));
+        if at_version != last.api_version {
+            pruned = self.convert_between(&pruned, &at_version, &last.api_version)?.0;
+        }
+        // `current` has passed through other versions, which may lack some fields.
+        let had = named(&node, &to_set(&node, &whole));
         let kept = named(&node, &to_set(&node, &pruned));
         let taken = had.difference(&kept).intersection(&last_named);
+        if taken.is_empty() {
+            return None;
+        }
         let result = |emptied| {
-            let value = remove(&node, &current, &taken, emptied);
+            let value = remove(&node, &whole, &taken, emptied);
             self.convert_between(&value, &last.api_version, self.api_version)
                 .map(|(value, _)| value)
         };
