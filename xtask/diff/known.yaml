@@ -79,8 +79,6 @@
   when: {kind: '/TokenReview$| token$', path: ^metadata\.ownerReferences, upstream: '^""$'}
 - compat: Managed fields are kept when a write has a list item without its key
   when: {kind: ^example\.com/, path: ^metadata\.managedFields$, upstream: ^absent$, change: '^/metadata/managedFields = \[\{"apiVersion":"v1"'}
-- compat: Applying to `/scale` has no conflict
-  when: {kind: " scale$", upstream: '^409 Apply failed with 1 conflict: conflict with "before-first-apply"', engenho: ^200$}
 - compat: An ExternalName Service does not store
   when: {kind: ^v1/Service status$, path: ^spec\.internalTrafficPolicy$, engenho: ^absent$}
 - compat: An ExternalName Service does not store
@@ -97,11 +95,6 @@
     request: application/merge-patch
     change: '^/spec/volumeClaimTemplates/\S+ = \{"[^"]*":null\}$'
     path: ^metadata\.managedFields\.
-- compat: Applying to `/scale` has no conflict
-  when:
-    kind: " scale$"
-    upstream: '^409 Apply failed with 1 conflict: conflict with "before-first-apply"'
-    engenho: '^422 .*spec\.replicas: Invalid value: -\d+: must be greater than or equal to 0$'
 - compat: A `generation` stops at the largest 64-bit integer
   when: {kind: /CSIDriver$, upstream: '^422 .*metadata\.generation: Invalid value: -9223372036854775808: must not be decremented', engenho: ^200$}
 - compat: An empty list or map counts as absent

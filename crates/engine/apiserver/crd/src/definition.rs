@@ -261,8 +261,8 @@ impl Definition {
 
     /// Decodes a stored object as `version`: prunes unknown fields, applies the stored version's defaults and converts.
     pub fn read(&self, version: &Version, object: &mut Value) {
-        let stored = self.read_stored(version, object);
-        if stored.name != version.name {
+        self.read_stored(version, object);
+        if text(&object["apiVersion"]).rsplit('/').next() != Some(version.name.as_str()) {
             self.convert(version, object);
         }
     }

@@ -99,22 +99,38 @@ impl Rounds {
 }
 
 /// Server-assigned metadata of a new object, which is hidden from mutating policies and webhooks.
-struct SystemFields(Vec<(&'static str, Value)>);
+struct SystemFields {
+    fields: Vec<(&'static str, Value)>,
+    /// The `generateName`, and the name that was generated from it.
+    generated: Option<(String, Value)>,
+}
 
 impl SystemFields {
     fn take(object: &mut Value, generated: bool) -> Self {
-        let fields = ["uid", "creationTimestamp", "name"];
-        let hidden = &fields[..if generated { 3 } else { 2 }];
-        let taken = hidden
-            .iter()
-            .filter_map(|field| Some((*field, object::remove_meta(object, field)?)));
-        Self(taken.collect())
+        let fields = ["uid", "creationTimestamp"].into_iter();
+        let fields = fields
+            .filter_map(|field| Some((field, object::remove_meta(object, field)?)))
+            .collect();
+        let name = generated.then(|| object::remove_meta(object, "name")).flatten();
+        let generated = name.map(|name| (object::generate_name(object).to_owned(), name));
+        Self { fields, generated }
     }
 
-    fn put(&self, object: &mut Value) {
-        for (field, value) in &self.0 {
-            object::set_meta(object, field, value.clone());
+    /// Restores the fields. Admission may have chosen a name or another prefix. Returns whether the name is generated.
+    fn put(self, context: &Context, object: &mut Value) -> bool {
+        for (field, value) in self.fields {
+            object::set_meta(object, field, value);
         }
+        let prefix = object::generate_name(object);
+        if prefix.is_empty() || !object::name(object).is_empty() {
+            return false;
+        }
+        let name = match self.generated {
+            Some((before, name)) if before == prefix => name,
+            _ => random::name(&*context.server.deps.entropy, prefix).into(),
+        };
+        object::set_meta(object, "name", name);
+        true
     }
 }
 
@@ -292,21 +308,20 @@ impl<'a> Admission<'a> {
         let shown = Self { name, ..*self };
         let nothing = Value::Null;
         let attributes = shown.attributes(&nothing, old, options);
-        let given = is_new.then(|| SystemFields::take(object, self.generated));
-        let give = |object: &mut Value| given.iter().for_each(|given| given.put(object));
+        let mut given = is_new.then(|| SystemFields::take(object, self.generated));
         let managed_fields = object.pointer("/metadata/managedFields").cloned();
         let mut rounds = Rounds::default();
         if rounds.run(0, &attributes, object).await? {
             if plugins {
-                give(object);
+                let generated = given.map(|given| given.put(self.context, object));
                 self.plugins(object, old)?;
-                if is_new {
-                    SystemFields::take(object, self.generated);
-                }
+                given = generated.map(|generated| SystemFields::take(object, generated));
             }
             rounds.run(1, &attributes, object).await?;
         }
-        give(object);
+        if let Some(given) = given {
+            given.put(self.context, object);
+        }
         if object.is_object() {
             self.check_managed_fields(object, managed_fields);
             if let Some(warning) = engenho_warnings::dedup_owner_references(object, true) {

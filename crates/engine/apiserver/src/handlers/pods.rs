@@ -13,9 +13,9 @@ use crate::context::Context;
 use crate::protocol::body::Body;
 use crate::protocol::options::WriteOptions;
 use crate::protocol::status::{GroupResource, Status};
-use crate::registry::check_namespace;
 use crate::registry::delete::{self, Reason};
 use crate::registry::delete_options::DeleteOptions;
+use crate::registry::ensure_namespace;
 use crate::registry::update::{self, Input, Plan};
 
 /// Serves a POST to `pods/NAME/binding`.
@@ -95,7 +95,7 @@ async fn read_admitted(context: &Context, group: &str, kind: &str) -> Result<(Va
     let info = &context.info;
     let options = WriteOptions::read(&info.query, &context.headers, "CreateOptions", false)?;
     let mut body = body_of(context, group, "v1", kind).await?;
-    check_namespace(context, &body)?;
+    ensure_namespace(context, &mut body)?;
     let admission = Admission::post(context, &info.subresource, &info.path_name, options.dry_run);
     admission.mutate(&mut body, None).await?;
     if object::name(&body) != info.path_name {

@@ -1,6 +1,6 @@
 //! `/scale`: the replica count of a workload as an autoscaling/v1 Scale.
 
-use engenho_patch::managed::FieldManager;
+use engenho_patch::managed::{FieldManager, ScaleFields};
 use http::{Response, StatusCode};
 use serde_json::{Value, json};
 
@@ -14,6 +14,7 @@ use crate::protocol::options::WriteOptions;
 use crate::protocol::status::{GroupResource, Status};
 use crate::registry::update::{self, Input, Plan};
 use crate::registry::{self, scale};
+use crate::strategy::ownership::Ownership;
 use crate::strategy::{custom, fields};
 
 const SUBRESOURCE: &str = "scale";
@@ -46,7 +47,7 @@ async fn put(context: &Context) -> Result<Response<Body>, Status> {
     let sent = body_of(context, SCALE.group, SCALE.version, SCALE.kind).await?;
     registry::check_name(name, &sent)?;
     registry::check_namespace(context, &sent)?;
-    change(context, &options, None, |current| {
+    change(context, &options, None, |current, _| {
         update::check_uid(context, name, object::uid(&sent), object::uid(current))?;
         Ok(sent.clone())
     })
@@ -62,13 +63,15 @@ async fn patch(context: &Context) -> Result<Response<Body>, Status> {
         Patch::Apply(config) => Some(config),
         _ => None,
     };
-    change(context, &request.options, config, |current| {
+    change(context, &request.options, config, |current, live| {
         let mut patched = match config {
-            // Conflicts are found among the managers of the parent object.
+            // Conflicts are found among the managers of the parent object, if one owns the replica count.
             Some(config) => {
                 let api_version = SCALE.api_version();
                 let manager = FieldManager::new(schema, &api_version, SCALE.kind);
-                let applied = manager.apply(Some(current), config, &request.options.manager, true, &context.now());
+                let force =
+                    request.options.force == Some(true) || context.resource.is_custom() || has_replicas_owner(live);
+                let applied = manager.apply(Some(current), config, &request.options.manager, force, &context.now());
                 applied.map_err(|error| fields::refusal(&error))?.object
             }
             None => request.patch.apply(current, Some(schema))?,
@@ -80,6 +83,14 @@ async fn patch(context: &Context) -> Result<Response<Body>, Status> {
         Ok(patched)
     })
     .await
+}
+
+/// Returns whether a manager owns the replica count of a built-in workload.
+fn has_replicas_owner(live: &Value) -> bool {
+    let api_version = engenho_patch::meta::api_version(live);
+    let fields = ScaleFields::new(api_version, &[(api_version, &["spec", "replicas"])]);
+    let entries = engenho_patch::meta::managed_fields(live);
+    entries.is_some_and(|entries| fields.to_scale(entries).is_ok_and(|owners| !owners.is_empty()))
 }
 
 /// A uid in a patch of a Scale is a precondition.
@@ -97,13 +108,13 @@ fn check_patched_uid(context: &Context, patched: &Value, current: &Value) -> Res
     Err(Status::conflict(resource, object::name(current), &text))
 }
 
-/// Updates the object with the Scale that `make` derives from the current one. `config` is the applied configuration of
-/// a server-side apply.
+/// Updates the object with the Scale that `make` derives from the current Scale and object. `config` is the applied
+/// configuration of a server-side apply.
 async fn change(
     context: &Context,
     options: &WriteOptions,
     config: Option<&Value>,
-    make: impl Fn(&Value) -> Result<Value, Status> + Sync,
+    make: impl Fn(&Value, &Value) -> Result<Value, Status> + Sync,
 ) -> Result<Response<Body>, Status> {
     let name = context.info.path_name.as_str();
     let plan = Plan {
@@ -114,20 +125,19 @@ async fn change(
         input: Input::Scale,
         needs_managed_fields: true,
     };
-    let now = context.now();
-    let (_, stored) = update::run(context, &plan, &mut |live, _| {
+    let (_, stored) = update::run(context, &plan, &mut |live, ownership| {
         let live = live.ok_or_else(|| context.not_found(name))?;
-        let mut wanted = make(&scale::view(context, live)?)?;
+        let mut wanted = make(&scale::view(context, live)?, live)?;
         codec::drop_nulls(&mut wanted);
         let mut new = live.clone();
         scale::put(context, &mut new, &wanted, live)?;
         object::set_meta(&mut new, "resourceVersion", object::resource_version(&wanted));
         match config.filter(|config| !config["spec"]["replicas"].is_null()) {
             Some(config) => {
-                let managed = apply_replicas(context, options, config, live)?;
+                let managed = apply_replicas(context, ownership, options, config, live)?;
                 object::set_meta(&mut new, "managedFields", managed);
             }
-            None => new = fields::update(context, SUBRESOURCE, Some(live), new, &options.manager, &now),
+            None => new = ownership.update(context, Some(live), new, options),
         }
         forget_times(&mut new);
         Ok(new)
@@ -137,20 +147,17 @@ async fn change(
 }
 
 /// Returns the object's managed fields after an apply of the replica count in the Scale `config`.
-fn apply_replicas(context: &Context, options: &WriteOptions, config: &Value, live: &Value) -> Result<Value, Status> {
+fn apply_replicas(
+    context: &Context,
+    ownership: &mut Ownership,
+    options: &WriteOptions,
+    config: &Value,
+    live: &Value,
+) -> Result<Value, Status> {
     let mut own =
         json!({"apiVersion": live["apiVersion"], "kind": live["kind"], "metadata": {"name": object::name(live)}});
     scale::put(context, &mut own, config, live)?;
-    let force = options.force.unwrap_or(false);
-    let mut applied = fields::apply(
-        context,
-        SUBRESOURCE,
-        Some(live),
-        &own,
-        &options.manager,
-        force,
-        &context.now(),
-    )?;
+    let mut applied = ownership.apply(context, Some(live), &own, options)?;
     Ok(object::remove_meta(&mut applied, "managedFields").unwrap_or_else(|| json!([])))
 }
 

@@ -16,7 +16,7 @@ use crate::handlers::decode::body_of;
 use crate::protocol::body::Body;
 use crate::protocol::options::WriteOptions;
 use crate::protocol::status::{FieldError, GroupResource, Status};
-use crate::registry::check_namespace;
+use crate::registry::ensure_namespace;
 use crate::storage::parse_stored;
 
 const GROUP: &str = "authentication.k8s.io";
@@ -29,7 +29,7 @@ pub(crate) async fn create(context: &Context) -> Result<Response<Body>, Status> 
     };
     let options = WriteOptions::read(&context.info.query, &context.headers, "CreateOptions", false)?;
     let mut request = body_of(context, GROUP, "v1", KIND).await?;
-    check_namespace(context, &request)?;
+    ensure_namespace(context, &mut request)?;
     if request["spec"]["expirationSeconds"].is_null() {
         request["spec"]["expirationSeconds"] = EXPIRATION_S_DEFAULT.into();
     }

@@ -296,6 +296,10 @@ pub fn check_kind(value: &mut Value, expected: &Expected<'_>, catalog: &Catalog)
             )));
         }
     }
+    // Clients that join an empty group and a version send this.
+    if let Some(version) = top.get_mut("apiVersion").filter(|version| **version == "/v1") {
+        *version = "v1".into();
+    }
     let want_version = expected.api_version();
     if top.get("kind").is_some_and(|kind| kind == want_kind)
         && top.get("apiVersion").is_some_and(|version| *version == want_version)
@@ -355,7 +359,7 @@ fn summary(bytes: &[u8]) -> String {
 }
 
 /// Rejects a custom resource with the wrong `apiVersion` or no `kind`. A wrong `kind` fails later, in validation.
-fn check_custom_kind(value: &Value, expected: &Expected<'_>) -> Result<(), Status> {
+pub(crate) fn check_custom_kind(value: &Value, expected: &Expected<'_>) -> Result<(), Status> {
     let text = |key: &str| value[key].as_str().unwrap_or_default();
     if text("kind").is_empty() {
         let why = "Object 'Kind' is missing in 'object has no kind field '";

@@ -7,31 +7,28 @@ use engenho_validation::Validator;
 use engenho_warnings::Warner;
 use serde_json::Value;
 
+use super::update::{Input, Plan};
 use super::validate::meta;
 use super::written::{Pending, Written};
-use super::{Make, check_namespace, may_detach, validate_against_namespace};
+use super::{Make, build, check_name, ensure_namespace, may_detach, validate_against_namespace};
 use crate::admission::{self, Admission};
 use crate::base::{object, random};
 use crate::context::Context;
+use crate::protocol::forbidden;
 use crate::protocol::options::WriteOptions;
 use crate::protocol::status::Status;
 use crate::storage::{Stored, TxnExtras, WriteFailure, parse_stored};
-use crate::strategy;
 use crate::strategy::ownership::Ownership;
+use crate::strategy::{self, custom};
 
 /// Maximum number of attempts after a generated name collides or a precondition fails.
 const GENERATE_MAX: usize = 8;
 
 /// Returns the object of one attempt, without the metadata that only the server sets, and whether it had a resourceVersion.
-fn draft(context: &Context, make: &mut Make<'_>, ownership: &mut Ownership) -> Result<(Value, bool), Status> {
-    let (resource, mut object) = (&context.resource, make(None, ownership)?);
+async fn draft(context: &Context, make: &mut Make<'_>, ownership: &mut Ownership) -> Result<(Value, bool), Status> {
+    let mut object = build(context, make, None, ownership).await?;
     context.strategy("").canonicalize(&mut object);
-    check_namespace(context, &object)?;
-    if resource.namespaced {
-        object::set_meta(&mut object, "namespace", context.info.namespace.as_str());
-    } else {
-        object::remove_meta(&mut object, "namespace");
-    }
+    ensure_namespace(context, &mut object)?;
     let revision = object::resource_version(&object).parse::<u64>();
     let has_revision = revision.is_ok_and(|revision| revision != 0);
     for field in [
@@ -51,12 +48,12 @@ pub(crate) async fn store(
     context: &Context,
     make: &mut Make<'_>,
     options: &WriteOptions,
-    update: Option<&super::update::Plan<'_>>,
+    update: Option<&Plan<'_>>,
 ) -> Result<Written, Status> {
     let resource = &context.resource;
     let is_needed = update.is_some_and(|plan| plan.needs_managed_fields);
     let mut ownership = Ownership::of_new(!is_needed && may_detach(context, "")?);
-    let (object, has_revision) = draft(context, make, &mut ownership)?;
+    let (object, has_revision) = draft(context, make, &mut ownership).await?;
     let entropy = &*context.server.deps.entropy;
     let prefix = object::generate_name(&object).to_owned();
     let generated = object::name(&object).is_empty() && !prefix.is_empty();
@@ -74,14 +71,14 @@ pub(crate) async fn store(
         let mut ownership = std::mem::take(&mut ownership);
         let mut object = match first.take() {
             Some(object) => object,
-            None => draft(context, make, &mut ownership)?.0,
+            None => draft(context, make, &mut ownership).await?.0,
         };
         object::set_meta(&mut object, "uid", uid.as_str());
         object::set_meta(&mut object, "creationTimestamp", context.now());
         if generated {
             object::set_meta(&mut object, "name", random::name(entropy, &prefix));
         }
-        let extras = match prepare(context, &mut object, options.dry_run, generated).await {
+        let extras = match prepare(context, &mut object, options.dry_run, generated, update).await {
             // The error may come from a stale local read. Catch up and try again.
             Err(status) if !linearized && (400..500).contains(&status.code) => {
                 context.linearize().await?;
@@ -94,23 +91,21 @@ pub(crate) async fn store(
         let key = resource.storage_key(&context.info.namespace, &name);
         if options.dry_run {
             context.linearize().await?;
-            return match context.storage().get(&key)? {
-                Some(existing) => Err(already_exists(context, &object, Some(&existing))),
-                None => Ok(Written::decoded(context, object, &ownership)),
-            };
+            if let Some(existing) = context.storage().get(&key)? {
+                return Err(already_exists(context, &object, Some(&existing)));
+            }
+            let stored = custom::stored(context, object).await?;
+            return Ok(Written::decoded(custom::read(context, stored).await?, &ownership));
         }
         if has_revision && update.is_none() {
             return Err(Status::untyped(
                 "resourceVersion should not be set on objects to be created",
             ));
         }
-        let pending = Pending::new(context, object, ownership).await?;
-        match context
-            .storage()
-            .write(resource, &key, &pending.encoded, 0, extras)
-            .await
-        {
-            Ok(revision) => return Ok(pending.committed(context, revision)),
+        let mut pending = Pending::new(context, object, ownership).await?;
+        let may_untrack = update.is_none_or(|plan| plan.input != Input::Apply);
+        match pending.commit(context, (&key, 0), extras, may_untrack).await {
+            Ok(revision) => return Ok(pending.at(revision)),
             Err(WriteFailure::Conflict(_)) if generated && tries < GENERATE_MAX => {}
             Err(WriteFailure::Conflict(existing)) => {
                 let object = parse_stored(&pending.encoded.bytes)?;
@@ -144,7 +139,13 @@ fn already_exists(context: &Context, new: &Value, existing: Option<&Stored>) -> 
 
 /// Runs admission, strategy and validation (upstream's `BeforeCreate`). Returns the preconditions and writes to commit
 /// with the object.
-async fn prepare(context: &Context, object: &mut Value, dry_run: bool, generated: bool) -> Result<TxnExtras, Status> {
+async fn prepare(
+    context: &Context,
+    object: &mut Value,
+    dry_run: bool,
+    generated: bool,
+    update: Option<&Plan<'_>>,
+) -> Result<TxnExtras, Status> {
     let resource = &context.resource;
     let name = object::name(object).to_owned();
     let hooks = strategy::hooks(resource);
@@ -155,6 +156,12 @@ async fn prepare(context: &Context, object: &mut Value, dry_run: bool, generated
     }
     let admission = Admission::create(context, &name, dry_run).generated(generated);
     admission.mutate(object, None).await?;
+    // Admission may have changed the namespace or the name that the request was authorized for.
+    ensure_namespace(context, object)?;
+    if let Some(plan) = update {
+        check_name(plan.name, object)?;
+    }
+    let name = object::name(object).to_owned();
     extras.and(hooks.begin_create(context, object)?);
     strategy::prepare_for_create(context, object);
     let mut errors = Vec::from_iter(validate_against_namespace(context, "", object, None)?);
@@ -182,10 +189,29 @@ async fn prepare(context: &Context, object: &mut Value, dry_run: bool, generated
         Warner::new(context.features()).create(group, version, plural, object)
     };
     context.warn_all(warnings);
-    extras.and(admission.validate(object, None).await?);
+    if update.is_some() {
+        authorize_create(context).await?;
+    }
+    extras.and(
+        Admission::create(context, &name, dry_run)
+            .validate(object, None)
+            .await?,
+    );
     // Also default the fields that admission plugins added.
     context.strategy("").default_and_canonicalize(object);
     Ok(extras)
+}
+
+/// Checks the verb `create` for a PUT or an apply, which the filter has authorized only as `update` or `patch`.
+async fn authorize_create(context: &Context) -> Result<(), Status> {
+    let mut attributes = context.info.attributes(&context.identity);
+    "create".clone_into(&mut attributes.verb);
+    let decision = context.server.deps.authorizer.authorize(&attributes).await;
+    match &decision.error {
+        _ if decision.allowed() => Ok(()),
+        Some(error) => Err(Status::internal(error)),
+        None => Err(forbidden::refusal(&attributes, &decision.reason)),
+    }
 }
 
 /// Serialises creations in a namespace with ResourceQuotas, which would otherwise conflict on the quotas' status.

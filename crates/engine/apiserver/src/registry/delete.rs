@@ -11,7 +11,7 @@ use http::StatusCode;
 use serde_json::Value;
 
 use super::delete_options::{DeleteOptions, Propagation};
-use super::{OVERTAKEN_MAX, eviction, newest, read_live};
+use super::{OVERTAKEN_MAX, confirm_current, eviction, newest, read_live};
 use crate::admission::{self, Admission};
 use crate::base::{object, times};
 use crate::context::Context;
@@ -212,6 +212,7 @@ async fn advance(
         })
     };
     if options.dry_run || (stays && new == *old) {
+        confirm_current(context, key, revision).await?;
         return Ok(done(new));
     }
     if stays {
@@ -255,7 +256,7 @@ async fn write(
     expected: u64,
     extras: TxnExtras,
 ) -> Result<u64, Failed> {
-    let encoded = custom::encode(context, object, &[]).await?;
+    let encoded = custom::encode(context, &custom::stored(context, object.clone()).await?, &[]);
     let storage = context.storage();
     let revision = storage
         .write(&context.resource, key, &encoded, expected, extras)

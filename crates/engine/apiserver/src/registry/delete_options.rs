@@ -1,6 +1,7 @@
 //! DeleteOptions: decoding, validation and preconditions.
 
 use engenho_features::KubernetesVersion;
+use engenho_patch::typecheck;
 use serde_json::{Value, json};
 
 use crate::base::object;
@@ -11,6 +12,7 @@ use crate::protocol::options::{dry_run, integer, invalid_options};
 use crate::protocol::query::Query;
 use crate::protocol::status::{FieldError, GroupResource, Status};
 
+const DEFINITION: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions";
 const EXPECTED: codec::Expected<'static> = codec::Expected {
     group: "",
     version: "v1",
@@ -43,7 +45,14 @@ impl DeleteOptions {
         let bytes = context.read_body().await?;
         let query = &context.info.query;
         let mut body = json!({});
-        if !bytes.is_empty() {
+        if bytes.is_empty() {
+            for key in ["uid", "resourceVersion"]
+                .into_iter()
+                .filter(|key| !query.get(key).is_empty())
+            {
+                body["preconditions"][key] = query.get(key).into();
+            }
+        } else {
             let format = match negotiate::content_type(&context.headers).as_str() {
                 "application/yaml" => Format::Yaml,
                 "application/vnd.kubernetes.protobuf" => Format::Protobuf,
@@ -66,6 +75,10 @@ impl DeleteOptions {
                     "no kind {kind:?} is registered for version {version:?} in scheme \"k8s.io/apimachinery/pkg/apis/meta/internalversion/scheme/register.go:27\""
                 )));
             }
+            // A mistyped `dryRun`, precondition or policy must not be read as an absent one.
+            let schema = context.catalog.definitions().get(DEFINITION);
+            let schema = schema.ok_or_else(|| Status::internal("the catalog has no schema of DeleteOptions"))?;
+            typecheck::check(&body, &schema).map_err(|error| undecodable(error.to_string()))?;
         }
         let mut options = Self::decode(&body, query)?;
         options.grace_s = options.grace_s.or(integer(query, "gracePeriodSeconds")?);

@@ -19,7 +19,7 @@ use crate::admission;
 use crate::base::object;
 use crate::context::Context;
 use crate::protocol::status::{FieldError, Status};
-use crate::storage::{Stored, parse_stored};
+use crate::storage::{Stored, WriteFailure, parse_stored};
 use crate::strategy::ownership::Ownership;
 use crate::strategy::{convert, custom};
 
@@ -49,6 +49,26 @@ pub(crate) fn check_namespace(context: &Context, object: &Value) -> Result<(), S
     Err(Status::bad_request(
         "the namespace of the provided object does not match the namespace sent on the request",
     ))
+}
+
+/// Gives an object the namespace of the request. Another namespace is an error.
+pub(crate) fn ensure_namespace(context: &Context, object: &mut Value) -> Result<(), Status> {
+    check_namespace(context, object)?;
+    if !context.resource.namespaced {
+        object::remove_meta(object, "namespace");
+    } else if object::namespace(object).is_empty() {
+        object::set_meta(object, "namespace", context.info.namespace.as_str());
+    }
+    Ok(())
+}
+
+/// Confirms that an object is still at `revision`, for a request that succeeds without a write. It has read the local
+/// replica, which may be behind, and no transaction checks that read.
+async fn confirm_current(context: &Context, key: &str, revision: u64) -> Result<(), WriteFailure> {
+    match newest(context, key).await.map_err(WriteFailure::Status)? {
+        Some(now) if now.revision == revision => Ok(()),
+        now => Err(WriteFailure::Conflict(now)),
+    }
 }
 
 /// Reads an object linearizably.
@@ -81,6 +101,22 @@ fn validate_against_namespace(
 /// Builds the new object of one attempt: decoded, defaulted and with its managed fields. It gets the stored object, if
 /// there is one.
 pub(crate) type Make<'a> = dyn FnMut(Option<&Value>, &mut Ownership) -> Result<Value, Status> + Send + 'a;
+
+/// Calls `make`, and again after each call to the conversion webhook that its field manager needs.
+async fn build(
+    context: &Context,
+    make: &mut Make<'_>,
+    live: Option<&Value>,
+    ownership: &mut Ownership,
+) -> Result<Value, Status> {
+    loop {
+        let made = make(live, ownership);
+        if !ownership.conversions.is_lacking() {
+            return made;
+        }
+        Box::pin(ownership.conversions.fetch(context)).await;
+    }
+}
 
 /// Returns whether no conversion or admission needs the managedFields of the request's objects.
 ///

@@ -10,8 +10,8 @@ use serde_json::Value;
 use super::validate::meta;
 use super::written::{Pending, Written};
 use super::{
-    Make, OVERTAKEN_MAX, check_name, check_namespace, create, may_detach, newest, read_live, scale,
-    validate_against_namespace,
+    Make, OVERTAKEN_MAX, build, check_name, check_namespace, confirm_current, create, may_detach, newest, read_live,
+    scale, validate_against_namespace,
 };
 use crate::admission::{self, Admission};
 use crate::base::object;
@@ -48,6 +48,8 @@ pub(crate) enum Input {
     Object,
     /// A patch. A changed uid is a validation error.
     Patch,
+    /// A server-side apply: a patch that cannot do without managedFields.
+    Apply,
     /// A Scale, which admission sees in place of the object.
     Scale,
     /// An object of another kind that has already been admitted and validated, such as a Binding.
@@ -141,7 +143,7 @@ async fn attempt(
         }
         None => (read_live(context, current).await?, Ownership::default()),
     };
-    let mut new = make(Some(&old), &mut ownership)?;
+    let mut new = build(context, make, Some(&old), &mut ownership).await?;
     // For admission and validation. `prepare` does it again for storage.
     if plan.input != Input::Admitted {
         context.strategy(plan.subresource).canonicalize(&mut new);
@@ -151,39 +153,37 @@ async fn attempt(
     if plan.input == Input::Object {
         check_uid(context, plan.name, object::uid(&new), object::uid(&old))?;
     }
-    check_revision(context, plan, &new, current.revision)?;
-    let extras = prepare(context, plan, &mut new, &old).await?;
-    object::set_meta(&mut new, "resourceVersion", current.revision.to_string());
+    let extras = prepare(context, plan, &mut new, &old, current.revision).await?;
     let is_no_op = is_no_op(context, plan, &mut new, &mut old, &mut ownership)?;
-    let is_finalized = is_finalized(context, &new, &old);
-    if plan.options.dry_run || (is_no_op && !is_finalized) {
-        return Ok(Attempt::Done(
-            StatusCode::OK,
-            Written::decoded(context, new, &ownership),
-        ));
-    }
-    let storage = context.storage();
-    if is_finalized {
+    let done = |written| Attempt::Done(StatusCode::OK, written);
+    if is_finalized(context, &new, &old) && !plan.options.dry_run {
         // Discard the update's own allocations and releases: a transaction can change a key only once.
         let extras = strategy::hooks(&context.resource).release(context, &old)?;
-        return match storage.delete(key, current.revision, extras).await {
-            Ok(_) => Ok(Attempt::Done(
-                StatusCode::OK,
-                Written::decoded(context, new, &ownership),
-            )),
-            Err(failure) => failed(failure),
-        };
+        let deleted = context.storage().delete(key, current.revision, extras).await;
+        return deleted.map(|_| done(Written::decoded(new, &ownership))).or_else(failed);
     }
     // Free the memory early: hundreds of writes may be waiting for the Raft log.
     drop(old);
-    let pending = Pending::new(context, new, ownership).await?;
-    match storage
-        .write(&context.resource, key, &pending.encoded, current.revision, extras)
-        .await
-    {
-        Ok(revision) => Ok(Attempt::Done(StatusCode::OK, pending.committed(context, revision))),
-        Err(failure) => failed(failure),
-    }
+    let mut pending = Pending::new(context, new, ownership).await?;
+    // Writing a custom resource back unchanged is how clients migrate it to a new storage version, or store new defaults.
+    let is_unchanged = if context.resource.is_custom() {
+        pending.is_stored(current)
+    } else {
+        is_no_op
+    };
+    let revision = if !plan.options.dry_run && !is_unchanged {
+        let may_untrack = matches!(plan.input, Input::Object | Input::Patch);
+        pending
+            .commit(context, (key, current.revision), extras, may_untrack)
+            .await
+    } else if is_first {
+        confirm_current(context, key, current.revision)
+            .await
+            .map(|()| current.revision)
+    } else {
+        Ok(current.revision)
+    };
+    revision.map(|revision| done(pending.at(revision))).or_else(failed)
 }
 
 /// Returns whether an update changes nothing but timestamps in managedFields, and if so restores them.
@@ -237,19 +237,29 @@ async fn create_missing(context: &Context, plan: &Plan<'_>, make: &mut Make<'_>)
 
 /// Runs admission, strategy and validation (upstream's `BeforeUpdate`). Returns the preconditions and writes to commit
 /// with the object.
-async fn prepare(context: &Context, plan: &Plan<'_>, new: &mut Value, old: &Value) -> Result<TxnExtras, Status> {
+async fn prepare(
+    context: &Context,
+    plan: &Plan<'_>,
+    new: &mut Value,
+    old: &Value,
+    revision: u64,
+) -> Result<TxnExtras, Status> {
     let hooks = strategy::hooks(&context.resource);
-    let is_admitted_here = matches!(plan.input, Input::Object | Input::Patch);
+    let is_admitted_here = matches!(plan.input, Input::Object | Input::Patch | Input::Apply);
     keep_system_fields(context, new, old);
     if let Some(warning) = engenho_warnings::dedup_owner_references(new, false) {
         context.warn(warning);
     }
     let admission = Admission::update(context, plan.subresource, plan.name, plan.options.dry_run);
     match plan.input {
-        Input::Object | Input::Patch => admission.mutate(new, Some(old)).await?,
+        Input::Object | Input::Patch | Input::Apply => admission.mutate(new, Some(old)).await?,
         Input::Scale => scale::admit(context, &admission, new, old).await?,
         Input::Admitted => {}
     }
+    // These follow mutating admission, which may change both fields.
+    check_revision(context, plan, new, revision)?;
+    check_namespace(context, new)?;
+    object::set_meta(new, "resourceVersion", revision.to_string());
     let mut extras = TxnExtras::default();
     if plan.subresource.is_empty() {
         extras.and(hooks.begin_update(context, new, old)?);
@@ -266,6 +276,8 @@ async fn prepare(context: &Context, plan: &Plan<'_>, new: &mut Value, old: &Valu
     hooks.authorize_write(context, plan.name, new, Some(old)).await?;
     context.warn_all(warnings(context, plan.subresource, new, old));
     if is_admitted_here {
+        // A policy may compare the whole objects.
+        engenho_patch::managed::ignore_timestamps(old, new);
         extras.and(admission.validate(new, Some(old)).await?);
     }
     context.strategy(plan.subresource).canonicalize(new);

@@ -1,12 +1,13 @@
 //! The result of a create or an update.
 
 use bytes::Bytes;
+use http::StatusCode;
 use serde_json::Value;
 
 use crate::base::object::{self, Encoded};
 use crate::context::Context;
 use crate::protocol::status::Status;
-use crate::storage::parse_stored;
+use crate::storage::{Stored, TxnExtras, WriteFailure, parse_stored};
 use crate::strategy::custom;
 use crate::strategy::ownership::{Ownership, attach};
 
@@ -19,11 +20,8 @@ pub(crate) enum Written {
 }
 
 impl Written {
-    /// Applies the read-time defaults of a custom resource.
-    pub(super) fn decoded(context: &Context, mut object: Value, ownership: &Ownership) -> Self {
-        if let Some((_, version)) = context.custom_version() {
-            version.default(&mut object);
-        }
+    /// Returns an object that is not converted to its storage version and back.
+    pub(super) fn decoded(object: Value, ownership: &Ownership) -> Self {
         Self::Decoded(object, ownership.json().clone())
     }
 
@@ -39,22 +37,64 @@ impl Written {
 /// needs it.
 pub(super) struct Pending {
     pub encoded: Encoded,
-    converted: Option<(Value, Ownership)>,
+    /// The object as it is read back from its storage version, and its detached managedFields.
+    converted: Option<(Value, Bytes)>,
 }
 
 impl Pending {
     pub async fn new(context: &Context, object: Value, ownership: Ownership) -> Result<Self, Status> {
-        Ok(Self {
-            encoded: custom::encode(context, &object, ownership.json()).await?,
-            converted: custom::is_converted(context).then_some((object, ownership)),
-        })
+        let stored = custom::stored(context, object).await?;
+        let encoded = custom::encode(context, &stored, ownership.json());
+        // The storage version may lack fields or add defaults. Converting back now means that no error follows the commit.
+        let converted = if custom::is_converted(context) {
+            Some((custom::read(context, stored).await?, ownership.json().clone()))
+        } else {
+            None
+        };
+        Ok(Self { encoded, converted })
     }
 
-    pub fn committed(self, context: &Context, revision: u64) -> Written {
-        let Some((mut object, ownership)) = self.converted else {
+    /// Returns whether the store already has exactly this object.
+    pub fn is_stored(&self, current: &Stored) -> bool {
+        self.encoded.at(current.revision) == current.bytes
+    }
+
+    /// Writes the object over the revision `expected`, and returns the new one. As upstream, an object that is too
+    /// large is stored without its managedFields, if `may_untrack`.
+    pub async fn commit(
+        &mut self,
+        context: &Context,
+        (key, expected): (&str, u64),
+        extras: TxnExtras,
+        may_untrack: bool,
+    ) -> Result<u64, WriteFailure> {
+        let (storage, resource) = (context.storage(), &context.resource);
+        match storage
+            .write(resource, key, &self.encoded, expected, extras.clone())
+            .await
+        {
+            Err(WriteFailure::Status(status))
+                if may_untrack && status.code == StatusCode::PAYLOAD_TOO_LARGE.as_u16() => {}
+            written => return written,
+        }
+        let mut stored = parse_stored(&self.encoded.bytes).map_err(WriteFailure::Status)?;
+        object::remove_meta(&mut stored, "managedFields");
+        self.encoded = custom::encode(context, &stored, &[]);
+        if let Some((object, managed)) = &mut self.converted {
+            object::remove_meta(object, "managedFields");
+            managed.clear();
+        }
+        let revision = storage.write(resource, key, &self.encoded, expected, extras).await?;
+        context.warn("metadata.managedFields was dropped, because the object is too large to be stored with it");
+        Ok(revision)
+    }
+
+    /// Returns the object as it is served at `revision`.
+    pub fn at(self, revision: u64) -> Written {
+        let Some((mut object, managed)) = self.converted else {
             return Written::Stored(self.encoded.at(revision));
         };
         object::set_meta(&mut object, "resourceVersion", revision.to_string());
-        Written::decoded(context, object, &ownership)
+        Written::Decoded(object, managed)
     }
 }

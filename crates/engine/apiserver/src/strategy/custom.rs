@@ -90,12 +90,32 @@ async fn convert(
     Ok(objects)
 }
 
+/// Converts one of the request's custom resources to `api_version`, and keeps the fields that this version lacks.
+pub(super) async fn unpruned(context: &Context, mut object: Value, api_version: &str) -> Result<Value, Status> {
+    let Some(converter) = context
+        .custom_version()
+        .and_then(|(custom, _)| custom.converter.as_ref())
+    else {
+        engenho_apimachinery::json::set(&mut object, "apiVersion", Value::from(api_version));
+        return Ok(object);
+    };
+    let converted = converter
+        .convert(&context.server.egress(), api_version, vec![object])
+        .await;
+    let converted = converted.map_err(Status::untyped)?.pop();
+    converted.ok_or_else(|| Status::internal("conversion returned no object"))
+}
+
 /// Converts stored objects to the requested version.
 pub(crate) async fn read_all(context: &Context, mut objects: Vec<Value>) -> Result<Vec<Value>, Status> {
     match context.custom_version() {
         Some((custom, version)) if custom.converter.is_some() => {
             for object in &mut objects {
-                custom.definition.read_stored(version, object);
+                // Only the webhook knows the fields of a version that the CRD no longer lists.
+                let stored = object["apiVersion"].as_str().and_then(|text| text.rsplit('/').next());
+                if stored.is_some_and(|name| custom.definition.version(name).is_some()) {
+                    custom.definition.read_stored(version, object);
+                }
             }
             Box::pin(convert(&context.server, custom, version, objects)).await
         }
@@ -127,20 +147,10 @@ pub(crate) async fn stored(context: &Context, mut object: Value) -> Result<Value
     Ok(object)
 }
 
-/// Converts an object to the storage version and encodes it, with its detached managedFields if there are any.
-pub(crate) async fn encode(context: &Context, object: &Value, managed: &[u8]) -> Result<object::Encoded, Status> {
+/// Encodes an object that has the storage version, with its detached managedFields if there are any.
+pub(crate) fn encode(context: &Context, stored: &Value, managed: &[u8]) -> object::Encoded {
     let (kind, api_version) = convert::stored_as(&context.resource);
-    let converted = if is_converted(context) {
-        Some(stored(context, object.clone()).await?)
-    } else {
-        None
-    };
-    Ok(object::encode_with(
-        converted.as_ref().unwrap_or(object),
-        managed,
-        kind,
-        &api_version,
-    ))
+    object::encode_with(stored, managed, kind, &api_version)
 }
 
 /// Converts a stored object to the requested version, without a conversion webhook.
@@ -160,15 +170,13 @@ pub(crate) fn is_read_by_webhook(context: &Context) -> bool {
     custom.is_some_and(|(custom, _)| custom.converter.is_some())
 }
 
-/// Converts an object between two resources that share their storage.
+/// Converts an object between two resources that share their storage, for admission. Nothing is pruned.
 pub(crate) async fn between(context: &Context, from: &Resource, to: &Resource, object: Value) -> Result<Value, Status> {
     if !object.is_object() || (from.group == to.group && from.version == to.version) {
         return Ok(object);
     }
-    let custom = context.served.custom(from);
-    if let Some((custom, version)) = custom.and_then(|custom| Some((custom, custom.definition.version(&to.version)?))) {
-        let converted = Box::pin(convert(&context.server, custom, version, vec![object])).await?;
-        return Ok(converted.into_iter().next().unwrap_or_default());
+    if from.is_custom() {
+        return Box::pin(unpruned(context, object, &to.api_version())).await;
     }
     let mut converted = convert::from_storage(to, convert::to_storage(from, object));
     converted["apiVersion"] = to.api_version().into();

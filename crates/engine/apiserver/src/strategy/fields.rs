@@ -1,29 +1,40 @@
 //! Managed fields: runs the field manager of `engenho-patch` on every write, including server-side apply.
 
-use engenho_catalog::{Resource, Schema};
-use engenho_crd::Definition;
+use engenho_catalog::Resource;
 use engenho_features::Features;
 use engenho_patch::IndexedSchema;
-use engenho_patch::managed::{ApplyError, Conversion, FieldManager};
+use engenho_patch::managed::{ApplyError, FieldManager};
 use engenho_strategy::Strategy;
 use serde_json::Value;
 
+use super::manager_versions::{Versions, WebhookConversions};
 use crate::context::Context;
 use crate::protocol::status::{Cause, Status};
 
-/// A resource whose managed fields are tracked, with its CRD if it has one.
+/// A resource whose managed fields are tracked, with its other versions.
 #[derive(Clone, Copy)]
 pub(crate) struct Kind<'a> {
     resource: &'a Resource,
-    definition: Option<&'a Definition>,
+    versions: Option<Versions<'a>>,
     features: Features,
 }
 
+impl<'a> Kind<'a> {
+    /// Returns the kind of a request that writes a stored object.
+    pub(super) fn stored(context: &'a Context, webhook: &'a WebhookConversions) -> Self {
+        Self {
+            versions: Some(Versions { context, webhook }),
+            ..context.into()
+        }
+    }
+}
+
+/// For kinds that are not stored, and so have no managers in other versions.
 impl<'a> From<&'a Context> for Kind<'a> {
     fn from(context: &'a Context) -> Self {
         Self {
             resource: &context.resource,
-            definition: context.custom_version().map(|(custom, _)| &*custom.definition),
+            versions: None,
             features: context.features(),
         }
     }
@@ -34,23 +45,9 @@ impl<'a> From<&'a Resource> for Kind<'a> {
     fn from(resource: &'a Resource) -> Self {
         Self {
             resource,
-            definition: None,
+            versions: None,
             features: Features::default(),
         }
-    }
-}
-
-/// Conversion between CRD versions for the field manager. It assumes that fields have the same names in all versions.
-struct Versions<'a>(&'a Definition);
-
-impl<'a> Conversion<IndexedSchema<'a>> for Versions<'a> {
-    fn convert(&self, object: &Value, _from: &str, to: &str) -> Option<(Value, IndexedSchema<'a>)> {
-        let Versions(definition) = self;
-        let version = definition.version(to.strip_prefix(definition.group.as_str())?.strip_prefix('/')?)?;
-        let schema = version.published.as_ref()?;
-        let mut object = object.clone();
-        definition.convert(version, &mut object);
-        Some((object, Schema::new(&schema.node).into()))
     }
 }
 
@@ -58,7 +55,7 @@ impl<'a> Conversion<IndexedSchema<'a>> for Versions<'a> {
 pub(super) fn with_manager<T>(
     Kind {
         resource,
-        definition,
+        versions,
         features,
     }: Kind<'_>,
     subresource: &str,
@@ -77,7 +74,6 @@ pub(super) fn with_manager<T>(
     if resource.is_custom() {
         manager = manager.custom_resource();
     }
-    let versions = definition.map(Versions);
     if let Some(versions) = &versions {
         manager = manager.conversion(versions);
     }

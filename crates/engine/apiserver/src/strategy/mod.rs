@@ -8,6 +8,7 @@ pub(crate) mod convert;
 pub(crate) mod custom;
 pub(crate) mod fields;
 pub(crate) mod leases;
+mod manager_versions;
 pub(crate) mod ownership;
 mod pods;
 mod policy_params;

@@ -10,7 +10,8 @@ use engenho_patch::managed::Managers;
 use engenho_patch::meta;
 use serde_json::Value;
 
-use super::fields;
+use super::fields::{self, Kind};
+use super::manager_versions::WebhookConversions;
 use crate::base::object;
 use crate::base::projection::locate;
 use crate::context::Context;
@@ -27,6 +28,8 @@ pub(crate) struct Ownership {
     old: Bytes,
     /// JSON of the new object's entries, or empty.
     new: Bytes,
+    /// The objects in the versions of their managers. Entries are never detached if these need a webhook.
+    pub conversions: WebhookConversions,
 }
 
 impl Ownership {
@@ -50,7 +53,15 @@ impl Ownership {
             Some(Managers::from_json(&old)?)
         };
         let (object, new) = (parse_stored(&[head, tail].concat()).ok()?, old.clone());
-        Some((object, Self { managers, old, new }))
+        Some((
+            object,
+            Self {
+                managers,
+                old,
+                new,
+                ..Self::default()
+            },
+        ))
     }
 
     /// Returns the JSON of the new object's managedFields; empty unless they are detached.
@@ -74,10 +85,17 @@ impl Ownership {
     /// Records the request's manager as the owner of the fields that a create, update or patch changes.
     pub fn update(&mut self, context: &Context, live: Option<&Value>, mut new: Value, options: &WriteOptions) -> Value {
         let (subresource, manager, now) = (&context.info.subresource, &options.manager, context.now());
+        // The write goes on, so that a finalizer can be removed after the webhook has been uninstalled.
+        if let Some(failure) = self.conversions.failure() {
+            context.warn(format!(
+                "managers of other API versions may still own the changed fields: {failure}"
+            ));
+        }
+        let kind = Kind::stored(context, &self.conversions);
         let Some(stored) = self.managers.take() else {
-            return fields::update(context, subresource, live, new, manager, &now);
+            return fields::update(kind, subresource, live, new, manager, &now);
         };
-        let updated = fields::with_manager(context.into(), subresource, |fields| {
+        let updated = fields::with_manager(kind, subresource, |fields| {
             fields.update_detached(live, stored, &mut new, manager, &now)
         });
         // After an error, the stored entries stay.
@@ -97,13 +115,15 @@ impl Ownership {
     ) -> Result<Value, Status> {
         let (subresource, manager, now) = (&context.info.subresource, &options.manager, context.now());
         let force = options.force.unwrap_or(false);
+        let kind = Kind::stored(context, &self.conversions);
         let applied = self.managers.take().and_then(|stored| {
-            fields::with_manager(context.into(), subresource, |fields| {
+            fields::with_manager(kind, subresource, |fields| {
                 fields.apply_detached(live, stored, config, manager, force, &now)
             })
         });
         let Some(applied) = applied else {
-            return fields::apply(context, subresource, live, config, manager, force, &now);
+            let applied = fields::apply(kind, subresource, live, config, manager, force, &now);
+            return self.conversions.check().and(applied);
         };
         let (mut applied, managers) = applied.map_err(|error| fields::refusal(&error))?;
         self.record(&managers, &mut applied.object);

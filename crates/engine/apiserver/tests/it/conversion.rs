@@ -9,8 +9,10 @@ use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 
 use crate::harness::{World, request};
+use crate::mutating_policies::{bind, create, policy};
 use crate::tls_server::TlsServer;
 use crate::webhooks::base64;
+use crate::write_path::{MERGE, apply};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const V1: &str = "/apis/post.example.org/v1/namespaces/default/letters";
@@ -36,8 +38,11 @@ async fn converter(broken: Arc<AtomicBool>) -> TlsServer {
                 .map(|object| {
                     let mut object = object.clone();
                     object["apiVersion"] = desired.clone();
-                    let name = object["spec"].as_object_mut().and_then(|spec| spec.remove(from));
-                    object["spec"][to] = name.unwrap_or_default();
+                    if let Some(Value::Object(spec)) = object.get_mut("spec")
+                        && let Some(name) = spec.remove(from)
+                    {
+                        spec.insert(to.to_owned(), name);
+                    }
                     object
                 });
             let result = if broken {
@@ -57,7 +62,7 @@ async fn converter(broken: Arc<AtomicBool>) -> TlsServer {
 }
 
 async fn post(server: &TlsServer) -> World {
-    let world = World::new().await;
+    let world = World::at(engenho_features::KubernetesVersion::V1_36).await;
     let version = |name: &str, field: &str, storage: bool| {
         json!({"name": name, "served": true, "storage": storage, "schema": {"openAPIV3Schema": {"type": "object",
             "properties": {"spec": {"type": "object", "properties": {field: {"type": "string"}}}}}}})
@@ -151,4 +156,163 @@ async fn webhook_converts_reads_writes_and_watches() {
     let wanted = "conversion webhook for post.example.org/v1, Kind=Letter failed: not today";
     assert_eq!((code, &failed["message"]), (500, &json!(wanted)));
     assert_eq!(world.call("GET", &format!("{V1}/a"), None).await.0, 200);
+}
+
+#[tokio::test]
+async fn apply_follows_a_renamed_field_across_versions() {
+    let server = converter(Arc::default()).await;
+    let world = post(&server).await;
+    let mut first = letter("v1", "a", "to", "Ann");
+    first["metadata"]["labels"] = json!({"old": "yes"});
+    assert_eq!(apply(&world, V1, "tool", first.clone()).await.0, 201);
+    let finalizer = json!({"metadata": {"finalizers": ["example.org/f"]}});
+    assert_eq!(
+        world
+            .call_typed("PATCH", &format!("{V2}/a"), MERGE, Some(finalizer))
+            .await
+            .0,
+        200
+    );
+    assert_eq!(apply(&world, V1, "tool", first).await.1["spec"], json!({"to": "Ann"}));
+
+    let mut second = letter("v2", "a", "receiver", "Bob");
+    let (code, refused) = apply(&world, V2, "other", second.clone()).await;
+    assert_eq!(
+        (code, &refused["details"]["causes"][0]["field"]),
+        (409, &json!(".spec.to"))
+    );
+    let (_, moved) = apply(&world, V2, "tool", second.clone()).await;
+    assert_eq!(
+        (&moved["spec"], moved["metadata"].get("labels")),
+        (&second["spec"], None),
+        "{moved}"
+    );
+
+    // An update in v1 takes the field from its manager in v2, which then cannot remove it.
+    let patch = json!({"spec": {"to": "Cid"}});
+    assert_eq!(
+        world
+            .call_typed("PATCH", &format!("{V1}/a"), MERGE, Some(patch))
+            .await
+            .0,
+        200
+    );
+    assert_eq!(apply(&world, V2, "tool", second.clone()).await.0, 409);
+    second["spec"] = json!({});
+    assert_eq!(
+        apply(&world, V2, "tool", second).await.1["spec"],
+        json!({"receiver": "Cid"})
+    );
+}
+
+#[tokio::test]
+async fn failing_webhook_fails_an_apply_and_warns_an_update() {
+    let broken = Arc::new(AtomicBool::new(false));
+    let server = converter(broken.clone()).await;
+    let world = post(&server).await;
+    assert_eq!(
+        apply(&world, V2, "tool", letter("v2", "a", "receiver", "Ann")).await.0,
+        201
+    );
+    broken.store(true, Ordering::SeqCst);
+    let (code, refused) = apply(&world, V1, "other", letter("v1", "a", "to", "Bob")).await;
+    assert!(
+        code == 500 && refused["message"].as_str().unwrap().ends_with("not today"),
+        "{refused}"
+    );
+    let patch = json!({"metadata": {"labels": {"a": "b"}}});
+    let response = world
+        .send(request("PATCH", &format!("{V1}/a"), MERGE, Some(patch)))
+        .await;
+    assert_eq!(response.status(), 200);
+    assert!(response.headers()["warning"].to_str().unwrap().contains("not today"));
+    broken.store(false, Ordering::SeqCst);
+    assert_eq!(apply(&world, V1, "other", letter("v1", "a", "to", "Bob")).await.0, 409);
+}
+
+async fn redefine(world: &World, subresource: &str, changes: &[(&str, Value)]) {
+    let patch = changes
+        .iter()
+        .map(|(path, value)| json!({"op": "add", "path": path, "value": value}));
+    let path = format!("{DEFINITIONS}/letters.post.example.org{subresource}");
+    let (code, response) = world
+        .call_typed("PATCH", &path, "application/json-patch+json", Some(patch.collect()))
+        .await;
+    assert_eq!(code, 200, "{response}");
+}
+
+#[tokio::test]
+async fn unchanged_write_migrates_to_the_storage_version_once() {
+    let server = converter(Arc::default()).await;
+    let world = post(&server).await;
+    for name in ["a", "missed"] {
+        create(&world, V1, letter("v1", name, "to", "Ann")).await;
+    }
+    let storage = [
+        ("/spec/versions/0/storage", json!(false)),
+        ("/spec/versions/1/storage", json!(true)),
+    ];
+    redefine(&world, "", &storage).await;
+    let path = format!("{V2}/a");
+    let (_, migrated) = world.call_typed("PATCH", &path, MERGE, Some(json!({}))).await;
+    let stored = world
+        .store
+        .get(b"/registry/post.example.org/letters/default/a")
+        .unwrap();
+    let stored: Value = serde_json::from_slice(&stored.value).unwrap();
+    assert_eq!(stored["spec"], json!({"receiver": "Ann"}));
+    assert_eq!(world.call("PUT", &path, Some(migrated.clone())).await, (200, migrated));
+
+    let (_, crd) = world
+        .call("GET", &format!("{DEFINITIONS}/letters.post.example.org"), None)
+        .await;
+    redefine(&world, "/status", &[("/status/storedVersions", json!(["v2"]))]).await;
+    redefine(&world, "", &[("/spec/versions", json!([crd["spec"]["versions"][1]]))]).await;
+    assert_eq!(
+        world.call("GET", &format!("{V2}/missed"), None).await.1["spec"],
+        stored["spec"]
+    );
+}
+
+#[tokio::test]
+async fn response_lacks_the_fields_that_the_storage_version_prunes() {
+    let world = post(&converter(Arc::default()).await).await;
+    redefine(&world, "", &[("/spec/conversion", json!({"strategy": "None"}))]).await;
+    let sent = letter("v2", "a", "receiver", "Ann");
+    for query in ["?dryRun=All", ""] {
+        assert_eq!(
+            create(&world, &format!("{V2}{query}"), sent.clone()).await["spec"],
+            json!({})
+        );
+    }
+    let (_, patched) = world.call_typed("PATCH", &format!("{V2}/a"), MERGE, Some(sent)).await;
+    assert_eq!(patched, world.call("GET", &format!("{V2}/a"), None).await.1);
+}
+
+#[tokio::test]
+async fn mutation_in_another_version_keeps_unknown_fields_and_nulls() {
+    let world = post(&converter(Arc::default()).await).await;
+    redefine(&world, "", &[("/spec/conversion", json!({"strategy": "None"}))]).await;
+    let mut labels = policy(&["[JSONPatch{op: 'add', path: '/metadata/labels', value: {'a': 'b'}}]"]);
+    labels["spec"]["matchConstraints"]["resourceRules"][0]["apiVersions"] = json!(["v2"]);
+    bind(&world, labels).await;
+    let mut sent = letter("v1", "a", "to", "Ann");
+    let (_, created) = apply(&world, V1, "tool", sent.clone()).await;
+    assert_eq!(
+        (&created["spec"], &created["metadata"]["labels"]),
+        (&sent["spec"], &json!({"a": "b"}))
+    );
+    sent["spec"] = Value::Null;
+    assert_eq!(apply(&world, V1, "tool", sent).await.0, 422);
+}
+
+#[tokio::test]
+async fn applied_null_is_refused_and_an_applied_empty_section_is_stored() {
+    let world = post(&converter(Arc::default()).await).await;
+    let mut sent = letter("v1", "a", "to", "Ann");
+    assert_eq!(apply(&world, V1, "tool", sent.clone()).await.0, 201);
+    sent["spec"] = Value::Null;
+    assert_eq!(apply(&world, V1, "tool", sent.clone()).await.0, 422);
+    sent["spec"] = json!({});
+    assert_eq!(apply(&world, V1, "tool", sent).await.1["spec"], json!({}));
 }

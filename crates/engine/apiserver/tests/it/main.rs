@@ -36,5 +36,6 @@ mod tokens;
 mod versions;
 mod watching;
 mod webhooks;
+mod write_path;
 mod yaml;
 mod zero_values;

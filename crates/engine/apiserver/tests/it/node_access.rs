@@ -12,11 +12,11 @@ use serde_json::{Value, json};
 
 use crate::harness::{World, request};
 
-/// A follower that applies a pod only when a read index is requested.
-struct Lagging {
-    inner: Arc<dyn Consensus>,
-    leader: ApiServer,
-    pod: Mutex<Option<Value>>,
+/// A replica that sees the `missed` writes only when it catches up.
+pub struct Lagging {
+    pub inner: Arc<dyn Consensus>,
+    pub leader: ApiServer,
+    pub missed: Mutex<Vec<http::Request<engenho_apiserver::Body>>>,
 }
 
 impl Consensus for Lagging {
@@ -39,11 +39,10 @@ impl Consensus for Lagging {
     }
 
     fn read_index(&self, deadline: Duration) -> BoxFuture<'_, Result<u64, ReadError>> {
-        let pod = self.pod.lock().take();
+        let missed = std::mem::take(&mut *self.missed.lock());
         Box::pin(async move {
-            if pod.is_some() {
-                let create = request("POST", "/api/v1/namespaces/default/pods", "application/json", pod);
-                assert_eq!(self.leader.handle(create).await.status(), 201);
+            for write in missed {
+                assert!(self.leader.handle(write).await.status().is_success());
             }
             self.inner.read_index(deadline).await
         })
@@ -62,7 +61,12 @@ async fn lagging_replica_catches_up_before_denying_a_kubelet() {
     let follower = w.server(Arc::new(Lagging {
         inner: w.consensus.clone(),
         leader: w.api.clone(),
-        pod: Mutex::new(Some(pod)),
+        missed: Mutex::new(vec![request(
+            "POST",
+            "/api/v1/namespaces/default/pods",
+            "application/json",
+            Some(pod),
+        )]),
     }));
     for (node, code) in [("n1", 200), ("n2", 403)] {
         let mut get = request("GET", "/api/v1/namespaces/default/pods/p", "application/json", None);

@@ -211,3 +211,27 @@ async fn validating_policy_needs_read_access_to_its_params() {
         }
     }
 }
+
+#[tokio::test]
+async fn put_or_apply_of_a_missing_object_needs_the_verb_create() {
+    for (method, verb, media) in [
+        ("PUT", "update", "application/json"),
+        ("PATCH", "patch", crate::write_path::APPLY),
+    ] {
+        let w = World::new().await;
+        let services = "/api/v1/namespaces/default/services";
+        let service = |name: &str| json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": {"ports": [{"port": 80}]}});
+        let send = |name: &str, query: &str| {
+            let path = format!("{services}/{name}?fieldManager=m{query}");
+            as_agent(&w, request(method, &path, media, Some(service(name))))
+        };
+        grant(&w, verb, "", "services").await;
+        assert_eq!(w.call("POST", services, Some(service("old"))).await.0, 201);
+        assert_eq!(send("old", "").await.0, 200);
+        for query in ["", "&dryRun=All"] {
+            assert_refused(send("new", query).await, 403, "cannot create resource \"services\"");
+        }
+        grant(&w, "create", "", "services").await;
+        assert_eq!(send("new", "").await.0, 201);
+    }
+}

@@ -30,20 +30,26 @@ pub(in crate::admission) async fn to_matched(
     Ok((object, old))
 }
 
-/// Converts a patched object back to the version of the request.
+/// Converts a patched object back to the version of the request, and prunes a custom resource.
 pub(in crate::admission) async fn to_requested(
     attributes: &Attributes<'_>,
     matched: &Matched<'_>,
     object: Value,
 ) -> Result<Value, Status> {
     let context = attributes.context;
-    match resource(attributes, matched) {
-        Some(version) => custom::between(context, version, &context.resource, object).await,
-        None => Ok(object),
+    let Some(version) = resource(attributes, matched) else {
+        return Ok(object);
+    };
+    let mut object = custom::between(context, version, &context.resource, object).await?;
+    if let Some((custom, requested)) = context.custom_version() {
+        let pruned = requested.decode_applied(&mut object, custom.definition.preserve_unknown);
+        pruned.map_err(Status::bad_request)?;
     }
+    Ok(object)
 }
 
-/// Decodes a patched object. `validation` is for built-in kinds; unknown fields of custom resources are pruned.
+/// Decodes a patched object. `validation` is for built-in kinds. A custom resource keeps its nulls for validation, and
+/// in another version also its unknown fields, which the requested version may have.
 pub(in crate::admission) fn decode(
     attributes: &Attributes<'_>,
     matched: &Matched<'_>,
@@ -56,16 +62,25 @@ pub(in crate::admission) fn decode(
         version: &matched.kind.version,
         kind: &matched.kind.name,
     };
-    let bytes = json.into();
-    let (catalog, ignore) = (&context.catalog, FieldValidation::Ignore);
     let custom = resource(attributes, matched).and_then(|of| context.served.custom(of));
-    match custom.and_then(|custom| Some((custom, custom.version()?))) {
-        Some((custom, version)) => {
-            let of = (&*custom.definition, version);
-            codec::decode_custom(&bytes, Format::Json, &expected, catalog, of, ignore, &mut Vec::new())
-        }
-        None => codec::decode_object(&bytes, Format::Json, &expected, catalog, validation, &mut Vec::new()),
-    }
+    let Some((custom, version)) = custom.and_then(|custom| Some((custom, custom.version()?))) else {
+        return codec::decode_object(
+            &json.into(),
+            Format::Json,
+            &expected,
+            &context.catalog,
+            validation,
+            &mut Vec::new(),
+        );
+    };
+    let mut object: Value = serde_json::from_str(&json).map_err(|error| Status::bad_request(error.to_string()))?;
+    codec::check_custom_kind(&object, &expected)?;
+    engenho_patch::scalar::normalize_floats(&mut object);
+    let keeps_unknown = custom.definition.preserve_unknown || version.name != *context.resource.version;
+    version
+        .decode_applied(&mut object, keeps_unknown)
+        .map_err(Status::bad_request)?;
+    Ok(object)
 }
 
 /// Applies the defaults of the matched version to a patched object.

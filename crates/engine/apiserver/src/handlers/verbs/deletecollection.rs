@@ -15,6 +15,8 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
     let listing = ListOptions::read(&context.info.query, false)?;
     let selector = list::selector(context)?;
     let options = DeleteOptions::read(context).await?;
+    // A list may be served stale, but this would then report a success and leave objects behind.
+    context.linearize().await?;
     let mut page = list::read(context, &listing, &selector).await?;
     let mut deleted = Vec::new();
     for item in std::mem::take(&mut page.items) {

@@ -1,0 +1,217 @@
+//! Checks of the write path: after mutating admission, on a lagging replica, and of options and sizes.
+
+use std::sync::Arc;
+
+use engenho_features::KubernetesVersion;
+use parking_lot::Mutex;
+use serde_json::{Map, Value, json};
+
+use crate::harness::{World, config_map, request};
+use crate::mutating_policies::{bind, create, policy};
+use crate::node_access::Lagging;
+
+const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const MAP: &str = "/api/v1/namespaces/default/configmaps/a";
+const JSON: &str = "application/json";
+pub const APPLY: &str = "application/apply-patch+yaml";
+pub const MERGE: &str = "application/merge-patch+json";
+
+/// Applies an object in a collection as `manager`.
+pub async fn apply(world: &World, collection: &str, manager: &str, object: Value) -> (u16, Value) {
+    let path = format!(
+        "{collection}/{}?fieldManager={manager}",
+        object["metadata"]["name"].as_str().unwrap()
+    );
+    world.call_typed("PATCH", &path, APPLY, Some(object)).await
+}
+
+/// Returns a server with the ConfigMap `a`, on which admission sets one field of every object's metadata.
+async fn mutating(field: &str, value: &str) -> World {
+    let world = World::at(KubernetesVersion::V1_36).await;
+    create(&world, MAPS, config_map("a")).await;
+    let patch = format!("[JSONPatch{{op: 'add', path: '/metadata/{field}', value: '{value}'}}]");
+    bind(&world, policy(&[&patch])).await;
+    world
+}
+
+#[tokio::test]
+async fn admission_cannot_move_an_object_to_another_namespace() {
+    let world = mutating("namespace", "kube-system").await;
+    assert_eq!(world.call("POST", MAPS, Some(config_map("b"))).await.0, 400);
+    assert_eq!(apply(&world, MAPS, "m", config_map("b")).await.0, 400);
+    assert_eq!(world.call("PUT", MAP, Some(config_map("a"))).await.0, 400);
+    let created = create(&world, "/api/v1/namespaces", json!({"metadata": {"name": "n"}})).await;
+    assert_eq!(created["metadata"].get("namespace"), None);
+}
+
+#[tokio::test]
+async fn admission_names_a_new_object_unless_the_url_does() {
+    let unnamed = json!({"metadata": {"generateName": "sent-"}});
+    let world = mutating("name", "chosen").await;
+    assert_eq!(apply(&world, MAPS, "m", config_map("b")).await.0, 400);
+    assert_eq!(
+        create(&world, MAPS, unnamed.clone()).await["metadata"]["name"],
+        "chosen"
+    );
+    let world = mutating("generateName", "chosen-").await;
+    for sent in [unnamed, json!({"metadata": {"labels": {"a": "b"}}})] {
+        let created = create(&world, MAPS, sent).await;
+        assert!(
+            created["metadata"]["name"].as_str().unwrap().starts_with("chosen-"),
+            "{created}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn resource_version_from_admission_is_a_precondition() {
+    let world = mutating("resourceVersion", "1").await;
+    assert_eq!(world.call("PUT", MAP, Some(config_map("a"))).await.0, 409);
+}
+
+#[tokio::test]
+async fn write_that_changes_nothing_on_a_lagging_replica_is_not_lost() {
+    let world = World::new().await;
+    create(&world, MAPS, config_map("a")).await;
+    let set = |value: &str| request("PATCH", MAP, MERGE, Some(json!({"data": {"k": value}})));
+    let follower = world.server(Arc::new(Lagging {
+        inner: world.consensus.clone(),
+        leader: world.api.clone(),
+        missed: Mutex::new(vec![set("other")]),
+    }));
+    assert_eq!(follower.handle(set("v")).await.status(), 200);
+    assert_eq!(follower.handle(request("GET", MAP, JSON, None)).await.status(), 200);
+    assert_eq!(world.call("GET", MAP, None).await.1["data"]["k"], "v");
+}
+
+#[tokio::test]
+async fn lagging_replica_deletes_the_successor_of_a_terminating_object() {
+    let world = World::new().await;
+    create(
+        &world,
+        MAPS,
+        json!({"metadata": {"name": "a", "finalizers": ["example.org/f"]}}),
+    )
+    .await;
+    assert_eq!(world.call("DELETE", MAP, None).await.0, 200);
+    let follower = world.server(Arc::new(Lagging {
+        inner: world.consensus.clone(),
+        leader: world.api.clone(),
+        missed: Mutex::new(vec![
+            request("PATCH", MAP, MERGE, Some(json!({"metadata": {"finalizers": null}}))),
+            request("POST", MAPS, JSON, Some(config_map("a"))),
+        ]),
+    }));
+    assert_eq!(follower.handle(request("DELETE", MAP, JSON, None)).await.status(), 200);
+    assert_eq!(follower.handle(request("GET", MAP, JSON, None)).await.status(), 404);
+}
+
+#[tokio::test]
+async fn mistyped_delete_options_and_preconditions_in_the_query_delete_nothing() {
+    let world = World::at(KubernetesVersion::V1_36).await;
+    create(&world, MAPS, config_map("a")).await;
+    for options in [
+        json!({"dryRun": "All"}),
+        json!({"dryRun": [true]}),
+        json!({"orphanDependents": "true"}),
+        json!({"preconditions": {"resourceVersion": 1}}),
+        json!(["All"]),
+    ] {
+        for path in [MAP, MAPS] {
+            assert_eq!(
+                world.call("DELETE", path, Some(options.clone())).await.0,
+                400,
+                "{options}"
+            );
+        }
+    }
+    for query in ["uid=other", "resourceVersion=1"] {
+        assert_eq!(world.call("DELETE", &format!("{MAP}?{query}"), None).await.0, 409);
+    }
+    assert_eq!(world.call("GET", MAP, None).await.0, 200);
+}
+
+#[tokio::test]
+async fn object_that_is_too_large_with_managed_fields_is_stored_without_them_unless_applied() {
+    let world = World::new().await;
+    let mut large = config_map("a");
+    large["data"] = (0..9_000)
+        .map(|i| (format!("{i:0250}"), json!("")))
+        .collect::<Map<_, _>>()
+        .into();
+    assert_eq!(apply(&world, MAPS, "m", large.clone()).await.0, 413);
+    create(&world, MAPS, config_map("a")).await;
+    let (code, updated) = world.call("PUT", MAP, Some(large.clone())).await;
+    assert_eq!((code, updated["metadata"].get("managedFields")), (200, None));
+    large["metadata"]["name"] = "b".into();
+    assert_eq!(create(&world, MAPS, large).await["metadata"].get("managedFields"), None);
+}
+
+#[tokio::test]
+async fn autoscaler_managers_are_tracked_across_versions() {
+    let world = World::new().await;
+    let send = async |version: &str, manager: &str, mut spec: Value| {
+        spec["scaleTargetRef"] = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"});
+        spec["maxReplicas"] = 9.into();
+        let object = json!({"apiVersion": format!("autoscaling/{version}"), "kind": "HorizontalPodAutoscaler",
+            "metadata": {"name": "h"}, "spec": spec});
+        let path = format!("/apis/autoscaling/{version}/namespaces/default/horizontalpodautoscalers");
+        apply(&world, &path, manager, object).await
+    };
+    assert_eq!(
+        send(
+            "v1",
+            "one",
+            json!({"minReplicas": 3, "targetCPUUtilizationPercentage": 50})
+        )
+        .await
+        .0,
+        201
+    );
+    let target = json!({"type": "Utilization", "averageUtilization": 70});
+    let spec = json!({"metrics": [{"type": "Resource", "resource": {"name": "cpu", "target": target}}]});
+    let (code, refused) = send("v2", "two", spec.clone()).await;
+    assert_eq!(code, 409, "{refused}");
+    assert_eq!(
+        refused["details"]["causes"][0]["field"],
+        ".spec.targetCPUUtilizationPercentage"
+    );
+    let (_, moved) = send("v2", "one", spec.clone()).await;
+    assert_eq!(
+        (&moved["spec"]["metrics"], &moved["spec"]["minReplicas"]),
+        (&spec["metrics"], &json!(1))
+    );
+}
+
+#[tokio::test]
+async fn apply_to_scale_conflicts_with_an_unowned_replica_count() {
+    let world = World::new().await;
+    let controllers = "/api/v1/namespaces/default/replicationcontrollers";
+    let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+    let controller = json!({"apiVersion": "v1", "kind": "ReplicationController", "metadata": {"name": "r"},
+        "spec": {"template": template}});
+    assert_eq!(apply(&world, controllers, "m", controller).await.0, 201);
+    for (replicas, force, code) in [(2, false, 409), (2, true, 200), (3, false, 200)] {
+        let scale = json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": {"name": "r"},
+            "spec": {"replicas": replicas}});
+        let path = format!("{controllers}/r/scale?fieldManager=s&force={force}");
+        assert_eq!(world.call_typed("PATCH", &path, APPLY, Some(scale)).await.0, code);
+    }
+}
+
+#[tokio::test]
+async fn applied_empty_struct_replaces_the_applied_fields() {
+    let world = World::new().await;
+    for context in [json!({"runAsUser": 1}), json!({})] {
+        let template = json!({"apiVersion": "v1", "kind": "PodTemplate", "metadata": {"name": "t"},
+            "template": {"spec": {"containers": [{"name": "c", "image": "i", "securityContext": context}]}}});
+        let (_, applied) = apply(&world, "/api/v1/namespaces/default/podtemplates", "m", template).await;
+        assert_eq!(applied["template"]["spec"]["containers"][0]["securityContext"], context);
+    }
+}
+
+#[tokio::test]
+async fn api_version_may_name_the_empty_group() {
+    let sent = json!({"apiVersion": "/v1", "kind": "ConfigMap", "metadata": {"name": "a"}});
+    assert_eq!(create(&World::new().await, MAPS, sent).await["apiVersion"], "v1");
+}
