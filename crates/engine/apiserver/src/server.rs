@@ -53,6 +53,11 @@ impl ApiServer {
         self.inner.catalog()
     }
 
+    /// Returns whether a resource is built in or bundled, so that no CRD may serve or delete its objects.
+    pub fn is_reserved(&self, group: &str, plural: &str) -> bool {
+        self.inner.served().reserved.contains(&format!("{plural}.{group}"))
+    }
+
     /// Returns the handle that extensions use.
     pub fn loopback(&self) -> crate::context::extension::Loopback {
         crate::context::extension::Loopback(Arc::clone(&self.inner))

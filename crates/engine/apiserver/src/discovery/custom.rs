@@ -108,6 +108,8 @@ pub(crate) struct ServedApis {
     pub catalog: Arc<Catalog>,
     /// Cached OpenAPI documents.
     pub documents: Documents,
+    /// `PLURAL.GROUP` of the resources that no CRD replaces in any version, because storage keys have no version.
+    pub reserved: BTreeSet<String>,
     customs: BTreeMap<String, CrdVersion>,
 }
 
@@ -120,17 +122,27 @@ impl ServedApis {
     /// replace `metrics.k8s.io`, which is served if `has_usage`. Unchanged OpenAPI documents are reused from `before`.
     fn of<'a>(
         kubernetes: KubernetesVersion,
-        definitions: impl IntoIterator<Item = &'a Compiled>,
+        definitions: impl IntoIterator<Item = &'a Compiled> + Clone,
         has_usage: bool,
         before: Option<&ServedApis>,
     ) -> ServedApis {
         let builtin = Catalog::for_version(kubernetes);
         let mut catalog = builtin.clone();
         let mut customs = BTreeMap::new();
+        let name = |of: &Definition| format!("{}.{}", of.accepted.plural, of.group);
+        let fixed = definitions
+            .clone()
+            .into_iter()
+            .filter(|of| of.bundled.is_some() && !of.is_replaceable);
+        let mut reserved: BTreeSet<String> = fixed.filter_map(|of| of.definition.as_deref().map(name)).collect();
+        reserved.extend(builtin.resources().map(|of| format!("{}.{}", of.plural, of.group)));
         for compiled in definitions {
             let Some(definition) = &compiled.definition else {
                 continue;
             };
+            if compiled.bundled.is_none() && reserved.contains(&name(definition)) {
+                continue;
+            }
             let converter = Converter::of(definition);
             for mut resource in definition.resources() {
                 compiled.bundled.unwrap_or_default().restrict(&mut resource);
@@ -167,6 +179,7 @@ impl ServedApis {
         ServedApis {
             catalog: Arc::new(catalog),
             documents: documents.unwrap_or_default(),
+            reserved,
             customs,
         }
     }

@@ -11,7 +11,7 @@ use engenho_crd::conditions::{self, Deletion, UsedNames};
 use engenho_crd::{CLEANUP_FINALIZER, Definition};
 use engenho_store::KeyRange;
 use revoada_core::env::Clock;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 const PREFIX: &str = "/registry/apiextensions.k8s.io/customresourcedefinitions/";
 const PATH: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
@@ -47,11 +47,33 @@ impl Crds {
         }
     }
 
+    /// Returns whether a CRD is named after a built-in resource, whose objects have the same storage keys.
+    fn is_reserved(&self, crd: &Value) -> bool {
+        let group = crd["spec"]["group"].as_str().unwrap_or_default();
+        [&crd["spec"]["names"], &crd["status"]["acceptedNames"]]
+            .into_iter()
+            .filter_map(|names| names["plural"].as_str())
+            .any(|plural| self.client.api().is_reserved(group, plural))
+    }
+
+    /// Returns the names that `crd` cannot claim. A reserved name keeps it from being established.
+    fn used_names(&self, crd: &Value, all: &[Value]) -> UsedNames {
+        let group = crd["spec"]["group"].as_str().unwrap_or_default();
+        if !self.is_reserved(crd) {
+            return UsedNames::of(group, all);
+        }
+        let names = json!({"plural": crd["spec"]["names"]["plural"]});
+        UsedNames::of(
+            group,
+            &[json!({"spec": {"group": group}, "status": {"acceptedNames": names}})],
+        )
+    }
+
     /// Deletes a CRD's custom resources and removes its finalizer once none are left. Returns whether any remain.
     async fn finish(&mut self, crd: &Value) -> Result<bool, ControlError> {
         let now = times::text(self.clock.unix_ms());
         let mut deletion = Deletion::NeverEstablished;
-        if conditions::overlaps_built_in(crd) {
+        if self.is_reserved(crd) {
             deletion = Deletion::Overlapping;
         } else if conditions::is_true(crd, "Established")
             && let Ok(definition) = Definition::compile(crd)
@@ -143,7 +165,7 @@ impl Controller for Crds {
         let (of, mut errors, mut remain) = (crds.len(), Vec::new(), false);
         for at in 0..crds.len() {
             let crd = crds[at].clone();
-            let claimed = UsedNames::of(crd["spec"]["group"].as_str().unwrap_or_default(), &crds);
+            let claimed = self.used_names(&crd, &crds);
             let now = times::text(self.clock.unix_ms());
             let settled = conditions::settle(&crd, &claimed, &now);
             let current = match settled {

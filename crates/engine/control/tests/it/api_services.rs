@@ -64,3 +64,42 @@ async fn api_services_follow_crds_and_report_availability() {
     world.settled(&running).await;
     running.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn crd_named_after_a_built_in_resource_never_touches_its_objects() {
+    let world = &World::new(vec![member(1, Role::Voter)]);
+    let running = world.start(1);
+    world.settled(&running).await;
+    let policies = |version| format!("/apis/networking.k8s.io/{version}/namespaces/default/networkpolicies");
+    world
+        .create(&policies("v1"), json!({"metadata": {"name": "deny"}, "spec": {}}))
+        .await;
+    let name = "networkpolicies.networking.k8s.io";
+    let path = &format!("{DEFINITIONS}/{name}");
+    for version in ["v1", "v9"] {
+        let definition = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+            "metadata": {"name": name, "annotations": {"api-approved.kubernetes.io": "unapproved"}},
+            "spec": {"group": "networking.k8s.io", "scope": "Namespaced",
+                "names": {"plural": "networkpolicies", "kind": "NetworkPolicy"},
+                "versions": [{"name": version, "served": true, "storage": true,
+                    "schema": {"openAPIV3Schema": {"type": "object"}}}]}});
+        world.create(DEFINITIONS, definition).await;
+        world.settled(&running).await;
+        let mut crd = world.get(path).await.expect("the CRD");
+        assert_eq!(condition(&crd, "NamesAccepted")["reason"], "PluralConflict");
+        assert_eq!(condition(&crd, "Established")["status"], "False");
+
+        // An earlier release, or a Kubernetes version without the resource, may have established it.
+        crd["status"]["acceptedNames"] = crd["spec"]["names"].clone();
+        crd["status"]["conditions"] = json!([{"type": "Established", "status": "True"}]);
+        assert_eq!(world.send("PUT", &format!("{path}/status"), crd).await.0, 200);
+        assert!(world.get(&policies("v9")).await.is_none());
+        assert_eq!(world.send("DELETE", path, Value::Null).await.0, 200);
+        until("its end", move || async move {
+            world.get(path).await.is_none().then_some(())
+        })
+        .await;
+        assert!(world.get(&format!("{}/deny", policies("v1"))).await.is_some());
+    }
+    running.stop().await;
+}
