@@ -81,6 +81,7 @@ impl<T: Kind> Claims<T> {
         }
         for object in &adopt {
             let mut owners = object.metadata().owner_references.clone().unwrap_or_default();
+            owners.retain(|reference| Some(&reference.uid) != owner.metadata().uid.as_ref());
             owners.push(controller_reference(owner));
             if let Some(adopted) = set_owners(objects, &**object, json!(owners)).await? {
                 mine.push(Arc::new(adopted));

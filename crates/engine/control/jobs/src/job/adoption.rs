@@ -52,6 +52,7 @@ pub(crate) fn is_unwanted(job: &Job, pod: &Pod) -> bool {
 /// Adds the Job's controller reference and the tracking finalizer to a Pod.
 pub(crate) async fn adopt(objects: &TypedClient, job: &Job, pod: &Pod) -> Result<(), ControlError> {
     let mut owners = pod.metadata.owner_references.clone().unwrap_or_default();
+    owners.retain(|owner| Some(&owner.uid) != job.metadata.uid.as_ref());
     owners.push(controller_reference(job));
     let mut finalizers = pod.metadata.finalizers.clone().unwrap_or_default();
     if !pods::is_tracked(pod) {

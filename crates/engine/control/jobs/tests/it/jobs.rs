@@ -192,7 +192,12 @@ async fn job_adopts_and_releases_pods() {
     wait_until_idle(&world).await;
     patch(&world, &path, json!({"metadata": {"ownerReferences": null}})).await;
     let is_owned = |pod: &Value| pod["metadata"]["ownerReferences"][0]["name"] == "keep";
-    wait_for(&world, &path, "an owner", is_owned).await;
+    let owners = wait_for(&world, &path, "an owner", is_owned).await["metadata"]["ownerReferences"].take();
+    let mut weak = owners.clone();
+    weak[0]["controller"] = json!(false);
+    patch(&world, &path, json!({"metadata": {"ownerReferences": weak}})).await;
+    let is_restored = |pod: &Value| pod["metadata"]["ownerReferences"] == owners;
+    wait_for(&world, &path, "one owner reference", is_restored).await;
     wait_until_idle(&world).await;
     assert_eq!(list(&world, PODS).await.len(), 1);
     patch(&world, &path, json!({"metadata": {"labels": null}})).await;

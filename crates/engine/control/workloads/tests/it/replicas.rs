@@ -25,6 +25,15 @@ async fn a_replicaset_adopts_releases_and_shrinks() {
     let two = |all: &[Value]| all.len() == 2 && all.iter().all(|pod| owner(pod) == "web");
     pods(&world, "one Pod to be adopted and one created", two).await;
 
+    // A reference to the same owner is replaced, not repeated.
+    let path = format!("{PODS}/stray");
+    let owners = world.get(&path).await.expect("the Pod")["metadata"]["ownerReferences"].take();
+    let mut weak = owners.clone();
+    weak[0]["controller"] = json!(false);
+    patch(&world, &path, json!({"metadata": {"ownerReferences": weak}})).await;
+    let restored = |all: &[Value]| all.iter().all(|pod| pod["metadata"]["ownerReferences"] == owners);
+    pods(&world, "one owner reference", restored).await;
+
     patch(
         &world,
         &format!("{PODS}/stray"),
