@@ -105,7 +105,7 @@ impl JwtAuthenticator {
         let time = |claim: &str| claims.get(claim).and_then(Value::as_f64).map(|seconds| seconds as i64);
         // A token without `exp` counts as expired.
         let expires = time("exp").unwrap_or(0);
-        if expires < now_s {
+        if expires <= now_s {
             return Err(format!(
                 "oidc: token is expired (Token Expiry: {})",
                 time::go_string(expires)

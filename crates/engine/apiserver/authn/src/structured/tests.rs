@@ -101,6 +101,7 @@ fn wrong_audience_issuer_or_time_is_rejected() {
         "oidc: verify token: oidc: token is expired (Token Expiry: 2023-11-14 22:13:19 +0000 UTC)"
     );
     assert!(refused(&|c| drop(c.as_object_mut().unwrap().remove("exp"))).contains("is expired"));
+    assert!(refused(&|c| c["exp"] = NOW.into()).contains("is expired"));
     assert!(refused(&|c| c["nbf"] = (NOW + 301).into()).contains("before the nbf"));
     assert_eq!(
         refused(&|c| c["hd"] = "evil.com".into()),
