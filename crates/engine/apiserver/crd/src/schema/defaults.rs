@@ -1,8 +1,8 @@
 //! Defaulting of custom resources from their structural schema.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::{Additional, Schema, prune};
+use super::{Additional, Schema, metadata, prune};
 
 /// Applies defaults to missing fields, and to nulls that are not nullable.
 pub fn apply(value: &mut Value, schema: &Schema) {
@@ -49,9 +49,17 @@ fn item(value: &mut Value, schema: &Schema) {
 pub(super) fn prune_defaults(schema: &mut Schema) {
     if let Some(mut default) = schema.default.take() {
         prune::prune_value(&mut default, schema);
+        // Lenient decoding drops malformed fields and cannot fail.
+        let _ = metadata::coerce(&mut default, schema, true);
         schema.default = Some(default);
     }
-    schema.properties.values_mut().for_each(prune_defaults);
+    for (name, property) in &mut schema.properties {
+        if schema.embedded && name == "metadata" {
+            prune_metadata_defaults(property);
+        } else {
+            prune_defaults(property);
+        }
+    }
     if let Some(items) = &mut schema.items {
         prune_defaults(items);
     }
@@ -60,10 +68,44 @@ pub(super) fn prune_defaults(schema: &mut Schema) {
     }
 }
 
+/// Prunes the defaults of an embedded resource's `metadata` by the fields of ObjectMeta, which need not be declared.
+fn prune_metadata_defaults(schema: &mut Schema) {
+    let decoded = |mut value: Value| metadata::decode(&mut value, "", true).ok().map(|_| value);
+    schema.default = schema.default.take().and_then(decoded);
+    for (name, property) in &mut schema.properties {
+        let whole = property
+            .default
+            .take()
+            .and_then(|default| decoded(json!({name.as_str(): default})));
+        property.default = whole.and_then(|whole| whole.get(name).cloned());
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+
+    #[test]
+    fn defaults_of_embedded_metadata_keep_the_fields_of_object_meta() {
+        let meta = json!({"labels": {"a": "b"}, "unknown": "x"});
+        let fields = json!({"labels": {"type": "object", "default": {"a": "b"}}, "unknown": {"default": "x"}});
+        for (default, metadata) in [
+            (json!({"metadata": meta}), json!({"type": "object"})),
+            (json!({}), json!({"type": "object", "default": meta})),
+            (
+                json!({}),
+                json!({"type": "object", "default": {}, "properties": fields}),
+            ),
+        ] {
+            let schema = Schema::compile(&json!({"type": "object", "properties": {"pod": {
+                "type": "object", "x-kubernetes-embedded-resource": true,
+                "default": default, "properties": {"metadata": metadata},
+            }}}));
+            let mut object = json!({});
+            apply(&mut object, &schema);
+            assert_eq!(object["pod"]["metadata"], json!({"labels": {"a": "b"}}));
+        }
+    }
 
     #[test]
     fn defaults_apply_to_missing_and_null_fields() {
