@@ -207,6 +207,8 @@ impl Listener {
                 })
                 .spawn_tracked(&connections);
             }
+            // New clients are refused at once and try another member, instead of waiting in the backlog.
+            drop(socket);
             connections.close();
             if tokio::time::timeout(self.options.drain_timeout, connections.wait())
                 .await

@@ -270,6 +270,24 @@ async fn certificates_and_tokens_are_authenticated() {
 }
 
 #[tokio::test]
+async fn draining_listener_refuses_new_connections() {
+    let (listener, _) = listener(Arc::new(NoReplica));
+    let socket = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let (address, stop) = (socket.local_addr().expect("an address"), CancellationToken::new());
+    let mut serving = listener.serve(socket, stop.clone());
+    let _open = TcpStream::connect(address).await.expect("a connection");
+    // The reply to a later connection shows that the first was accepted.
+    let mut later = TcpStream::connect(address).await.expect("a connection");
+    later.write_all(&[0xff; 64]).await.expect("sent");
+    tokio::select! {
+        () = &mut serving => panic!("the listener stopped"),
+        _ = later.read_u8() => stop.cancel(),
+    }
+    assert!(futures_util::FutureExt::now_or_never(&mut serving).is_none());
+    assert!(std::net::TcpStream::connect(address).is_err());
+}
+
+#[tokio::test]
 async fn invalid_tls_missing_replica_and_large_body_are_rejected() {
     let listener = listen(Arc::new(NoReplica)).await;
     let mut raw = TcpStream::connect(listener.address).await.expect("a connection");
