@@ -1,5 +1,6 @@
 //! The admission chain: NamespaceLifecycle, the other built-in plugins, admission policies and webhooks.
 
+mod annotation;
 mod lookup;
 mod plugins;
 mod pod_security;

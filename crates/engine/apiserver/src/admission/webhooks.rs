@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use review::ReviewVersion;
 
+use super::annotation;
 use super::lookup::StoreLookup;
 use super::policies::{
     Attributes, CachingAuthorizer, Matched, by_rules, conditions_hold, in_namespace, selects_object, versions,
@@ -242,9 +243,13 @@ pub(super) async fn mutate(
             }
             let called = Box::pin(change(webhook, &now, &versioned, (round, i))).await;
             let mutated = matches!(&called, Ok(Some(changed)) if changed.mutated);
-            let note = json!({"configuration": webhook.configuration, "webhook": webhook.name, "mutated": mutated});
+            let note = annotation::encode(&[
+                ("configuration", json!(webhook.configuration)),
+                ("webhook", json!(webhook.name)),
+                ("mutated", json!(mutated)),
+            ]);
             let key = format!("mutation.webhook.admission.k8s.io/round_{round}_index_{i}");
-            context.annotate(key, note.to_string());
+            context.annotate(key, note);
             if mutated {
                 reinvocation.record_change();
             }
@@ -308,14 +313,14 @@ async fn change(
     let mut object = versions::decode(attributes, matched, patched.to_string(), FieldValidation::Ignore)
         .map_err(|status| internal(status.message))?;
     let mutated = object != versioned.object;
-    let note = json!({
-        "configuration": webhook.configuration,
-        "webhook": webhook.name,
-        "patch": serde_json::from_slice::<Value>(&response.patch).unwrap_or_default(),
-        "patchType": response.patch_type,
-    });
+    let note = annotation::encode(&[
+        ("configuration", json!(webhook.configuration)),
+        ("webhook", json!(webhook.name)),
+        ("patch", serde_json::from_slice(&response.patch).unwrap_or_default()),
+        ("patchType", json!(response.patch_type)),
+    ]);
     let key = format!("patch.webhook.admission.k8s.io/round_{round}_index_{index}");
-    context.annotate(key, note.to_string());
+    context.annotate(key, note);
     versions::default(attributes, matched, &mut object);
     let object = versions::to_requested(attributes, matched, object)
         .await

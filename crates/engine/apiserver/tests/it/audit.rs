@@ -51,6 +51,27 @@ fn events(dir: &Path, log: &AuditLog) -> Vec<Value> {
 }
 
 #[tokio::test]
+async fn admission_annotations_have_the_field_order_of_upstream() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (w, log) = audited(dir.path()).await;
+    let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["configmaps"]});
+    let policy = json!({"matchConstraints": {"resourceRules": [rule]},
+        "validations": [{"expression": "false", "message": "no"}]});
+    let binding = json!({"policyName": "p", "validationActions": ["Audit"]});
+    for (plural, spec) in [("policies", policy), ("policybindings", binding)] {
+        let path = format!("/apis/admissionregistration.k8s.io/v1/validatingadmission{plural}");
+        let object = json!({"metadata": {"name": "p"}, "spec": spec});
+        assert_eq!(w.call("POST", &path, Some(object)).await.0, 201);
+    }
+    assert_eq!(w.call("POST", CMS, Some(config_map("a"))).await.0, 201);
+    let event = events(dir.path(), &log).pop().expect("an event");
+    assert_eq!(
+        event["annotations"]["validation.policy.admission.k8s.io/validation_failure"],
+        r#"[{"message":"no","policy":"p","binding":"p","expressionIndex":0,"validationActions":["Audit"]}]"#
+    );
+}
+
+#[tokio::test]
 async fn events_have_the_level_that_the_policy_selects() {
     let dir = tempfile::tempdir().expect("a directory");
     let (w, log) = audited(dir.path()).await;

@@ -191,16 +191,16 @@ impl<'a> Dispatcher<'a> {
                         policy.name, binding.name
                     ))),
                     "Audit" => {
-                        let failure = json!([{
-                            "message": message,
-                            "policy": policy.name,
-                            "binding": binding.name,
-                            "expressionIndex": i,
-                            "validationActions": binding.actions,
-                        }]);
+                        let failure = crate::admission::annotation::encode(&[
+                            ("message", json!(message)),
+                            ("policy", json!(policy.name)),
+                            ("binding", json!(binding.name)),
+                            ("expressionIndex", json!(i)),
+                            ("validationActions", json!(binding.actions)),
+                        ]);
                         let key = "validation.policy.admission.k8s.io/validation_failure";
                         self.diagnostics
-                            .push(Diagnostic::Annotation(key.to_owned(), failure.to_string()));
+                            .push(Diagnostic::Annotation(key.to_owned(), format!("[{failure}]")));
                     }
                     _ => {}
                 }
