@@ -81,6 +81,13 @@ pub fn parse(bytes: &[u8]) -> Result<JsonPatch, PatchError> {
         }
         operations.push(operation);
     }
+    // Each message's path starts with the index of its operation.
+    strict_errors.sort_by_key(|message| {
+        message
+            .split(['[', ']'])
+            .nth(1)
+            .and_then(|index| index.parse::<usize>().ok())
+    });
     Ok(JsonPatch {
         operations,
         strict_errors,

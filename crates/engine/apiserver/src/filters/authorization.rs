@@ -23,14 +23,15 @@ pub(crate) enum Refused {
     Failed(Response<Body>),
 }
 
-/// Authorizes a request. `/healthz`, `/livez` and `/readyz` are always allowed.
+/// Authorizes a request.
 pub(crate) async fn request(
     server: &ServerState,
     info: &RequestInfo,
     user: &Identity,
     audited: Option<&Arc<AuditContext>>,
 ) -> Result<(), Refused> {
-    if !info.resource_request && matches!(info.path.as_str(), "/healthz" | "/livez" | "/readyz") {
+    // Until the default roles exist, a 403 would hide from probes that the server is still starting.
+    if matches!(info.path.as_str(), "/healthz" | "/livez" | "/readyz") && !crate::handlers::has_default_roles(server) {
         return Ok(());
     }
     let begun = Instant::now();

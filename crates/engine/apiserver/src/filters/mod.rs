@@ -69,7 +69,7 @@ impl<'a> Scope<'a> {
             labels: Labels::of(&server.catalog(), &info, request.method(), request.headers()),
             audit_id,
             started,
-            media: negotiate::plain_output(request.headers(), true).unwrap_or(Media::Json),
+            media: negotiate::error_output(request.headers()),
             is_head: request.method() == Method::HEAD,
             is_long_running: matches!(info.verb.as_str(), "watch" | "proxy")
                 || (info.resource_request && streams.contains(&info.subresource.as_str())),

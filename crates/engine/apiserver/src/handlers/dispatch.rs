@@ -54,7 +54,8 @@ fn check(context: &Context, endpoint: Option<Endpoint>) -> Result<Endpoint, Stat
     if endpoint == Endpoint::Proxy {
         return Ok(endpoint);
     }
-    if !info.rest.is_empty() {
+    let has_no_objects = matches!(endpoint, Endpoint::Bindings | Endpoint::Review(_));
+    if !info.rest.is_empty() || (has_no_objects && !info.path_name.is_empty()) {
         return Err(Status::no_such_resource());
     }
     let verb = Verb::parse(&info.verb);

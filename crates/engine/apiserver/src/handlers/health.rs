@@ -127,6 +127,11 @@ impl Probe {
     }
 }
 
+/// Returns false while the local replica has no ClusterRoleBinding.
+pub(crate) fn has_default_roles(server: &ServerState) -> bool {
+    any_key(server, "rbac.authorization.k8s.io/clusterrolebindings/") != Ok(false)
+}
+
 /// Fails unless a leader is known that is in contact with a majority of the voters.
 pub(super) fn quorum(server: &ServerState) -> Result<(), String> {
     let status = server.storage.client().consensus.status();

@@ -24,6 +24,7 @@ mod token_request;
 mod token_review;
 mod unserved;
 mod verbs;
+mod websocket;
 mod zpages;
 
 use std::sync::Arc;
@@ -36,6 +37,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use self::endpoint::Endpoint;
+pub(crate) use self::health::has_default_roles;
 use crate::audit::AuditContext;
 use crate::authorizer::Identity;
 use crate::context::extension::Loopback;
@@ -147,7 +149,8 @@ async fn handle_resource(authorized: Authorized<'_>, request: Request<Body>) -> 
         RetryMode::Applied(applied) => Box::pin(replay::respond(&context, endpoint, applied)).await,
         RetryMode::Plain | RetryMode::Slots(_) | RetryMode::HalfDone => dispatch::run(&context, endpoint).await,
     };
-    let mut response = served.unwrap_or_else(|status| respond::error(&status, output.media));
+    let mut response =
+        served.unwrap_or_else(|status| respond::error(&status, negotiate::error_output(&context.headers)));
     context.finish(&mut response);
     Ok(response)
 }

@@ -32,7 +32,7 @@ pub(crate) async fn handle(
     let path = info.path.trim_end_matches('/');
     let parts: Vec<&str> = path.split('/').skip(1).collect();
     match parts.as_slice() {
-        [] => Ok(respond::bytes(StatusCode::OK, "application/json", paths(server))),
+        [] => Ok(respond::bytes(StatusCode::OK, "application/json", paths(server)?)),
         [".well-known", "openid-configuration"] | ["openid", "v1", "jwks"] => {
             openid::handle(server, path, method, headers).unwrap_or_else(|| Ok(not_found()))
         }
@@ -286,7 +286,7 @@ fn openapi(document: &Document, content_type: &'static str, headers: &HeaderMap,
 }
 
 /// Returns the path index served at `/`.
-fn paths(server: &ServerState) -> Bytes {
+fn paths(server: &ServerState) -> Result<Bytes, Status> {
     let catalog = server.catalog();
     let mut paths: Vec<String> = [
         "/api",
@@ -327,8 +327,12 @@ fn paths(server: &ServerState) -> Bytes {
                 .map(|version| format!("/apis/{}/{version}", group.name)),
         );
     }
+    for (group, version) in server.aggregator.current(&server.storage)?.all.keys() {
+        paths.extend([format!("/apis/{group}"), format!("/apis/{group}/{version}")]);
+    }
     paths.sort();
+    paths.dedup();
     let mut text = serde_json::to_vec_pretty(&json!({ "paths": paths })).unwrap_or_default();
     text.push(b'\n');
-    text.into()
+    Ok(text.into())
 }

@@ -82,6 +82,11 @@ impl<'a> Clause<'a> {
     pub fn param(&self, name: &str) -> &'a str {
         self.params.iter().find(|(k, _)| *k == name).map_or("", |(_, v)| v)
     }
+
+    /// Returns whether the clause asks for another kind, such as a Table.
+    fn converts(&self) -> bool {
+        self.params.iter().any(|(key, _)| matches!(*key, "as" | "g" | "v"))
+    }
 }
 
 /// Parses an `Accept` header into clauses, highest quality first. Those with quality 0 are dropped.
@@ -186,7 +191,7 @@ pub fn object_output(headers: &HeaderMap, pretty: Option<bool>, offer: Offer) ->
 
 fn shape(clause: &Clause<'_>) -> Option<Shape> {
     let kind = clause.param("as");
-    if kind.is_empty() {
+    if !clause.converts() {
         return Some(Shape::Object);
     }
     let version = match (clause.param("g"), clause.param("v")) {
@@ -217,6 +222,19 @@ pub fn plain_output(headers: &HeaderMap, protobuf: bool) -> Result<Media, Status
         }
     }
     Err(Status::not_acceptable(OBJECT_TYPES))
+}
+
+/// Negotiates the media type of a Status. Clauses that ask for another kind do not apply to it.
+pub(crate) fn error_output(headers: &HeaderMap) -> Media {
+    let accept = accept(headers);
+    let mut plain = clauses(&accept).into_iter().filter(|clause| !clause.converts());
+    let found = plain.find_map(|clause| match clause.media {
+        "application/json" | "*/*" => Some(Media::Json),
+        "application/yaml" => Some(Media::Yaml),
+        engenho_protobuf::MEDIA_TYPE => Some(Media::Protobuf),
+        _ => None,
+    });
+    found.unwrap_or(Media::Json)
 }
 
 /// Returns the media type of `Content-Type` in lower case and without parameters, or an empty string.

@@ -178,6 +178,13 @@ async fn discovery_includes_the_aggregated_api() {
     let (_, list) = world.call("GET", "/apis", None).await;
     let groups = list["groups"].as_array().expect("groups");
     assert_eq!(groups.last().expect("a group")["name"], "pets.example.org");
+    let (_, index) = world.call("GET", "/", None).await;
+    assert!(
+        index["paths"]
+            .as_array()
+            .expect("paths")
+            .contains(&json!("/apis/pets.example.org/v1"))
+    );
     let (code, group) = world.call("GET", "/apis/pets.example.org", None).await;
     assert_eq!((code, &group["preferredVersion"]["version"]), (200, &json!("v1")));
     let (code, resources) = world.call("GET", "/apis/pets.example.org/v1", None).await;

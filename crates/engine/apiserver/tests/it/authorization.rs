@@ -470,3 +470,20 @@ async fn bootstrap_reconciles_default_roles_and_bindings() {
     let (_, again) = world.call("GET", &binding, None).await;
     assert_eq!(again["roleRef"]["name"], "system:basic-user");
 }
+
+#[tokio::test]
+async fn health_endpoints_are_authorized() {
+    let world = World::new().await;
+    let binding = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings/system:public-info-viewer";
+    for code in [200, 403] {
+        for path in ["/healthz", "/livez", "/readyz?verbose"] {
+            let anonymous = user("system:anonymous", &["system:unauthenticated"]);
+            assert_eq!(
+                send_request(&world.api, anonymous, "GET", path, None).await.0,
+                code,
+                "{path}"
+            );
+        }
+        world.call("DELETE", binding, None).await;
+    }
+}

@@ -68,6 +68,41 @@ async fn a_review_is_not_served_as_a_table() {
 }
 
 #[tokio::test]
+async fn unsupported_reads_get_a_status_in_json() {
+    let w = World::new().await;
+    for (rest, accept, code) in [
+        ("?export=true", "*/*", 400),
+        ("?export=false", "*/*", 200),
+        ("/bindings/a", "*/*", 404),
+        ("/pods", "application/json;g=meta.k8s.io;v=v1", 406),
+        (
+            "/pods",
+            "application/vnd.kubernetes.protobuf;as=Table;g=meta.k8s.io;v=v1",
+            406,
+        ),
+        ("/pods?watch=1", "application/yaml;as=Table;g=meta.k8s.io;v=v1", 406),
+    ] {
+        let mut request = request("GET", &format!("/api/v1/namespaces/default{rest}"), "", None);
+        request.headers_mut().insert("accept", HeaderValue::from_static(accept));
+        let response = w.send(request).await;
+        assert_eq!(response.status(), code, "{rest} {accept}");
+        assert_eq!(response.headers()["content-type"], "application/json");
+    }
+}
+
+#[test]
+fn strict_errors_of_a_json_patch_follow_its_operations() {
+    let patch = br#"[{"op":"remove","path":"/a","foo":1},{"op":"remove","path":"/b","path":"/c"}]"#;
+    assert_eq!(
+        engenho_patch::json_patch::parse(patch).expect("a patch").strict_errors,
+        [
+            r#"json patch unknown field "[0].foo""#,
+            r#"json patch duplicate field "[1].path""#
+        ]
+    );
+}
+
+#[tokio::test]
 async fn encoded_and_dotted_namespaces_are_not_served() {
     let w = World::new().await;
     for namespace in [

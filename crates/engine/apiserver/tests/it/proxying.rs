@@ -440,6 +440,22 @@ async fn logs_are_fetched_from_the_kubelet() {
     );
 }
 
+#[tokio::test(start_paused = true)]
+async fn websocket_watch_sends_one_text_message_for_each_event() {
+    let world = World::new().await;
+    pod(&world, "a", "10.1.0.5").await;
+    pod(&world, "b", "10.1.0.6").await;
+    for protocols in [None, Some("base64.binary.k8s.io"), Some("other")] {
+        let messages = read_websocket(&world.api, &format!("{PODS}?watch=1&timeoutSeconds=1"), protocols).await;
+        assert!(messages.iter().all(Message::is_text));
+        let event = |message: Message| serde_json::from_slice::<serde_json::Value>(&message.into_data()).expect("JSON");
+        let names = messages
+            .into_iter()
+            .map(|message| event(message)["object"]["metadata"]["name"].take());
+        assert_eq!(names.collect::<Vec<_>>(), ["a", "b"]);
+    }
+}
+
 /// Opens a WebSocket and returns the messages before the server closes it.
 async fn read_websocket(api: &ApiServer, path: &str, protocols: Option<&'static str>) -> Vec<Message> {
     let (near, far) = tokio::io::duplex(4096);

@@ -2,7 +2,6 @@
 //! the bytes; the kubelet speaks the client's streaming protocol.
 
 mod plan;
-mod websocket;
 
 use engenho_catalog::Subresource;
 use engenho_features::Feature;
@@ -65,7 +64,7 @@ pub(crate) async fn handle(context: &Context, subresource: &Subresource) -> Resu
     let mut handshake = None;
     if is_log {
         // This server speaks WebSocket with the client. The kubelet gets a plain GET with all options in its URL.
-        handshake = websocket::Handshake::read(&mut request)?;
+        handshake = super::websocket::Handshake::for_log(&mut request)?;
         request = Request::new(body::empty());
     }
     let mut proxied = ProxyRequest::new(request);

@@ -10,6 +10,11 @@ use crate::protocol::status::Status;
 use crate::strategy::{custom, virtual_object};
 
 pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> {
+    if context.info.query.bool("export") == Some(true) {
+        return Err(Status::bad_request(
+            "the export parameter, deprecated since v1.14, is no longer supported",
+        ));
+    }
     let version = context.info.query.get("resourceVersion");
     let revision = if version.is_empty() {
         None

@@ -25,6 +25,7 @@ use crate::flowcontrol::OpenWatch;
 use crate::handlers::item::Item;
 use crate::handlers::table;
 use crate::handlers::verbs::list;
+use crate::handlers::websocket::Handshake;
 use crate::metrics::{InFlight, Labels, WatchCounters};
 use crate::protocol::body::{Body, boxed};
 use crate::protocol::negotiate::{Media, STREAM_TYPES, Shape};
@@ -69,6 +70,7 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
             "only the following media types are accepted: {STREAM_TYPES}"
         )));
     }
+    let handshake = Handshake::for_watch(&mut context.take_request(), context.output.media)?;
     let server = context.server.clone();
     let permit = server
         .watches
@@ -93,6 +95,7 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
         watcher: None,
         definition: None,
         pending: VecDeque::new(),
+        is_websocket: handshake.is_some(),
         columns_sent: false,
         ended: false,
         bookmarks: options.bookmarks,
@@ -128,6 +131,9 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
         let chunk = watch.next().await?;
         Some((Ok::<_, Infallible>(Frame::data(chunk)), watch))
     });
+    if let Some(handshake) = handshake {
+        return Ok(handshake.accept(boxed(StreamBody::new(stream)), server.drain.child_token()));
+    }
     let content_type = match context.output.media {
         Media::Protobuf => engenho_protobuf::WATCH_MEDIA_TYPE,
         text => text.content_type(),
@@ -197,6 +203,8 @@ struct Watch {
     definition: Option<Watcher>,
     /// Encoded events that wait to be sent, in chunks of at most about [`CHUNK_BYTES`].
     pending: VecDeque<Vec<u8>>,
+    /// Keeps each event in its own chunk, which becomes one message.
+    is_websocket: bool,
     columns_sent: bool,
     ended: bool,
     bookmarks: bool,
@@ -455,7 +463,7 @@ impl Watch {
         self.counters.sent(bytes);
         let mut chunk = self
             .pending
-            .pop_back_if(|last| last.len() + bytes <= CHUNK_BYTES)
+            .pop_back_if(|last| !self.is_websocket && last.len() + bytes <= CHUNK_BYTES)
             .unwrap_or_default();
         chunk.reserve(bytes);
         for part in parts {

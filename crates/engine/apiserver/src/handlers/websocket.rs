@@ -1,4 +1,4 @@
-//! Pod logs over WebSocket, in the subprotocols `binary.k8s.io` and `base64.binary.k8s.io`.
+//! Watches and pod logs over WebSocket. Logs have the subprotocols `binary.k8s.io` and `base64.binary.k8s.io`.
 
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use crate::base::base64;
 use crate::outbound::reverse_proxy::is_upgrade;
 use crate::protocol::body::{self, Body};
+use crate::protocol::negotiate::Media;
 use crate::protocol::status::Status;
 
 const BINARY: &str = "binary.k8s.io";
@@ -30,17 +31,50 @@ const INCOMING_BYTES_MAX: usize = 64 * 1024;
 /// Time for the client to acknowledge the close frame.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The mapping of a response body to messages.
+#[derive(Clone, Copy)]
+enum Framing {
+    Log,
+    Base64Log,
+    /// Each frame of the body is one watch event and one message.
+    Events(Media),
+}
+
 /// A client's valid opening handshake (RFC 6455, section 4.2.1).
 pub(super) struct Handshake {
     accept_key: String,
-    /// The chosen subprotocol; `None` if the client offered none, which means binary messages.
-    protocol: Option<&'static str>,
+    /// The chosen subprotocol; `None` if the client offered none.
+    protocol: Option<HeaderValue>,
+    framing: Framing,
     upgrade: OnUpgrade,
 }
 
 impl Handshake {
-    /// Takes the handshake out of a request; `None` if it is not a WebSocket request.
-    pub fn read(request: &mut Request<Body>) -> Result<Option<Self>, Status> {
+    /// Takes the handshake out of a log request; `None` if it is not a WebSocket request.
+    pub fn for_log(request: &mut Request<Body>) -> Result<Option<Self>, Status> {
+        Self::read(request, |offered| {
+            match offered.iter().copied().find(|name| [BINARY, BASE64].contains(name)) {
+                Some(BASE64) => Ok((Some(BASE64), Framing::Base64Log)),
+                None if !offered.is_empty() => Err(Status::bad_request(format!(
+                    "requested protocol(s) are not supported: [{}]; supports [{BINARY} {BASE64}]",
+                    offered.join(" ")
+                ))),
+                protocol => Ok((protocol, Framing::Log)),
+            }
+        })
+    }
+
+    /// Like [`Self::for_log`], for a watch. Its subprotocol has no meaning, but browsers need it echoed.
+    pub fn for_watch(request: &mut Request<Body>, media: Media) -> Result<Option<Self>, Status> {
+        Self::read(request, |offered| {
+            Ok((offered.first().copied(), Framing::Events(media)))
+        })
+    }
+
+    fn read(
+        request: &mut Request<Body>,
+        choose: impl for<'a> FnOnce(&[&'a str]) -> Result<(Option<&'a str>, Framing), Status>,
+    ) -> Result<Option<Self>, Status> {
         let headers = request.headers();
         let target = headers.get(header::UPGRADE).map(HeaderValue::as_bytes);
         if !is_upgrade(headers) || !target.is_some_and(|target| target.eq_ignore_ascii_case(b"websocket")) {
@@ -63,26 +97,20 @@ impl Handshake {
             .map(str::trim)
             .filter(|name| !name.is_empty())
             .collect();
-        let protocol = offered
-            .iter()
-            .find_map(|name| [BINARY, BASE64].into_iter().find(|known| known == name));
-        if protocol.is_none() && !offered.is_empty() {
-            return Err(Status::bad_request(format!(
-                "requested protocol(s) are not supported: [{}]; supports [{BINARY} {BASE64}]",
-                offered.join(" ")
-            )));
-        }
+        let (protocol, framing) = choose(&offered)?;
+        let protocol = protocol.and_then(|name| HeaderValue::from_str(name).ok());
         let upgrade = request.extensions_mut().remove::<OnUpgrade>();
         let upgrade = upgrade.ok_or_else(|| Status::bad_request("the connection cannot be upgraded"))?;
         Ok(Some(Self {
             accept_key,
             protocol,
+            framing,
             upgrade,
         }))
     }
 
-    /// Returns the 101 response, and sends `log` until it ends, the client leaves or the server drains.
-    pub fn accept(self, log: Body, drain: CancellationToken) -> Response<Body> {
+    /// Returns the 101 response, and sends `source` until it ends, the client leaves or the server drains.
+    pub fn accept(self, source: Body, drain: CancellationToken) -> Response<Body> {
         let mut response = Response::new(body::empty());
         *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
         let headers = response.headers_mut();
@@ -92,12 +120,11 @@ impl Handshake {
             headers.insert(header::SEC_WEBSOCKET_ACCEPT, key);
         }
         if let Some(protocol) = self.protocol {
-            headers.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(protocol));
+            headers.insert(header::SEC_WEBSOCKET_PROTOCOL, protocol);
         }
-        let is_base64 = self.protocol == Some(BASE64);
-        task::isolated("pod log WebSocket", async move {
+        task::isolated("API WebSocket", async move {
             tokio::select! {
-                () = serve(self.upgrade, log, is_base64) => {}
+                () = serve(self.upgrade, source, self.framing) => {}
                 () = drain.cancelled() => {}
             }
         })
@@ -106,7 +133,7 @@ impl Handshake {
     }
 }
 
-async fn serve(upgrade: OnUpgrade, log: Body, is_base64: bool) {
+async fn serve(upgrade: OnUpgrade, source: Body, framing: Framing) {
     let Ok(upgraded) = upgrade.await else { return };
     let config = WebSocketConfig::default()
         .read_buffer_size(4096)
@@ -114,10 +141,10 @@ async fn serve(upgrade: OnUpgrade, log: Body, is_base64: bool) {
         .max_frame_size(Some(INCOMING_BYTES_MAX));
     let socket = WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(config)).await;
     let (mut sink, mut incoming) = socket.split();
-    // Reading responds to pings and notices a client that leaves while the log is silent.
+    // Reading responds to pings and notices a client that leaves while the source is silent.
     let mut closed = std::pin::pin!(async { while let Some(Ok(_)) = incoming.next().await {} });
     let is_sent = tokio::select! {
-        sent = send(&mut sink, log, is_base64) => sent.is_ok(),
+        sent = send(&mut sink, source, framing) => sent.is_ok(),
         () = &mut closed => false,
     };
     if is_sent {
@@ -126,24 +153,39 @@ async fn serve(upgrade: OnUpgrade, log: Body, is_base64: bool) {
     }
 }
 
-async fn send<S: Sink<Message> + Unpin>(sink: &mut S, mut log: Body, is_base64: bool) -> Result<(), S::Error> {
+async fn send<S: Sink<Message> + Unpin>(sink: &mut S, mut source: Body, framing: Framing) -> Result<(), S::Error> {
     let message = |bytes: &[u8]| {
-        if is_base64 {
+        if matches!(framing, Framing::Base64Log) {
             Message::Text(base64::encode_standard(bytes).into())
         } else {
             Message::Binary(Bytes::copy_from_slice(bytes))
         }
     };
-    // As upstream, an empty message signals that the stream is open.
-    sink.send(message(&[])).await?;
+    // As upstream, an empty message signals that a log is open.
+    if !matches!(framing, Framing::Events(_)) {
+        sink.send(message(&[])).await?;
+    }
     let code = loop {
-        let data = match log.frame().await {
+        let data = match source.frame().await {
             None => break CloseCode::Normal,
             Some(Err(_)) => break CloseCode::Error,
             Some(Ok(frame)) => frame.into_data().unwrap_or_default(),
         };
-        for chunk in data.chunks(MESSAGE_BYTES_MAX) {
-            sink.send(message(chunk)).await?;
+        match framing {
+            // A message has its own length, so the event's length prefix is dropped.
+            Framing::Events(Media::Protobuf) => {
+                sink.send(message(data.get(size_of::<u32>()..).unwrap_or_default()))
+                    .await?
+            }
+            Framing::Events(_) => {
+                sink.send(Message::text(String::from_utf8_lossy(&data).into_owned()))
+                    .await?
+            }
+            Framing::Log | Framing::Base64Log => {
+                for chunk in data.chunks(MESSAGE_BYTES_MAX) {
+                    sink.send(message(chunk)).await?;
+                }
+            }
         }
     };
     sink.send(Message::Close(Some(CloseFrame {
