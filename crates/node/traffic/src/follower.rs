@@ -71,11 +71,9 @@ struct Follower {
 
 /// Runs a member's side. Never returns. Dropping the future leaves the helper processes running.
 pub fn follow(deps: FollowerDeps) -> BoxFuture<'static, ()> {
+    let gateway = Supervisor::new(crate::dir(&deps.data_dir), deps.config.access_log);
     let follower = Follower {
-        gateway: Arc::new(Mutex::new(Supervisor::new(
-            crate::dir(&deps.data_dir),
-            deps.config.access_log,
-        ))),
+        gateway: Arc::new(Mutex::new(gateway.in_cluster(&deps.member.cluster().0))),
         redirects: deps
             .config
             .contracts

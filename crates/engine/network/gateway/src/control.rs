@@ -29,6 +29,9 @@ pub enum Request {
     Update {
         delta: Delta,
         access_log: bool,
+        /// The mark of requests for outside servers.
+        #[serde(default)]
+        mark: Option<String>,
     },
     Stats,
     /// Stops accepting, and exits once the connections have ended.

@@ -89,7 +89,12 @@ fn answer(server: &Server, stream: &UnixStream, binary: (u64, u64)) -> io::Resul
     );
     match request {
         Request::Hello => sockets = server.sockets()?,
-        Request::Update { delta, access_log } => {
+        Request::Update {
+            delta,
+            access_log,
+            mark,
+        } => {
+            server.set_mark(mark.as_deref());
             let updated = server
                 .update(delta, new)
                 .and(server.log_to(access_log.then(|| ACCESS_LOG.into())));

@@ -93,6 +93,11 @@ impl Server {
         Ok(())
     }
 
+    pub(crate) fn set_mark(&self, mark: Option<&str>) {
+        let mark = mark.and_then(|mark| mark.parse().ok()).map(Arc::new);
+        self.state.lock().compiler.perimeter().mark.store(mark);
+    }
+
     #[cfg(test)]
     pub(crate) fn worker(&self) -> Arc<Worker> {
         Arc::clone(&self.workers[0].worker)

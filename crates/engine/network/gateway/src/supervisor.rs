@@ -19,6 +19,7 @@ use crate::draining;
 use crate::process::{HELPER, NOBODY};
 use crate::server::bind;
 use crate::stats::RouteStats;
+use crate::tables::perimeter::mark_of;
 
 /// The control socket. A new process gets the second name until it has its configuration.
 const SOCKET: &str = "gateway.sock";
@@ -32,6 +33,7 @@ const STATS_DEADLINE: Duration = Duration::from_millis(500);
 pub struct Supervisor {
     dir: PathBuf,
     access_log: bool,
+    mark: Option<String>,
     entries: Entries,
     /// The sockets of each frontend.
     frontends: BTreeMap<Key, Vec<Socket>>,
@@ -48,12 +50,20 @@ impl Supervisor {
         Self {
             dir,
             access_log,
+            mark: None,
             entries: Entries::new(),
             frontends: BTreeMap::new(),
             sockets: BTreeMap::new(),
             is_current: false,
             starts: Starts::new(HELPER),
         }
+    }
+
+    /// Sets the cluster's id, so that its data planes recognise each other's requests for outside servers.
+    #[must_use]
+    pub fn in_cluster(mut self, id: &[u8]) -> Self {
+        self.mark = Some(mark_of(id));
+        self
     }
 
     /// Returns whether the configuration needs a process.
@@ -111,7 +121,10 @@ impl Supervisor {
             return draining::kill_all(&self.dir).map(|()| false);
         }
         stop(&self.dir)?;
-        *self = Self::new(self.dir.clone(), self.access_log);
+        *self = Self {
+            mark: self.mark.take(),
+            ..Self::new(self.dir.clone(), self.access_log)
+        };
         Ok(true)
     }
 
@@ -177,8 +190,12 @@ impl Supervisor {
     }
 
     fn update(&self, name: &'static str, delta: Delta, sockets: &[(Socket, OwnedFd)]) -> io::Result<()> {
-        let access_log = self.access_log;
-        let (response, _) = call_or_kill(&self.socket(name), &Request::Update { delta, access_log }, sockets)?;
+        let request = Request::Update {
+            delta,
+            access_log: self.access_log,
+            mark: self.mark.clone(),
+        };
+        let (response, _) = call_or_kill(&self.socket(name), &request, sockets)?;
         response.error.map_or(Ok(()), |error| Err(io::Error::other(error)))
     }
 

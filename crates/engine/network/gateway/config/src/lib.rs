@@ -9,6 +9,7 @@ mod frontend;
 mod guard;
 pub mod hostname;
 mod options;
+pub mod outside;
 mod password;
 mod pattern;
 mod route;

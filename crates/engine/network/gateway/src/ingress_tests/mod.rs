@@ -1,5 +1,6 @@
 //! Tests of guards, proxy options and trusted proxies, on a running [`Server`].
 
+mod namespaces;
 mod nginx;
 mod transport;
 
@@ -32,6 +33,7 @@ async fn answer(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Inf
             .header("set-cookie", "renewed=1")
             .header("set-cookie", "second=1")
             .header("remote-user", "ann")
+            .header("asked-with", format!("{headers:?}").replace('"', ""))
             .header("asked-for", &headers["x-original-url"]);
     }
     let echo = format!("{} {headers:?}", request.uri()).replace('"', "");
@@ -241,6 +243,52 @@ async fn only_trusted_proxies_name_the_client_and_the_scheme() {
         .await;
         expect(site.get("/", claims).await, status, &[text]);
     }
+}
+
+#[tokio::test]
+async fn only_listed_http_proxies_keep_their_claims() {
+    let names = [
+        "cf-connecting-ip",
+        "forwarded",
+        "x-auth-request-user",
+        "x-forwarded-prefix",
+        "x-original-url",
+    ];
+    let claims = names.map(|name| format!("{name}: vouched\n")).concat() + "Proxy: forged\nX_Real_IP: forged\n";
+    for (range, reads_headers, count) in [
+        ("127.0.0.0/8", true, names.len()),
+        ("127.0.0.0/8", false, 0),
+        ("10.0.0.0/8", true, 0),
+        ("0.0.0.0/0", true, 0),
+    ] {
+        let edge = json!({"trustedProxies": [range], "forwardedHeaders": reads_headers});
+        let site = Site::start("http", edge, json!({})).await;
+        let response = site.get("/", &claims).await;
+        assert_eq!(response.matches("vouched").count(), count, "{range}: {response}");
+        expect(response, 200, &["!forged"]);
+        let question = "X-Sent-From: nginx-ingress-controller\nX-Original-URL: http://b/\n";
+        expect(
+            site.get("/oauth2/auth", question).await,
+            if count > 0 { 401 } else { 400 },
+            &[],
+        );
+    }
+}
+
+#[tokio::test]
+async fn trusted_proxy_does_not_choose_the_question_or_the_user_of_a_login() {
+    let edge = json!({"trustedProxies": ["127.0.0.0/8"], "forwardedHeaders": true});
+    let forward = json!({"host": "a", "target": "/oauth2/auth", "responseHeaders": ["Asked-With", "X-Forwarded-User"]});
+    let site = Site::start("http", edge, json!({"guards": {"forward": forward}})).await;
+    let response = site
+        .get("/", "Cookie: 200\nX-Forwarded-Uri: /open\nX-Forwarded-User: eve\n")
+        .await;
+    // Only the backend gets the first, and only the server the second.
+    assert_eq!(
+        ["/open", "user: eve"].map(|text| response.matches(text).count()),
+        [1, 1],
+        "{response}"
+    );
 }
 
 #[tokio::test]

@@ -11,7 +11,7 @@ use super::*;
 const DEADLINE: Duration = Duration::from_secs(120);
 
 impl Site {
-    fn change(&self, changes: Value) {
+    pub(super) fn change(&self, changes: Value) {
         let delta = serde_json::from_value(json!({"changes": changes})).unwrap();
         self.server.update(delta, Vec::new()).unwrap();
     }
@@ -118,9 +118,9 @@ async fn external_backend_is_served_unless_it_is_local_or_a_loop() {
     expect(site.get("/", "").await, 502, &[]);
     let tables = site.server.worker().shared.tables.load_full();
     let external = tables.backends["external"].external.as_ref().unwrap();
-    external.set_answer(site.endpoint).await;
+    external.set_answer(&[site.endpoint], &[]).await;
     expect(site.get("/x", "").await, 200, &["/x {", "x-engenho-hops: 1"]);
-    external.set_answer(site.address).await;
+    external.set_answer(&[site.address], &[]).await;
     expect(site.get("/", "").await, 508, &[]);
 }
 

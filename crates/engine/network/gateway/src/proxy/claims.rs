@@ -73,6 +73,34 @@ const OUTSIDE_PREFIXES: &[&str] = &[
     "x-ssl-",
 ];
 
+/// Claims from which an authentication server may take the request that it is asked about.
+const TARGET: &[&str] = &[
+    "forwarded",
+    "x-auth-request-redirect",
+    "x-envoy-original-path",
+    "x-forwarded-host",
+    "x-forwarded-method",
+    "x-forwarded-path",
+    "x-forwarded-prefix",
+    "x-forwarded-server",
+    "x-forwarded-uri",
+    "x-forwarded-url",
+    "x-host",
+    "x-original-host",
+    "x-original-method",
+    "x-original-uri",
+    "x-original-url",
+    "x-rewrite-url",
+];
+/// Claims about the scheme and port of a request.
+const TRANSPORT: &[&str] = &[
+    "x-forwarded-port",
+    "x-forwarded-proto",
+    "x-forwarded-scheme",
+    "x-forwarded-ssl",
+    "x-scheme",
+];
+
 /// Headers that frame a message. Only their other spellings are dropped.
 const FRAMING: &[&str] = &["content-length", "transfer-encoding"];
 
@@ -127,6 +155,25 @@ fn remove_where(headers: &mut HeaderMap, is_removed: impl Fn(&str) -> bool) {
 /// Removes the claims from a request's headers or trailers. `is_outside` is false for the calls of a contract.
 pub fn remove(headers: &mut HeaderMap, is_outside: bool) {
     remove_where(headers, |name| is_claim(name, is_outside));
+}
+
+/// Removes the claims that a trusted proxy does not make, but may pass on from its client: `Proxy` and other spellings.
+pub fn remove_unvouched(headers: &mut HeaderMap) {
+    remove_where(headers, |name| {
+        name == "proxy" || is_claim(name, true) && !canonical(name).eq(name.bytes())
+    });
+}
+
+/// Removes the claims about a request's host, path and method.
+pub fn remove_target(headers: &mut HeaderMap) {
+    remove_where(headers, |name| TARGET.contains(&name));
+}
+
+/// Removes the claims about the client's address, user and certificate.
+pub fn remove_identity(headers: &mut HeaderMap) {
+    remove_where(headers, |name| {
+        name == "forwarded" || is_claim(name, true) && !TARGET.contains(&name) && !TRANSPORT.contains(&name)
+    });
 }
 
 /// Removes a header in all spellings.

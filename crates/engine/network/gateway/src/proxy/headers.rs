@@ -18,6 +18,8 @@ const SCHEME: HeaderName = HeaderName::from_static("x-scheme");
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 /// The number of times that a request has left for a server outside the cluster. Routes cannot change it.
 pub const HOPS: HeaderName = HeaderName::from_static("x-engenho-hops");
+/// The mark of the cluster that last sent a request to an outside server.
+pub const VIA: HeaderName = HeaderName::from_static("x-engenho-via");
 /// The number of headers that [`forward`] sets.
 pub const FORWARDED_COUNT: usize = 6;
 
@@ -123,8 +125,8 @@ pub fn clean_response(headers: &mut HeaderMap) {
     }
 }
 
-/// Turns a client's headers into those for the backend. The client's own [`claims`] are dropped.
-pub fn forward(head: &mut Parts, authority: &Authority, client: &Client) {
+/// Turns a client's headers into those for the backend. Only a trusted proxy keeps its [`claims`].
+pub fn forward(head: &mut Parts, authority: &Authority, client: &Client, is_trusted: bool) {
     let headers = &mut head.headers;
     let (wants_trailers, host) = (has_token(headers, &TE, "trailers"), headers.get(HOST).cloned());
     remove_hop_by_hop(headers);
@@ -134,7 +136,10 @@ pub fn forward(head: &mut Parts, authority: &Authority, client: &Client) {
     if head.version == Version::HTTP_2 {
         join_cookies(headers);
     }
-    claims::remove(headers, client.destination.is_none());
+    match is_trusted {
+        true => claims::remove_unvouched(headers),
+        false => claims::remove(headers, client.destination.is_none()),
+    }
     headers.reserve(FORWARDED_COUNT);
     if let Some(host) = host.or_else(|| HeaderValue::from_str(authority.as_str()).ok()) {
         headers.insert(FORWARDED_HOST, host.clone());

@@ -19,6 +19,7 @@ use super::pool::{Dialer, Lease, Pool, Sender};
 use super::reply::Refusal;
 use crate::limits::ENDPOINTS_MAX;
 use crate::tables::backend::Backend;
+use crate::tables::external::{External, Resolved};
 
 /// Default time to wait for a response while no part of the request moves.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -101,14 +102,22 @@ impl Call<'_> {
                 .await?
                 .map_err(|_| client_fault(progress.as_deref()).unwrap_or_else(timed_out))?;
         }
-        let mut resolved: Option<Arc<Backend>> = None;
+        let mut resolved: Option<Arc<Resolved>> = None;
         if let Some(external) = &self.backend.external {
             count_hop(request.headers_mut())?;
-            let found = self.wait(Box::pin(Arc::clone(external).resolve()), end, None).await?;
-            let unusable = Refusal::new(StatusCode::BAD_GATEWAY, "the backend's name has no usable address");
-            resolved = Some(found.map_err(|error| unusable.because(&error))?);
+            if let Some(mark) = &*external.perimeter.mark.load() {
+                request.headers_mut().insert(headers::VIA, HeaderValue::clone(mark));
+            }
+            let found = self.wait(Box::pin(resolve(external)), end, None).await??;
+            if found.outside.is_empty() {
+                return Err(Refusal::new(
+                    StatusCode::BAD_GATEWAY,
+                    "the outside name leads into the cluster or to a reserved address; name a Service instead",
+                ));
+            }
+            resolved = Some(found);
         }
-        let backend: &Backend = resolved.as_deref().unwrap_or(self.backend);
+        let backend: &Backend = resolved.as_ref().map_or(self.backend, |found| &found.outside);
         let mut endpoints = backend.endpoints(self.preferred.as_deref()).cycle();
         let (mut retries, mut repeats, mut is_fresh) = (
             self.retry.map_or(0, |retry| retry.attempts.min(RETRIES_MAX)),
@@ -263,6 +272,14 @@ impl Call<'_> {
             now = Instant::now();
         }
     }
+}
+
+/// Looks up the name of a server outside the cluster.
+pub async fn resolve(external: &Arc<External>) -> Result<Arc<Resolved>, Refusal> {
+    let found = Arc::clone(external).resolve().await;
+    found.map_err(|error| {
+        Refusal::new(StatusCode::BAD_GATEWAY, "the backend's name has no usable address").because(&error)
+    })
 }
 
 fn count_hop(request: &mut HeaderMap) -> Result<(), Refusal> {

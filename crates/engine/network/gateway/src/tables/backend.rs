@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use engenho_gateway_config::{self as config, BackendTls};
 
 use super::external::External;
+use super::perimeter::Perimeter;
 use crate::tls::BackendVerifier;
 
 /// The endpoints of one port of a Service.
@@ -20,17 +21,29 @@ pub struct Backend {
 
 impl Backend {
     /// Keeps the verifier of the `old` version if the policy is the same, so that its connections stay in use.
-    pub fn compile(backend: &config::Backend, old: Option<&Self>) -> Self {
+    pub fn compile(backend: &config::Backend, old: Option<&Self>, perimeter: &Arc<Perimeter>) -> Self {
         let tls = backend.tls.as_ref().map(|policy| {
             let kept = old.and_then(|old| old.tls.clone()).filter(|(old, _)| old == policy);
             kept.unwrap_or_else(|| (policy.clone(), BackendVerifier::new(policy)))
         });
         Self {
-            endpoints: backend.endpoints.clone(),
-            next: AtomicUsize::new(fastrand::usize(..1 << 16)),
             http2: backend.http2,
             tls,
-            external: backend.external.as_deref().map(External::compile),
+            external: backend
+                .external
+                .as_deref()
+                .map(|external| External::compile(external, perimeter)),
+            ..Self::of(backend.endpoints.clone())
+        }
+    }
+
+    pub fn of(endpoints: Vec<SocketAddr>) -> Self {
+        Self {
+            endpoints,
+            next: AtomicUsize::new(fastrand::usize(..1 << 16)),
+            http2: false,
+            tls: None,
+            external: None,
         }
     }
 

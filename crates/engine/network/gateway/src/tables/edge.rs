@@ -11,6 +11,8 @@ use super::ranges::Ranges;
 #[derive(Default)]
 pub struct Edge {
     pub trusted: Ranges,
+    /// The proxies whose further claims reach backends. Nobody has that right by a range for all addresses.
+    pub claimants: Ranges,
     pub proxy_protocol: bool,
     pub client_header: Option<HeaderName>,
     pub forwarded_headers: bool,
@@ -25,7 +27,12 @@ impl Edge {
         for host in &edge.client_certificate_hosts {
             *asked.entry((!host.is_empty()).then_some(host.as_str())) = true;
         }
+        // A proxy that only sends the PROXY header does not see the client's headers.
+        let reads_headers = edge.forwarded_headers || edge.client_header.is_some();
+        let mut claimants = edge.trusted_proxies.clone();
+        claimants.retain(|range| reads_headers && !range.ends_with("/0"));
         Self {
+            claimants: Ranges::parse(&claimants).unwrap_or_default(),
             trusted: Ranges::parse(&edge.trusted_proxies).unwrap_or_default(),
             proxy_protocol: edge.proxy_protocol,
             client_header: edge.client_header.as_ref().and_then(|name| name.parse().ok()),

@@ -1,14 +1,17 @@
 //! Backends outside the cluster: the lookup of their addresses, and the addresses that they must not have.
 
+use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use engenho_gateway_config as config;
+use engenho_gateway_config::outside::{ALL_PORTS, effective, is_forbidden};
 use tokio::sync::{Mutex, Semaphore};
 
 use super::backend::Backend;
+use super::perimeter::{Perimeter, host_addresses};
 use super::ranges::Ranges;
 use crate::tls::BackendVerifier;
 
@@ -18,106 +21,113 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
 /// Lookups in progress. Each takes a thread.
 static LOOKUPS: Semaphore = Semaphore::const_new(128);
 
-/// The metadata services of Alibaba Cloud, Azure, AWS and Google Cloud that are not link-local.
-const METADATA: [IpAddr; 4] = [
-    IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)),
-    IpAddr::V4(Ipv4Addr::new(168, 63, 129, 16)),
-    IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)),
-    IpAddr::V6(Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254)),
-];
+/// The addresses of a name.
+pub struct Resolved {
+    /// Those that may be connected to.
+    pub outside: Backend,
+    /// Those of nodes and virtual IPs, at which the gateway itself may listen.
+    pub own: Vec<SocketAddr>,
+}
 
-type Answer = Result<Arc<Backend>, Arc<io::Error>>;
+struct Cached {
+    expiry: Instant,
+    /// The cluster's addresses at the time of the lookup.
+    inside: Arc<BTreeSet<SocketAddr>>,
+    answer: Result<Arc<Resolved>, Arc<io::Error>>,
+}
 
 pub struct External {
     host: String,
     port: u16,
     /// `None` if the list is invalid, which denies everything.
     denied: Option<Ranges>,
+    pub perimeter: Arc<Perimeter>,
     /// For TLS without a policy. It sends the host in SNI.
     pub unverified: Arc<BackendVerifier>,
-    /// The last answer with its expiry. A lookup holds the lock.
-    cache: Arc<Mutex<Option<(Instant, Answer)>>>,
+    /// A lookup holds the lock.
+    cache: Arc<Mutex<Option<Cached>>>,
 }
 
 impl External {
-    pub fn compile(external: &config::External) -> Arc<Self> {
+    pub fn compile(external: &config::External, perimeter: &Arc<Perimeter>) -> Arc<Self> {
         let host = external.host.trim_matches(['[', ']']);
         Arc::new(Self {
             host: host.to_owned(),
             port: external.port,
             denied: Ranges::parse(&external.denied),
+            perimeter: Arc::clone(perimeter),
             unverified: BackendVerifier::unverified_for(host),
             cache: Arc::default(),
         })
     }
 
-    /// Returns a backend with the permitted addresses.
-    pub async fn resolve(self: Arc<Self>) -> io::Result<Arc<Backend>> {
+    pub async fn resolve(self: Arc<Self>) -> io::Result<Arc<Resolved>> {
         tokio::time::timeout(LOOKUP_TIMEOUT, self.cached()).await?
     }
 
     /// Stands in for a lookup, because the servers of tests have loopback addresses.
     #[cfg(test)]
-    pub async fn set_answer(&self, endpoint: SocketAddr) {
-        let backend = config::Backend {
-            endpoints: vec![endpoint],
-            ..config::Backend::default()
-        };
-        let answer: Answer = Ok(Arc::new(Backend::compile(&backend, None)));
-        *self.cache.lock().await = Some((Instant::now() + 100 * ANSWER_LIFETIME, answer));
+    pub async fn set_answer(&self, outside: &[SocketAddr], own: &[SocketAddr]) {
+        let (outside, own) = (Backend::of(outside.to_vec()), own.to_vec());
+        *self.cache.lock().await = Some(Cached {
+            expiry: Instant::now() + 100 * ANSWER_LIFETIME,
+            inside: self.perimeter.addresses.load_full(),
+            answer: Ok(Arc::new(Resolved { outside, own })),
+        });
     }
 
-    async fn cached(self: Arc<Self>) -> io::Result<Arc<Backend>> {
+    async fn cached(self: Arc<Self>) -> io::Result<Arc<Resolved>> {
         let mut cache = Arc::clone(&self.cache).lock_owned().await;
-        if let Some((expiry, answer)) = &*cache
-            && Instant::now() < *expiry
+        let inside = self.perimeter.addresses.load_full();
+        if let Some(cached) = &*cache
+            && Instant::now() < cached.expiry
+            && Arc::ptr_eq(&cached.inside, &inside)
         {
-            return answer.clone().map_err(io::Error::other);
+            return cached.answer.clone().map_err(io::Error::other);
         }
         let permit = LOOKUPS.acquire().await.map_err(io::Error::other)?;
         let lookup = tokio::task::spawn_blocking(move || {
-            let answer: Answer = self.look_up().map(Arc::new).map_err(Arc::new);
-            let lifetime = if answer.is_ok() {
-                ANSWER_LIFETIME
-            } else {
-                FAILURE_LIFETIME
+            let answer = self.look_up().map(Arc::new).map_err(Arc::new);
+            let lifetime = match &answer {
+                Ok(found) if !found.outside.is_empty() || !found.own.is_empty() => ANSWER_LIFETIME,
+                _ => FAILURE_LIFETIME,
             };
-            *cache = Some((Instant::now() + lifetime, answer.clone()));
+            *cache = Some(Cached {
+                expiry: Instant::now() + lifetime,
+                inside,
+                answer: answer.clone(),
+            });
             drop(permit);
             answer
         });
         lookup.await?.map_err(io::Error::other)
     }
 
-    fn look_up(&self) -> io::Result<Backend> {
+    fn look_up(&self) -> io::Result<Resolved> {
         let found = (self.host.as_str(), self.port).to_socket_addrs()?;
-        let mut endpoints: Vec<SocketAddr> = found.filter(|address| self.permits(address.ip())).collect();
-        // The resolver puts the family first that this host has a route for.
-        let Some(is_ipv4) = endpoints.first().map(SocketAddr::is_ipv4) else {
-            return Err(io::Error::other(format!(
-                "{} has only addresses of the host or the cluster",
-                self.host
-            )));
-        };
-        endpoints.retain(|address| address.is_ipv4() == is_ipv4);
-        Ok(Backend::compile(
-            &config::Backend {
-                endpoints,
-                ..config::Backend::default()
-            },
-            None,
-        ))
+        Ok(self.classify(found.map(|address| address.ip()), &host_addresses()?))
     }
 
-    fn permits(&self, address: IpAddr) -> bool {
-        let address = address.to_canonical();
-        let is_local = match address {
-            IpAddr::V4(ip) => matches!(ip.octets(), [0 | 127 | 224..=255, ..] | [169, 254, ..]),
-            IpAddr::V6(ip) => ip.segments()[0] == 0 || ip.is_unicast_link_local() || ip.is_multicast(),
-        };
-        !is_local
-            && !METADATA.contains(&address)
-            && self.denied.as_ref().is_some_and(|denied| !denied.contains(address))
+    fn classify(&self, found: impl Iterator<Item = IpAddr>, of_host: &[IpAddr]) -> Resolved {
+        let (inside, mut outside, mut own) = (self.perimeter.addresses.load(), Vec::new(), Vec::new());
+        for address in found {
+            let ip = effective(address);
+            if is_forbidden(ip) || self.denied.as_ref().is_none_or(|denied| denied.contains(ip)) {
+                continue;
+            }
+            if of_host.contains(&ip) || inside.contains(&SocketAddr::new(ip, ALL_PORTS)) {
+                own.push(SocketAddr::new(ip, self.port));
+            } else if !inside.contains(&SocketAddr::new(ip, self.port)) {
+                outside.push(SocketAddr::new(address, self.port));
+            }
+        }
+        // The resolver puts the family first that this host has a route for.
+        let is_ipv4 = outside.first().is_some_and(SocketAddr::is_ipv4);
+        outside.retain(|address| address.is_ipv4() == is_ipv4);
+        Resolved {
+            outside: Backend::of(outside),
+            own,
+        }
     }
 }
 
@@ -125,27 +135,52 @@ impl External {
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn only_addresses_outside_the_host_and_the_cluster_are_permitted() {
-        let external = External::compile(&config::External {
+    fn external() -> Arc<External> {
+        let external = config::External {
             host: "[2001:db8::1]".to_owned(),
             port: 80,
             denied: vec!["10.244.0.0/16".to_owned()],
-        });
-        for address in [
-            "127.0.0.2",
-            "0.0.0.0",
-            "::",
-            "::1",
-            "::ffff:127.0.0.1",
-            "169.254.0.1",
-            "fe80::1",
-            "::ffff:10.244.0.5",
+        };
+        External::compile(&external, &Arc::default())
+    }
+
+    fn set_inside(external: &External, addresses: &str) {
+        let parsed = addresses.split(' ').map(|address| address.parse().unwrap());
+        external.perimeter.addresses.store(Arc::new(parsed.collect()));
+    }
+
+    #[test]
+    fn only_addresses_outside_the_host_and_the_cluster_are_permitted() {
+        let external = external();
+        set_inside(&external, "192.0.2.2:0 192.0.2.3:80 192.0.2.4:81");
+        for (addresses, outside, own) in [
+            (
+                "127.0.0.2 0.0.0.0 ::1 169.254.0.1 fe80::1 ::ffff:10.244.0.5 192.0.2.3",
+                0,
+                0,
+            ),
+            ("192.0.2.1 192.0.2.2 ::ffff:192.0.2.1 64:ff9b::192.0.2.2", 0, 4),
+            ("192.0.2.2 192.0.2.4 192.0.2.5 2001:db8::5", 2, 1),
         ] {
-            assert!(!external.permits(address.parse().unwrap()), "{address}");
+            let found = addresses.split(' ').map(|address| address.parse().unwrap());
+            let found = external.classify(found, &[[192, 0, 2, 1].into()]);
+            assert_eq!(
+                (found.outside.endpoints(None).count(), found.own.len()),
+                (outside, own),
+                "{addresses}"
+            );
         }
-        assert!(external.permits(IpAddr::from([192, 168, 1, 5])));
-        let backend = external.resolve().await.unwrap();
-        assert_eq!(backend.endpoints(None).next().unwrap().to_string(), "[2001:db8::1]:80");
+    }
+
+    #[tokio::test]
+    async fn cached_answer_ends_when_its_address_joins_the_cluster() {
+        let external = external();
+        let found = Arc::clone(&external).resolve().await.unwrap();
+        assert_eq!(
+            found.outside.endpoints(None).next().unwrap().to_string(),
+            "[2001:db8::1]:80"
+        );
+        set_inside(&external, "[2001:db8::1]:0");
+        assert!(external.resolve().await.unwrap().outside.is_empty());
     }
 }

@@ -8,6 +8,7 @@ pub mod guards;
 pub mod hosts;
 pub mod matching;
 pub mod owners;
+pub mod perimeter;
 pub mod policy;
 pub mod ranges;
 pub mod route;
@@ -22,6 +23,7 @@ use rustls::ServerConfig;
 use self::backend::Backend;
 use self::edge::Edge;
 use self::hosts::{ByHost, Hosts, Paths};
+use self::perimeter::Perimeter;
 use self::policy::Policy;
 use self::route::Route;
 use crate::hash::HashMap;
@@ -41,6 +43,7 @@ pub struct Tables {
     pub interceptions: Arc<HashMap<(IpAddr, SocketAddr), Key>>,
     /// By route name.
     pub policies: Arc<HashMap<String, Arc<Policy>>>,
+    pub perimeter: Arc<Perimeter>,
 }
 
 /// One port of a Gateway.
@@ -50,6 +53,7 @@ pub struct Frontend {
     pub is_ingress: bool,
     pub listeners: ByHost<Option<Listener>>,
     pub backend_certificate: Option<Certificate>,
+    pub requires_certificate: bool,
     pub edge: Edge,
 }
 
@@ -82,6 +86,10 @@ pub struct Compiler {
 }
 
 impl Compiler {
+    pub fn perimeter(&self) -> &Perimeter {
+        &self.tables.perimeter
+    }
+
     pub fn apply(&mut self, delta: Delta) -> Tables {
         let (mut routes_changed, mut frontends_changed, mut contracts_changed) = (false, false, false);
         for (key, entry) in delta.apply(&mut self.entries).changes {
@@ -98,8 +106,14 @@ impl Compiler {
                     self.routes.insert(key, Arc::new(Route::compile(route, name, stats)));
                     routes_changed = true;
                 }
+                // The last list outlives its entry, which an older leader removes.
+                Some(Entry::Backend(list)) if *key == *config::outside::CLUSTER_ADDRESSES => {
+                    let addresses = list.endpoints.iter().copied().collect();
+                    self.tables.perimeter.addresses.store(Arc::new(addresses));
+                }
                 Some(Entry::Backend(backend)) => {
-                    let compiled = Backend::compile(backend, self.tables.backends.get(&key).map(|old| &**old));
+                    let old = self.tables.backends.get(&key).map(|old| &**old);
+                    let compiled = Backend::compile(backend, old, &self.tables.perimeter);
                     Arc::make_mut(&mut self.tables.backends).insert(key, Arc::new(compiled));
                 }
                 Some(Entry::Certificate(pair)) => {
@@ -224,6 +238,7 @@ impl Compiler {
                 .unwrap_or_default(),
             is_ingress: frontend.is_ingress,
             listeners,
+            requires_certificate: clients.is_some_and(|clients| !clients.is_optional),
             edge: edge.map(Edge::compile).unwrap_or_default(),
             backend_certificate: backend_certificate.and_then(|key| self.certificates.get(key)).cloned(),
         }

@@ -25,8 +25,7 @@ impl<'a> OwnedHost<'a> {
 
     /// Returns whether the route's namespace has the owner's rights.
     pub fn allows(&self, route: &Route) -> bool {
-        // The name is KIND/NAMESPACE/NAME.
-        let namespace = route.name.split('/').nth(1).unwrap_or_default();
+        let namespace = route.namespace();
         self.tables.routes.get(&owner_listener(namespace)).is_some_and(|hosts| {
             let has_all = hosts.lookup("", true).any(|paths| paths.oldest.is_some());
             has_all || hosts.contains(self.host) || hosts.contains(self.held_as)

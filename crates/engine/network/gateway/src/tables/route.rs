@@ -37,6 +37,11 @@ pub struct BackendRef {
 }
 
 impl Route {
+    /// Returns the middle of the name, which is `KIND/NAMESPACE/NAME`.
+    pub fn namespace(&self) -> &str {
+        self.name.split('/').nth(1).unwrap_or_default()
+    }
+
     pub fn compile(route: &config::Route, name: Arc<str>, stats: Arc<RouteCounters>) -> Self {
         Self {
             name,

@@ -2,7 +2,7 @@
 //!
 //! | Order | Stages | Function |
 //! |---|---|---|
-//! | Before a route is known | `validate`, `acme`, `select` | [`serve`] |
+//! | Before a route is known | `validate`, `reentry`, `acme`, `select` | [`serve`] |
 //! | The route's filters, in their configured order | `access`, `cors`, `redirect`, `rewrite`, `modify_headers` | [`serve`] |
 //! | Only with guards or proxy options | `guards`, `variables`, `relocate`, `subrequest` | [`extended::serve`] |
 //! | After the filters | `backend`, the body limit, `mirror` | [`prepare`] |
@@ -25,6 +25,7 @@ mod origin;
 mod outcome;
 mod policy;
 mod redirect;
+mod reentry;
 mod relocate;
 mod rewrite;
 pub mod select;
@@ -56,13 +57,14 @@ use super::upstream::Call;
 use super::{Client, headers};
 use crate::tables::matching::Path;
 use crate::tables::policy::Policy;
-use crate::tables::route::Rule;
+use crate::tables::route::{Route, Rule};
 
 /// The facts about a request that filters read.
 pub struct Subject<'a> {
     client: &'a Client,
     origin: Origin,
     is_ingress: bool,
+    route: &'a Route,
     authority: &'a Authority,
     /// The path and query as the client sent them.
     target: &'a PathAndQuery,
@@ -97,6 +99,7 @@ pub(super) async fn serve(
         let frontend = select::frontend(&tables, client)?;
         let (origin, vouched) = Origin::of(client, &frontend.edge, &head.headers);
         outcome.client.set_ip(origin.ip);
+        reentry::check(&tables.perimeter, client, origin.is_vouched, &head.headers)?;
         if let Some(reply) = acme::answer(&tables, frontend, &path) {
             return Ok(outcome.reply(reply));
         }
@@ -115,13 +118,14 @@ pub(super) async fn serve(
         client,
         origin,
         is_ingress: backends.frontend.is_ingress,
+        route: &candidate.route,
         authority: &authority,
         target: &target,
         path: &path,
         matched: &candidate.matched().path,
     };
     let protocol = headers::upgrade(&head).filter(|_| body.is_end_stream());
-    headers::forward(&mut head, &authority, client);
+    headers::forward(&mut head, &authority, client, origin.is_vouched);
     if subject.is_ingress {
         headers::add_for_ingress(&mut head.headers, origin.scheme());
     }

@@ -18,6 +18,8 @@ pub struct Origin {
     pub is_https: bool,
     /// The port that the client connected to.
     pub port: u16,
+    /// True if the request comes from a proxy whose claims reach the backend.
+    pub is_vouched: bool,
 }
 
 /// Headers that replace those which describe the connection.
@@ -29,6 +31,7 @@ impl Origin {
             ip: client.address.ip(),
             is_https: client.tls_listener.is_some(),
             port: client.port,
+            is_vouched: edge.claimants.contains(client.address.ip()),
         };
         let vouched = match edge.trusted.contains(origin.ip) {
             true => origin.believe(edge, headers),

@@ -13,6 +13,7 @@ use crate::proxy::Client;
 use crate::proxy::reply::Refusal;
 use crate::tables::hosts::{Candidate, Hosts};
 use crate::tables::owners::OwnedHost;
+use crate::tables::route::Route;
 use crate::tables::{Frontend, Tables, matching};
 
 /// Returns the frontend that the client has connected to.
@@ -44,7 +45,7 @@ pub fn find<'a>(
         let listener = tables.interceptions.get(&(client.address.ip(), destination));
         let hosts = listener.and_then(|listener| tables.routes.get(listener));
         let found = hosts
-            .map(|hosts| lookup(hosts, false, "", None, head, path))
+            .map(|hosts| lookup(hosts, false, "", &|_| true, head, path))
             .transpose()?;
         return found
             .flatten()
@@ -71,6 +72,19 @@ pub fn of_listener<'a>(
     head: &Parts,
     path: &str,
 ) -> Result<Option<&'a Candidate>, Refusal> {
+    among(tables, listener, is_ingress, host, head, path, |_| true)
+}
+
+/// Like [`of_listener`], but skips the routes that are not eligible.
+pub fn among<'a>(
+    tables: &'a Tables,
+    listener: &str,
+    is_ingress: bool,
+    host: &str,
+    head: &Parts,
+    path: &str,
+    is_eligible: impl Fn(&Route) -> bool,
+) -> Result<Option<&'a Candidate>, Refusal> {
     let is_validation = is_validation_path(path);
     let of_owners = (is_ingress && is_validation).then(|| tables.routes.get(VALIDATION_LISTENER));
     let Some(hosts) = of_owners.flatten().or_else(|| tables.routes.get(listener)) else {
@@ -79,10 +93,11 @@ pub fn of_listener<'a>(
     let owned = (!is_ingress && is_validation)
         .then(|| OwnedHost::find(tables, host))
         .flatten();
-    let found = lookup(hosts, is_ingress, host, owned.as_ref(), head, path)?;
+    let is_allowed = |route: &Route| is_eligible(route) && owned.as_ref().is_none_or(|owned| owned.allows(route));
+    let found = lookup(hosts, is_ingress, host, &is_allowed, head, path)?;
     // `/admin%2Fusers` must not reach the backend of `/` past the guard of `/admin`.
     if let (Some(found), Some(lenient)) = (found, path::lenient_form(path))
-        && let Some(other) = lookup(hosts, is_ingress, host, owned.as_ref(), head, &lenient)?
+        && let Some(other) = lookup(hosts, is_ingress, host, &is_allowed, head, &lenient)?
         && other.rule().is_guarded()
         && other.matched().path.rank() > found.matched().path.rank()
     {
@@ -95,7 +110,7 @@ fn lookup<'a>(
     hosts: &'a Hosts,
     is_ingress: bool,
     host: &str,
-    owned: Option<&OwnedHost<'_>>,
+    is_allowed: &impl Fn(&Route) -> bool,
     head: &Parts,
     path: &str,
 ) -> Result<Option<&'a Candidate>, Refusal> {
@@ -103,7 +118,7 @@ fn lookup<'a>(
     let mut hosts = hosts
         .lookup(host, is_ingress)
         .take(if is_ingress { 1 } else { usize::MAX });
-    let found = hosts.find_map(|paths| paths.find(&request, |route| owned.is_none_or(|owned| owned.allows(route))));
+    let found = hosts.find_map(|paths| paths.find(&request, is_allowed));
     match request.is_too_costly() {
         true => Err(Refusal::new(
             StatusCode::URI_TOO_LONG,

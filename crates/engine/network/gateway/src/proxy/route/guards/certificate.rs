@@ -125,6 +125,8 @@ pub fn check(
         ("ssl-client-issuer-dn", presented.issuer.as_str()),
         ("ssl-client-cert", pem.as_str()),
     ] {
+        // A trusted proxy may have sent it.
+        head.headers.remove(name);
         if let Ok(value) = HeaderValue::from_str(value)
             && !value.is_empty()
         {

@@ -1,20 +1,23 @@
 //! Forward authentication: nginx's `auth_request`, with the headers of ingress-nginx.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_gateway_config::ForwardAuth;
 use http::header::TRAILER;
 use http::request::Parts;
 use http::uri::PathAndQuery;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode};
 use http_body_util::BodyExt;
 
+use super::login_route;
+use crate::proxy::headers::{FORWARDED_FOR, FORWARDED_PORT, FORWARDED_PROTO, REAL_IP};
 use crate::proxy::reply::Refusal;
-use crate::proxy::route::backend::{self, Backends, Destination};
-use crate::proxy::route::filters::Effects;
-use crate::proxy::route::origin::Origin;
+use crate::proxy::route::backend::{Backends, Destination};
 use crate::proxy::route::variables::{Variables, invalid};
-use crate::proxy::route::{Subject, modify_headers, select, subrequest, validate};
+use crate::proxy::route::{modify_headers, reentry, subrequest};
+use crate::proxy::{Client, claims, upstream};
+use crate::tables::Frontend;
 
 /// Limits for reading the response's body, which only serves to keep the connection.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
@@ -31,21 +34,76 @@ const HEADERS: [(&str, &str); 6] = [
     ("x-sent-from", "nginx-ingress-controller"),
 ];
 
-/// Returns the status and the headers of the server's response.
+/// The status and the headers of the server's response.
+type Answer = (StatusCode, HeaderMap);
+
+/// Asks the server about a request.
+///
+/// A name that leads to this cluster's gateway is served from the routes. DNS decides that, and the routes do not,
+/// because any namespace can write an Ingress with the name of an outside server.
 pub async fn ask(
     auth: &ForwardAuth,
     backends: &Backends,
     variables: &mut Variables<'_>,
     head: &Parts,
-) -> Result<(StatusCode, HeaderMap), Refusal> {
-    let mut asked = request(auth, variables, head)?;
-    let destination = match &auth.backend {
-        Some(key) => backends.auxiliary(key, auth.is_tls).ok_or_else(invalid)?,
-        None => route(variables.subject, backends, &mut asked)?,
+) -> Result<Answer, Refusal> {
+    let client = variables.subject.client;
+    let Some(key) = &auth.backend else {
+        return Box::pin(ask_route(auth, &backends.frontend, variables, head)).await;
     };
-    let (answer, mut body) = subrequest::send(variables.subject.client, destination, asked)
-        .await?
-        .into_parts();
+    let destination = backends.auxiliary(key, auth.is_tls).ok_or_else(invalid)?;
+    let Some(external) = destination.backend.external.clone() else {
+        return exchange(client, destination, request(auth, variables, head)?).await;
+    };
+    let frontend_at = |address| login_route::frontend_at(&client.worker.shared.tables.load(), address);
+    let resolved = upstream::resolve(&external).await?;
+    let frontend = match resolved.own.iter().copied().find_map(frontend_at) {
+        Some(frontend) => frontend,
+        None => {
+            let answer = exchange(client, destination, request(auth, variables, head)?).await?;
+            match reentry::returned_to(&external.perimeter, &answer.1).and_then(frontend_at) {
+                Some(frontend) => frontend,
+                None => return Ok(answer),
+            }
+        }
+    };
+    Box::pin(ask_route(auth, &frontend, variables, head)).await
+}
+
+/// Asks the backend of the route that serves the URL.
+async fn ask_route(
+    auth: &ForwardAuth,
+    frontend: &Arc<Frontend>,
+    variables: &mut Variables<'_>,
+    head: &Parts,
+) -> Result<Answer, Refusal> {
+    let (subject, mut asked) = (variables.subject, request(auth, variables, head)?);
+    let server = login_route::find(subject, frontend, &mut asked)?;
+    let answer = exchange(subject.client, server.destination, asked).await?;
+    drop(server.slot);
+    if server.is_doubtful && answer.0.is_success() {
+        let mut asked = request(auth, variables, &without_credentials(head))?;
+        let server = login_route::find(subject, frontend, &mut asked)?;
+        let (status, _) = exchange(subject.client, server.destination, asked).await?;
+        if !matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
+            return Err(login_route::missing());
+        }
+    }
+    Ok(answer)
+}
+
+fn without_credentials(head: &Parts) -> Parts {
+    let (mut bare, ()) = Request::new(()).into_parts();
+    bare.method = head.method.clone();
+    for name in [FORWARDED_FOR, FORWARDED_PORT, FORWARDED_PROTO, REAL_IP] {
+        bare.headers
+            .extend(head.headers.get(&name).cloned().map(|value| (name, value)));
+    }
+    bare
+}
+
+async fn exchange(client: &Client, destination: Destination, asked: Parts) -> Result<Answer, Refusal> {
+    let (answer, mut body) = subrequest::send(client, destination, asked).await?.into_parts();
     let draining = async move {
         for _ in 0..DRAIN_FRAMES_MAX {
             let Some(Ok(_)) = body.frame().await else { break };
@@ -62,6 +120,10 @@ fn request(auth: &ForwardAuth, variables: &mut Variables<'_>, head: &Parts) -> R
     let target = format!("{slash}{}", target.replace('"', "%22"));
     asked.uri = PathAndQuery::try_from(target).map_err(|_| invalid())?.into();
     let headers = &mut asked.headers;
+    if variables.subject.origin.is_vouched {
+        // Most proxies pass these on from their clients, who could then choose the server's policy.
+        claims::remove_target(headers);
+    }
     variables.set(headers, "host", &auth.host, head)?;
     for (name, value) in HEADERS {
         variables.set(headers, name, &value.into(), head)?;
@@ -75,51 +137,6 @@ fn request(auth: &ForwardAuth, variables: &mut Variables<'_>, head: &Parts) -> R
         variables.set(headers, name, value, head)?;
     }
     Ok(asked)
-}
-
-/// Finds the server among the frontend's own routes, and runs the filters of its rule.
-fn route(outer: &Subject<'_>, backends: &Backends, asked: &mut Parts) -> Result<Destination, Refusal> {
-    let unusable = || {
-        Refusal::new(
-            StatusCode::NOT_FOUND,
-            "the URL needs a route without authentication or redirects",
-        )
-    };
-    let (authority, target) = validate::head(asked)?;
-    let (host, path) = (select::host_name(&authority), validate::path(&target)?);
-    let (tables, frontend) = (outer.client.worker.shared.tables.load(), &backends.frontend);
-    let listener = frontend.listener(&host).ok_or_else(unusable)?;
-    let found = select::of_listener(&tables, &listener.id, frontend.is_ingress, &host, asked, &path)?;
-    let found = found.ok_or_else(unusable)?;
-    let rule = found.rule();
-    // If the server's route is missing, the guarded application would answer in its place.
-    if rule.guards.as_ref().is_some_and(|guards| guards.authenticates()) {
-        return Err(unusable());
-    }
-    let subject = Subject {
-        client: outer.client,
-        is_ingress: outer.is_ingress,
-        origin: Origin {
-            is_https: true,
-            ..outer.origin
-        },
-        authority: &authority,
-        target: &target,
-        path: &path,
-        matched: &found.matched().path,
-    };
-    let picked = backend::pick(rule)?;
-    for filters in [&rule.filters, &picked.filters] {
-        if Effects::default().run(filters, asked, &subject)?.is_some() {
-            return Err(unusable());
-        }
-    }
-    // Not the rule's fallback backend, whose page could pass for consent.
-    picked
-        .key
-        .as_ref()
-        .and_then(|key| backends.get(rule, key))
-        .ok_or_else(unusable)
 }
 
 /// Turns a failure into 500, and keeps its reason for the access log.

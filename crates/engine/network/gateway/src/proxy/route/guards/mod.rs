@@ -3,7 +3,9 @@
 mod basic;
 mod certificate;
 mod forward;
+mod login_route;
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -44,19 +46,7 @@ impl Visit {
         {
             return Ok(Some(reply));
         }
-        let client = variables.subject.origin.ip;
-        if let Some((limits, exempt)) = &guards.limits
-            && !exempt.contains(client)
-        {
-            let Some(slot) = usage.admit(limits, client, Instant::now()) else {
-                let status = limits.status.and_then(|status| StatusCode::from_u16(status).ok());
-                return Err(Refusal::new(
-                    status.unwrap_or(StatusCode::SERVICE_UNAVAILABLE),
-                    "this client has sent too many requests",
-                ));
-            };
-            self.slot = Some(slot);
-        }
+        self.slot = limit(guards, usage, variables.subject.origin.ip)?;
         let denial = self.authenticate(guards, usage, backends, variables, head).await?;
         if guards.basic.is_some() {
             head.headers.remove(AUTHORIZATION);
@@ -130,4 +120,18 @@ impl Visit {
         }
         response.body_mut().slot = self.slot.map(Box::new);
     }
+}
+
+/// Counts a request against the limits for its client.
+fn limit(guards: &Guards, usage: &Arc<Usage>, client: IpAddr) -> Result<Option<Slot>, Refusal> {
+    let Some((limits, _)) = guards.limits.as_ref().filter(|(_, exempt)| !exempt.contains(client)) else {
+        return Ok(None);
+    };
+    usage.admit(limits, client, Instant::now()).map(Some).ok_or_else(|| {
+        let status = limits.status.and_then(|status| StatusCode::from_u16(status).ok());
+        Refusal::new(
+            status.unwrap_or(StatusCode::SERVICE_UNAVAILABLE),
+            "this client has sent too many requests",
+        )
+    })
 }

@@ -1,0 +1,77 @@
+//! The addresses that the name of a server outside the cluster must not lead to.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+/// The key of a [`Backend`](crate::Backend) that no route uses. Its endpoints are the addresses of nodes, virtual IPs
+/// and Services that [`External::denied`](crate::External) does not cover.
+pub const CLUSTER_ADDRESSES: &str = "cluster/addresses";
+
+/// In [`CLUSTER_ADDRESSES`], the port of an address that belongs to the cluster as a whole.
+pub const ALL_PORTS: u16 = 0;
+
+/// The metadata services of Alibaba Cloud, Azure, AWS and Google Cloud that are not link-local.
+const METADATA: [IpAddr; 4] = [
+    IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)),
+    IpAddr::V4(Ipv4Addr::new(168, 63, 129, 16)),
+    IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)),
+    IpAddr::V6(Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254)),
+];
+
+/// Returns the IPv4 address inside an IPv4-mapped or NAT64 address, and any other address as it is.
+pub fn effective(address: IpAddr) -> IpAddr {
+    match address {
+        IpAddr::V6(ip) if matches!(ip.segments(), [0x64, 0xff9b, 0 | 1, _, 0, 0, ..]) => {
+            Ipv4Addr::from_bits(ip.to_bits() as u32).into()
+        }
+        _ => address.to_canonical(),
+    }
+}
+
+/// Returns whether an address is unspecified, loopback, link-local, multicast or that of a cloud's metadata service.
+pub fn is_forbidden(address: IpAddr) -> bool {
+    let address = effective(address);
+    let is_special = match address {
+        IpAddr::V4(ip) => matches!(ip.octets(), [0 | 127 | 224..=255, ..] | [169, 254, ..]),
+        IpAddr::V6(ip) => ip.segments()[0] == 0 || ip.is_unicast_link_local() || ip.is_multicast(),
+    };
+    is_special || METADATA.contains(&address)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn special_addresses_are_forbidden_and_private_ones_are_not() {
+        for (addresses, expected) in [
+            (
+                "0.0.0.0 :: ::1 224.0.0.1 255.255.255.255 ff02::1 ::ffff:100.100.100.200",
+                true,
+            ),
+            (
+                "192.168.1.5 10.0.0.1 169.253.255.255 169.255.0.0 fd00::1 64:ff9b::192.0.2.1",
+                false,
+            ),
+        ] {
+            for address in addresses.split(' ') {
+                assert_eq!(is_forbidden(address.parse().unwrap()), expected, "{address}");
+            }
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn link_local_and_loopback_are_forbidden_in_every_form(
+            form in "(::|::ffff:|64:ff9b::|64:ff9b:1::)?",
+            network in r"169\.254|127\.[0-9]",
+            host: [u8; 2],
+            bits: u128,
+        ) {
+            let text = format!("{form}{network}.{}.{}", host[0], host[1]);
+            prop_assert!(is_forbidden(text.parse().unwrap()));
+            prop_assert!(is_forbidden(Ipv6Addr::from_bits((0xfe80 << 112) | (bits >> 10)).into()));
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! Tests of which namespace answers a login, and of outside names that lead back to the gateway.
+
+use engenho_gateway_config::VALIDATION_LISTENER;
+
+use super::*;
+
+const USER: &str = "Cookie: 200\n";
+
+/// Returns a rule whose backend is the login server.
+fn login(path: &str) -> Value {
+    json!({"matches": [{"path": {"prefix": path}}], "backends": [{"key": "b", "weight": 1}]})
+}
+
+/// Returns a rule whose backend gives 200 to everybody.
+fn page(path: &str) -> Value {
+    let mut rule = login(path);
+    rule["filters"] = json!([{"rewritePath": {"full": "/page"}}]);
+    rule
+}
+
+fn ingress(namespace: &str, hosts: &[&str], is_owner: bool, rule: Value) -> Value {
+    let listeners = ["l"].into_iter().chain(is_owner.then_some(VALIDATION_LISTENER));
+    let attachments = Value::from_iter(listeners.map(|id| json!({"listener": id, "hostnames": hosts})));
+    json!({"route": {"name": format!("Ingress/{namespace}/i"), "attachments": attachments, "rules": [rule]}})
+}
+
+impl Site {
+    /// Serves only `/private` of the namespace `app`, behind the login server on `server`.
+    async fn private(hosts: &[&str], server: &str) -> Self {
+        let (site, mut rule) = (Self::with(json!({})).await, page("/private"));
+        rule["guards"] = json!({"forward": {
+            "backend": (server != "$host").then_some("external"), "host": server, "target": "/oauth2/auth",
+            "requestHeaders": [["x-real-ip", "chosen"]], "responseHeaders": ["Asked-With"],
+        }});
+        site.server.set_mark(Some("ours"));
+        site.change(json!({"r": ingress("app", hosts, true, rule)}));
+        site
+    }
+
+    async fn resolve_to(&self, outside: &[SocketAddr], own: &[SocketAddr]) {
+        let tables = self.server.worker().shared.tables.load_full();
+        let external = tables.backends["external"].external.as_ref().unwrap();
+        external.set_answer(outside, own).await;
+    }
+
+    /// Returns the statuses for a stranger and for a user.
+    async fn statuses(&self) -> [u16; 2] {
+        [self.get("/private", "").await, self.get("/private", USER).await].map(|text| text[9..12].parse().unwrap())
+    }
+}
+
+#[tokio::test]
+async fn longer_path_of_another_namespace_does_not_answer_a_login() {
+    for (hosts, server, is_owner) in [
+        (&["a"][..], "app", false),
+        (&["a"], "app", true),
+        (&["a"], "sso", false),
+        (&[], "app", true),
+    ] {
+        let site = Site::private(hosts, "$host").await;
+        site.change(json!({
+            "login": ingress(server, hosts, true, login("/oauth2")),
+            "other": ingress("other", hosts, is_owner, page("/oauth2/auth")),
+        }));
+        assert_eq!(site.statuses().await, [401, 200], "{hosts:?} {server} {is_owner}");
+    }
+}
+
+#[tokio::test]
+async fn neither_a_guest_nor_an_open_page_stands_in_for_a_missing_login() {
+    for hosts in [&["a"][..], &[]] {
+        let site = Site::private(hosts, "$host").await;
+        for change in [
+            json!({"other": ingress("other", hosts, hosts.is_empty(), login("/oauth2"))}),
+            json!({"home": ingress("app", hosts, true, page("/"))}),
+            json!({"other": null}),
+        ] {
+            site.change(change.clone());
+            assert_eq!(site.statuses().await, [500, 500], "{change}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn login_by_public_name_is_asked_about_the_application() {
+    for is_behind_router in [false, true] {
+        let site = Site::private(&["a"], "sso").await;
+        match is_behind_router {
+            true => site.resolve_to(&[site.address], &[]).await,
+            false => site.resolve_to(&[], &[site.address]).await,
+        }
+        site.change(json!({"any": ingress("other", &[], true, page("/"))}));
+        assert_eq!(site.statuses().await, [500, 500]);
+        site.change(json!({"login": ingress("sso", &["sso"], true, login("/"))}));
+        let texts = [
+            "x-original-url: http://a/private",
+            "host: sso",
+            "!x-forwarded-host: sso",
+            "!chosen",
+        ];
+        expect(site.get("/private", USER).await, 200, &texts);
+        site.change(json!({"other": ingress("other", &["sso"], false, page("/oauth2/auth"))}));
+        assert_eq!(site.statuses().await, [401, 200]);
+    }
+}
+
+#[tokio::test]
+async fn login_by_public_name_obeys_the_ranges_and_limits_of_its_route() {
+    for (field, value, statuses) in [
+        ("filters", json!([{"allow": ["192.0.2.0/24"]}]), [500, 500]),
+        ("guards", json!({"limits": {"perMinute": [1, 0]}}), [401, 500]),
+    ] {
+        let (site, mut rule) = (Site::private(&["a"], "sso").await, login("/"));
+        rule[field] = value;
+        site.change(json!({"login": ingress("sso", &["sso"], true, rule)}));
+        site.resolve_to(&[], &[site.address]).await;
+        assert_eq!(site.statuses().await, statuses, "{field}");
+    }
+}
+
+#[tokio::test]
+async fn ingress_with_the_name_of_an_outside_server_does_not_answer_for_it() {
+    let site = Site::private(&["a"], "sso").await;
+    site.change(json!({"other": ingress("other", &["sso"], true, page("/"))}));
+    site.resolve_to(&[site.endpoint], &[]).await;
+    assert_eq!(site.statuses().await, [401, 200]);
+    // A port of a node that is not the gateway's.
+    site.resolve_to(&[], &[site.endpoint]).await;
+    assert_eq!(site.statuses().await, [500, 500]);
+}
+
+#[tokio::test]
+async fn external_backend_reaches_no_other_route_of_its_own_cluster() {
+    let filters = json!([{"rewritePath": {"full": "/oauth2"}}, {"requestHeaders": {"set": [["x-engenho-via", "x"]]}}]);
+    let site = Site::with(json!({"backends": [{"key": "external", "weight": 1}], "filters": filters})).await;
+    site.server.set_mark(Some("ours"));
+    site.resolve_to(&[], &[site.address]).await;
+    expect(site.get("/", "").await, 502, &["leads into the cluster"]);
+    let other = Site::with(json!({})).await;
+    site.resolve_to(&[other.address], &[]).await;
+    for (mark, status) in [("ours", 508), ("theirs", 200)] {
+        other.server.set_mark(Some(mark));
+        expect(site.get("/", "Connection: x-engenho-via\n").await, status, &[]);
+    }
+}
