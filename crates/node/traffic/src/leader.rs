@@ -26,21 +26,38 @@ pub struct Leader(watch::Sender<Option<Arc<Feed>>>);
 impl Leader {
     /// Returns the hook that adds the controllers at the start of each term.
     pub fn extension(self: &Arc<Self>, member: Member, gateway: bool, load_balancer: bool) -> Extension {
-        self.controllers(member, Options { gateway, load_balancer }, true)
+        self.extension_for_profile(member, gateway, load_balancer, false)
+    }
+
+    /// Like [`Self::extension`]. `is_hardened` selects the defaults of `--profile hardened`.
+    pub fn extension_for_profile(
+        self: &Arc<Self>,
+        member: Member,
+        gateway: bool,
+        load_balancer: bool,
+        is_hardened: bool,
+    ) -> Extension {
+        self.controllers(member, Options { gateway, load_balancer }, true, is_hardened)
     }
 
     /// Like [`Self::extension`], but only for the API's virtual IP. Routes, Services and caixa objects are left alone.
     pub fn api_vip_extension(self: &Arc<Self>, member: Member) -> Extension {
         let (gateway, load_balancer) = (false, false);
-        self.controllers(member, Options { gateway, load_balancer }, false)
+        self.controllers(member, Options { gateway, load_balancer }, false, false)
     }
 
-    fn controllers(self: &Arc<Self>, member: Member, options: Options, has_caixa: bool) -> Extension {
+    fn controllers(
+        self: &Arc<Self>,
+        member: Member,
+        options: Options,
+        has_caixa: bool,
+        is_hardened: bool,
+    ) -> Extension {
         let leader = Arc::clone(self);
         Extension(Some(Arc::new(move |manager| {
             let (leader, member) = (Arc::clone(&leader), member.clone());
             let (known, receiver) = watch::channel(hosts::list(&member, &Default::default()));
-            let feed = engenho_routing::add(manager, receiver, options);
+            let feed = engenho_routing::add_for_profile(manager, receiver, options, is_hardened);
             let (nodes, contracts) = (watch::Sender::new(hosts::nodes(&member)), Arc::clone(&feed));
             if has_caixa {
                 engenho_caixa::add(

@@ -39,6 +39,7 @@ pub struct CachedCluster {
     layout: Layout,
     members: Arc<dyn Members>,
     awaits_upgrade: AtomicBool,
+    is_hardened: bool,
 }
 
 /// Returns the key of a stored object if it is a NetworkPolicy.
@@ -48,7 +49,7 @@ pub fn policy_key(storage_key: &str) -> Option<Key> {
 }
 
 impl CachedCluster {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub fn new(context: &ControllerContext, is_hardened: bool) -> Self {
         let options = context.deps.api.options();
         let ranges = context.deps.pod_cidr.split(',').chain(options.service_cidr.split(','));
         Self {
@@ -60,6 +61,7 @@ impl CachedCluster {
             },
             members: Arc::clone(&context.deps.members),
             awaits_upgrade: AtomicBool::new(false),
+            is_hardened,
             reads: Mutex::default(),
             certificates: Mutex::default(),
             bundles: Mutex::default(),
@@ -166,6 +168,10 @@ impl Cluster for CachedCluster {
 
     fn layout(&self) -> &Layout {
         &self.layout
+    }
+
+    fn is_hardened(&self) -> bool {
+        self.is_hardened
     }
 
     fn is_upgraded(&self) -> bool {

@@ -20,6 +20,16 @@ pub struct Options {
 
 /// Adds the controllers of one term. `hosts` are the cluster's members.
 pub fn add(manager: &mut Manager, hosts: watch::Receiver<Vec<Host>>, options: Options) -> Arc<Feed> {
+    add_for_profile(manager, hosts, options, false)
+}
+
+/// Like [`add`]. With `is_hardened`, Ingresses can name servers outside the cluster only if the settings allow it.
+pub fn add_for_profile(
+    manager: &mut Manager,
+    hosts: watch::Receiver<Vec<Host>>,
+    options: Options,
+    is_hardened: bool,
+) -> Arc<Feed> {
     let (context, feed) = (manager.context().clone(), Arc::new(Feed::default()));
     let requests = watch::Sender::new((!options.gateway).then(Vec::new));
     let allocator = addresses::Allocator::new(
@@ -53,7 +63,7 @@ pub fn add(manager: &mut Manager, hosts: watch::Receiver<Vec<Host>>, options: Op
         orders,
         owners,
     };
-    let planner = planner::Planner::new(&context, hosts, allocations, outputs);
+    let planner = planner::Planner::new(&context, hosts, allocations, outputs, is_hardened);
     manager.add_named_task("route planner trigger", |stop| planner.triggers(stop));
     manager.add_controller(planner);
     feed

@@ -37,7 +37,7 @@ mod translate;
 mod trigger;
 
 pub use self::addresses::pool::{Pool, PoolError};
-pub use self::controllers::{Options, add};
+pub use self::controllers::{Options, add, add_for_profile};
 pub use self::feed::{Feed, Poll, Reply};
 pub use self::host::{Health, Host};
 pub use self::translate::annotations::check_annotations;

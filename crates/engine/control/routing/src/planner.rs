@@ -1,12 +1,13 @@
 //! The controller that turns changes of the cluster into a new configuration and new statuses.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use engenho_controller_runtime::{Cache, ControlError, Controller, ControllerContext, Key, Kind, Requeue};
-use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -20,8 +21,9 @@ use crate::endpoint_slices::service_of;
 use crate::feed::Feed;
 use crate::host::Host;
 use crate::order::Order;
+use crate::translate::inside::{self, Listed};
 use crate::translate::owners::Records;
-use crate::translate::{Cluster, Network, Translator};
+use crate::translate::{Cluster, Layout, Network, Translator};
 use crate::trigger::{Trigger, publish};
 use crate::{host_records, status};
 
@@ -46,7 +48,7 @@ struct Pending {
     endpoints: BTreeSet<Key>,
     /// True if another object has changed that was read.
     is_stale: bool,
-    /// True if the members, the allocations or a LoadBalancer Service have changed.
+    /// True if the members, the allocations, a LoadBalancer Service or the listed addresses have changed.
     has_moved: bool,
 }
 
@@ -54,6 +56,7 @@ struct Shared {
     cluster: CachedCluster,
     pending: Mutex<Pending>,
     balancers: Mutex<BTreeMap<Key, Arc<Service>>>,
+    listed: Mutex<Arc<Listed>>,
     translator: Mutex<Translator>,
     trigger: Trigger,
     hosts: watch::Receiver<Vec<Host>>,
@@ -85,7 +88,26 @@ impl Shared {
         });
     }
 
+    fn follow_addresses<T: Kind>(self: &Arc<Self>, cache: &Cache, of: fn(&T, &Layout) -> Vec<SocketAddr>) {
+        let shared = Arc::downgrade(self);
+        cache.subscribe::<T>(move |change, _| {
+            let Some(shared) = shared.upgrade() else { return };
+            let new = change.after.as_ref().map(|object| of(object, shared.cluster.layout()));
+            let (new, mut listed) = (new.filter(|new| !new.is_empty()), shared.listed.lock());
+            if listed.get(&change.key) != new.as_ref() {
+                match new {
+                    Some(new) => Arc::make_mut(&mut listed).insert(change.key.clone(), new),
+                    None => Arc::make_mut(&mut listed).remove(&change.key),
+                };
+                drop(listed);
+                shared.note(|pending| pending.has_moved = true);
+            }
+        });
+    }
+
     fn follow(self: &Arc<Self>, cache: &Cache) {
+        self.follow_addresses::<Node>(cache, |node, _| inside::of_node(node));
+        self.follow_addresses::<Service>(cache, inside::of_service);
         self.follow_reads::<Service>(cache);
         self.follow_reads::<Secret>(cache);
         self.follow_reads::<ConfigMap>(cache);
@@ -144,10 +166,12 @@ impl Shared {
         }
         let (hosts, allocations) = (self.hosts.borrow().clone(), self.allocations.borrow().clone());
         let balancers: Vec<Arc<Service>> = self.balancers.lock().values().cloned().collect();
+        let listed = Arc::clone(&self.listed.lock());
         let network = Network {
             hosts: &hosts,
             allocations: &allocations.clone().unwrap_or_default(),
             balancers: &balancers,
+            listed: &listed,
         };
         translator.restore(|| host_records::read(cache));
         let plan = translator.plan(&self.cluster, &network);
@@ -168,11 +192,13 @@ impl Planner {
         hosts: watch::Receiver<Vec<Host>>,
         allocations: watch::Receiver<Option<Allocations>>,
         outputs: Outputs,
+        is_hardened: bool,
     ) -> Self {
         let shared = Arc::new(Shared {
-            cluster: CachedCluster::new(context),
+            cluster: CachedCluster::new(context, is_hardened),
             pending: Mutex::default(),
             balancers: Mutex::default(),
+            listed: Mutex::default(),
             translator: Mutex::default(),
             trigger: Trigger::default(),
             hosts,

@@ -110,9 +110,12 @@ impl ControlPlane {
         };
         let mut controllers = config.control.clone();
         let has_load_balancer = !controllers.without_load_balancer && !controllers.without_controllers;
-        let traffic = calls
-            .traffic
-            .extension(cx.member.clone(), !config.traffic.without_gateway, has_load_balancer);
+        let traffic = calls.traffic.extension_for_profile(
+            cx.member.clone(),
+            !config.traffic.without_gateway,
+            has_load_balancer,
+            config.is_hardened,
+        );
         let own = (!controllers.without_core_controllers).then(|| Arc::clone(&attestation));
         let has_volumes = !config.without_volumes && !controllers.without_controllers;
         let has_helm = !controllers.without_controllers;

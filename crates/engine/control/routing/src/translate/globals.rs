@@ -126,8 +126,10 @@ impl Globals {
 
     fn read_others(&mut self, reader: &mut Reader<'_>, cluster: &dyn Cluster) {
         self.allows_cross_namespace = reader.flag("allow-cross-namespace-resources") == Some(true);
-        self.refuses_external =
-            reader.has("disable-svc-external-name") && reader.flag("disable-svc-external-name") != Some(false);
+        self.refuses_external = match reader.has("disable-svc-external-name") {
+            true => reader.flag("disable-svc-external-name") != Some(false),
+            false => cluster.is_hardened(),
+        };
         self.limit_status = reader.read("limit-req-status-code", |text| {
             let status = text.parse::<u16>().ok().filter(|status| (400..600).contains(status));
             status.ok_or_else(|| format!("{text:?} is not a status from 400 to 599"))

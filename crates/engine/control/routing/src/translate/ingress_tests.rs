@@ -322,6 +322,39 @@ fn external_name_leads_outside_but_not_past_a_network_policy() {
 }
 
 #[test]
+fn hardened_profile_refuses_outside_servers_unless_the_setting_allows_them() {
+    for (is_hardened, setting, is_refused) in [(false, None, false), (true, None, true), (true, Some("false"), false)] {
+        let mut world = world_with(setting.map(|value| ("disable-svc-external-name", value)).as_slice());
+        world.offline.cluster.is_hardened = is_hardened;
+        let plan = serve(&mut world, "/", &[("auth-url", "https://sso.example/")]);
+        assert_eq!(is_blocked(route(&plan, SITE)), is_refused);
+    }
+}
+
+#[test]
+fn outside_server_brings_the_clusters_addresses_and_a_warning_if_it_has_one() {
+    for (host, is_refused) in [
+        ("192.0.2.1", true),
+        ("10.244.0.9", true),
+        ("[::1]", true),
+        ("192.0.2.2", false),
+    ] {
+        let plan = serve(
+            &mut world_with(&[]),
+            "/",
+            &[("auth-url", &format!("http://{host}:30080/"))],
+        );
+        assert_eq!(
+            reasons(&plan, "a", "s"),
+            is_refused.then_some("RefNotPermitted").as_slice(),
+            "{host}"
+        );
+        let list = backend(&plan, Some(engenho_gateway_config::outside::CLUSTER_ADDRESSES));
+        assert_eq!(list.endpoints, [([192, 0, 2, 1], 0).into()]);
+    }
+}
+
+#[test]
 fn verified_backend_has_an_entry_of_its_own() {
     let annotations = [
         ("backend-protocol", "HTTPS"),

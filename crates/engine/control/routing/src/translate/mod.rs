@@ -16,6 +16,7 @@ mod guards;
 mod ingress;
 #[cfg(test)]
 mod ingress_tests;
+pub mod inside;
 mod listeners;
 #[cfg(any(test, feature = "testing"))]
 pub mod offline;
@@ -48,6 +49,7 @@ use self::budget::Budget;
 use self::closure::Closed;
 use self::context::Context;
 use self::ingress::{IngressPlan, Mains};
+use self::inside::{Inside, Listed};
 use self::owners::{Claimant, Owners, Records, SHARE};
 use self::report::Report;
 use self::routes::RoutePlan;
@@ -73,6 +75,7 @@ pub trait Cluster {
     fn layout(&self) -> &Layout;
     /// Returns whether every member that can lead knows the cluster-wide settings.
     fn is_upgraded(&self) -> bool;
+    fn is_hardened(&self) -> bool;
 }
 
 /// The names and addresses inside the cluster.
@@ -121,6 +124,7 @@ pub struct Network<'a> {
     pub allocations: &'a Allocations,
     /// All Services of type LoadBalancer.
     pub balancers: &'a [Arc<Service>],
+    pub listed: &'a Listed,
 }
 
 /// The result of a translation.
@@ -215,7 +219,19 @@ impl Translator {
                 .filter(|(_, plan)| plan.is_ours),
         );
         ours.sort_by_cached_key(|(id, _)| self.objects.ingresses[*id].created);
-        let sites = Sites::new(&mut ours, &owners);
+        let mut sites = Sites::new(&mut ours, &owners);
+        let mut inside = None;
+        for (id, plan) in &ours {
+            let mut outside = plan.uses.backends.iter().filter(|backend| backend.external.is_some());
+            let refusal = |backend| {
+                inside
+                    .get_or_insert_with(|| Inside::new(network))
+                    .refusal(backend, cluster.layout())
+            };
+            if let Some(problem) = outside.find_map(refusal) {
+                sites.warnings.entry((*id).clone()).or_default().push(problem);
+            }
+        }
         let mut plan = assemble::plan(
             &self.objects,
             &context,
@@ -225,6 +241,7 @@ impl Translator {
             &owners,
             network,
         );
+        plan.entries.extend(inside.map(Inside::into_entry));
         self.close_hosts(&mut plan.entries);
         plan.entries.extend(validation::entries(&self.routes, &owners));
         let mut known = std::mem::take(&mut self.backends);

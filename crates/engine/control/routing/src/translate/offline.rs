@@ -28,6 +28,7 @@ pub(crate) struct Named {
     pub secrets: BTreeMap<Key, Arc<Secret>>,
     pub config_maps: BTreeMap<Key, Arc<ConfigMap>>,
     pub has_old_members: bool,
+    pub is_hardened: bool,
 }
 
 fn number(key: &Key, prefix: &str) -> Option<usize> {
@@ -98,6 +99,10 @@ impl Cluster for Named {
         !self.has_old_members
     }
 
+    fn is_hardened(&self) -> bool {
+        self.is_hardened
+    }
+
     fn ca_bundle(&self, config_map: &Key) -> Result<Arc<str>, String> {
         let bytes = number(config_map, "ca-").ok_or("no such ConfigMap")?;
         Ok(Arc::clone(
@@ -148,6 +153,7 @@ impl Offline {
             hosts: &hosts,
             allocations: &Allocations::default(),
             balancers: &[],
+            listed: &BTreeMap::new(),
         };
         self.translator.plan(&self.cluster, &network)
     }

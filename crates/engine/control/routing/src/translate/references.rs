@@ -153,7 +153,8 @@ impl References<'_> {
             [name] if is_short(own, name) => Key::new(own, name),
             _ if self.context.globals.refuses_external && !self.is_privileged => {
                 return Err(format!(
-                    "{host} is outside the cluster, which the setting disable-svc-external-name forbids"
+                    "{host} is outside the cluster, which the setting disable-svc-external-name forbids: name a Service \
+                     as NAME.NAMESPACE.svc, or set it to false in the ConfigMap kube-system/engenho-gateway"
                 ));
             }
             _ => return Ok(None),

@@ -218,7 +218,7 @@ impl Sites {
                         sites.warn_foreign(id, "HostNotOwned", host, owners, "ssl-passthrough has no effect");
                     }
                     (Access::Owner, Some(guest)) => sites.warn(id, "HostShared", || {
-                        format!("the namespace {guest} also serves paths of {host}: set {SHARE} to choose who may")
+                        format!("the namespace {guest} also serves paths of {host}, but answers no auth-url there: set {SHARE} to choose who may")
                     }),
                     _ => {}
                 }
