@@ -7,8 +7,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
 source .ci/skips.sh
 
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$HOME/.cache/engenho-target}
-# Incremental compilation makes a first build a third slower.
-export CARGO_TERM_COLOR=never CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0} RUST_BACKTRACE=1
+export CARGO_TERM_COLOR=never RUST_BACKTRACE=1
 jobs=${ENGENHO_JOBS:-2}
 built=$CARGO_TARGET_DIR/debug
 export ENGENHO_TEST_BINARY=${ENGENHO_TEST_BINARY:-$built/engenho}

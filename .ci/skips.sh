@@ -35,6 +35,26 @@ check_skips() {
   return "$code"
 }
 
+# defer_skips FILE LIST: filters the output of a test binary. Removes each skip of a passing test that matches no pattern
+# in LIST, and appends the test's name to FILE.
+defer_skips() {
+  local line passing='' name=''
+  while IFS= read -r line; do
+    case $line in
+      successes:) passing=yes ;;
+      failures: | "test result: "*) passing='' ;;
+      "---- "*" stdout ----") name=${line:5:-12} ;;
+      "skipped: "*)
+        if [ -n "$passing" ] && ! check_skips <(echo "$name: $line") "$2" >/dev/null; then
+          echo "$name" >>"$1"
+          continue
+        fi
+        ;;
+    esac
+    printf '%s\n' "$line"
+  done
+}
+
 # require_tests LOG PROGRAM NAME...: runs exactly these tests of a test binary. Fails if one fails, skips or does not exist.
 require_tests() {
   local log=$1 program=$2

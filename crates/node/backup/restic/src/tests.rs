@@ -146,6 +146,16 @@ fn assert_same(expected: &Path, actual: &Path) {
 }
 
 #[test]
+fn files_of_other_users_keep_their_owners() {
+    if !rustix::process::geteuid().is_root() {
+        return println!("skipped: changing an owner needs root");
+    }
+    let fixture = Fixture::new();
+    fixture.populate();
+    fixture.assert_restores(&fixture.backup(None).unwrap());
+}
+
+#[test]
 fn incremental_backup_is_restored_identically_after_a_prune() {
     let fixture = Fixture::new();
     fixture.populate();
