@@ -1,4 +1,4 @@
-//! Rules for source files: length, module docs, leftover macros, `unsafe` and purity.
+//! Rules for source files: length, module docs, leftover macros, `unsafe`, unbounded reads and purity.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -56,6 +56,17 @@ const IMPURE: [&str; 12] = [
     "tokio::",
 ];
 
+/// Functions that read a whole file, whatever its size.
+const UNBOUNDED_READS: [&str; 4] = ["fs::read(", "fs::read_to_string(", "from_pem_file(", "pem_file_iter("];
+
+/// Returns true for the code of commands and member services, which reads files that users name.
+fn needs_bounded_reads(path: &Path) -> bool {
+    let is_for_tests = ["crates/node/harness", "crates/node/testserver"]
+        .iter()
+        .any(|folder| path.starts_with(folder));
+    path.starts_with("crates/node") && !is_for_tests
+}
+
 /// Checks every source file.
 pub(super) fn check(files: &[File]) -> Vec<Violation> {
     let sources = || {
@@ -110,9 +121,14 @@ fn check_file(file: &File, test: bool, found: &mut Vec<Violation>) {
     let os = file.path.file_name().is_some_and(|name| name == "os.rs");
     let plan = file.path.file_name().is_some_and(|name| name == "plan.rs");
     let pure = plan || PURE.iter().any(|folder| file.path.starts_with(folder));
+    let bounded = !test && needs_bounded_reads(&file.path);
     let mut code = Code::default();
     for (number, line) in file.text.lines().enumerate() {
+        let names_kernel_file = line.contains("\"/proc/") || line.contains("\"/sys/");
         let line = code.without_text(line);
+        if bounded && number < length && !names_kernel_file && UNBOUNDED_READS.iter().any(|name| line.contains(name)) {
+            report(number, "read without a size limit: use `foundation::input`".to_owned());
+        }
         for leftover in LEFTOVERS {
             if has_word(&line, leftover, "!") {
                 report(number, format!("leftover `{leftover}!`"));
@@ -287,6 +303,14 @@ mod tests {
             "\n".repeat(100)
         );
         assert_eq!(messages("crates/a/src/lib.rs", &tested), []);
+    }
+
+    #[test]
+    fn unbounded_read_in_a_command_is_reported() {
+        let text = "//! Says.\nfs::read(\"/proc/stat\");\nstd::fs::read_to_string(path);\n";
+        let found = messages("crates/node/src/a.rs", text);
+        assert_eq!((found.len(), found[0].0), (1, 3));
+        assert_eq!(messages("crates/node/tests/it/a.rs", text), []);
     }
 
     #[test]

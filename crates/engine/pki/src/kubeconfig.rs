@@ -156,17 +156,7 @@ impl Kubeconfig {
 }
 
 fn read_bounded(path: &Path) -> std::io::Result<String> {
-    use std::io::Read;
-    let mut text = String::new();
-    let limit = FILE_BYTES_MAX as u64 + 1;
-    std::fs::File::open(path)?.take(limit).read_to_string(&mut text)?;
-    if text.len() > FILE_BYTES_MAX {
-        return Err(std::io::Error::new(
-            std::io::ErrorKind::FileTooLarge,
-            format!("the file is larger than {FILE_BYTES_MAX} bytes"),
-        ));
-    }
-    Ok(text)
+    foundation::input::read_to_string(path, FILE_BYTES_MAX as u64)
 }
 
 fn store(path: &Path, content: &str) -> Result<(), KubeconfigError> {

@@ -1,5 +1,6 @@
 //! The user behind an admin API request, which is recorded in the reason of chain blocks.
 
+use foundation::input;
 use http::{HeaderMap, HeaderValue};
 
 /// Header in which the client reports `SUDO_USER`. The member cannot verify it.
@@ -21,7 +22,7 @@ pub fn caller() -> String {
 
 /// Runs `answer` with the user `uid` as the [`caller`].
 pub(super) async fn scope<T>(uid: u32, headers: &HeaderMap, answer: impl Future<Output = T>) -> T {
-    let passwd = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
+    let passwd = input::read_to_string("/etc/passwd", input::FILE_BYTES_MAX).unwrap_or_default();
     let sudo_user = headers.get(SUDO_USER_HEADER).and_then(|value| value.to_str().ok());
     CALLER.scope(describe(uid, &passwd, sudo_user), answer).await
 }

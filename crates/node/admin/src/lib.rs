@@ -8,6 +8,7 @@ pub mod api;
 mod caller;
 mod client;
 pub mod keys;
+mod kubeconfig;
 pub mod kubernetes;
 pub mod remote;
 pub mod replicas;

@@ -1,21 +1,19 @@
 //! The admin API through the Kubernetes API: its routes are non-resource URLs under [`PREFIX`], which RBAC decides.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::Context;
 use bytes::Bytes;
 use http::{Method, Request, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
-use kube::config::{KubeConfigOptions, Kubeconfig};
+use kube::config::KubeConfigOptions;
 
 use crate::api::{AdminApi, Failure, FailureKind, UpgradeRequest};
 pub use crate::wire::REQUEST_BYTES_MAX;
-use crate::{caller, server, wire};
+use crate::{caller, kubeconfig, server, wire};
 
 /// The start of every route's URL path.
 pub const PREFIX: &str = "/engenho";
-
-const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// A context of a kubeconfig file.
 #[derive(Debug, Clone)]
@@ -31,19 +29,12 @@ impl KubeContext {
     pub async fn load(&self) -> anyhow::Result<kube::Config> {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let load = async {
-            anyhow::ensure!(
-                std::fs::metadata(&self.path)?.len() <= FILE_BYTES_MAX,
-                "the file is too large"
-            );
+            let file = kubeconfig::read(&self.path, self.name.as_deref())?;
             let options = KubeConfigOptions {
                 context: self.name.clone(),
                 ..Default::default()
             };
-            // Further lines of a syntax error quote the file, which holds keys.
-            let mut file = Kubeconfig::read_from(&self.path)
-                .map_err(|error| anyhow::anyhow!("{}", error.to_string().lines().next().unwrap_or_default()))?;
-            normalize(&mut file, self.path.parent())?;
-            Ok(kube::Config::from_custom_kubeconfig(file, &options).await?)
+            anyhow::Ok(kube::Config::from_custom_kubeconfig(file, &options).await?)
         };
         let mut config = load
             .await
@@ -52,33 +43,6 @@ impl KubeContext {
         config.default_retry = false;
         Ok(config)
     }
-}
-
-/// Removes empty values, and line breaks in base64, which kubectl ignores. kube has made an empty path into `directory`.
-fn normalize(file: &mut Kubeconfig, directory: Option<&Path>) -> serde_json::Result<()> {
-    let joined = |data: Option<&str>| {
-        data.map(|data| data.replace(char::is_whitespace, ""))
-            .filter(|data| !data.is_empty())
-    };
-    let is_unset = |path: &mut String| path.is_empty() || Some(Path::new(path.as_str())) == directory;
-    file.current_context
-        .take_if(|name| name.is_empty() && file.contexts.iter().all(|context| !context.name.is_empty()));
-    for cluster in file.clusters.iter_mut().filter_map(|named| named.cluster.as_mut()) {
-        cluster.certificate_authority_data = joined(cluster.certificate_authority_data.as_deref());
-        cluster.certificate_authority.take_if(is_unset);
-        cluster.tls_server_name.take_if(|name| name.is_empty());
-    }
-    for user in file.auth_infos.iter_mut().filter_map(|named| named.auth_info.as_mut()) {
-        let exposed = serde_json::to_value(&*user)?;
-        user.client_certificate_data = joined(user.client_certificate_data.as_deref());
-        user.client_key_data = joined(exposed["client-key-data"].as_str()).map(Into::into);
-        user.token.take_if(|_| exposed["token"] == "");
-        user.username.take_if(|name| name.is_empty());
-        for path in [&mut user.client_certificate, &mut user.client_key, &mut user.token_file] {
-            path.take_if(is_unset);
-        }
-    }
-    Ok(())
 }
 
 /// Sends one request. An error of the API server itself is returned as a [`Failure`].

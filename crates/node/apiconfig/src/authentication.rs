@@ -14,6 +14,7 @@ use engenho_authn::structured::AuthenticationConfig;
 use engenho_authz::TokenTable;
 use engenho_member::keys::ISSUER;
 use engenho_member::os::OsClock;
+use foundation::input;
 use parking_lot::RwLock;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -193,7 +194,7 @@ fn front_proxy(files: &AuthenticationFiles) -> Result<Option<FrontProxy>> {
 }
 
 fn front_proxy_roots(path: &Path) -> Result<ClientRoots> {
-    let text = std::fs::read(path)?;
+    let text = input::read(path, input::FILE_BYTES_MAX)?;
     let authorities: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(&text)
         .collect::<Result<_, _>>()
         .map_err(|error| anyhow!("invalid PEM: {error}"))?;
@@ -207,7 +208,7 @@ struct StaticTokens(TokenTable);
 impl StaticTokens {
     fn read(path: &Path) -> Result<Self> {
         let failed = |error: anyhow::Error| file::load_error("token file", path, "--token-auth-file", &error);
-        let text = std::fs::read_to_string(path).map_err(|error| failed(error.into()))?;
+        let text = input::read_to_string(path, input::FILE_BYTES_MAX).map_err(|error| failed(error.into()))?;
         Ok(Self(TokenTable::parse(&text).map_err(|error| failed(error.into()))?))
     }
 }

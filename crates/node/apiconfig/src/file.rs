@@ -1,6 +1,5 @@
 //! Size-limited reads of configuration files.
 
-use std::io::Read;
 use std::path::Path;
 
 use anyhow::{Context, Result, anyhow};
@@ -10,15 +9,7 @@ const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Reads a file of at most 1 MiB.
 pub fn read_file(path: &Path) -> Result<Vec<u8>> {
-    let unreadable = || format!("failed to read {}", path.display());
-    let mut content = Vec::new();
-    std::fs::File::open(path)
-        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut content))
-        .with_context(unreadable)?;
-    if content.len() as u64 > FILE_BYTES_MAX {
-        return Err(anyhow!("{} is larger than {FILE_BYTES_MAX} bytes", path.display()));
-    }
-    Ok(content)
+    foundation::input::read(path, FILE_BYTES_MAX).with_context(|| format!("failed to read {}", path.display()))
 }
 
 /// Reads a UTF-8 file of at most 1 MiB, and strips its byte order mark.

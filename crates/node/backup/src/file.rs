@@ -9,6 +9,7 @@ use engenho_member::keys::ClusterKeys;
 use engenho_member::os::OsClock;
 use engenho_snapshot::{Input, LostWrites, Manifest};
 use engenho_store::Store;
+use foundation::input;
 use revoada::MembershipView;
 use revoada::backup::StateSnapshot;
 use revoada_core::env::Clock;
@@ -84,7 +85,7 @@ pub(super) fn save(mut source: Source<'_>, path: &Path, passphrase: &Passphrase)
     let secrets = Secrets {
         member_key: Hash32(*source.key.expose_bytes()),
         cluster_keys: source.keys,
-        peers: std::fs::read_to_string(source.data_dir.join("peers.json")).unwrap_or_default(),
+        peers: input::read_to_string(source.data_dir.join("peers.json"), input::FILE_BYTES_MAX).unwrap_or_default(),
     };
     let dir = target::check(path, stats.bytes)?;
     let mut write = || -> Result<()> {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use foundation::file;
+use foundation::input;
 use futures_util::future::BoxFuture;
 use revoada_core::MemberId;
 use revoada_mesh::{AddressBook, QuicMesh};
@@ -18,7 +19,7 @@ const WRITE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Reads the address book. A missing or corrupt file yields an empty one.
 pub fn read_book(path: &std::path::Path) -> AddressBook {
-    let Ok(raw) = std::fs::read(path) else {
+    let Ok(raw) = input::read(path, input::FILE_BYTES_MAX) else {
         return AddressBook::default();
     };
     AddressBook::from_json(&raw).unwrap_or_else(|error| {

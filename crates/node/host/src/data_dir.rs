@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use foundation::input;
 use futures_util::future::BoxFuture;
 use revoada_log::{Disk, OsDisk, ReserveDisk};
 use rustix::fs::{FlockOperation, flock};
@@ -133,7 +134,7 @@ impl DataDir {
     /// Advances and returns the boot counter, which increases at every start even if the clock goes back.
     pub fn next_boot(&self, now_unix_ms: u64) -> Result<u64> {
         let path = self.join("boot");
-        let last = match fs::read(&path) {
+        let last = match input::read(&path, input::FILE_BYTES_MAX) {
             // If the file is corrupt, rely on the clock alone.
             Ok(raw) => String::from_utf8_lossy(&raw)
                 .trim()

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail};
+use foundation::input;
 use futures_util::future::LocalBoxFuture;
 use revoada::member::TrustFileError;
 use revoada::{MEMBER_FILE, MemberTrust, MembershipView};
@@ -94,7 +95,7 @@ pub fn store_key(data_dir: &Path, key: &SecretKey) -> Result<()> {
 
 /// Returns the keys in the file and in its copy.
 fn read_keys(path: &Path) -> Result<Vec<SecretKey>> {
-    let file = match std::fs::read(path) {
+    let file = match input::read(path, input::FILE_BYTES_MAX) {
         Err(error) if error.kind() == ErrorKind::NotFound => None,
         read => Some(read.with_context(|| format!("failed to read {}", path.display()))?),
     };

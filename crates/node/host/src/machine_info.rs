@@ -2,12 +2,14 @@
 
 use std::path::Path;
 
+use foundation::input;
+
 /// Caches have their full size from this much memory on.
 const AMPLE_MEMORY_BYTES: u64 = 1 << 30;
 
 /// Returns the trimmed content of a file, or an empty string if the file is unreadable.
 pub fn read_trimmed(path: &str) -> String {
-    std::fs::read_to_string(path)
+    input::read_to_string(path, input::FILE_BYTES_MAX)
         .map(|text| text.trim().to_owned())
         .unwrap_or_default()
 }
@@ -39,7 +41,8 @@ fn cgroup_memory_bytes(root: &Path, groups: &str) -> Option<u64> {
             "memory" => "memory.limit_in_bytes",
             _ => return None,
         };
-        let read = |group| std::fs::read_to_string(root.join(controllers).join(group).join(file)).ok();
+        let read =
+            |group| input::read_to_string(root.join(controllers).join(group).join(file), input::FILE_BYTES_MAX).ok();
         let texts = Path::new(group).ancestors().filter_map(read);
         texts.filter_map(|text| text.trim().parse::<u64>().ok()).min()
     });

@@ -13,6 +13,7 @@ use engenho_apiserver::{Body, ServeOptions, Status, body, serve_stream};
 use engenho_content::{Images, Mirror, Registries};
 use engenho_host::listen;
 use engenho_pki::write_private;
+use foundation::input;
 use futures_util::{TryFutureExt, TryStreamExt};
 use http::Request;
 use http_body_util::StreamBody;
@@ -113,7 +114,7 @@ pub fn start(member: &Member, images: Images, hosts_dir: &Path, registries: &Reg
 pub fn forget(hosts_dir: &Path) -> Result<()> {
     for entry in std::fs::read_dir(hosts_dir).into_iter().flatten().flatten() {
         let file = entry.path().join("hosts.toml");
-        if std::fs::read_to_string(&file).is_ok_and(|text| text.starts_with(MARK)) {
+        if input::read_to_string(&file, input::FILE_BYTES_MAX).is_ok_and(|text| text.starts_with(MARK)) {
             std::fs::remove_file(&file).with_context(|| format!("failed to remove {}", file.display()))?;
             // This fails, as intended, if the directory has other files.
             let _ = std::fs::remove_dir(entry.path());

@@ -3,6 +3,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use foundation::input;
+
 /// Returns the path of the copy of `file`.
 pub fn path(file: &Path) -> PathBuf {
     file.with_added_extension("copy")
@@ -15,7 +17,7 @@ fn checksum(owner: &[u8], content: &[u8]) -> [u8; 32] {
 
 /// Returns the content of the copy of `file`, if it is intact and was written for `owner`.
 pub fn read(file: &Path, owner: &[u8]) -> Option<Vec<u8>> {
-    let raw = std::fs::read(path(file)).ok()?;
+    let raw = input::read(path(file), input::FILE_BYTES_MAX).ok()?;
     let (content, sum) = raw.split_last_chunk()?;
     (checksum(owner, content) == *sum).then(|| content.to_vec())
 }
@@ -27,7 +29,7 @@ pub fn write(file: &Path, owner: &[u8], content: &[u8]) -> io::Result<()> {
     if intact.as_deref() != Some(content) {
         engenho_pki::write_private(&path(file), &[content, &checksum(owner, content)].concat())?;
     }
-    match std::fs::read(file) {
+    match input::read(file, input::FILE_BYTES_MAX) {
         Ok(old) if old == content => return Ok(()),
         Ok(old) if intact.as_ref() == Some(&old) => {}
         Ok(old) => {

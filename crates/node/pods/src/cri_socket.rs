@@ -14,6 +14,7 @@ use engenho_engine::runtime::{Embedded, EmbeddedOptions, NetworkError, PodNetwor
 use engenho_host::paths::Paths;
 use engenho_host::runtime::Runtime;
 use engenho_streaming::CriServer;
+use foundation::input;
 use foundation::task;
 use tokio_util::sync::CancellationToken;
 
@@ -74,7 +75,8 @@ async fn standalone(dir: &Path, cni: &Path, registries: &Path) -> Result<()> {
         dir.display()
     );
     let _only = node_settings::claim()?;
-    let document = std::fs::read(registries).with_context(|| format!("failed to read {}", registries.display()))?;
+    let document = input::read(registries, input::FILE_BYTES_MAX)
+        .with_context(|| format!("failed to read {}", registries.display()))?;
     let mut store = ImagesOptions::new(&paths.images);
     store.registries = read_registries(serde_json::from_slice(&document)?).map_err(anyhow::Error::msg)?;
     std::fs::create_dir_all(dir).with_context(|| format!("failed to create {}", dir.display()))?;

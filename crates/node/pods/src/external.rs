@@ -7,6 +7,7 @@ use engenho_engine::network::{CNI_CHAINED, CniInstall, ExternalCni, Options};
 use engenho_host::paths::Paths;
 use engenho_host::runtime::Runtime;
 use foundation::file;
+use foundation::input;
 use serde::{Deserialize, Serialize};
 
 /// The components that are not built into engenho.
@@ -34,7 +35,7 @@ impl ExternalComponents {
     /// Loads the record of the member's last run with pods, or returns `None` if it never ran pods.
     pub fn load(paths: &Paths) -> Result<Option<Self>> {
         let path = &paths.external_components;
-        match std::fs::read(path) {
+        match input::read(path, input::FILE_BYTES_MAX) {
             Ok(content) => serde_json::from_slice(&content),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error).with_context(|| format!("failed to read {}", path.display())),

@@ -13,6 +13,7 @@ use engenho_engine::kubelet::Signal;
 use engenho_engine::pki::first_service_address;
 use engenho_engine::podspec::{CgroupVersion, NodeSettings, allocatable, parse_resolv_conf};
 use engenho_member::settings::ClusterSettings;
+use foundation::input;
 
 use super::KubeletDeps;
 
@@ -51,7 +52,7 @@ pub fn dns_address(service_cidr: &str) -> Result<IpAddr> {
 }
 
 fn read(path: impl AsRef<Path>) -> String {
-    std::fs::read_to_string(path).unwrap_or_default()
+    input::read_to_string(path, input::FILE_BYTES_MAX).unwrap_or_default()
 }
 
 fn whole(bytes: u64) -> Quantity {

@@ -4,6 +4,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use engenho_host::systemd::with_extended_timeout;
+use foundation::input;
 use futures_util::future::LocalBoxFuture;
 use tokio::process::Command;
 
@@ -34,7 +35,7 @@ pub fn graceful_node_shutdown(slot: &KubeletSlot) -> LocalBoxFuture<'_, ()> {
 
 /// Returns true if systemd or OpenRC has begun to halt or reboot the host. Always false with other init systems.
 async fn is_host_shutting_down() -> bool {
-    let runlevel = std::fs::read_to_string(OPENRC_RUNLEVEL).unwrap_or_default();
+    let runlevel = input::read_to_string(OPENRC_RUNLEVEL, input::FILE_BYTES_MAX).unwrap_or_default();
     if matches!(runlevel.trim(), "shutdown" | "reboot") {
         return true;
     }

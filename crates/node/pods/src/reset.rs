@@ -10,6 +10,7 @@ use engenho_engine::dns::StandIn;
 use engenho_engine::{kubelet, network, podspec, proxy, runtime, volumes};
 use engenho_host::paths::Paths;
 use engenho_volume_agent::{Directories, Reset};
+use foundation::input;
 use futures_util::future::LocalBoxFuture;
 
 use super::{ExternalComponents, protected_paths, volume_inventory};
@@ -120,10 +121,9 @@ fn cgroups_below(top: &Path) -> Vec<PathBuf> {
 fn remove_unused(tree: &Path, driver: CgroupDriver, root: &str) {
     let top = podspec::cgroups::group(driver, root, &[]);
     let all = cgroups_below(&tree.join(top.trim_start_matches('/')));
-    if all
-        .iter()
-        .all(|group| std::fs::read(group.join("cgroup.procs")).is_ok_and(|processes| processes.is_empty()))
-    {
+    if all.iter().all(|group| {
+        input::read(group.join("cgroup.procs"), input::FILE_BYTES_MAX).is_ok_and(|processes| processes.is_empty())
+    }) {
         if driver == CgroupDriver::Systemd {
             // A leftover empty slice is harmless.
             let _ = kubelet::stop_slice(&top);

@@ -3,7 +3,7 @@
 use std::any::TypeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
-use std::io::{Read, Write};
+use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
@@ -44,21 +44,16 @@ pub fn config_path(arguments: &[OsString], environment: Option<OsString>) -> Opt
 impl ConfigFile {
     /// Reads the file. A key that is not in `known` is an error.
     pub fn read(path: &Path, known: &BTreeSet<String>) -> Result<Self, CommandError> {
-        let mut text = String::new();
-        std::fs::File::open(path)
-            .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text))
-            .map_err(|error| {
-                CommandError::usage(
-                    format!("failed to read configuration file {}: {error}", path.display()),
-                    "set --config to a readable TOML file, or remove the flag",
-                )
-            })?;
-        if text.len() as u64 > FILE_BYTES_MAX {
-            return Err(CommandError::usage(
+        let text = foundation::input::read_to_string(path, FILE_BYTES_MAX).map_err(|error| match error.kind() {
+            std::io::ErrorKind::FileTooLarge => CommandError::usage(
                 format!("configuration file {} exceeds {FILE_BYTES_MAX} bytes", path.display()),
                 "check that --config points to an engenho configuration file",
-            ));
-        }
+            ),
+            _ => CommandError::usage(
+                format!("failed to read configuration file {}: {error}", path.display()),
+                "set --config to a readable TOML file, or remove the flag",
+            ),
+        })?;
         Self::parse(path, &text, known)
     }
 

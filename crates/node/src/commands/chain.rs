@@ -1,6 +1,5 @@
 //! `engenho chain`: display, verification and export of the signed history of membership and roles.
 
-use std::io::Read;
 use std::path::Path;
 
 use engenho_admin::{Client, Target};
@@ -41,16 +40,12 @@ async fn fetch(target: &Target, receipts: Option<String>) -> Result<Export, Comm
 }
 
 fn read_file(path: &Path) -> Result<Export, CommandError> {
-    let mut raw = Vec::new();
-    let limit = BUNDLE_BYTES_MAX as u64 + 1;
-    std::fs::File::open(path)
-        .and_then(|file| file.take(limit).read_to_end(&mut raw))
-        .map_err(|error| {
-            CommandError::failed(
-                format!("failed to read bundle {}: {error}", path.display()),
-                "set --bundle to a file written by `engenho chain export`",
-            )
-        })?;
+    let raw = foundation::input::read(path, BUNDLE_BYTES_MAX as u64).map_err(|error| {
+        CommandError::failed(
+            format!("failed to read bundle {}: {error}", path.display()),
+            "set --bundle to a file written by `engenho chain export`",
+        )
+    })?;
     Export::from_json(raw.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&raw)).map_err(|error| broken(&error))
 }
 

@@ -1,6 +1,5 @@
 //! `engenho forward`: a local TCP forwarder to a healthy member's API. TLS stays between the client and the member.
 
-use std::io::Read;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -38,8 +37,7 @@ fn address(server: &str) -> Option<SocketAddr> {
 
 /// Returns the local address, the members, and a client with the context's credentials.
 fn read(path: &Path, context: Option<&str>) -> Result<(SocketAddr, Vec<SocketAddr>, reqwest::Client)> {
-    let mut yaml = Vec::new();
-    std::fs::File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut yaml)?;
+    let yaml = foundation::input::read(path, FILE_BYTES_MAX)?;
     let document = Document::parse(&yaml)?;
     let access = document.access(context)?;
     let local = address(&access.server).filter(|local| local.ip().is_loopback());

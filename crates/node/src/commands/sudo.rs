@@ -3,12 +3,13 @@
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, ErrorKind};
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use foundation::input;
 use foundation::task::Thread;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
@@ -49,7 +50,12 @@ impl SudoUser {
     /// Returns the user's home directory. sudo usually sets `HOME` to root's.
     pub fn home(self) -> Option<OsString> {
         let is_own = |home: &OsString| std::fs::metadata(home).is_ok_and(|found| found.uid() == self.uid);
-        let local = || home_in(&std::fs::read_to_string("/etc/passwd").ok()?, self.uid);
+        let local = || {
+            home_in(
+                &input::read_to_string("/etc/passwd", input::FILE_BYTES_MAX).ok()?,
+                self.uid,
+            )
+        };
         let from_nss = || {
             let found = std::process::Command::new("getent")
                 .arg("passwd")
@@ -167,15 +173,11 @@ impl PinnedPath {
     /// Returns the file's text, which is empty if the file is missing.
     pub fn read(&self) -> io::Result<String> {
         let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let mut text = String::new();
-        let file = match rustix::fs::openat(&self.directory, self.name.as_os_str(), flags, Mode::empty()) {
-            Err(Errno::NOENT) => return Ok(text),
+        let mut file = match rustix::fs::openat(&self.directory, self.name.as_os_str(), flags, Mode::empty()) {
+            Err(Errno::NOENT) => return Ok(String::new()),
             opened => File::from(opened?),
         };
-        match file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text)? as u64 > FILE_BYTES_MAX {
-            true => Err(ErrorKind::FileTooLarge.into()),
-            false => Ok(text),
-        }
+        io::read_to_string(foundation::input::read_from(&mut file, FILE_BYTES_MAX)?.as_slice())
     }
 
     fn replace(&self, text: &str) -> io::Result<()> {

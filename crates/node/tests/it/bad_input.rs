@@ -172,3 +172,48 @@ fn ensure_broken(error: &anyhow::Error) -> anyhow::Result<()> {
     );
     Ok(())
 }
+
+#[test]
+fn endless_and_huge_files_are_refused_for_their_size() {
+    side_by_side(async || {
+        let dir = tempfile::tempdir()?;
+        let at = |name: &str| dir.path().join(name);
+        std::fs::create_dir_all(at("repository/keys"))?;
+        std::fs::File::create(at("repository/config"))?.set_len(3 << 30)?;
+        std::fs::write(at("passphrase"), "sesame")?;
+        let mut commands = vec![
+            "status --kubeconfig /dev/zero".to_owned(),
+            "import --dry-run --from /dev/zero".to_owned(),
+            "caixa convert /dev/zero".to_owned(),
+            "chain verify --bundle /dev/zero".to_owned(),
+            "volume backups --repository DIR/repository --passphrase-file DIR/passphrase".to_owned(),
+        ];
+        for field in ["certificate-authority", "client-certificate", "client-key", "tokenFile"] {
+            let entry = serde_json::json!({"server": "https://127.0.0.1:1", field: "/dev/zero"});
+            let kubeconfig = serde_json::json!({
+                "current-context": "a",
+                "contexts": [{"name": "a", "context": {"cluster": "a", "user": "a"}}],
+                "clusters": [{"name": "a", "cluster": entry}],
+                "users": [{"name": "a", "user": entry}],
+            });
+            std::fs::write(at(field), kubeconfig.to_string())?;
+            commands.push(format!("status --kubeconfig DIR/{field}"));
+        }
+        for flag in ["token-auth-file", "requestheader-client-ca-file", "audit-policy"] {
+            commands.push(format!(
+                "up --data-dir DIR/{flag} --api 127.0.0.1:0 --mesh 127.0.0.1:0 --runtime none --metrics off --{flag} /dev/zero"
+            ));
+        }
+        for command in commands {
+            let root = dir.path().to_string_lossy();
+            let args: Vec<String> = command.split(' ').map(|word| word.replace("DIR", &root)).collect();
+            let output = run_cli(binary(), &args.iter().map(String::as_str).collect::<Vec<_>>()).await?;
+            ensure!(
+                matches!(output.code, Some(1 | 2)) && output.stderr.contains("is larger than"),
+                "{command}: {}",
+                output.stderr
+            );
+        }
+        Ok(())
+    });
+}

@@ -15,6 +15,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow};
 use engenho_admin::Client;
 use foundation::file;
+use foundation::input;
 use revoada_core::Role;
 use serde::{Deserialize, Serialize};
 use tempfile::TempPath;
@@ -56,7 +57,7 @@ impl Attempt {
     }
 
     pub fn read(data_dir: &Path) -> Option<Self> {
-        serde_json::from_slice(&std::fs::read(Self::path(data_dir)).ok()?).ok()
+        serde_json::from_slice(&input::read(Self::path(data_dir), input::FILE_BYTES_MAX).ok()?).ok()
     }
 
     pub fn write(&self, data_dir: &Path) -> std::io::Result<()> {

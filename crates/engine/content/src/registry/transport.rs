@@ -89,13 +89,17 @@ fn tls(endpoint: &Endpoint) -> Result<ClientConfig, String> {
         return Ok(builder.with_no_client_auth());
     };
     let unusable = |error: &dyn std::fmt::Display| format!("failed to load the key {}: {error}", key_file.display());
-    let key = PrivateKeyDer::from_pem_file(key_file).map_err(|error| unusable(&error))?;
+    let pem = foundation::input::read(key_file, PEM_BYTES_MAX).map_err(|error| unusable(&error))?;
+    let key = PrivateKeyDer::from_pem_slice(&pem).map_err(|error| unusable(&error))?;
     let config = builder.with_client_auth_cert(certificates(cert_file)?, key);
     config.map_err(|error| unusable(&error))
 }
 
+const PEM_BYTES_MAX: u64 = 16 << 20;
+
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let pem = std::fs::read(path).map_err(|error| format!("failed to read {}: {error}", path.display()))?;
+    let pem = foundation::input::read(path, PEM_BYTES_MAX)
+        .map_err(|error| format!("failed to read {}: {error}", path.display()))?;
     let found: Vec<_> = CertificateDer::pem_slice_iter(&pem).flatten().collect();
     match found.is_empty() {
         true => Err(format!("{} contains no PEM certificates", path.display())),

@@ -4,7 +4,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use engenho_cri::v1;
@@ -142,8 +141,7 @@ fn read_all(folders: &[PathBuf]) -> (Vec<File>, String) {
 }
 
 fn read(path: &Path) -> Result<File, Box<dyn std::error::Error>> {
-    let mut text = String::new();
-    fs::File::open(path)?.take(FILE_BYTES_MAX).read_to_string(&mut text)?;
+    let text = foundation::input::read_to_string(path, FILE_BYTES_MAX)?;
     Ok(engenho_yaml::config::from_str(&text)?)
 }
 

@@ -112,7 +112,9 @@ fn read_all(
                 tracing::warn!(path = %path.display(), "static pod manifest is too large; ignoring it");
                 None
             }
-            None => match std::fs::read(&path).map(|bytes| manifest::read(&bytes, node, features)) {
+            None => match foundation::input::read(&path, MANIFEST_BYTES_MAX)
+                .map(|bytes| manifest::read(&bytes, node, features))
+            {
                 Ok(Ok(pod)) => Some(Arc::new(pod)),
                 Ok(Err(problem)) => {
                     tracing::warn!(path = %path.display(), %problem, "invalid static pod manifest; ignoring it");

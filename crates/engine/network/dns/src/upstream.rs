@@ -218,9 +218,7 @@ pub(crate) async fn follow(upstream: &Upstream, fixed: Vec<SocketAddr>, resolv_c
 }
 
 async fn read(path: &Path) -> Option<String> {
-    let length = tokio::fs::metadata(path).await.ok()?.len();
-    if length > RESOLV_CONF_BYTES_MAX {
-        return None;
-    }
-    tokio::fs::read_to_string(path).await.ok()
+    let path = path.to_owned();
+    let read = move || foundation::input::read_to_string(path, RESOLV_CONF_BYTES_MAX);
+    tokio::task::spawn_blocking(read).await.ok()?.ok()
 }

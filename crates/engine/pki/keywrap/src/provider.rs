@@ -1,7 +1,6 @@
 //! Providers of the key encryption key (KEK): a file, a systemd credential or a KMS v2 plugin.
 
 use std::fmt;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
@@ -129,13 +128,14 @@ impl Provider {
 
 /// Derives a key from a file. If the file is text, a byte order mark and surrounding white space are ignored.
 fn read_key(path: &Path) -> Result<Zeroizing<[u8; 32]>> {
-    let mut raw = Zeroizing::new(Vec::new());
-    std::fs::File::open(path)
-        .and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut raw))
-        .with_context(|| format!("failed to read {}", path.display()))?;
+    let raw = Zeroizing::new(match foundation::input::read(path, FILE_BYTES_MAX as u64) {
+        // The check of the length says what the file should hold.
+        Err(error) if error.kind() == std::io::ErrorKind::FileTooLarge => Vec::new(),
+        read => read.with_context(|| format!("failed to read {}", path.display()))?,
+    });
     let secret = str::from_utf8(&raw).map_or(&raw[..], |text| text.trim_start_matches('\u{feff}').trim().as_bytes());
     ensure!(
-        secret.len() >= FILE_BYTES_MIN && raw.len() <= FILE_BYTES_MAX,
+        secret.len() >= FILE_BYTES_MIN,
         "{} must hold {FILE_BYTES_MIN} to {FILE_BYTES_MAX} random bytes, as `head -c 32 /dev/urandom | base64` prints them",
         path.display()
     );

@@ -12,9 +12,7 @@ use rustic_core::Id;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use crate::error::{Error, Result};
-use crate::storage::{Storage, hex};
-
-const FILE_BYTES_MAX: usize = 512 << 20;
+use crate::storage::{Storage, bytes_max, hex};
 
 /// The repository's root, as an absolute path.
 pub(crate) struct Directory(pub PathBuf);
@@ -96,10 +94,13 @@ impl Storage for Directory {
             if !if_found(fs::metadata(path))?.is_some_and(|metadata| metadata.is_file()) {
                 return Ok(None);
             }
+            let Some(range) = range else {
+                return Ok(if_found(foundation::input::read(path, bytes_max(name) as u64))?.map(Bytes::from));
+            };
             let Some(mut file) = if_found(File::open(path))? else {
                 return Ok(None);
             };
-            let (range, mut content) = (range.unwrap_or(0..FILE_BYTES_MAX), Vec::new());
+            let mut content = Vec::new();
             file.seek(SeekFrom::Start(range.start as u64))?;
             file.take(range.len() as u64).read_to_end(&mut content)?;
             Ok(Some(Bytes::from(content)))

@@ -10,7 +10,7 @@ use foundation::task::ThreadPool;
 use rustic_core::Id;
 
 use crate::error::{Error, Result};
-use crate::storage::Storage;
+use crate::storage::{Storage, bytes_max};
 
 const OBJECTS_MAX: usize = 5_000_000;
 
@@ -64,7 +64,7 @@ impl Storage for S3 {
     }
 
     fn read(&self, name: &str, range: Option<Range<usize>>) -> Result<Option<Bytes>> {
-        self.run(self.bucket.read(name, range))
+        self.run(self.bucket.read_at_most(name, range, bytes_max(name)))
     }
 
     fn write(&self, name: &str, content: Bytes) -> Result<()> {

@@ -34,6 +34,15 @@ pub(crate) trait Storage: Send + Sync {
     }
 }
 
+/// Returns the size above which a file is not read whole.
+pub(crate) fn bytes_max(name: &str) -> usize {
+    match name.split_once('/') {
+        Some(("data" | "index", _)) => 512 << 20,
+        Some(("snapshots", _)) => 64 << 20,
+        _ => 1 << 20,
+    }
+}
+
 pub(crate) fn hash(content: &[u8]) -> Id {
     Id::new(Sha256::digest(content).into())
 }

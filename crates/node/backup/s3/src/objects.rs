@@ -63,6 +63,16 @@ impl Bucket {
 
     /// Reads an object, or as much of `range` as it has. Returns `None` if it does not exist.
     pub async fn read(&self, name: &str, range: Option<Range<usize>>) -> Result<Option<Bytes>> {
+        self.read_at_most(name, range, OBJECT_BYTES_MAX).await
+    }
+
+    /// [`Self::read`], which fails for a response of more than `bytes_max` bytes.
+    pub async fn read_at_most(
+        &self,
+        name: &str,
+        range: Option<Range<usize>>,
+        bytes_max: usize,
+    ) -> Result<Option<Bytes>> {
         let (failed, mut attempt) = (self.failed("download", name), 1);
         let header = range
             .as_ref()
@@ -73,10 +83,10 @@ impl Bucket {
                 Err(refusal) if refusal.is_missing_object() => return Ok(None),
                 Err(refusal) => return Err(refusal.error(&failed)),
             };
-            match read_past(&mut answer, OBJECT_BYTES_MAX).await {
+            match read_past(&mut answer, bytes_max).await {
                 Ok(body) => {
                     let length = body.len();
-                    ensure!(length <= OBJECT_BYTES_MAX, "{failed}: the object is too large");
+                    ensure!(length <= bytes_max, "{failed}: the object is too large");
                     // rclone sends a part with the status 200.
                     let is_part = answer.status() == StatusCode::PARTIAL_CONTENT
                         || answer.headers().contains_key("content-range");

@@ -1,11 +1,9 @@
 //! S3 settings from flags, the `AWS_*` variables and AWS's shared files.
 
 use std::collections::BTreeMap;
-use std::io::Read;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use engenho_snapshot::Input;
 use rusty_s3::{Bucket, Credentials, UrlStyle};
 
 use super::Server;
@@ -108,9 +106,7 @@ fn keys(get: &dyn Fn(&str) -> Option<String>) -> Option<Credentials> {
 }
 
 pub(super) fn read_text(path: &str) -> Result<String> {
-    let mut bytes = Vec::new();
-    let read = Input::open(Path::new(path)).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
-    read.with_context(|| format!("failed to read {path}"))?;
+    let bytes = foundation::input::read(path, FILE_BYTES_MAX).with_context(|| format!("failed to read {path}"))?;
     ensure!(
         !bytes.starts_with(b"\xff\xfe") && !bytes.starts_with(b"\xfe\xff"),
         "{path} is saved as UTF-16: use UTF-8"

@@ -1,14 +1,13 @@
 //! The parts of a snapshot that need no running member: its manifest, file metadata and passphrase. The admin API and
 //! upgrades use them, and `engenho-backup` saves and restores.
 
-mod input;
 mod manifest;
 mod passphrase;
 mod saved;
 
 use futures_util::future::BoxFuture;
 
-pub use input::Input;
+pub use foundation::input::Input;
 pub use manifest::{LostWrites, Manifest};
 pub use passphrase::{Passphrase, read_passphrase_file};
 pub use saved::{LastSnapshot, SnapshotFile};

@@ -7,6 +7,7 @@ use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
 use data_encoding::BASE64_MIME;
 use engenho_admin::remote::KubeContext;
+use foundation::input;
 use http::{Request, Response, header};
 use http_body_util::{BodyExt, Limited};
 use kube::client::{AuthError, ConfigExt};
@@ -115,7 +116,7 @@ fn with_old_certificate(mut config: kube::Config) -> anyhow::Result<reqwest::Cli
     }
     let pem = |field: &str| match (user[format!("{field}-data")].as_str(), user[field].as_str()) {
         (Some(data), _) => Ok(BASE64_MIME.decode(data.as_bytes())?),
-        (None, Some(file)) => Ok(std::fs::read(file)?),
+        (None, Some(file)) => Ok(input::read(file, input::FILE_BYTES_MAX)?),
         (None, None) => Err(anyhow!("an X.509 v1 client certificate needs `{field}`")),
     };
     let chain = CertificateDer::pem_slice_iter(&pem("client-certificate")?).collect::<Result<_, _>>()?;

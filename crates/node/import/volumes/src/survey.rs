@@ -7,6 +7,7 @@ use std::{fs, io};
 
 use anyhow::Result;
 use engenho_apimachinery::json::text;
+use foundation::input;
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 
@@ -149,7 +150,10 @@ fn look_at(path: &Path) -> Option<Found> {
 fn this_machine() -> Machine {
     let addresses = engenho_host::addresses::of_host().unwrap_or_default();
     Machine {
-        machine_id: fs::read_to_string("/etc/machine-id").unwrap_or_default().trim().into(),
+        machine_id: input::read_to_string("/etc/machine-id", input::FILE_BYTES_MAX)
+            .unwrap_or_default()
+            .trim()
+            .into(),
         boot_id: foundation::boot::id().unwrap_or_default(),
         addresses: addresses.iter().map(|address| address.net.addr().to_string()).collect(),
         ..Machine::named(&rustix::system::uname().nodename().to_string_lossy().to_lowercase())

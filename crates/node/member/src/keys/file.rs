@@ -6,6 +6,7 @@ use std::str::FromStr;
 
 use anyhow::{Context, Result, ensure};
 use engenho_keywrap::{DataKey, Envelope, Provider};
+use foundation::input;
 use revoada_core::MemberId;
 
 use crate::copy;
@@ -146,7 +147,7 @@ impl KeyFile {
 }
 
 pub(super) fn read(path: &Path) -> Result<Option<Vec<u8>>> {
-    match std::fs::read(path) {
+    match input::read(path, input::FILE_BYTES_MAX) {
         Ok(raw) => Ok(Some(raw)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error).with_context(|| format!("failed to read {}", path.display())),

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 
 use engenho_engine::network::Protocol;
 use foundation::file;
+use foundation::input;
 
 /// Number of checks without a pod after which a port is forgotten: an hour of the member's running time.
 const CHECKS_MAX: u64 = 3_600 / super::INTERVAL.as_secs();
@@ -30,7 +31,7 @@ impl RecentPorts {
             let (port, protocol) = line.split_once('/')?;
             Some(((protocol.parse().ok()?, port.parse().ok()?), 0))
         };
-        let text = std::fs::read_to_string(&file).unwrap_or_default();
+        let text = input::read_to_string(&file, input::FILE_BYTES_MAX).unwrap_or_default();
         Self {
             unused: text.lines().filter_map(parse).collect(),
             file,

@@ -9,6 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use engenho_engine::network::Protocol;
+use foundation::input;
 
 /// Socket states: a listening TCP socket, and a UDP socket that is not connected.
 const LISTEN: &str = "0A";
@@ -158,8 +159,9 @@ fn our_inodes() -> BTreeSet<u64> {
             .flatten()
             .map(|entry| entry.path())
     };
-    let is_gateway =
-        |process: &PathBuf| std::fs::read_to_string(process.join("comm")).is_ok_and(|name| name.trim() == GATEWAY);
+    let is_gateway = |process: &PathBuf| {
+        input::read_to_string(process.join("comm"), input::FILE_BYTES_MAX).is_ok_and(|name| name.trim() == GATEWAY)
+    };
     let processes = entries(Path::new("/proc")).filter(is_gateway);
     let descriptors = processes
         .chain([PathBuf::from("/proc/self")])

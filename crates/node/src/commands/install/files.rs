@@ -55,7 +55,7 @@ impl Root {
         // the root.
         let path = self.path(path);
         let path = path.canonicalize().ok().filter(|_| self.is_live()).unwrap_or(path);
-        if fs::read(&path).is_ok_and(|old| old == content) {
+        if foundation::input::read(&path, content.len() as u64).is_ok_and(|old| old == content) {
             return Ok(false);
         }
         let replaced =

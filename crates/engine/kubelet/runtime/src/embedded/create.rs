@@ -407,10 +407,8 @@ fn filters(security: &v1::LinuxContainerSecurityContext, bounding: u64) -> Resul
         ProfileType::RuntimeDefault => seccomp::runtime_default(bounding),
         ProfileType::Localhost => {
             let path = &asked.localhost_ref;
-            let mut text = String::new();
-            let read = fs::File::open(path)
-                .and_then(|file| io::Read::read_to_string(&mut io::Read::take(file, PROFILE_BYTES_MAX), &mut text));
-            read.map_err(|error| RuntimeError::Invalid(format!("failed to read seccomp profile {path}: {error}")))?;
+            let text = foundation::input::read_to_string(path, PROFILE_BYTES_MAX)
+                .map_err(|error| RuntimeError::Invalid(format!("failed to read seccomp profile {path}: {error}")))?;
             seccomp::Profile::read(&text).and_then(|profile| seccomp::compile(&profile, bounding))
         }
     };

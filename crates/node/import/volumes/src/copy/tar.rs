@@ -12,6 +12,7 @@ use std::path::Path;
 use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
+use foundation::input;
 use rustix::fs::{
     AtFlags, CWD, Timespec, Timestamps, XattrFlags, lgetxattr, llistxattr, lremovexattr, lsetxattr, utimensat,
 };
@@ -212,7 +213,7 @@ impl Fetch<'_> {
         let (status, sent) = (receiver.wait().await?, sent?);
         sent.require(&[0, 123]).context("failed to read from the pod")?;
         // tar only warns of an attribute that it cannot set.
-        let errors = String::from_utf8_lossy(&fs::read(&errors)?)
+        let errors = String::from_utf8_lossy(&input::read(&errors, input::FILE_BYTES_MAX)?)
             .lines()
             .next()
             .unwrap_or_default()
@@ -304,14 +305,15 @@ mod tests {
 
     #[tokio::test]
     async fn metadata_that_busybox_drops_is_taken_from_the_listing() {
+        if !rustix::process::geteuid().is_root() {
+            return println!("skipped: changing an owner needs root");
+        }
         let [incoming, data] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let (source, path) = (Shell::local(incoming.path()), Path::new("./file"));
         fs::write(incoming.path().join(path), "").unwrap();
         let mut entry = list(&source).await.unwrap().remove(path).unwrap();
         entry.modified_s = -1;
-        if rustix::process::geteuid().is_root() {
-            entry.owner = (1_000_660_000, 1_000_660_001);
-        }
+        entry.owner = (1_000_660_000, 1_000_660_001);
         let fetch = Fetch {
             source: &source,
             options: "",
