@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Sets up three machines and a user with sudo, and has first_hour.py follow the manual on them. Needs root.
 # The machines are namespaces on a bridge without an uplink. Their files, processes and cgroups are removed at the end.
-# Usage: scripts/first-hour.sh BINARY, where BINARY has the features of the README's build.
+# Usage: scripts/first-hour.sh BINARY, where BINARY has the features of the README's release build.
 set -euo pipefail
 self=$(realpath "$0")
 repository=$(dirname "$(dirname "$self")")
@@ -36,6 +36,7 @@ on_host() {
   mkdir -p "$work"/{bin,home/reader/engenho/target/release}
   cp -r "$repository/examples" "$work/home/reader/engenho/"
   cp "$1" "$work/home/reader/engenho/target/release/engenho"
+  ln -s release "$work/home/reader/engenho/target/debug"
   cp "$(command -v kubectl)" "$work/bin/"
   # The machines have no init system. This runs the command of the installed unit.
   cat >"$work/bin/systemctl" <<'END'

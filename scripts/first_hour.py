@@ -118,8 +118,8 @@ class Reader:
     def follow(self, command: str) -> None:
         if command.startswith("cargo build"):
             version = json.loads(self.run("target/release/engenho version -o json"))
-            if "wasi" not in command.split("#")[0] or "wasi" not in version["runtimeHandlers"]:
-                sys.exit("the shop needs the feature wasi, in the README's build and in the given binary")
+            if ("--release" in command and "wasi" not in command) or "wasi" not in version["runtimeHandlers"]:
+                sys.exit("the shop needs the feature wasi, in the README's release build and in the given binary")
             for rest in command.split(" && ")[1:]:
                 self.follow(rest)
         elif command.startswith("cargo test"):
