@@ -210,6 +210,7 @@ mod tests {
                     bytes: 1000,
                     inodes: 10,
                     boot: None,
+                    userxattr: false,
                 };
                 records.layers.entry(chain_id.clone()).or_insert(layer);
             }

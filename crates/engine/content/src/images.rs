@@ -26,7 +26,7 @@ use crate::registry::credentials::Credentials;
 use crate::store::records::Image;
 use crate::store::{Claim, Store, now_secs};
 use crate::unpack::growing::GrowingBlob;
-use crate::unpack::tree::needs_userxattr;
+use crate::unpack::tree::can_set_owners;
 use crate::unpack::{self, Limits, UnpackJob};
 use crate::{export, gc, import};
 
@@ -58,13 +58,14 @@ pub(crate) struct Inner {
     pub(crate) signing: KeyedMutex<Digest>,
     unpacks: Semaphore,
     pinned: BTreeSet<String>,
-    userxattr: bool,
+    /// True if layers are verified instead of unpacked, because their files would get the wrong owners.
+    only_verifies: bool,
 }
 
 impl Images {
     /// Opens the store and cleans up after an interrupted run. Only one process can have the store open. Blocks for
     /// seconds at most, unless there is much to clean up.
-    pub fn open(options: ImagesOptions) -> Result<Images, ContentError> {
+    pub fn open(mut options: ImagesOptions) -> Result<Images, ContentError> {
         // TLS uses the process-wide crypto provider, which is already installed except in tests.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let pinned: Result<BTreeSet<String>, ContentError> = options
@@ -75,8 +76,12 @@ impl Images {
         let pinned = pinned?;
         let store = Store::open(&options.dir)?;
         store.change(|records| records.pin(&pinned))?;
+        // The probe needs disk space, but a member must start on a full disk.
+        let is_root = rustix::process::geteuid().is_root();
+        let only_verifies = options.unpack && !store.work().map_or(is_root, |probe| can_set_owners(&probe.path));
+        options.unpack &= !only_verifies;
         Ok(Images(Arc::new(Inner {
-            userxattr: needs_userxattr(&store.empty()),
+            only_verifies,
             store: Arc::new(store),
             pulls: Pulls::default(),
             peers: OnceLock::new(),
@@ -223,6 +228,11 @@ impl Images {
         holder: &'a str,
     ) -> BoxFuture<'a, Result<Vec<PathBuf>, ContentError>> {
         Box::pin(async move {
+            if !rustix::process::geteuid().is_root() {
+                return Err(ContentError::Invalid(
+                    "only root can unpack an image with its files' owners: run this member as root".to_owned(),
+                ));
+            }
             let inner = &self.0;
             let claim = inner.store.claim(content_digests(image));
             let mut folders = Vec::with_capacity(image.layers.len());
@@ -263,7 +273,7 @@ impl Images {
     /// Returns true if overlayfs mounts of the layers need the `userxattr` option, which is the case without root
     /// privileges in the initial user namespace.
     pub fn userxattr(&self) -> bool {
-        self.0.userxattr
+        self.0.store.userxattr
     }
 
     /// Returns the root directory of the store.
@@ -363,38 +373,51 @@ impl Inner {
         // An unpack that follows a download takes no permit, so that it cannot block others. The semaphore is never
         // closed.
         let _permit = self.unpacks.acquire_many(growing.is_none().into()).await;
-        let (store, layer, options) = (self.store.clone(), layer.clone(), &self.options);
         let job = UnpackJob {
-            blob: store.blobs.path(&layer.blob),
             growing,
-            diff_id: layer.diff_id.clone(),
-            below: below.iter().rev().map(|folder| store.layer(*folder)).collect(),
-            limits: Limits {
-                bytes_max: options.layer_bytes_max,
-                entries_max: options.layer_files_max,
-                reserve_bytes: options.reserve_bytes,
-            },
-            userxattr: self.userxattr,
-            meter: meter.clone(),
+            below: below.iter().rev().map(|folder| self.store.layer(*folder)).collect(),
+            ..self.job(layer, meter)
         };
+        let (store, layer) = (self.store.clone(), layer.clone());
         blocking(move |stop| {
             let _guard = guard;
             let work = store.work()?;
-            let (bytes, inodes) = unpack::unpack(&job, &work.path, stop).map_err(|error| match error.kind() {
-                std::io::ErrorKind::NotFound if !store.blobs.has(&layer.blob) => {
-                    ContentError::NotPresent(format!("with layer {}", layer.blob))
-                }
-                std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => {
-                    ContentError::io("failed to write", store.dir(), error)
-                }
-                _ => ContentError::Layer {
-                    layer: layer.blob.clone(),
-                    reason: error.to_string(),
-                },
-            })?;
+            let (bytes, inodes) =
+                unpack::unpack(&job, &work.path, stop).map_err(|error| layer_error(&store, &layer, error))?;
             store.keep_layer(work, layer.chain_id, bytes, inodes)
         })
         .await
+    }
+
+    /// Checks the layers of a new image, if this process lacks the privileges to unpack them.
+    pub(crate) async fn verify_all(&self, image: &Image, meter: &ProgressMeter) -> Result<(), ContentError> {
+        if !self.only_verifies {
+            return Ok(());
+        }
+        for layer in &image.layers {
+            // The semaphore is never closed.
+            let _permit = self.unpacks.acquire().await;
+            let (job, store, layer) = (self.job(layer, meter), self.store.clone(), layer.clone());
+            blocking(move |stop| unpack::verify(&job, stop).map_err(|error| layer_error(&store, &layer, error)))
+                .await?;
+        }
+        Ok(())
+    }
+
+    fn job(&self, layer: &Layer, meter: &ProgressMeter) -> UnpackJob {
+        UnpackJob {
+            blob: self.store.blobs.path(&layer.blob),
+            growing: None,
+            diff_id: layer.diff_id.clone(),
+            below: Vec::new(),
+            limits: Limits {
+                bytes_max: self.options.layer_bytes_max,
+                entries_max: self.options.layer_files_max,
+                reserve_bytes: self.options.reserve_bytes,
+            },
+            userxattr: self.store.userxattr,
+            meter: meter.clone(),
+        }
     }
 
     /// Returns a stored image, with a claim that protects its content from removal.
@@ -441,5 +464,20 @@ impl Inner {
             folders.push(self.unpack(layer, &folders, meter).await?);
         }
         Ok(())
+    }
+}
+
+fn layer_error(store: &Store, layer: &Layer, error: std::io::Error) -> ContentError {
+    match error.kind() {
+        std::io::ErrorKind::NotFound if !store.blobs.has(&layer.blob) => {
+            ContentError::NotPresent(format!("with layer {}", layer.blob))
+        }
+        std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => {
+            ContentError::io("failed to write", store.dir(), error)
+        }
+        _ => ContentError::Layer {
+            layer: layer.blob.clone(),
+            reason: error.to_string(),
+        },
     }
 }

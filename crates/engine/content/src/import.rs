@@ -62,6 +62,9 @@ pub(crate) async fn import(
         let bundle = ImportSource::open(&store, &path, limits, host, meter, stop)?;
         let signatures = bundle.signatures();
         let mut staged = bundle.images(&signatures.documents)?;
+        fs::File::open(store.dir())
+            .and_then(|dir| tree::check_free_space(dir, limits.reserve_bytes))
+            .map_err(|error| ContentError::io("failed to check free space in", store.dir(), error))?;
         match (name, &mut staged[..]) {
             (None, _) => {}
             (Some(name), [only]) => only.add_name(&name),
@@ -109,7 +112,11 @@ pub(crate) async fn import(
             Ok(())
         })
         .await?;
-        if let Err(error) = inner.unpack_all(&image, &meter).await {
+        let checked = async {
+            inner.verify_all(&image, &meter).await?;
+            inner.unpack_all(&image, &meter).await
+        };
+        if let Err(error) = checked.await {
             drop(claim);
             return Err(inner.abandon(&image, error).await);
         }

@@ -18,7 +18,8 @@ pub struct ImagesOptions {
     pub platform: Platform,
     /// Short or fully qualified references of images that [`collect`](crate::Images::collect) never removes.
     pub pinned: BTreeSet<String>,
-    /// If true, layers are unpacked during a pull or import. Otherwise, only when a container needs them.
+    /// If true, layers are unpacked during a pull or import. Otherwise, only when a container needs them. A process
+    /// that cannot set the owners of files verifies the layers instead.
     pub unpack: bool,
     /// Maximum number of concurrent layer downloads, across all pulls.
     pub downloads_max: usize,

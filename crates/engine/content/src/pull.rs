@@ -559,7 +559,8 @@ impl Pull {
             }
             Ok(())
         };
-        tokio::try_join!(fetch, unpack).and_then(|(fetched, ())| fetched)
+        tokio::try_join!(fetch, unpack).and_then(|(fetched, ())| fetched)?;
+        self.inner.verify_all(image, &ProgressMeter::default()).await
     }
 
     /// Waits for the file that a large layer is downloaded to. Returns `None` if the download ends first.

@@ -22,7 +22,7 @@ pub(crate) mod records;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -36,6 +36,7 @@ use self::records::{Records, UnpackedLayer};
 use crate::digest::Digest;
 use crate::error::ContentError;
 use crate::peers::Traffic;
+use crate::unpack::tree::needs_userxattr;
 
 /// Maximum size of a file in `holders/`.
 const HOLDER_BYTES_MAX: u64 = 64 << 10;
@@ -58,6 +59,8 @@ pub(crate) struct Store {
     claims: Mutex<Claims>,
     folder_next: AtomicU64,
     boot: String,
+    /// See [`Images::userxattr`](crate::Images::userxattr).
+    pub(crate) userxattr: bool,
     _lock: Lock,
 }
 
@@ -115,6 +118,7 @@ impl Store {
             folder_next: AtomicU64::new(1),
             // Without a boot ID, unsynced layers are treated as from another boot and unpacked again.
             boot: foundation::boot::id().unwrap_or_else(|_| now_secs().to_string()),
+            userxattr: needs_userxattr(&dir.join("empty")),
             _lock: lock,
         };
         store.recover()?;
@@ -136,9 +140,13 @@ impl Store {
             whole
         });
         let is_current = |layer: &UnpackedLayer| layer.boot.as_ref().is_none_or(|boot| *boot == self.boot);
-        records
-            .layers
-            .retain(|_, layer| is_current(layer) && self.layer(layer.folder).is_dir());
+        // A layer has wrong owners or whiteouts if it was unpacked with other privileges, or given to another user.
+        let user = rustix::process::geteuid().as_raw();
+        let is_own = |layer: &UnpackedLayer| {
+            let found = fs::metadata(self.layer(layer.folder));
+            layer.userxattr == self.userxattr && found.is_ok_and(|found| found.is_dir() && found.uid() == user)
+        };
+        records.layers.retain(|_, layer| is_current(layer) && is_own(layer));
 
         let holders = self.load_holders()?;
         let mut known: BTreeSet<u64> = records.layers.values().map(|layer| layer.folder).collect();
@@ -150,8 +158,13 @@ impl Store {
                 .file_name()
                 .and_then(|name| name.to_str())
                 .and_then(|name| name.parse().ok());
-            if number.is_none_or(|number| !known.contains(&number)) {
-                files::remove(&entry).map_err(|error| ContentError::io("failed to remove", &entry, error))?;
+            if number.is_none_or(|number| !known.contains(&number))
+                && let Err(error) = files::remove(&entry)
+            {
+                // Only root can empty an image's read-only directories.
+                tracing::warn!(path = %entry.display(), %error, "failed to remove unused image layer");
+                self.folder_next
+                    .fetch_max(number.unwrap_or(0_u64).saturating_add(1), Ordering::Relaxed);
             }
         }
         self.claims.lock().holders = holders;
@@ -267,6 +280,7 @@ impl Store {
             bytes,
             inodes,
             boot: Some(self.boot.clone()),
+            userxattr: self.userxattr,
         };
         self.change(|records| records.layers.insert(chain_id, layer))?;
         Ok(folder)

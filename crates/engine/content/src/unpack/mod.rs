@@ -70,6 +70,24 @@ pub(crate) struct UnpackJob {
 /// must discard the directory. Blocks until done or until `stop` is cancelled.
 pub(crate) fn unpack(job: &UnpackJob, into: &Path, stop: &CancellationToken) -> io::Result<(u64, u64)> {
     let mut tree = LayerWriter::new(into, &job.below, job.userxattr, job.limits.reserve_bytes)?;
+    read_layer(job, stop, &mut |entry, content| tree.add(entry, content))?;
+    tree.finish()
+}
+
+/// Checks a layer's format, size, paths and diff ID without writing it. Links are checked only by [`unpack`].
+pub(crate) fn verify(job: &UnpackJob, stop: &CancellationToken) -> io::Result<()> {
+    read_layer(job, stop, &mut |entry, content| {
+        tree::checked_path(entry)
+            .map_err(|error| io::Error::new(error.kind(), format!("{:?}: {error}", archive::lossy(&entry.path))))?;
+        io::copy(content, &mut io::sink()).map(drop)
+    })
+}
+
+fn read_layer(
+    job: &UnpackJob,
+    stop: &CancellationToken,
+    each: &mut dyn FnMut(&TarEntry, &mut dyn Read) -> io::Result<()>,
+) -> io::Result<()> {
     let (mut blob, bytes) = match &job.growing {
         Some(growing) => (Box::new(growing.follow(stop)) as Box<dyn Read>, growing.bytes),
         None => open(&job.blob, &job.meter)?,
@@ -88,7 +106,7 @@ pub(crate) fn unpack(job: &UnpackJob, into: &Path, stop: &CancellationToken) -> 
             is_sparse: false,
         };
         let mut module = HashingReader(start.chain(blob).take(job.limits.bytes_max), job.diff_id.hasher());
-        tree.add(&entry, &mut module)?;
+        each(&entry, &mut module)?;
         module.1.finish()
     } else {
         read(
@@ -96,7 +114,7 @@ pub(crate) fn unpack(job: &UnpackJob, into: &Path, stop: &CancellationToken) -> 
             job.limits,
             job.diff_id.hasher(),
             stop,
-            |entry, content| tree.add(entry, content),
+            each,
         )?
     };
     if found != job.diff_id {
@@ -108,7 +126,7 @@ pub(crate) fn unpack(job: &UnpackJob, into: &Path, stop: &CancellationToken) -> 
             ),
         ));
     }
-    tree.finish()
+    Ok(())
 }
 
 /// Extracts a tar archive into an empty directory. The files are owned by this process's user.

@@ -123,17 +123,15 @@ impl LayerWriter {
     }
 
     fn place(&mut self, entry: &TarEntry, content: &mut dyn Read) -> io::Result<()> {
-        let path = clean(&entry.path).ok_or_else(|| io::Error::other("path escapes the image root"))?;
+        let path = checked_path(entry)?;
         let (folder, name) = split(&path);
         if name.is_empty() {
             // A container's root takes its attributes from the overlay's upper directory.
             return Ok(());
         }
         let name_kind = classify(name);
-        match name_kind {
-            NameKind::Meta => return Ok(()),
-            NameKind::Invalid => return Err(io::Error::other("invalid whiteout name")),
-            _ => {}
+        if matches!(name_kind, NameKind::Meta) {
+            return Ok(());
         }
         let folder_path = folder;
         let folder = self.folder(folder)?;
@@ -164,10 +162,6 @@ impl LayerWriter {
                 let device = rustix::fs::makedev(*major, *minor);
                 self.add_node(&folder, name, entry, FileType::CharacterDevice, device)
             }
-            EntryKind::CharDevice(..) | EntryKind::BlockDevice(..) if !is_in_dev_dir(&path) => Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                "device nodes are not allowed: remove it from the image, and use a device plugin or a hostPath volume",
-            )),
             EntryKind::CharDevice(..) | EntryKind::BlockDevice(..) => {
                 self.skipped_devices.get_or_insert_with(|| (lossy(&path), 0)).1 += 1;
                 self.clear(&folder, name)?;
@@ -537,6 +531,36 @@ impl Link {
             lossy(&self.target)
         ))
     }
+}
+
+/// Returns the clean path of an entry, after the checks that do not depend on other entries.
+pub(super) fn checked_path(entry: &TarEntry) -> io::Result<Vec<u8>> {
+    let path = clean(&entry.path).ok_or_else(|| io::Error::other("path escapes the image root"))?;
+    let is_harmful = match entry.kind {
+        EntryKind::CharDevice(0, 0) => false,
+        EntryKind::CharDevice(major, minor) => !HARMLESS_DEVICES.contains(&(major, minor)),
+        EntryKind::BlockDevice(..) => true,
+        _ => false,
+    };
+    match classify(split(&path).1) {
+        _ if path.is_empty() => {}
+        NameKind::Invalid => return Err(io::Error::other("invalid whiteout name")),
+        NameKind::Meta | NameKind::Opaque | NameKind::Whiteout(_) => {}
+        _ if is_harmful && !is_in_dev_dir(&path) => {
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "device nodes are not allowed: remove it from the image, and use a device plugin or a hostPath volume",
+            ));
+        }
+        _ => {}
+    }
+    Ok(path)
+}
+
+/// Returns true if this process can give files any owner, which it tries on the scratch directory `probe`. Root of a
+/// user namespace with one ID cannot.
+pub(crate) fn can_set_owners(probe: &Path) -> bool {
+    rustix::process::geteuid().is_root() && std::os::unix::fs::chown(probe, Some(1), Some(1)).is_ok()
 }
 
 /// Fails if the file system of `folder` has less than `bytes` free.

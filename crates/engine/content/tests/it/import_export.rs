@@ -68,9 +68,6 @@ async fn archives_and_layouts_are_imported_and_exported() {
 
 #[tokio::test]
 async fn gzip_archive_is_imported() {
-    if !is_root() {
-        return;
-    }
     let files = tempfile::tempdir().unwrap();
     let (plain, packed) = (files.path().join("plain.tar"), files.path().join("packed.tar.gz"));
     two_layers(10).write_docker_archive(&plain, &["thing:1"]).unwrap();
@@ -84,9 +81,6 @@ async fn gzip_archive_is_imported() {
 
 #[tokio::test]
 async fn failed_import_reports_the_cause_and_leaves_no_files() {
-    if !is_root() {
-        return;
-    }
     let files = tempfile::tempdir().unwrap();
     let (dir, images) = store();
     let text = files.path().join("text");

@@ -7,6 +7,7 @@ mod gc;
 mod import_export;
 mod malicious_layers;
 mod mounting;
+mod privileges;
 mod pulling;
 mod redirects;
 mod registries;

@@ -207,9 +207,6 @@ async fn malicious_layers_are_rejected_and_leave_no_files() {
 
 #[tokio::test]
 async fn layer_with_forged_diff_id_is_rejected() {
-    if !is_root() {
-        return;
-    }
     // The manifest has the forged layer, but the config claims the honest layer's diff ID.
     let honest = ImageBuilder::new().file("file", 0o644, "honest").build();
     let forged = ImageBuilder::new().file("file", 0o644, "forged").build();

@@ -85,9 +85,6 @@ async fn concurrent_pulls_share_one_download() {
 
 #[tokio::test]
 async fn moved_tag_is_pulled_again() {
-    if !is_root() {
-        return;
-    }
     let registry = TestRegistry::start().await.unwrap();
     let (_dir, images) = store();
     let name = registry.push("thing:latest", &two_layers(10));
@@ -101,9 +98,6 @@ async fn moved_tag_is_pulled_again() {
 
 #[tokio::test]
 async fn download_resumes_after_connection_errors() {
-    if !is_root() {
-        return;
-    }
     let registry = TestRegistry::start().await.unwrap();
     let name = registry.push("thing:latest", &two_layers(2_000_000));
     for no_ranges in [false, true] {
@@ -187,9 +181,6 @@ async fn pulls_until_killed() {
 
 #[tokio::test]
 async fn download_resumes_after_sigkill() {
-    if !is_root() {
-        return;
-    }
     let registry = TestRegistry::start().await.unwrap();
     let name = registry.push("thing:latest", &two_layers(1_000_000));
     registry.fail(Faults {
@@ -231,9 +222,6 @@ async fn download_resumes_after_sigkill() {
 
 #[tokio::test]
 async fn digest_mismatch_fails_the_pull() {
-    if !is_root() {
-        return;
-    }
     let registry = TestRegistry::start().await.unwrap();
     let name = registry.push("thing:latest", &two_layers(1000));
     registry.fail(Faults {
@@ -250,9 +238,6 @@ async fn digest_mismatch_fails_the_pull() {
 
 #[tokio::test]
 async fn index_resolves_to_the_host_platform() {
-    if !is_root() {
-        return;
-    }
     let registry = TestRegistry::start().await.unwrap();
     let (_dir, images) = store();
     let foreign = |architecture: &str| {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use engenho_content::testing::{Access, Faults, TestRegistry};
 use engenho_content::{ContentError, Credentials, Images, ImagesOptions, Registries, RegistryOptions};
 
-use crate::{is_root, options, store, two_layers};
+use crate::{options, store, two_layers};
 
 fn basic(password: &str) -> Option<Credentials> {
     Some(Credentials::Basic {
@@ -25,9 +25,6 @@ fn with_registries(registries: Registries) -> (tempfile::TempDir, Images) {
 
 #[tokio::test]
 async fn private_image_requires_valid_credentials() {
-    if !is_root() {
-        return;
-    }
     let registry = TestRegistry::start().await.unwrap();
     let name = registry.push("private/thing:1", &two_layers(10));
     let (user, password) = ("someone".to_owned(), "right".to_owned());
@@ -85,9 +82,6 @@ async fn missing_image_and_unreachable_registry_are_distinguished() {
 
 #[tokio::test]
 async fn pull_prefers_mirror_and_falls_back_to_registry() {
-    if !is_root() {
-        return;
-    }
     let (origin, mirror) = (
         TestRegistry::start().await.unwrap(),
         TestRegistry::start().await.unwrap(),
@@ -134,9 +128,6 @@ async fn pull_prefers_mirror_and_falls_back_to_registry() {
 
 #[tokio::test]
 async fn self_signed_registry_needs_ca_file_or_skip_verify() {
-    if !is_root() {
-        return;
-    }
     let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     let key = rustls::pki_types::PrivateKeyDer::try_from(made.signing_key.serialize_der()).unwrap();
     let tls = rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
