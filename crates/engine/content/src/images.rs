@@ -20,11 +20,13 @@ use crate::meter::ProgressMeter;
 use crate::options::ImagesOptions;
 use crate::peers::{Peers, PublicPulls};
 use crate::program::{self, EMPTY_IMAGE};
-use crate::pull::{Progress, Pulls, content_digests};
+use crate::pull::{Progress, content_digests};
 use crate::reference::Reference;
 use crate::registry::credentials::Credentials;
+use crate::single_flight::Pulls;
 use crate::store::records::Image;
 use crate::store::{Claim, Store, now_secs};
+use crate::tags::{RecentSources, TagRecord};
 use crate::unpack::growing::GrowingBlob;
 use crate::unpack::tree::can_set_owners;
 use crate::unpack::{self, Limits, UnpackJob};
@@ -43,6 +45,7 @@ pub(crate) struct Inner {
     /// The current value of `options.registries`.
     pub(crate) registries: parking_lot::RwLock<crate::Registries>,
     pub(crate) pulls: Pulls,
+    pub(crate) recent_sources: RecentSources,
     pub(crate) peers: OnceLock<Weak<dyn Peers>>,
     pub(crate) workloads: OnceLock<Arc<dyn Workloads>>,
     /// The images that garbage collection recently found to be needed.
@@ -84,6 +87,7 @@ impl Images {
             only_verifies,
             store: Arc::new(store),
             pulls: Pulls::default(),
+            recent_sources: RecentSources::default(),
             peers: OnceLock::new(),
             workloads: OnceLock::new(),
             kept: parking_lot::Mutex::default(),
@@ -108,7 +112,7 @@ impl Images {
     ///
     /// The reference is resolved on every call, so that the caller's permission to pull is checked and a moved tag is
     /// noticed. With [peers](Images::share_with), layers come from peers first, and peers resolve a reference that the
-    /// registry does not.
+    /// registry does not, or a tag that was imported after its last push. [`Images::tag_source`] tells which happened.
     ///
     /// Concurrent pulls with the same reference and credentials share one operation (single flight), which stops when
     /// the last future is dropped. A later pull resumes it, even after a restart.
@@ -429,11 +433,24 @@ impl Inner {
         is_here.then_some((image, claim))
     }
 
-    /// Records an image whose content is completely stored.
-    pub(crate) async fn keep(&self, mut image: Image) -> Result<Arc<Image>, ContentError> {
+    /// Records an image whose content is completely stored, together with the changes of its tags.
+    pub(crate) async fn keep(
+        &self,
+        mut image: Image,
+        tags: Vec<(String, TagRecord)>,
+    ) -> Result<Arc<Image>, ContentError> {
         image.pinned = !image.names.is_disjoint(&self.pinned);
         let store = self.store.clone();
-        blocking(move |_| store.change(|records| records.add(image))).await
+        blocking(move |_| {
+            store.change(|records| {
+                let image = records.add(image);
+                for (name, record) in tags {
+                    records.merge_tag(name, record);
+                }
+                image
+            })
+        })
+        .await
     }
 
     /// Cleans up after a failed pull or import, and returns `error`. The partial content is kept if a retry could

@@ -9,6 +9,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use futures_util::{StreamExt as _, stream};
 use oci_spec::image::{Descriptor, ImageIndex};
 use rustix::fs::{AtFlags, CWD};
 use serde::{Deserialize, Serialize};
@@ -28,11 +29,14 @@ use crate::reference::{Reference, Version};
 use crate::signatures::layout::LayoutSignatures;
 use crate::store::records::{Image, Origin};
 use crate::store::{Store, WorkDir, files};
+use crate::tags::Build;
 use crate::unpack::decode::CompressionFormat;
 use crate::unpack::{self, Limits, names, tree};
 
 /// Maximum nesting depth of image indexes.
 const INDEXES_MAX: usize = 4;
+/// Number of tags that are looked up at a time among the members and in their registries.
+const LOOKUPS_MAX: usize = 16;
 
 /// Annotation with the fully qualified reference, as written by containerd, BuildKit and Docker.
 const NAME: &str = "io.containerd.image.name";
@@ -89,6 +93,22 @@ pub(crate) async fn import(
     for (subject, signatures) in signatures {
         Images(inner.clone()).keep_signatures(&subject, signatures).await?;
     }
+    let mut lookups = Vec::new();
+    for StagedImage { image, .. } in &staged {
+        // An image that is stored already keeps its manifest.
+        let build = Build::of(
+            inner
+                .store
+                .records()
+                .images
+                .get(&image.id)
+                .map_or(image, |stored| stored),
+        );
+        for name in &image.names {
+            lookups.push(Box::pin(inner.import_record(name.parse()?, build.clone())));
+        }
+    }
+    let records: BTreeMap<_, _> = stream::iter(lookups).buffered(LOOKUPS_MAX).collect().await;
     let mut images = BTreeMap::new();
     for StagedImage {
         mut image,
@@ -120,7 +140,14 @@ pub(crate) async fn import(
             drop(claim);
             return Err(inner.abandon(&image, error).await);
         }
-        let image = inner.keep(image).await?;
+        let mut tags = Vec::from_iter(
+            image
+                .names
+                .iter()
+                .filter_map(|name| Some((name.clone(), records.get(name)?.clone()))),
+        );
+        tags.retain(|(_, record)| record.build.is(&image));
+        let image = inner.keep(image, tags).await?;
         images.insert(image.id.clone(), image);
     }
     blocking(move |_| {

@@ -24,6 +24,8 @@
 //! | `source` | trait for content sources, implemented by `registry` and `peers` |
 //! | `mirror` | registry mirror for external runtimes such as containerd |
 //! | `pull`, `download` | image pull; resumable download of one blob |
+//! | `single_flight` | sharing of identical pulls |
+//! | `tags` | agreement of the members on the latest build of a tag |
 //! | `slow_peers` | fallback from slow peers to the registry |
 //! | `go_json` | JSON decoding by Go's rules; pure |
 //! | `window` | limit on the bytes in flight during a layer transfer |
@@ -56,9 +58,11 @@ mod pull;
 mod reference;
 mod registry;
 mod signatures;
+mod single_flight;
 mod slow_peers;
 mod source;
 mod store;
+mod tags;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod unpack;
@@ -83,4 +87,5 @@ pub use registry::endpoints::{Registries, RegistryOptions};
 pub use registry::file::read_registries;
 pub use signatures::{Signature, SignatureFormat};
 pub use store::records::Image;
+pub use tags::{Refreshed, TagSource, TagSurvey};
 pub use window::window_bytes;

@@ -29,12 +29,13 @@ use crate::images::Images;
 use crate::manifest::{MANIFEST_BYTES_MAX, MANIFEST_TYPES, Manifest};
 use crate::pull;
 use crate::reference::{Reference, Version};
+use crate::tags::TagSource;
 
 /// Maximum wait for a blob before the response headers are sent. Runtimes wait 30 s for the headers, and longer for the
 /// body.
 const HEADERS_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for resolving a tag at the registry when the image is already stored.
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(27);
 const POLL: Duration = Duration::from_millis(20);
 /// Maximum number of concurrent pulls.
 const PULLS_MAX: usize = 256;
@@ -114,7 +115,11 @@ impl Mirror {
             (Version::Digest(digest), _) if self.is_public(digest) => self.read(digest.clone()).await?,
             (Version::Tag(_), Some(stored)) => match tokio::time::timeout(RESOLVE_TIMEOUT, asking).await {
                 Ok(Ok(found)) => found,
-                _ => self.read(stored.manifest.clone()).await?,
+                _ => {
+                    let source = TagSource::Fallback("neither the registry nor a member resolved the tag".to_owned());
+                    self.images.0.recent_sources.note(&reference, source);
+                    self.read(stored.manifest.clone()).await?
+                }
             },
             _ => asking.await?,
         };
@@ -122,7 +127,12 @@ impl Mirror {
             Manifest::Index(index) => (index.media_type().clone(), MANIFEST_TYPES[0]),
             Manifest::Image(image) => (image.media_type().clone(), MANIFEST_TYPES[1]),
         };
-        if self.images.find(&digest.to_string()).is_none() {
+        // A tag can move back to an image that is still stored.
+        let stored = match reference.version() {
+            Version::Tag(_) => self.images.find(&reference.to_string()),
+            Version::Digest(_) => self.images.find(&digest.to_string()),
+        };
+        if !stored.is_some_and(|image| image.documents.contains_key(&digest)) {
             self.pull(reference);
         }
         let length = document.len();

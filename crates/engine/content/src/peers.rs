@@ -21,6 +21,7 @@ use crate::platform::Platform;
 use crate::reference::{Reference, Version};
 use crate::source::{BlobStream, Source, SourceError};
 use crate::store::records::Image;
+use crate::tags::TagSurvey;
 
 /// Other members that may have the content of a pull. Lookups and transfers must fail quickly, because the registry is
 /// tried next.
@@ -31,6 +32,13 @@ pub trait Peers: Send + Sync {
 
     /// Returns each peer's [answer](Images::answer) to a question about signatures or a tag.
     async fn ask(&self, question: &str) -> Vec<Vec<u8>>;
+
+    /// Returns each peer's [answer](Images::answer) to a question about the latest build of `tag`.
+    async fn survey(&self, tag: &Reference, _question: &str) -> TagSurvey {
+        let mut survey = TagSurvey::default();
+        survey.add_older_release(self.resolve(tag).await.map(|manifest| (manifest, 0)), false);
+        survey
+    }
 
     /// Advertises to peers that this member is downloading a blob, until the returned guard is dropped.
     fn want(&self, digest: &Digest) -> Box<dyn Send + Sync>;

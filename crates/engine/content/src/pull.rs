@@ -1,13 +1,13 @@
-//! Image pull from peers, mirrors and the registry, with single flight for identical pulls.
+//! Image pull from peers, mirrors and the registry.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use foundation::task;
-use futures_util::future::{BoxFuture, Shared, WeakShared};
+use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -31,6 +31,7 @@ use crate::slow_peers::{RECHECK, until_slow};
 use crate::source::{Source, SourceError};
 use crate::store::now_secs;
 use crate::store::records::{Image, Origin};
+use crate::tags::Resolution;
 use crate::unpack::growing::{self, GrowingBlob};
 use crate::unpack::tree::check_free_space;
 
@@ -41,11 +42,8 @@ const STREAMING_UNPACK_BYTES_MIN: u64 = 1 << 20;
 /// Maximum nesting depth of image indexes.
 const INDEXES_MAX: usize = 4;
 
-/// Time that the registry gets to resolve a tag before the peers' result is used.
+/// Time for the first response of a registry that may not exist, such as the one in the name of an imported image.
 pub(crate) const REGISTRY_HEAD_START: Duration = Duration::from_secs(3);
-
-/// Minimum interval between progress updates, so that waiters are not woken for every packet.
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Number of attempts to fetch one manifest, index or config from peers.
 const DOCUMENT_TRIES: usize = 3;
@@ -65,82 +63,29 @@ pub struct Progress {
     pub layers_done: u32,
 }
 
-type PullResult = Result<Arc<Image>, ContentError>;
+pub(crate) type PullResult = Result<Arc<Image>, ContentError>;
 
-/// A pull that runs as long as at least one caller awaits it.
-struct InFlightPull {
-    future: WeakShared<BoxFuture<'static, PullResult>>,
-    progress: watch::Receiver<Progress>,
-}
-
-/// The running pulls, by reference and credentials (single flight).
-#[derive(Default)]
-pub(crate) struct Pulls(Mutex<HashMap<(Reference, Option<Credentials>), InFlightPull>>);
-
-impl Pulls {
-    /// Waits for the pull of `reference`, and starts one if none is running.
-    pub(crate) async fn join(
-        inner: &Arc<Inner>,
-        reference: Reference,
-        credentials: Option<Credentials>,
-        progress: Option<watch::Sender<Progress>>,
-    ) -> PullResult {
-        let (pull, mut seen) = inner.pulls.running(inner, reference, credentials);
-        let Some(progress) = progress else {
-            return pull.await;
-        };
-        tokio::pin!(pull);
-        loop {
-            let news = async {
-                tokio::time::sleep(PROGRESS_INTERVAL).await;
-                seen.changed().await
-            };
-            let ended = tokio::select! {
-                pulled = &mut pull => Some(pulled),
-                Ok(()) = news => None,
-            };
-            progress.send_replace(*seen.borrow_and_update());
-            if let Some(pulled) = ended {
-                return pulled;
-            }
-        }
-    }
-
-    fn running(
-        &self,
-        inner: &Arc<Inner>,
-        reference: Reference,
-        credentials: Option<Credentials>,
-    ) -> (Shared<BoxFuture<'static, PullResult>>, watch::Receiver<Progress>) {
-        let mut running = self.0.lock();
-        running.retain(|_, pull| pull.future.upgrade().is_some());
-        let key = (reference.clone(), credentials.clone());
-        if let Some(pull) = running.get(&key)
-            && let Some(future) = pull.future.upgrade()
-        {
-            return (future, pull.progress.clone());
-        }
-        let (progress, seen) = watch::channel(Progress::default());
-        let work = pull(inner.clone(), reference, credentials, progress).boxed();
-        let future = match &inner.options.threads {
-            Some(threads) => AbortOnDropHandle::new(task::isolated("image pull", work).spawn_on(threads))
-                .map(|ended| ended.map_err(|error| ContentError::Interrupted(error.to_string()))?)
-                .boxed(),
-            None => work,
-        };
-        let future = future.shared();
-        if let Some(weak) = future.downgrade() {
-            let pull = InFlightPull {
-                future: weak,
-                progress: seen.clone(),
-            };
-            running.insert(key, pull);
-        }
-        (future, seen)
+/// Runs a pull on the store's own threads, if it has any, until the result is dropped.
+pub(crate) fn on_image_threads(inner: &Inner, work: BoxFuture<'static, PullResult>) -> BoxFuture<'static, PullResult> {
+    match &inner.options.threads {
+        Some(threads) => AbortOnDropHandle::new(task::isolated("image pull", work).spawn_on(threads))
+            .map(|ended| ended.map_err(|error| ContentError::Interrupted(error.to_string()))?)
+            .boxed(),
+        None => work,
     }
 }
 
-async fn pull(
+/// Pulls a resolved tag from other members only.
+pub(crate) fn from_members(
+    inner: Arc<Inner>,
+    tag: Reference,
+    resolution: Resolution,
+) -> BoxFuture<'static, PullResult> {
+    let pull = Pull::new(inner.clone(), tag, resolution, Vec::new());
+    on_image_threads(&inner, async move { pull.run().await }.boxed())
+}
+
+pub(crate) async fn pull(
     inner: Arc<Inner>,
     reference: Reference,
     credentials: Option<Credentials>,
@@ -169,7 +114,11 @@ async fn pull(
 /// Resolves a reference to its manifest or index, without pulling the image.
 pub(crate) async fn document(inner: Arc<Inner>, reference: Reference) -> Result<(Digest, Vec<u8>), ContentError> {
     let pull = Pull::begin(inner, reference, None, watch::Sender::default()).await?;
-    pull.document(pull.reference.version()).await
+    let document = pull.document(pull.reference.version()).await?;
+    pull.inner
+        .recent_sources
+        .note(&pull.reference, pull.resolution.choice.source);
+    Ok(document)
 }
 
 /// Returns the mirrors and the registry, in the order in which they are tried.
@@ -211,6 +160,7 @@ struct Pull {
     peers: Option<Arc<dyn Peers>>,
     /// True if the caller supplied credentials.
     private: bool,
+    resolution: Resolution,
     reference: Reference,
     progress: watch::Sender<Progress>,
 }
@@ -233,41 +183,38 @@ impl Pull {
         credentials: Option<Credentials>,
         progress: watch::Sender<Progress>,
     ) -> Result<Pull, ContentError> {
-        let (private, peers) = (credentials.is_some(), inner.peers.get().and_then(Weak::upgrade));
-        let sources = sources(&inner, &reference, credentials).await?;
-        let mut pull = Pull {
-            inner,
-            sources,
-            peers,
+        let private = credentials.is_some();
+        let mut sources = sources(&inner, &reference, credentials).await?;
+        let resolution = Box::pin(inner.resolve(&reference, &mut sources)).await;
+        Ok(Pull {
             private,
-            reference,
             progress,
-        };
-        if let Some(peers) = pull.peers.clone()
-            && let named @ Some(_) = peers.resolve(&pull.reference).await
-            && !pull.registry_resolves_tag().await
-        {
-            let source: Arc<dyn Source> = Arc::new(PeerSource { peers, named });
-            pull.sources.splice(..0, vec![source; DOCUMENT_TRIES]);
-        }
-        Ok(pull)
+            ..Pull::new(inner, reference, resolution, sources)
+        })
     }
 
-    /// Returns true if the reference is a tag and the registry resolves it in time. Only the registry is authoritative
-    /// for a moved tag.
-    async fn registry_resolves_tag(&self) -> bool {
-        let version @ Version::Tag(_) = self.reference.version() else {
-            return false;
-        };
-        let asking = futures_util::future::select_ok(self.sources.iter().map(|source| {
-            Box::pin(async move {
-                match source.digest(version).await? {
-                    Some(_) => Ok(()),
-                    None => source.manifest(version).await.map(drop),
-                }
-            })
-        }));
-        matches!(tokio::time::timeout(REGISTRY_HEAD_START, asking).await, Ok(Ok(_)))
+    fn new(inner: Arc<Inner>, reference: Reference, resolution: Resolution, mut sources: Vec<Arc<dyn Source>>) -> Pull {
+        if let (Some(peers), named @ Some(_)) = (inner.peers(), resolution.choice.manifest.clone()) {
+            let source: Arc<dyn Source> = Arc::new(PeerSource { peers, named });
+            sources.splice(..0, vec![source; DOCUMENT_TRIES]);
+        }
+        Pull {
+            peers: inner.peers(),
+            inner,
+            sources,
+            private: false,
+            resolution,
+            reference,
+            progress: watch::Sender::default(),
+        }
+    }
+
+    async fn keep(&self, image: Image, top: &Digest) -> PullResult {
+        Box::pin(
+            self.inner
+                .keep_pulled(image, &self.reference, top, &self.resolution, self.private),
+        )
+        .await
     }
 
     /// Returns true if the pull failed for lack of a source, and a peer that it skipped after a timeout is reachable.
@@ -325,20 +272,24 @@ impl Pull {
             same.documents.extend(image.documents);
             self.name(&mut same, &found.first);
             self.inner.unpack_all(&same, &ProgressMeter::default()).await?;
-            return self.inner.keep(same).await;
+            return self.keep(same, &found.first).await;
         }
         if let Err(error) = self.layers(&image).await {
             drop(claim);
             return Err(self.inner.abandon(&image, error).await);
         }
-        self.inner.keep(image).await
+        self.keep(image, &found.first).await
     }
 
     /// Returns the stored image if the reference resolves to a digest that was pulled from this repository before. The
     /// request that resolves it also checks the permission to pull.
     async fn known(&self) -> Result<Option<Arc<Image>>, ContentError> {
         for source in &self.sources {
-            if let Ok(Some(digest)) = source.digest(self.reference.version()).await {
+            let resolved = match &self.resolution.registry {
+                Some(digest) if !source.is_peer() => Ok(Some(digest.clone())),
+                _ => source.digest(self.reference.version()).await,
+            };
+            if let Ok(Some(digest)) = resolved {
                 let name = self.reference.at(&digest).to_string();
                 let known = self.inner.store.records().find(&name).map(|image| image.id.clone());
                 let Some((image, _claim)) = known.and_then(|id| self.inner.claim_image(&id)) else {
@@ -348,7 +299,7 @@ impl Pull {
                 self.name(&mut image, &digest);
                 image.private &= self.private;
                 self.inner.unpack_all(&image, &ProgressMeter::default()).await?;
-                return self.inner.keep(image).await.map(Some);
+                return self.keep(image, &digest).await.map(Some);
             }
         }
         Ok(None)

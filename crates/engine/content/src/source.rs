@@ -19,6 +19,11 @@ pub(crate) trait Source: Send + Sync {
         false
     }
 
+    /// Returns true if the source has sent any response, such as an authentication challenge.
+    fn has_responded(&self) -> bool {
+        false
+    }
+
     /// Resolves a tag or digest to a manifest digest, if that is possible without fetching the manifest.
     async fn digest(&self, version: &Version) -> Result<Option<Digest>, SourceError>;
 

@@ -25,9 +25,9 @@ use crate::events::{Kind, Recorder};
 use crate::eviction::EvictionManager;
 use crate::handle::{KubeletHandle, ServerDeps};
 use crate::housekeeping::Housekeeping;
-use crate::images::ImageManager;
 use crate::images::gc::ImageGc;
 use crate::images::verifier::Verifier;
+use crate::images::{ImageManager, ImageStoreLookup};
 use crate::instrumented::Instrumented;
 use crate::logs::LogRotator;
 use crate::metrics::Metrics;
@@ -88,7 +88,19 @@ impl Kubelet {
     ///
     /// # Errors
     /// A failure that retrying does not fix, such as an unusable directory.
-    pub fn start(mut options: KubeletOptions) -> Result<Self, KubeletError> {
+    pub fn start(options: KubeletOptions) -> Result<Self, KubeletError> {
+        Self::start_with_image_store(options, Arc::new(|| None))
+    }
+
+    /// Like [`Kubelet::start`], for a runtime that gets its images from the member's store. Containers then start from
+    /// the cluster's latest build of a tag, or with a warning Event.
+    ///
+    /// # Errors
+    /// As for [`Kubelet::start`].
+    pub fn start_with_image_store(
+        mut options: KubeletOptions,
+        image_store: ImageStoreLookup,
+    ) -> Result<Self, KubeletError> {
         options.tuning.drop_disabled(options.settings.features);
         options.settings.cpu_period_us = options.tuning.cpu_period_us.or(options.settings.cpu_period_us);
         let (tasks, stop) = (TaskTracker::new(), options.stop.clone());
@@ -101,7 +113,7 @@ impl Kubelet {
         let store = CheckpointStore::open(dir.clone()).map_err(unusable)?;
         let checkpoints = store.load().map_err(unusable)?;
         let (volume_events, events) = mpsc::channel(VOLUME_EVENTS_MAX);
-        let components = Components::new(options, volume_events, tasks.clone())?;
+        let components = Components::new(options, image_store, volume_events, tasks.clone())?;
         let workers = components.pod_workers(store, checkpoints);
         let handle = components.handle(workers.clone());
         let startup = stop
@@ -145,6 +157,7 @@ struct Components {
     devices: Arc<DeviceManager>,
     dra: Arc<Dra>,
     verifier: Option<Arc<Verifier>>,
+    image_store: ImageStoreLookup,
     cgroups: Cgroups,
     qos: Arc<QosCgroups>,
     stats: Arc<StatsProvider>,
@@ -156,6 +169,7 @@ struct Components {
 impl Components {
     fn new(
         options: KubeletOptions,
+        image_store: ImageStoreLookup,
         volume_events: mpsc::Sender<VolumeEvent>,
         tasks: TaskTracker,
     ) -> Result<Self, KubeletError> {
@@ -221,6 +235,7 @@ impl Components {
             devices,
             dra,
             verifier,
+            image_store,
             cgroups,
             tasks,
             stop,
@@ -240,6 +255,7 @@ impl Components {
             self.dir.join("config.json"),
             self.tuning.parallel_pulls,
         )
+        .with_store(self.image_store.clone())
         .with_verifier(self.verifier.clone());
         let images = Arc::new(images.with_providers(self.tuning.credential_providers.clone()));
         let user_namespaces = Arc::new(UserNamespaces::default());

@@ -80,6 +80,7 @@ pub use config::{ConfigError, KubeletConfig};
 pub use devices::DeviceCount;
 pub use eviction::{Signal, SoftThreshold, ThresholdValue, Thresholds};
 pub use handle::KubeletHandle;
+pub use images::ImageStoreLookup;
 pub use images::gc_policy::ImageGcPolicy;
 pub use images::keyring::Keyring;
 pub use images::providers::CredentialProvider;

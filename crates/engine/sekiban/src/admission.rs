@@ -135,8 +135,15 @@ impl ImageAdmission {
     ) -> Result<Option<String>, Status> {
         let resolving = async {
             let reference = image.reference.clone()?;
-            let digest = self.checker.resolve(&reference, secrets).await;
-            Ok((digest.map_err(|error| error.to_string())?, reference))
+            let resolved = self.checker.resolve(&reference, secrets).await;
+            let (digest, warning) = resolved.map_err(|error| error.to_string())?;
+            if let Some(reason) = warning {
+                write.warn(format!(
+                    "image {:?} may be pinned to an outdated build: {reason}",
+                    image.text
+                ));
+            }
+            Ok((digest, reference))
         };
         let (resolved, mut pinned) = (before(deadline, resolving).await, None);
         for policy in &image.policies {

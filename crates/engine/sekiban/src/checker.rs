@@ -66,11 +66,14 @@ impl Checker {
         self.verified.get(&(policy.hash, digest.clone()))
     }
 
-    pub async fn resolve(&self, image: &Reference, secrets: &[Value]) -> Result<Digest, CheckError> {
+    /// Returns the digest of an image, and the reason why it may be outdated.
+    pub async fn resolve(&self, image: &Reference, secrets: &[Value]) -> Result<(Digest, Option<String>), CheckError> {
         let store = self.access.store().await.map_err(CheckError::Store)?;
-        self.with_credentials(image, secrets, |credentials| store.resolve(image, credentials))
-            .await
-            .map_err(CheckError::Resolve)
+        self.with_credentials(image, secrets, |credentials| {
+            store.resolve_with_warning(image, credentials)
+        })
+        .await
+        .map_err(CheckError::Resolve)
     }
 
     /// Returns the signer that satisfies the policy.

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use async_trait::async_trait;
 pub use engenho_host::failure::{Failure, FailureKind};
-pub use engenho_images_api::{BinaryRow, BlobPeers, ImageEvent, ImagePeers, ImageRequest, ImageRow};
+pub use engenho_images_api::{BinaryRow, BlobPeers, ImageEvent, ImagePeers, ImageRequest, ImageRow, ImageUpdate};
 use engenho_snapshot::{LastSnapshot, Manifest, Passphrase};
-use futures_util::stream::BoxStream;
+use futures_util::stream::{BoxStream, StreamExt as _};
 use revoada::member::LinkStatus;
 use revoada_core::chain::{Build, Bundle};
 use revoada_core::formation::Formation;
@@ -319,6 +319,11 @@ pub trait AdminApi: Send + Sync + 'static {
 
     /// Runs an image operation. Dropping the stream cancels it.
     fn image_work(&self, request: ImageRequest) -> BoxStream<'static, ImageEvent>;
+
+    /// Like [`AdminApi::image_work`], with warnings before the last event.
+    fn image_work_with_warnings(&self, request: ImageRequest) -> BoxStream<'static, ImageUpdate> {
+        self.image_work(request).map(ImageUpdate::Event).boxed()
+    }
 
     /// Leaves the cluster. The process exits afterwards.
     async fn leave(&self) -> Result<(), Failure>;

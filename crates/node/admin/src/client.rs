@@ -18,8 +18,8 @@ use tokio::net::UnixStream;
 
 use super::access::{AccessLists, AccessReply, AccessRequest};
 use super::api::{
-    BinaryRow, Failure, FullStatus, ImageEvent, ImagePeers, ImageRequest, ImageRow, KubeconfigRequest, RecoverReply,
-    RoleRequest, SnapshotRequest, StatusReply, TicketReply, TicketRequest, UpgradeRequest,
+    BinaryRow, Failure, FullStatus, ImageEvent, ImagePeers, ImageRequest, ImageRow, ImageUpdate, KubeconfigRequest,
+    RecoverReply, RoleRequest, SnapshotRequest, StatusReply, TicketReply, TicketRequest, UpgradeRequest,
 };
 use super::caller;
 use super::keys::{KeysRequest, KeysStatus};
@@ -355,6 +355,19 @@ impl Client {
         on_progress: &'a mut dyn FnMut(u64, u64),
     ) -> LocalBoxFuture<'a, Result<Vec<String>, ClientError>> {
         Box::pin(async move {
+            self.image_work_with_warnings(request, on_progress, &mut Vec::new())
+                .await
+        })
+    }
+
+    /// Like [`Client::image_work`], and adds the member's warnings to `warnings`.
+    pub fn image_work_with_warnings<'a>(
+        &'a self,
+        request: &'a ImageRequest,
+        on_progress: &'a mut dyn FnMut(u64, u64),
+        warnings: &'a mut Vec<String>,
+    ) -> LocalBoxFuture<'a, Result<Vec<String>, ClientError>> {
+        Box::pin(async move {
             let stream = self.stream().await?;
             let broken = |error: &dyn std::fmt::Display| self.broken(error.to_string());
             let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
@@ -375,7 +388,11 @@ impl Client {
                     lines.extend_from_slice(&frame.into_data().unwrap_or_default());
                     while let Some(end) = lines.iter().position(|byte| *byte == b'\n') {
                         let line: Vec<u8> = lines.drain(..=end).collect();
-                        match self.decode(&line.into())? {
+                        let update: ImageUpdate = self.decode(&line.into())?;
+                        if let ImageUpdate::Warning { progress } = &update {
+                            warnings.push(progress.warning.clone());
+                        }
+                        match update.into_event() {
                             ImageEvent::Progress { bytes, bytes_done } => on_progress(bytes, bytes_done),
                             ImageEvent::Done(images) => return Ok(images),
                             ImageEvent::Failed(failure) => return Err(failure.into()),

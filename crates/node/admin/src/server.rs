@@ -242,7 +242,7 @@ fn full_body(body: Bytes) -> ResponseBody {
 
 /// Streams an image operation's events as one JSON line each. The operation is cancelled when the client disconnects.
 fn stream_events(api: &dyn AdminApi, request: ImageRequest) -> ResponseBody {
-    let lines = api.image_work(request).map(|event| {
+    let lines = api.image_work_with_warnings(request).map(|event| {
         let mut line = serde_json::to_vec(&event).unwrap_or_default();
         line.push(b'\n');
         Ok(Frame::data(Bytes::from(line)))

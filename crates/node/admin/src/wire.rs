@@ -30,7 +30,7 @@ pub const PASSPHRASES: &str = "/v1/keys/passphrases";
 pub const FORMATION: &str = "/v1/formation";
 /// `POST` [`RoleBody`].
 pub const ROLE: &str = "/v1/role";
-/// `GET`: a list of [`super::api::ImageRow`]. `POST` [`super::api::ImageRequest`]: one [`super::api::ImageEvent`] per
+/// `GET`: a list of [`super::api::ImageRow`]. `POST` [`super::api::ImageRequest`]: one [`super::api::ImageUpdate`] per
 /// line.
 pub const IMAGES: &str = "/v1/images";
 /// `POST` the name of an image: [`super::api::ImagePeers`].

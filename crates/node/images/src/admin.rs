@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use engenho_content::{ContentError, Image, Progress};
+use engenho_content::{ContentError, Image, Images, Progress, TagSource};
 use engenho_cri::{Runtime as PodRuntime, v1};
 use engenho_host::failure::{Failure, FailureKind};
-use engenho_images_api::{BinaryRow, BlobPeers, ImageEvent, ImagePeers, ImageRequest, ImageRow};
+use engenho_images_api::{BinaryRow, BlobPeers, ImageEvent, ImagePeers, ImageRequest, ImageRow, ImageUpdate};
 use engenho_member::api::member_name;
 use engenho_peers::{Binary, Exchange};
 use foundation::task;
@@ -17,7 +17,7 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use revoada_core::Hash32;
 use tokio::sync::watch;
 
-use super::ImageService;
+use super::{ImageService, others_with_images};
 
 /// Minimum interval between progress events.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
@@ -145,15 +145,29 @@ pub fn list(content: &ImageService) -> BoxFuture<'_, Result<Vec<ImageRow>, Failu
 
 /// Runs an image operation and streams its progress. Dropping the stream cancels the operation.
 pub fn work(content: Arc<ImageService>, request: ImageRequest) -> BoxStream<'static, ImageEvent> {
-    let (tell, progress) = watch::channel(Progress::default());
-    let working = perform(content, request, tell).boxed();
-    stream::unfold(Some((working, progress)), next).boxed()
+    work_with_warnings(content, request)
+        .map(ImageUpdate::into_event)
+        .boxed()
 }
 
-type Operation = BoxFuture<'static, Result<Vec<String>, Failure>>;
+/// Like [`work`], with warnings before the last event.
+pub fn work_with_warnings(content: Arc<ImageService>, request: ImageRequest) -> BoxStream<'static, ImageUpdate> {
+    let (tell, progress) = watch::channel(Progress::default());
+    let working = async move {
+        let mut warnings = Vec::new();
+        let done = perform(content, request, tell, &mut warnings).await;
+        let last = ImageUpdate::Event(done.map_or_else(ImageEvent::Failed, ImageEvent::Done));
+        warnings.into_iter().map(ImageUpdate::warning).chain([last]).collect()
+    };
+    stream::unfold(Some((working.boxed(), progress)), next)
+        .flat_map(stream::iter)
+        .boxed()
+}
+
+type Operation = BoxFuture<'static, Vec<ImageUpdate>>;
 type StreamState = Option<(Operation, watch::Receiver<Progress>)>;
 
-async fn next(state: StreamState) -> Option<(ImageEvent, StreamState)> {
+async fn next(state: StreamState) -> Option<(Vec<ImageUpdate>, StreamState)> {
     let (mut working, mut progress) = state?;
     let news = async {
         tokio::time::sleep(PROGRESS_INTERVAL).await;
@@ -168,22 +182,24 @@ async fn next(state: StreamState) -> Option<(ImageEvent, StreamState)> {
         done = &mut working => done,
         now = news => {
             let told = ImageEvent::Progress { bytes: now.bytes, bytes_done: now.bytes_done };
-            return Some((told, Some((working, progress))));
+            return Some((vec![ImageUpdate::Event(told)], Some((working, progress))));
         }
     };
-    Some((done.map_or_else(ImageEvent::Failed, ImageEvent::Done), None))
+    Some((done, None))
 }
 
 async fn perform(
     content: Arc<ImageService>,
     request: ImageRequest,
     tell: watch::Sender<Progress>,
+    warnings: &mut Vec<String>,
 ) -> Result<Vec<String>, Failure> {
     let spec = |image: String| v1::ImageSpec {
         image,
         ..v1::ImageSpec::default()
     };
     let images = content.images().await.map_err(failed)?;
+    let started = Instant::now();
     match (request, external_runtime(&content)) {
         (ImageRequest::Binary(hash), _) => {
             let to = content.paths.images.with_file_name(format!("engenho-{}", hash.short()));
@@ -199,12 +215,13 @@ async fn perform(
             })?;
             Ok(vec![to.display().to_string()])
         }
-        (ImageRequest::Import(path), _) => import(&content, &path, None, tell).await,
+        (ImageRequest::Import(path), _) => import(&content, &path, None, tell, warnings).await,
         (ImageRequest::ImportAs(path, name), _) => {
-            import(&content, &path, Some(name.parse().map_err(failed)?), tell).await
+            import(&content, &path, Some(name.parse().map_err(failed)?), tell, warnings).await
         }
         (ImageRequest::Pull(name), None) => {
             images.pull(&name, None, Some(tell)).await.map_err(refused)?;
+            warnings.extend(pull_warning(&images, &name, started));
             Ok(vec![name])
         }
         (ImageRequest::Pull(name), Some(runtime)) => {
@@ -215,6 +232,7 @@ async fn perform(
                 pulled = runtime.pull_image(spec(name.clone()), None, None) => pulled,
                 never = own => never,
             };
+            warnings.extend(pull_warning(&images, &name, started));
             pulled.map(|_| vec![name]).map_err(failed)
         }
         (ImageRequest::Remove(name), runtime) => {
@@ -236,6 +254,7 @@ async fn import(
     path: &std::path::Path,
     name: Option<engenho_content::Reference>,
     tell: watch::Sender<Progress>,
+    warnings: &mut Vec<String>,
 ) -> Result<Vec<String>, Failure> {
     let taken = content
         .images()
@@ -244,6 +263,11 @@ async fn import(
         .import_as(path, name, tell)
         .await
         .map_err(refused)?;
+    for image in &taken {
+        for tag in &image.names {
+            warnings.extend(announce(content, tag).await);
+        }
+    }
     if let Ok(exchange) = exchange(content).await {
         for image in &taken {
             let preparing = task::isolated("image sharing preparation", exchange.clone().prepare(image.clone()));
@@ -252,4 +276,32 @@ async fn import(
     }
     let name = |image: &Arc<Image>| image.names.first().cloned().unwrap_or_else(|| image.id.to_string());
     Ok(taken.iter().map(name).collect())
+}
+
+fn pull_warning(images: &Images, name: &str, since: Instant) -> Option<String> {
+    match images.tag_source(name, since) {
+        TagSource::Fallback(reason) => Some(format!("{name} may be outdated: {reason}")),
+        TagSource::UncheckedImport(error) => Some(format!(
+            "{name} is the latest import; the registry did not answer ({error})"
+        )),
+        _ => None,
+    }
+}
+
+/// Tells the other members of an imported tag. Returns a warning that names those that may keep an earlier build.
+async fn announce(content: &ImageService, tag: &str) -> Option<String> {
+    let (open, mut others) = (content.opened()?, others_with_images(&content.member));
+    if let Some(exchange) = &open.exchange {
+        let informed = exchange.announce(tag).await;
+        others.retain(|id| !informed.contains(id));
+    }
+    let mut names: Vec<String> = others.iter().map(|id| member_name(&content.member, id)).collect();
+    names.sort();
+    (open.images.is_tag_replaced(tag) && !names.is_empty()).then(|| {
+        format!(
+            "{} may keep an earlier build of {tag}: a member that is down follows when it returns; import the image on \
+             the others too",
+            names.join(", ")
+        )
+    })
 }

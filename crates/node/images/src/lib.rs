@@ -49,6 +49,8 @@ const ENOUGH_FREE_BYTES: u64 = 4 << 30;
 const SUMMARY_BYTES_MAX: usize = 1024;
 /// Time after its last heartbeat for which a member is still tried by a pull that has no other source.
 const SUSPECT_MS: u64 = 30_000;
+/// Time after the store opens for which the lookup of a tag waits to hear from other members.
+const STARTING_MS: u64 = 10_000;
 
 /// Binds the image sharing socket, and returns it with its address.
 pub fn bind<'a>(
@@ -103,6 +105,7 @@ pub fn addresses(bound: SocketAddr, mesh: SocketAddr, own: &OwnAddresses) -> Vec
 /// The members for image sharing, according to gossip and the chain, and the tunnels to them.
 struct ClusterMembers {
     member: Member,
+    opened_ms: u64,
     tunnels: Option<UdpProxy>,
     threads: Handle,
 }
@@ -146,6 +149,21 @@ impl Members for ClusterMembers {
         self.select(|peer_state| !peer_state.liveness.is_alive() && peer_state.heartbeat_ms > since_ms)
     }
 
+    fn absent(&self) -> Vec<MemberId> {
+        let peer_states = self.member.watch_peer_states().borrow().clone();
+        let mut others = others_with_images(&self.member);
+        others.retain(|id| {
+            peer_states
+                .get(id)
+                .is_none_or(|peer_state| !peer_state.liveness.is_alive())
+        });
+        others
+    }
+
+    fn is_starting(&self) -> bool {
+        self.member.now_ms() < self.opened_ms + STARTING_MS
+    }
+
     fn tunnel(&self, id: &MemberId) -> Option<SocketAddr> {
         let link = self.member.mesh().links().into_iter().find(|link| link.peer == *id);
         if link.is_some_and(|link| Reach::of(&self.member, &link).is_none_or(Reach::is_neighbour)) {
@@ -169,6 +187,14 @@ impl Members for ClusterMembers {
     fn is_trusted(&self, id: &MemberId) -> bool {
         self.member.membership_view().chain().class(id) == Some(Class::Control)
     }
+}
+
+/// Returns the other admitted members, except for witnesses.
+fn others_with_images(member: &Member) -> Vec<MemberId> {
+    let view = member.membership_view();
+    let all = view.chain().admitted().keys().copied();
+    all.filter(|id| *id != member.id() && view.chain().class(id) != Some(Class::Witness))
+        .collect()
 }
 
 /// The open image store and its peer-to-peer exchange.
@@ -304,6 +330,7 @@ impl ImageService {
             let channel = self.member.mesh().datagrams(CONTENT_CHANNEL);
             let members = Arc::new(ClusterMembers {
                 member: self.member.clone(),
+                opened_ms: self.member.now_ms(),
                 tunnels: channel.map(|channel| UdpProxy::new(channel, socket.address())),
                 threads: self.threads.clone(),
             });

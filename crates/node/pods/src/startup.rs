@@ -76,7 +76,7 @@ pub(super) async fn start(deps: &KubeletDeps, stop: &CancellationToken) -> Resul
             (Arc::new(embedded.clone()), Some(embedded))
         }
     };
-    let kubelet = Kubelet::start(KubeletOptions {
+    let options = KubeletOptions {
         client: client.clone(),
         runtime: Arc::clone(&runtime),
         settings,
@@ -85,7 +85,10 @@ pub(super) async fn start(deps: &KubeletDeps, stop: &CancellationToken) -> Resul
         log_links: deps.paths.log_links.clone(),
         tuning: deps.kubelet.tuning.clone(),
         stop: stop.clone(),
-    })?;
+    };
+    let content = Arc::downgrade(&deps.content);
+    let image_store = Arc::new(move || Some(content.upgrade()?.opened()?.images.clone()));
+    let kubelet = Kubelet::start_with_image_store(options, image_store)?;
     metrics::register(kubelet.handle().metrics(), &requests, &deps.renewals)?;
     let server = Server::new(ServerOptions {
         kubelet: kubelet.handle(),

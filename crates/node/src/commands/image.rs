@@ -80,11 +80,18 @@ pub(super) async fn with_progress(
     what: String,
     request: &ImageRequest,
 ) -> Result<Vec<String>, CommandError> {
-    let mut line = ProgressBar::new(what);
+    let (mut line, mut warnings) = (ProgressBar::new(what), Vec::new());
     let done = client
-        .image_work(request, &mut |bytes, bytes_done| line.show(bytes, bytes_done))
+        .image_work_with_warnings(
+            request,
+            &mut |bytes, bytes_done| line.show(bytes, bytes_done),
+            &mut warnings,
+        )
         .await;
     line.end();
+    for warning in warnings {
+        super::snapshot::note(&format!("warning: {}", clean(&warning)));
+    }
     Ok(done?)
 }
 

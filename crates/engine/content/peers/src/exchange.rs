@@ -68,6 +68,16 @@ pub trait Members: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Returns the admitted members that may share content, but do not appear alive.
+    fn absent(&self) -> Vec<MemberId> {
+        self.suspects().iter().map(|peer| peer.id).collect()
+    }
+
+    /// Returns true for a few seconds after this member's start, while `absent` may include members that are up.
+    fn is_starting(&self) -> bool {
+        false
+    }
+
     /// Returns a local address that forwards to a member's [`Socket`], if NAT may hide the member's own addresses.
     fn tunnel(&self, _id: &MemberId) -> Option<SocketAddr> {
         None
@@ -293,7 +303,7 @@ impl Exchange {
             .filter_map(|(_, named)| named)
             .filter(|named| named.platform == platform)
             .collect();
-        all.extend(self.images.offer(reference).map(|image| self.describe(&image)));
+        all.extend(self.offer(reference));
         let came = |manifest: &Digest| {
             all.iter()
                 .filter(|named| named.manifest == *manifest)

@@ -1,6 +1,5 @@
 //! Client side of peer-to-peer transfer: fetches blobs from other members.
 
-use std::collections::HashSet;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -10,7 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bao_tree::blake3;
 use bytes::Bytes;
-use engenho_content::{Digest, Hasher, Peers, Reference};
+use engenho_content::{Digest, Hasher, Peers, Reference, TagSurvey};
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use iroh::endpoint::RecvStream;
@@ -57,11 +56,12 @@ fn spread(digest: &Digest) -> usize {
 #[async_trait::async_trait]
 impl Peers for Exchange {
     async fn ask(&self, question: &str) -> Vec<Vec<u8>> {
-        let request = Request::Name {
-            reference: format!("{}{question}", wire::QUESTION),
-        };
-        let answers = self.query_all::<Option<Vec<u8>>>(&request, &HashSet::new()).await;
+        let answers = self.answers(question).await;
         answers.into_iter().filter_map(|(_, answer)| answer).collect()
+    }
+
+    async fn survey(&self, tag: &Reference, question: &str) -> TagSurvey {
+        self.survey_tag(tag, question).await
     }
 
     async fn resolve(&self, reference: &Reference) -> Option<Digest> {

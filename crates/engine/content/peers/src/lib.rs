@@ -12,6 +12,7 @@
 //! |---|---|
 //! | `socket` | the iroh endpoint |
 //! | `exchange` | connection pool, queries to all members |
+//! | `tags` | surveys and announcements of the latest build of a tag |
 //! | `window` | congestion control |
 //! | `wire` | wire protocol |
 //! | `plan` | source selection for chain replication; pure |
@@ -30,6 +31,7 @@ mod piece_store;
 mod plan;
 mod serve;
 mod socket;
+mod tags;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod watch_events;

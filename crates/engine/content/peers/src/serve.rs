@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use engenho_content::{Digest, Image};
+use engenho_content::{Digest, Image, Reference};
 use futures_util::future::BoxFuture;
 use iroh::endpoint::{Connection, RecvStream, SendStream};
 use revoada_core::MemberId;
@@ -140,11 +140,8 @@ impl Exchange {
                         .await;
                     return wire::write(&mut requester.stream, &answer).await;
                 }
-                let image = reference
-                    .parse()
-                    .ok()
-                    .and_then(|reference| self.images.offer(&reference));
-                wire::write(&mut requester.stream, &image.map(|image| self.describe(&image))).await
+                let image = reference.parse().ok().and_then(|reference| self.offer(&reference));
+                wire::write(&mut requester.stream, &image).await
             }
             Request::Blobs { digests, hash } => {
                 let mut availability = Vec::with_capacity(digests.len());
@@ -183,6 +180,14 @@ impl Exchange {
             }
             self.send(requester, frame.into()).await?;
         }
+    }
+
+    pub(crate) fn offer(&self, reference: &Reference) -> Option<ImageInfo> {
+        let image = self.images.offer(reference)?;
+        Some(ImageInfo {
+            added_secs: self.images.tagged_secs(reference, &image),
+            ..self.describe(&image)
+        })
     }
 
     pub(crate) fn describe(&self, image: &Image) -> ImageInfo {

@@ -55,7 +55,7 @@ pub(crate) struct ImageInfo {
     pub manifest: Digest,
     /// The member's platform, such as `linux/amd64`.
     pub platform: String,
-    /// Unix time in seconds at which the member stored the image.
+    /// Unix time in seconds at which the tag moved to the image, or else at which the member stored it.
     pub added_secs: u64,
     /// The image's blobs, with their sizes.
     pub blobs: Vec<(Digest, u64)>,

@@ -14,7 +14,7 @@ mod transport;
 
 use std::collections::HashMap;
 use std::io::Read as _;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -56,6 +56,7 @@ pub(crate) struct Registry {
     client: Client,
     /// Index of the scheme in use, into `endpoint.schemes`.
     scheme: AtomicUsize,
+    has_responded: AtomicBool,
     /// The `Authorization` header that answered each origin's challenge.
     authorizations: Mutex<HashMap<String, HeaderValue>>,
 }
@@ -78,6 +79,7 @@ impl Registry {
             endpoint,
             client,
             scheme: AtomicUsize::new(0),
+            has_responded: AtomicBool::new(false),
         })
     }
 
@@ -156,6 +158,7 @@ impl Registry {
                 Some(url) => self.failed(format!("redirect to {}: {}", origin(url), describe_error(&error))),
                 None => self.failed(describe_error(&error)),
             })?;
+            self.has_responded.store(true, Ordering::Relaxed);
             if let Some(target) = self.redirect(&url, &response, &mut redirects)? {
                 (redirected, asked) = (Some(target), false);
                 continue;
@@ -361,6 +364,10 @@ impl Registry {
 impl Source for Registry {
     fn name(&self) -> &str {
         &self.endpoint.name
+    }
+
+    fn has_responded(&self) -> bool {
+        self.has_responded.load(Ordering::Relaxed)
     }
 
     async fn digest(&self, version: &Version) -> Result<Option<Digest>, SourceError> {

@@ -9,7 +9,6 @@ mod registry;
 mod tags;
 
 use std::collections::BTreeMap;
-use std::sync::Weak;
 
 use foundation::task;
 use serde::de::DeserializeOwned;
@@ -161,7 +160,7 @@ impl Images {
     }
 
     pub(crate) async fn ask_peers<T: DeserializeOwned>(&self, question: &str) -> Vec<T> {
-        let Some(peers) = self.0.peers.get().and_then(Weak::upgrade) else {
+        let Some(peers) = self.0.peers() else {
             return Vec::new();
         };
         let answers = peers.ask(question).await;
@@ -184,6 +183,8 @@ impl Images {
             ("tag", reference) if is_trusted => {
                 serde_json::to_vec(&self.known_tag(&reference.parse().ok()?).await?).ok()
             }
+            ("latest", tag) => self.0.answer_survey(tag),
+            ("moved", announcement) if is_trusted => self.0.accept_announcement(announcement).await,
             ("keeps", image) => serde_json::to_vec(&self.keeps(image)?).ok(),
             _ => None,
         }

@@ -9,11 +9,14 @@ use crate::blocking::blocking;
 use crate::digest::Digest;
 use crate::error::ContentError;
 use crate::images::Images;
-use crate::pull::{REGISTRY_HEAD_START, pull_error, sources};
+use crate::pull::{pull_error, sources};
 use crate::reference::{Reference, Version};
 use crate::registry::credentials::Credentials;
 use crate::source::SourceError;
 use crate::store::now_secs;
+
+/// Time for the registry before the members are asked. Admission has 12 s, also for the signatures.
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// The digest of a tag, and the time at which a member learned it. The latest is the greatest.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -31,23 +34,55 @@ impl Images {
         reference: &Reference,
         credentials: Option<Credentials>,
     ) -> Result<Digest, ContentError> {
+        Ok(self.resolve_with_warning(reference, credentials).await?.0)
+    }
+
+    /// Like [`Images::resolve`], and also returns the reason why the digest may not be the tag's latest.
+    pub async fn resolve_with_warning(
+        &self,
+        reference: &Reference,
+        credentials: Option<Credentials>,
+    ) -> Result<(Digest, Option<String>), ContentError> {
         if let Version::Digest(digest) = reference.version() {
-            return Ok(digest.clone());
+            return Ok((digest.clone(), None));
         }
         let is_public = credentials.is_none();
         let resolved = tokio::select! {
             resolved = self.resolve_at_registry(reference, credentials) => resolved,
-            Some(digest) = self.resolve_at_members(reference, REGISTRY_HEAD_START) => return Ok(digest),
+            Some(digest) = self.resolve_at_members(reference, REGISTRY_TIMEOUT) => {
+                let warning = format!("the registry did not answer within {} s", REGISTRY_TIMEOUT.as_secs());
+                return Ok((digest, Some(warning)));
+            }
         };
+        let records = self.0.store.records();
+        let change = records.tags.get(&reference.to_string()).map(|record| &record.change);
+        let import = change.filter(|change| change.is_import && !change.is_untrusted);
         match resolved {
-            Ok(digest) if is_public => {
-                if let Err(error) = self.remember_tag(reference, digest.clone()).await {
+            // Any member can answer, so only the registry decides what is admitted while it is reachable.
+            Ok(pushed) if import.is_some_and(|import| import.registry.as_ref() == Some(&pushed)) => {
+                let known = self.latest_known(reference).await;
+                let is_same = known.is_some_and(|known| known.digest == pushed);
+                Ok((
+                    pushed,
+                    (!is_same).then(|| {
+                        "the registry's build is used, but another was imported later; push that one".to_owned()
+                    }),
+                ))
+            }
+            Ok(digest) => {
+                if is_public && let Err(error) = self.remember_tag(reference, digest.clone()).await {
                     tracing::warn!(%reference, %error, "failed to store the digest of a tag");
                 }
-                Ok(digest)
+                Ok((digest, None))
             }
-            Ok(digest) => Ok(digest),
-            Err(error) => self.resolve_at_members(reference, Duration::ZERO).await.ok_or(error),
+            Err(error) => {
+                let Some(known) = self.latest_known(reference).await else {
+                    return Err(error);
+                };
+                let is_only_imported =
+                    import.is_some_and(|import| import.registry.is_none() && import.stamp == known.secs);
+                Ok((known.digest, (!is_only_imported).then(|| error.to_string())))
+            }
         }
     }
 
@@ -75,9 +110,13 @@ impl Images {
 
     async fn resolve_at_members(&self, reference: &Reference, delay: Duration) -> Option<Digest> {
         tokio::time::sleep(delay).await;
+        Some(self.latest_known(reference).await?.digest)
+    }
+
+    async fn latest_known(&self, reference: &Reference) -> Option<KnownTag> {
         let mut known: Vec<KnownTag> = self.ask_peers(&format!("tag {reference}")).await;
         known.extend(self.known_tag(reference).await);
-        Some(known.into_iter().max()?.digest)
+        known.into_iter().max()
     }
 
     async fn remember_tag(&self, reference: &Reference, digest: Digest) -> Result<(), ContentError> {
@@ -99,7 +138,7 @@ impl Images {
 
     pub(super) async fn known_tag(&self, reference: &Reference) -> Option<KnownTag> {
         let path = files::of_tag(&self.0.store, reference);
-        let remembered = blocking(move |_| Ok(files::read(&path))).await.ok().flatten();
+        let remembered: Option<KnownTag> = blocking(move |_| Ok(files::read(&path))).await.ok().flatten();
         let stored = self.offer(reference).and_then(|image| {
             let repository = format!("{}@", reference.name());
             let digests = image
@@ -109,11 +148,17 @@ impl Images {
             // An index is preferred to the manifest of this platform.
             let digest = digests.max_by_key(|digest| *digest != image.manifest)?;
             Some(KnownTag {
-                secs: image.added_secs,
+                secs: self.tagged_secs(reference, &image),
                 is_from_registry: false,
                 digest,
             })
         });
-        remembered.max(stored)
+        let records = self.0.store.records();
+        let import = records
+            .tags
+            .get(&reference.to_string())
+            .filter(|record| record.change.is_import);
+        let replaced = import.and_then(|import| import.change.registry.as_ref());
+        remembered.filter(|known| Some(&known.digest) != replaced).max(stored)
     }
 }

@@ -50,6 +50,11 @@ pub(super) fn load(dir: &Path, is_whole: impl Fn(&Image) -> bool) -> Result<(Rec
     for image in plain.images.values().filter(|image| is_whole(image)) {
         records.add(Image::clone(image));
     }
+    for (name, record) in &plain.tags {
+        if records.tags.get(name) != Some(record) && records.find(name).is_some_and(|image| record.build.is(image)) {
+            records.merge_tag(name.clone(), record.clone());
+        }
+    }
     // Directory numbers may have been reused. Layers on which the files disagree are unpacked again.
     records.layers.retain(|id, layer| plain.layers.get(id) == Some(layer));
     Ok((records, false))

@@ -8,11 +8,14 @@ use serde::{Deserialize, Serialize};
 use crate::digest::{Digest, is_lower_hex};
 use crate::manifest::Layer;
 use crate::reference::Reference;
+use crate::tags::TagRecord;
 
 /// Minimum length of an abbreviated image ID, which is the length that tools print.
 const SHORT_ID_DIGITS_MIN: usize = 12;
 /// Granularity of the recorded last use. Each update copies all records, so updates are rare.
 const USE_RECORDED_EVERY_SECS: u64 = 600;
+/// Maximum number of records of tags that name no stored image.
+const ABSENT_TAGS_MAX: usize = 1024;
 
 /// An image in the store.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -136,6 +139,9 @@ pub(crate) struct Records {
     pub(crate) images: BTreeMap<Digest, Arc<Image>>,
     /// Unpacked layers by chain ID.
     pub(crate) layers: BTreeMap<Digest, UnpackedLayer>,
+    /// The latest known change of each tag. Older releases ignore and drop these.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) tags: BTreeMap<String, TagRecord>,
 }
 
 impl Records {
@@ -161,6 +167,25 @@ impl Records {
         merged.private &= image.private;
         merged.used_secs = merged.used_secs.max(image.used_secs);
         known.clone()
+    }
+
+    /// Stores the record of a tag. Returns false if a later one is known.
+    pub(crate) fn merge_tag(&mut self, name: String, record: TagRecord) -> bool {
+        if self.tags.get(&name).is_some_and(|known| known.rank() > record.rank()) {
+            return false;
+        }
+        self.tags.remove(&name);
+        let stored: BTreeSet<&String> = self.images.values().flat_map(|image| &image.names).collect();
+        let absent = self.tags.iter().filter(|(name, _)| !stored.contains(name));
+        let mut absent: Vec<_> = absent
+            .map(|(name, record)| (record.change.is_import, record.change.stamp, name.clone()))
+            .collect();
+        absent.sort();
+        for (.., name) in absent.iter().rev().skip(ABSENT_TAGS_MAX - 1) {
+            self.tags.remove(name);
+        }
+        self.tags.insert(name, record);
+        true
     }
 
     /// Pins the images that have one of these tags, and unpins all others.

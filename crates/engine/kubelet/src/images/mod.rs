@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use engenho_apimachinery::duration::format_truncated;
+use engenho_content::{Images, TagSource};
 use engenho_cri::{IMPORTED_ANNOTATION, Runtime, RuntimeError, v1};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared, WeakShared};
@@ -29,6 +30,9 @@ use self::verifier::{RecordedPull, Verifier};
 use crate::backoff::Backoff;
 use crate::clock;
 use crate::events::{Kind, Recorder};
+
+/// Returns the member's image store, or `None` while it is not open.
+pub type ImageStoreLookup = Arc<dyn Fn() -> Option<Images> + Send + Sync>;
 
 /// The image that a container needs.
 pub(crate) struct ImageRequest<'a> {
@@ -64,14 +68,15 @@ pub(crate) struct ImageError {
     pub until_ms: Option<u64>,
 }
 
-/// Image reference and duration of a pull, shared by all its waiters.
-type PullResult = Result<(String, Duration), RuntimeError>;
+/// Image reference, start and duration of a pull, shared by all its waiters.
+type PullResult = Result<(String, Instant, Duration), RuntimeError>;
 /// Image, runtime handler, and the UIDs and resource versions of the pull secrets.
 type PullKey = (String, String, Vec<(String, String)>);
 
 /// Pulls images in parallel. Concurrent requests for the same image share one pull.
 pub(crate) struct ImageManager {
     runtime: Arc<dyn Runtime>,
+    store: ImageStoreLookup,
     keyring: Keyring,
     /// `None` if KubeletEnsureSecretPulledImages is off.
     verifier: Option<Arc<Verifier>>,
@@ -97,6 +102,7 @@ impl ImageManager {
         Self {
             runtime,
             keyring: Keyring::new(config, Vec::new()),
+            store: Arc::new(|| None),
             verifier: None,
             recorder,
             permits: Arc::new(Semaphore::new(parallel.max(1))),
@@ -109,6 +115,11 @@ impl ImageManager {
     pub fn with_providers(self, providers: Vec<providers::CredentialProvider>) -> Self {
         let keyring = Keyring::new(self.keyring.config, providers);
         Self { keyring, ..self }
+    }
+
+    /// Makes tags follow the cluster's latest build.
+    pub fn with_store(self, store: ImageStoreLookup) -> Self {
+        Self { store, ..self }
     }
 
     /// Makes pods prove their access to cached images.
@@ -176,7 +187,15 @@ impl ImageManager {
         image: v1::Image,
         secrets: impl Future<Output = Vec<Arc<Secret>>> + Send,
     ) -> Result<LocalImage, ImageError> {
-        let mut message = format!("Container image {:?} already present on machine", request.image);
+        let cached = image.id.clone();
+        let (image, warning) = self.latest_build(request, &spec, image).await;
+        let mut message = match image.id == cached {
+            true => already_present(request),
+            false => format!(
+                "Container image {:?} was updated to the cluster's latest build {}",
+                request.image, image.id
+            ),
+        };
         if let Some(verifier) = &self.verifier {
             if !verifier.admits_all(named, &image) {
                 let secrets = secrets.await;
@@ -189,11 +208,57 @@ impl ImageManager {
             }
             message.push_str(" and can be accessed by the pod");
         }
-        self.record_event(request, Kind::Normal, "Pulled", message);
+        match warning {
+            Some(reason) => self.warn_of_fallback(request, &image, &reason),
+            None => self.record_event(request, Kind::Normal, "Pulled", message),
+        }
         Ok(LocalImage {
             reference: image.id.clone(),
             image,
         })
+    }
+
+    /// Replaces a cached image if a member has a later build of its tag. Returns the image to use, and the reason why it
+    /// may be outdated.
+    async fn latest_build(
+        &self,
+        request: &ImageRequest<'_>,
+        spec: &v1::ImageSpec,
+        cached: v1::Image,
+    ) -> (v1::Image, Option<String>) {
+        let Some(store) = (self.store)() else {
+            return (cached, None);
+        };
+        let refreshed = store.refresh(&spec.image, &cached.id).await;
+        let Some(id) = refreshed.replacement.map(|id| id.to_string()) else {
+            return (cached, refreshed.warning);
+        };
+        let mut found = self.runtime.image_status(spec).await;
+        if matches!(&found, Ok(Some(image)) if image.id == cached.id) {
+            // An external runtime has its own store, and gets the build through the registry mirror.
+            found = match self
+                .runtime
+                .pull_image(spec.clone(), None, Some(request.sandbox.clone()))
+                .await
+            {
+                Ok(_) => self.runtime.image_status(spec).await,
+                Err(error) => Err(error),
+            };
+        }
+        let missed = format!("the container runtime did not take the later build {id}");
+        match found {
+            Ok(Some(image)) if image.id == id => (image, refreshed.warning),
+            Ok(other) => (other.unwrap_or(cached), Some(missed)),
+            Err(error) => (cached, Some(format!("{missed}: {error}"))),
+        }
+    }
+
+    fn warn_of_fallback(&self, request: &ImageRequest<'_>, image: &v1::Image, reason: &str) {
+        let message = format!(
+            "Image {:?} may be outdated, using {}: {reason}",
+            request.image, image.id
+        );
+        self.record_event(request, Kind::Warning, "ImageFallback", message);
     }
 
     /// Pulls an image, unless the pull policy or the back-off forbids it.
@@ -231,9 +296,15 @@ impl ImageManager {
             format!("Pulling image {:?}", request.image),
         );
         let began = Instant::now();
-        let pulled = self.pulled(request, named, spec.clone(), &secrets).await;
+        let (store, is_always) = ((self.store)(), request.policy == Some("Always"));
+        let stored = store.as_ref().and_then(|store| store.find(&named.image));
+        let mut pulled = self.pulled(request, named, spec.clone(), &secrets).await;
+        // A pull that another pod started may have resolved the tag before the last push.
+        if is_always && pulled.as_ref().is_ok_and(|(_, started, _)| *started < began) {
+            pulled = self.pulled(request, named, spec.clone(), &secrets).await;
+        }
         let whole = began.elapsed();
-        let (reference, alone) = match pulled {
+        let (reference, started, alone) = match pulled {
             Ok(pulled) => pulled,
             Err(error) => return Err(self.pull_failed(request, key, &error)),
         };
@@ -254,11 +325,25 @@ impl ImageManager {
             }
         };
         let [alone, whole] = [alone, whole].map(|time| format_truncated(time, Duration::from_millis(1)));
-        let message = format!(
-            "Successfully pulled image {:?} in {alone} ({whole} including waiting). Image size: {} bytes.",
-            request.image, image.size
-        );
-        self.record_event(request, Kind::Normal, "Pulled", message);
+        let success = |from: &str| {
+            format!(
+                "Successfully pulled image {:?}{from} in {alone} ({whole} including waiting). Image size: {} bytes.",
+                request.image, image.size
+            )
+        };
+        let record = |message| self.record_event(request, Kind::Normal, "Pulled", message);
+        match store.map_or(TagSource::Registry, |store| store.tag_source(&named.image, started)) {
+            TagSource::Registry => record(success("")),
+            TagSource::Fallback(reason) => self.warn_of_fallback(request, &image, &reason),
+            TagSource::UncheckedImport(error) if is_always => {
+                let reason = format!(
+                    "it is the latest import, but the registry did not answer ({error}); use IfNotPresent if there is none"
+                );
+                self.warn_of_fallback(request, &image, &reason);
+            }
+            _ if stored.is_some_and(|stored| stored.id.to_string() == image.id) => record(already_present(request)),
+            _ => record(success(" from another member")),
+        }
         Ok(LocalImage { reference, image })
     }
 
@@ -341,6 +426,10 @@ impl ImageManager {
     }
 }
 
+fn already_present(request: &ImageRequest<'_>) -> String {
+    format!("Container image {:?} already present on machine", request.image)
+}
+
 /// Time for which a container shows the pull error before it shows ImagePullBackOff, in milliseconds.
 const PULL_ERROR_MS: u64 = 2_000;
 
@@ -367,7 +456,7 @@ async fn pull(
             None => runtime.pull_image(spec.clone(), auth, Some(sandbox.clone())).await,
         };
         match pulled {
-            Ok(reference) => return Ok((reference, began.elapsed())),
+            Ok(reference) => return Ok((reference, began, began.elapsed())),
             Err(error) => last = error,
         }
     }

@@ -18,8 +18,8 @@ use async_trait::async_trait;
 use engenho_admin::access::{AccessLists, AccessReply, AccessRequest};
 use engenho_admin::api::{
     AdminApi, BinaryRow, Diagnostics, Failure, FailureKind, FullStatus, ImageEvent, ImagePeers, ImageRequest, ImageRow,
-    KubeconfigRequest, RecoverReply, RoleRequest, SnapshotRequest, StoreStatus, TicketReply, TicketRequest,
-    UpgradeRequest,
+    ImageUpdate, KubeconfigRequest, RecoverReply, RoleRequest, SnapshotRequest, StoreStatus, TicketReply,
+    TicketRequest, UpgradeRequest,
 };
 use engenho_admin::keys::{KeysRequest, KeysStatus};
 use engenho_admin::kubernetes::{KubernetesRequest, KubernetesStatus, KubernetesUpgrade};
@@ -436,6 +436,10 @@ impl AdminApi for AdminService {
 
     fn image_work(&self, request: ImageRequest) -> BoxStream<'static, ImageEvent> {
         engenho_images::admin::work(Arc::clone(&self.content), request)
+    }
+
+    fn image_work_with_warnings(&self, request: ImageRequest) -> BoxStream<'static, ImageUpdate> {
+        engenho_images::admin::work_with_warnings(Arc::clone(&self.content), request)
     }
 
     async fn leave(&self) -> Result<(), Failure> {

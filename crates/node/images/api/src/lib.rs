@@ -101,3 +101,50 @@ pub enum ImageEvent {
     /// The operation failed.
     Failed(Failure),
 }
+
+/// An [`ImageEvent`] or a warning.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+#[non_exhaustive]
+pub enum ImageUpdate {
+    /// Encoded as a progress event with a further field, which older clients ignore.
+    Warning {
+        /// The warning.
+        progress: ImageWarning,
+    },
+    /// Any other event.
+    Event(ImageEvent),
+}
+
+/// A warning about an image operation that succeeds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ImageWarning {
+    bytes: u64,
+    bytes_done: u64,
+    /// The text.
+    pub warning: String,
+}
+
+impl ImageUpdate {
+    /// Creates a warning.
+    pub fn warning(warning: String) -> Self {
+        Self::Warning {
+            progress: ImageWarning {
+                bytes: 0,
+                bytes_done: 0,
+                warning,
+            },
+        }
+    }
+
+    /// Returns the event that a client without warnings sees.
+    pub fn into_event(self) -> ImageEvent {
+        match self {
+            Self::Warning {
+                progress: ImageWarning { bytes, bytes_done, .. },
+            } => ImageEvent::Progress { bytes, bytes_done },
+            Self::Event(event) => event,
+        }
+    }
+}

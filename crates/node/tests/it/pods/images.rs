@@ -76,6 +76,46 @@ pub async fn private(world: &Namespaced<'_>) -> anyhow::Result<()> {
         .map(drop)
 }
 
+/// Pods run the latest build of a tag under every pull policy, and their Events say how they got it.
+pub async fn moved_tag(world: &Namespaced<'_>) -> anyhow::Result<()> {
+    let (session, runtime) = (world.session(), tokio::runtime::Handle::current());
+    let registry = world
+        .ground
+        .host("n1")?
+        .netns
+        .run(|| Ok(runtime.block_on(TestRegistry::start())?))?;
+    let image = registry.push("moved:1", &with_file("pushed")?);
+    let run = async |name: &str, policy: &str, file: &str, event: &str| {
+        let mut once = sleeping(name, &image, policy);
+        once["spec"]["containers"][0]["args"] = json!(["cat", file]);
+        once["spec"]["restartPolicy"] = "Never".into();
+        session.succeeds(once).await?;
+        eventually(event, SOON, async || {
+            let events = session
+                .ok(&format!("get events --field-selector involvedObject.name={name}"))
+                .await?;
+            ensure!(events.contains(event) && events.contains("Started"), "{events}");
+            ensure!(
+                events.contains("Pulled") != events.contains("ImageFallback"),
+                "{events}"
+            );
+            Ok(())
+        })
+        .await
+    };
+    run("pushed", "Always", "/pushed", "Successfully pulled").await?;
+    for (name, policy, event) in [
+        ("first", "IfNotPresent", "was updated"),
+        ("second", "Never", "was updated"),
+        ("third", "Always", "from another member"),
+    ] {
+        world.cluster.member("n2")?.import(&with_file(name)?, &image).await?;
+        run(name, policy, &format!("/{name}"), event).await?;
+    }
+    drop(registry);
+    run("outage", "Always", "/third", "ImageFallback").await
+}
+
 /// Imports three unpinned images: a pod uses one, and a Deployment without replicas names another. They become eligible
 /// for collection after two minutes.
 pub async fn import_collectable(world: &Namespaced<'_>) -> anyhow::Result<()> {

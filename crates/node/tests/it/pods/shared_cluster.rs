@@ -24,6 +24,11 @@ fn private_image_needs_its_pull_secret() {
 }
 
 #[test]
+fn tag_means_the_last_push_or_import_and_a_fallback_warns() {
+    on_shared_cluster(async |world: &Namespaced<'_>| images::moved_tag(world).await);
+}
+
+#[test]
 fn image_of_another_member_runs_without_a_registry() {
     on_shared_cluster(async |world: &Namespaced<'_>| containerd::image_of_a_peer(world).await);
 }

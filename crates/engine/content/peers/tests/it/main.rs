@@ -2,6 +2,8 @@
 
 #![allow(clippy::disallowed_methods)]
 
+mod tags;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -606,6 +608,7 @@ impl Machine {
             .write_docker_archive(archive.path(), &[name])
             .unwrap();
         self.images.import(archive.path()).await.unwrap();
+        self.exchange.announce(name).await;
     }
 
     async fn collect_all(&self) {
@@ -654,8 +657,9 @@ async fn gc_keeps_imported_images_while_the_workloads_are_unknown() {
     let world = World::new(1, 1_000).await;
     let machine = world.pull(0).await;
     machine.images.protect_images_of(Arc::new(Naming(None)));
-    machine.import("localhost/imported:1", 1).await;
+    let imported = world.name.replace("app:1", "imported:1");
+    machine.import(&imported, 1).await;
     machine.collect_all().await;
-    assert!(machine.images.find("localhost/imported:1").is_some());
+    assert!(machine.images.find(&imported).is_some());
     assert!(machine.images.find(&world.name).is_none());
 }

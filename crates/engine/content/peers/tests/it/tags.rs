@@ -1,0 +1,143 @@
+//! A tag means the build that was last pushed or imported, on every member.
+
+use std::time::Instant;
+
+use engenho_content::testing::{Faults, TestImage};
+use engenho_content::{Credentials, TagSource};
+
+use crate::{Machine, World};
+
+impl Machine {
+    /// Returns the seed of the image that a tag names on this member.
+    fn build(&self, name: &str) -> u8 {
+        let id = &self.images.find(name).unwrap().id;
+        (0..4)
+            .find(|seed| TestImage::noise(1_000, *seed).blobs.contains_key(id))
+            .unwrap()
+    }
+
+    /// Acts as for the pull policy `Always`.
+    async fn pulled(&self, name: &str) -> (u8, TagSource) {
+        let since = Instant::now();
+        self.images.pull(name, None, None).await.unwrap();
+        (self.build(name), self.images.tag_source(name, since))
+    }
+
+    /// Acts as for the other pull policies. Returns the build and any warning.
+    async fn cached(&self, name: &str) -> (u8, Option<String>) {
+        let id = self.images.find(name).unwrap().id.to_string();
+        let warning = self.images.refresh(name, &id).await.warning;
+        (self.build(name), warning)
+    }
+}
+
+/// Returns members that all have build 1 of a tag that the registry lacks.
+async fn imported(count: u8) -> (World, String) {
+    let world = World::new(count, 1_000).await;
+    let name = world.name.replace("app:1", "own:1");
+    world.machines[0].import(&name, 1).await;
+    for machine in &world.machines {
+        assert_eq!(machine.pulled(&name).await, (1, TagSource::Import));
+    }
+    (world, name)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn last_import_wins_also_if_it_is_an_older_build() {
+    let (world, name) = imported(3).await;
+    for (importer, build) in [(0, 2), (1, 1), (2, 2), (0, 1)] {
+        world.machines[importer].import(&name, build).await;
+        assert_eq!(
+            world.machines[(importer + 1) % 3].pulled(&name).await,
+            (build, TagSource::Import)
+        );
+        let requests = world.registry.requests();
+        assert_eq!(world.machines[(importer + 2) % 3].cached(&name).await, (build, None));
+        assert_eq!(world.registry.requests(), requests);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn member_that_missed_an_import_warns_until_it_gets_the_build() {
+    let (world, name) = imported(3).await;
+    let late = world.roster.lock().remove(2);
+    world.machines[0].import(&name, 2).await;
+    let importer = std::mem::replace(&mut world.roster.lock()[0], late);
+    let late = &world.machines[2];
+    assert!(matches!(late.cached(&name).await, (1, Some(why)) if why.contains("no reachable member")));
+    assert!(matches!(late.pulled(&name).await, (1, TagSource::Fallback(_))));
+    world.roster.lock().push(importer);
+    assert_eq!(late.cached(&name).await, (2, None));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn member_without_a_majority_warns() {
+    let (world, name) = imported(2).await;
+    let importer = world.roster.lock().remove(0);
+    world.suspects.lock().push(importer);
+    assert!(matches!(world.machines[1].cached(&name).await, (1, Some(why)) if why.contains("1 of 2 members")));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pushes_and_imports_replace_each_other_in_order() {
+    let world = World::new(2, 1_000).await;
+    let (first, second, name) = (&world.machines[0], &world.machines[1], &world.name);
+    first.import(name, 1).await;
+    assert_eq!(second.pulled(name).await, (1, TagSource::Import));
+    for build in [2, 0, 2] {
+        world.registry.push("app:1", &TestImage::noise(1_000, build));
+        assert_eq!(second.pulled(name).await, (build, TagSource::Registry));
+        assert_eq!(first.cached(name).await, (build, None));
+    }
+    world.close_registry();
+    assert!(matches!(first.pulled(name).await, (2, TagSource::Fallback(why)) if why.contains("unavailable")));
+    let resolved = first.images.resolve_with_warning(&name.parse().unwrap(), None).await;
+    assert!(resolved.unwrap().1.unwrap().contains("unavailable"));
+    first.import(name, 3).await;
+    world.registry.fail(Faults::default());
+    assert_eq!(second.pulled(name).await, (3, TagSource::Import));
+    for machine in &world.machines {
+        machine.images.remove(name).await.unwrap();
+    }
+    assert_eq!(first.pulled(name).await, (2, TagSource::Registry));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn push_of_unknown_age_warns_and_leaves_the_import() {
+    let world = World::new(2, 1_000).await;
+    world.close_registry();
+    world.machines[0].import(&world.name, 1).await;
+    world.registry.fail(Faults::default());
+    assert!(matches!(
+        world.machines[1].pulled(&world.name).await,
+        (0, TagSource::Fallback(_))
+    ));
+    assert_eq!(world.machines[0].cached(&world.name).await, (1, None));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_does_not_replace_the_images_of_others() {
+    let (world, name) = imported(2).await;
+    let (control, node) = (&world.machines[0], &world.machines[1]);
+    world.nodes.lock().push(node.id);
+    node.import(&name, 2).await;
+    assert!(node.exchange.announce(&name).await.is_empty());
+    assert!(matches!(control.cached(&name).await, (1, Some(why)) if why.contains("class node")));
+    control.import(&name, 3).await;
+    assert_eq!(node.cached(&name).await, (3, None));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn private_pull_is_neither_shared_nor_undone_by_an_earlier_import() {
+    let (world, name) = imported(2).await;
+    let (importer, puller) = (&world.machines[0], &world.machines[1]);
+    world.registry.push("own:1", &TestImage::noise(1_000, 2));
+    let credentials = Credentials::RegistryToken("secret".to_owned());
+    puller.images.pull(&name, Some(credentials), None).await.unwrap();
+    assert_eq!(
+        (importer.cached(&name).await, puller.cached(&name).await),
+        ((1, None), (2, None))
+    );
+    importer.import(&name, 3).await;
+    assert_eq!(puller.cached(&name).await, (3, None));
+}

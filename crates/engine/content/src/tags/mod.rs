@@ -1,0 +1,417 @@
+//! The meaning of a tag in the cluster: the build that was last pushed or imported.
+//!
+//! Each member records the latest change of a tag that it knows of, as a last-writer-wins register. A change is
+//! announced to all members, and a member surveys the others before it uses a tag. None of this needs a quorum.
+
+mod plan;
+mod registry;
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use foundation::task;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+
+pub use self::plan::TagSurvey;
+pub(crate) use self::plan::{Build, TagRecord};
+use self::plan::{Change, Choice, Report};
+use self::registry::RESOLVE_TIMEOUT;
+use crate::blocking::blocking;
+use crate::digest::Digest;
+use crate::error::ContentError;
+use crate::images::{Images, Inner};
+use crate::peers::Peers;
+use crate::program::EMPTY_IMAGE;
+use crate::pull::{self, REGISTRY_HEAD_START};
+use crate::reference::{Reference, Version};
+use crate::source::{Source, SourceError};
+use crate::store::now_secs;
+use crate::store::records::{Image, Origin};
+
+/// Interval of surveys while a member that has just started waits for the others.
+const SURVEY_INTERVAL: Duration = Duration::from_millis(250);
+/// Number of recent pulls whose [`TagSource`] is kept.
+const SOURCES_MAX: usize = 512;
+
+/// What determined the image of a pulled tag.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum TagSource {
+    /// The registry.
+    #[default]
+    Registry,
+    /// An import. The registry has nothing later.
+    Import,
+    /// An import of a tag that no registry is known to have. The text says why none answered.
+    UncheckedImport(String),
+    /// The image may not be the one that was last pushed or imported. The text says why.
+    Fallback(String),
+}
+
+/// The result of [`Images::refresh`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Refreshed {
+    /// ID of the later build that the tag now names in this store.
+    pub replacement: Option<Digest>,
+    /// The reason why the tag may still name an outdated build.
+    pub warning: Option<String>,
+}
+
+/// The recent pulls that the registry did not determine. CRI cannot return that with the pull.
+#[derive(Default)]
+pub(crate) struct RecentSources(Mutex<VecDeque<(Reference, Instant, TagSource)>>);
+
+impl RecentSources {
+    pub(crate) fn note(&self, reference: &Reference, source: TagSource) {
+        if let TagSource::Fallback(reason) = &source {
+            tracing::warn!(%reference, reason, "failed to confirm that an image is the latest build of its tag");
+        }
+        if source != TagSource::Registry {
+            let mut recent = self.0.lock();
+            recent.push_front((reference.clone(), Instant::now(), source));
+            recent.truncate(SOURCES_MAX);
+        }
+    }
+}
+
+/// How a pull resolved its reference.
+#[derive(Default)]
+pub(crate) struct Resolution {
+    pub choice: Choice,
+    /// The registry's answer, if it was asked.
+    pub registry: Option<Digest>,
+    latest: Option<TagRecord>,
+    /// This member's record at that time.
+    own: Option<TagRecord>,
+    next_stamp: u64,
+}
+
+impl Resolution {
+    fn new(survey: &TagSurvey, manifest: Option<Digest>) -> Self {
+        Self {
+            choice: Choice {
+                manifest,
+                source: TagSource::Registry,
+                is_latest: true,
+            },
+            registry: None,
+            latest: survey.latest().cloned(),
+            own: survey.reports.last().and_then(|own| own.latest.clone()),
+            next_stamp: survey.next_stamp(now_secs()),
+        }
+    }
+
+    /// Returns the record of a pulled image, and the source of its tag. `top` is the digest of its manifest or index.
+    fn outcome(&self, image: &Image, top: &Digest, is_private: bool) -> (Option<TagRecord>, TagSource) {
+        let (build, source) = (Build::of(image), self.choice.source.clone());
+        let same = self.latest.as_ref().filter(|latest| latest.build.is(image));
+        match &self.choice.manifest {
+            Some(manifest) if manifest == top => (self.latest.clone(), source),
+            Some(_) => (
+                self.latest.clone(),
+                TagSource::Fallback("the members failed to send their build, so the registry's is used".to_owned()),
+            ),
+            None if is_private => (
+                self.latest.clone().map(|latest| TagRecord {
+                    is_overridden: same.is_none(),
+                    ..latest
+                }),
+                if same.is_some() { TagSource::Registry } else { source },
+            ),
+            None if !self.choice.is_latest && same.is_none() => (self.latest.clone(), source),
+            None => {
+                let known = same
+                    .map(|same| &same.change)
+                    .filter(|change| !change.is_untrusted && change.registry.as_ref() == Some(top));
+                let pushed = Change {
+                    stamp: self.next_stamp,
+                    registry: Some(top.clone()),
+                    ..Change::default()
+                };
+                (
+                    Some(TagRecord::new(build, known.cloned().unwrap_or(pushed))),
+                    TagSource::Registry,
+                )
+            }
+        }
+    }
+}
+
+impl Inner {
+    pub(crate) fn peers(&self) -> Option<Arc<dyn Peers>> {
+        self.peers.get().and_then(Weak::upgrade)
+    }
+
+    fn report(&self, name: &str) -> Report {
+        let records = self.store.records();
+        let held = records.find(name).filter(|image| !image.private).map(|image| {
+            let change = Change {
+                stamp: image.added_secs,
+                is_import: image.origins.get(name) == Some(&Origin::Import),
+                ..Change::default()
+            };
+            TagRecord::new(Build::of(image), change)
+        });
+        Report {
+            latest: records.tags.get(name).cloned(),
+            held,
+        }
+    }
+
+    async fn survey_once(&self, tag: &Reference) -> TagSurvey {
+        let mut survey = match self.peers() {
+            Some(peers) => {
+                peers
+                    .survey(tag, &format!("latest {} {tag}", self.options.platform))
+                    .await
+            }
+            None => TagSurvey::default(),
+        };
+        survey.add(self.report(&tag.to_string()), true);
+        survey
+    }
+
+    /// Asks all members about a tag. Waits for those that are late if the result depends on them.
+    async fn survey(&self, tag: &Reference) -> TagSurvey {
+        let started = Instant::now();
+        loop {
+            let survey = self.survey_once(tag).await;
+            let lacks_import =
+                survey.latest().is_some_and(|latest| latest.change.is_import) && survey.latest_manifest().is_none();
+            if survey.is_starting && survey.silent > 0 && (lacks_import || !survey.has_majority()) {
+                tokio::time::sleep(SURVEY_INTERVAL).await;
+            } else if lacks_import
+                && let Some(peers) = self.peers()
+                && peers.wait_for_slow_peers(started).await
+            {
+                return self.survey_once(tag).await;
+            } else {
+                return survey;
+            }
+        }
+    }
+
+    /// Decides whether a pull takes its reference from the registry or from members.
+    pub(crate) async fn resolve(&self, reference: &Reference, sources: &mut [Arc<dyn Source>]) -> Resolution {
+        if let Version::Digest(_) = reference.version() {
+            let mut resolution = Resolution::default();
+            if let Some(peers) = self.peers() {
+                resolution.choice.manifest = peers.resolve(reference).await;
+            }
+            return resolution;
+        }
+        let survey = self.survey(reference).await;
+        let mut resolution = Resolution::new(&survey, None);
+        let import = survey.latest().filter(|latest| latest.change.is_import);
+        if self.peers().is_some() && (survey.has_holder() || import.is_some()) {
+            // An air-gapped cluster must not wait long for a registry that it has never reached.
+            let silence_max =
+                match import.is_some_and(|import| !import.change.is_checked && import.change.registry.is_none()) {
+                    true => REGISTRY_HEAD_START,
+                    false => RESOLVE_TIMEOUT,
+                };
+            let answer = registry::resolve(sources, reference.version(), silence_max).await;
+            resolution.choice = survey.choose(&answer);
+            resolution.registry = answer.ok();
+        }
+        resolution
+    }
+
+    /// Records a pulled image with the meaning of its tag, and announces a push that no member knew of.
+    pub(crate) async fn keep_pulled(
+        &self,
+        mut image: Image,
+        reference: &Reference,
+        top: &Digest,
+        resolution: &Resolution,
+        is_private: bool,
+    ) -> Result<Arc<Image>, ContentError> {
+        if let Version::Digest(_) = reference.version() {
+            return self.keep(image, Vec::new()).await;
+        }
+        let (name, records) = (reference.to_string(), self.store.records());
+        let (mut record, source) = resolution.outcome(&image, top, is_private);
+        // An import during the download is later than this pull.
+        if let Some(now) = records.tags.get(&name)
+            && Some(now.rank())
+                > resolution
+                    .own
+                    .iter()
+                    .chain(&resolution.latest)
+                    .map(TagRecord::rank)
+                    .max()
+            && !now.build.is(&image)
+        {
+            record = None;
+            if records.find(&name).is_some_and(|tagged| now.build.is(tagged)) {
+                image.names.remove(&name);
+            }
+        }
+        let is_news = record
+            .as_ref()
+            .is_some_and(|record| record.change.stamp == resolution.next_stamp);
+        let image = self
+            .keep(image, Vec::from_iter(record.map(|record| (name.clone(), record))))
+            .await?;
+        self.recent_sources.note(reference, source);
+        if is_news && let Some((peers, announcement)) = self.peers().zip(self.announcement(&name)) {
+            task::isolated(
+                "image tag announcement",
+                async move { drop(peers.ask(&announcement).await) },
+            )
+            .spawn();
+        }
+        Ok(image)
+    }
+
+    /// Returns the record for the import of a tag. It holds what the registry has now, so that a later push is known
+    /// to be later.
+    pub(crate) async fn import_record(&self, tag: Reference, build: Build) -> (String, TagRecord) {
+        let name = tag.to_string();
+        let asking = async {
+            self.peers().filter(|_| name != EMPTY_IMAGE)?;
+            let mut sources = pull::sources(self, &tag, None).await.ok()?;
+            match registry::resolve(&mut sources, tag.version(), REGISTRY_HEAD_START).await {
+                Ok(digest) => Some(Some(digest)),
+                Err(SourceError::NotFound(_)) => Some(None),
+                Err(_) => None,
+            }
+        };
+        let (survey, answer) = tokio::join!(self.survey(&tag), asking);
+        let before = survey.latest();
+        let change = Change {
+            stamp: survey.next_stamp(now_secs()),
+            is_import: true,
+            is_checked: answer.is_some(),
+            registry: answer.unwrap_or_else(|| before?.change.registry.clone()),
+            has_moved: before.is_some_and(|before| before.change.has_moved || !before.build.is_same(&build)),
+            is_untrusted: false,
+        };
+        (name, TagRecord::new(build, change))
+    }
+
+    fn announcement(&self, name: &str) -> Option<String> {
+        let record = serde_json::to_string(self.store.records().tags.get(name)?).ok()?;
+        Some(format!("moved {} {name} {record}", self.options.platform))
+    }
+
+    /// Answers a peer's question `PLATFORM TAG`.
+    pub(crate) fn answer_survey(&self, question: &str) -> Option<Vec<u8>> {
+        let (platform, name) = question.split_once(' ')?;
+        let report = match platform == self.options.platform.to_string() {
+            true => self.report(&parse_tag(name)?.to_string()),
+            false => Report::default(),
+        };
+        serde_json::to_vec(&report).ok()
+    }
+
+    /// Stores a trusted peer's announcement `PLATFORM TAG RECORD`. Answers only if it is now this member's latest.
+    pub(crate) async fn accept_announcement(&self, announcement: &str) -> Option<Vec<u8>> {
+        let (name, record) = announcement
+            .strip_prefix(&format!("{} ", self.options.platform))?
+            .split_once(' ')?;
+        let (name, record): (_, TagRecord) = (parse_tag(name)?.to_string(), serde_json::from_str(record).ok()?);
+        let store = self.store.clone();
+        let stored = blocking(move |_| {
+            store.change(|records| records.merge_tag(name, TagRecord::new(record.build, record.change)))
+        });
+        stored.await.ok()?.then(|| b"true".to_vec())
+    }
+}
+
+fn parse_tag(name: &str) -> Option<Reference> {
+    // An image ID also parses as a name with a tag.
+    let is_tag =
+        |reference: &Reference| matches!(reference.version(), Version::Tag(_)) && name.parse::<Digest>().is_err();
+    name.parse().ok().filter(is_tag)
+}
+
+impl Images {
+    /// Checks that the image with the ID `cached` is the latest build of a tag that any member knows of, and fetches
+    /// that build from the members otherwise. Never contacts a registry.
+    pub fn refresh<'a>(&'a self, name: &'a str, cached: &'a str) -> BoxFuture<'a, Refreshed> {
+        Box::pin(async move {
+            let Some(tag) = parse_tag(name) else {
+                return Refreshed::default();
+            };
+            let survey = self.0.survey(&tag).await;
+            let kept = |warning| Refreshed {
+                replacement: None,
+                warning,
+            };
+            if !survey
+                .latest()
+                .is_some_and(|latest| self.replaces(latest, &tag, cached))
+            {
+                return kept(survey.doubt());
+            }
+            let Some(manifest) = survey.latest_manifest() else {
+                return kept(Some(plan::UNAVAILABLE.to_owned()));
+            };
+            let fetched = match self.offer(&tag).filter(|stored| stored.manifest == manifest) {
+                // Only an external runtime lacks the build.
+                Some(stored) => Ok(stored),
+                None => pull::from_members(self.0.clone(), tag, Resolution::new(&survey, Some(manifest))).await,
+            };
+            match fetched {
+                Ok(image) => Refreshed {
+                    replacement: Some(image.id.clone()).filter(|id| id.to_string() != cached),
+                    warning: survey.doubt(),
+                },
+                Err(error) => kept(Some(format!("a member has a later build: {error}"))),
+            }
+        })
+    }
+
+    fn replaces(&self, latest: &TagRecord, tag: &Reference, cached: &str) -> bool {
+        let records = self.0.store.records();
+        let own = records.tags.get(&tag.to_string());
+        let is_trusted_import = latest.change.is_import && !latest.change.is_untrusted;
+        match records.find(cached) {
+            Some(image) if latest.build.is(image) => false,
+            _ if own.is_some_and(|own| own.is_overridden && own.rank() >= latest.rank()) => false,
+            Some(image) if !image.private => true,
+            // Pulls with a pod's credentials and those of an external runtime are not recorded.
+            Some(image) => is_trusted_import && (own.is_some() || latest.change.stamp >= image.added_secs),
+            None => is_trusted_import && latest.build.id.as_ref().is_none_or(|id| id.to_string() != cached),
+        }
+    }
+
+    /// Returns what determined the image in the pulls of `name` that ended after `since`, also through the
+    /// [`Mirror`](crate::Mirror).
+    pub fn tag_source(&self, name: &str, since: Instant) -> TagSource {
+        let (tag, recent) = (parse_tag(name), self.0.recent_sources.0.lock());
+        let found = recent
+            .iter()
+            .find(|(reference, at, _)| Some(reference) == tag.as_ref() && *at >= since);
+        found.map(|(.., source)| source.clone()).unwrap_or_default()
+    }
+
+    /// Returns the question that tells members of the latest change of a fully qualified tag. Those that accept it
+    /// [answer](Images::answer).
+    pub fn tag_announcement(&self, name: &str) -> Option<String> {
+        self.0.announcement(name)
+    }
+
+    /// Returns true if an import has replaced another build of a fully qualified tag.
+    pub fn is_tag_replaced(&self, name: &str) -> bool {
+        self.0
+            .store
+            .records()
+            .tags
+            .get(name)
+            .is_some_and(|record| record.change.has_moved)
+    }
+
+    /// Returns a time in Unix seconds that orders the builds of a tag, or 0 if `image` is known to be outdated.
+    pub fn tagged_secs(&self, tag: &Reference, image: &Image) -> u64 {
+        match self.0.store.records().tags.get(&tag.to_string()) {
+            Some(record) if record.build.is(image) => record.change.stamp,
+            Some(_) => 0,
+            None => image.added_secs,
+        }
+    }
+}
