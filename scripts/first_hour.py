@@ -100,13 +100,13 @@ class Reader:
             # sudo does not relay signals from its own process group.
             self.dev = subprocess.Popen(self.shell(f"exec {command}"), stdout=log, stderr=log, start_new_session=True)
             deadline = time.monotonic() + DEADLINE_S
-            while " status --data-dir " not in (output := Path(log.name).read_text()):
+            while "another terminal:" not in (output := Path(log.name).read_text()):
                 if self.dev.poll() is not None or time.monotonic() > deadline:
                     sys.exit(f"failed: {command}\n{output}")
                 time.sleep(0.5)
         if command.startswith("sudo") and "pods are disabled" in output:
             sys.exit(output)
-        self.run("\n".join(re.findall(r"^  (export .*|kubectl .*|.* status --data-dir .*)", output, re.MULTILINE)))
+        self.run("\n".join(re.findall(r"^  (export .*|kubectl .*|.* status\b.*)", output, re.MULTILINE)))
 
     def stop_dev(self) -> None:
         if self.dev:

@@ -9,6 +9,8 @@ use engenho_pods::{cri_socket, dns};
 use engenho_upgrade::trial;
 use engenho_volume_agent::datapath;
 
+use crate::commands::dev::demo;
+
 /// Runs an entry point with the whole command line.
 type Main = fn(&[OsString]) -> ExitCode;
 
@@ -20,7 +22,7 @@ struct EntryPoint {
     main: Main,
 }
 
-static ENTRY_POINTS: [EntryPoint; 11] = [
+static ENTRY_POINTS: [EntryPoint; 12] = [
     EntryPoint {
         subcommand: "cni",
         accepts_arguments: false,
@@ -75,6 +77,11 @@ static ENTRY_POINTS: [EntryPoint; 11] = [
         subcommand: datapath::KEEPER_COMMAND,
         accepts_arguments: true,
         main: |arguments| datapath::keeper_main(&arguments[2..]),
+    },
+    EntryPoint {
+        subcommand: demo::server::COMMAND,
+        accepts_arguments: false,
+        main: |_| demo::server::main(),
     },
 ];
 

@@ -128,15 +128,22 @@ pub struct EffectiveConfig {
     /// The configuration file that was read.
     pub file: Option<PathBuf>,
     values: BTreeMap<String, (Vec<String>, Origin)>,
+    command: String,
+    /// All keys of the file, also those of other commands.
+    pub(super) file_keys: Vec<String>,
+    /// Flags in front of the subcommand that it does not use.
+    pub(super) stray: Vec<String>,
 }
 
 impl EffectiveConfig {
     pub(super) fn new(mut command: &Command, mut matches: &ArgMatches, settings: &ConfigFile) -> Self {
+        let mut names = Vec::new();
         while let Some((inner, own)) = matches
             .subcommand()
             .and_then(|(name, own)| Some((command.find_subcommand(name)?, own)))
         {
             (command, matches) = (inner, own);
+            names.push(inner.get_name());
         }
         let value = |arg: &clap::Arg| {
             let (name, id) = (arg.get_long()?, arg.get_id().as_str());
@@ -159,7 +166,15 @@ impl EffectiveConfig {
         Self {
             file: Some(settings.path.clone()).filter(|path| !path.as_os_str().is_empty()),
             values: command.get_arguments().filter_map(value).collect(),
+            command: names.join(" "),
+            file_keys: settings.values.keys().cloned().collect(),
+            stray: Vec::new(),
         }
+    }
+
+    /// Returns the command's name with aliases resolved, such as `image list`.
+    pub(crate) fn command(&self) -> &str {
+        &self.command
     }
 
     /// Returns the values of a flag, or an empty slice if the flag is not set.

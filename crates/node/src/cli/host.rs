@@ -138,6 +138,14 @@ pub struct DoctorArgs {
     pub output: OutputFlag,
 }
 
+/// Returns the flag `--demo` of `dev`.
+pub(super) fn demo_flag() -> clap::Arg {
+    clap::Arg::new("demo")
+        .long("demo")
+        .action(clap::ArgAction::SetTrue)
+        .help("Run a small application and the console, count requests, and kill the leader on the key k or SIGUSR1")
+}
+
 /// Arguments of `dev`.
 #[derive(Debug, Args)]
 pub struct DevArgs {
@@ -148,7 +156,7 @@ pub struct DevArgs {
     /// run as root without --fake-nodes, otherwise none]
     #[arg(long, value_name = "RUNTIME", value_parser = values::runtime)]
     pub runtime: Option<engenho_host::runtime::Runtime>,
-    /// Directory for the members' data, kept on exit [default: a temporary directory]
+    /// Directory for the members' data, kept on exit [default: --data-dir if it is set, or a temporary directory]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
     /// Keep the temporary directory on exit

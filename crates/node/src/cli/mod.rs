@@ -12,6 +12,7 @@ mod config_file;
 mod data_flags;
 mod effective;
 mod host;
+pub(crate) mod ignored;
 mod import;
 mod inspect;
 pub(crate) mod k3s;
@@ -20,6 +21,8 @@ mod lifecycle;
 mod node_flags;
 mod otlp_flags;
 mod parse;
+mod precedence;
+mod scope;
 mod traffic_flags;
 pub mod values;
 mod volume;
@@ -44,6 +47,7 @@ pub(crate) use node_flags::kubelet_config;
 pub use node_flags::{Component, FakeFlags, LogFlags, LogFormat, NodeFlags, hostname_label};
 pub use otlp_flags::{OtlpFlags, SAMPLE_RATIO_KEY};
 pub use parse::{CONFIG_FILE, ParseError, command, parse, variable};
+pub(crate) use scope::Scope;
 use values::ReplicaCount;
 pub use volume::VolumeCommand;
 pub use volume_backup::{RepositoryFlags, VolumeBackupArgs, VolumeBackupsArgs, VolumeForgetArgs, VolumeRestoreArgs};
@@ -384,9 +388,11 @@ pub enum Command {
     /// Run a disposable multi-member cluster on this machine, for development
     #[command(after_help = "Examples:\n  \
         engenho dev\n  \
+        sudo engenho dev --demo\n  \
         engenho dev --nodes 5 --base-port 26443\n  \
         engenho dev --dir ./cluster\n\n\
         Running pods requires root. Ctrl-C stops all members and removes their pods, network and temporary data.")]
+    #[command(arg = host::demo_flag())]
     Dev(DevArgs),
     /// Print a shell completion script
     #[command(
@@ -672,7 +678,7 @@ pub struct VersionArgs {
 }
 
 /// Returns `/var/lib/engenho` for root, else `$XDG_DATA_HOME/engenho`, else `~/.local/share/engenho`.
-fn default_data_dir() -> PathBuf {
+pub(crate) fn default_data_dir() -> PathBuf {
     let absolute = |name: &str| {
         std::env::var_os(name)
             .map(PathBuf::from)

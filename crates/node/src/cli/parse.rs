@@ -7,9 +7,10 @@ use std::path::Path;
 
 use clap::builder::BoolishValueParser;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Arg, ArgAction, Command, CommandFactory, FromArgMatches};
+use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, FromArgMatches};
 
 use super::config_file::{ConfigFile, config_path};
+use super::precedence::Corrections;
 use super::{Cli, Command as Parsed, ConfigCommand, EffectiveConfig, Origin};
 use crate::output::CommandError;
 
@@ -138,23 +139,29 @@ fn uses_installed_file(cli: &Cli) -> bool {
 }
 
 fn parse_with(arguments: &[OsString], settings: &ConfigFile) -> Result<Cli, ParseError> {
+    let (mut cli, command, matches) = parse_once(arguments, settings)?;
+    let corrections = Corrections::find(&command, &matches, settings).map_err(ParseError::Usage)?;
+    if let Some((arguments, settings)) = corrections.apply(arguments, settings) {
+        (cli, ..) = parse_once(&arguments, &settings)?;
+    }
+    cli.effective.stray = corrections.stray;
+    Ok(cli)
+}
+
+fn parse_once(arguments: &[OsString], settings: &ConfigFile) -> Result<(Cli, Command, ArgMatches), ParseError> {
     let mut command = with_settings(command(), settings).map_err(ParseError::Usage)?;
     let matches = command.try_get_matches_from_mut(arguments);
-    matches
-        .and_then(|matches| {
-            let effective = EffectiveConfig::new(&command, &matches, settings);
-            Ok(Cli {
-                effective,
-                invoked: invoked(&command, arguments),
-                ..Cli::from_arg_matches(&matches)?
-            })
-        })
+    let (mut cli, matches) = matches
+        .and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches)))
         .map_err(|error| {
             match error.use_stderr() && error.kind() != ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
                 true => ParseError::Usage(describe(&error, &command, arguments, settings)),
                 false => ParseError::Help(error),
             }
-        })
+        })?;
+    cli.effective = EffectiveConfig::new(&command, &matches, settings);
+    cli.invoked = format!("engenho {}", cli.effective.command());
+    Ok((cli, command, matches))
 }
 
 /// Converts a clap error to a one-line message and a one-line hint.

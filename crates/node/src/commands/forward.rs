@@ -52,7 +52,7 @@ fn read(path: &Path, context: Option<&str>) -> Result<(SocketAddr, Vec<SocketAdd
     Ok((local, members, client(&access)?))
 }
 
-fn client(access: &Kubeconfig) -> Result<reqwest::Client> {
+pub(super) fn client(access: &Kubeconfig) -> Result<reqwest::Client> {
     let mut roots = rustls::RootCertStore::empty();
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(access.authority_pem.as_bytes()).flatten());
     let chain = CertificateDer::pem_slice_iter(access.client.certificate_pem().as_bytes())

@@ -9,7 +9,7 @@ mod chain_evidence;
 mod compliance;
 mod config;
 mod data_dir;
-mod dev;
+pub(crate) mod dev;
 mod doctor;
 mod explain;
 mod formation;
@@ -30,7 +30,7 @@ mod snapshot;
 mod status;
 mod sudo;
 mod support_bundle;
-mod target;
+pub(crate) mod target;
 mod ticket;
 mod ui;
 mod upgrade;
@@ -48,10 +48,10 @@ use engenho_host::failure::FailureKind;
 use serde_json::{Value, json};
 
 use crate::cli::{Cli, Command, Origin, Output, VersionArgs, command};
-use crate::output::{CommandError, print};
+use crate::output::{CommandError, print, rfc3339};
 
 /// Runs the command. An error that has no hint of its own gets one that fits the command.
-pub fn execute(cli: Cli) -> Result<(), CommandError> {
+pub fn execute(mut cli: Cli) -> Result<(), CommandError> {
     let (fallback, help) = (hints::fallback(&cli.command), format!("see `{} --help`", cli.invoked));
     if matches!(
         cli.command,
@@ -61,6 +61,13 @@ pub fn execute(cli: Cli) -> Result<(), CommandError> {
             snapshot::note(&format!("warning: {warning}"));
         }
     }
+    for warning in crate::cli::ignored::warnings(&cli) {
+        snapshot::note(&match cli.effective.values("log") == ["json"] {
+            true => json!({"timestamp": rfc3339(now_ms()), "level": "WARN", "message": warning}).to_string(),
+            false => format!("warning: {warning}"),
+        });
+    }
+    dev::discovery::redirect(&mut cli)?;
     let missing_sudo = missing_sudo::MissingSudo::check(&cli);
     let result = dispatch(cli).map_err(|error| match fallback {
         Some(hint) if error.kind != FailureKind::Usage => error.or_hint(hint),
@@ -122,7 +129,7 @@ fn dispatch(cli: Cli) -> Result<(), CommandError> {
         Command::Upgrade(args) => block_on(upgrade::upgrade(args, target)),
         Command::Doctor(args) => doctor::doctor(&args, data_dir, &cli.effective),
         Command::Reset(args) => reset::reset(&args, force, data_dir),
-        Command::Dev(args) => block_on(dev::dev(args)),
+        Command::Dev(args) => block_on(Box::pin(dev::dev(args, data_dir, &cli.effective))),
         Command::Completion(args) => print(&completion(args.shell())),
         Command::Version(args) => version(&args),
     }

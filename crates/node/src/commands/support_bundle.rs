@@ -79,11 +79,10 @@ pub async fn write(out: &Path, data_dir: &Path, effective: &EffectiveConfig) -> 
     let mut parts = Vec::new();
     for (name, arguments) in OWN {
         let mut command = Command::new("/proc/self/exe");
-        command
-            .args(arguments.split(' '))
-            .arg("--data-dir")
-            .arg(data_dir)
-            .env_remove("ENGENHO_OUTPUT");
+        command.args(arguments.split(' ')).env_remove("ENGENHO_OUTPUT");
+        if !arguments.starts_with("version") {
+            command.arg("--data-dir").arg(data_dir);
+        }
         command.envs(effective.file.iter().map(|file| ("ENGENHO_CONFIG", file)));
         parts.push((name, output(command).await));
     }

@@ -3,7 +3,7 @@
 use engenho_admin::Target;
 use engenho_admin::remote::KubeContext;
 
-use crate::cli::{Cli, Command, Origin, VolumeCommand};
+use crate::cli::{Cli, Origin, Scope};
 use crate::output::CommandError;
 
 /// Returns a context of the kubeconfig that kubectl would use.
@@ -14,36 +14,18 @@ pub fn default_context(name: Option<String>) -> Result<KubeContext, CommandError
 
 /// Returns the target of a command. One that acts on this machine refuses a kubeconfig, which suggests otherwise.
 pub fn of(cli: &Cli) -> Result<Target, CommandError> {
-    use Command::*;
+    let scope = Scope::of(cli.effective.command());
     let is_flag = |key| cli.effective.origin(key) == Origin::Flag;
     let context = match (cli.common.kubeconfig.clone(), cli.common.context.clone()) {
+        _ if matches!(scope, Some(Scope::Host | Scope::Offline)) => None,
         _ if is_flag("data-dir") && !is_flag("kubeconfig") && !is_flag("context") => None,
         (Some(path), name) => Some(KubeContext { path, name }),
         (None, None) => None,
         (None, name) => Some(default_context(name)?),
     };
-    match (context, &cli.command) {
+    match (context, scope) {
         (None, _) => Ok(Target::Member(cli.common.data_dir.clone())),
-        // A member of the class node has no credentials that can bind a claim.
-        (
-            Some(context),
-            Volume {
-                command: VolumeCommand::Restore(_) | VolumeCommand::Replicas(_),
-            },
-        ) => Ok(Target::Cluster(context)),
-        (
-            _,
-            Up(_)
-            | Join(_)
-            | Install(_)
-            | Uninstall(_)
-            | Reset(_)
-            | Volume { .. }
-            | Leave(_)
-            | Recover(_)
-            | Snapshot { .. }
-            | SupportBundle(_),
-        ) => Err(CommandError::usage(
+        (_, Some(Scope::Member | Scope::Repository)) => Err(CommandError::usage(
             format!(
                 "`{}` acts on the machine where it runs, and cannot use a kubeconfig",
                 cli.invoked

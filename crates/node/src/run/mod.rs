@@ -8,6 +8,7 @@ pub mod config;
 mod consensus_threads;
 pub mod etcd;
 mod exit;
+mod fixed_settings;
 mod halt;
 mod host;
 pub(crate) mod ip_family;

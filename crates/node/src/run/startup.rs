@@ -85,6 +85,7 @@ pub async fn run(
         key,
         boot,
     };
+    startup.warn_about_fixed_settings(&source.effective, &key_store);
     let trust = startup.trust(initial.known);
     let consensus = ConsensusThreads::start().context("failed to start the consensus threads")?;
     let mesh = startup.bind_mesh(&trust, &consensus)?;
@@ -197,6 +198,21 @@ struct Startup<'a> {
 }
 
 impl Startup<'_> {
+    fn warn_about_fixed_settings(&self, flags: &crate::cli::EffectiveConfig, key_store: &KeyStore) {
+        let (config, keys) = (self.config, key_store.keys());
+        let mut settings = vec![("name", config.name.as_str(), self.name)];
+        if flags.values("witness") == ["true"] && !self.is_witness {
+            settings.push(("witness", "true", "false"));
+        }
+        if let Some(keys) = &keys {
+            settings.push(("pod-cidr", &config.pod_cidr, &keys.stored.info.pod_cidr));
+            settings.push(("service-cidr", &config.service_cidr, &keys.stored.info.service_cidr));
+        }
+        for warning in super::fixed_settings::warnings(flags, &settings) {
+            tracing::warn!("{warning}");
+        }
+    }
+
     fn trust(&self, known: MembershipView) -> Arc<MemberTrust> {
         let (me, path) = (self.key.member_id(), self.data_dir.join(revoada::MEMBER_FILE));
         Arc::new(MemberTrust::new(

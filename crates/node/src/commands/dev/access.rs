@@ -64,10 +64,28 @@ pub(super) fn shell_word(path: &Path) -> String {
     }
 }
 
+/// Returns the word that runs this program from any directory, also if it is not installed.
+pub(super) fn program() -> String {
+    let invoked = PathBuf::from(std::env::args_os().next().unwrap_or_else(|| "engenho".into()));
+    match invoked.components().count() {
+        1 => shell_word(&invoked),
+        _ => shell_word(&std::path::absolute(&invoked).unwrap_or(invoked)),
+    }
+}
+
+/// Returns the prefix that gives the user's next command the rights of this one.
+pub(super) fn sudo() -> &'static str {
+    if SudoUser::current().is_some() { "sudo " } else { "" }
+}
+
+/// Makes the commands in a hint work as printed.
+pub(super) fn runnable(hint: &str) -> String {
+    hint.replace("`engenho ", &format!("`{}{} ", sudo(), program()))
+}
+
 /// Returns the commands to try once the members are ready.
 pub(super) fn next_steps(kubeconfig: &Path, data_dir: &Path, has_pods: bool, needs_sudo: bool) -> String {
-    let program = PathBuf::from(std::env::args_os().next().unwrap_or_else(|| "engenho".into()));
-    let (program, kubeconfig) = (shell_word(&program), shell_word(kubeconfig));
+    let (program, kubeconfig) = (program(), shell_word(kubeconfig));
     let (sudo, data_dir) = (if needs_sudo { "sudo " } else { "" }, shell_word(data_dir));
     let mut steps = vec![
         format!("export KUBECONFIG={kubeconfig}"),

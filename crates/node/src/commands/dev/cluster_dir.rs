@@ -8,7 +8,39 @@ use std::path::{Path, PathBuf};
 
 use engenho_engine::volumes::Protected;
 
-use crate::output::CommandError;
+use crate::cli::{EffectiveConfig, Origin};
+use crate::commands::snapshot::note;
+use crate::output::{CommandError, clean};
+
+/// Returns the directory that the user chose with `--dir` or `--data-dir`. A flag wins over a variable or a key.
+pub fn chosen<'a>(
+    dir: Option<&'a Path>,
+    data_dir: &'a Path,
+    flags: &EffectiveConfig,
+) -> Result<Option<&'a Path>, CommandError> {
+    let origin = flags.origin("data-dir");
+    if origin == Origin::Default || dir.is_some() && (origin != Origin::Flag || flags.origin("dir") == Origin::Flag) {
+        return Ok(dir);
+    }
+    if !super::discovery::holds_member(data_dir) {
+        return Ok(Some(data_dir));
+    }
+    let problem = format!(
+        "{} is the data directory of one member, or is not accessible",
+        data_dir.display()
+    );
+    if origin == Origin::Flag {
+        return Err(CommandError::usage(
+            problem,
+            "set --data-dir to a new directory, or to that of an earlier development cluster",
+        ));
+    }
+    // The setting is meant for this machine's member.
+    note(&clean(&format!(
+        "warning: {problem}; using a temporary directory, unless you pass --dir"
+    )));
+    Ok(None)
+}
 
 /// A directory that contains one data directory per member.
 pub struct ClusterDir {
@@ -124,6 +156,25 @@ mod tests {
         assert!(ports.iter().all(|ports| ports.api.port() > port));
         drop(taken);
         assert!(free_ports(3, 65_530).is_err());
+    }
+
+    #[test]
+    fn data_dir_is_used_unless_it_belongs_to_a_member() {
+        let dir = tempfile::tempdir().unwrap();
+        let flags = |line: &str| {
+            crate::cli::parse(&Vec::from_iter(line.split(' ').map(Into::into)))
+                .unwrap()
+                .effective
+        };
+        let (given, other) = (flags("engenho dev --data-dir x"), Some(Path::new("y")));
+        assert_eq!(chosen(None, dir.path(), &flags("engenho dev")).unwrap(), None);
+        assert_eq!(chosen(None, dir.path(), &given).unwrap(), Some(dir.path()));
+        assert_eq!(
+            chosen(other, dir.path(), &flags("engenho dev --data-dir x --dir y")).unwrap(),
+            other
+        );
+        fs::write(dir.path().join("member.key"), "").unwrap();
+        assert_eq!(chosen(None, dir.path(), &given).unwrap_err().exit_code(), 2);
     }
 
     #[test]

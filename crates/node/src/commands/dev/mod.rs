@@ -2,13 +2,18 @@
 
 mod access;
 mod cluster_dir;
+pub(crate) mod demo;
+pub(super) mod discovery;
 mod follow;
+mod keyboard;
 mod namespaces;
+mod os;
 mod pods;
 mod process;
 mod relay;
 mod screen;
 
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use engenho_admin::Client;
@@ -17,12 +22,14 @@ use tokio::signal::unix::SignalKind;
 
 use self::access::UserKubeconfigs;
 use self::cluster_dir::{ClusterDir, free_ports};
+use self::demo::Demo;
+use self::discovery::Announcer;
 use self::pods::HostSetup;
 use self::process::{ChildMember, SpawnOptions};
 use self::screen::Screen;
 use super::member::listen;
 use super::sudo::SudoUser;
-use crate::cli::DevArgs;
+use crate::cli::{DevArgs, EffectiveConfig};
 use crate::output::{CommandError, changes, plural};
 
 /// Maximum wait for the first member to become ready.
@@ -35,17 +42,34 @@ const TICKET_LIFE_S: u64 = 600;
 const STATUS_DEADLINE: Duration = Duration::from_secs(2);
 
 /// Starts the members, shows their status, and stops them all on Ctrl-C.
-pub async fn dev(args: DevArgs) -> Result<(), CommandError> {
+pub async fn dev(args: DevArgs, data_dir: &Path, flags: &EffectiveConfig) -> Result<(), CommandError> {
+    let dir = cluster_dir::chosen(args.dir.as_deref(), data_dir, flags)?;
+    let demo = (flags.values("demo") == ["true"])
+        .then(|| Demo::new(&args))
+        .transpose()?;
+    run(&args, dir, demo).await.map_err(|error| CommandError {
+        hint: access::runnable(&error.hint),
+        ..error
+    })
+}
+
+async fn run(args: &DevArgs, dir: Option<&Path>, mut demo: Option<Demo>) -> Result<(), CommandError> {
     let mut interrupted = Signals::listen()?;
-    let disabled_reason = pods::disabled_reason(&args)?;
+    let disabled_reason = pods::disabled_reason(args)?;
     let ports = free_ports(usize::from(args.nodes), args.base_port)?;
-    let mut spawn = SpawnOptions::new(&args)?;
-    let cluster_dir = ClusterDir::open(args.dir.as_deref(), args.keep, disabled_reason.is_none())?;
-    let members = (1..)
+    let mut spawn = SpawnOptions::new(args)?;
+    let cluster_dir = ClusterDir::open(dir, args.keep, disabled_reason.is_none())?;
+    let members: Vec<_> = (1..)
         .zip(&ports)
         .map(|(number, own)| ChildMember::new(&cluster_dir, &format!("n{number}"), *own))
         .collect();
     let mut cluster = DevCluster {
+        dir: cluster_dir.path().to_owned(),
+        announcer: members
+            .first()
+            .map(ChildMember::announcement)
+            .and_then(Announcer::start),
+        announces_follower: demo.is_some(),
         members,
         screen: Screen::new(!args.logs),
         last: None,
@@ -74,7 +98,9 @@ pub async fn dev(args: DevArgs) -> Result<(), CommandError> {
             "pods require root with permission to create Linux namespaces; run `engenho doctor` to check this host";
         match (disabled_reason, &args.runtime) {
             (Some(why), _) => cluster.screen.pin(&format!("pods are disabled: {why}")),
-            (None, None) => cluster.screen.pin(&format!("pods are disabled: {error:#}; {hint}")),
+            (None, None) => cluster
+                .screen
+                .pin(&format!("pods are disabled: {error:#}; {}", access::runnable(hint))),
             (None, Some(_)) => {
                 cluster_dir.close();
                 return Err(CommandError::failed(
@@ -90,9 +116,14 @@ pub async fn dev(args: DevArgs) -> Result<(), CommandError> {
         cluster.screen.pin(&line);
     }
     let result = tokio::select! {
-        result = cluster.drive(&spawn, args.logs) => result,
+        result = Box::pin(cluster.drive(&spawn, args.logs, demo.as_mut())) => result,
         () = interrupted.recv() => Ok(()),
     };
+    cluster.announcer = None;
+    cluster.screen.close();
+    for line in demo.iter().flat_map(Demo::counts) {
+        cluster.screen.print_event(&line);
+    }
     cluster.screen.print_event("stopping all members");
     tokio::select! {
         () = cluster.stop() => {}
@@ -128,7 +159,7 @@ pub async fn dev(args: DevArgs) -> Result<(), CommandError> {
 }
 
 /// The signals that end a development cluster.
-struct Signals([tokio::signal::unix::Signal; 3]);
+struct Signals([tokio::signal::unix::Signal; 4]);
 
 impl Signals {
     fn listen() -> Result<Self, CommandError> {
@@ -136,29 +167,36 @@ impl Signals {
             listen(SignalKind::interrupt())?,
             listen(SignalKind::terminate())?,
             listen(SignalKind::hangup())?,
+            listen(SignalKind::quit())?,
         ]))
     }
 
     async fn recv(&mut self) {
-        let [interrupt, terminate, hangup] = &mut self.0;
+        let [interrupt, terminate, hangup, quit] = &mut self.0;
         tokio::select! {
             _ = interrupt.recv() => {}
             _ = terminate.recv() => {}
             _ = hangup.recv() => {}
+            _ = quit.recv() => {}
         }
     }
 }
 
 struct DevCluster {
+    dir: PathBuf,
+    announcer: Option<Announcer>,
+    /// Keeps other commands, such as `status --watch`, off the member that the demo kills next.
+    announces_follower: bool,
     members: Vec<ChildMember>,
     screen: Screen,
+    /// The result of the latest poll, if a member answered.
     last: Option<FullStatus>,
     copies: Option<UserKubeconfigs>,
 }
 
 impl DevCluster {
     /// Starts all members and monitors them. Returns only on an error, such as when all members have exited.
-    async fn drive(&mut self, spawn: &SpawnOptions, logs: bool) -> Result<(), CommandError> {
+    async fn drive(&mut self, spawn: &SpawnOptions, logs: bool, demo: Option<&mut Demo>) -> Result<(), CommandError> {
         let _followers: Vec<_> = match logs {
             true => self
                 .members
@@ -185,28 +223,81 @@ impl DevCluster {
                 member.start(spawn, &all, Some(&ticket))?;
             }
         }
-        let mut has_shown_steps = false;
-        loop {
-            self.poll().await;
-            if !has_shown_steps
-                && self
-                    .members
-                    .iter()
-                    .all(|member| member.is_ready() || !member.is_alive())
-                && let Some(first) = self.members.iter().find(|member| member.is_ready())
-            {
-                has_shown_steps = true;
-                let (has_pods, needs_sudo) = (first.namespaces.is_some(), SudoUser::current().is_some());
-                self.screen
-                    .pin(&access::next_steps(&first.kubeconfig, &first.dir, has_pods, needs_sudo));
-            }
-            if self.members.iter().all(|member| !member.is_alive()) {
-                return Err(CommandError::failed(
-                    "all members exited",
-                    "see the end of their logs above, or run again with --keep to keep the full logs",
-                ));
-            }
+        while self
+            .members
+            .iter()
+            .any(|member| member.is_alive() && !member.is_ready())
+        {
+            self.show("Starting the members. Ctrl-C stops them.");
             tokio::time::sleep(PERIOD).await;
+            self.poll().await;
+        }
+        if let Some(demo) = demo {
+            return demo.run(self, spawn).await;
+        }
+        if let Some(first) = self.members.iter().find(|member| member.is_ready()) {
+            let (has_pods, needs_sudo) = (first.namespaces.is_some(), SudoUser::current().is_some());
+            self.screen
+                .pin(&access::next_steps(&first.kubeconfig, &first.dir, has_pods, needs_sudo));
+        }
+        loop {
+            self.require_a_member()?;
+            self.show("Ctrl-C stops all members.");
+            tokio::time::sleep(PERIOD).await;
+            self.poll().await;
+        }
+    }
+
+    fn require_a_member(&self) -> Result<(), CommandError> {
+        match self.members.iter().any(ChildMember::is_alive) {
+            true => Ok(()),
+            false => Err(CommandError::failed(
+                "all members exited",
+                "see the end of their logs above, or run again with --keep to keep the full logs",
+            )),
+        }
+    }
+
+    /// Returns the commands to try during the demo.
+    fn demo_steps(&self) -> String {
+        let mut status = format!("{}{} status", access::sudo(), access::program());
+        if self.announcer.is_none() || !discovery::is_unambiguous(&crate::cli::default_data_dir()) {
+            status += &format!(" --data-dir {}", access::shell_word(&self.dir));
+        }
+        let kubeconfig = access::shell_word(&self.members[0].kubeconfig);
+        format!("In another terminal:\n  {status}\n  export KUBECONFIG={kubeconfig}")
+    }
+
+    /// Shows `headline` and the members in the panel.
+    fn show(&mut self, headline: &str) {
+        let mut status = self.last.clone();
+        // The other members take a while to notice what this process knows.
+        for row in status.iter_mut().flat_map(|status| &mut status.cluster.members) {
+            if self
+                .members
+                .iter()
+                .any(|member| member.name == row.name && !member.is_alive())
+            {
+                (row.state, row.api_ready) = ("dead".to_owned(), false);
+            }
+        }
+        let members = status
+            .as_ref()
+            .map_or_else(|| "No member answers.".to_owned(), screen::summary);
+        self.screen.show(&format!("\n{headline}\n\n{members}"));
+    }
+
+    /// Directs other commands to a member that is ready.
+    fn announce(&self, status: &FullStatus) {
+        let cluster = &status.cluster;
+        let avoided = cluster
+            .members
+            .iter()
+            .find(|member| self.announces_follower && Some(member.id) == cluster.leader);
+        let ready = self.members.iter().filter(|member| member.is_ready());
+        let chosen = ready.min_by_key(|member| avoided.is_some_and(|leader| leader.name == member.name));
+        if let Some((announcer, member)) = self.announcer.as_ref().zip(chosen) {
+            announcer.set(member.announcement());
         }
     }
 
@@ -288,19 +379,22 @@ impl DevCluster {
                 }
             }
             if answers && let Some(line) = member.became_ready() {
-                self.screen.pin(&line);
+                self.screen.print(&line);
             }
         }
         // Prefer the status of a member that has a quorum and a known leader.
         let mut seen: Vec<FullStatus> = statuses.into_iter().filter_map(|(_, status)| status).collect();
         seen.sort_by_key(|status| (!status.cluster.quorum, status.cluster.leader.is_none()));
-        let Some(status) = seen.into_iter().next() else { return };
+        let Some(status) = seen.into_iter().next() else {
+            self.last = None;
+            return;
+        };
         if let Some(last) = &self.last {
             for line in changes(last, &status) {
                 self.screen.print_event(&line);
             }
         }
-        self.screen.show(&status);
+        self.announce(&status);
         self.last = Some(status);
     }
 

@@ -93,13 +93,15 @@ impl MemberNamespaces {
         })
     }
 
-    /// Starts the cleanup process, then the member.
+    /// Starts the cleanup process unless it is waiting already, then the member.
     pub fn start(&mut self, mut member: Command, mut cleanup: Command) -> io::Result<Child> {
         cleanup
             .args(["reset", "--yes", "--after-stdin"])
             .stdin(Stdio::piped())
             .stdout(Stdio::null());
-        self.cleanup = Some(self.thread.run(move || cleanup.spawn())?);
+        if self.cleanup.is_none() {
+            self.cleanup = Some(self.thread.run(move || cleanup.spawn())?);
+        }
         self.thread.run(move || member.spawn())
     }
 

@@ -49,7 +49,7 @@ pub fn disabled_reason(args: &DevArgs) -> Result<Option<&'static str>, CommandEr
             "--fake-nodes only simulates them; add --runtime embedded as root to run real ones too",
         )),
         None if is_root => Ok(None),
-        None => Ok(Some("run `sudo engenho dev` to enable them")),
+        None => Ok(Some("they need root, so run this command with sudo to enable them")),
     }
 }
 

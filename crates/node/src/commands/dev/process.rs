@@ -14,6 +14,7 @@ use tokio::process::{Child, Command};
 
 use super::access::shell_word;
 use super::cluster_dir::{ClusterDir, Ports};
+use super::discovery::Announcement;
 use super::namespaces::MemberNamespaces;
 use super::pods::write_kubelet_config;
 use crate::cli::{Component, DevArgs, FakeFlags, LogFormat};
@@ -27,7 +28,8 @@ const TAIL_BYTES: u64 = 16 * 1024;
 
 /// Options that all members are started with.
 pub struct SpawnOptions {
-    executable: PathBuf,
+    /// Path of this program.
+    pub executable: PathBuf,
     log: &'static str,
     log_level: String,
     fake: FakeFlags,
@@ -208,7 +210,10 @@ impl ChildMember {
                     .map(|version| format!("--kubernetes-version={version}")),
             )
             .args(["--fake-nodes", &spawn.fake.fake_nodes.to_string()])
-            .args(["--fake-ready-after-ms", &spawn.fake.fake_ready_after_ms.to_string()])
+            .args(
+                (spawn.fake.fake_nodes > 0)
+                    .then(|| format!("--fake-ready-after-ms={}", spawn.fake.fake_ready_after_ms)),
+            )
             .args(["--log", spawn.log, "--log-level", &spawn.log_level])
             .stdin(Stdio::piped())
             .stdout(log.try_clone().map_err(failed)?)
@@ -256,6 +261,20 @@ impl ChildMember {
             self.name,
             self.log.display()
         ))
+    }
+
+    /// Sends SIGKILL, after which the member can be started again.
+    pub fn kill(&mut self) {
+        // Dropping the child kills it, and Tokio reaps it.
+        (self.child, self.started, self.ready, self.has_state) = (None, None, false, true);
+    }
+
+    /// Returns the paths with which other commands reach this member.
+    pub(super) fn announcement(&self) -> Announcement {
+        Announcement {
+            data_dir: self.dir.clone(),
+            kubeconfig: self.kubeconfig.clone(),
+        }
     }
 
     /// Sends SIGTERM.

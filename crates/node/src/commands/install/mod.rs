@@ -53,7 +53,7 @@ pub fn install(args: InstallArgs, given: &EffectiveConfig) -> Result<(), Command
         configuration.set("standard-paths", true);
     }
     let text = configuration.render();
-    validate(&root, &text)?;
+    validate(&root, &text, given)?;
     let environment = root.read(ENVIRONMENT)?.unwrap_or_default();
     let environment = settings::environment(&environment, |name| std::env::var(name).ok().filter(|_| root.is_live()))?;
     let starts = root.is_live() && !args.no_start;
@@ -156,12 +156,17 @@ fn check_ticket(ticket: &Ticket, data_dir: &Path, is_member: bool) -> Result<(),
     }
 }
 
-fn validate(root: &Root, text: &str) -> Result<(), CommandError> {
+fn validate(root: &Root, text: &str, given: &EffectiveConfig) -> Result<(), CommandError> {
     let mut file = tempfile::NamedTempFile::new().context("failed to create a temporary file")?;
     file.write_all(text.as_bytes())
         .context("failed to write a temporary file")?;
     // In a disk image, the files that the configuration refers to are not at their final paths.
-    let checked = config::parse(file.path()).and_then(|cli| if root.is_live() { config::check(cli) } else { Ok(()) });
+    let checked = config::parse(file.path()).and_then(|cli| {
+        for warning in crate::cli::ignored::install_warnings(given, &cli.effective) {
+            super::snapshot::note(&format!("warning: {warning}"));
+        }
+        if root.is_live() { config::check(cli) } else { Ok(()) }
+    });
     checked.map_err(|mut error| {
         error.message = error.message.replace(&*file.path().to_string_lossy(), CONFIG_FILE);
         error

@@ -154,3 +154,103 @@ fn dev_runs_the_examples_and_removes_everything() {
         ground.remove()
     });
 }
+
+/// `engenho dev --demo` with its output in a file.
+struct Demo {
+    process: tokio::process::Child,
+    log: std::path::PathBuf,
+}
+
+impl Demo {
+    fn start(mut command: Command, dir: &Path) -> Result<Self> {
+        let log = dir.join("dev.log");
+        let file = std::fs::File::create(&log)?;
+        command.args(["--demo", "--data-dir"]).arg(dir.join("cluster"));
+        let process = command
+            .stdout(file.try_clone()?)
+            .stderr(file)
+            .kill_on_drop(true)
+            .spawn()?;
+        Ok(Self { process, log })
+    }
+
+    /// Waits for the match of `pattern` with this index, and returns its group.
+    async fn printed(&self, pattern: &str, index: usize) -> Result<String> {
+        let regex = regex::Regex::new(pattern)?;
+        eventually(pattern, DEADLINE, async || {
+            let text = std::fs::read_to_string(&self.log)?;
+            ensure!(!text.contains('\u{1b}'), "{text:?}");
+            let found = regex.captures_iter(&text).nth(index).map(|found| found[1].to_owned());
+            found.context(text)
+        })
+        .await
+    }
+
+    fn signal(&self, signal: Signal) -> Result<()> {
+        let pid = self.process.id().and_then(|id| Pid::from_raw(id as i32));
+        Ok(kill_process(pid.context("dev has ended")?, signal)?)
+    }
+
+    async fn stop(&mut self) -> Result<()> {
+        self.signal(Signal::INT)?;
+        ensure!(tokio::time::timeout(DEADLINE, self.process.wait()).await??.success());
+        Ok(())
+    }
+}
+
+#[test]
+fn demo_serves_its_application_across_failovers() {
+    if let Some(reason) = crate::pods::missing() {
+        return eprintln!("skipped: {reason}");
+    }
+    side_by_side(async || {
+        let dir = tempfile::tempdir()?;
+        let ground = NetnsTestbed::new(1, dir.path())?;
+        let netns = &ground.hosts()[0].netns;
+        let mut dev = Command::from(netns.command(binary()));
+        dev.arg("dev").stdin(Stdio::null());
+        let mut demo = Demo::start(dev, dir.path())?;
+        let get = |address: &str| {
+            netns.run(|| {
+                let mut stream = std::net::TcpStream::connect(address)?;
+                stream.set_read_timeout(Some(DEADLINE))?;
+                let request = format!("GET / HTTP/1.0\r\nHost: {address}\r\n\r\n");
+                std::io::Write::write_all(&mut stream, request.as_bytes())?;
+                Ok(std::io::read_to_string(stream)?)
+            })
+        };
+        let application = demo.printed(r"http://(\S+)/\n", 0).await?;
+        assert!(get(&application)?.contains("hello from pod hello-"));
+        assert!(get(&demo.printed(r"http://(\S+)/#token=", 0).await?)?.contains("200 OK"));
+        for round in 0..2 {
+            demo.signal(Signal::USR1)?;
+            demo.printed("(killed) the leader", round).await?;
+            assert!(get(&application)?.contains("hello from pod hello-"));
+            demo.printed("(ready) again", round).await?;
+        }
+        let mut status = Command::from(netns.command("sh"));
+        status.args(["-c", &demo.printed(r"terminal:\n(.*)\n", 0).await?]);
+        assert!(run(status, DEADLINE).await?.ok()?.contains("n3"));
+        demo.stop().await?;
+        demo.printed(r"Application requests: ([1-9]\d*) ok", 0).await?;
+        ground.remove()
+    });
+}
+
+#[test]
+fn demo_without_pods_counts_the_outage_of_a_single_member_and_keeps_its_data() {
+    side_by_side(async || {
+        let dir = tempfile::tempdir()?;
+        std::fs::write(dir.path().join("keys"), "k")?;
+        let mut dev = Command::new(binary());
+        dev.args(["dev", "--nodes", "1", "--runtime", "none"]);
+        dev.stdin(std::fs::File::open(dir.path().join("keys"))?);
+        let mut demo = Demo::start(dev, dir.path())?;
+        demo.printed("application (cannot) run", 0).await?;
+        demo.printed(r"ready again.*\n(?s:.*)API writes: [1-9]\d* ok, ([1-9]\d*) failed", 0)
+            .await?;
+        demo.stop().await?;
+        assert!(dir.path().join("cluster/n1/member.key").exists());
+        Ok(())
+    });
+}

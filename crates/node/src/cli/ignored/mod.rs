@@ -1,0 +1,224 @@
+//! Warnings for flags that have no effect on a command.
+//!
+//! They are not errors, because released command lines must keep working. Only the command line counts: one environment
+//! and one configuration file serve many commands.
+
+#[cfg(test)]
+mod tests;
+
+use super::{Cli, Command, ConfigCommand, EffectiveConfig, Origin, Scope, SnapshotCommand, member_keys, variable};
+
+/// The commands for which `-o wide` shows more than `-o table`.
+const WIDE: [&str; 5] = ["compliance scan", "explain pod", "image list", "image peers", "status"];
+const S3_SERVER: &str = "s3-endpoint s3-region";
+const BACKUP_SCHEDULE: &str = "volume-backup-passphrase-file volume-backup-keep volume-backup-keep-daily \
+    volume-backup-keep-weekly volume-backup-keep-monthly";
+
+/// Returns a warning for each flag that the command does not use.
+pub(crate) fn warnings(cli: &Cli) -> Vec<String> {
+    let flags = &cli.effective;
+    let mut audit = Audit::new(flags, flags);
+    audit.global_flags();
+    audit.own_flags(&cli.command);
+    let mut warnings = audit.warnings();
+    // `import` refuses --dry-run in front of a subcommand.
+    for flag in flags.stray.iter().filter(|flag| *flag != "dry-run") {
+        warnings.push(format!(
+            "--{flag} has no effect in front of the subcommand of `{}`",
+            cli.invoked
+        ));
+    }
+    if matches!(cli.command, Command::Dev(_)) {
+        // These settings would configure `engenho up`, so a user expects them to reach the members.
+        for key in member_keys()
+            .iter()
+            .map(|key| &key.name)
+            .filter(|key| flags.values(key).is_empty())
+        {
+            if flags.file_keys.contains(key) || std::env::var_os(variable(key)).is_some() {
+                warnings.push(format!(
+                    "the setting `{key}` has no effect on the members of `engenho dev`"
+                ));
+            }
+        }
+    }
+    warnings
+}
+
+/// Returns the warnings for the flags of `install`, once they are `merged` into the installed configuration.
+pub(crate) fn install_warnings(given: &EffectiveConfig, merged: &EffectiveConfig) -> Vec<String> {
+    let mut audit = Audit::new(given, merged);
+    audit.member_flags();
+    audit.warnings()
+}
+
+struct Audit<'a> {
+    given: &'a EffectiveConfig,
+    settings: &'a EffectiveConfig,
+    /// Each ignored flag, with the circumstance.
+    ignored: Vec<(&'static str, String)>,
+}
+
+impl<'a> Audit<'a> {
+    fn new(given: &'a EffectiveConfig, settings: &'a EffectiveConfig) -> Self {
+        Self {
+            given,
+            settings,
+            ignored: Vec::new(),
+        }
+    }
+
+    fn warnings(self) -> Vec<String> {
+        self.ignored
+            .iter()
+            .map(|(flag, when)| format!("--{flag} has no effect {when}"))
+            .collect()
+    }
+
+    fn is_given(&self, flag: &str) -> bool {
+        self.given.origin(flag) == Origin::Flag
+    }
+
+    fn has(&self, key: &str) -> bool {
+        !self.settings.values(key).is_empty()
+    }
+
+    fn is(&self, key: &str, value: &str) -> bool {
+        self.settings.values(key).iter().any(|own| own == value)
+    }
+
+    fn is_s3(&self, key: &str) -> bool {
+        self.settings.values(key).iter().any(|url| url.starts_with("s3://"))
+    }
+
+    /// Records those of the space-separated `flags` that were given, if `applies` is true.
+    fn ignore(&mut self, applies: bool, flags: &'static str, when: &str) {
+        for flag in flags.split(' ') {
+            if applies && self.is_given(flag) && self.ignored.iter().all(|(known, _)| *known != flag) {
+                self.ignored.push((flag, when.to_owned()));
+            }
+        }
+    }
+
+    fn ignore_without(&mut self, key: &str, flags: &'static str) {
+        self.ignore(!self.has(key), flags, &format!("without --{key}"));
+    }
+
+    fn ignore_with(&mut self, key: &str, value: &str, flags: &'static str) {
+        let when = format!("with --{key} {value}");
+        self.ignore(self.is(key, value), flags, when.trim_end_matches(" true"));
+    }
+
+    fn global_flags(&mut self) {
+        let command = self.given.command();
+        let on = format!("on `engenho {command}`");
+        self.ignore(self.has("bundle"), "data-dir kubeconfig context", "with --bundle");
+        match Scope::of(command) {
+            Some(Scope::Cluster) => {
+                let is_remote = self.is_given("kubeconfig") || self.is_given("context");
+                self.ignore(is_remote, "data-dir", "with --kubeconfig or --context");
+            }
+            Some(Scope::Host) => self.ignore(true, "kubeconfig context", &format!("{on}, which acts on this machine")),
+            Some(Scope::Kubeconfig | Scope::Repository) => self.ignore(true, "data-dir", &on),
+            Some(Scope::Offline) => self.ignore(true, "data-dir kubeconfig context", &on),
+            Some(Scope::Member | Scope::MemberAndCluster) | None => {}
+        }
+        self.ignore(matches!(command, "completion" | "man" | "config schema"), "config", &on);
+        let lacks_wide = self.is("output", "wide") && !WIDE.contains(&command);
+        self.ignore(lacks_wide, "output", &format!("{on}, which has no wide format"));
+    }
+
+    fn own_flags(&mut self, command: &Command) {
+        match command {
+            Command::Up(_) | Command::Join(_) => self.member_flags(),
+            Command::Dev(_) => {
+                self.ignore_with("fake-nodes", "0", "fake-ready-after-ms");
+                self.ignore(self.is_given("dir"), "data-dir", "with --dir");
+            }
+            Command::Doctor(_) => self.ignore_with("runtime", "none", "cni pod-encryption"),
+            Command::Config {
+                command: ConfigCommand::Check { file },
+            } => self.ignore(file.is_some(), "config", "with a FILE argument"),
+            Command::Uninstall(args) => self.ignore(!args.data, "force", "without --data"),
+            Command::Reset(args) => self.ignore(!args.data && !args.archive, "force", "without --data or --archive"),
+            Command::Snapshot { command } => self.snapshot_flags(command),
+            Command::Volume { .. } => {
+                self.ignore(!self.is_s3("repository"), S3_SERVER, "without an s3:// repository");
+                self.ignore(self.is("all", "true"), "yes", "with --all, which never replaces data");
+            }
+            Command::Import(_) => {
+                self.ignore_with("dry-run", "true", "volumes-from ssh-command");
+                self.ignore_with("move", "true", "from from-context volumes-from ssh-command");
+            }
+            _ => {}
+        }
+    }
+
+    fn snapshot_flags(&mut self, command: &SnapshotCommand) {
+        match command {
+            SnapshotCommand::List { .. } => {
+                self.ignore_without("snapshot-s3", S3_SERVER);
+                self.ignore(self.has("snapshot-s3"), "snapshot-dir data-dir", "with --snapshot-s3");
+                self.ignore(self.has("snapshot-dir"), "data-dir", "with --snapshot-dir");
+            }
+            SnapshotCommand::Save { file, .. }
+            | SnapshotCommand::Inspect(file)
+            | SnapshotCommand::Restore { file, .. } => {
+                let is_local = !file.file.to_string_lossy().starts_with("s3://");
+                self.ignore(
+                    is_local,
+                    S3_SERVER,
+                    "on a local file; name the snapshot as s3://BUCKET/KEY",
+                );
+            }
+        }
+    }
+
+    /// Keys that must match on all members are left out, because each member reports them. Those that depend on stored
+    /// state are in `crate::run::fixed_settings`.
+    fn member_flags(&mut self) {
+        const PODS: &str = "cni pod-mtu volume-backup-repository volume-backup-timeout";
+        const API: &str = "token-auth-file audit-policy requestheader-client-ca-file tls-san kubelet-config";
+        self.ignore_with("witness", "true", PODS);
+        self.ignore_with("witness", "true", API);
+        self.ignore(
+            self.is("witness", "true") && !self.is("runtime", "none"),
+            "runtime",
+            "with --witness",
+        );
+        self.ignore_with("runtime", "none", PODS);
+        self.ignore_with("fake-nodes", "0", "fake-ready-after-ms");
+        self.ignore_with("disable", "gateway", "gateway-access-log");
+        self.ignore_with("disable", "controllers", "gateway-access-log");
+        self.ignore_with("disable", "scheduler", "scheduler-config");
+        self.ignore(
+            self.has("cni") && !self.is("cni", "chained"),
+            "pod-mtu direct-routes",
+            "with --cni DIR",
+        );
+        self.ignore_without("image-credential-provider-config", "image-credential-provider-bin-dir");
+        self.ignore_without(
+            "authentication-token-webhook-config-file",
+            "authentication-token-webhook-version",
+        );
+        self.ignore_without("otlp-endpoint", "otlp-sample-ratio");
+        self.ignore_without("volume-backup-repository", "volume-backup-interval");
+        self.ignore_without("volume-backup-repository", BACKUP_SCHEDULE);
+        for off in ["off", "0"] {
+            self.ignore_with("volume-backup-interval", off, "volume-backup-repository");
+            self.ignore_with("volume-backup-interval", off, BACKUP_SCHEDULE);
+        }
+        let uses_s3 = self.has("snapshot-s3") || self.is_s3("volume-backup-repository");
+        self.ignore(
+            !uses_s3,
+            S3_SERVER,
+            "without --snapshot-s3 or an s3:// --volume-backup-repository",
+        );
+        let joins = self.given.command() == "join" || self.has("ticket-file");
+        self.ignore(
+            joins,
+            "pod-cidr service-cidr format-level",
+            "on a member that joins, which uses the cluster's value",
+        );
+    }
+}

@@ -1,0 +1,261 @@
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+
+use clap::Arg;
+
+use super::*;
+use crate::cli::{ParseError, parse};
+
+/// Returns every command that can run, with its name.
+fn commands() -> Vec<(String, clap::Command)> {
+    let (mut found, mut open) = (Vec::new(), vec![(String::new(), crate::cli::command())]);
+    while let Some((name, command)) = open.pop() {
+        for inner in command.get_subcommands() {
+            open.push((format!("{name} {}", inner.get_name()).trim().to_owned(), inner.clone()));
+        }
+        if !command.is_subcommand_required_set() {
+            found.push((name, command));
+        }
+    }
+    found
+}
+
+fn try_parse(line: &str) -> Result<Cli, ParseError> {
+    // An empty file keeps this machine's installed configuration out. It is no flag of the line under test.
+    let isolation = if line.contains("--config") || line.contains("--data-dir") {
+        ""
+    } else {
+        "--config /dev/null"
+    };
+    parse(&Vec::from_iter(
+        format!("engenho {isolation} {line}")
+            .split_whitespace()
+            .map(OsString::from),
+    ))
+}
+
+fn parsed(line: &str) -> Cli {
+    try_parse(line).unwrap_or_else(|error| panic!("{line}: {error:?}"))
+}
+
+fn warned(line: &str) -> Vec<String> {
+    let all = warnings(&parsed(line));
+    let flags = all.iter().filter_map(|warning| warning.split(' ').next());
+    flags
+        .filter(|flag| flag.starts_with("--") && line.contains(flag))
+        .map(str::to_owned)
+        .collect()
+}
+
+/// Returns an argument with a value that it accepts.
+fn sample(arg: &Arg) -> String {
+    let flag = arg.get_long().map(|long| format!("--{long}"));
+    if !arg.get_action().takes_values() {
+        return flag.unwrap();
+    }
+    let probe = clap::Command::new("probe").arg(Arg::new("value").value_parser(arg.get_value_parser().clone()));
+    let choices = arg
+        .get_possible_values()
+        .into_iter()
+        .rev()
+        .map(|value| value.get_name().to_owned());
+    let others = ["1", "1h", "a/b", "a=b", "/a", "127.0.0.1:1", &"0".repeat(64)].map(str::to_owned);
+    let value = choices
+        .chain(others)
+        .find(|value| probe.clone().try_get_matches_from(["probe", value]).is_ok());
+    let value = value.unwrap_or_else(|| panic!("add a sample value for {}", arg.get_id()));
+    flag.map_or(value.clone(), |flag| format!("{flag}={value}"))
+}
+
+fn required(command: &clap::Command) -> String {
+    let needed = command
+        .get_arguments()
+        .filter(|arg| arg.is_required_set() || arg.get_id() == "claim");
+    Vec::from_iter(needed.map(sample)).join(" ")
+}
+
+#[test]
+fn every_flag_of_every_command_is_audited() {
+    let flags =
+        |command: &clap::Command| Vec::from_iter(command.get_arguments().filter_map(Arg::get_long).map(str::to_owned));
+    let member = flags(&<crate::cli::NodeFlags as clap::Args>::augment_args(
+        clap::Command::new("member"),
+    ));
+    let mut actual = BTreeSet::from_iter(member.iter().map(|flag| format!("MEMBER --{flag}")));
+    for (name, command) in commands()
+        .into_iter()
+        .chain([("GLOBAL".to_owned(), crate::cli::command())])
+    {
+        let mut own = flags(&command);
+        if member.iter().all(|flag| own.contains(flag)) {
+            own.retain(|flag| !member.contains(flag));
+            own.push("MEMBER".to_owned());
+        }
+        actual.extend(own.iter().map(|flag| format!("{name} --{flag}")));
+    }
+    let rows = include_str!("audited.txt")
+        .lines()
+        .filter(|line| !line.starts_with('#'));
+    let audited = BTreeSet::from_iter(rows.flat_map(|row| {
+        let (name, flags) = row.split_once(": ").unwrap();
+        flags.split(' ').map(move |flag| format!("{name} --{flag}"))
+    }));
+    let differing = Vec::from_iter(actual.symmetric_difference(&audited));
+    assert!(
+        differing.is_empty(),
+        "follow the steps in src/cli/ignored/audited.txt for {differing:?}"
+    );
+}
+
+#[test]
+fn every_command_uses_refuses_or_warns_about_each_global_flag() {
+    use engenho_admin::Target;
+    for (name, command) in commands() {
+        let scope = Scope::of(&name).unwrap_or_else(|| panic!("add `{name}` to `Scope::of`"));
+        let line = format!("{name} {}", required(&command));
+        assert_eq!(warned(&line), [""; 0], "{line}");
+        let local = format!("{line} --data-dir /d");
+        let remote = format!("{line} --kubeconfig /k --context c");
+        let is_unused = matches!(scope, Scope::Kubeconfig | Scope::Repository | Scope::Offline);
+        assert_eq!(warned(&local) == ["--data-dir"], is_unused, "{local}");
+        match (scope, crate::commands::target::of(&parsed(&remote))) {
+            (Scope::Host | Scope::Offline, Ok(_)) => assert_eq!(warned(&remote), ["--kubeconfig", "--context"]),
+            (Scope::Member | Scope::Repository, Err(error)) => assert_eq!(error.exit_code(), 2),
+            (Scope::Cluster | Scope::MemberAndCluster | Scope::Kubeconfig, Ok(Target::Cluster(context))) => {
+                assert_eq!(
+                    (context.path.to_str(), context.name.as_deref()),
+                    (Some("/k"), Some("c"))
+                );
+            }
+            _ => panic!("{remote}: the target does not fit {scope:?}"),
+        }
+    }
+}
+
+/// Checks the scopes against the commands themselves: the error names the path that the command has tried.
+#[test]
+fn every_cluster_command_opens_the_given_target() {
+    let dir = tempfile::tempdir().unwrap();
+    let missing = dir.path().join("missing").display().to_string();
+    for (name, command) in commands()
+        .iter()
+        .filter(|(name, _)| Scope::of(name) == Some(Scope::Cluster))
+    {
+        let change = if name == "formation set" { "--voters 3" } else { "" };
+        for flag in ["--data-dir", "--kubeconfig"] {
+            let line = format!("{name} {} {change} {flag} {missing}", required(command));
+            let error = crate::commands::execute(parsed(&line)).unwrap_err();
+            assert!(error.message.contains(&missing), "{line}: {}", error.message);
+        }
+    }
+}
+
+#[test]
+fn every_flag_in_front_of_a_subcommand_is_used_or_reported() {
+    for (name, parent) in commands() {
+        for inner in parent.get_subcommands() {
+            for (arg, long) in parent.get_arguments().filter_map(|arg| Some((arg, arg.get_long()?))) {
+                let companion = if long == "group" { "--user=u" } else { "" };
+                let line = format!(
+                    "{name} {} {companion} {} {}",
+                    sample(arg),
+                    inner.get_name(),
+                    required(inner)
+                );
+                let is_used = parsed(&line).effective.origin(long) == Origin::Flag;
+                assert_eq!(
+                    is_used,
+                    inner.get_arguments().any(|own| own.get_long() == Some(long)),
+                    "{line}"
+                );
+                let is_refused = name == "import" && long == "dry-run";
+                assert_ne!(
+                    is_used || is_refused,
+                    warned(&line).contains(&format!("--{long}")),
+                    "{line}"
+                );
+            }
+        }
+    }
+    assert_eq!(
+        parsed("ticket -o json revoke -- a").effective.values("output"),
+        ["json"]
+    );
+    assert!(matches!(
+        try_parse("upgrade ./new --yes finalize"),
+        Err(ParseError::Usage(_))
+    ));
+}
+
+#[test]
+fn flag_is_reported_only_in_the_combination_that_ignores_it() {
+    for (flag, ignoring, using) in [
+        ("--data-dir=/d", "status --kubeconfig k", "import finish --kubeconfig k"),
+        ("--data-dir=/d", "chain log --bundle b", "chain log"),
+        ("--data-dir=/d", "dev --dir a", "dev"),
+        ("--config=/dev/null", "config check f", "config check"),
+        ("--config=/dev/null", "completion zsh", "version"),
+        ("--output=wide", "binary ls", "image ls"),
+        ("--force", "reset", "reset --archive"),
+        ("--force", "uninstall", "uninstall --data"),
+        ("--cni=/c", "doctor --runtime none", "doctor"),
+        (
+            "--snapshot-dir=d",
+            "snapshot list --snapshot-s3 s3://b",
+            "snapshot list",
+        ),
+        (
+            "--s3-region=r",
+            "snapshot save f --passphrase-file p",
+            "snapshot save s3://b/f --passphrase-file p",
+        ),
+        ("--s3-region=r", "up", "up --volume-backup-repository s3://b"),
+        (
+            "--yes",
+            "volume restore --all --repository r --passphrase-file p",
+            "volume delete v",
+        ),
+        ("--ssh-command=s", "import volumes --move", "import volumes"),
+        ("--fake-ready-after-ms=1", "dev", "dev --fake-nodes 1"),
+        ("--pod-cidr=10.1.0.0/16", "join t", "up"),
+        ("--pod-mtu=1400", "up --runtime none", "up --cni chained"),
+        ("--audit-policy=p", "join t --witness", "join t"),
+        ("--gateway-access-log", "up --disable dns,gateway", "up --disable dns"),
+        (
+            "--volume-backup-keep-weekly=1",
+            "up",
+            "up --volume-backup-repository /r",
+        ),
+    ] {
+        assert_eq!(
+            warned(&format!("{ignoring} {flag}")),
+            [flag.split('=').next().unwrap()],
+            "{ignoring}"
+        );
+        assert_eq!(warned(&format!("{using} {flag}")), [""; 0], "{using}");
+    }
+}
+
+#[test]
+fn install_counts_the_installed_settings() {
+    let given = parsed("install --volume-backup-keep 3").effective;
+    let count = |merged: &str| install_warnings(&given, &parsed(merged).effective).len();
+    assert_eq!((count("up"), count("up --volume-backup-repository /r")), (1, 0));
+}
+
+#[test]
+fn flag_wins_over_a_conflicting_key_of_the_file() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "merge = true\nsnapshot-s3 = 's3://b'\n").unwrap();
+    let cli = |line: &str| parsed(&format!("{line} --config {}", file.path().display()));
+    assert_eq!(cli("kubeconfig").effective.values("merge"), ["true"]);
+    assert_eq!(cli("kubeconfig --out f").effective.values("merge"), ["false"]);
+    assert!(
+        cli("snapshot list --snapshot-dir d")
+            .effective
+            .values("snapshot-s3")
+            .is_empty()
+    );
+    assert_eq!(cli("up --snapshot-dir d").effective.values("snapshot-s3"), ["s3://b"]);
+    assert!(warnings(&cli("dev")).concat().contains("`snapshot-s3` has no effect"));
+}

@@ -1,0 +1,57 @@
+//! The scope of each command, which decides the global flags that it uses.
+
+/// The object that a command acts on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// A cluster, through either `--data-dir` or `--kubeconfig`.
+    Cluster,
+    /// The member in `--data-dir`. A kubeconfig is refused.
+    Member,
+    /// The member in `--data-dir` together with the cluster in `--kubeconfig`.
+    MemberAndCluster,
+    /// This host and its `--data-dir`, without a request to any member.
+    Host,
+    /// Only the cluster in `--kubeconfig`.
+    Kubeconfig,
+    /// A backup repository. A kubeconfig is refused.
+    Repository,
+    /// Only its arguments.
+    Offline,
+}
+
+impl Scope {
+    /// Returns the scope of a command such as `chain show`. A test checks that every command has one.
+    pub fn of(command: &str) -> Option<Self> {
+        let (first, second) = command.split_once(' ').unwrap_or((command, ""));
+        Some(match (first, second) {
+            ("status" | "ui" | "promote" | "demote" | "drain" | "release" | "class" | "rotate" | "expel", "")
+            | ("export", "")
+            | ("ticket" | "kubeconfig", "" | "list" | "revoke")
+            | ("binary", "list")
+            | ("chain", "log" | "show" | "verify" | "export")
+            | ("compliance", "scan")
+            | ("explain", "pod")
+            | ("formation", "get" | "set")
+            | ("image", "peers")
+            | ("keys", "status" | "finish")
+            | ("upgrade", "status" | "abort" | "finalize" | "kubernetes")
+            | ("volume", "status" | "scrub" | "evacuate" | "recover") => Self::Cluster,
+            ("up" | "join" | "install" | "uninstall" | "reset" | "leave" | "recover" | "support-bundle", "")
+            | ("upgrade", "")
+            | ("binary", "fetch")
+            | ("image", "import" | "pull" | "list" | "rm")
+            | ("keys", "passphrase")
+            | ("snapshot", "save" | "list" | "inspect" | "restore")
+            | ("volume", "list" | "delete" | "backup") => Self::Member,
+            ("import", "" | "volumes" | "finish") | ("volume", "restore") => Self::MemberAndCluster,
+            ("dev" | "doctor", "") | ("config", "show") => Self::Host,
+            ("forward", "") => Self::Kubeconfig,
+            ("volume", "backups" | "forget") => Self::Repository,
+            ("completion" | "man" | "version", "")
+            | ("audit", "verify")
+            | ("caixa", "convert")
+            | ("config", "check" | "schema") => Self::Offline,
+            _ => return None,
+        })
+    }
+}
