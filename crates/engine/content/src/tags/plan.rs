@@ -299,7 +299,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn last_import_wins_whatever_the_clocks_say(imports in prop::collection::vec((0..4_usize, 0..3_u8, any::<u32>()), 1..20)) {
+        fn last_import_wins_whatever_the_clocks_say(
+            imports in prop::collection::vec((0..4_usize, 0..3_u8, any::<u32>()), 1..20),
+        ) {
             let mut members = vec![Report::default(); 4];
             for (member, build, clock) in imports {
                 members[member] = import(build, survey(&members).next_stamp(clock.into()));
@@ -308,7 +310,11 @@ mod tests {
         }
 
         #[test]
-        fn untrusted_answer_never_changes_a_trusted_tag(stamp: u64, at: prop::sample::Index, flip in prop::option::of(any::<u8>())) {
+        fn untrusted_answer_never_changes_a_trusted_tag(
+            stamp: u64,
+            at: prop::sample::Index,
+            flip in prop::option::of(any::<u8>()),
+        ) {
             let mut forged = import(1, stamp);
             for record in forged.latest.iter_mut().chain(&mut forged.held) {
                 record.build.manifest = Digest::of(b"forged");

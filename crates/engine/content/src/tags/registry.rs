@@ -55,7 +55,9 @@ async fn resolve_at(source: Arc<dyn Source>, tag: &Version, silence_max: Duratio
     };
     tokio::select! {
         answer = asking => answer,
-        waited = deadline => Err(SourceError::Failed(format!("{}: no answer within {} s", source.name(), waited.as_secs()))),
+        waited = deadline => {
+            Err(SourceError::Failed(format!("{}: no answer within {} s", source.name(), waited.as_secs())))
+        }
     }
 }
 

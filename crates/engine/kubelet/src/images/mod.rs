@@ -218,8 +218,8 @@ impl ImageManager {
         })
     }
 
-    /// Replaces a cached image if a member has a later build of its tag. Returns the image to use, and the reason why it
-    /// may be outdated.
+    /// Replaces a cached image if a member has a later build of its tag. Returns the image to use, and the reason why
+    /// it may be outdated.
     async fn latest_build(
         &self,
         request: &ImageRequest<'_>,
@@ -337,7 +337,8 @@ impl ImageManager {
             TagSource::Fallback(reason) => self.warn_of_fallback(request, &image, &reason),
             TagSource::UncheckedImport(error) if is_always => {
                 let reason = format!(
-                    "it is the latest import, but the registry did not answer ({error}); use IfNotPresent if there is none"
+                    "it is the latest import, but the registry did not answer ({error}); use IfNotPresent if \
+                     there is none"
                 );
                 self.warn_of_fallback(request, &image, &reason);
             }
