@@ -1,5 +1,7 @@
-//! The join protocol. The joining member verifies that the peer belongs to the ticket's cluster, then sends the secret.
+//! The join protocol. The joining member shows that it holds a ticket, verifies that the peer belongs to the ticket's
+//! cluster, and then sends the secret.
 
+mod holder;
 mod tunnel;
 
 use std::net::SocketAddr;
@@ -17,12 +19,13 @@ use revoada_core::format::{self, Levels};
 use revoada_core::key::SecretKey;
 use revoada_core::state::{MeshOutcome, MeshRefusal};
 use revoada_core::ticket::{Ticket, is_issued_by, secret_hash};
-use revoada_core::{Class, MemberId};
+use revoada_core::{Class, Hash32, MemberId};
 use revoada_mesh::quic::open_join_tunnel;
 use revoada_mesh::{Identity, IncomingJoin, MeshStream};
 use tonic::transport::Endpoint;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
+use self::holder::{Ends, INVALID_TICKET};
 pub(super) use self::tunnel::Joins;
 use super::{Member, Shared};
 use crate::gossip::MEMBERS_MAX;
@@ -177,17 +180,21 @@ pub async fn join_checked(
             }
         })
         .collect();
-    let mut last = None;
+    let (mut last, mut denied) = (None, None);
     while let Some(result) = attempts.next().await {
         match result {
             Ok(joined) => return Ok(joined),
+            // Any host can say this, so the other addresses are still tried.
+            Err(JoinError::Refused { reason }) if reason == INVALID_TICKET => {
+                denied = Some(JoinError::Refused { reason })
+            }
             Err(error @ JoinError::Refused { .. }) => return Err(error),
             // A wrong cluster is more informative than an unreachable address.
             Err(error @ JoinError::WrongCluster { .. }) => last = Some(error),
             Err(error) => last = last.or(Some(error)),
         }
     }
-    Err(match last {
+    Err(match denied.or(last) {
         Some(JoinError::Unreachable { last, .. }) => JoinError::Unreachable {
             tried: params.ticket.addresses.clone(),
             last,
@@ -215,20 +222,25 @@ async fn attempt(
     };
     let (server, stream) = dialer.dial(address, key).await.map_err(silent)?;
     let mut client = client_over(stream).await.map_err(|error| silent(error.to_string()))?;
-    if server != params.ticket.issuer && prove(&mut client, server, params, address).await? != Class::Control {
+    let mut ends = Ends {
+        caller: key.member_id(),
+        responder: server,
+    };
+    if server != params.ticket.issuer && prove(&mut client, ends, params, address).await? != Class::Control {
         let failed = |cause: String| silent(format!("the member at {address} reaches no control member ({cause})"));
         let (_, stream) = dialer.dial(address, key).await.map_err(silent)?;
         let tunnel = open_join_tunnel(&Identity::from_secret(key.expose_bytes()), stream).await;
         let (control, stream) = tunnel.map_err(|error| failed(error.to_string()))?;
         client = client_over(stream).await.map_err(|error| failed(error.to_string()))?;
-        if control != params.ticket.issuer && prove(&mut client, control, params, address).await? != Class::Control {
+        ends.responder = control;
+        if control != params.ticket.issuer && prove(&mut client, ends, params, address).await? != Class::Control {
             return Err(failed(format!("{} answered instead", control.short())));
         }
     }
     // The member may not know the address that has just worked, for example behind a port forward.
     let reached = (server, dialer.resolve(address).await.unwrap_or_default());
     if let Some(check) = check
-        && let Ok(proof) = client.prove(pb::ProveRequest {}).await
+        && let Ok(proof) = client.prove(ends.request(&params.ticket)).await
         && let Ok(bundle) = Bundle::from_json(&proof.get_ref().bundle_json)
         && let Some(reason) = check(&bundle.blocks)
     {
@@ -285,22 +297,28 @@ async fn client_over(stream: MeshStream) -> Result<JoinClient, tonic::transport:
 
 /// Verifies a peer other than the issuer, and returns its class. It must present a chain that starts with the ticket's
 /// genesis and admits its key. A control member also needs a seal that it cannot have made itself.
-async fn prove(
-    client: &mut JoinClient,
-    server: MemberId,
-    params: &JoinParams,
-    address: &str,
-) -> Result<Class, JoinError> {
+async fn prove(client: &mut JoinClient, ends: Ends, params: &JoinParams, address: &str) -> Result<Class, JoinError> {
     let wrong = |reason: String| JoinError::WrongCluster {
         address: address.to_owned(),
         cluster: params.ticket.cluster.short(),
         reason,
     };
+    let failed = |status: Status| match status.code() {
+        Code::PermissionDenied => JoinError::Refused {
+            reason: INVALID_TICKET.to_owned(),
+        },
+        Code::Unavailable => JoinError::Unreachable {
+            tried: vec![address.to_owned()],
+            last: status.message().to_owned(),
+        },
+        _ => wrong(status.message().to_owned()),
+    };
+    let server = ends.responder;
     for _ in 0..PROOFS_MAX {
         let proof = client
-            .prove(pb::ProveRequest {})
+            .prove(ends.request(&params.ticket))
             .await
-            .map_err(|status| wrong(status.message().to_owned()))?
+            .map_err(failed)?
             .into_inner();
         let bundle = Bundle::from_json(&proof.bundle_json).map_err(|error| wrong(error.to_string()))?;
         let verified = verify_bundle(&bundle, Some(params.ticket.cluster)).map_err(|error| wrong(error.to_string()))?;
@@ -409,7 +427,9 @@ impl Member {
 
 #[tonic::async_trait]
 impl pb::join_server::Join for JoinService {
-    async fn prove(&self, _: Request<pb::ProveRequest>) -> Result<Response<pb::ProveReply>, Status> {
+    async fn prove(&self, request: Request<pb::ProveRequest>) -> Result<Response<pb::ProveReply>, Status> {
+        let caller = peer_of(&request)?.member;
+        self.shared.authorize_proof(caller, request.get_ref()).await?;
         let bundle = Member {
             shared: Arc::clone(&self.shared),
         }
@@ -421,16 +441,18 @@ impl pb::join_server::Join for JoinService {
     }
 
     async fn join(&self, request: Request<pb::JoinRequest>) -> Result<Response<pb::JoinReply>, Status> {
-        let peer = *request
-            .extensions()
-            .get::<JoinPeer>()
-            .ok_or_else(|| Status::unauthenticated("no key"))?;
+        let peer = peer_of(&request)?;
         let result = match self.admit(peer, request.into_inner()).await {
             Ok(joined) => pb::join_reply::Result::Joined(joined),
             Err(failure) => pb::join_reply::Result::Refused(failure),
         };
         Ok(Response::new(pb::JoinReply { result: Some(result) }))
     }
+}
+
+fn peer_of<T>(request: &Request<T>) -> Result<JoinPeer, Status> {
+    let peer = request.extensions().get::<JoinPeer>();
+    peer.copied().ok_or_else(|| Status::unauthenticated("no key"))
 }
 
 fn refused(message: impl Into<String>) -> pb::Failure {
@@ -452,13 +474,52 @@ impl JoinService {
             message: "this is no control member".into(),
             outcome_unknown: true,
         })?;
+        let ticket = secret_hash(&secret);
+        if let Err(failure) = self.check(peer, &secret, &request) {
+            return Err(self.for_holder(peer, ticket, failure).await);
+        }
+        let mut name = request.name.clone();
+        for attempt in 2..=100 {
+            let command = MeshCommand::Admit {
+                member: peer.member,
+                name: name.clone(),
+                witness: request.witness,
+                secret_hash: ticket,
+            };
+            match self.shared.propose_mesh(command, ADMIT_DEADLINE).await {
+                Ok(MeshOutcome::Admitted { name, .. }) => return self.join_response(peer, name).await,
+                Ok(MeshOutcome::Refused(MeshRefusal::NameTaken { .. })) if !request.name_is_explicit => {
+                    let suffix = format!("-{attempt}");
+                    let stem: String = request.name.chars().take(63 - suffix.len()).collect();
+                    name = stem + &suffix;
+                }
+                Ok(MeshOutcome::Refused(MeshRefusal::AdmittedAs { name: existing })) if existing != name => {
+                    name = existing
+                }
+                Ok(MeshOutcome::Refused(refusal)) => return Err(refused(refusal.to_string())),
+                Ok(other) => return Err(refused(format!("{other:?}"))),
+                Err(error) => {
+                    let outcome_unknown = !matches!(error, ProposeError::NoQuorum { .. });
+                    let failure = pb::Failure {
+                        message: error.to_string(),
+                        outcome_unknown,
+                    };
+                    return Err(self.for_holder(peer, ticket, failure).await);
+                }
+            }
+        }
+        Err(refused("a hundred names like it are taken: choose one with --name"))
+    }
+
+    /// Runs the checks that need no proposal.
+    fn check(&self, peer: JoinPeer, secret: &[u8; 32], request: &pb::JoinRequest) -> Result<(), pb::Failure> {
         let membership = self.shared.trust.membership_view();
         if membership
             .chain()
             .expelled()
             .keys()
             .chain(membership.chain().nodes())
-            .any(|member| is_issued_by(&secret, member))
+            .any(|member| is_issued_by(secret, member))
         {
             return Err(refused(
                 "the ticket's issuer is no control member any more: make a new one with `engenho ticket`",
@@ -480,7 +541,7 @@ impl JoinService {
             )));
         }
         check_levels(
-            &request,
+            request,
             self.shared.trust.membership_view().state().level(),
             &self.version,
         )
@@ -491,36 +552,19 @@ impl JoinService {
                 "the cluster has {MEMBERS_MAX} members, the most that it supports: remove one with `engenho expel`"
             )));
         }
-        let mut name = request.name.clone();
-        for attempt in 2..=100 {
-            let command = MeshCommand::Admit {
-                member: peer.member,
-                name: name.clone(),
-                witness: request.witness,
-                secret_hash: secret_hash(&secret),
-            };
-            match self.shared.propose_mesh(command, ADMIT_DEADLINE).await {
-                Ok(MeshOutcome::Admitted { name, .. }) => return self.join_response(peer, name).await,
-                Ok(MeshOutcome::Refused(MeshRefusal::NameTaken { .. })) if !request.name_is_explicit => {
-                    let suffix = format!("-{attempt}");
-                    let stem: String = request.name.chars().take(63 - suffix.len()).collect();
-                    name = stem + &suffix;
-                }
-                Ok(MeshOutcome::Refused(MeshRefusal::AdmittedAs { name: existing })) if existing != name => {
-                    name = existing
-                }
-                Ok(MeshOutcome::Refused(refusal)) => return Err(refused(refusal.to_string())),
-                Ok(other) => return Err(refused(format!("{other:?}"))),
-                Err(error @ ProposeError::NoQuorum { .. }) => return Err(refused(error.to_string())),
-                Err(error) => {
-                    return Err(pb::Failure {
-                        message: error.to_string(),
-                        outcome_unknown: true,
-                    });
-                }
-            }
+        Ok(())
+    }
+
+    /// Withholds a failure from a caller without a valid ticket, because it may show the release, the clock or the voters.
+    async fn for_holder(&self, peer: JoinPeer, ticket: Hash32, failure: pb::Failure) -> pb::Failure {
+        let is_held = |valid: &Hash32| *valid == ticket;
+        match self.shared.require_holder(peer.member, &is_held).await {
+            Ok(()) => failure,
+            Err(denial) => pb::Failure {
+                outcome_unknown: denial.outcome_unknown || failure.outcome_unknown,
+                ..denial
+            },
         }
-        Err(refused("a hundred names like it are taken: choose one with --name"))
     }
 
     /// Builds the join response. Waits for a membership view in which the new member is admitted.

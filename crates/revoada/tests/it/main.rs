@@ -7,3 +7,4 @@ mod muted_gossip;
 mod reachable;
 mod slow_disk;
 mod slow_links;
+mod strangers;
