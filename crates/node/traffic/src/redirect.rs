@@ -126,3 +126,26 @@ fn rule(version: Version) -> Rule {
 pub fn remove() -> Result<(), Error> {
     engenho_nft::remove(&Table::inet(TABLE))
 }
+
+#[cfg(test)]
+mod tests {
+    use engenho_gateway_config::Interception;
+    use proptest::collection::vec;
+
+    use super::*;
+    use crate::listing::{address, check};
+
+    #[test]
+    fn nft_lists_any_redirects() {
+        check(
+            (vec(address(), 0..4), vec((address(), 1..=u16::MAX), 0..4)),
+            |(sources, destinations)| {
+                let destinations = destinations.into_iter().map(Into::into).collect();
+                let entry = Entry::Interception(Interception { sources, destinations });
+                let mut redirects = Redirects::default();
+                redirects.entries.insert("calls".into(), Arc::new(entry));
+                redirects.sync(true).unwrap();
+            },
+        );
+    }
+}

@@ -164,6 +164,14 @@ impl Batch {
         self.elements(message::ELEMENT_DELETE, 0, set, elements);
     }
 
+    /// Deletes all elements of a set or map.
+    pub fn flush_set(&mut self, set: &str) {
+        self.message(message::ELEMENT_DELETE, 0, |out, table| {
+            out.put_text(element::TABLE, table);
+            out.put_text(element::SET, set);
+        });
+    }
+
     fn elements<'a>(&mut self, kind: u16, flags: u16, set: &str, elements: impl IntoIterator<Item = &'a Element>) {
         let mut elements = elements.into_iter().peekable();
         let new = kind == message::ELEMENT_NEW;

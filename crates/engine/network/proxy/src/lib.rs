@@ -12,7 +12,7 @@
 //! |---|---|
 //! | entry point | `proxy.rs` |
 //! | watches, and compact forms of API objects | `watch.rs`, `services/info.rs`, `policies/info.rs` |
-//! | endpoint selection and Service rules | `services/endpoints.rs`, `services/plan.rs`, `services/layout.rs` |
+//! | endpoint selection and Service rules | `services/endpoints.rs`, `services/plan.rs`, `services/layout.rs`, `services/picker.rs` |
 //! | limits of a namespace | `services/budget.rs`, `policies/plan.rs` |
 //! | cleanup of stale conntrack entries | `services/conntrack.rs`, `services/run.rs` |
 //! | `healthCheckNodePort` for load balancers | `services/health.rs` |
@@ -29,6 +29,10 @@ mod error;
 mod events;
 mod healthz;
 mod http;
+#[cfg(test)]
+#[allow(dead_code)]
+#[path = "../../nft/tests/it/listing.rs"]
+mod listing;
 #[cfg(test)]
 mod model;
 mod offline;

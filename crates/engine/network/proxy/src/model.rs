@@ -12,6 +12,13 @@ use engenho_nft::{
 
 use crate::desired::{Changes, DesiredState, ObjectKey};
 
+/// Writes a desired state to a table of the real kernel.
+pub fn install(table: &str, desired: DesiredState) {
+    let mut syncer = crate::syncer::TableSyncer::open(table).unwrap();
+    syncer.desired = desired;
+    syncer.rebuild().unwrap();
+}
+
 /// A simulated nftables table.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Model {
@@ -267,6 +274,7 @@ impl Model {
                     Meta::Protocol => registers.put(*to, &[packet.protocol.number()]),
                     other => panic!("{other:?}"),
                 },
+                Expression::Load { to, value } => registers.put(*to, value),
                 Expression::SetMark { from } => packet.mark = registers.number(*from),
                 Expression::Conntrack {
                     to,

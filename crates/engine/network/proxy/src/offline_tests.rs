@@ -31,7 +31,8 @@ fn service(number: usize, ports: usize, endpoints: usize, external: usize, affin
         json!({"kind": "Service", "metadata": metadata, "spec": {
             "clusterIPs": [address(96, number)], "ports": ports, "externalTrafficPolicy": "Local",
             "externalIPs": list(external, |ip| json!(address(200, ip))),
-            "sessionAffinity": "ClientIP", "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": affinity}}}}),
+            "sessionAffinity": if affinity > 0 { "ClientIP" } else { "None" },
+            "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": affinity}}}}),
         json!({"kind": "EndpointSlice", "metadata": metadata, "addressType": "IPv4", "ports": ports,
             "endpoints": list(endpoints, |ip| json!({"addresses": [address(1, ip)], "nodeName": "here"}))}),
     ]
@@ -87,7 +88,13 @@ fn service_whose_fields_multiply_is_refused_and_its_neighbour_is_not() {
 
 #[test]
 fn chains_of_a_namespace_are_limited() {
-    let services = (0..CHAINS_MAX + 10).flat_map(|number| service(number, 1, 1, 0, 1 + number));
+    let services = (0..CHAINS_MAX + 10).map(|number| {
+        let [mut guarded, _] = service(number, 1, 0, 0, 0);
+        guarded["spec"]["type"] = json!("LoadBalancer");
+        guarded["spec"]["loadBalancerSourceRanges"] = json!([format!("{}/32", address(100, number))]);
+        guarded["status"] = json!({"loadBalancer": {"ingress": [{"ip": address(200, number)}]}});
+        guarded
+    });
     assert_eq!(plan(&Vec::from_iter(services)).warnings, 10);
 }
 
@@ -116,7 +123,7 @@ proptest! {
 
     #[test]
     fn services_of_a_namespace_stay_within_the_limits(
-        shapes in prop::collection::vec((count(10), count(10), count(10), 1..4_usize), 1..6),
+        shapes in prop::collection::vec((count(10), count(10), count(10), 0..3_usize), 1..6),
     ) {
         let build = |(number, shape): (usize, &(_, _, _, _))| service(number, shape.0, shape.1, shape.2, shape.3);
         let size = plan(&Vec::from_iter(shapes.iter().enumerate().flat_map(build)));

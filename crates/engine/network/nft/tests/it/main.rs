@@ -2,6 +2,8 @@
 #![allow(clippy::disallowed_methods)]
 
 mod hostports;
+mod listed;
+mod listing;
 mod netns;
 mod tables;
 

@@ -534,3 +534,17 @@ fn host_network_peer_follows_the_nodes_and_other_selectors_admit_no_host() {
     fixture.apply(Change::Host(0, Update::Gone("there".into())));
     assert_eq!(admitted(&fixture), [false, false]);
 }
+
+#[test]
+fn nft_lists_the_rules_of_any_policies() {
+    crate::listing::check(prop::collection::vec(some_object(), 0..24), |objects| {
+        let blocks = ["10.2.0.0/16", "fd02::/64"].map(|cidr| json!({"ipBlock": {"cidr": cidr}}));
+        let isolated = [
+            namespace("a", json!({})),
+            namespace("b", json!({"app": "x"})),
+            pod("a", 3, json!({}), 80),
+            policy("a", "all", json!({}), json!({"ingress": [{"from": blocks}]})),
+        ];
+        crate::model::install(super::TABLE, Fixture::new(&[&isolated[..], &objects].concat()).desired);
+    });
+}

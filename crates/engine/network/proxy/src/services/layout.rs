@@ -1,4 +1,4 @@
-//! Layout of the nftables table `engenho-services`: verdict maps, DNAT chains, masquerading and session affinity.
+//! Layout of the nftables table `engenho-services`: verdict maps, entry chains and masquerading.
 //!
 //! The first packet of a connection traverses a few chains, regardless of the number of Services, because each step is
 //! a map lookup. Every map and set exists once per IP family, with the suffix `4` or `6`:
@@ -7,11 +7,10 @@
 //! |---|---|---|
 //! | `services` | Service IP, protocol, port | the next chain |
 //! | `node-ports` | protocol, NodePort | the next chain |
-//! | `outer` | external IP, protocol, port | cluster IP, protocol, port |
-//! | `outer-ports` | protocol, NodePort | cluster IP, protocol, port |
 //! | `endpoints`, `local-endpoints` | cluster IP, protocol, port, index | endpoint IP and port |
-//! | `members`, `local-members` | cluster IP, protocol, port, endpoint IP and port | |
-//! | `sessions` | client IP, cluster IP, protocol, port | the client's endpoint (session affinity) |
+//! | `address-endpoints`, `local-address-endpoints` | external IP, protocol, port, index | endpoint IP and port |
+//! | `port-endpoints`, `local-port-endpoints` | protocol, NodePort, index | endpoint IP and port |
+//! | `clients-...` | a client IP with session affinity to one endpoint | |
 //! | `closed`, `closed-ports` | as `services` and `node-ports` | the verdict without endpoints |
 //! | `loopback-listeners` | protocol, NodePort that a host process has on 127.0.0.1 | |
 //! | `addresses` | cluster IP | |
@@ -19,71 +18,24 @@
 //! | `loops` | an endpoint IP twice, to detect hairpin traffic | |
 //! | `pods-...`, `port-addresses-...` | pod CIDRs; NodePort CIDRs | |
 //!
-//! A chain such as `cluster-3-of-service-4` picks one of three endpoints. There is one for each endpoint count in use.
+//! The last chain is a [picker](super::picker), which chooses the endpoint.
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use engenho_nft::{
-    Base, Chain, ChainType, ConntrackKey, DynamicSet, DynsetOp, Element, Expression, Field, Hook, Meta, Register,
-    RejectWith, Rule, Set, Side, Value, Verdict, Version, priority, steps,
+    Base, Chain, ChainType, ConntrackKey, Element, Expression, Field, Hook, Meta, Register, RejectWith, Rule, Set,
+    Side, Value, Verdict, Version, priority, steps,
 };
 use ipnet::IpNet;
 
+use super::picker;
 use crate::NodePorts;
 use crate::desired::NftObject;
 use crate::ranges::{self, Range};
 
 /// Packet mark bit that requests masquerading. Same as kube-proxy's.
 const MASQUERADE: u32 = 0x4000;
-
-/// Maximum number of session affinity entries. Each takes about 150 bytes of kernel memory.
-const SESSIONS_MAX: u32 = 1 << 18;
-
-/// The kind of Service frontend that traffic is addressed to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum FrontendKind {
-    /// A cluster IP.
-    Service,
-    /// An external IP or load balancer IP.
-    Address,
-    /// A NodePort.
-    Port,
-}
-
-/// A traffic policy: all endpoints, or only local ones.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Scope {
-    Cluster,
-    Local,
-}
-
-impl Scope {
-    pub fn endpoints(self, version: Version) -> String {
-        match self {
-            Self::Cluster => format!("endpoints-{version}"),
-            Self::Local => format!("local-endpoints-{version}"),
-        }
-    }
-
-    pub fn members(self, version: Version) -> String {
-        match self {
-            Self::Cluster => format!("members-{version}"),
-            Self::Local => format!("local-members-{version}"),
-        }
-    }
-}
-
-/// Parameters of a chain that picks one of `count` endpoints, with session affinity if `affinity` is set.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct EndpointPicker {
-    pub version: Version,
-    pub frontend: FrontendKind,
-    pub scope: Scope,
-    pub count: u32,
-    pub affinity: Option<Duration>,
-}
 
 /// The options that shape the table.
 #[derive(Debug, Clone)]
@@ -92,30 +44,7 @@ pub struct Layout {
     pub node_ports: NodePorts,
 }
 
-/// Register allocation: client IP, then cluster IP, protocol and port, then endpoint index or endpoint. This order
-/// keeps each map key contiguous.
-struct RegisterLayout {
-    client: Register,
-    service: Register,
-    number: Register,
-    endpoint_port: Register,
-}
-
-impl RegisterLayout {
-    fn new(version: Version) -> Self {
-        let client = Register::new(0);
-        let service = client.after(version.registers());
-        let number = service.after(version.registers() + 2);
-        Self {
-            client,
-            service,
-            number,
-            endpoint_port: number.after(version.registers()),
-        }
-    }
-}
-
-const FIRST: Register = Register::new(0);
+pub(super) const FIRST: Register = Register::new(0);
 
 fn verdict(verdict: Verdict) -> Expression {
     Expression::Verdict(verdict)
@@ -138,7 +67,7 @@ fn mark() -> [Expression; 3] {
     ]
 }
 
-fn lookup(set: String, from: Register, not: bool) -> Expression {
+pub(super) fn lookup(set: String, from: Register, not: bool) -> Expression {
     Expression::Lookup {
         set: set.into(),
         from,
@@ -146,16 +75,8 @@ fn lookup(set: String, from: Register, not: bool) -> Expression {
     }
 }
 
-fn map(map: String, from: Register, to: Register) -> Expression {
-    Expression::Map {
-        map: map.into(),
-        from,
-        to,
-    }
-}
-
 /// Builds a rule that matches only one IP family.
-fn rule(version: Version, steps: impl IntoIterator<Item = Expression>) -> Rule {
+pub(super) fn rule(version: Version, steps: impl IntoIterator<Item = Expression>) -> Rule {
     Rule::new(version.matches(FIRST).into_iter().chain(steps))
 }
 
@@ -199,20 +120,10 @@ impl Layout {
         let address = version.field();
         let service = [address, Field::Protocol, Field::Port];
         let port = [Field::Protocol, Field::Port];
-        let numbered = [address, Field::Protocol, Field::Port, Field::Number];
-        let member = [address, Field::Protocol, Field::Port, address, Field::Port];
-        let session = [address, address, Field::Protocol, Field::Port];
-        let endpoint = [address, Field::Port];
         let name = |name: &str| format!("{name}-{version}");
         let mut sets = vec![
             Set::verdicts(name("services"), &service),
             Set::verdicts(name("node-ports"), &port),
-            Set::map(name("outer"), &service, &service),
-            Set::map(name("outer-ports"), &port, &service),
-            Set::map(name("endpoints"), &numbered, &endpoint),
-            Set::map(name("local-endpoints"), &numbered, &endpoint),
-            Set::new(name("members"), &member),
-            Set::new(name("local-members"), &member),
             Set::verdicts(name("closed"), &service),
             Set::verdicts(name("closed-ports"), &port),
             Set::verdicts(name("guarded"), &service),
@@ -220,13 +131,7 @@ impl Layout {
             Set::new(name("addresses"), &[address]),
             Set::new(name("loops"), &[address, address]),
         ];
-        sets.push(Set {
-            written: Some(DynamicSet {
-                size: SESSIONS_MAX,
-                timeout: None,
-            }),
-            ..Set::map(name("sessions"), &session, &endpoint)
-        });
+        sets.extend(picker::maps(version));
         let sets = sets.into_iter().map(|set| NftObject::Set(Arc::new(set)));
         sets.chain(self.net_sets(version)).collect()
     }
@@ -353,50 +258,45 @@ impl Layout {
         (self.node_ports == NodePorts::All).then(|| rule(version, by_port))
     }
 
-    /// Returns the chain that DNATs cluster IP traffic to an endpoint.
-    pub fn inner(&self, choice: EndpointPicker) -> Chain {
-        let version = choice.version;
+    /// Returns the chain for cluster IP traffic, which ends with the rules of `picker`.
+    pub fn inner(&self, version: Version, picker: Chain) -> Chain {
         // Masquerade clients outside the pod CIDRs: a remote endpoint would not route its replies through this node.
         let outsiders = self.pods(version).map(|pods| {
             let outsiders = [version.load(Side::Source, FIRST), lookup(pods, FIRST, true)];
             rule(version, outsiders.into_iter().chain(mark()))
         });
-        Chain::new(choice.name(), outsiders.into_iter().chain(choice.rules())).stamped()
+        Chain::new(picker.name, outsiders.into_iter().chain(picker.rules)).stamped()
     }
 
-    /// Returns the chains that DNAT external traffic to an endpoint, the entry chain first.
+    /// Returns the chain that leads external traffic to one of these pickers.
     ///
     /// With `local` (`externalTrafficPolicy: Local`), traffic from outside stays on this node and keeps its source IP.
     /// Pods and the node itself still reach all endpoints, as if their traffic had left and returned through another
     /// node.
-    pub fn outer(&self, cluster: EndpointPicker, local: Option<Option<EndpointPicker>>) -> Vec<Chain> {
-        let version = cluster.version;
-        let go = |choice: &EndpointPicker| verdict(Verdict::Goto(choice.name().into()));
-        let mut chains = vec![Chain::new(cluster.name(), cluster.rules())];
+    pub fn outer(&self, version: Version, cluster: &str, local: Option<Option<&str>>) -> Chain {
+        let go = |picker: &str| verdict(Verdict::Goto(picker.into()));
         let (name, rules) = match local {
             None => {
-                let rules = vec![Rule::new(mark().into_iter().chain([go(&cluster)]))];
-                (format!("from-outside-to-{}", cluster.name()), rules)
+                let rules = vec![Rule::new(mark().into_iter().chain([go(cluster)]))];
+                (format!("from-outside-to-{cluster}"), rules)
             }
             Some(local) => {
                 let from_pods = self.pods(version).map(|pods| {
                     let source = version.load(Side::Source, FIRST);
-                    rule(version, [source, lookup(pods, FIRST, false), go(&cluster)])
+                    rule(version, [source, lookup(pods, FIRST, false), go(cluster)])
                 });
                 let from_here = steps::is_own(Side::Source, FIRST)
                     .into_iter()
                     .chain(mark())
-                    .chain([go(&cluster)]);
+                    .chain([go(cluster)]);
                 let mut rules: Vec<Rule> = from_pods.into_iter().collect();
                 rules.push(rule(version, from_here));
-                rules.extend(local.as_ref().map(|local| Rule::new([go(local)])));
-                chains.extend(local.map(|local| Chain::new(local.name(), local.rules())));
-                let stays = local.map_or_else(|| "nowhere".to_owned(), |local| local.name());
-                (format!("from-outside-to-{stays}-or-{}", cluster.name()), rules)
+                rules.extend(local.map(|local| Rule::new([go(local)])));
+                let stays = local.unwrap_or("nowhere");
+                (format!("from-outside-to-{stays}-or-{cluster}"), rules)
             }
         };
-        chains.insert(0, Chain::new(name, rules));
-        chains.into_iter().map(Chain::stamped).collect()
+        Chain::new(name, rules).stamped()
     }
 }
 
@@ -452,94 +352,6 @@ fn by_address(version: Version, map: &str) -> Rule {
             from: FIRST,
         }]);
     rule(version, steps)
-}
-
-impl EndpointPicker {
-    /// Returns the chain's name, such as `cluster-3-of-service-4` or `local-1-of-port-6-for-10800`.
-    pub fn name(&self) -> String {
-        let scope = match self.scope {
-            Scope::Cluster => "cluster",
-            Scope::Local => "local",
-        };
-        let frontend = match self.frontend {
-            FrontendKind::Service => "service",
-            FrontendKind::Address => "address",
-            FrontendKind::Port => "port",
-        };
-        let (count, version) = (self.count, self.version);
-        match self.affinity {
-            None => format!("{scope}-{count}-of-{frontend}-{version}"),
-            Some(time) => format!("{scope}-{count}-of-{frontend}-{version}-for-{}", time.as_secs()),
-        }
-    }
-
-    /// Loads the cluster IP, protocol and port of the Service that a packet is addressed to.
-    fn find(&self, registers: &RegisterLayout) -> Vec<Expression> {
-        let (version, at) = (self.version, registers.service);
-        let mut steps = Vec::new();
-        if self.frontend == FrontendKind::Port {
-            steps.extend(steps::load_port(at));
-            steps.push(map(format!("outer-ports-{version}"), at, at));
-            return steps;
-        }
-        steps.push(version.load(Side::Destination, at));
-        steps.extend(steps::load_port(at.after(version.registers())));
-        if self.frontend == FrontendKind::Address {
-            steps.push(map(format!("outer-{version}"), at, at));
-        }
-        steps
-    }
-
-    fn rules(&self) -> Vec<Rule> {
-        let (version, registers) = (self.version, RegisterLayout::new(self.version));
-        let pick = || {
-            let mut steps = self.find(&registers);
-            steps.push(Expression::Random {
-                to: registers.number,
-                modulus: self.count,
-            });
-            steps.push(map(self.scope.endpoints(version), registers.service, registers.number));
-            steps
-        };
-        let go = || Expression::Nat {
-            side: Side::Destination,
-            version,
-            address: registers.number,
-            port: Some(registers.endpoint_port),
-        };
-        let any = rule(version, pick().into_iter().chain([go()]));
-        let Some(time) = self.affinity else {
-            return vec![any];
-        };
-        let sessions = format!("sessions-{version}");
-        let write = |how| Expression::Dynset {
-            set: sessions.as_str().into(),
-            how,
-            key: registers.client,
-            value: Some(registers.number),
-            timeout: (how == DynsetOp::Update).then_some(time),
-        };
-        let client = || version.load(Side::Source, registers.client);
-        let known = || {
-            let mut steps = vec![client()];
-            steps.extend(self.find(&registers));
-            steps.push(map(sessions.clone(), registers.client, registers.number));
-            steps
-        };
-        let still_there = lookup(self.scope.members(version), registers.service, false);
-        let again = known().into_iter().chain([still_there, write(DynsetOp::Update), go()]);
-        let forget = known().into_iter().chain([write(DynsetOp::Delete)]);
-        let first = [client()]
-            .into_iter()
-            .chain(pick())
-            .chain([write(DynsetOp::Update), go()]);
-        vec![
-            rule(version, again).comment("the endpoint that the client has"),
-            rule(version, forget).comment("it is gone"),
-            rule(version, first).comment("another one"),
-            any.comment("no room to remember it"),
-        ]
-    }
 }
 
 /// Returns the name of the chain that enforces `loadBalancerSourceRanges`, with its set and the chain itself.

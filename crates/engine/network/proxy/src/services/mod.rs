@@ -6,6 +6,7 @@ mod endpoints;
 pub mod health;
 pub mod info;
 pub mod layout;
+mod picker;
 mod plan;
 mod release;
 mod run;

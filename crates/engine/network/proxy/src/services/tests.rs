@@ -334,12 +334,64 @@ fn node_local_service_ip_is_not_rejected_without_endpoints() {
 }
 
 #[test]
-fn session_affinity_adds_endpoint_membership_elements() {
-    let affinity =
-        json!({"sessionAffinity": "ClientIP", "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": 60}}});
-    let fixture = Fixture::new(&[web(affinity), slice("web", &ready(&["10.1.0.1", "10.1.0.2"]))]);
-    assert_eq!(fixture.ask(POD, "10.96.0.1:80"), "10.1.0.1:8080 10.1.0.2:8080");
-    assert_eq!(fixture.model.elements("members-4"), 2);
+fn dedicated_pickers_reach_the_same_endpoints_as_shared_ones() {
+    for (internal, external) in [
+        ("Cluster", "Cluster"),
+        ("Cluster", "Local"),
+        ("Local", "Cluster"),
+        ("Local", "Local"),
+    ] {
+        for endpoints in [&["10.1.0.1", "10.1.0.2", "10.1.0.3"][..], &["10.1.0.2"], &[]] {
+            let outcomes = |affinity: &str, addresses: u8| {
+                let addresses = Vec::from_iter((1..=addresses).map(|last| format!("203.0.113.{last}")));
+                let spec = json!({"type": "NodePort", "sessionAffinity": affinity, "externalIPs": addresses,
+                    "internalTrafficPolicy": internal, "externalTrafficPolicy": external});
+                let fixture = Fixture::new(&[web(spec), slice("web", &ready(endpoints))]);
+                let frontends = ["10.96.0.1:80", "203.0.113.2:80", "192.0.2.1:30080"];
+                [POD, NODE, OUTSIDE, "10.1.0.1"].map(|from| frontends.map(|to| fixture.ask(from, to)))
+            };
+            assert_eq!(outcomes("ClientIP", 2), outcomes("None", 2));
+            assert_eq!(outcomes("None", 20), outcomes("None", 2));
+        }
+    }
+}
+
+#[test]
+fn nft_lists_the_rules_of_any_services() {
+    let either = |one, other| prop::sample::select(vec![one, other]);
+    let policies = (
+        either("Cluster", "Local"),
+        either("Cluster", "Local"),
+        either("None", "ClientIP"),
+    );
+    let shapes = prop::collection::vec((policies, any::<[bool; 2]>(), 0..12_usize, 0..4_usize), 1..5);
+    crate::listing::check((shapes, any::<bool>()), |(shapes, is_restricted)| {
+        let mut fixture = Fixture::with(match is_restricted {
+            true => NodePorts::Only(vec!["192.0.2.0/24".parse().unwrap()]),
+            false => NodePorts::All,
+        });
+        for (number, ((internal, external, affinity), [has_node_port, is_guarded], ips, endpoints)) in (1..).zip(shapes)
+        {
+            let both = |last: usize| [format!("10.96.{number}.{last}"), format!("fd96::{number}:{last}")];
+            let (name, node_port) = (format!("s{number}"), has_node_port.then_some(30000 + number));
+            let mut object = service(
+                &name,
+                json!({"type": "LoadBalancer", "clusterIPs": both(0), "sessionAffinity": affinity,
+                "internalTrafficPolicy": internal, "externalTrafficPolicy": external,
+                "loadBalancerSourceRanges": is_guarded.then_some(["198.51.100.0/25", "fd02::/64"]),
+                "ports": [{"name": "http", "port": 80, "nodePort": node_port},
+                    {"name": "dns", "port": 53, "protocol": "UDP", "nodePort": node_port}]}),
+            );
+            let ingress = Vec::from_iter((1..=ips).flat_map(both).map(|ip| json!({"ip": ip})));
+            object["status"] = json!({"loadBalancer": {"ingress": ingress}});
+            fixture.put(&[
+                object,
+                slice(&name, &ready(&["10.1.0.2", "10.1.0.3", "10.1.0.5"][..endpoints])),
+                slice(&name, &ready(&["fd01::2", "fd01::3", "fd01::5"][..endpoints])),
+            ]);
+        }
+        crate::model::install(super::TABLE, fixture.desired);
+    });
 }
 
 #[test]
@@ -524,11 +576,11 @@ fn service_beyond_its_namespaces_limit_is_forwarded_once_there_is_room() {
     for number in 0..super::budget::CHAINS_MAX {
         let name = format!("s{number}");
         let spec = json!({"clusterIPs": [format!("10.97.{}.{}", number / 256, number % 256)],
-            "ports": [{"name": "http", "port": 80}], "sessionAffinity": "ClientIP",
-            "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": number + 1}}});
-        let slice = compact(slice(&name, &ready(&["10.1.0.1"])));
-        fixture.services.apply(Change::Slice(Update::One(slice)));
-        let service = compact(service(&name, spec));
+            "ports": [{"name": "http", "port": 80}], "type": "LoadBalancer",
+            "loadBalancerSourceRanges": [format!("10.{}.{}.0/24", number / 256, number % 256)]});
+        let mut service = service(&name, spec);
+        service["status"] = json!({"loadBalancer": {"ingress": [{"ip": "203.0.113.1"}]}});
+        let service = compact(service);
         fixture.services.apply(Change::Service(Update::One(service)));
     }
     fixture.sync();

@@ -3,7 +3,7 @@
 use std::net::TcpStream;
 use std::time::Duration;
 
-use engenho_nft::{Batch, Netlink, Table};
+use engenho_nft::{Batch, Chain, Expression, Field, Netlink, Register, Rule, Set, Table, steps};
 use serde_json::json;
 
 use crate::netns::talk;
@@ -97,4 +97,37 @@ fn flushed_tables_are_restored() {
         }
     });
     assert!(testbed.b.ask("10.1.1.1:80").is_ok());
+}
+
+#[test]
+fn chains_and_maps_of_an_earlier_release_are_removed() {
+    // The first name is still in use, and the second is not.
+    for name in ["cluster-1-of-service-4", "cluster-1-of-port-4-for-10800"] {
+        let Some(testbed) = Testbed::new() else { return };
+        testbed.one.run(move || {
+            let at = Register::new(0);
+            let map = Set::map(
+                "outer-ports-4",
+                &[Field::Protocol, Field::Port],
+                &[Field::V4, Field::Protocol, Field::Port],
+            );
+            let find = Expression::Map {
+                map: map.name.clone(),
+                from: at,
+                to: at,
+            };
+            let chain = Chain::new(name, [Rule::new(steps::load_port(at).into_iter().chain([find]))]);
+            engenho_nft::replace("engenho-services", vec![(map, Vec::new())], vec![chain.stamped()]).unwrap();
+        });
+        testbed.api.put([
+            service("web", &["10.96.0.1"], json!({})),
+            slice("web", &[("two", "10.1.2.1")]),
+        ]);
+        let _one = testbed.start("one");
+        expect(&testbed.b, "10.96.0.1:80", "c 10.1.1.2");
+        let sets = || Netlink::open().unwrap().sets(&Table::inet("engenho-services")).unwrap();
+        crate::netns::eventually(&false, || {
+            testbed.one.run(sets).iter().any(|set| &*set.name == "outer-ports-4")
+        });
+    }
 }

@@ -81,6 +81,26 @@ fn traffic_is_balanced_unless_session_affinity_is_set() {
 }
 
 #[test]
+fn session_affinity_holds_across_the_frontends_of_a_port() {
+    let Some(testbed) = Testbed::new() else { return };
+    let _one = testbed.start("one");
+    let addresses = Vec::from_iter((1..=8).map(|last| format!("203.0.113.{last}")));
+    testbed.api.put([
+        slice("kept", &[("one", "10.1.1.1"), ("two", "10.1.2.1")]),
+        service(
+            "kept",
+            &["10.96.0.2"],
+            json!({"sessionAffinity": "ClientIP", "externalIPs": addresses}),
+        ),
+    ]);
+    eventually(&true, || testbed.b.ask("10.96.0.2:80").is_ok());
+    let server = |address: &str| testbed.b.ask(&format!("{address}:80")).unwrap().chars().next();
+    for address in &addresses {
+        assert_eq!(server(address), server("10.96.0.2"));
+    }
+}
+
+#[test]
 fn external_traffic_policy_local_preserves_the_source_ip() {
     let Some(testbed) = Testbed::new() else { return };
     let (_one, _two) = (testbed.start("one"), testbed.start("two"));

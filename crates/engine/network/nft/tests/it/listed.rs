@@ -1,0 +1,30 @@
+//! The tables of host ports and reserved ports, as read by the real `nft`.
+
+use engenho_nft::Protocol;
+use engenho_nft::hostports::{self, HostPort};
+use engenho_nft::reserved::{self, Destination, Holder, Reserved};
+use proptest::prelude::*;
+
+use crate::listing::{address, check};
+
+#[test]
+fn nft_lists_any_host_ports_and_reserved_ports() {
+    let protocol = prop::sample::select(vec![Protocol::Tcp, Protocol::Udp, Protocol::Sctp]);
+    let holder = prop::sample::select(vec![Holder::Member, Holder::Host, Holder::Dns, Holder::Gateway]);
+    let ports = prop::collection::btree_map(1..=u16::MAX, (address(), protocol, any::<bool>(), holder), 1..8);
+    check(ports, |ports| {
+        let mut held = Reserved::new(ports.values().map(|port| port.0));
+        for (port, (ip, protocol, is_bound, holder)) in ports {
+            let host_port = HostPort {
+                host_ip: is_bound.then_some(ip),
+                host_port: port,
+                protocol,
+                pod_ip: ip,
+                pod_port: 80,
+            };
+            hostports::add(&format!("pod{port}"), &[host_port]).unwrap();
+            held.insert(Destination::new(protocol, (ip, port)), holder);
+        }
+        reserved::enforce(&held).unwrap();
+    });
+}
