@@ -43,7 +43,7 @@ pub struct CheckOptions {
 pub enum Level {
     /// The check passed.
     Ok,
-    /// An optional feature is unavailable.
+    /// An optional feature is unavailable, or a check does not work in this environment.
     Info,
     /// The member can run, with degraded performance or features.
     Warn,

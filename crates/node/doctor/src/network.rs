@@ -81,7 +81,17 @@ fn port(
 }
 
 fn addresses() -> Check {
-    let all = addresses::of_host().unwrap_or_default();
+    let all = match addresses::of_host() {
+        Ok(all) => all,
+        Err(error) => {
+            return Check::new(
+                "addresses",
+                Level::Warn,
+                format!("{error:#}"),
+                "check that the pod and Service CIDRs overlap no network of this host",
+            );
+        }
+    };
     let mut found: Vec<String> = all
         .iter()
         .map(|address| format!("{} ({})", address.net.addr(), address.interface))
@@ -112,9 +122,11 @@ fn receive_buffer() -> Check {
             "raise it with `sysctl -w net.core.rmem_max=2500000`",
         ),
         // The sysctl is not visible outside the initial network namespace.
-        Err(_) => Check::ok(
+        Err(_) => Check::new(
             "receive buffer",
-            "net.core.rmem_max is not visible in this network namespace",
+            Level::Info,
+            "not checked, because net.core.rmem_max cannot be read here",
+            "check it in the host's network namespace",
         ),
     }
 }

@@ -50,6 +50,14 @@ pub fn checks(args: &CheckOptions) -> Vec<Check> {
                 checks.push(Check::new("network manager", Level::Warn, found, ""));
             }
             checks.extend(ports(args, &options).into_iter().filter(|_| !running));
+        } else {
+            let found = "the pod network, the firewall and the kubelet's ports were not checked";
+            checks.push(Check::new(
+                "pod network",
+                Level::Info,
+                found,
+                "run the command with sudo",
+            ));
         }
         checks
     };
@@ -96,14 +104,17 @@ fn overlay(data_dir: &Path) -> Check {
 
 /// Reports host firewalls that drop pod traffic, and the ports that other members need.
 async fn firewall(args: &CheckOptions, options: &Options) -> Vec<Check> {
-    let foreign = network::foreign_firewalls(options).await;
+    let found = network::inspect_firewalls(options).await;
+    let (foreign, mut failures) = (found.blocking, found.failures);
     let is_firewalld = foreign.iter().any(|problem| problem.contains("firewall-cmd"));
-    let policy = std::process::Command::new("iptables")
-        .args(["-w", "5", "-S", "INPUT"])
-        .output();
-    let policy = policy
-        .map(|output| String::from_utf8_lossy(&output.stdout).into_owned())
-        .unwrap_or_default();
+    let policy = network::iptables_input().await.unwrap_or_else(|error| {
+        if error.kind() != io::ErrorKind::NotFound {
+            failures.push(format!(
+                "failed to read the iptables rules, which may close the members' ports: {error}"
+            ));
+        }
+        String::new()
+    });
     let tunnel = options.tunnel.as_ref().map_or(0, |tunnel| tunnel.port);
     let (tcp, mut udp) = ([args.api.port(), KUBELET_PORT], vec![args.mesh.port(), 7444, tunnel]);
     udp.extend(options.encryption.as_ref().map(|encryption| encryption.port));
@@ -133,8 +144,18 @@ async fn firewall(args: &CheckOptions, options: &Options) -> Vec<Check> {
     };
     let mut checks: Vec<Check> = foreign
         .into_iter()
+        .chain(failures)
         .map(|found| Check::new("firewall", Level::Warn, found, ""))
         .collect();
+    if found.lacks_nft {
+        let found = "nftables rules were not checked, because `nft` is not on the PATH";
+        checks.push(Check::new(
+            "firewall",
+            Level::Info,
+            found,
+            "install nftables if this host has a firewall",
+        ));
+    }
     let found = "the host firewall filters incoming connections, and other members need these ports";
     checks.extend(ports.map(|advice| Check::new("firewall", Level::Info, found, advice)));
     checks
@@ -162,15 +183,16 @@ async fn external_runtime(socket: &Path) -> Check {
 
 async fn network(options: &Options) -> Vec<Check> {
     let mut missing = network::missing(options).await;
-    // An earlier check already reports a failure to create the scratch network namespace.
-    if let Ok(Err(error)) = network::scratch(proxy::probe).await {
-        let without = "Services, NetworkPolicies and host ports will not work: load the kernel modules nf_tables, \
-                       nf_nat and nf_conntrack";
-        missing.push(network::MissingPrerequisite {
-            what: error.to_string(),
-            without,
-        });
-    }
+    let failure = match network::scratch(proxy::probe).await {
+        Ok(Err(error)) => Some((
+            error.to_string(),
+            "Services, NetworkPolicies and host ports will not work: load the kernel modules nf_tables, nf_nat and \
+             nf_conntrack",
+        )),
+        Err(error) => Some((error.to_string(), "nftables was not checked")),
+        Ok(Ok(())) => None,
+    };
+    missing.extend(failure.map(|(what, without)| network::MissingPrerequisite { what, without }));
     if missing.is_empty() {
         let found = match options.foreign {
             Some(_) => "the CNI plugins are installed, and nftables works",

@@ -1,10 +1,11 @@
 //! Checks of the host: kernel version, open file limit, memory, clock and host name.
 
+use std::io;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use engenho_host::text::{bytes, duration};
-use rustix::process::{Resource, getrlimit};
+use rustix::process::{Pid, Resource, getrlimit, test_kill_process};
 
 use super::{Check, Level};
 
@@ -29,7 +30,7 @@ pub fn checks(default_name: &str) -> Vec<Check> {
         memory(),
         page_size(rustix::param::page_size()),
         clock(),
-        hardware_clock(),
+        hardware_clock(std::fs::read_to_string("/sys/class/rtc/rtc0/since_epoch")),
         time_service(),
         host_name(default_name),
     ]
@@ -130,10 +131,18 @@ fn clock() -> Check {
 
 /// Compares the system clock with the battery-backed hardware clock (RTC). A large difference means that one of them is
 /// wrong.
-fn hardware_clock() -> Check {
-    let text = std::fs::read_to_string("/sys/class/rtc/rtc0/since_epoch").unwrap_or_default();
-    let Ok(hardware_s) = text.trim().parse::<u64>() else {
-        return Check::ok("hardware clock", "not present");
+fn hardware_clock(since_epoch: io::Result<String>) -> Check {
+    let hardware_s = match since_epoch.and_then(|text| text.trim().parse::<u64>().map_err(io::Error::other)) {
+        Ok(seconds) => seconds,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Check::ok("hardware clock", "not present"),
+        Err(error) => {
+            return Check::new(
+                "hardware clock",
+                Level::Warn,
+                format!("failed to read it: {error}"),
+                "check its battery, and set it with `hwclock --systohc`",
+            );
+        }
     };
     let now_s = SystemTime::now()
         .duration_since(UNIX_EPOCH)
@@ -159,7 +168,7 @@ fn time_service() -> Check {
         ("/run/ntpd.pid", "ntpd"),
         ("/run/ntpsec/ntpd.pid", "ntpsec"),
     ];
-    match MARKS.iter().find(|(path, _)| Path::new(path).exists()) {
+    match MARKS.iter().find(|(path, _)| is_live(Path::new(path))) {
         Some((_, name)) => Check::ok("time service", *name),
         None => Check::new(
             "time service",
@@ -168,6 +177,14 @@ fn time_service() -> Check {
             "enable time synchronisation, such as chrony: tickets and certificates tolerate 5 min of skew",
         ),
     }
+}
+
+/// Returns whether a mark exists. A PID file counts only while its process does.
+fn is_live(mark: &Path) -> bool {
+    let pid = std::fs::read_to_string(mark)
+        .ok()
+        .and_then(|text| Pid::from_raw(text.trim().parse::<i32>().ok()?.max(0)));
+    mark.exists() && pid.is_none_or(|pid| test_kill_process(pid) != Err(rustix::io::Errno::SRCH))
 }
 
 fn host_name(label: &str) -> Check {
@@ -189,6 +206,28 @@ fn host_name(label: &str) -> Check {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unreadable_hardware_clock_is_not_taken_for_a_missing_one() {
+        let read = [
+            Err(io::ErrorKind::NotFound.into()),
+            Err(io::ErrorKind::InvalidInput.into()),
+            Ok(String::new()),
+        ];
+        assert_eq!(
+            read.map(|read| hardware_clock(read).level),
+            [Level::Ok, Level::Warn, Level::Warn]
+        );
+    }
+
+    #[test]
+    fn stale_pid_file_is_no_time_service() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (pid, expected) in [(std::process::id(), true), (1 << 30, false)] {
+            std::fs::write(&file, pid.to_string()).unwrap();
+            assert_eq!(is_live(file.path()), expected);
+        }
+    }
 
     #[test]
     fn only_large_pages_get_advice() {

@@ -51,7 +51,7 @@ pub fn checks(options: &CheckOptions) -> Vec<Check> {
             "stop the program that uses the port",
         ));
     }
-    if directories.store.exists() {
+    if directories.store.try_exists().unwrap_or(true) {
         let found = images(&Store::new(directories.store));
         checks.extend(found.unwrap_or_else(|error| {
             vec![Check::new(

@@ -184,8 +184,9 @@ pub fn missing() -> Vec<MissingPrerequisite> {
 pub fn missing_controllers() -> Vec<String> {
     let mut missing = Vec::new();
     let mut lacks = |_, what: &str, consequence: &str| missing.push(format!("{what} is missing: {consequence}"));
-    if let Ok(cgroups) = Hierarchies::detect() {
-        controllers(&cgroups, &mut lacks);
+    match Hierarchies::detect() {
+        Ok(cgroups) => controllers(&cgroups, &mut lacks),
+        Err(error) => lacks(true, "a readable cgroup hierarchy", &error.to_string()),
     }
     missing
 }

@@ -38,6 +38,11 @@ mod firewall;
 mod ipam;
 mod kernel;
 mod lan;
+#[cfg(test)]
+#[path = "../../nft/tests/it/listing.rs"]
+mod listing;
+#[cfg(test)]
+mod listing_tests;
 mod loopback;
 mod managers;
 mod masquerade;
@@ -59,7 +64,7 @@ pub use compat::{Attached, Foreign, Install, Missing, Tunnel};
 pub use doctor::{MissingPrerequisite, missing};
 pub use engenho_nft::Protocol;
 pub use error::Error;
-pub use firewall::foreign_firewalls;
+pub use firewall::{Firewalls, foreign_firewalls, inspect_firewalls, iptables_input};
 pub use kernel::scratch;
 pub use lan::Lan;
 pub use managers::interfering_managers;

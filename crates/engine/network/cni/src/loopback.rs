@@ -72,20 +72,7 @@ fn install(options: &Options, links: &[Link], saved: &SavedSysctls) -> Result<Ve
     let ours = options.interfaces();
     let leads_to_pods = |link: &&Link| ours.contains(&link.name.as_str()) && link.name != options.service_interface;
     let links: Vec<&Link> = links.iter().filter(leads_to_pods).collect();
-    let rules = links
-        .iter()
-        .flat_map(|link| [Side::Source, Side::Destination].map(|side| drop_loopback(link.index, side)));
-    // Replies get their loopback address back only later, from conntrack.
-    let before_conntrack = Base {
-        kind: ChainType::Filter,
-        hook: Hook::Prerouting,
-        priority: RAW,
-    };
-    let guarded = replace(
-        TABLE,
-        Vec::new(),
-        vec![Chain::base("arriving", before_conntrack, rules).stamped()],
-    );
+    let guarded = guard(links.iter().map(|link| link.index));
     let (value, otherwise) = match guarded {
         Ok(()) => ("1", UNREACHABLE),
         Err(_) => ("0", "listeners on 127.0.0.1 can be reached through that interface"),
@@ -106,6 +93,22 @@ fn install(options: &Options, links: &[Link], saved: &SavedSysctls) -> Result<Ve
 /// Removes the rules. Call it after the interfaces are deleted.
 pub(crate) fn remove() -> Result<(), Error> {
     Ok(engenho_nft::remove(&Table::inet(TABLE))?)
+}
+
+/// Installs the filter for the interfaces with these indexes.
+pub(crate) fn guard(indexes: impl Iterator<Item = u32>) -> Result<(), engenho_nft::Error> {
+    let rules = indexes.flat_map(|index| [Side::Source, Side::Destination].map(|side| drop_loopback(index, side)));
+    // Replies get their loopback address back only later, from conntrack.
+    let before_conntrack = Base {
+        kind: ChainType::Filter,
+        hook: Hook::Prerouting,
+        priority: RAW,
+    };
+    replace(
+        TABLE,
+        Vec::new(),
+        vec![Chain::base("arriving", before_conntrack, rules).stamped()],
+    )
 }
 
 /// Drops packets that arrive on an interface with an address in 127.0.0.0/8.

@@ -165,14 +165,15 @@ pub fn interfering_managers(options: &Options) -> BoxFuture<'_, Vec<String>> {
         if options.foreign.is_some() || !runs_on_host().await {
             return Vec::new();
         }
-        let Ok(kernel) = Kernel::open() else {
-            return Vec::new();
+        let found = async {
+            let links = Kernel::open()?.links().await?;
+            let links: Vec<(u32, String)> = links.into_iter().map(|link| (link.index, link.name)).collect();
+            let options = options.clone();
+            blocking(move || Ok(problems(Path::new("/"), &options, &links))).await
         };
-        let links = kernel.links().await.unwrap_or_default();
-        let links: Vec<(u32, String)> = links.into_iter().map(|link| (link.index, link.name)).collect();
-        let options = options.clone();
-        let found = blocking(move || Ok(problems(Path::new("/"), &options, &links)));
-        found.await.unwrap_or_default()
+        found
+            .await
+            .unwrap_or_else(|error| vec![format!("failed to check the host's network managers: {error}")])
     })
 }
 

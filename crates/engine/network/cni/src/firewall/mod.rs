@@ -27,9 +27,34 @@ pub(crate) async fn generation() -> Option<u32> {
 }
 
 /// Returns a warning, with the commands that fix it, for each firewall that drops pod traffic and that engenho does not
-/// open itself.
+/// open itself. A firewall that cannot be read is a warning too.
 pub fn foreign_firewalls(options: &Options) -> BoxFuture<'_, Vec<String>> {
-    Box::pin(async move { nftables::blocking_tables(options).await })
+    Box::pin(async move {
+        let found = inspect_firewalls(options).await;
+        [found.blocking, found.failures].concat()
+    })
+}
+
+/// The findings in other programs' nftables tables.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Firewalls {
+    /// A warning for each table that drops pod traffic.
+    pub blocking: Vec<String>,
+    /// A warning for each part of the ruleset that could not be read.
+    pub failures: Vec<String>,
+    /// True if nothing was read, because `nft` is not installed.
+    pub lacks_nft: bool,
+}
+
+/// Examines other programs' nftables tables.
+pub fn inspect_firewalls(options: &Options) -> BoxFuture<'_, Firewalls> {
+    Box::pin(nftables::inspect("nft", options))
+}
+
+/// Returns the output of `iptables -S INPUT`.
+pub fn iptables_input() -> BoxFuture<'static, io::Result<String>> {
+    Box::pin(iptables::run("iptables", "-S INPUT"))
 }
 
 /// Runs a program and returns its output.
@@ -42,8 +67,12 @@ pub(crate) async fn run(program: &str, arguments: &[&str]) -> io::Result<String>
     }
     let complaint = String::from_utf8_lossy(&output.stderr);
     Err(io::Error::other(format!(
-        "{program} {}: {}",
+        "`{program} {}` ended with {} {}",
         arguments.join(" "),
-        complaint.trim()
+        output.status,
+        complaint
+            .lines()
+            .next()
+            .map_or("and no message".to_owned(), |line| format!("({})", line.trim()))
     )))
 }

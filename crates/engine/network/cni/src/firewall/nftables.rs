@@ -1,19 +1,33 @@
 //! Detection of other programs' nftables tables that drop by default and make no exception for pods.
 
+use std::io;
+
 use serde_json::Value;
 
-use super::{iptables, run};
+use super::{Firewalls, iptables, run};
 use crate::options::Options;
 use crate::wireguard;
 
 /// Maximum number of tables to examine.
 const TABLES_MAX: usize = 32;
 
-/// Returns a warning for each such table. Returns none if `nft` is not installed.
-pub(super) async fn blocking_tables(options: &Options) -> Vec<String> {
-    let mut problems = Vec::new();
-    let listed = run("nft", &["list", "tables"]).await.unwrap_or_default();
-    for line in listed.lines().take(TABLES_MAX) {
+/// Finds such tables with the program `nft`.
+pub(super) async fn inspect(nft: &str, options: &Options) -> Firewalls {
+    let mut found = Firewalls::default();
+    let failure = |what: &str, error: io::Error| {
+        format!(
+            "failed to read {what}, so a firewall may drop pod traffic unnoticed: {error}; check `nft list ruleset`"
+        )
+    };
+    let listed = run(nft, &["list", "tables"]).await.unwrap_or_else(|error| {
+        match error.kind() {
+            io::ErrorKind::NotFound => found.lacks_nft = true,
+            _ => found.failures.push(failure("the nftables ruleset", error)),
+        }
+        String::new()
+    });
+    let mut examined = 0;
+    for line in listed.lines() {
         let ["table", family @ ("inet" | "ip" | "ip6"), name] = line.split_whitespace().collect::<Vec<_>>()[..] else {
             continue;
         };
@@ -24,12 +38,31 @@ pub(super) async fn blocking_tables(options: &Options) -> Vec<String> {
         if name.starts_with("engenho") || is_of_iptables().await {
             continue;
         }
-        let table = run("nft", &["--json", "list", "table", family, name])
+        examined += 1;
+        if examined > TABLES_MAX {
+            let error = io::Error::other(format!("there are more than {TABLES_MAX}"));
+            found.failures.push(failure("all nftables tables", error));
+            break;
+        }
+        let table = format!("{family} {name}");
+        match run(nft, &["--json", "list", "table", family, name])
             .await
-            .unwrap_or_default();
-        problems.extend(describe(&format!("{family} {name}"), &table, options));
+            .and_then(require_ruleset)
+        {
+            Ok(json) => found.blocking.extend(describe(&table, &json, options)),
+            Err(error) => found
+                .failures
+                .push(failure(&format!("the nftables table {table}"), error)),
+        }
     }
-    problems
+    found
+}
+
+fn require_ruleset(json: String) -> io::Result<String> {
+    match serde_json::from_str::<Value>(&json).is_ok_and(|listed| listed["nftables"].is_array()) {
+        true => Ok(json),
+        false => Err(io::Error::other("`nft --json` printed no ruleset")),
+    }
 }
 
 fn describe(table: &str, json: &str, options: &Options) -> Option<String> {
@@ -111,6 +144,25 @@ mod tests {
         let chain = json!({"chain": {"name": "fw", "hook": "forward", "policy": policy}});
         let json = json!({"nftables": [chain, {"rule": {"chain": "fw", "expr": last_rule}}]});
         describe(table, &json.to_string(), &Options::default())
+    }
+
+    #[tokio::test]
+    async fn failed_listing_is_not_taken_for_an_open_firewall() {
+        let (dir, options) = (tempfile::tempdir().unwrap(), Options::default());
+        let [source, nft] = ["source", "nft"].map(|name| format!("{}/{name}", dir.path().display()));
+        let found = inspect(&nft, &options).await;
+        assert!(found.lacks_nft && found.failures.is_empty());
+        for (script, expected) in [
+            ("kill -KILL $$", "SIGKILL"),
+            ("[ $1 = list ] && echo table inet own", "table inet own"),
+            ("echo table inet own", "printed no ruleset"),
+        ] {
+            std::fs::write(&source, format!("#!/bin/sh\n{script}\n")).unwrap();
+            // A file that this process has written can be busy while another test forks.
+            run("install", &[&source, &nft]).await.unwrap();
+            let found = inspect(&nft, &options).await;
+            assert!(found.failures.concat().contains(expected), "{found:?}");
+        }
     }
 
     #[test]

@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 use ipnet::IpNet;
 
 pub(crate) use self::nodes::NodeCache;
-pub(crate) use self::plan::{NodeInfo, Plan, WireGuardPlan, listed, plan};
-use self::plan::{VxlanPlan, changes};
+use self::plan::changes;
+pub(crate) use self::plan::{NodeInfo, Plan, VxlanPlan, WireGuardPlan, listed, plan};
 use crate::error::Error;
 use crate::kernel::{InterfaceAddress, Kernel, NextHop};
 use crate::options;

@@ -17,7 +17,7 @@ const TABLE: &str = "engenho-wireguard";
 
 /// Confines traffic of addresses in `protected` but not in `clear` to the interface `index`. Without an interface it is
 /// dropped. Blocking.
-pub(super) fn apply(
+pub(crate) fn apply(
     index: Option<u32>,
     port: u16,
     protected: &BTreeSet<IpNet>,

@@ -8,7 +8,7 @@
 //! | boringtun on a TUN device, and the process that runs it | `userspace/`, `helper.rs` |
 //! | nftables rules against clear text | `guard.rs` |
 
-mod guard;
+pub(crate) mod guard;
 mod helper;
 mod kernel;
 mod os;
