@@ -20,6 +20,7 @@ pub mod runtime;
 pub mod systemd;
 pub mod text;
 pub mod udp_proxy;
+pub mod uninstallers;
 pub mod warnings;
 
 /// The engenho version, as announced to peers.

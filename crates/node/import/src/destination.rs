@@ -86,6 +86,23 @@ impl Destination {
         move_adopted(&self.member, pass, progress)
     }
 
+    /// Returns the directories that the removal of the source must not delete. Fails during an import.
+    pub fn needed_directories(&self) -> LocalBoxFuture<'_, anyhow::Result<Vec<std::path::PathBuf>>> {
+        Box::pin(async move {
+            if self
+                .facts
+                .import
+                .as_ref()
+                .is_some_and(|import| import.phase < Phase::Finishing)
+            {
+                return Err(refused(
+                    "the import still needs its source: run `engenho import finish` first",
+                ));
+            }
+            engenho_import_volumes::needed_directories(&self.member).await
+        })
+    }
+
     pub(crate) fn import(&self) -> anyhow::Result<&engenho_import_target::Progress> {
         let import = self.facts.import.as_ref();
         import.ok_or_else(|| refused("this cluster has no import: run `engenho import --from KUBECONFIG` first"))

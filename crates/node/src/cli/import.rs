@@ -48,6 +48,19 @@ pub enum ImportCommand {
         after_help = "Examples:\n  engenho import finish\n\nStop the source's workloads first, or they run twice."
     )]
     Finish(ImportFinishArgs),
+    /// Uninstall k3s, RKE2, MicroK8s, k0s or kubeadm's node from this machine, and keep the volumes
+    #[command(after_help = "Examples:\n  engenho import uninstall-source\n\n\
+        This machine's member and its pods stop while the source's uninstaller runs.")]
+    UninstallSource(ImportUninstallSourceArgs),
+}
+
+/// Arguments of `import uninstall-source`.
+#[derive(Debug, Args)]
+#[non_exhaustive]
+pub struct ImportUninstallSourceArgs {
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    pub yes: bool,
 }
 
 /// Arguments of `import volumes`.

@@ -39,7 +39,9 @@ use clap_complete::Shell;
 pub use data_flags::registries;
 pub use effective::{ConfigKey, EffectiveConfig, Origin, member_keys};
 pub use host::{ConfigCommand, DevArgs, DoctorArgs, Init, InstallArgs, ResetArgs, SupportBundleArgs, UninstallArgs};
-pub use import::{ExportArgs, ImportArgs, ImportCommand, ImportFinishArgs, ImportVolumesArgs};
+pub use import::{
+    ExportArgs, ImportArgs, ImportCommand, ImportFinishArgs, ImportUninstallSourceArgs, ImportVolumesArgs,
+};
 pub use inspect::{ComplianceCommand, ReportFormat, UiArgs};
 pub use keys::{KeyKind, KeysCommand, RotateArgs};
 pub use lifecycle::{SnapshotCommand, SnapshotFileArgs, UpgradeArgs, UpgradeCommand};

@@ -12,6 +12,9 @@ use super::{confirm, print_json};
 use crate::cli::{ExportArgs, ImportArgs, ImportCommand, ImportFinishArgs, ImportVolumesArgs, Output};
 use crate::output::{CommandError, clean, print};
 
+const LAST_STEP: &str = "to remove the source from a member's machine, run `engenho import uninstall-source` there: the \
+    source's own uninstaller can delete volumes, even moved ones, through their mounts in /var/lib/kubelet";
+
 /// Runs `import` or one of its subcommands.
 pub async fn import(mut args: ImportArgs, data_dir: &Path, target: &Target) -> Result<(), CommandError> {
     let from = KubeContext {
@@ -27,15 +30,22 @@ pub async fn import(mut args: ImportArgs, data_dir: &Path, target: &Target) -> R
     if args.dry_run && matches!(target, Target::Member(_)) && !engenho_admin::is_answered(data_dir) {
         return dry_run(&args, &from, None).await;
     }
+    let destination = Box::pin(destination(data_dir, target));
+    match args.command {
+        Some(ImportCommand::Volumes(args)) => volumes(args, &destination.await?).await,
+        Some(ImportCommand::Finish(args)) => finish(&args, &destination.await?).await,
+        Some(ImportCommand::UninstallSource(args)) => {
+            Box::pin(super::install::uninstall_source(&args, data_dir, target)).await
+        }
+        None if args.dry_run => dry_run(&args, &from, Some(&destination.await?)).await,
+        None => copy(args, from, &destination.await?).await,
+    }
+}
+
+pub(super) async fn destination(data_dir: &Path, target: &Target) -> Result<Destination, CommandError> {
     let inventory = engenho_pods::volume_inventory(&Paths::new(data_dir));
     let (context, local) = (admin_context(target).await?, local_member(data_dir).await?);
-    let destination = Destination::open(&context, local, inventory).await?;
-    match args.command {
-        Some(ImportCommand::Volumes(args)) => volumes(args, &destination).await,
-        Some(ImportCommand::Finish(args)) => finish(&args, &destination).await,
-        None if args.dry_run => dry_run(&args, &from, Some(&destination)).await,
-        None => copy(args, from, &destination).await,
-    }
+    Ok(Destination::open(&context, local, inventory).await?)
 }
 
 /// Runs `export`.
@@ -156,6 +166,7 @@ async fn volumes(args: ImportVolumesArgs, target: &Destination) -> Result<(), Co
     match args.output.output {
         Output::Json => print_volumes(&outcomes, Some(json!({}))),
         _ if outcomes.is_empty() => print("no imported volume needs this step"),
+        _ if args.moves => print_volumes(&outcomes, None).and_then(|()| print(LAST_STEP)),
         _ => print_volumes(&outcomes, None),
     }
 }
@@ -180,7 +191,7 @@ async fn finish(args: &ImportFinishArgs, target: &Destination) -> Result<(), Com
         )))?;
     }
     print(&format!(
-        "finished the import of {} objects; follow the workloads with `kubectl get pods -A --watch`",
+        "finished the import of {} objects; follow the workloads with `kubectl get pods -A --watch`\n{LAST_STEP}",
         import.objects
     ))
 }

@@ -1,5 +1,7 @@
 //! The check of all volumes before an import finishes.
 
+use std::path::PathBuf;
+
 use anyhow::Result;
 use engenho_import_plan::{Finding, Severity};
 use engenho_mounts::local_path::container_of;
@@ -7,6 +9,7 @@ use futures_util::future::BoxFuture;
 
 use crate::copy::has_entries;
 use crate::member::{Imported, Member};
+use crate::placement::path_of;
 use crate::plan::uninstaller_warning;
 use crate::record::{Method, State, name};
 
@@ -47,6 +50,27 @@ pub fn check(member: &Member) -> BoxFuture<'_, Result<Vec<Finding>>> {
             }));
         }
         Ok(findings)
+    })
+}
+
+/// Returns the directories that hold the data of PersistentVolumes, on any machine: those that the volumes name, and the
+/// originals of unfinished copies.
+pub fn needed_directories(member: &Member) -> BoxFuture<'_, Result<Vec<PathBuf>>> {
+    Box::pin(async move {
+        let mut found = Vec::new();
+        member
+            .reader
+            .each("persistentvolumes", &mut |volume| {
+                found.extend(path_of(volume).map(PathBuf::from))
+            })
+            .await?;
+        let records = member.imported().await?.into_iter().map(|volume| volume.record);
+        found.extend(
+            records
+                .filter(|record| !record.state.is_ready())
+                .map(|record| record.origin.path),
+        );
+        Ok(found)
     })
 }
 

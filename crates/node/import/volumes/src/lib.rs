@@ -22,7 +22,7 @@ mod tests;
 mod transfer;
 
 pub use api::{CoreReader, Visitor};
-pub use check::check;
+pub use check::{check, needed_directories};
 pub use flags::{PlacementFlags, TransferFlags};
 pub use member::Member;
 pub use moving::move_adopted;

@@ -20,14 +20,6 @@ const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 const PROVISIONER_FINALIZER: &str = "external-provisioner.volume.kubernetes.io/finalizer";
 /// A host name that no Node has.
 const NO_NODE: &str = "not_imported";
-/// Directories that a distribution's removal deletes.
-const UNINSTALLERS: [(&str, &str); 5] = [
-    ("/var/lib/rancher/k3s", "k3s-uninstall.sh"),
-    ("/var/lib/rancher/rke2", "rke2-uninstall.sh"),
-    ("/var/snap/microk8s", "`snap remove microk8s`"),
-    ("/var/lib/k0s", "`k0s reset`"),
-    ("/var/lib/kubelet", "`kubeadm reset`"),
-];
 
 /// The placement of a source's local volumes.
 #[derive(Debug)]
@@ -204,11 +196,7 @@ fn findings(record: &Record, is_guess: bool, overlaps: bool) -> Vec<Finding> {
 /// Returns the warning for an adopted directory that the source's removal would delete.
 pub(crate) fn uninstaller_warning(record: &Record) -> Option<Finding> {
     let path = Some(&record.origin.path).filter(|_| record.method == Method::Adopt)?;
-    // k3s's directory can be configured, but keeps its last component.
-    let is_k3s = path.parent().is_some_and(|parent| parent.ends_with("storage"))
-        && path.file_name()?.to_string_lossy().starts_with("pvc-");
-    let known = UNINSTALLERS.iter().find(|(root, _)| path.starts_with(root));
-    let (_, program) = known.or(UNINSTALLERS.first().filter(|_| is_k3s))?;
+    let program = engenho_host::uninstallers::deleter_of(path)?;
     Some(Finding::new(
         Severity::Warning,
         "volume-uninstaller",
@@ -217,7 +205,7 @@ pub(crate) fn uninstaller_warning(record: &Record) -> Option<Finding> {
             path.parent().unwrap_or(Path::new("/")).display()
         ),
         format!(
-            "import with --copy-volumes, or run `engenho import volumes --move` on {} after the import and before you uninstall",
+            "import with --copy-volumes, or run `engenho import volumes --move` on {} after the import; uninstall only with `engenho import uninstall-source`",
             record.node
         ),
     ))

@@ -5,6 +5,7 @@ mod service;
 mod settings;
 mod stop_timeout;
 mod uninstall;
+mod uninstall_source;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -19,6 +20,7 @@ use revoada_core::ticket::Ticket;
 use self::files::{BINARY, DATA_DIR, ENVIRONMENT, PACKAGED_BINARY, Root, SAVED_CONFIG, TICKET};
 use self::settings::Configuration;
 pub use self::uninstall::uninstall;
+pub use self::uninstall_source::uninstall_source;
 use super::{block_on, config, member};
 use crate::cli::{CONFIG_FILE, EffectiveConfig, Init, InstallArgs};
 use crate::output::{CommandError, clean, print};

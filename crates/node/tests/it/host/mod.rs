@@ -6,6 +6,7 @@ mod configuration;
 mod dev;
 mod init;
 mod install;
+mod uninstall_source;
 
 use std::time::Duration;
 

@@ -39,12 +39,19 @@ async fn copy_appears_after_the_last_pass_which_sends_only_changes() {
         let first = world.transfer(Stage::Early, &flags).await;
         assert!(!first.is_failure && first.copied_bytes > LARGE_BYTES, "{first}");
         assert!(!world.destination().exists() && !world.may_finish().await);
+        let needs_original = async || {
+            crate::needed_directories(&world.member)
+                .await
+                .unwrap()
+                .contains(&world.data)
+        };
+        assert!(needs_original().await);
         tree::change(&world.data);
         world.import("").await.unwrap();
         let last = world.transfer(Stage::Last, if over_ssh { &flags } else { "" }).await;
         assert!(last.is_ready && last.copied_bytes < LARGE_BYTES, "{last}");
         tree::assert_equal(&world.data, &world.destination());
-        assert!(world.may_finish().await);
+        assert!(world.may_finish().await && !needs_original().await);
     }
 }
 
