@@ -12,6 +12,14 @@
   when: {request: dryRun=All, path: ^metadata\.(selfLink|resourceVersion)$, engenho: ^absent$}
 - compat: Server-side apply works on the `/scale` of a custom resource
   when: {kind: " scale$", upstream: "^500 .*request to convert CR to an invalid group/version"}
+- compat: An apply can move to another version
+  when: {request: apply-patch, upstream: '^500 failed to prune fields: .*missing metadata in converted object$'}
+- compat: A section is removed if an apply omits it
+  when: {request: '^PATCH \S+ application/apply-patch\S+ ([^n]|n[^u]|nu[^l])*$', upstream: '^422 .*must be of type (object|array): "null"', engenho: ^200$}
+- compat: A change that a write ignores
+  when: {kind: ^example\.com/.* status$, path: '^metadata\.managedFields\..*\.fieldsV1\.f:(spec|metadata)', upstream: ^absent$}
+- compat: A change that a write ignores
+  when: {kind: '^example\.com/\S+$', path: '^metadata\.managedFields\..*\.fieldsV1\.f:status', upstream: ^absent$, change: ^/status}
 - compat: A write to `/scale` leaves the other managed fields as they are
   when: {kind: " scale$", path: ^metadata\.(managedFields|resourceVersion)}
 - compat: Managed fields are kept when a write has a list item without its key

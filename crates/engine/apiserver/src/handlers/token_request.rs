@@ -30,15 +30,14 @@ pub(crate) async fn create(context: &Context) -> Result<Response<Body>, Status> 
     let options = WriteOptions::read(&context.info.query, &context.headers, "CreateOptions", false)?;
     let mut request = body_of(context, GROUP, "v1", KIND).await?;
     ensure_namespace(context, &mut request)?;
-    if request["spec"]["expirationSeconds"].is_null() {
-        request["spec"]["expirationSeconds"] = EXPIRATION_S_DEFAULT.into();
-    }
+    default(&mut request);
     context.prepare_read(None).await?;
     let at = context.now();
     let mut request = with_managed_fields(context, request, &options.manager, &at);
     let name = context.info.path_name.as_str();
     let admission = Admission::post(context, &context.info.subresource, name, options.dry_run);
     admission.mutate(&mut request, None).await?;
+    default(&mut request);
     admission.token(&request).await?;
 
     let account = found(context, "serviceaccounts", &context.info.namespace, name)?;
@@ -50,6 +49,12 @@ pub(crate) async fn create(context: &Context) -> Result<Response<Body>, Status> 
         request["spec"]["boundObjectRef"] = Value::Null;
     }
     Ok(context.plain(StatusCode::CREATED, &request))
+}
+
+fn default(request: &mut Value) {
+    if request["spec"]["expirationSeconds"].is_null() {
+        request["spec"]["expirationSeconds"] = EXPIRATION_S_DEFAULT.into();
+    }
 }
 
 /// Sets the request's `managedFields`.

@@ -7,7 +7,7 @@ use engenho_validation::Validator;
 use engenho_warnings::Warner;
 use serde_json::Value;
 
-use super::update::{Input, Plan};
+use super::update::Plan;
 use super::validate::meta;
 use super::written::{Pending, Written};
 use super::{Make, build, check_name, ensure_namespace, may_detach, validate_against_namespace};
@@ -29,8 +29,7 @@ async fn draft(context: &Context, make: &mut Make<'_>, ownership: &mut Ownership
     let mut object = build(context, make, None, ownership).await?;
     context.strategy("").canonicalize(&mut object);
     ensure_namespace(context, &mut object)?;
-    let revision = object::resource_version(&object).parse::<u64>();
-    let has_revision = revision.is_ok_and(|revision| revision != 0);
+    let has_revision = is_versioned(&object);
     for field in [
         "resourceVersion",
         "deletionTimestamp",
@@ -40,6 +39,12 @@ async fn draft(context: &Context, make: &mut Make<'_>, ownership: &mut Ownership
         object::remove_meta(&mut object, field);
     }
     Ok((object, has_revision))
+}
+
+fn is_versioned(object: &Value) -> bool {
+    object::resource_version(object)
+        .parse::<u64>()
+        .is_ok_and(|revision| revision != 0)
 }
 
 /// Creates the object that `make` builds, and returns it as stored. Unless this is for an `update` of a missing
@@ -97,14 +102,17 @@ pub(crate) async fn store(
             let stored = custom::stored(context, object).await?;
             return Ok(Written::decoded(custom::read(context, stored).await?, &ownership));
         }
-        if has_revision && update.is_none() {
+        if (has_revision || is_versioned(&object)) && update.is_none() {
             return Err(Status::untyped(
                 "resourceVersion should not be set on objects to be created",
             ));
         }
-        let mut pending = Pending::new(context, object, ownership).await?;
-        let may_untrack = update.is_none_or(|plan| plan.input != Input::Apply);
-        match pending.commit(context, (&key, 0), extras, may_untrack).await {
+        let pending = Pending::new(context, object, ownership).await?;
+        match context
+            .storage()
+            .write(resource, &key, &pending.encoded, 0, extras)
+            .await
+        {
             Ok(revision) => return Ok(pending.at(revision)),
             Err(WriteFailure::Conflict(_)) if generated && tries < GENERATE_MAX => {}
             Err(WriteFailure::Conflict(existing)) => {
@@ -158,6 +166,7 @@ async fn prepare(
     admission.mutate(object, None).await?;
     // Admission may have changed the namespace or the name that the request was authorized for.
     ensure_namespace(context, object)?;
+    object::remove_meta(object, "selfLink");
     if let Some(plan) = update {
         check_name(plan.name, object)?;
     }

@@ -48,8 +48,6 @@ pub(crate) enum Input {
     Object,
     /// A patch. A changed uid is a validation error.
     Patch,
-    /// A server-side apply: a patch that cannot do without managedFields.
-    Apply,
     /// A Scale, which admission sees in place of the object.
     Scale,
     /// An object of another kind that has already been admitted and validated, such as a Binding.
@@ -164,7 +162,7 @@ async fn attempt(
     }
     // Free the memory early: hundreds of writes may be waiting for the Raft log.
     drop(old);
-    let mut pending = Pending::new(context, new, ownership).await?;
+    let pending = Pending::new(context, new, ownership).await?;
     // Writing a custom resource back unchanged is how clients migrate it to a new storage version, or store new defaults.
     let is_unchanged = if context.resource.is_custom() {
         pending.is_stored(current)
@@ -172,9 +170,9 @@ async fn attempt(
         is_no_op
     };
     let revision = if !plan.options.dry_run && !is_unchanged {
-        let may_untrack = matches!(plan.input, Input::Object | Input::Patch);
-        pending
-            .commit(context, (key, current.revision), extras, may_untrack)
+        context
+            .storage()
+            .write(&context.resource, key, &pending.encoded, current.revision, extras)
             .await
     } else if is_first {
         confirm_current(context, key, current.revision)
@@ -245,14 +243,14 @@ async fn prepare(
     revision: u64,
 ) -> Result<TxnExtras, Status> {
     let hooks = strategy::hooks(&context.resource);
-    let is_admitted_here = matches!(plan.input, Input::Object | Input::Patch | Input::Apply);
+    let is_admitted_here = matches!(plan.input, Input::Object | Input::Patch);
     keep_system_fields(context, new, old);
     if let Some(warning) = engenho_warnings::dedup_owner_references(new, false) {
         context.warn(warning);
     }
     let admission = Admission::update(context, plan.subresource, plan.name, plan.options.dry_run);
     match plan.input {
-        Input::Object | Input::Patch | Input::Apply => admission.mutate(new, Some(old)).await?,
+        Input::Object | Input::Patch => admission.mutate(new, Some(old)).await?,
         Input::Scale => scale::admit(context, &admission, new, old).await?,
         Input::Admitted => {}
     }

@@ -1,13 +1,12 @@
 //! The result of a create or an update.
 
 use bytes::Bytes;
-use http::StatusCode;
 use serde_json::Value;
 
 use crate::base::object::{self, Encoded};
 use crate::context::Context;
 use crate::protocol::status::Status;
-use crate::storage::{Stored, TxnExtras, WriteFailure, parse_stored};
+use crate::storage::{Stored, parse_stored};
 use crate::strategy::custom;
 use crate::strategy::ownership::{Ownership, attach};
 
@@ -57,36 +56,6 @@ impl Pending {
     /// Returns whether the store already has exactly this object.
     pub fn is_stored(&self, current: &Stored) -> bool {
         self.encoded.at(current.revision) == current.bytes
-    }
-
-    /// Writes the object over the revision `expected`, and returns the new one. As upstream, an object that is too
-    /// large is stored without its managedFields, if `may_untrack`.
-    pub async fn commit(
-        &mut self,
-        context: &Context,
-        (key, expected): (&str, u64),
-        extras: TxnExtras,
-        may_untrack: bool,
-    ) -> Result<u64, WriteFailure> {
-        let (storage, resource) = (context.storage(), &context.resource);
-        match storage
-            .write(resource, key, &self.encoded, expected, extras.clone())
-            .await
-        {
-            Err(WriteFailure::Status(status))
-                if may_untrack && status.code == StatusCode::PAYLOAD_TOO_LARGE.as_u16() => {}
-            written => return written,
-        }
-        let mut stored = parse_stored(&self.encoded.bytes).map_err(WriteFailure::Status)?;
-        object::remove_meta(&mut stored, "managedFields");
-        self.encoded = custom::encode(context, &stored, &[]);
-        if let Some((object, managed)) = &mut self.converted {
-            object::remove_meta(object, "managedFields");
-            managed.clear();
-        }
-        let revision = storage.write(resource, key, &self.encoded, expected, extras).await?;
-        context.warn("metadata.managedFields was dropped, because the object is too large to be stored with it");
-        Ok(revision)
     }
 
     /// Returns the object as it is served at `revision`.

@@ -9,6 +9,7 @@ use engenho_catalog::{Resource, Schema};
 use engenho_crd::Definition;
 use engenho_patch::IndexedSchema;
 use engenho_patch::managed::Conversion;
+use engenho_strategy::Strategy;
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -106,12 +107,13 @@ impl<'a> Versions<'a> {
         Some((object, schema))
     }
 
-    /// Returns the built-in resource that serves the request's objects in `api_version`.
+    /// Returns the built-in resource that serves the request's objects in `api_version`. As upstream, it must be in
+    /// the same group, so the two Event APIs drop each other's managers.
     fn builtin(&self, api_version: &str) -> Option<&'a Resource> {
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
         let requested = &self.context.resource;
         let found: &Resource = self.context.catalog.resource(group, version, &requested.plural)?;
-        (found.storage_group_version() == requested.storage_group_version()).then_some(found)
+        (found.group == requested.group).then_some(found)
     }
 }
 
@@ -121,7 +123,12 @@ impl<'a> Conversion<IndexedSchema<'a>> for Versions<'a> {
             return self.custom(&custom.definition, object, to);
         }
         let (from, to) = (self.builtin(from)?, self.builtin(to)?);
-        let converted = convert::from_storage(to, convert::to_storage(from, object.clone()));
+        // Upstream converts typed objects, which have their defaults and no nulls.
+        let mut object = object.clone();
+        Strategy::of(from, "")
+            .with_features(self.context.features())
+            .default(&mut object);
+        let converted = convert::from_storage(to, convert::to_storage(from, object));
         Some((converted, IndexedSchema::of(to)?))
     }
 }

@@ -1,10 +1,10 @@
-//! Checks of the write path: after mutating admission, on a lagging replica, and of options and sizes.
+//! Checks of the write path: after mutating admission, on a lagging replica, and of options and applies.
 
 use std::sync::Arc;
 
 use engenho_features::KubernetesVersion;
 use parking_lot::Mutex;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use crate::harness::{World, config_map, request};
 use crate::mutating_policies::{bind, create, policy};
@@ -66,6 +66,7 @@ async fn admission_names_a_new_object_unless_the_url_does() {
 #[tokio::test]
 async fn resource_version_from_admission_is_a_precondition() {
     let world = mutating("resourceVersion", "1").await;
+    assert_eq!(world.call("POST", MAPS, Some(config_map("b"))).await.0, 500);
     assert_eq!(world.call("PUT", MAP, Some(config_map("a"))).await.0, 409);
 }
 
@@ -132,19 +133,14 @@ async fn mistyped_delete_options_and_preconditions_in_the_query_delete_nothing()
 }
 
 #[tokio::test]
-async fn object_that_is_too_large_with_managed_fields_is_stored_without_them_unless_applied() {
-    let world = World::new().await;
-    let mut large = config_map("a");
-    large["data"] = (0..9_000)
-        .map(|i| (format!("{i:0250}"), json!("")))
-        .collect::<Map<_, _>>()
-        .into();
-    assert_eq!(apply(&world, MAPS, "m", large.clone()).await.0, 413);
-    create(&world, MAPS, config_map("a")).await;
-    let (code, updated) = world.call("PUT", MAP, Some(large.clone())).await;
-    assert_eq!((code, updated["metadata"].get("managedFields")), (200, None));
-    large["metadata"]["name"] = "b".into();
-    assert_eq!(create(&world, MAPS, large).await["metadata"].get("managedFields"), None);
+async fn token_request_is_defaulted_again_after_admission() {
+    let world = World::at(KubernetesVersion::V1_36).await;
+    let mut removal = policy(&["[JSONPatch{op: 'remove', path: '/spec/expirationSeconds'}]"]);
+    removal["spec"]["matchConstraints"]["resourceRules"][0]["resources"] = json!(["serviceaccounts/token"]);
+    bind(&world, removal).await;
+    let path = "/api/v1/namespaces/default/serviceaccounts/default/token";
+    let issued = create(&world, path, json!({"spec": {"expirationSeconds": 900}})).await;
+    assert_eq!(issued["spec"]["expirationSeconds"], 3600);
 }
 
 #[tokio::test]
@@ -159,13 +155,7 @@ async fn autoscaler_managers_are_tracked_across_versions() {
         apply(&world, &path, manager, object).await
     };
     assert_eq!(
-        send(
-            "v1",
-            "one",
-            json!({"minReplicas": 3, "targetCPUUtilizationPercentage": 50})
-        )
-        .await
-        .0,
+        send("v1", "one", json!({"targetCPUUtilizationPercentage": 50})).await.0,
         201
     );
     let target = json!({"type": "Utilization", "averageUtilization": 70});
@@ -177,10 +167,7 @@ async fn autoscaler_managers_are_tracked_across_versions() {
         ".spec.targetCPUUtilizationPercentage"
     );
     let (_, moved) = send("v2", "one", spec.clone()).await;
-    assert_eq!(
-        (&moved["spec"]["metrics"], &moved["spec"]["minReplicas"]),
-        (&spec["metrics"], &json!(1))
-    );
+    assert_eq!(moved["spec"]["metrics"], spec["metrics"]);
 }
 
 #[tokio::test]

@@ -302,7 +302,7 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
         subresource,
         options,
         create: is_apply && subresource.is_empty(),
-        input: if is_apply { Input::Apply } else { Input::Patch },
+        input: Input::Patch,
         needs_managed_fields: patch.may_touch_managed_fields(),
     };
 
