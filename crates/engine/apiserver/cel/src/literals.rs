@@ -8,7 +8,7 @@ use crate::types::{Substitutions, Type, more_general};
 pub(crate) type Finding = (usize, String);
 
 /// Finds list and map literals whose members differ in type, outside of calls of `format`. With `strict`, `dyn` differs
-/// from every other type, and constant format strings must fit their arguments.
+/// from every other type, constant format strings must fit their arguments, and conversions of literals must succeed.
 pub(crate) fn check(expr: &Expr, strict: bool) -> Vec<Finding> {
     let mut findings = Vec::new();
     visit(expr, strict, false, &mut findings);
@@ -24,6 +24,15 @@ fn visit(expr: &Expr, strict: bool, mut in_format: bool, findings: &mut Vec<Find
                 && let Some(Kind::List(values)) = call.arguments.first().map(|values| &values.kind)
             {
                 findings.extend(format_string(expr.at, pattern, values).err());
+            }
+        }
+        // The type checker parses literal durations and timestamps.
+        Kind::Call(call) if strict && call.is_folded() && !["duration", "timestamp"].contains(&&*call.function) => {
+            if let [argument] = call.arguments.as_slice()
+                && let Kind::Literal(value) = &argument.kind
+                && let Some(Err(error)) = crate::convert::convert(&call.function, value)
+            {
+                findings.push((argument.at, format!("invalid {} argument: {error}", call.function)));
             }
         }
         Kind::List(elements) if !in_format => {

@@ -30,7 +30,7 @@ pub fn compile(expression: &str, environment: &Environment) -> Result<Program, C
 ///
 /// # Errors
 /// As [`compile`]; also if a list or map literal mixes `dyn` with another type, a constant format string does not fit
-/// its arguments, or a constant pattern is invalid.
+/// its arguments, or a constant pattern or conversion is invalid.
 pub fn compile_new(expression: &str, environment: &Environment) -> Result<Program, CompileError> {
     let program = checked(expression, environment, true)?;
     match crate::literals::invalid_pattern(&program.expr) {

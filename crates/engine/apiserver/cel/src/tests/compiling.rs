@@ -85,6 +85,8 @@ fn literals_of_new_expressions_are_checked_strictly() {
         ("'%s'.format(['a', 1])", "too many arguments supplied to string.format"),
         ("'%d'.format(['a'])", "decimal clause can only be used on integers"),
         ("'%q'.format(['a'])", "unrecognized formatting clause \"q\""),
+        ("int('x') > 1", "invalid int argument"),
+        ("uint(-1)", "invalid uint argument"),
         ("'a'.find('(')", "program instantiation failed: error parsing regexp"),
     ] {
         let error = compile_new(expression, &environment).unwrap_err().to_string();
