@@ -20,6 +20,7 @@ pub struct Bindings<'a> {
     values: BTreeMap<String, Value<'a>>,
     composed: BTreeMap<String, RefCell<CompositedVariable<'a>>>,
     pub(crate) authorizer: Option<&'a dyn Authorizer>,
+    pub(crate) unescapes_fields: bool,
 }
 
 /// Evaluation state of a policy's composited variable (`variables.NAME`).
@@ -45,6 +46,13 @@ impl<'a> Bindings<'a> {
     /// Creates empty bindings.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Lets an escaped field such as `a__dot__b` select the key `a.b` of any map, as in JWT claim expressions.
+    #[must_use]
+    pub fn with_escaped_fields(mut self) -> Self {
+        self.unescapes_fields = true;
+        self
     }
 
     /// Binds a variable to a JSON value. Pass [`Json::Null`] for an absent object.

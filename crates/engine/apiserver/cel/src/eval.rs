@@ -119,6 +119,9 @@ impl<'a, 'b> Evaluator<'a, 'b> {
         };
         // Selecting a field of a scalar finds no key, whereas a list rejects string indices.
         let found = match of {
+            Some(Value::Map(map)) if self.bindings.unescapes_fields => map
+                .field(&crate::unescape(&select.field))
+                .or_else(|| map.field(&select.field)),
             Some(Value::Map(map)) => map.field(&select.field),
             Some(Value::List(_)) => return Err(EvalError::failed("unsupported index type 'string' in list")),
             _ => None,

@@ -88,7 +88,7 @@ impl Compiler {
 }
 
 fn evaluate<'a>(program: &Program, name: &str, value: &'a Value) -> Result<Cel<'a>, String> {
-    let bindings = Bindings::new().with(name, value);
+    let bindings = Bindings::new().with_escaped_fields().with(name, value);
     program
         .evaluate(&bindings, &mut Budget::per_call())
         .map_err(|error| error.to_string())
@@ -211,6 +211,13 @@ impl Claims {
                 let wrong =
                     || format!("oidc: parse groups claim {claim:?}: the claim is not a string or a list of strings");
                 let groups: Vec<String> = match claims.get(claim) {
+                    // Without its groups, the user would pass every rule that denies one of them.
+                    None if all["_claim_names"].get(claim).is_some() => {
+                        return Err(format!(
+                            "oidc: the groups claim {claim:?} is distributed, which is not supported; configure the \
+                             issuer to include the groups in the token"
+                        ));
+                    }
                     None => Vec::new(),
                     Some(Value::String(one)) => vec![one.clone()],
                     Some(Value::Array(several)) => {

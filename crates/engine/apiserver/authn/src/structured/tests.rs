@@ -89,6 +89,38 @@ fn cel_expressions_map_and_validate_claims() {
 }
 
 #[test]
+fn rules_find_claims_by_their_escaped_names() {
+    for (rule, refusal) in [
+        (
+            "claims.exp - claims.nbf <= 86400",
+            "!has(claims.example__dot__org.is__dash__banned)",
+        ),
+        (
+            "!user.username.startsWith('system:')",
+            "user.extra.?example__dot__org__slash__team.orValue([]) != ['red']",
+        ),
+    ] {
+        let authenticator = one(&EXPRESSIONS.replace(rule, refusal));
+        let allowed = claims(|c| c["example.org"] = json!({}));
+        ask(&authenticator, &allowed).expect("accepted");
+        let banned = claims(|c| (c["example.org"], c["team"]) = (json!({"is-banned": true}), json!("red")));
+        assert!(ask(&authenticator, &banned).expect_err("refused").contains(refusal));
+    }
+}
+
+#[test]
+fn distributed_groups_claim_is_rejected() {
+    let mut claims = claims(|c| c["_claim_names"] = json!({"roles": "source"}));
+    ask(&one(PLAIN), &claims).expect("the token has the groups too");
+    claims.as_object_mut().unwrap().remove("roles");
+    assert!(
+        ask(&one(PLAIN), &claims)
+            .expect_err("refused")
+            .contains("is distributed")
+    );
+}
+
+#[test]
 fn wrong_audience_issuer_or_time_is_rejected() {
     let authenticator = one(PLAIN);
     let refused = |change: &dyn Fn(&mut Value)| ask(&authenticator, &claims(change)).expect_err("refused");
