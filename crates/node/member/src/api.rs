@@ -1,6 +1,7 @@
 //! Routing of API requests: to this member's own replica if it has one, otherwise forwarded over the mesh to another
 //! replica.
 
+mod components;
 mod encryption;
 mod forwarded;
 mod heartbeats;
@@ -38,6 +39,8 @@ use revoada_mesh::StreamClass;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use self::components::ClusterLiveness;
+pub use self::components::METHOD_CONTROLLERS;
 pub use self::forwarded::{NodeServices, ResponseEncoder, serve_forwarded};
 pub use self::heartbeats::GossipHeartbeats;
 pub use self::streaming::session;
@@ -309,7 +312,7 @@ async fn open(
     member: &Member,
     stores: &Stores,
     key_store: &Arc<KeyStore>,
-    local: &LocalApi,
+    local: &Arc<LocalApi>,
     config: &ApiServerConfig,
     quota: &StoreQuota,
     stale: bool,
@@ -323,7 +326,15 @@ async fn open(
     };
     let Some(store) = stores.current() else { return Ok(()) };
     let cluster = ClusterSettings::of(&member.membership_view())?;
-    let mut deps = deps(member, Arc::clone(&store), key_store, &opened, &cluster, config.clone());
+    let mut deps = deps(
+        member,
+        local,
+        Arc::clone(&store),
+        key_store,
+        &opened,
+        &cluster,
+        config.clone(),
+    );
     deps.options.store_quota = quota.clone();
     deps.options.halted = Some(member.watch_halted());
     let server = ApiServer::new(deps);
@@ -355,6 +366,7 @@ async fn open(
 
 fn deps(
     member: &Member,
+    local: &Arc<LocalApi>,
     store: Arc<Store>,
     key_store: &Arc<KeyStore>,
     opened: &LoadedKeys,
@@ -367,7 +379,10 @@ fn deps(
         clock: member.clock(),
         entropy: member.entropy(),
         authorizer: Arc::new(StoreAuthorizer::with_chain(store, config.authorizers).with_features(cluster.features)),
-        heartbeats: Arc::new(GossipHeartbeats(member.clone())),
+        heartbeats: Arc::new(ClusterLiveness {
+            gossip: GossipHeartbeats(member.clone()),
+            local: Arc::downgrade(local),
+        }),
         encryption: encryption::policy(Arc::clone(key_store), member.entropy(), config.encrypted_resources),
         member_name: Arc::new(move |id: &MemberId| member_name(&names, id)),
         tokens: Some(config.tokens),

@@ -1,5 +1,7 @@
 //! Node heartbeats, which come from cluster membership instead of Lease writes to the Raft log.
 
+use futures_util::future::BoxFuture;
+
 /// One node's heartbeat, served as its Lease in `kube-node-lease`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Heartbeat {
@@ -17,10 +19,15 @@ pub struct Heartbeat {
     pub serves: bool,
 }
 
-/// Source of node heartbeats.
+/// Source of the liveness of nodes and controllers.
 pub trait Heartbeats: Send + Sync + 'static {
     /// Returns the heartbeats of all live members that are nodes.
     fn heartbeats(&self) -> Vec<Heartbeat>;
+
+    /// Returns the names of the controllers that the leader runs, or the reason why they are unknown.
+    fn running_controllers(&self) -> BoxFuture<'_, Result<Vec<String>, String>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
 }
 
 /// A source without heartbeats, so that every Lease comes from the store.

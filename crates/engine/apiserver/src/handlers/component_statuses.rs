@@ -11,16 +11,32 @@ use crate::protocol::body::Body;
 use crate::protocol::negotiate::Shape;
 use crate::protocol::status::Status;
 
-/// All three report the quorum: the store needs one, and the controllers and the scheduler run on the leader.
-const COMPONENTS: [&str; 3] = ["controller-manager", "etcd-0", "scheduler"];
+/// Each component, with the controller that must run on the leader for it to be healthy. All need a quorum.
+const COMPONENTS: [(&str, Option<&str>); 3] = [
+    ("controller-manager", Some("generic-garbage-collector")),
+    ("etcd-0", None),
+    ("scheduler", Some("default-scheduler")),
+];
 
 /// Serves GET and LIST.
-pub(super) fn handle(context: &Context) -> Result<Response<Body>, Status> {
-    let condition = match health::quorum(&context.server) {
-        Ok(()) => json!({"type": "Healthy", "status": "True", "message": "ok"}),
-        Err(error) => json!({"type": "Healthy", "status": "False", "error": error}),
+pub(super) async fn handle(context: &Context) -> Result<Response<Body>, Status> {
+    let running = context.server.deps.heartbeats.running_controllers().await;
+    let check = |controller: Option<&str>| {
+        health::quorum(&context.server)?;
+        match controller {
+            Some(wanted) if !running.clone()?.iter().any(|name| name == wanted) => {
+                Err(format!("{wanted} is not running on the leader; see `engenho status`"))
+            }
+            _ => Ok(()),
+        }
     };
-    let status = |name: &str| json!({"metadata": {"name": name}, "conditions": [condition]});
+    let status = |(name, controller): (&str, Option<&str>)| {
+        let condition = match check(controller) {
+            Ok(()) => json!({"type": "Healthy", "status": "True", "message": "ok"}),
+            Err(error) => json!({"type": "Healthy", "status": "False", "error": error}),
+        };
+        json!({"metadata": {"name": name}, "conditions": [condition]})
+    };
     let mut all = COMPONENTS.into_iter().map(status);
     let name = context.info.path_name.as_str();
     if !name.is_empty() {

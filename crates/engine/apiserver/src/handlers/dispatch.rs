@@ -38,7 +38,7 @@ pub(super) async fn run(context: &Context, endpoint: Option<Endpoint>) -> Result
         (Endpoint::Proxy, _) => Box::pin(proxy::handle(context, subresource()?)).await,
         (Endpoint::Review(kind), _) => Box::pin(reviews::create(context, kind)).await,
         (Endpoint::Bindings, _) => Box::pin(reviews::create_binding(context)).await,
-        (Endpoint::ComponentStatuses, _) => component_statuses::handle(context),
+        (Endpoint::ComponentStatuses, _) => component_statuses::handle(context).await,
         (Endpoint::Derived, _) => Box::pin(derived::handle(context)).await,
         (Endpoint::ResourceMetrics, _) => Box::pin(resource_metrics::handle(context)).await,
     }

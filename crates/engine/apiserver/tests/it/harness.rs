@@ -77,6 +77,10 @@ impl Heartbeats for OneNode {
             serves: true,
         }]
     }
+
+    fn running_controllers(&self) -> futures_util::future::BoxFuture<'_, Result<Vec<String>, String>> {
+        Box::pin(async { Ok(vec!["default-scheduler".to_owned()]) })
+    }
 }
 
 pub struct World {

@@ -141,7 +141,7 @@ async fn encoded_and_dotted_namespaces_are_not_served() {
 }
 
 #[tokio::test]
-async fn each_listed_component_status_can_be_read() {
+async fn component_is_healthy_only_if_it_runs() {
     let w = World::new().await;
     let (_, list) = w.call("GET", "/api/v1/componentstatuses", None).await;
     let items = list["items"].as_array().expect("items");
@@ -150,9 +150,9 @@ async fn each_listed_component_status_can_be_read() {
         .filter_map(|item| item["metadata"]["name"].as_str())
         .collect();
     assert_eq!(names, ["controller-manager", "etcd-0", "scheduler"]);
-    for name in names {
+    for (name, healthy) in names.into_iter().zip(["False", "True", "True"]) {
         let (code, status) = w.call("GET", &format!("/api/v1/componentstatuses/{name}"), None).await;
-        assert_eq!((code, &status["conditions"][0]["status"]), (200, &json!("True")));
+        assert_eq!((code, &status["conditions"][0]["status"]), (200, &json!(healthy)));
     }
     assert_eq!(w.call("GET", "/api/v1/componentstatuses/nope", None).await.0, 404);
 }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// Mesh RPC that returns a list of [`ControllerStatus`].
-pub const METHOD_CONTROLLERS: &str = "controllers";
+pub const METHOD_CONTROLLERS: &str = engenho_member::api::METHOD_CONTROLLERS;
 
 /// Mesh RPC that takes a Pod's `namespace/name` and returns an [`Explained`].
 pub const METHOD_EXPLAIN: &str = "explain-pod";
