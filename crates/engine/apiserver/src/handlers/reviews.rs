@@ -34,14 +34,17 @@ pub(super) enum Review {
 /// Serves a POST of a review.
 pub(super) async fn create(context: &Context, kind: Review) -> Result<Response<Body>, Status> {
     let (mut review, options) = body(context).await?;
+    review = fields::update(context, "", None, review, &options.manager, &context.now());
+    let name = object::name(&review).to_owned();
+    let admission = Admission::create(context, &name, options.dry_run);
+    Box::pin(admission.mutate(&mut review, None)).await?;
     let status = evaluate(context, kind, &review).await?;
+    Box::pin(admission.validate(&review, None)).await?;
     match kind {
         // These two return a new object instead of the one that was sent.
         Review::SelfRules => (review["metadata"], review["spec"]) = (json!({}), json!({})),
         Review::SelfSubject => review["metadata"] = json!({"creationTimestamp": context.now()}),
-        Review::SelfAccess | Review::Access | Review::Token => {
-            review = fields::update(context, "", None, review, &options.manager, &context.now());
-        }
+        Review::SelfAccess | Review::Access | Review::Token => {}
     }
     let meta = review["metadata"].as_object().cloned().unwrap_or_default();
     review["metadata"] = Value::Object(meta);

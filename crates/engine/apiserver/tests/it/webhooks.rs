@@ -103,6 +103,24 @@ fn map(name: &str) -> Value {
 }
 
 #[tokio::test]
+async fn webhook_can_deny_reviews() {
+    let (server, _) = hooks().await;
+    let world = World::new().await;
+    let rules = json!({"rules": [{"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"]}]});
+    configure(&world, VALIDATING, "a", vec![webhook(&server, "deny", "/deny", rules)]).await;
+    for (path, spec) in [
+        ("/apis/authentication.k8s.io/v1/tokenreviews", json!({"token": "a"})),
+        (
+            "/apis/authorization.k8s.io/v1/selfsubjectrulesreviews",
+            json!({"namespace": "default"}),
+        ),
+    ] {
+        let (code, response) = world.call("POST", path, Some(json!({"spec": spec}))).await;
+        assert_eq!(code, 418, "{response}");
+    }
+}
+
+#[tokio::test]
 async fn mutating_webhook_is_reinvoked_after_a_later_change() {
     let (server, log) = hooks().await;
     let world = World::new().await;

@@ -22,12 +22,15 @@ const EXEMPT: [&str; 4] = [
     "mutatingadmissionpolicybindings",
 ];
 
+/// The groups of TokenReviews and access reviews. Only webhooks see those.
+const REVIEW_GROUPS: [&str; 2] = ["authentication.k8s.io", "authorization.k8s.io"];
+
 /// Returns whether policies apply to the request at all. They are skipped when the response of an earlier attempt is
 /// replayed.
 pub(super) fn policies_apply(context: &Context) -> bool {
     let resource = &context.resource;
     let exempt = resource.group == "admissionregistration.k8s.io" && EXEMPT.contains(&&*resource.plural);
-    !exempt && !context.storage().is_replaying()
+    !exempt && !REVIEW_GROUPS.contains(&&*resource.group) && !context.storage().is_replaying()
 }
 
 /// The match of one policy.
