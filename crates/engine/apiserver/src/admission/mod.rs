@@ -1,6 +1,7 @@
 //! The admission chain: NamespaceLifecycle, the other built-in plugins, admission policies and webhooks.
 
 mod annotation;
+mod csr_signature;
 mod lookup;
 mod plugins;
 mod pod_security;

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::lookup::StoreLookup;
 use super::reinvocation::Reinvocation;
-use super::{pod_security, policies, webhooks};
+use super::{csr_signature, pod_security, policies, webhooks};
 use crate::base::{object, random};
 use crate::context::Context;
 use crate::context::extension::{Admitter, Write};
@@ -419,6 +419,9 @@ impl<'a> Admission<'a> {
         let refused = |refusal| self.refused(refusal, object);
         self.authorize(engenho_admission::authorization(&request, object, old), object)
             .await?;
+        if old.is_none() && (request.group, request.resource) == ("certificates.k8s.io", "certificatesigningrequests") {
+            csr_signature::check(self.context, object)?;
+        }
         engenho_admission::validate_first(&request, object, old, &lookup).map_err(refused)?;
         self.timed("PodSecurity", || {
             pod_security::check(self.context, self.operation, self.subresource, object, old)

@@ -38,7 +38,8 @@ impl Hooks for Policies {
         old: Option<&Value>,
     ) -> Result<(), Status> {
         let kind = &new["spec"]["paramKind"];
-        if kind.is_null() || is_exempt(context, new, old, &["paramKind"]) {
+        let is_unchanged = old.is_some_and(|old| old["spec"]["paramKind"] == *kind);
+        if kind.is_null() || is_unchanged || context.identity.in_group(GROUP_MASTERS) {
             return Ok(());
         }
         let attributes = read_access(context, "get", kind, "*", "*");
@@ -73,10 +74,11 @@ impl Hooks for Bindings {
         context: &Context,
         name: &str,
         new: &Value,
-        old: Option<&Value>,
+        _old: Option<&Value>,
     ) -> Result<(), Status> {
+        // Every update is checked: other actions or a wider match can reveal the same parameters to other users.
         let reference = &new["spec"]["paramRef"];
-        if reference.is_null() || is_exempt(context, new, old, &["paramRef", "policyName"]) {
+        if reference.is_null() || context.identity.in_group(GROUP_MASTERS) {
             return Ok(());
         }
         let policy_name = text(&new["spec"]["policyName"]);
@@ -104,12 +106,6 @@ impl Hooks for Bindings {
         };
         Err(context.invalid(name, &[FieldError::forbidden("spec.paramRef", &detail)]))
     }
-}
-
-/// Returns whether a write needs no check.
-fn is_exempt(context: &Context, new: &Value, old: Option<&Value>, fields: &[&str]) -> bool {
-    context.identity.in_group(GROUP_MASTERS)
-        || old.is_some_and(|old| fields.iter().all(|field| new["spec"][*field] == old["spec"][*field]))
 }
 
 /// Returns the request that reads objects of a `paramKind`, with wildcards for the parts that are unknown.

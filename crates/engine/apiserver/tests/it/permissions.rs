@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use crate::harness::{World, request};
 use crate::versions::VERSIONS;
+use crate::webhooks::base64;
 
 const AGENT: &str = "system:serviceaccount:default:agent";
 const AUTHN: &str = "authentication.k8s.io";
@@ -169,6 +170,55 @@ async fn claim_status_needs_binding_and_driver_permissions() {
             assert_eq!(code, 200, "{claim}");
         }
     }
+}
+
+#[tokio::test]
+async fn signing_request_needs_a_valid_signature() {
+    let w = World::new().await;
+    let key = rcgen::KeyPair::generate().unwrap();
+    let signed = rcgen::CertificateParams::default().serialize_request(&key).unwrap();
+    for (flipped_bits, wanted) in [(1, 422), (0, 201)] {
+        let mut der = signed.der().to_vec();
+        *der.last_mut().unwrap() ^= flipped_bits;
+        let pem = format!(
+            "-----BEGIN CERTIFICATE REQUEST-----\n{}\n-----END CERTIFICATE REQUEST-----\n",
+            base64(&der)
+        );
+        let spec = json!({"request": base64(pem.as_bytes()), "signerName": "a.example/b", "usages": ["client auth"]});
+        let path = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
+        let (code, response) = w
+            .call("POST", path, Some(json!({"metadata": {"name": "a"}, "spec": spec})))
+            .await;
+        assert_eq!(code, wanted, "{response}");
+    }
+}
+
+#[tokio::test]
+async fn changing_a_binding_needs_read_access_to_its_params() {
+    let w = World::new().await;
+    let (group, plural) = ("admissionregistration.k8s.io", "validatingadmissionpolicybindings");
+    let reference = json!({"name": "secret", "parameterNotFoundAction": "Deny"});
+    let spec = json!({"policyName": "p", "paramRef": reference, "validationActions": ["Audit"]});
+    let path = format!("/apis/{group}/v1/{plural}");
+    assert_eq!(
+        w.call("POST", &path, Some(json!({"metadata": {"name": "b"}, "spec": spec})))
+            .await
+            .0,
+        201
+    );
+    grant(&w, "patch", group, plural).await;
+    let patch = json!({"spec": {"validationActions": ["Warn"]}});
+    let patch = || {
+        request(
+            "PATCH",
+            &format!("{path}/b"),
+            "application/merge-patch+json",
+            Some(patch.clone()),
+        )
+    };
+    assert_refused(as_agent(&w, patch()).await, 422, "spec.paramRef");
+    grant(&w, "get", "*", "*").await;
+    assert_eq!(as_agent(&w, patch()).await.0, 200);
 }
 
 #[tokio::test]
