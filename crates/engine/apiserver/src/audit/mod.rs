@@ -7,12 +7,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
+use std::time::Duration;
 
 use engenho_audit::Policy;
 use foundation::task::Thread;
 use parking_lot::Mutex;
 use prometheus::proto::MetricFamily;
 use prometheus::{IntCounter, IntCounterVec, Registry};
+use tokio::time::Instant;
 
 #[allow(deprecated)]
 pub use crate::compat::FilesError;
@@ -26,6 +28,8 @@ const QUEUE_MAX: usize = 10_000;
 const QUEUE_BYTES_MAX: usize = 64 << 20;
 /// Maximum size of an event. Larger events lose their request and response bodies.
 const EVENT_BYTES_MAX: usize = 2 << 20;
+/// Minimum time between two log lines about dropped events.
+const OVERFLOW_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The audit log of this process.
 pub struct AuditLog {
@@ -34,6 +38,7 @@ pub struct AuditLog {
     queued_bytes: Arc<AtomicUsize>,
     writer: Mutex<Option<std::thread::JoinHandle<()>>>,
     counters: Counters,
+    overflow_reported: Mutex<Option<Instant>>,
 }
 
 /// Metrics of the audit log.
@@ -87,6 +92,7 @@ impl AuditLog {
             queued_bytes,
             writer: Mutex::new(Some(writer)),
             counters,
+            overflow_reported: Mutex::default(),
         }))
     }
 
@@ -112,6 +118,12 @@ impl AuditLog {
         if sent.is_err() {
             self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
             self.counters.lost("buffered", 1);
+            let mut reported = self.overflow_reported.lock();
+            if reported.is_none_or(|at| at.elapsed() >= OVERFLOW_REPORT_INTERVAL) {
+                *reported = Some(Instant::now());
+                let dropped = self.counters.errors.with_label_values(&["buffered"]).get();
+                tracing::warn!(dropped, "failed to queue audit events; the audit log is incomplete");
+            }
         }
     }
 

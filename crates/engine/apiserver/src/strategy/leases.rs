@@ -142,9 +142,15 @@ fn uid(node: &str) -> String {
     )
 }
 
-/// Acknowledges a kubelet's write to its Lease without storing it. Membership is the source of heartbeats.
+/// Acknowledges a kubelet's write to its Lease without storing it. Membership is the source of heartbeats. Any other
+/// writer gets a warning.
 fn accept_write(context: &Context, name: &str, sent: &Value) -> Option<Value> {
     let mut lease = virtual_object(context, name)?;
+    if context.identity.user.strip_prefix("system:node:") != Some(name) {
+        context.warn(format!(
+            "this write is not stored: the Lease {name} is derived from cluster membership"
+        ));
+    }
     for field in ["holderIdentity", "leaseDurationSeconds", "renewTime"] {
         if let Some(value) = sent["spec"].get(field) {
             lease["spec"][field] = value.clone();

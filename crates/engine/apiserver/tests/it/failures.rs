@@ -48,6 +48,28 @@ async fn without_quorum_writes_name_missing_voters_and_reads_are_stale() {
 }
 
 #[tokio::test]
+async fn logs_without_quorum_have_a_warning() {
+    let w = World::new().await;
+    let base = "/api/v1/namespaces/default";
+    w.call(
+        "POST",
+        &format!("{base}/serviceaccounts"),
+        Some(json!({"metadata": {"name": "default"}})),
+    )
+    .await;
+    let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+    assert_eq!(w.call("POST", &format!("{base}/pods"), Some(pod)).await.0, 201);
+    let missing = vec![MemberId([7; 32])];
+    w.consensus
+        .fail_with(Some(ProposeError::NoQuorum { missing, voters: 3 }));
+    let response = w
+        .send(request("GET", &format!("{base}/pods/p/log"), "application/json", None))
+        .await;
+    assert_eq!(response.status(), 204);
+    assert!(response.headers()["warning"].to_str().unwrap().contains("stale read"));
+}
+
+#[tokio::test]
 async fn unknown_outcome_has_no_retry_after() {
     let w = World::new().await;
     w.consensus.fail_with(Some(ProposeError::Unknown { waited_ms: 9 }));

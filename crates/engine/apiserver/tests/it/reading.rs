@@ -141,6 +141,9 @@ async fn node_leases_come_from_membership() {
     );
     let (code, renewed) = w.call("PUT", &format!("{base}/n1"), Some(lease.clone())).await;
     assert_eq!((code, &renewed["metadata"]["uid"]), (200, &lease["metadata"]["uid"]));
+    let put = request("PUT", &format!("{base}/n1"), "application/json", Some(lease));
+    let response = w.send(put).await;
+    assert!(response.headers()["warning"].to_str().unwrap().contains("not stored"));
     assert_eq!(w.store.revision(), before);
 }
 

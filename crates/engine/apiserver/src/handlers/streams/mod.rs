@@ -38,6 +38,7 @@ pub(crate) async fn handle(context: &Context, subresource: &Subresource) -> Resu
     };
     if let Err(status) = known {
         tracing::debug!(%status, "linearizable read failed; locating pod from local replica");
+        context.warn("stale read: this replica cannot confirm that it knows the pod's current state");
     }
     let pod: Value = parse_stored(&stored.bytes)?;
     if subresource.connect {
