@@ -12,6 +12,7 @@ mod plan;
 
 use std::sync::Arc;
 
+use engenho_catalog::Resource;
 use engenho_controller_runtime::{
     Client, ControlError, ControllerContext, Delete, EventKind, EventRecorder, Key, Propagation, Reconciler, Requeue,
     Watches,
@@ -145,7 +146,7 @@ impl GarbageCollector {
         };
         let path = Kinds::path(resource, &meta.namespace, &meta.name);
         match step {
-            Step::Nothing => {}
+            Step::Nothing => self.warn_of_unserved_owner(kinds, resource, meta),
             Step::Orphan(dependents) => {
                 let of = dependents.len();
                 let all = iter(dependents).map(|id| async move { self.orphan(kinds, &id, &meta.uid).await });
@@ -196,6 +197,23 @@ impl GarbageCollector {
         self.client.delete_how(path, &how).await
     }
 
+    /// Records a warning Event if an owner's kind is not in the store, because the object then outlives its owners.
+    fn warn_of_unserved_owner(&self, kinds: &Kinds, resource: &Resource, meta: &Meta) {
+        let unserved = meta.owner_references.iter().find(|owner| kinds.owner(owner).is_none());
+        if let Some(OwnerReference { api_version, kind, .. }) = unserved.filter(|_| !meta.is_terminating()) {
+            let text = format!(
+                "This object is not garbage collected: its owner's kind {api_version}/{kind} is unknown or belongs to an \
+                 aggregated API"
+            );
+            self.recorder.record(
+                object_reference(resource, meta),
+                EventKind::Warning,
+                "OwnerNotTracked",
+                text,
+            );
+        }
+    }
+
     /// Records a warning Event if the owner exists in another namespace. Such a reference counts as absent.
     fn warn_if_in_other_namespace(
         &self,
@@ -210,14 +228,7 @@ impl GarbageCollector {
         if !owner.namespaced || !self.is_anywhere(&owner.storage_prefix(), &reference.uid)? {
             return Ok(());
         }
-        let object = ObjectReference {
-            api_version: Some(resource.api_version()),
-            kind: Some(resource.kind.to_string()),
-            namespace: Some(meta.namespace.clone()),
-            name: Some(meta.name.clone()),
-            uid: Some(meta.uid.clone()),
-            ..ObjectReference::default()
-        };
+        let object = object_reference(resource, meta);
         let OwnerReference {
             api_version,
             kind,
@@ -256,6 +267,17 @@ impl GarbageCollector {
             let Some(last) = read.kvs.last() else { return Ok(false) };
             range.start = [&last.key[..], b"\0"].concat().into();
         }
+    }
+}
+
+fn object_reference(resource: &Resource, meta: &Meta) -> ObjectReference {
+    ObjectReference {
+        api_version: Some(resource.api_version()),
+        kind: Some(resource.kind.to_string()),
+        namespace: Some(meta.namespace.clone()),
+        name: Some(meta.name.clone()),
+        uid: Some(meta.uid.clone()),
+        ..ObjectReference::default()
     }
 }
 

@@ -91,6 +91,8 @@ async fn custom_resources_own_and_are_owned() {
     // An owner reference to a kind whose CRD is created later.
     let foreign = json!({"apiVersion": "x.test/v1", "kind": "Thing", "name": "t", "uid": "never"});
     map(&world, "early", json!([foreign])).await;
+    let text = event(&world, "ns", "OwnerNotTracked").await;
+    assert!(text.contains("x.test/v1/Thing"), "{text}");
     world
         .create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition)
         .await;
