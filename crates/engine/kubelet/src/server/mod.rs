@@ -136,7 +136,7 @@ impl Inner {
             Route::Exec(target) => self.exec(&target, &query, request),
             Route::Attach(target) => self.attach(&target, &query, request),
             Route::PortForward(target) => self.port_forward(&target, request),
-            Route::NodeLogs(path) => node_logs::handle(&path).await,
+            Route::NodeLogs(path) => node_logs::handle(&path, &query).await,
         }
     }
 }

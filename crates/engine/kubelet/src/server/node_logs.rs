@@ -18,6 +18,8 @@ use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 use super::response::{Body, RequestError, full};
 
 const ROOT: &str = "/var/log";
+/// Parameters of upstream's NodeLogQuery, which is not implemented.
+const LOG_QUERY: [&str; 6] = ["query", "boot", "pattern", "sinceTime", "untilTime", "tailLines"];
 /// Maximum number of entries in a directory listing.
 const ENTRIES_MAX: usize = 10_000;
 /// Size of one read, in bytes.
@@ -36,7 +38,12 @@ enum Entry {
 }
 
 /// Serves a path below `/var/log`. `path` is empty or begins with a slash.
-pub(super) async fn handle(path: &str) -> Result<Response<Body>, RequestError> {
+pub(super) async fn handle(path: &str, query: &str) -> Result<Response<Body>, RequestError> {
+    if let Some((name, _)) = form_urlencoded::parse(query.as_bytes()).find(|(name, _)| LOG_QUERY.contains(&&**name)) {
+        return Err(RequestError::bad_request(format!(
+            "the parameter {name:?} is not supported: request a whole file by its path below /logs/"
+        )));
+    }
     let wanted = path.to_owned();
     let found = tokio::task::spawn_blocking(move || open_beneath(Path::new(ROOT), &wanted)).await;
     let found = found.map_err(|error| RequestError::internal(error.to_string()))?;
@@ -173,6 +180,12 @@ fn content(file: File, begin: Vec<u8>) -> Response<Body> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn log_query_is_rejected() {
+        let response = handle("/", "query=kubelet").await;
+        assert!(matches!(response, Err(RequestError::Plain(StatusCode::BAD_REQUEST, _))));
+    }
 
     #[test]
     fn paths_and_symlinks_cannot_escape_the_log_root() {
