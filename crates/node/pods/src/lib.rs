@@ -12,6 +12,7 @@ mod dialer;
 pub mod dns;
 mod encryption;
 mod external;
+mod isolating_runtime;
 mod local_volumes;
 mod metrics;
 mod nat;

@@ -62,19 +62,10 @@ impl PodNetwork for SandboxNetworking {
         let attached = self.0.attach(&attachment).await;
         let addresses = attached.map_err(|error| NetworkError(error.to_string()))?.addresses;
         let SandboxNetwork { namespace, name, .. } = sandbox;
-        let isolated = tokio::time::timeout(POLICIES_DEADLINE, self.1.isolate(namespace, name, &addresses)).await;
-        if !matches!(isolated, Ok(Ok(()))) {
-            if sandbox
-                .annotations
-                .get(CONFIG_SOURCE)
-                .is_none_or(|source| source != "file")
-            {
-                self.detach(sandbox).await?;
-                return Err(NetworkError(
-                    "timed out waiting for the pod's network policies to be enforced".to_owned(),
-                ));
-            }
-            tracing::warn!(%namespace, pod = %name, "starting a static pod before its network policies are enforced");
+        let source = sandbox.annotations.get(CONFIG_SOURCE).map(String::as_str);
+        if let Err(error) = isolate(&self.1, namespace, name, &addresses, source).await {
+            self.detach(sandbox).await?;
+            return Err(error);
         }
         Ok(addresses)
     }
@@ -90,6 +81,26 @@ impl PodNetwork for SandboxNetworking {
             Some(reason) => Err(reason.clone()),
         }
     }
+}
+
+/// Waits until a new sandbox's NetworkPolicies are enforced. `source` is the pod's config source.
+pub(super) async fn isolate(
+    proxy: &Proxy,
+    namespace: &str,
+    name: &str,
+    addresses: &[IpAddr],
+    source: Option<&str>,
+) -> Result<(), NetworkError> {
+    let isolated = tokio::time::timeout(POLICIES_DEADLINE, proxy.isolate(namespace, name, addresses)).await;
+    if !matches!(isolated, Ok(Ok(()))) {
+        if source != Some("file") {
+            return Err(NetworkError(
+                "timed out waiting for the pod's network policies to be enforced".to_owned(),
+            ));
+        }
+        tracing::warn!(%namespace, pod = %name, "starting a static pod before its network policies are enforced");
+    }
+    Ok(())
 }
 
 pub(super) fn attachment(sandbox: &SandboxNetwork) -> Attachment {

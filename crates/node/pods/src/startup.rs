@@ -26,6 +26,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::external::ExternalComponents;
+use super::isolating_runtime::IsolatingRuntime;
 use super::slot::{ClusterNetwork, KubeletHandles};
 use super::{
     KubeletDeps, RunningKubelet, client, condition, dns, encryption, fail, local_volumes, metrics, nat, network,
@@ -68,7 +69,8 @@ pub(super) async fn start(deps: &KubeletDeps, stop: &CancellationToken) -> Resul
             let client = CriClient::new(&socket.to_string_lossy())?;
             let driver = stop.run_until_cancelled(cgroup_driver(deps, &client)).await;
             settings.cgroup_driver = driver.context("the member is shutting down")?;
-            (Arc::new(client), None)
+            let proxy = proxy.clone();
+            (Arc::new(IsolatingRuntime { inner: client, proxy }), None)
         }
         Runtime::Embedded => {
             let embedded = start_embedded_runtime(deps, &network, &proxy, program, stop).await?;

@@ -82,6 +82,12 @@ fn pods_run_with_containerd_and_external_cni_plugins() {
                 .await;
             parts.run("top", clients::top(&world.default_namespace(), "n1")).await;
             parts
+                .run(
+                    "policies apply from the first packet",
+                    policies::from_the_first_packet(world),
+                )
+                .await;
+            parts
                 .run("graceful node shutdown", containerd::machine_goes_down(world))
                 .await;
             parts.run("a reset leaves no pod", containerd::reset(world)).await;

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
+use engenho_harness::eventually;
 use serde_json::{Value, json};
 
 use super::SOON;
 use super::objects::{pod, questions};
-use super::session::{Session, is_ready, text};
+use super::session::{ProbeResult, Session, is_ready, text};
 use super::world::World;
 
 /// Maximum time for a policy change to take effect. A dropped probe alone takes 1.5 s.
@@ -138,6 +139,40 @@ pub async fn all(world: &World) -> anyhow::Result<()> {
     guarded
         .session
         .ok("delete pod guarded friend stranger --wait=false")
+        .await
+        .map(drop)
+}
+
+/// A pod's first connection is already subject to its egress policy.
+pub async fn from_the_first_packet(world: &World) -> anyhow::Result<()> {
+    let session = world.session();
+    session
+        .apply(&[pod("aim", &["serve"]), pod("early", &["serve"])])
+        .await?;
+    for app in ["aim", "early"] {
+        session.ready(&format!("app={app}"), 1).await?;
+    }
+    let [url, ..] = questions(text(&session.pod("aim").await?, "/status/podIP")?);
+    session.until_asked("early", &[(url.clone(), true)], SOON).await?;
+    let spec = json!({"podSelector": {"matchLabels": {"app": "early"}}, "policyTypes": ["Egress"]});
+    session.apply(&[policy("closed", spec)]).await?;
+    session.until_asked("early", &[(url.clone(), false)], SOON).await?;
+
+    let mut late = pod("late", &["ask", &url]);
+    (late["metadata"]["labels"]["app"], late["spec"]["restartPolicy"]) = (json!("early"), json!("Never"));
+    session.apply(&[late]).await?;
+    let probe = eventually("the new pod has logged its probe", SOON, async || {
+        ProbeResult::all(&session.ok("logs late").await?)?
+            .pop()
+            .context("the log is empty")
+    })
+    .await?;
+    ensure!(
+        probe.result.is_err(),
+        "the pod reached {url} before its policy was enforced"
+    );
+    session
+        .ok("delete networkpolicy/closed pod/aim pod/early pod/late")
         .await
         .map(drop)
 }

@@ -1,0 +1,93 @@
+//! Wrapper of an external CRI runtime that holds a new sandbox back until its NetworkPolicies are enforced.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::pin::Pin;
+use std::time::Duration;
+
+use engenho_engine::cri::{Client, Duplex, Events, InfoSubject, Runtime, RuntimeError, Session, v1};
+use engenho_engine::podspec::CONFIG_SOURCE;
+use engenho_engine::proxy::Proxy;
+
+use crate::network;
+
+/// An external runtime, and the proxy that enforces NetworkPolicies.
+pub struct IsolatingRuntime {
+    pub inner: Client,
+    pub proxy: Proxy,
+}
+
+impl IsolatingRuntime {
+    async fn isolate(&self, sandbox: &str, config: v1::PodSandboxConfig) -> Result<(), RuntimeError> {
+        let namespaces = config.linux.and_then(|linux| linux.security_context?.namespace_options);
+        if namespaces.is_some_and(|namespaces| namespaces.network() == v1::NamespaceMode::Node) {
+            return Ok(());
+        }
+        let status = self
+            .inner
+            .pod_sandbox_status(sandbox)
+            .await?
+            .network
+            .unwrap_or_default();
+        let addresses = status.additional_ips.iter().map(|other| &other.ip).chain([&status.ip]);
+        let addresses: Vec<IpAddr> = addresses.filter_map(|ip| ip.parse().ok()).collect();
+        let pod = config.metadata.unwrap_or_default();
+        let source = config.annotations.get(CONFIG_SOURCE).map(String::as_str);
+        let isolated = network::isolate(&self.proxy, &pod.namespace, &pod.name, &addresses, source).await;
+        isolated.map_err(|error| RuntimeError::Failed(error.0))
+    }
+}
+
+/// Implements `run_pod_sandbox`, and each listed method by calling the inner runtime.
+macro_rules! delegate {
+    ($($method:ident($($name:ident: $kind:ty),*) -> $output:ty;)*) => {
+        #[async_trait::async_trait]
+        impl Runtime for IsolatingRuntime {
+            async fn run_pod_sandbox(&self, config: v1::PodSandboxConfig, handler: &str) -> Result<String, RuntimeError> {
+                let sandbox = self.inner.run_pod_sandbox(config.clone(), handler).await?;
+                if let Err(error) = self.isolate(&sandbox, config).await {
+                    // The kubelet would start containers in a sandbox that it finds ready.
+                    self.inner.stop_pod_sandbox(&sandbox).await?;
+                    self.inner.remove_pod_sandbox(&sandbox).await?;
+                    return Err(error);
+                }
+                Ok(sandbox)
+            }
+
+            $(async fn $method(&self, $($name: $kind),*) -> Result<$output, RuntimeError> {
+                self.inner.$method($($name),*).await
+            })*
+        }
+    };
+}
+
+delegate! {
+    verbose_info(subject: InfoSubject) -> BTreeMap<String, String>;
+    version() -> v1::VersionResponse;
+    status() -> v1::StatusResponse;
+    stop_pod_sandbox(id: &str) -> ();
+    remove_pod_sandbox(id: &str) -> ();
+    pod_sandbox_status(id: &str) -> v1::PodSandboxStatus;
+    list_pod_sandboxes(filter: Option<v1::PodSandboxFilter>) -> Vec<v1::PodSandbox>;
+    create_container(id: &str, config: v1::ContainerConfig, pod: v1::PodSandboxConfig) -> String;
+    start_container(id: &str) -> ();
+    stop_container(id: &str, grace: Duration) -> ();
+    remove_container(id: &str) -> ();
+    list_containers(filter: Option<v1::ContainerFilter>) -> Vec<v1::Container>;
+    container_status(id: &str) -> v1::ContainerStatus;
+    update_container_resources(id: &str, resources: v1::LinuxContainerResources) -> ();
+    reopen_container_log(id: &str) -> ();
+    exec_sync(id: &str, command: Vec<String>, timeout: Duration) -> v1::ExecSyncResponse;
+    exec_sync_limited(id: &str, command: Vec<String>, timeout: Duration, bytes_max: usize) -> v1::ExecSyncResponse;
+    exec(request: v1::ExecRequest) -> Session;
+    attach(request: v1::AttachRequest) -> Session;
+    port_forward(id: &str, port: u16) -> Pin<Box<dyn Duplex>>;
+    container_stats(filter: Option<v1::ContainerStatsFilter>) -> Vec<v1::ContainerStats>;
+    pod_sandbox_stats(filter: Option<v1::PodSandboxStatsFilter>) -> Vec<v1::PodSandboxStats>;
+    events() -> Option<Events>;
+    list_images() -> Vec<v1::Image>;
+    image_status(image: &v1::ImageSpec) -> Option<v1::Image>;
+    pull_image(image: v1::ImageSpec, auth: Option<v1::AuthConfig>, pod: Option<v1::PodSandboxConfig>) -> String;
+    remove_image(image: &v1::ImageSpec) -> ();
+    image_fs_info() -> v1::ImageFsInfoResponse;
+}
