@@ -104,8 +104,122 @@ parts:
 - &widgetSubresources
   status: {}
   scale: {specReplicasPath: .spec.replicas, statusReplicasPath: .status.replicas, labelSelectorPath: .status.selector}
+- &text {type: string}
+- &count {type: integer, minimum: 0}
+- &section {type: object, properties: {target: *text, keep: *count}}
+- &keyedList
+  type: array
+  x-kubernetes-list-type: map
+  x-kubernetes-list-map-keys: [port]
+  items: {type: object, required: [port], properties: {port: *count, name: *text}}
+# Only v1, so that requests in other versions are converted for admission. Autoscalers are the exception: kube-apiserver
+# adds empty metrics when it converts a mutated one back to v2.
+- &everything
+  - {apiGroups: ["*"], apiVersions: [v1], operations: ["*"], resources: ["*/*"]}
+  - {apiGroups: [autoscaling], apiVersions: [v2], operations: ["*"], resources: ["*/*"]}
+- &called {admissionReviewVersions: [v1], sideEffects: None, timeoutSeconds: 30, rules: *everything}
+
+# xtask/src/diff/webhook.rs serves the webhooks, and admission.rs chooses a request's groups.
+admission:
+- apiVersion: admissionregistration.k8s.io/v1
+  kind: MutatingWebhookConfiguration
+  metadata: {name: diff}
+  webhooks:
+  - <<: *called
+    name: stamp.example.com
+    clientConfig: {url: $webhooks/stamp, caBundle: $caBundle}
+    matchConditions: [{name: group, expression: "'stamp' in request.userInfo.groups"}]
+    reinvocationPolicy: IfNeeded
+  - <<: *called
+    name: patch.example.com
+    clientConfig: {url: $webhooks/patch, caBundle: $caBundle}
+    matchConditions: [{name: group, expression: "'patch' in request.userInfo.groups"}]
+- apiVersion: admissionregistration.k8s.io/v1
+  kind: ValidatingWebhookConfiguration
+  metadata: {name: diff}
+  webhooks:
+  - <<: *called
+    name: observe.example.com
+    clientConfig: {url: $webhooks/observe, caBundle: $caBundle}
+    matchConditions: [{name: group, expression: "'observe' in request.userInfo.groups"}]
+  - <<: *called
+    name: deny.example.com
+    clientConfig: {url: $webhooks/deny, caBundle: $caBundle}
+    matchConditions: [{name: group, expression: "'deny' in request.userInfo.groups"}]
+- apiVersion: admissionregistration.k8s.io/v1
+  kind: ValidatingAdmissionPolicy
+  metadata: {name: warning-policy}
+  spec:
+    matchConstraints: {resourceRules: *everything}
+    matchConditions: [{name: group, expression: "'warning-policy' in request.userInfo.groups"}]
+    validations:
+    - expression: "false"
+      messageExpression: >-
+        'seen by policy: ' + [request.operation, request.kind.kind, request.kind.version, request.?subResource.orValue('-'),
+        string(request.dryRun), string(object != null), string(oldObject != null)].join(' ')
+- apiVersion: admissionregistration.k8s.io/v1
+  kind: ValidatingAdmissionPolicyBinding
+  metadata: {name: warning-policy}
+  spec: {policyName: warning-policy, validationActions: [Warn]}
+- apiVersion: admissionregistration.k8s.io/v1
+  kind: ValidatingAdmissionPolicy
+  metadata: {name: denying-policy}
+  spec:
+    matchConstraints: {resourceRules: *everything}
+    matchConditions: [{name: group, expression: "'denying-policy' in request.userInfo.groups"}]
+    validations: [{expression: "object != null && object.?metadata.?annotations.?stamp.hasValue()", reason: Forbidden}]
+- apiVersion: admissionregistration.k8s.io/v1
+  kind: ValidatingAdmissionPolicyBinding
+  metadata: {name: denying-policy}
+  spec: {policyName: denying-policy, validationActions: [Deny]}
+- apiVersion: admissionregistration.k8s.io/v1
+  kind: MutatingAdmissionPolicy
+  metadata: {name: mutating-policy}
+  spec:
+    matchConstraints: {resourceRules: [{apiGroups: ["*"], apiVersions: [v1], operations: [CREATE, UPDATE], resources: ["*"]}]}
+    matchConditions: [{name: group, expression: "'mutating-policy' in request.userInfo.groups"}]
+    reinvocationPolicy: IfNeeded
+    mutations:
+    - patchType: JSONPatch
+      jsonPatch: {expression: "[JSONPatch{op: 'add', path: '/metadata/labels', value: {'mutating-policy': request.operation}}]"}
+- apiVersion: admissionregistration.k8s.io/v1
+  kind: MutatingAdmissionPolicyBinding
+  metadata: {name: mutating-policy}
+  spec: {policyName: mutating-policy}
 
 fixtures:
+# The conversion webhook renames most fields.
+- apiVersion: apiextensions.k8s.io/v1
+  kind: CustomResourceDefinition
+  metadata: {name: gadgets.example.com}
+  spec:
+    group: example.com
+    scope: Namespaced
+    names: {plural: gadgets, kind: Gadget}
+    conversion:
+      strategy: Webhook
+      webhook: {conversionReviewVersions: [v1], clientConfig: {url: $webhooks/convert, caBundle: $caBundle}}
+    versions:
+    - name: v1
+      served: true
+      storage: true
+      subresources: {status: {}, scale: {specReplicasPath: .spec.replicas, statusReplicasPath: .status.replicas}}
+      schema:
+        openAPIV3Schema:
+          type: object
+          properties:
+            spec: {type: object, properties: {note: *text, limits: *section, size: *text, replicas: *count, backup: *section, ports: *keyedList}}
+            status: {type: object, properties: {replicas: *count, phase: *text}}
+    - name: v2
+      served: true
+      storage: false
+      subresources: {status: {}, scale: {specReplicasPath: .spec.count, statusReplicasPath: .status.replicas}}
+      schema:
+        openAPIV3Schema:
+          type: object
+          properties:
+            spec: {type: object, properties: {note: *text, limits: *section, class: *text, count: *count, archive: *section, listeners: *keyedList}}
+            status: {type: object, properties: {replicas: *count, state: *text}}
 - apiVersion: apiextensions.k8s.io/v1
   kind: CustomResourceDefinition
   metadata: {name: widgets.example.com}
@@ -324,6 +438,7 @@ samples:
   reportingController: example.com/controller
   reportingInstance: one
 - {apiVersion: coordination.k8s.io/v1, kind: Lease, spec: {holderIdentity: a, leaseDurationSeconds: 15, renewTime: *micro}}
+- {apiVersion: coordination.k8s.io/v1, kind: Lease, metadata: {name: $name, namespace: kube-node-lease}, spec: {holderIdentity: a}}
 - {apiVersion: scheduling.k8s.io/v1, kind: PriorityClass, value: 10}
 - {apiVersion: node.k8s.io/v1, kind: RuntimeClass, handler: runc, scheduling: {tolerations: [{key: a, operator: Exists}]}}
 
@@ -485,6 +600,14 @@ samples:
   status: {replicas: 1, selector: app=web, conditions: [*condition]}
 - {<<: *widget, spec: {size: large, free: {a: [1, null]}, embedded: {apiVersion: v1, kind: ConfigMap, metadata: {name: a}}}}
 - {<<: *widget, apiVersion: example.com/v2}
+- apiVersion: example.com/v1
+  kind: Gadget
+  spec: {note: a, limits: {keep: 1}, size: small, replicas: 2, backup: {target: nas, keep: 3}, ports: [{port: 80, name: http}]}
+  status: {replicas: 1, phase: Ready}
+- apiVersion: example.com/v2
+  kind: Gadget
+  spec: {note: a, limits: {keep: 1}, class: small, count: 2, archive: {target: nas, keep: 3}, listeners: [{port: 80, name: http}]}
+  status: {replicas: 1, state: Ready}
 - apiVersion: flowcontrol.apiserver.k8s.io/v1
   kind: FlowSchema
   spec:

@@ -27,6 +27,7 @@ const FLAGS: &str = "--bind-address=127.0.0.1 --advertise-address=127.0.0.1 --en
     --tls-cert-file=server.crt --tls-private-key-file=server.key --cert-dir=. --token-auth-file=tokens.csv \
     --service-account-key-file=server.crt --service-account-signing-key-file=server.key \
     --service-account-issuer=https://kubernetes.default.svc \
+    --enable-admission-plugins=NodeRestriction \
     --authorization-mode=Node,RBAC --allow-privileged=true --feature-gates=ImageVolume=true";
 
 /// Running upstream programs. They are killed when this is dropped.

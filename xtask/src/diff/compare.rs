@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::servers::Response;
+use super::webhook::SEEN;
 
 /// Pseudo-path of a difference in the status code.
 pub const STATUS_CODE: &str = "(status code)";
@@ -18,7 +19,7 @@ pub struct Difference {
     pub engenho: String,
 }
 
-/// Compares status codes and, for accepted requests, the bodies.
+/// Compares status codes and, for accepted requests, the bodies and the calls of webhooks and policies.
 pub fn responses([upstream, engenho]: &[Response; 2]) -> Vec<Difference> {
     let mut found = Vec::new();
     if upstream.status != engenho.status {
@@ -29,8 +30,23 @@ pub fn responses([upstream, engenho]: &[Response; 2]) -> Vec<Difference> {
         });
     } else if upstream.is_success() {
         values("", Some(&upstream.body), Some(&engenho.body), &mut found);
+        let (upstream, engenho) = (calls_only_in(upstream, engenho), calls_only_in(engenho, upstream));
+        if upstream != engenho {
+            found.push(Difference {
+                path: "(admission calls)".to_owned(),
+                upstream,
+                engenho,
+            });
+        }
     }
     found
+}
+
+/// Lists the calls of webhooks and policies that `response` reports and `other` does not.
+fn calls_only_in(response: &Response, other: &Response) -> String {
+    let own = response.warnings.iter().filter(|text| !other.warnings.contains(text));
+    let calls = own.filter_map(|text| Some(text.split_once(SEEN)?.1.trim_end_matches('"')));
+    calls.collect::<Vec<_>>().join("; ")
 }
 
 /// Compares the watch events of one write: their types in order and, if those are equal, their objects. Each list of

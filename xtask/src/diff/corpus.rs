@@ -24,6 +24,8 @@ pub struct Values {
 pub struct Corpus {
     /// Objects that admission plugins depend on. Created once, in order.
     pub fixtures: Vec<Value>,
+    /// Webhook configurations and policies. Created last, because they disable shortcuts in the write path.
+    pub admission: Vec<Value>,
     /// Kinds whose objects change how other requests are handled. Only their unchanged samples are stored.
     pub global: Vec<String>,
     /// By kind, the condition that a controller inside kube-apiserver sets on new objects.

@@ -25,8 +25,8 @@ const CRD: &str = "CustomResourceDefinition";
 /// the two servers.
 const CACHED: [&str; 2] = ["LimitRange", "ResourceQuota"];
 
-/// Timeout for a new CRD to be served, or for an admission plugin to see a new object.
-const PROPAGATION: Duration = Duration::from_secs(60);
+/// Timeout for a new CRD to be served, or for an authorizer or admission plugin to see a new object.
+pub const PROPAGATION: Duration = Duration::from_secs(60);
 
 /// An object and the file it came from.
 pub struct Document {
@@ -232,7 +232,7 @@ pub async fn install(run: &Run, objects: &[Value]) -> anyhow::Result<()> {
         let resource = served.iter().find(|resource| resource.holds(object));
         let resource = resource.with_context(|| format!("the kind of this fixture is not served: {object}"))?;
         let collection = resource.collection(text(&object["metadata"]["namespace"]));
-        let request = Request::new(Method::POST, &collection, Some(object.clone()));
+        let request = Request::new(Method::POST, &collection, Some(run.webhooks.fill(object)?));
         for server in 0..2 {
             eventually(
                 &format!("a fixture is created in {collection}"),

@@ -5,6 +5,7 @@
 //! engenho runs only the controllers that upstream has inside kube-apiserver.
 //! Requests are generated ([`case`]) or read from manifests ([`manifests`]).
 
+mod admission;
 mod case;
 mod compare;
 pub mod corpus;
@@ -18,7 +19,9 @@ mod resources;
 mod schema;
 mod servers;
 mod session;
+mod users;
 mod watch;
+mod webhook;
 
 use std::path::PathBuf;
 use std::time::Instant;
@@ -27,12 +30,13 @@ use anyhow::{Context, ensure};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::Value;
 
-use case::Subject;
+use case::{Subject, Variation};
 use corpus::Corpus;
 use report::Report;
 use resources::Resource;
 use schema::Schemas;
 use servers::Servers;
+use webhook::Webhooks;
 
 /// Number of kinds tested concurrently. The cases of one kind run in order.
 const CONCURRENCY: usize = 4;
@@ -58,6 +62,9 @@ pub struct Args {
     /// Test only this kind, such as `Pod` or `autoscaling/v1/HorizontalPodAutoscaler`; repeatable
     #[arg(long)]
     kind: Vec<String>,
+    /// Run only the cases that vary this; repeatable [default: all, or `fields` with --manifests or --case]
+    #[arg(long, value_name = "WHAT")]
+    vary: Vec<Variation>,
     /// Replay only this case of the kind
     #[arg(long, value_name = "N", requires = "kind")]
     case: Option<usize>,
@@ -77,6 +84,7 @@ struct Run {
     args: Args,
     corpus: Corpus,
     servers: Servers,
+    webhooks: Webhooks,
     report: Report,
 }
 
@@ -90,6 +98,17 @@ impl Run {
             .map(|folder| format!(" --manifests {}", folder.display()));
         let messages = if self.args.messages { " --messages" } else { "" };
         format!("cargo xtask diff{}{messages} {flags}", manifests.collect::<String>())
+    }
+
+    /// Returns whether `--vary` selects the variation.
+    fn varies(&self, variation: Variation) -> bool {
+        let Args {
+            vary, manifests, case, ..
+        } = &self.args;
+        match vary.is_empty() {
+            true => variation == Variation::Fields || (manifests.is_none() && case.is_none()),
+            false => vary.contains(&variation),
+        }
     }
 
     /// Returns whether `--kind` selects the resource.
@@ -120,6 +139,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
             args,
             corpus,
             servers,
+            webhooks: Webhooks::start().await?,
             report,
         };
         let started = Instant::now();
@@ -159,7 +179,7 @@ async fn send_all(run: &Run, documents: Option<Vec<manifests::Document>>) -> any
     generate(run, &resources, &samples, requests).await
 }
 
-/// Runs cases for each selected resource. Requests are divided in proportion to the number of samples.
+/// Runs the selected variations, one after the other, on the selected resources.
 async fn generate(run: &Run, resources: &[Resource], samples: &[Value], requests: usize) -> anyhow::Result<()> {
     let selected: Vec<&Resource> = resources.iter().filter(|resource| run.selects(resource)).collect();
     ensure!(
@@ -167,25 +187,49 @@ async fn generate(run: &Run, resources: &[Resource], samples: &[Value], requests
         "no writable kind matches --kind {}",
         run.args.kind.join(", ")
     );
-    let schemas = Schemas::download(run.servers.upstream(), &selected).await?;
+    let versions = |of: &Resource| -> Vec<&Resource> {
+        let is_same_kind = |other: &&Resource| other.group == of.group && other.kind == of.kind;
+        resources.iter().filter(is_same_kind).collect()
+    };
+    let needed: Vec<&Resource> = selected.iter().flat_map(|resource| versions(resource)).collect();
+    let schemas = Schemas::download(run.servers.upstream(), &needed).await?;
     let mut subjects = Vec::new();
     for resource in selected {
-        let subject = Subject::new(run, resource, &schemas, samples)?;
+        let subject = Subject::new(run, resource, versions(resource), &schemas, samples)?;
         if resource.namespaced {
             manifests::ensure_namespace(run, &subject.namespace).await?;
         }
         subjects.push(subject);
     }
-    let total: usize = subjects.iter().map(Subject::weight).sum();
+    let mut shares = Variation::SHARES.to_vec();
+    shares.retain(|(variation, _)| run.varies(*variation) && subjects.iter().any(|subject| subject.has(*variation)));
+    ensure!(
+        !shares.is_empty(),
+        "no selected kind has several versions; change --kind or --vary"
+    );
+    let total: usize = shares.iter().map(|(_, share)| share).sum();
+    for (variation, share) in shares {
+        if variation == Variation::Admission {
+            Box::pin(admission::install(run)).await?;
+        }
+        run_cases(run, &subjects, variation, (requests * share).div_ceil(total)).await?;
+    }
+    Ok(())
+}
+
+/// Runs at least one case for each subject. Requests are divided in proportion to the number of samples.
+async fn run_cases(run: &Run, subjects: &[Subject<'_>], variation: Variation, requests: usize) -> anyhow::Result<()> {
+    let subjects: Vec<_> = subjects.iter().filter(|subject| subject.has(variation)).collect();
+    let total: usize = subjects.iter().map(|subject| subject.weight()).sum();
     let kinds = subjects.iter().map(|subject| {
         Box::pin(async move {
             if let Some(number) = run.args.case {
-                return subject.run_case(number).await.map(drop);
+                return subject.run_case(variation, number).await.map(drop);
             }
             let share = (requests * subject.weight()).div_ceil(total);
             let (mut sent, mut number) = (0, 0);
             while sent < share {
-                sent += subject.run_case(number).await?;
+                sent += subject.run_case(variation, number).await?;
                 number += 1;
             }
             Ok(())

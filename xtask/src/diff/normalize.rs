@@ -55,7 +55,7 @@ impl Assigned {
 
     /// Replaces assigned values in the response to `request`. Times from `started` on count as assigned.
     pub fn normalize(&self, body: &mut Value, request: &Request, started: &str) {
-        // The response to a `deletecollection`.
+        // The response to a list or a `deletecollection`.
         if body["kind"].as_str().is_some_and(|kind| kind.ends_with("List"))
             && let Some(Value::Array(items)) = body.get_mut("items")
         {
@@ -133,10 +133,20 @@ fn assigned(object: &Value) -> Vec<(String, &Value)> {
             found.extend(names.map(|name| ("token volume".to_owned(), name)));
         }
         Some("TokenRequest") => found.push(("token".to_owned(), &object["status"]["token"])),
+        Some("CertificateSigningRequest") => found.extend(credential(&object["spec"])),
+        Some("SelfSubjectReview") => found.extend(credential(&object["status"]["userInfo"])),
         _ => {}
     }
     found.retain(|(_, value)| !value.is_null() && **value != "");
     found
+}
+
+/// Finds the uid and token id of a user who is a service account.
+fn credential(user: &Value) -> Vec<(String, &Value)> {
+    match user["extra"]["authentication.kubernetes.io/credential-id"].get(0) {
+        Some(id) => vec![("token id".to_owned(), id), ("user's uid".to_owned(), &user["uid"])],
+        None => Vec::new(),
+    }
 }
 
 fn is_address(text: &str) -> bool {

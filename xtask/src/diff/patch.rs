@@ -64,6 +64,21 @@ pub fn update(generator: &mut Generator<'_>, path: &str, stored: &Value, change:
     }
 }
 
+/// Returns an apply of some of the fields in `stored`'s spec, so that managers share, take over and give up fields.
+/// Now and then a field is null, as when a template renders a bare key.
+pub fn apply_some(generator: &mut Generator<'_>, path: &str, stored: &Value) -> Request {
+    let metadata = json!({"name": stored["metadata"]["name"]});
+    let mut body = json!({"apiVersion": stored["apiVersion"], "kind": stored["kind"], "metadata": metadata});
+    for (name, value) in stored["spec"].as_object().into_iter().flatten() {
+        match generator.below(20) {
+            0 => body["spec"][name] = Value::Null,
+            1..14 => body["spec"][name] = value.clone(),
+            _ => {}
+        }
+    }
+    apply(path, body).with(&format!("force={}", generator.chance(50)))
+}
+
 fn json_patch(generator: &mut Generator<'_>, stored: &Value, change: &Change<'_>) -> Value {
     let path = pointer(&change.path);
     let exists = stored.pointer(&path).is_some();

@@ -29,6 +29,8 @@ pub struct Finding {
     /// Full description of the change.
     pub change: String,
     pub request: String,
+    /// The sender, whose groups also name the webhooks and policies that the request passed.
+    pub user: String,
     /// Earlier writes to the object.
     pub history: Vec<String>,
     pub replay: String,
@@ -52,6 +54,7 @@ enum Part {
     Event,
     Change,
     Request,
+    User,
     Upstream,
     Engenho,
 }
@@ -71,6 +74,7 @@ impl KnownDifference {
                 Part::Event => &finding.event,
                 Part::Change => &finding.change,
                 Part::Request => &finding.request,
+                Part::User => &finding.user,
                 Part::Upstream => &finding.difference.upstream,
                 Part::Engenho => &finding.difference.engenho,
             })
@@ -166,6 +170,7 @@ impl Report {
             let lines = [
                 ("change", &finding.change),
                 ("request", &finding.request),
+                ("user", &finding.user),
                 ("event", &finding.event),
                 ("upstream", upstream),
                 ("engenho", engenho),

@@ -16,7 +16,7 @@ pub struct Resource {
     pub namespaced: bool,
     verbs: Vec<String>,
     #[serde(default)]
-    group: String,
+    pub group: String,
     #[serde(default)]
     version: String,
     #[serde(skip)]

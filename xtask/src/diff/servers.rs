@@ -7,7 +7,8 @@ use std::time::Duration;
 use anyhow::Context;
 use engenho_harness::{Access, ApiClient, Cluster, Connection};
 use http_body_util::BodyExt;
-use hyper::Method;
+use hyper::header::{AUTHORIZATION, HeaderName};
+use hyper::{HeaderMap, Method};
 use serde_json::{Value, json};
 
 use crate::upstream::{self, Upstream};
@@ -18,6 +19,56 @@ const DEADLINE: Duration = Duration::from_secs(60);
 /// Index of kube-apiserver in every pair. engenho is the other.
 pub const UPSTREAM: usize = 0;
 
+/// The sender of a request. The default is the administrator.
+#[derive(Debug, Clone, Default)]
+pub struct User {
+    /// A service account's token on each server.
+    pub tokens: Option<[String; 2]>,
+    /// `Impersonate-` headers, without that prefix.
+    pub impersonated: Vec<(&'static str, String)>,
+    /// Description of the user's role, for reports.
+    pub role: String,
+}
+
+impl User {
+    /// Adds an `Impersonate-` header.
+    pub fn impersonating(mut self, attribute: &'static str, value: &str) -> Self {
+        self.impersonated.push((attribute, value.to_owned()));
+        self
+    }
+
+    fn headers(&self, server: usize) -> anyhow::Result<HeaderMap> {
+        let mut headers = HeaderMap::new();
+        if let Some(tokens) = &self.tokens {
+            headers.insert(AUTHORIZATION, format!("Bearer {}", tokens[server]).parse()?);
+        }
+        for (attribute, value) in &self.impersonated {
+            headers.append(
+                HeaderName::try_from(format!("impersonate-{attribute}"))?,
+                value.parse()?,
+            );
+        }
+        Ok(headers)
+    }
+}
+
+impl fmt::Display for User {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if self.tokens.is_some() {
+            "service account"
+        } else {
+            "admin"
+        })?;
+        for (attribute, value) in &self.impersonated {
+            write!(f, " {attribute}={value}")?;
+        }
+        if !self.role.is_empty() {
+            write!(f, " with {}", self.role)?;
+        }
+        Ok(())
+    }
+}
+
 /// A request. Its body may hold the placeholders of [`super::normalize`].
 #[derive(Debug, Clone)]
 pub struct Request {
@@ -27,6 +78,7 @@ pub struct Request {
     pub query: Vec<String>,
     pub content_type: &'static str,
     pub body: Option<Value>,
+    pub user: User,
 }
 
 impl Request {
@@ -38,12 +90,19 @@ impl Request {
             query: Vec::new(),
             content_type: "application/json",
             body,
+            user: User::default(),
         }
     }
 
     /// Adds a query parameter.
     pub fn with(mut self, parameter: &str) -> Self {
         self.query.push(parameter.to_owned());
+        self
+    }
+
+    /// Sets the sender.
+    pub fn by(mut self, user: &User) -> Self {
+        self.user = user.clone();
         self
     }
 
@@ -165,7 +224,8 @@ impl Servers {
 
     /// Sends a request to one server. Fails if the server hangs or is gone.
     pub async fn send_to(&self, server: usize, request: &Request) -> anyhow::Result<Response> {
-        let exchange = Box::pin(exchange(&self.connections[server], request));
+        let connection = self.connections[server].with_headers(request.user.headers(server)?);
+        let exchange = Box::pin(exchange(&connection, request));
         match tokio::time::timeout(DEADLINE, exchange).await? {
             Ok(response) => Ok(response),
             Err(error) => {

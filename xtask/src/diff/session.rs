@@ -98,7 +98,7 @@ impl<'a> Session<'a> {
             } else {
                 self.stored = None;
             }
-            self.history.push(request.to_string());
+            self.history.push(format!("{request} by {}", request.user));
         }
         let is_accepted = responses.iter().all(Response::is_success);
         let [response, _] = responses;
@@ -109,12 +109,11 @@ impl<'a> Session<'a> {
         })
     }
 
-    /// Reads a subresource and compares the responses. Returns kube-apiserver's if both have it.
-    pub async fn read(&mut self, subresource: &str) -> anyhow::Result<Option<Value>> {
-        let request = Request::new(Method::GET, &format!("{}/{subresource}", self.path), None);
-        let responses = self.exchange(&request).await?.1;
+    /// Sends a GET and compares the responses. Returns kube-apiserver's if both have it.
+    pub async fn read(&mut self, request: &Request) -> anyhow::Result<Option<Value>> {
+        let responses = self.exchange(request).await?.1;
         self.run.report.count_read();
-        self.report_new(&request, &Change::default(), compare::responses(&responses), false);
+        self.report_new(request, &Change::default(), compare::responses(&responses), false);
         Ok(editable(responses))
     }
 
@@ -248,11 +247,8 @@ impl<'a> Session<'a> {
     }
 
     fn report(&self, request: &Request, change: &Change<'_>, difference: Difference, event: &str) {
-        let subresource = request
-            .path
-            .strip_prefix(&self.path)
-            .unwrap_or_default()
-            .replace('/', " ");
+        let subresource = request.path.split('/').nth(self.path.split('/').count());
+        let subresource = subresource.map(|name| format!(" {name}")).unwrap_or_default();
         self.run.report.add(Finding {
             kind: format!("{}{subresource}", self.resource.id()),
             difference,
@@ -260,6 +256,7 @@ impl<'a> Session<'a> {
             field: change.field(),
             change: change.to_string(),
             request: request.to_string(),
+            user: request.user.to_string(),
             history: self.history.clone(),
             replay: self.replay.clone(),
         });

@@ -15,7 +15,7 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper::client::conn::http2;
 use hyper::header::{ACCEPT, AUTHORIZATION, CONNECTION, CONTENT_TYPE, HOST, HeaderValue, UPGRADE};
 use hyper::upgrade::Upgraded;
-use hyper::{Method, Request, Response};
+use hyper::{HeaderMap, Method, Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::pem::PemObject;
@@ -205,6 +205,7 @@ impl ApiClient {
             client: self.clone(),
             sender,
             accept: None,
+            headers: HeaderMap::new(),
         })
     }
 
@@ -368,6 +369,7 @@ pub struct Connection {
     client: ApiClient,
     sender: http2::SendRequest<Full<Bytes>>,
     accept: Option<&'static str>,
+    headers: HeaderMap,
 }
 
 impl Connection {
@@ -375,6 +377,14 @@ impl Connection {
     pub fn accepting(&self, accept: &'static str) -> Self {
         Self {
             accept: Some(accept),
+            ..self.clone()
+        }
+    }
+
+    /// Returns a handle to the same connection whose requests have these headers, in place of any of the same name.
+    pub fn with_headers(&self, headers: HeaderMap) -> Self {
+        Self {
+            headers,
             ..self.clone()
         }
     }
@@ -393,6 +403,7 @@ impl Connection {
         if let Some(accept) = self.accept {
             request.headers_mut().insert(ACCEPT, HeaderValue::from_static(accept));
         }
+        request.headers_mut().extend(self.headers.clone());
         let mut sender = self.sender.clone();
         sender.ready().await?;
         Ok(sender.send_request(request).await?)
