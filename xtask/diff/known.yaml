@@ -1,7 +1,7 @@
 # Differences that `cargo xtask diff` tolerates. `compat` is the start of a row in docs/COMPAT.md. `when` holds regular
 # expressions for parts of a difference (kind, path, event, change, request, user, upstream, engenho); all of them must match.
 - compat: Malformed patches that make kube-apiserver panic
-  when: {upstream: "^0 "}
+  when: {request: ^PATCH, upstream: "^0 "}
 - compat: The status of CRDs, APIServices and FlowSchemas has other field managers
   when:
     kind: /(CustomResourceDefinition|APIService|FlowSchema)( status)?$
@@ -71,7 +71,7 @@
   when: {kind: '^v1/(ConfigMap|Secret|PersistentVolumeClaim)', path: ^metadata\.resourceVersion$, engenho: '^"<resourceVersion>"$'}
 - compat: A strategic merge patch may order a list that has no merge key
   when: {request: setElementOrder, upstream: '^500 .*does not contain declared merge key: $', engenho: ^200$}
-- compat: A strategic merge patch may order a list that has no merge key
+- compat: A strategic merge patch that deletes and adds the same value
   when: {request: '"\$deleteFromPrimitiveList/\w+":\["[^"]*"\],"\w+":\["[^"]*"\]', upstream: ^absent$}
 - compat: The `generateName` of a CRD or an APIService
   when: {kind: /(CustomResourceDefinition|APIService)$, upstream: '^422 .*metadata\.generateName: ', engenho: ^201$}
@@ -121,3 +121,29 @@
     engenho: ^20[01]$
 - compat: A scalar as a schema's `items`
   when: {kind: /CustomResourceDefinition$, change: '/items = ("|-?[0-9]|true|false)', path: ^metadata\.generation$}
+- compat: Admission also checks the repeated deletion
+  when: {kind: ^v1/(Pod|Namespace)$, request: ^DELETE, path: ^\(admission calls\)$, upstream: ^$}
+- compat: Admission also checks the repeated deletion
+  when: {kind: ^v1/(Pod|Namespace)$, request: ^DELETE, upstream: '^20[02]$', engenho: '^40[03] .*(denied (the )?request|can only delete pods)'}
+- compat: Validating admission sees the labels and annotations
+  when: {kind: " scale$", user: group=stamp .*group=denying-policy, upstream: ^403 .*denying-policy, engenho: ^(200|400 .*deny\.example\.com)}
+- compat: An invalid Binding is 422
+  when: {kind: (Binding| binding)$, upstream: '^500 \[?target\.', engenho: '^40[03] .*denied (the )?request'}
+- compat: Roles and bindings are checked for privilege escalation
+  when:
+    kind: ^rbac\.
+    upstream: '^(403 .*(attempting to grant|aggregationRule)|404 \w*rolebindings\S+ "[^"]*" not found|500 unsupported role reference kind)'
+    engenho: '^(400|409|422) '
+- compat: Roles and bindings are checked for privilege escalation
+  when:
+    kind: ^rbac\.
+    request: '^(PUT|PATCH) .*"creationTimestamp":"<now>"'
+    change: ^nothing$|^/metadata/(finalizers|ownerReferences)
+    upstream: '^(403 .*attempting to grant|404 \w*rolebindings\S+ "a" not found)'
+    engenho: ^200$
+- compat: If several bindings allow a request
+  when: {kind: AccessReview$, path: ^status\.reason$, upstream: '^"RBAC: allowed by ', engenho: '^"RBAC: allowed by '}
+- compat: A malformed time in a custom resource's metadata
+  when: {kind: ^example\.com/, change: ^/metadata/\w+Timestamp =, upstream: '^20[01]$', engenho: ^(422|500) .*parsing time}
+- compat: Unknown fields that a mutating webhook adds
+  when: {kind: ^example\.com/, user: group=patch, change: unknownField, path: ^metadata\.generation$}
