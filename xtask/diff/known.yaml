@@ -145,5 +145,9 @@
   when: {kind: AccessReview$, path: ^status\.reason$, upstream: '^"RBAC: allowed by ', engenho: '^"RBAC: allowed by '}
 - compat: A malformed time in a custom resource's metadata
   when: {kind: ^example\.com/, change: ^/metadata/\w+Timestamp =, upstream: '^20[01]$', engenho: ^(422|500) .*parsing time}
-- compat: Unknown fields that a mutating webhook adds
+- compat: A custom resource's `generation` ignores
   when: {kind: ^example\.com/, user: group=patch, change: unknownField, path: ^metadata\.generation$}
+- compat: A PUT or an apply is refused if admission renames
+  when: {user: group=patch, change: '^/metadata(/name)? ', request: ^PUT|apply-patch, engenho: ^400 the name of the object}
+- compat: A custom resource's `generation` ignores
+  when: {kind: ^example\.com/, request: apply-patch, change: ^/spec/embedded/metadata, path: ^metadata\.generation$}

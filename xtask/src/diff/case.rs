@@ -34,7 +34,7 @@ const SAMPLE_NODE: &str = "node-a";
 pub enum Variation {
     /// Only the fields
     Fields,
-    /// The API version of each request, for kinds that have several
+    /// The API version of each request, for custom resources that have several
     Versions,
     /// The user: generated roles, service accounts, nodes and impersonation
     Users,
@@ -93,7 +93,8 @@ impl<'a> Subject<'a> {
 
     /// Returns whether the variation applies to this resource.
     pub fn has(&self, variation: Variation) -> bool {
-        variation != Variation::Versions || self.versions.len() > 1
+        // kube-apiserver is no reference for autoscalers: across versions, the same apply has a conflict only at times.
+        variation != Variation::Versions || (self.versions.len() > 1 && self.resource.group != "autoscaling")
     }
 
     /// Runs one case. Returns the number of writes.

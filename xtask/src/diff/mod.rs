@@ -205,7 +205,7 @@ async fn generate(run: &Run, resources: &[Resource], samples: &[Value], requests
     shares.retain(|(variation, _)| run.varies(*variation) && subjects.iter().any(|subject| subject.has(*variation)));
     ensure!(
         !shares.is_empty(),
-        "no selected kind has several versions; change --kind or --vary"
+        "no selected CRD has several versions; change --kind or --vary"
     );
     let total: usize = shares.iter().map(|(_, share)| share).sum();
     for (variation, share) in shares {
