@@ -151,3 +151,5 @@
   when: {user: group=patch, change: '^/metadata(/name)? ', request: ^PUT|apply-patch, engenho: ^400 the name of the object}
 - compat: A custom resource's `generation` ignores
   when: {kind: ^example\.com/, request: apply-patch, change: ^/spec/embedded/metadata, path: ^metadata\.generation$}
+- compat: A change that a write ignores
+  when: {kind: '^example\.com/\S+/Widget$', request: '^\S+ /apis/example\.com/v1/', change: ^/status, path: '^metadata\.managedFields\.\w+ \w+ example\.com/v2$', upstream: ^absent$}

@@ -316,3 +316,24 @@ async fn applied_null_is_refused_and_an_applied_empty_section_is_stored() {
     sent["spec"] = json!({});
     assert_eq!(apply(&world, V1, "tool", sent).await.1["spec"], json!({}));
 }
+
+#[tokio::test]
+async fn applied_null_does_not_clear_the_status() {
+    let world = post(&converter(Arc::default()).await).await;
+    let schema = json!({"type": "object", "properties": {"phase": {"type": "string"}}});
+    let changes = [
+        ("/spec/versions/0/subresources", json!({"status": {}})),
+        ("/spec/versions/0/schema/openAPIV3Schema/properties/status", schema),
+    ];
+    redefine(&world, "", &changes).await;
+    let mut sent = letter("v1", "a", "to", "Ann");
+    create(&world, V1, sent.clone()).await;
+    let path = format!("{V1}/a/status?fieldManager=tool");
+    for (status, wanted) in [(json!({"phase": "Sent"}), 200), (Value::Null, 422)] {
+        sent["status"] = status;
+        let (code, response) = world
+            .call_typed("PATCH", &path, "application/apply-patch+yaml", Some(sent.clone()))
+            .await;
+        assert_eq!(code, wanted, "{response}");
+    }
+}

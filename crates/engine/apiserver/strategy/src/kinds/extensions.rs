@@ -44,9 +44,14 @@ const CUSTOM_STATUS: Subresource = Subresource {
     keeps: &[],
     on_update: Some(|new, old, _| {
         let mut kept = meta::unmanaged(old);
+        let is_null = new.get("status").is_some_and(Value::is_null);
         for path in ["status", "metadata.managedFields"] {
             let sent = json::at_mut(new, path).map(Value::take);
             json::put(&mut kept, path, sent.unwrap_or_default());
+        }
+        // Validation decides whether the schema allows it.
+        if is_null {
+            kept["status"] = Value::Null;
         }
         *new = kept;
     }),
