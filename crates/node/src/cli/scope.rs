@@ -43,7 +43,9 @@ impl Scope {
             | ("keys", "passphrase")
             | ("snapshot", "save" | "list" | "inspect" | "restore")
             | ("volume", "list" | "delete" | "backup") => Self::Member,
-            ("import", "" | "volumes" | "finish") | ("volume", "restore") => Self::MemberAndCluster,
+            ("import", "" | "volumes" | "finish" | "uninstall-source") | ("volume", "restore") => {
+                Self::MemberAndCluster
+            }
             ("dev" | "doctor", "") | ("config", "show") => Self::Host,
             ("forward", "") => Self::Kubeconfig,
             ("volume", "backups" | "forget") => Self::Repository,
