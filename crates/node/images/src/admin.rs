@@ -281,6 +281,9 @@ async fn import(
 fn pull_warning(images: &Images, name: &str, since: Instant) -> Option<String> {
     match images.tag_source(name, since) {
         TagSource::Fallback(reason) => Some(format!("{name} may be outdated: {reason}")),
+        TagSource::Import => Some(format!(
+            "{name} is the latest import; to use a registry's build, run `engenho image rm {name}` on every member first"
+        )),
         TagSource::UncheckedImport(error) => Some(format!(
             "{name} is the latest import; the registry did not answer ({error})"
         )),

@@ -346,7 +346,7 @@ impl Images {
                 .latest()
                 .is_some_and(|latest| self.replaces(latest, &tag, cached))
             {
-                return kept(survey.doubt());
+                return kept(survey.doubt().or_else(|| self.overridden_import(&tag)));
             }
             let Some(manifest) = survey.latest_manifest() else {
                 return kept(Some(plan::UNAVAILABLE.to_owned()));
@@ -364,6 +364,13 @@ impl Images {
                 Err(error) => kept(Some(format!("a member has a later build: {error}"))),
             }
         })
+    }
+
+    /// Returns a warning if a pull with a pod's credentials took the tag from an import that may be later.
+    fn overridden_import(&self, tag: &Reference) -> Option<String> {
+        let records = self.0.store.records();
+        let own = records.tags.get(&tag.to_string())?;
+        (own.is_overridden && own.change.is_import && !own.change.is_checked).then(|| plan::UNORDERED.to_owned())
     }
 
     fn replaces(&self, latest: &TagRecord, tag: &Reference, cached: &str) -> bool {

@@ -262,8 +262,8 @@ impl TagSurvey {
 
 pub(super) const UNAVAILABLE: &str =
     "no reachable member has the latest build; start the member that has it, or import or pull the tag again";
-const UNORDERED: &str = "the registry's build is used, but another was imported while the registry did not answer; \
-                         import the right one again";
+pub(super) const UNORDERED: &str = "the registry's build is used, but another was imported while the registry did \
+    not answer or wanted credentials; push the right build, or import it under another tag";
 
 #[cfg(test)]
 mod tests {
