@@ -98,7 +98,7 @@ impl Resolution {
                 is_latest: true,
             },
             registry: None,
-            latest: survey.latest().cloned(),
+            latest: survey.latest().filter(|_| !survey.is_ambiguous()).cloned(),
             own: survey.reports.last().and_then(|own| own.latest.clone()),
             next_stamp: survey.next_stamp(now_secs()),
         }
@@ -121,7 +121,16 @@ impl Resolution {
                 }),
                 if same.is_some() { TagSource::Registry } else { source },
             ),
-            None if !self.choice.is_latest && same.is_none() => (self.latest.clone(), source),
+            None if !self.choice.is_latest && same.is_none() => {
+                let mut latest = self.latest.clone();
+                if let Some(TagRecord { change, .. }) = &mut latest
+                    && change.unordered.is_none()
+                    && change.registry.as_ref() != Some(top)
+                {
+                    (change.unordered, change.stamp) = (Some(top.clone()), self.next_stamp);
+                }
+                (latest, source)
+            }
             None => {
                 let known = same
                     .map(|same| &same.change)
@@ -287,6 +296,7 @@ impl Inner {
             is_import: true,
             is_checked: answer.is_some(),
             registry: answer.unwrap_or_else(|| before?.change.registry.clone()),
+            unordered: None,
             has_moved: before.is_some_and(|before| before.change.has_moved || !before.build.is_same(&build)),
             is_untrusted: false,
         };
@@ -342,9 +352,10 @@ impl Images {
                 replacement: None,
                 warning,
             };
-            if !survey
-                .latest()
-                .is_some_and(|latest| self.replaces(latest, &tag, cached))
+            if survey.is_ambiguous()
+                || !survey
+                    .latest()
+                    .is_some_and(|latest| self.replaces(latest, &tag, cached))
             {
                 return kept(survey.doubt().or_else(|| self.overridden_import(&tag)));
             }

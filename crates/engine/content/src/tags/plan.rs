@@ -46,6 +46,8 @@ pub(crate) struct Change {
     pub registry: Option<Digest>,
     /// True if the registry answered at the time of the import.
     pub is_checked: bool,
+    /// The digest that a pull found after an unchecked import. It may be older than the import, but any other is later.
+    pub unordered: Option<Digest>,
     /// True if the import replaced another build.
     pub has_moved: bool,
     /// True if only a member of the class node vouches for the change.
@@ -196,9 +198,24 @@ impl TagSurvey {
         self.silent < self.reports.len()
     }
 
+    /// Returns true if members have different builds, and only their times of arrival order them. An older release did not
+    /// renew that time when a build was imported again.
+    pub(super) fn is_ambiguous(&self) -> bool {
+        self.latest().is_some_and(|latest| {
+            let is_rival = |held: &TagRecord| !held.change.is_untrusted && !held.build.is_same(&latest.build);
+            !self.recorded().any(|record| record == latest) && self.held().any(is_rival)
+        })
+    }
+
     /// Returns the reason why a build may have been imported after the latest one.
     pub(super) fn doubt(&self) -> Option<String> {
         let latest = self.latest()?;
+        if self.is_ambiguous() {
+            return Some(AMBIGUOUS.to_owned());
+        }
+        if latest.change.unordered.is_some() {
+            return Some(UNORDERED.to_owned());
+        }
         let is_later = |other: &TagRecord| {
             other.change.is_import && other.change.stamp > latest.change.stamp && !other.build.is_same(&latest.build)
         };
@@ -228,7 +245,8 @@ impl TagSurvey {
         let source = match registry {
             Ok(_) if !change.is_import || change.is_untrusted => return from_registry(TagSource::Registry, true),
             Ok(digest) if change.registry.as_ref() != Some(digest) => {
-                return match change.is_checked || manifest.as_ref().is_none_or(|manifest| manifest == digest) {
+                let is_pushed = change.is_checked || change.unordered.as_ref().is_some_and(|seen| seen != digest);
+                return match is_pushed || manifest.as_ref().is_none_or(|manifest| manifest == digest) {
                     true => from_registry(TagSource::Registry, true),
                     false => from_registry(TagSource::Fallback(UNORDERED.to_owned()), false),
                 };
@@ -261,9 +279,10 @@ impl TagSurvey {
 }
 
 pub(super) const UNAVAILABLE: &str =
-    "no reachable member has the latest build; start the member that has it, or import or pull the tag again";
-pub(super) const UNORDERED: &str = "the registry's build is used, but another was imported while the registry did \
-    not answer or wanted credentials; push the right build, or import it under another tag";
+    "no reachable member has the latest build: it was removed, or its member is down; import or pull the tag again";
+const AMBIGUOUS: &str = "members have different builds from an older release; import or pull the tag again";
+pub(super) const UNORDERED: &str = "a build was imported while the registry did not answer or wanted credentials, \
+    and the registry has another; push the right build, or import it under another tag";
 
 #[cfg(test)]
 mod tests {
@@ -326,6 +345,18 @@ mod tests {
             prop_assert_eq!(survey.latest_manifest(), Some(Digest::of(&[1])));
             prop_assert!(survey.next_stamp(0) <= UNTRUSTED_STAMP_MAX + 1);
         }
+    }
+
+    #[test]
+    fn different_builds_of_an_older_release_are_ambiguous_until_an_import() {
+        let mut survey = survey(&[]);
+        for (build, is_ambiguous) in [(1, false), (1, false), (2, true)] {
+            survey.add_older_release(Some((Digest::of(&[build]), build.into())), true);
+            assert_eq!(survey.is_ambiguous(), is_ambiguous);
+        }
+        assert_eq!(survey.doubt().as_deref(), Some(AMBIGUOUS));
+        survey.add(import(1, survey.next_stamp(0)), true);
+        assert_eq!(survey.doubt(), None);
     }
 
     #[test]

@@ -103,7 +103,7 @@ async fn pushes_and_imports_replace_each_other_in_order() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn push_of_unknown_age_warns_and_leaves_the_import() {
+async fn push_of_unknown_age_warns_until_the_next_push() {
     let world = World::new(2, 1_000).await;
     world.close_registry();
     world.machines[0].import(&world.name, 1).await;
@@ -112,7 +112,22 @@ async fn push_of_unknown_age_warns_and_leaves_the_import() {
         world.machines[1].pulled(&world.name).await,
         (0, TagSource::Fallback(_))
     ));
-    assert_eq!(world.machines[0].cached(&world.name).await, (1, None));
+    assert!(matches!(world.machines[0].cached(&world.name).await, (1, Some(why)) if why.contains("has another")));
+    world.registry.push("app:1", &TestImage::noise(1_000, 2));
+    assert_eq!(world.machines[1].pulled(&world.name).await, (2, TagSource::Registry));
+    assert_eq!(world.machines[0].cached(&world.name).await, (2, None));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn private_pull_over_an_unchecked_import_warns_at_later_starts() {
+    let world = World::new(1, 1_000).await;
+    let (machine, name) = (&world.machines[0], &world.name);
+    world.close_registry();
+    machine.import(name, 1).await;
+    world.registry.fail(Faults::default());
+    let credentials = Credentials::RegistryToken("secret".to_owned());
+    machine.images.pull(name, Some(credentials), None).await.unwrap();
+    assert!(matches!(machine.cached(name).await, (0, Some(why)) if why.contains("credentials")));
 }
 
 #[tokio::test(flavor = "multi_thread")]
