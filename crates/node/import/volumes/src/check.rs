@@ -53,8 +53,8 @@ pub fn check(member: &Member) -> BoxFuture<'_, Result<Vec<Finding>>> {
     })
 }
 
-/// Returns the directories that hold the data of PersistentVolumes, on any machine: those that the volumes name, and the
-/// originals of unfinished copies.
+/// Returns the directories that hold the data of volumes, on any machine: those of PersistentVolumes, the hostPaths of
+/// pods, and the originals of unfinished copies.
 pub fn needed_directories(member: &Member) -> BoxFuture<'_, Result<Vec<PathBuf>>> {
     Box::pin(async move {
         let mut found = Vec::new();
@@ -64,6 +64,10 @@ pub fn needed_directories(member: &Member) -> BoxFuture<'_, Result<Vec<PathBuf>>
                 found.extend(path_of(volume).map(PathBuf::from))
             })
             .await?;
+        member
+            .reader
+            .each("pods", &mut |pod| found.extend(host_paths(pod)))
+            .await?;
         let records = member.imported().await?.into_iter().map(|volume| volume.record);
         found.extend(
             records
@@ -72,6 +76,14 @@ pub fn needed_directories(member: &Member) -> BoxFuture<'_, Result<Vec<PathBuf>>
         );
         Ok(found)
     })
+}
+
+/// Returns a pod's hostPaths, except those in the kubelet's directory, which CSI drivers mount for their sockets.
+fn host_paths(pod: &serde_json::Value) -> impl Iterator<Item = PathBuf> {
+    let volumes = pod["spec"]["volumes"].as_array().into_iter().flatten();
+    volumes
+        .filter_map(|volume| volume["hostPath"]["path"].as_str().map(PathBuf::from))
+        .filter(|path| !path.starts_with("/var/lib/kubelet"))
 }
 
 /// Examines a volume's directory on this machine.
@@ -160,4 +172,22 @@ fn recorded(volume: &Imported) -> Option<Finding> {
         ""
     };
     Some(Finding::new(severity, code, problem, format!("{condition}{remedy}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn host_paths_outside_the_kubelet_directory_are_needed() {
+        let pod = serde_json::json!({"spec": {"volumes": [
+            {"emptyDir": {}},
+            {"hostPath": {"path": "/var/lib/kubelet/plugins"}},
+            {"hostPath": {"path": "/var/lib/rancher/k3s/app"}},
+        ]}});
+        assert_eq!(
+            Vec::from_iter(host_paths(&pod)),
+            [PathBuf::from("/var/lib/rancher/k3s/app")]
+        );
+    }
 }

@@ -57,6 +57,12 @@ pub async fn uninstall_source(
         return Err(still_running());
     }
     let titles = Vec::from_iter(uninstallers.iter().map(Uninstaller::title)).join(" and ");
+    if args.yes && uninstallers.len() > 1 {
+        return Err(CommandError::usage(
+            format!("found several uninstallers: {titles}"),
+            "run the command without --yes to confirm all, or stop the member and run `engenho reset` before you run one",
+        ));
+    }
     if !args.yes {
         let question = format!(
             "This stops the member and its pods, which lose their emptyDir volumes, and runs {titles}. There is then no \

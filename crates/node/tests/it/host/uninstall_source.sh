@@ -31,6 +31,9 @@ fails_with "would delete the data in $adopted"
 mv "$adopted" "$top/pvc-1"
 record "$top/pvc-1"
 mount --bind "$top/pvc-1" "$mounted"
+cp /usr/local/bin/k3s-uninstall.sh /usr/local/bin/rke2-uninstall.sh
+fails_with "several uninstallers"
+rm /usr/local/bin/rke2-uninstall.sh
 uninstall
 test ! -e "$top/k3s"
 grep rows "$top/pvc-1/rows"
