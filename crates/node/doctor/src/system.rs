@@ -181,7 +181,7 @@ fn time_service() -> Check {
 
 /// Returns whether a mark exists. A PID file counts only while its process does.
 fn is_live(mark: &Path) -> bool {
-    let pid = std::fs::read_to_string(mark)
+    let pid = foundation::input::read_to_string(mark, foundation::input::KIB)
         .ok()
         .and_then(|text| Pid::from_raw(text.trim().parse::<i32>().ok()?.max(0)));
     mark.exists() && pid.is_none_or(|pid| test_kill_process(pid) != Err(rustix::io::Errno::SRCH))

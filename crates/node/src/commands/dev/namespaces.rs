@@ -131,7 +131,8 @@ fn enter(hostname: &str, volumes: &Path) -> io::Result<PathBuf> {
 
 /// Returns the host's resolvers that another network namespace cannot reach, such as that of systemd-resolved.
 fn loopback_resolvers() -> Vec<SocketAddr> {
-    let servers = parse_resolv_conf(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default()).servers;
+    let resolv_conf = foundation::input::read_to_string("/etc/resolv.conf", foundation::input::MIB);
+    let servers = parse_resolv_conf(&resolv_conf.unwrap_or_default()).servers;
     let addresses = servers.iter().filter_map(|server| server.parse::<IpAddr>().ok());
     addresses
         .filter(IpAddr::is_loopback)
