@@ -153,3 +153,5 @@
   when: {kind: ^example\.com/, request: apply-patch, change: ^/spec/embedded/metadata, path: ^metadata\.generation$}
 - compat: A change that a write ignores
   when: {kind: '^example\.com/\S+/Widget$', request: '^\S+ /apis/example\.com/v1/', change: ^/status, path: '^metadata\.managedFields\.\w+ \w+ example\.com/v2$', upstream: ^absent$}
+- compat: If a webhook removes a TokenRequest's
+  when: {kind: " token$", user: group=patch, change: '^/spec(/expirationSeconds)? ', path: ^metadata\.annotations\.stamp$}
