@@ -155,3 +155,5 @@
   when: {kind: '^example\.com/\S+/Widget$', request: '^\S+ /apis/example\.com/v1/', change: ^/status, path: '^metadata\.managedFields\.\w+ \w+ example\.com/v2$', upstream: ^absent$}
 - compat: If a webhook removes a TokenRequest's
   when: {kind: " token$", user: group=patch, change: '^/spec(/expirationSeconds)? ', path: ^metadata\.annotations\.stamp$}
+- compat: A TokenReview with only a `generateName`
+  when: {kind: /TokenReview$, path: ^metadata\.name$, upstream: ^absent$, engenho: <new name>}
