@@ -157,3 +157,7 @@
   when: {kind: " token$", user: group=patch, change: '^/spec(/expirationSeconds)? ', path: ^metadata\.annotations\.stamp$}
 - compat: A TokenReview with only a `generateName`
   when: {kind: /TokenReview$, path: ^metadata\.name$, upstream: ^absent$, engenho: <new name>}
+- compat: A patch of a custom resource's `/scale` is refused if it changes the UID
+  when: {kind: ^example\.com/.* scale$, request: ^PATCH, change: ^/metadata/uid, upstream: ^200$, engenho: "^409 .*UID in precondition"}
+- compat: An apply to `/scale` with a fractional count
+  when: {kind: " scale$", request: apply-patch, upstream: ^409 Apply failed, engenho: ^500 .*cannot unmarshal number}
