@@ -62,7 +62,10 @@ async fn converter(broken: Arc<AtomicBool>) -> TlsServer {
 }
 
 async fn post(server: &TlsServer) -> World {
-    let world = World::at(engenho_features::KubernetesVersion::V1_36).await;
+    post_in(World::new().await, server).await
+}
+
+async fn post_in(world: World, server: &TlsServer) -> World {
     let version = |name: &str, field: &str, storage: bool| {
         json!({"name": name, "served": true, "storage": storage, "schema": {"openAPIV3Schema": {"type": "object",
             "properties": {"spec": {"type": "object", "properties": {field: {"type": "string"}}}}}}})
@@ -291,7 +294,11 @@ async fn response_lacks_the_fields_that_the_storage_version_prunes() {
 
 #[tokio::test]
 async fn mutation_in_another_version_keeps_unknown_fields_and_nulls() {
-    let world = post(&converter(Arc::default()).await).await;
+    let world = post_in(
+        World::at(engenho_features::KubernetesVersion::V1_36).await,
+        &converter(Arc::default()).await,
+    )
+    .await;
     redefine(&world, "", &[("/spec/conversion", json!({"strategy": "None"}))]).await;
     let mut labels = policy(&["[JSONPatch{op: 'add', path: '/metadata/labels', value: {'a': 'b'}}]"]);
     labels["spec"]["matchConstraints"]["resourceRules"][0]["apiVersions"] = json!(["v2"]);

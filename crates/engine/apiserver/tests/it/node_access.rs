@@ -42,7 +42,8 @@ impl Consensus for Lagging {
         let missed = std::mem::take(&mut *self.missed.lock());
         Box::pin(async move {
             for write in missed {
-                assert!(self.leader.handle(write).await.status().is_success());
+                let expected = if write.method() == "POST" { 201 } else { 200 };
+                assert_eq!(self.leader.handle(write).await.status(), expected);
             }
             self.inner.read_index(deadline).await
         })
