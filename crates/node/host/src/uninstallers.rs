@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use foundation::{file, input};
+use foundation::{file, input, mountinfo};
 
 /// The command that runs an uninstaller in the safe order.
 pub const SAFE_COMMAND: &str = "engenho import uninstall-source";
@@ -84,12 +84,7 @@ pub fn deleter_of(volume: &Path) -> Option<String> {
 /// Returns the mount points below a directory.
 pub fn mount_points(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
-    let table = std::fs::read("/proc/self/mounts")?;
-    let table = String::from_utf8_lossy(&table);
-    let points = table
-        .lines()
-        .filter_map(|line| line.split(' ').nth(1))
-        .map(|point| PathBuf::from(point.replace(r"\040", " ")));
+    let points = mountinfo::read()?.into_iter().map(|mount| mount.point);
     Ok(points
         .filter(|point| point.starts_with(&dir) && *point != dir)
         .collect())
