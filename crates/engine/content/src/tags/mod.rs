@@ -35,7 +35,7 @@ const SURVEY_INTERVAL: Duration = Duration::from_millis(250);
 /// Number of recent pulls whose [`TagSource`] is kept.
 const SOURCES_MAX: usize = 512;
 
-/// What determined the image of a pulled tag.
+/// The source of a pulled tag's image.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TagSource {
@@ -77,7 +77,7 @@ impl RecentSources {
     }
 }
 
-/// How a pull resolved its reference.
+/// The resolution of a pull's reference.
 #[derive(Default)]
 pub(crate) struct Resolution {
     pub choice: Choice,

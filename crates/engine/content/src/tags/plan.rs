@@ -79,7 +79,7 @@ impl TagRecord {
     }
 }
 
-/// What one member knows about a tag.
+/// One member's records of a tag.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Report {
     pub latest: Option<TagRecord>,
