@@ -1,14 +1,17 @@
 # shellcheck shell=bash
 # Collection of the skips that tests and stages report, and their comparison with .ci/allowed-skips.
 
+# A test binary prints `successes:` twice: before the output of the passing tests, and before their names. That output
+# can contain a child process's `test result:`.
+
 # report_skips FILE: filters the output of `cargo test -- --show-output`. Of the output of passing tests, it shows only
 # the lines that report a skip, and appends those to FILE.
 report_skips() {
   local line passing='' name='unnamed test'
   while IFS= read -r line; do
     case $line in
-      successes:) passing=yes ;;
-      failures: | "test result: "*) passing='' name='unnamed test' ;;
+      successes:) if [ "$passing" = output ]; then passing=names; else passing=output; fi ;;
+      failures: | "test result: "*) [ "$passing" = output ] || passing='' name='unnamed test' ;;
       "---- "*" stdout ----") name=${line:5:-12} ;;
       # The second form comes from a thread or process whose output the test does not capture.
       "skipped: "* | "test "*" ... skipped: "*)
@@ -41,8 +44,7 @@ defer_skips() {
   local line passing='' name=''
   while IFS= read -r line; do
     case $line in
-      successes:) passing=yes ;;
-      failures: | "test result: "*) passing='' ;;
+      successes:) if [ -n "$passing" ]; then passing=''; else passing=output; fi ;;
       "---- "*" stdout ----") name=${line:5:-12} ;;
       "skipped: "*)
         if [ -n "$passing" ] && ! check_skips <(echo "$name: $line") "$2" >/dev/null; then
