@@ -234,7 +234,8 @@ mod tests {
         ] {
             let dir = tempfile::tempdir().unwrap();
             let root = dir.path();
-            let (script, mark) = (put(root, name), put(root, "it's $data/pods.json"));
+            let script = put(root, name);
+            let mark = put(root, "it's $data/pods.json");
             let runs = || std::process::Command::new("sh").arg(&script).output().unwrap().stdout == b"removed\n";
             for _ in 0..2 {
                 assert!(guard(root, &mark, KUBELET.as_ref(), &[])[0].contains("a line that stops it"));

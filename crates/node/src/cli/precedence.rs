@@ -82,7 +82,8 @@ impl Corrections {
             .position(|word| word == "--")
             .unwrap_or(arguments.len());
         let (flags, rest) = arguments.split_at(flags_end);
-        let (path, mut values) = (file.path.clone(), file.values.clone());
+        let path = file.path.clone();
+        let mut values = file.values.clone();
         values.retain(|key, _| !self.overridden.contains(key));
         Some(([flags, &self.repeated, rest].concat(), ConfigFile { path, values }))
     }

@@ -80,7 +80,8 @@ pub(super) async fn with_progress(
     what: String,
     request: &ImageRequest,
 ) -> Result<Vec<String>, CommandError> {
-    let (mut line, mut warnings) = (ProgressBar::new(what), Vec::new());
+    let mut line = ProgressBar::new(what);
+    let mut warnings = Vec::new();
     let done = client
         .image_work_with_warnings(
             request,

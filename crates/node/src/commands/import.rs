@@ -44,7 +44,8 @@ pub async fn import(mut args: ImportArgs, data_dir: &Path, target: &Target) -> R
 
 pub(super) async fn destination(data_dir: &Path, target: &Target) -> Result<Destination, CommandError> {
     let inventory = engenho_pods::volume_inventory(&Paths::new(data_dir));
-    let (context, local) = (admin_context(target).await?, local_member(data_dir).await?);
+    let context = admin_context(target).await?;
+    let local = local_member(data_dir).await?;
     Ok(Destination::open(&context, local, inventory).await?)
 }
 

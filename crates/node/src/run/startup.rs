@@ -199,7 +199,8 @@ struct Startup<'a> {
 
 impl Startup<'_> {
     fn warn_about_fixed_settings(&self, flags: &crate::cli::EffectiveConfig, key_store: &KeyStore) {
-        let (config, keys) = (self.config, key_store.keys());
+        let config = self.config;
+        let keys = key_store.keys();
         let mut settings = vec![("name", config.name.as_str(), self.name)];
         if flags.values("witness") == ["true"] && !self.is_witness {
             settings.push(("witness", "true", "false"));

@@ -8,7 +8,8 @@ use crate::cli::{ParseError, parse};
 
 /// Returns every command that can run, with its name.
 fn commands() -> Vec<(String, clap::Command)> {
-    let (mut found, mut open) = (Vec::new(), vec![(String::new(), crate::cli::command())]);
+    let mut found = Vec::new();
+    let mut open = vec![(String::new(), crate::cli::command())];
     while let Some((name, command)) = open.pop() {
         for inner in command.get_subcommands() {
             open.push((format!("{name} {}", inner.get_name()).trim().to_owned(), inner.clone()));

@@ -85,7 +85,8 @@ pub(super) fn runnable(hint: &str) -> String {
 
 /// Returns the commands to try once the members are ready.
 pub(super) fn next_steps(kubeconfig: &Path, data_dir: &Path, has_pods: bool, needs_sudo: bool) -> String {
-    let (program, kubeconfig) = (program(), shell_word(kubeconfig));
+    let program = program();
+    let kubeconfig = shell_word(kubeconfig);
     let (sudo, data_dir) = (if needs_sudo { "sudo " } else { "" }, shell_word(data_dir));
     let mut steps = vec![
         format!("export KUBECONFIG={kubeconfig}"),

@@ -166,7 +166,8 @@ mod tests {
                 .unwrap()
                 .effective
         };
-        let (given, other) = (flags("engenho dev --data-dir x"), Some(Path::new("y")));
+        let given = flags("engenho dev --data-dir x");
+        let other = Some(Path::new("y"));
         assert_eq!(chosen(None, dir.path(), &flags("engenho dev")).unwrap(), None);
         assert_eq!(chosen(None, dir.path(), &given).unwrap(), Some(dir.path()));
         assert_eq!(

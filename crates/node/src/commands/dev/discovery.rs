@@ -137,7 +137,8 @@ fn may_redirect(command: &str) -> bool {
 /// Points a command at a development cluster: the one in its `--data-dir`, or the running one if it names no target
 /// and this host has no member.
 pub(in crate::commands) fn redirect(cli: &mut Cli) -> Result<(), CommandError> {
-    let (command, common) = (cli.effective.command(), &mut cli.common);
+    let command = cli.effective.command();
+    let common = &mut cli.common;
     if !may_redirect(command)
         || common.kubeconfig.is_some()
         || common.context.is_some()
@@ -213,7 +214,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn only_one_cluster_of_the_expected_user_is_chosen() {
-        let (dir, uid) = (tempfile::tempdir().unwrap(), rustix::process::geteuid().as_raw());
+        let dir = tempfile::tempdir().unwrap();
+        let uid = rustix::process::geteuid().as_raw();
         let name = dir.path().file_name().unwrap().to_str().unwrap();
         let member = |dir: &str| Announcement {
             data_dir: dir.into(),

@@ -236,7 +236,8 @@ impl DevCluster {
             return demo.run(self, spawn).await;
         }
         if let Some(first) = self.members.iter().find(|member| member.is_ready()) {
-            let (has_pods, needs_sudo) = (first.namespaces.is_some(), SudoUser::current().is_some());
+            let has_pods = first.namespaces.is_some();
+            let needs_sudo = SudoUser::current().is_some();
             self.screen
                 .pin(&access::next_steps(&first.kubeconfig, &first.dir, has_pods, needs_sudo));
         }

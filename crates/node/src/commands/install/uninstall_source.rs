@@ -34,7 +34,8 @@ pub async fn uninstall_source(
             "stop the member and run `engenho reset` before you run any other",
         ));
     }
-    let (paths, is_running) = (Paths::new(data_dir), is_answered(data_dir));
+    let paths = Paths::new(data_dir);
+    let is_running = is_answered(data_dir);
     let mut needed = engenho_pods::volume_inventory(&paths)
         .directories()
         .context("failed to list the volumes")?;

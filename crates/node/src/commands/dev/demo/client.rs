@@ -121,7 +121,8 @@ impl DemoClient {
         )?;
 
         // Connections go to each node in turn, whatever the state of its member.
-        let (addresses, turn) = (Vec::from_iter(nodes.iter().map(|node| node.address)), Cell::new(0));
+        let addresses = Vec::from_iter(nodes.iter().map(|node| node.address));
+        let turn = Cell::new(0);
         let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         let url = format!("http://{}/", listener.local_addr()?);
         let relay = relay::tcp(listener, move || {
@@ -176,7 +177,8 @@ impl DemoClient {
             .patch(self.api_url(turn, &format!("{path}?fieldManager=engenho-dev&force=true"))?);
         let request = request.header(http::header::CONTENT_TYPE, "application/apply-patch+yaml");
         let response = request.body(object.to_string()).timeout(load::DEADLINE).send().await?;
-        let (status, body) = (response.status(), response.json::<Value>().await?);
+        let status = response.status();
+        let body = response.json::<Value>().await?;
         ensure!(
             status.is_success(),
             "{status}: {}",

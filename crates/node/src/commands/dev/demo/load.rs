@@ -57,7 +57,8 @@ pub async fn run(tally: &RefCell<Tally>, request: impl AsyncFn(u64) -> Result<()
             }
         }
     };
-    let (mut ticks, mut open) = (interval(PERIOD), FuturesUnordered::new());
+    let mut ticks = interval(PERIOD);
+    let mut open = FuturesUnordered::new();
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     loop {
         tokio::select! {

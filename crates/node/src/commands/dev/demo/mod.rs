@@ -100,12 +100,14 @@ impl Demo {
         spawn: &SpawnOptions,
         client: &DemoClient,
     ) -> Result<(), CommandError> {
-        let (mut has_started, mut reported) = (false, Instant::now());
+        let mut has_started = false;
+        let mut reported = Instant::now();
         loop {
             cluster.poll().await;
             if let Some(urls) = client.urls.take() {
                 has_started = true;
-                let (commands, has_keys) = (cluster.demo_steps(), cluster.screen.has_panel());
+                let commands = cluster.demo_steps();
+                let has_keys = cluster.screen.has_panel();
                 cluster
                     .screen
                     .pin(&format!("\n{urls}\n{commands}\n\n{}", key_help(has_keys)));

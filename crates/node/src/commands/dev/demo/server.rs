@@ -40,7 +40,8 @@ async fn serve() -> io::Result<()> {
         greeting.len() + 1
     );
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).await?;
-    let (mut terminate, mut open) = (signal(SignalKind::terminate())?, JoinSet::new());
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut open = JoinSet::new();
     loop {
         tokio::select! {
             _ = terminate.recv() => return Ok(()),

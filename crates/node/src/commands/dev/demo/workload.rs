@@ -20,7 +20,8 @@ const NOBODY: u32 = 65534;
 
 /// Writes the image into `dir` in the format of `docker save`, and returns its name.
 pub fn write_image(dir: &Path) -> Result<String> {
-    let (libraries, mut layer) = (shared_libraries(), tar::Builder::new(Vec::new()));
+    let libraries = shared_libraries();
+    let mut layer = tar::Builder::new(Vec::new());
     layer.mode(tar::HeaderMode::Deterministic);
     for library in &libraries {
         layer
