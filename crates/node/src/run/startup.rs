@@ -36,13 +36,14 @@ use tokio_util::sync::CancellationToken;
 
 use super::calls::MeshCallHandler;
 use super::components::Context;
-use super::config::RunConfig;
+use super::config::{Mode, RunConfig};
 use super::consensus_threads::{ConsensusThreads, OffloadedCalls};
 use super::halt::HaltGuard;
 use super::host::{HostMonitor, Listeners};
 use super::reload::ConfigSource;
 use super::serve::{Sockets, serve};
-use super::{COMMIT, ExitReason, VERSION, announce, bootstrap, ip_family};
+use super::{COMMIT, ExitReason, VERSION, announce, bootstrap, fixed_settings, ip_family};
+use crate::cli::{EffectiveConfig, ignored};
 use crate::output::progress::Progress;
 
 /// File in the data directory with the peers' addresses.
@@ -85,7 +86,7 @@ pub async fn run(
         key,
         boot,
     };
-    startup.warn_about_fixed_settings(&source.effective, &key_store);
+    startup.warn_about_ignored_flags(&source.effective, &key_store, &initial.known, founding.is_some());
     let trust = startup.trust(initial.known);
     let consensus = ConsensusThreads::start().context("failed to start the consensus threads")?;
     let mesh = startup.bind_mesh(&trust, &consensus)?;
@@ -198,18 +199,32 @@ struct Startup<'a> {
 }
 
 impl Startup<'_> {
-    fn warn_about_fixed_settings(&self, flags: &crate::cli::EffectiveConfig, key_store: &KeyStore) {
+    fn warn_about_ignored_flags(
+        &self,
+        flags: &EffectiveConfig,
+        key_store: &KeyStore,
+        known: &MembershipView,
+        is_founding: bool,
+    ) {
         let config = self.config;
-        let keys = key_store.keys();
+        let info = key_store.info().borrow().clone();
+        let requested_level = config.format_level.to_string();
+        let level = known.state().level().to_string();
         let mut settings = vec![("name", config.name.as_str(), self.name)];
         if flags.values("witness") == ["true"] && !self.is_witness {
             settings.push(("witness", "true", "false"));
         }
-        if let Some(keys) = &keys {
-            settings.push(("pod-cidr", &config.pod_cidr, &keys.stored.info.pod_cidr));
-            settings.push(("service-cidr", &config.service_cidr, &keys.stored.info.service_cidr));
+        if !is_founding && matches!(config.mode, Mode::Up) {
+            settings.push(("format-level", &requested_level, &level));
         }
-        for warning in super::fixed_settings::warnings(flags, &settings) {
+        if let Some(info) = &info {
+            settings.push(("pod-cidr", &config.pod_cidr, &info.pod_cidr));
+            settings.push(("service-cidr", &config.service_cidr, &info.service_cidr));
+        }
+        let class = known.chain().class(&self.key.member_id()).unwrap_or_default();
+        let mut warnings = fixed_settings::warnings(flags, &settings);
+        warnings.extend(ignored::admission_warnings(flags, class, config.no_pods));
+        for warning in warnings {
             tracing::warn!("{warning}");
         }
     }

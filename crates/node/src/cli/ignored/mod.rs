@@ -6,6 +6,8 @@
 #[cfg(test)]
 mod tests;
 
+use revoada_core::Class;
+
 use super::{Cli, Command, ConfigCommand, EffectiveConfig, Origin, Scope, SnapshotCommand, member_keys, variable};
 
 /// The commands for which `-o wide` shows more than `-o table`.
@@ -13,6 +15,19 @@ const WIDE: [&str; 5] = ["compliance scan", "explain pod", "image list", "image 
 const S3_SERVER: &str = "s3-endpoint s3-region";
 const BACKUP_SCHEDULE: &str = "volume-backup-passphrase-file volume-backup-keep volume-backup-keep-daily \
     volume-backup-keep-weekly volume-backup-keep-monthly";
+/// Flags that only a member with pods uses, besides [`BACKUP_SCHEDULE`].
+const PODS: &str = "cni pod-mtu volume-backup-interval volume-backup-repository volume-backup-timeout";
+/// Flags that only a control member uses.
+const CONTROL: &str = "gateway-access-log key-provider snapshot-dir snapshot-interval snapshot-keep \
+    snapshot-passphrase-file snapshot-s3";
+/// Flags of the API server, the controllers, the Node and image sharing, none of which a witness has.
+const SERVING: &str = "admission-control-config-file api-vip audit-policy authentication-config \
+    authentication-token-webhook-config-file authentication-token-webhook-version authorization-config \
+    certificate-lifetime content direct-routes disable encrypt-resources etcd etcd-insecure etcd-quota \
+    etcd-registry-writes fake-nodes fake-ready-after-ms \
+    image-credential-provider-bin-dir image-credential-provider-config kubelet-config \
+    label lb-pool node-monitor-grace-period pod-encryption requestheader-allowed-names requestheader-client-ca-file \
+    scheduler-config standard-paths store-quota store-retention taint tls-san token-auth-file";
 
 /// Returns a warning for each flag that the command does not use.
 pub(crate) fn warnings(cli: &Cli) -> Vec<String> {
@@ -50,6 +65,23 @@ pub(crate) fn install_warnings(given: &EffectiveConfig, merged: &EffectiveConfig
     let mut audit = Audit::new(given, merged);
     audit.member_flags();
     audit.warnings()
+}
+
+/// Returns the warnings that the flags alone do not show. `class` comes from the ticket or the chain, and `no_pods` is the
+/// reason that the runtime defaulted to `none`.
+pub(crate) fn admission_warnings(flags: &EffectiveConfig, class: Class, no_pods: Option<&str>) -> Vec<String> {
+    let mut audit = Audit::new(flags, flags);
+    audit.member_flags();
+    let reported = audit.ignored.len();
+    match class {
+        Class::Witness => audit.witness_flags("on a witness"),
+        Class::Node => audit.ignore(true, CONTROL, "on a member that joined with a --node ticket"),
+        Class::Control => {}
+    }
+    if let Some(reason) = no_pods {
+        audit.pod_flags(&format!("without pods: {reason}"));
+    }
+    audit.warnings().split_off(reported)
 }
 
 struct Audit<'a> {
@@ -174,19 +206,29 @@ impl<'a> Audit<'a> {
         }
     }
 
-    /// Keys that must match on all members are left out, because each member reports them. Those that depend on stored
-    /// state are in `crate::run::fixed_settings`.
+    fn pod_flags(&mut self, when: &str) {
+        self.ignore(true, PODS, when);
+        self.ignore(true, BACKUP_SCHEDULE, when);
+        self.ignore(!self.has("snapshot-s3"), S3_SERVER, when);
+    }
+
+    fn witness_flags(&mut self, when: &str) {
+        self.pod_flags(when);
+        for flags in [CONTROL, SERVING, S3_SERVER] {
+            self.ignore(true, flags, when);
+        }
+        self.ignore(!self.is("runtime", "none"), "runtime", when);
+    }
+
+    /// Keys that must match on all members count as used except on a witness, because the other members compare them.
+    /// Those that depend on stored state are in `crate::run::fixed_settings`.
     fn member_flags(&mut self) {
-        const PODS: &str = "cni pod-mtu volume-backup-repository volume-backup-timeout";
-        const API: &str = "token-auth-file audit-policy requestheader-client-ca-file tls-san kubelet-config";
-        self.ignore_with("witness", "true", PODS);
-        self.ignore_with("witness", "true", API);
-        self.ignore(
-            self.is("witness", "true") && !self.is("runtime", "none"),
-            "runtime",
-            "with --witness",
-        );
-        self.ignore_with("runtime", "none", PODS);
+        if self.is("witness", "true") {
+            self.witness_flags("with --witness");
+        }
+        if self.is("runtime", "none") {
+            self.pod_flags("with --runtime none");
+        }
         self.ignore_with("fake-nodes", "0", "fake-ready-after-ms");
         self.ignore_with("disable", "gateway", "gateway-access-log");
         self.ignore_with("disable", "controllers", "gateway-access-log");

@@ -238,6 +238,39 @@ fn flag_is_reported_only_in_the_combination_that_ignores_it() {
 }
 
 #[test]
+fn class_and_default_runtime_add_each_warning_once() {
+    let added =
+        |flags: &str, class, no_pods| admission_warnings(&parsed(&format!("up {flags}")).effective, class, no_pods);
+    let flags = "--pod-mtu=1400 --snapshot-keep=2 --authorization-config=a";
+    assert_eq!(added(flags, Class::Control, None), [""; 0]);
+    assert_eq!(
+        added(flags, Class::Control, Some("no root")),
+        ["--pod-mtu has no effect without pods: no root"]
+    );
+    assert_eq!(
+        added(flags, Class::Node, None),
+        ["--snapshot-keep has no effect on a member that joined with a --node ticket"]
+    );
+    assert_eq!(added(flags, Class::Witness, Some("no root")).len(), 3);
+    assert_eq!(warned(&format!("up --witness {flags}")).len(), 3);
+    assert_eq!(added(&format!("--witness {flags}"), Class::Witness, None), [""; 0]);
+}
+
+#[test]
+fn every_member_flag_is_used_or_reported_on_a_witness() {
+    let used = "advertise api cluster-domain election-timeout-ms feature-gates image-quota kubernetes-version lease-reads \
+        log log-level mesh metrics name no-discovery no-self-upgrade node-ip otlp-endpoint otlp-sample-ratio peer \
+        pin-image profile registries service-account-issuer stop-with-stdin zone";
+    let own_rules = "format-level pod-cidr runtime service-cidr";
+    let lists = [used, own_rules, PODS, BACKUP_SCHEDULE, CONTROL, SERVING, S3_SERVER];
+    let member = <crate::cli::NodeFlags as clap::Args>::augment_args(clap::Command::new("member"));
+    assert_eq!(
+        BTreeSet::from_iter(lists.iter().flat_map(|list| list.split(' '))),
+        BTreeSet::from_iter(member.get_arguments().filter_map(Arg::get_long))
+    );
+}
+
+#[test]
 fn install_counts_the_installed_settings() {
     let given = parsed("install --volume-backup-keep 3").effective;
     let count = |merged: &str| install_warnings(&given, &parsed(merged).effective).len();

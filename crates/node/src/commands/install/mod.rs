@@ -45,6 +45,11 @@ pub fn install(args: InstallArgs, given: &EffectiveConfig) -> Result<(), Command
     if let Some(ticket) = &ticket {
         check_ticket(ticket, &root.path(&data_dir), is_member)?;
         configuration.set("ticket-file", TICKET);
+        for warning in
+            crate::cli::ignored::admission_warnings(given, revoada_core::Class::of_flag(ticket.witness), None)
+        {
+            super::snapshot::note(&format!("warning: {warning}"));
+        }
     } else if args.witness && !is_member && !configuration.has("ticket-file") {
         return Err(CommandError::usage(
             "a witness cannot create a cluster",
