@@ -1,8 +1,10 @@
 //! The uninstallers of other Kubernetes distributions, and a guard in those that are scripts.
 //!
 //! They delete their distribution's directory, in which adopted volumes lie. Most also delete `/var/lib/kubelet`, and with
-//! it the content of every volume that is mounted there for one of this member's pods.
+//! it the content of every volume that is mounted there for one of this member's pods. They unmount first, but the
+//! kubelet mounts a volume again when a container restarts.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -13,7 +15,12 @@ use foundation::{file, input, mountinfo};
 pub const SAFE_COMMAND: &str = "engenho import uninstall-source";
 
 const KUBELET: &str = "/var/lib/kubelet";
-const PROGRAM_DIRS: [&str; 4] = ["usr/local/bin", "usr/bin", "opt/bin", "opt/rke2/bin"];
+const PROGRAM_DIRS: [&str; 5] = ["usr/local/bin", "usr/bin", "opt/bin", "opt/rke2/bin", "snap/bin"];
+/// Scripts that unmount everything in `/var/lib/kubelet/pods`, and then delete each mount point recursively. They get no
+/// guard, because they are the only way to stop the source's pods.
+const KILLALL_SCRIPTS: [&str; 2] = ["k3s-killall.sh", "rke2-killall.sh"];
+const K3S_UNINSTALL: &str = "k3s-uninstall.sh";
+const K0S_RESET: &str = "k0s reset";
 
 #[derive(Debug)]
 struct Kind {
@@ -25,20 +32,15 @@ struct Kind {
     sign: Option<&'static str>,
 }
 
-static KINDS: [Kind; 6] = [
+static KINDS: [Kind; 5] = [
     Kind {
-        command: "k3s-uninstall.sh",
-        deletes: &["/var/lib/rancher/k3s", KUBELET],
-        sign: None,
-    },
-    Kind {
-        command: "k3s-agent-uninstall.sh",
-        deletes: &["/var/lib/rancher/k3s", KUBELET],
+        command: K3S_UNINSTALL,
+        deletes: &["/var/lib/rancher/k3s", "/etc/rancher/k3s", KUBELET],
         sign: None,
     },
     Kind {
         command: "rke2-uninstall.sh",
-        deletes: &["/var/lib/rancher/rke2", KUBELET],
+        deletes: &["/var/lib/rancher/rke2", "/etc/rancher/rke2", KUBELET],
         sign: None,
     },
     Kind {
@@ -47,7 +49,7 @@ static KINDS: [Kind; 6] = [
         sign: Some("var/snap/microk8s/current"),
     },
     Kind {
-        command: "k0s reset",
+        command: K0S_RESET,
         deletes: &["/var/lib/k0s"],
         sign: Some("var/lib/k0s/bin"),
     },
@@ -59,12 +61,40 @@ static KINDS: [Kind; 6] = [
 ];
 
 impl Kind {
+    /// Returns whether a file name is that of the program. k3s names its script after the service, such as `k3s-agent`.
+    fn is_program(&self, name: &str) -> bool {
+        match self.command {
+            K3S_UNINSTALL => name.starts_with("k3s-") && name.ends_with("-uninstall.sh"),
+            command => command.split(' ').next() == Some(name),
+        }
+    }
+
     fn title(&self) -> String {
         match self.sign {
             None => self.command.to_owned(),
             Some(_) => format!("`{}`", self.command.trim_end_matches(" --force")),
         }
     }
+}
+
+/// Returns the programs whose file names are wanted, by name. Of several with one name, the first directory's counts.
+fn programs(root: &Path, is_wanted: &dyn Fn(&str) -> bool) -> BTreeMap<String, PathBuf> {
+    let dirs = PROGRAM_DIRS.iter().filter_map(|dir| root.join(dir).read_dir().ok());
+    let mut found = BTreeMap::new();
+    for entry in dirs.flatten().flatten() {
+        if let Ok(name) = entry.file_name().into_string()
+            && is_wanted(&name)
+            && entry.path().is_file()
+        {
+            found.entry(name).or_insert_with(|| entry.path());
+        }
+    }
+    found
+}
+
+/// Returns whether a pod's hostPath may hold data. Those in the kubelet's directory hold the sockets of CSI drivers.
+pub fn may_hold_data(host_path: &Path) -> bool {
+    !host_path.starts_with(KUBELET)
 }
 
 /// Returns whether k3s provisioned a directory. Its data directory can be configured, but not the names below that.
@@ -95,28 +125,41 @@ pub fn mount_points(dir: &Path) -> io::Result<Vec<PathBuf>> {
 pub struct Uninstaller {
     kind: &'static Kind,
     program: PathBuf,
+    /// The existing directories that it deletes, with symlinks resolved.
+    resolved: Vec<PathBuf>,
 }
 
 impl Uninstaller {
     /// Returns the uninstallers in the file system at `root`. Blocking.
     pub fn find(root: &Path) -> Vec<Self> {
-        let installed = KINDS
-            .iter()
-            .filter(|kind| kind.sign.is_none_or(|sign| root.join(sign).exists()));
-        let locate = |kind: &'static Kind| {
-            let name = kind.command.split(' ').next()?;
-            let program = PROGRAM_DIRS
+        let installed = Vec::from_iter(
+            KINDS
                 .iter()
-                .map(|dir| root.join(dir).join(name))
-                .find(|path| path.is_file())?;
-            Some(Self { kind, program })
+                .filter(|kind| kind.sign.is_none_or(|sign| root.join(sign).exists())),
+        );
+        let kind_of = |name: &str| installed.iter().copied().find(|kind| kind.is_program(name));
+        let describe = |(name, program): (String, PathBuf)| {
+            let kind = kind_of(&name)?;
+            let dirs = kind.deletes.iter().map(|dir| root.join(dir.trim_start_matches('/')));
+            let resolved = dirs.filter_map(|dir| dir.canonicalize().ok()).collect();
+            Some(Self {
+                kind,
+                program,
+                resolved,
+            })
         };
-        installed.filter_map(locate).collect()
+        programs(root, &|name| kind_of(name).is_some())
+            .into_iter()
+            .filter_map(describe)
+            .collect()
     }
 
     /// Returns the name that users know.
     pub fn title(&self) -> String {
-        self.kind.title()
+        match (self.kind.sign, self.program.file_name()) {
+            (None, Some(script)) => script.to_string_lossy().into_owned(),
+            _ => self.kind.title(),
+        }
     }
 
     /// Returns the command that uninstalls without a question.
@@ -126,15 +169,22 @@ impl Uninstaller {
         command
     }
 
-    /// Returns whether it deletes a path. Symlinks are not followed.
+    /// Returns whether it deletes a path. Symlinks in `path` are not followed.
     pub fn deletes(&self, path: &Path) -> bool {
         self.kind.deletes.iter().any(|dir| path.starts_with(dir))
-            || (self.kind.command.starts_with("k3s") && is_volume_of_k3s(path))
+            || self.resolved.iter().any(|dir| path.starts_with(dir))
+            || (self.kind.command == K3S_UNINSTALL && is_volume_of_k3s(path))
     }
 
     /// Like [`deletes`](Self::deletes), and also for the target of a symlink, such as MicroK8s's `/var/lib/kubelet`.
     pub fn reaches(&self, path: &Path) -> bool {
         self.deletes(path) || path.canonicalize().is_ok_and(|target| self.deletes(&target))
+    }
+
+    /// Returns whether it can delete the volumes that are mounted in a kubelet's directory.
+    fn reaches_mounts(&self, kubelet: &Path) -> bool {
+        // Older releases of k0s delete every mount point with `kubelet/pods` in its path, even if it fails to unmount.
+        self.reaches(kubelet) || (self.kind.command == K0S_RESET && kubelet.ends_with("kubelet"))
     }
 
     /// Adds or removes a line that makes the script refuse to run while the file `mark` exists. Returns whether the
@@ -151,7 +201,8 @@ impl Uninstaller {
         let Some((first, rest)) = script.split_once('\n').filter(|(first, _)| is_shell(first)) else {
             return Ok(false);
         };
-        // Later releases find the line by its text. The scripts run themselves again with sudo, so root makes the test.
+        // Later releases find the line by its text. Only root can see the mark: k3s's script runs itself again with
+        // sudo, and RKE2's refuses other users. The line precedes the traps with which both delete themselves.
         let line = format!(
             "if [ -e '{}' ]; then echo 'This would delete volumes of engenho: run `sudo {SAFE_COMMAND}`' >&2; exit 1; fi\n",
             mark.replace('\'', r"'\''")
@@ -166,30 +217,65 @@ impl Uninstaller {
     }
 }
 
-/// Guards the uninstallers at `root` that endanger the kubelet's directory or a volume, and returns a warning for each.
-/// `mark` is a file that exists until the member's pods are removed. Blocking.
-pub fn guard(root: &Path, mark: &Path, kubelet: &Path, volumes: &[PathBuf]) -> Vec<String> {
-    let warning = |uninstaller: Uninstaller| {
-        let volume = volumes
-            .iter()
-            .find(|volume| uninstaller.deletes(volume) && volume.exists());
-        let harm = match volume {
-            Some(volume) => Some((
+/// The directories of a member that an uninstaller must not reach.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct MemberData {
+    /// The kubelet's directory, if the member has pods.
+    pub kubelet: Option<PathBuf>,
+    /// The directories of local volumes.
+    pub volumes: Vec<PathBuf>,
+    /// Paths that no command moves: the data directory and the hostPaths of pods.
+    pub others: Vec<PathBuf>,
+}
+
+impl MemberData {
+    /// Returns the data that an uninstaller would delete, and the steps that precede the safe command.
+    fn harm(&self, uninstaller: &Uninstaller) -> Option<(String, &'static str)> {
+        let is_reached = |path: &&PathBuf| uninstaller.reaches(path) && path.exists();
+        if let Some(volume) = self.volumes.iter().find(is_reached) {
+            return Some((
                 format!("volumes such as {}", volume.display()),
-                "`engenho import volumes --move`, and then ",
-            )),
-            None => uninstaller
-                .reaches(kubelet)
-                .then(|| (format!("{} with the volumes of running pods", kubelet.display()), "")),
+                "run `engenho import volumes --move`, and then",
+            ));
+        }
+        if let Some(path) = self.others.iter().find(is_reached) {
+            return Some((format!("the data in {}", path.display()), "move it, and then run"));
+        }
+        let kubelet = self.kubelet.as_ref().filter(|dir| uninstaller.reaches_mounts(dir))?;
+        let harm = match uninstaller.reaches(kubelet) {
+            true => format!("{} with the volumes of running pods", kubelet.display()),
+            false => format!("busy volumes of running pods in {}", kubelet.display()),
         };
-        let state = match uninstaller.set_guard(mark, harm.is_some()) {
+        Some((harm, "run"))
+    }
+
+    fn killall_warning(&self, root: &Path) -> Option<String> {
+        self.kubelet.as_ref().filter(|dir| dir.starts_with(KUBELET))?;
+        let is_installed = |name: &&str| PROGRAM_DIRS.iter().any(|dir| root.join(dir).join(name).is_file());
+        let scripts = Vec::from_iter(KILLALL_SCRIPTS.into_iter().filter(is_installed)).join(" and ");
+        (!scripts.is_empty()).then(|| {
+            format!(
+                "{scripts} would unmount the volumes of running pods, and can delete their data: stop the member and \
+                 run `engenho reset` first"
+            )
+        })
+    }
+}
+
+/// Guards the uninstallers at `root` that endanger a member's data, and returns a warning for each. `mark` is a file that
+/// exists while the member has pods; without it, a guard would stop nothing. Blocking.
+pub fn guard(root: &Path, mark: &Path, data: &MemberData) -> Vec<String> {
+    let warning = |uninstaller: Uninstaller| {
+        let harm = data.harm(&uninstaller);
+        let state = match uninstaller.set_guard(mark, harm.is_some() && mark.exists()) {
             Ok(true) => ", so engenho has added a line that stops it".to_owned(),
             Ok(false) => String::new(),
             Err(error) => format!(", and engenho failed to guard it ({error})"),
         };
         harm.map(|(harm, first)| {
             format!(
-                "{} would delete {harm}{state}: run {first}`{SAFE_COMMAND}` on this machine instead",
+                "{} would delete {harm}{state}: {first} `{SAFE_COMMAND}` on this machine instead",
                 uninstaller.title()
             )
         })
@@ -197,7 +283,7 @@ pub fn guard(root: &Path, mark: &Path, kubelet: &Path, volumes: &[PathBuf]) -> V
     let found = Uninstaller::find(root);
     // The uninstaller may have a name or a directory of the user's choice.
     let is_unclaimed = |volume: &&PathBuf| !found.iter().any(|uninstaller| uninstaller.deletes(volume));
-    let other = volumes.iter().filter(is_unclaimed).find_map(|volume| {
+    let other = data.volumes.iter().filter(is_unclaimed).find_map(|volume| {
         let kind = KINDS
             .iter()
             .find(|kind| volume.starts_with(kind.deletes[0]) && volume.exists())?;
@@ -207,7 +293,12 @@ pub fn guard(root: &Path, mark: &Path, kubelet: &Path, volumes: &[PathBuf]) -> V
             volume.display()
         ))
     });
-    found.into_iter().filter_map(warning).chain(other).collect()
+    found
+        .into_iter()
+        .filter_map(warning)
+        .chain(other)
+        .chain(data.killall_warning(root))
+        .collect()
 }
 
 #[cfg(test)]
@@ -217,6 +308,13 @@ mod tests {
     use super::*;
 
     const SCRIPT: &str = "#!/bin/sh\necho removed\n";
+
+    fn pods_in(kubelet: impl Into<PathBuf>) -> MemberData {
+        MemberData {
+            kubelet: Some(kubelet.into()),
+            ..MemberData::default()
+        }
+    }
 
     fn put(root: &Path, path: &str) -> PathBuf {
         let path = root.join(path);
@@ -230,6 +328,7 @@ mod tests {
         for name in [
             "usr/local/bin/k3s-uninstall.sh",
             "opt/bin/k3s-agent-uninstall.sh",
+            "usr/local/bin/k3s-edge-uninstall.sh",
             "usr/bin/rke2-uninstall.sh",
         ] {
             let dir = tempfile::tempdir().unwrap();
@@ -238,13 +337,13 @@ mod tests {
             let mark = put(root, "it's $data/pods.json");
             let runs = || std::process::Command::new("sh").arg(&script).output().unwrap().stdout == b"removed\n";
             for _ in 0..2 {
-                assert!(guard(root, &mark, KUBELET.as_ref(), &[])[0].contains("a line that stops it"));
+                assert!(guard(root, &mark, &pods_in(KUBELET))[0].contains("a line that stops it"));
             }
             assert!(!runs());
             assert_eq!(fs::read_to_string(&script).unwrap().lines().count(), 3);
             fs::remove_file(&mark).unwrap();
             assert!(runs());
-            assert_eq!(guard(root, &mark, &root.join("kubelet"), &[]), [""; 0]);
+            assert_eq!(guard(root, &mark, &pods_in(root.join("kubelet"))), [""; 0]);
             assert_eq!(fs::read_to_string(&script).unwrap(), SCRIPT);
         }
     }
@@ -254,7 +353,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path();
         put(root, "usr/local/bin/k3s-uninstall.sh");
-        let warnings = |volume| guard(root, &root.join("mark"), root, &[put(root, volume)]);
+        let warnings = |volume| {
+            let data = MemberData {
+                volumes: vec![put(root, volume)],
+                ..pods_in(root)
+            };
+            guard(root, &root.join("mark"), &data)
+        };
         assert!(warnings("storage/pvc-1_shop_db")[0].contains("--move"));
         assert_eq!(warnings("storage/pvc-1"), [""; 0]);
     }
@@ -264,10 +369,59 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path();
         let program = put(root, "usr/bin/kubeadm");
-        let warnings = || guard(root, &root.join("mark"), KUBELET.as_ref(), &[]);
+        let warnings = || guard(root, &root.join("mark"), &pods_in(KUBELET));
         assert_eq!(warnings(), [""; 0]);
         put(root, "etc/kubernetes/kubelet.conf");
         assert!(warnings()[0].starts_with("`kubeadm reset` would delete /var/lib/kubelet"));
         assert_eq!(fs::read_to_string(program).unwrap(), SCRIPT);
+    }
+
+    #[test]
+    fn killall_script_is_reported_while_pods_use_the_standard_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path();
+        let script = put(root, "usr/local/bin/k3s-killall.sh");
+        let warnings = |data| guard(root, &put(root, "mark"), &data);
+        assert!(warnings(pods_in(KUBELET))[0].starts_with("k3s-killall.sh would unmount"));
+        assert_eq!(warnings(pods_in(root.join("kubelet"))), [""; 0]);
+        assert_eq!(warnings(MemberData::default()), [""; 0]);
+        assert_eq!(fs::read_to_string(script).unwrap(), SCRIPT);
+    }
+
+    #[test]
+    fn k0s_reset_endangers_the_mounts_of_any_kubelet() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path();
+        put(root, "usr/local/bin/k0s");
+        put(root, "var/lib/k0s/bin/kubelet");
+        let warnings = |data| guard(root, &root.join("mark"), &data);
+        assert!(warnings(pods_in(root.join("kubelet")))[0].starts_with("`k0s reset` would delete busy volumes"));
+        assert_eq!(warnings(MemberData::default()), [""; 0]);
+    }
+
+    #[test]
+    fn host_path_is_reported_through_symlinks_and_no_idle_guard_is_claimed() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path();
+        put(root, "usr/local/bin/k3s-agent-uninstall.sh");
+        put(root, "disk/k3s/app");
+        put(root, "var/lib/app");
+        std::os::unix::fs::symlink(root.join("disk"), root.join("var/lib/rancher")).unwrap();
+        let warnings = |path| {
+            let data = MemberData {
+                others: vec![root.join(path)],
+                ..MemberData::default()
+            };
+            guard(root, &root.join("mark"), &data)
+        };
+        for path in ["disk/k3s/app", "var/lib/rancher/k3s/app"] {
+            let expected = format!(
+                "k3s-agent-uninstall.sh would delete the data in {}: move it",
+                root.join(path).display()
+            );
+            assert!(warnings(path)[0].starts_with(&expected), "{path}");
+        }
+        assert_eq!(warnings("var/lib/app"), [""; 0]);
+        assert_eq!(warnings("disk/k3s/missing"), [""; 0]);
     }
 }

@@ -58,7 +58,7 @@ pub use self::config::NetworkConfig;
 pub use self::dialer::EgressDialer;
 pub use self::encryption::pod_key;
 use self::external::ExternalComponents;
-pub use self::local_volumes::{protected_paths, volume_inventory};
+pub use self::local_volumes::{guard_uninstallers, protected_paths, volume_inventory};
 pub use self::node_settings::huge_pages;
 pub use self::node_shutdown::graceful_node_shutdown;
 pub use self::ports::{PortDeps, reserve_ports};

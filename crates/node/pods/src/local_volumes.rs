@@ -1,6 +1,6 @@
 //! The member's local-path volumes: their inventory, and the tasks that reclaim and guard them.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,12 +8,13 @@ use anyhow::{Context, Result};
 use engenho_engine::volumes::local_path::{DEFAULT_ROOT, Inventory};
 use engenho_engine::volumes::{self, Protected};
 use engenho_host::paths::Paths;
-use engenho_host::uninstallers;
+use engenho_host::uninstallers::{self, MemberData};
 use engenho_host::warnings::Warnings;
 use foundation::task;
+use k8s_openapi::api::core::v1::Pod;
 use tokio_util::sync::CancellationToken;
 
-use super::KubeletDeps;
+use super::{KubeletDeps, KubeletSlot};
 
 /// Interval of the search for the uninstallers of other distributions.
 const GUARD_INTERVAL: Duration = Duration::from_secs(10);
@@ -35,7 +36,12 @@ pub fn protected_paths(paths: &Paths) -> Result<Protected> {
 pub(super) fn start(deps: &KubeletDeps, client: kube::Client, stop: CancellationToken) -> Result<()> {
     let restored = volume_inventory(&deps.paths).restore();
     restored.context("failed to restore the records of local-path volumes")?;
-    let guard = guard_uninstallers(deps.paths.clone(), Arc::clone(&deps.warnings), stop.clone());
+    let guard = guard_uninstallers(
+        deps.paths.clone(),
+        Arc::clone(&deps.slot),
+        Arc::clone(&deps.warnings),
+        stop.clone(),
+    );
     deps.member.run(task::critical("uninstaller guard", guard));
     let (dir, warnings) = (deps.paths.kubelet.clone(), Arc::clone(&deps.warnings));
     let report = Box::new(move |found| warnings.set("volumes", found));
@@ -47,17 +53,35 @@ pub(super) fn start(deps: &KubeletDeps, client: kube::Client, stop: Cancellation
     Ok(())
 }
 
-async fn guard_uninstallers(paths: Paths, warnings: Arc<Warnings>, stop: CancellationToken) {
+/// Returns the hostPaths of a pod that may hold data.
+fn host_paths(pod: &Pod) -> impl Iterator<Item = PathBuf> {
+    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    volumes
+        .filter_map(|volume| Some(PathBuf::from(&volume.host_path.as_ref()?.path)))
+        .filter(|path| uninstallers::may_hold_data(path))
+}
+
+/// Guards against the uninstallers of other distributions, and warns of them, until `stop`. The kubelet starts this
+/// itself. A member without pods needs it for the volumes that an import has adopted.
+pub async fn guard_uninstallers(
+    paths: Paths,
+    slot: Arc<KubeletSlot>,
+    warnings: Arc<Warnings>,
+    stop: CancellationToken,
+) {
     while !stop.is_cancelled() {
         let paths = paths.clone();
+        let pods = slot.get().map(|handles| handles.kubelet.pods()).unwrap_or_default();
         let pass = tokio::task::spawn_blocking(move || {
-            let volumes = volume_inventory(&paths).directories()?;
-            anyhow::Ok(uninstallers::guard(
-                Path::new("/"),
-                &paths.external_components,
-                &paths.kubelet,
-                &volumes,
-            ))
+            let mark = &paths.external_components;
+            let mut data = MemberData::default();
+            data.kubelet = mark.exists().then(|| paths.kubelet.clone());
+            data.volumes = volume_inventory(&paths).directories()?;
+            data.others.extend(mark.parent().map(Path::to_owned));
+            data.others.extend(pods.iter().flat_map(|view| host_paths(&view.pod)));
+            // A stable order keeps the warning from changing with each pass.
+            data.others.sort();
+            anyhow::Ok(uninstallers::guard(Path::new("/"), mark, &data))
         });
         let Some(found) = stop.run_until_cancelled(pass).await else {
             return;
@@ -70,5 +94,21 @@ async fn guard_uninstallers(paths: Paths, warnings: Arc<Warnings>, stop: Cancell
             ),
         }
         stop.run_until_cancelled(tokio::time::sleep(GUARD_INTERVAL)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn host_paths_exclude_other_volumes_and_plugin_sockets() {
+        let pod = serde_json::json!({"spec": {"containers": [], "volumes": [
+            {"name": "a", "emptyDir": {}},
+            {"name": "b", "hostPath": {"path": "/var/lib/kubelet/plugins"}},
+            {"name": "c", "hostPath": {"path": "/var/lib/k0s/app"}},
+        ]}});
+        let pod = serde_json::from_value(pod).unwrap();
+        assert_eq!(Vec::from_iter(host_paths(&pod)), [Path::new("/var/lib/k0s/app")]);
     }
 }

@@ -83,7 +83,7 @@ fn host_paths(pod: &serde_json::Value) -> impl Iterator<Item = PathBuf> {
     let volumes = pod["spec"]["volumes"].as_array().into_iter().flatten();
     volumes
         .filter_map(|volume| volume["hostPath"]["path"].as_str().map(PathBuf::from))
-        .filter(|path| !path.starts_with("/var/lib/kubelet"))
+        .filter(|path| engenho_host::uninstallers::may_hold_data(path))
 }
 
 /// Examines a volume's directory on this machine.

@@ -66,6 +66,13 @@ impl Pods {
             if let Some(why) = config.no_pods {
                 cx.progress.step(&format!("this member runs no pods: {why}"));
             }
+            let guard = engenho_pods::guard_uninstallers(
+                cx.paths.clone(),
+                Arc::clone(&cx.kubelet),
+                Arc::clone(&cx.warnings),
+                cx.ending.clone(),
+            );
+            cx.member.supervise("uninstaller guard", guard);
             return;
         }
         let deps = KubeletDeps {
