@@ -45,11 +45,16 @@ impl UserKubeconfigs {
         if text.is_empty() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        let path = self.dir.path().join(format!("{member}.kubeconfig"));
-        if self.copied.get(member) != Some(&text) {
+        self.write(member, text)
+    }
+
+    /// Writes the kubeconfig `name` as the user if its text has changed, and returns its path.
+    pub fn write(&mut self, name: &str, text: String) -> io::Result<PathBuf> {
+        let path = self.dir.path().join(format!("{name}.kubeconfig"));
+        if self.copied.get(name) != Some(&text) {
             let (target, content) = (path.clone(), text.clone());
             self.user.run(move || write_private(&target, content.as_bytes()))??;
-            self.copied.insert(member.to_owned(), text);
+            self.copied.insert(name.to_owned(), text);
         }
         Ok(path)
     }

@@ -260,12 +260,12 @@ impl DevCluster {
     }
 
     /// Returns the commands to try during the demo.
-    fn demo_steps(&self) -> String {
+    fn demo_steps(&self, kubeconfig: &Path) -> String {
         let mut status = format!("{}{} status", access::sudo(), access::program());
         if self.announcer.is_none() || !discovery::is_unambiguous(&crate::cli::default_data_dir()) {
             status += &format!(" --data-dir {}", access::shell_word(&self.dir));
         }
-        let kubeconfig = access::shell_word(&self.members[0].kubeconfig);
+        let kubeconfig = access::shell_word(kubeconfig);
         format!("In another terminal:\n  {status}\n  export KUBECONFIG={kubeconfig}")
     }
 

@@ -222,10 +222,16 @@ fn demo_serves_its_application_across_failovers() {
         let application = demo.printed(r"http://(\S+)/\n", 0).await?;
         assert!(get(&application)?.contains("hello from pod hello-"));
         assert!(get(&demo.printed(r"http://(\S+)/#token=", 0).await?)?.contains("200 OK"));
+        let kubeconfig = demo.printed(r"\n  export KUBECONFIG=(\S+)\n", 0).await?;
+        let program = Kubectl::all(dir.path()).into_iter().next().context("no kubectl")?;
         for round in 0..2 {
             demo.signal(Signal::USR1)?;
             demo.printed("(killed) the leader", round).await?;
             assert!(get(&application)?.contains("hello from pod hello-"));
+            // This path needs no leader.
+            let mut kubectl = Command::from(netns.command(program.binary()));
+            kubectl.args(["get", "--raw=/version", "--kubeconfig", &kubeconfig]);
+            assert!(run(kubectl, DEADLINE).await?.ok()?.contains("engenho"));
             demo.printed("(ready) again", round).await?;
         }
         let mut status = Command::from(netns.command("sh"));

@@ -1,5 +1,6 @@
 //! `engenho dev --demo`: an application, the console, and a key that kills the leader while requests are counted.
 
+mod api_relay;
 mod client;
 mod load;
 pub(crate) mod server;
@@ -7,6 +8,7 @@ mod workload;
 
 use std::cell::RefCell;
 use std::io::IsTerminal;
+use std::path::Path;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -15,6 +17,7 @@ use futures_util::FutureExt;
 use revoada_core::Role;
 use tokio::signal::unix::{Signal, SignalKind};
 
+use self::api_relay::ApiRelay;
 use self::client::{DemoClient, Node};
 use super::process::{ChildMember, SpawnOptions};
 use super::{DevCluster, PERIOD, access, keyboard, os};
@@ -77,12 +80,18 @@ impl Demo {
                 address: member.namespaces.as_ref()?.address,
             })
         }));
-        let client = Rc::new(DemoClient::new(cluster.members[0].dir.join("admin.kubeconfig")).map_err(failed)?);
+        let relay = ApiRelay::start().map_err(|error| failed(error.into()))?;
+        let (own, text) = relay.write_kubeconfig(&cluster.members[0].dir).map_err(failed)?;
+        let kubeconfig = match &mut cluster.copies {
+            Some(copies) => copies.write("demo", text).map_err(|error| failed(error.into()))?,
+            None => own.clone(),
+        };
+        let client = Rc::new(DemoClient::new(own).map_err(failed)?);
         self.client = Some(client.clone());
         cluster.screen.print_event("starting the demo");
         tokio::select! {
             result = Box::pin(client.run(&nodes, &spawn.executable)) => result.map_err(failed),
-            result = self.watch(cluster, spawn, &client) => result,
+            result = self.watch(cluster, spawn, &client, &relay, &kubeconfig) => result,
         }
     }
 
@@ -99,6 +108,8 @@ impl Demo {
         cluster: &mut DevCluster,
         spawn: &SpawnOptions,
         client: &DemoClient,
+        relay: &ApiRelay,
+        kubeconfig: &Path,
     ) -> Result<(), CommandError> {
         let mut has_started = false;
         let mut reported = Instant::now();
@@ -106,7 +117,7 @@ impl Demo {
             cluster.poll().await;
             if let Some(urls) = client.urls.take() {
                 has_started = true;
-                let commands = cluster.demo_steps();
+                let commands = cluster.demo_steps(kubeconfig);
                 let has_keys = cluster.screen.has_panel();
                 cluster
                     .screen
@@ -119,8 +130,13 @@ impl Demo {
             if cluster.members.iter().all(ChildMember::is_started) {
                 cluster.require_a_member()?;
             }
-            let ready = cluster.members.iter().filter(|member| member.is_ready());
-            client.servers.replace(ready.map(|member| member.ports.api).collect());
+            let mut ready = Vec::from_iter(cluster.members.iter().filter(|member| member.is_ready()));
+            // Followers come first, so that a watch survives the next kill.
+            let leader = cluster.last.as_ref().and_then(settled_leader);
+            ready.sort_by_key(|member| leader == Some(member.name.as_str()));
+            let servers = Vec::from_iter(ready.iter().map(|member| member.ports.api));
+            relay.set_servers(servers.clone());
+            client.servers.replace(servers);
             for (kind, tally) in tallies(client) {
                 if let Some(error) = tally.borrow_mut().error.take() {
                     cluster.screen.print_event(&format!("{kind} failed: {error}"));
