@@ -10,11 +10,11 @@ mod remote;
 mod volume_backups;
 mod volumes;
 
+use std::marker::PhantomData;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use engenho_admin::access::{AccessLists, AccessReply, AccessRequest};
 use engenho_admin::api::{
     AdminApi, BinaryRow, Diagnostics, Failure, FailureKind, FullStatus, ImageEvent, ImagePeers, ImageRequest, ImageRow,
@@ -34,6 +34,7 @@ use engenho_member::certificates::Certificates;
 use engenho_member::os::OsClock;
 use engenho_pki::ClientSubject;
 use engenho_upgrade::Upgrades;
+use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use revoada::member::AbsentMembers;
 use revoada::{AdminError, Member, RecoverError};
@@ -213,8 +214,8 @@ impl AdminService {
     }
 }
 
-#[async_trait]
-impl AdminApi for AdminService {
+/// The async methods of [`AdminApi`].
+impl AdminService {
     async fn status(&self) -> FullStatus {
         let controllers = controllers::of_leader(&self.member, &self.local).await;
         let (mut cluster, snapshot) = (self.member.status(), self.snapshots.last());
@@ -256,15 +257,6 @@ impl AdminApi for AdminService {
         }
     }
 
-    fn volume_backups(&self) -> Vec<VolumeBackup> {
-        let published = volume_backups::published(&self.member, &self.stores);
-        latest_by_claim([(self.volume_backups)(), published].concat())
-    }
-
-    fn stored_volumes(&self) -> Vec<VolumeRow> {
-        self.stored_rows()
-    }
-
     async fn volumes(&self) -> Result<Vec<VolumeRow>, Failure> {
         self.current_rows().await
     }
@@ -282,10 +274,6 @@ impl AdminApi for AdminService {
             Removal::Leave => self.member.id(),
         };
         links::guard_relay(&self.member, id, |ids| self.names(ids))
-    }
-
-    fn diagnostics(&self) -> Diagnostics {
-        (self.diagnostics)()
     }
 
     async fn explain(&self, pod: &str) -> Result<serde_json::Value, Failure> {
@@ -345,10 +333,6 @@ impl AdminApi for AdminService {
         Ok(reply)
     }
 
-    fn links(&self) -> Vec<revoada::member::LinkStatus> {
-        self.member.links()
-    }
-
     async fn keys(&self) -> Result<KeysStatus, Failure> {
         keys::status(&self.member, &self.rotator)
             .await
@@ -361,32 +345,10 @@ impl AdminApi for AdminService {
             .map_err(|error| self.failure(error))
     }
 
-    fn snapshot_passphrase(&self) -> Result<String, Failure> {
-        self.snapshots.derived_passphrase().map_err(|message| Failure {
-            kind: FailureKind::Refused,
-            message,
-        })
-    }
-
-    fn snapshot_passphrases(&self) -> Result<Vec<String>, Failure> {
-        self.snapshots.derived_passphrases().map_err(|message| Failure {
-            kind: FailureKind::Refused,
-            message,
-        })
-    }
-
-    fn access(&self) -> AccessLists {
-        access::lists(&self.member)
-    }
-
     async fn change_access(&self, request: AccessRequest) -> Result<AccessReply, Failure> {
         access::change(&self.member, request)
             .await
             .map_err(|error| self.failure(error))
-    }
-
-    fn formation(&self) -> Formation {
-        self.member.membership_view().state().formation()
     }
 
     async fn set_formation(&self, formation: Formation) -> Result<(), Failure> {
@@ -434,14 +396,6 @@ impl AdminApi for AdminService {
         engenho_images::admin::peers(&self.content, name).await
     }
 
-    fn image_work(&self, request: ImageRequest) -> BoxStream<'static, ImageEvent> {
-        engenho_images::admin::work(Arc::clone(&self.content), request)
-    }
-
-    fn image_work_with_warnings(&self, request: ImageRequest) -> BoxStream<'static, ImageUpdate> {
-        engenho_images::admin::work_with_warnings(Arc::clone(&self.content), request)
-    }
-
     async fn leave(&self) -> Result<(), Failure> {
         self.leave.begin();
         let left = self.member.leave().await;
@@ -466,10 +420,6 @@ impl AdminApi for AdminService {
             .expel(id, &reason)
             .await
             .map_err(|error| self.admin_failure(error))
-    }
-
-    fn chain(&self) -> Result<Bundle, Failure> {
-        Ok(self.member.bundle())
     }
 
     async fn attachments(&self, receipts: Option<String>) -> Result<engenho_tameshi::Attachments, Failure> {
@@ -538,10 +488,6 @@ impl AdminApi for AdminService {
         done.map_err(|error| self.failure(error))
     }
 
-    fn kubernetes(&self) -> Option<KubernetesStatus> {
-        engenho_upgrade::kubernetes::status_with_nodes(&self.member, &self.local)
-    }
-
     async fn upgrade_kubernetes(&self, request: KubernetesRequest) -> Result<KubernetesUpgrade, Failure> {
         self.require_control()?;
         let upgrade = engenho_upgrade::kubernetes::upgrade(&self.member, &self.local, &*self.snapshots, request);
@@ -557,21 +503,130 @@ impl AdminApi for AdminService {
         self.member.wait_for_failure_detector().await;
     }
 
-    fn recovery_plan(&self, force: bool) -> Result<RecoverReply, Failure> {
-        let (keep, lost) = self.member.recovery_plan(force).map_err(Self::recover_failure)?;
-        Ok(RecoverReply {
-            keep: self.names(&keep),
-            lost: self.names(&lost),
-            epoch: None,
-        })
-    }
-
     async fn recover(&self, force: bool) -> Result<RecoverReply, Failure> {
         let plan = self.recovery_plan(force)?;
         let epoch = self.member.recover(force).await.map_err(Self::recover_failure)?;
         Ok(RecoverReply {
             epoch: Some(epoch),
             ..plan
+        })
+    }
+}
+
+/// Implements async methods of [`AdminApi`] with the inherent methods of the same names.
+///
+/// `#[async_trait]` gives each method lifetime bounds of its own, under which rustc proves anew that the whole member is
+/// `Sync`. `boxed` has no bounds, so all methods share one proof.
+macro_rules! forward {
+    ($(fn $name:ident $(<$($life:lifetime),+>)? ($($arg:ident: $type:ty),*) -> $output:ty;)+) => {$(
+        fn $name<'this, $($($life,)+)? 'future>(&'this self, $($arg: $type),*) -> BoxFuture<'future, $output>
+        where
+            'this: 'future,
+            $($($life: 'future,)+)?
+        {
+            // The last parameter implies that the arguments outlive the future.
+            fn boxed<'future, $($($life),+)?>(
+                service: &'future AdminService,
+                $($arg: $type,)*
+                _: PhantomData<&'future ($($type,)*)>,
+            ) -> BoxFuture<'future, $output> {
+                Box::pin(AdminService::$name(service, $($arg),*))
+            }
+            boxed(self, $($arg,)* PhantomData)
+        }
+    )+};
+}
+
+impl AdminApi for AdminService {
+    forward! {
+        fn status() -> FullStatus;
+        fn volumes() -> Result<Vec<VolumeRow>, Failure>;
+        fn change_volumes(request: VolumeRequest) -> Result<Vec<VolumeRow>, Failure>;
+        fn check_removal<'a>(removal: Removal<'a>) -> Result<(), Failure>;
+        fn explain<'a>(pod: &'a str) -> Result<serde_json::Value, Failure>;
+        fn ticket(request: TicketRequest) -> Result<TicketReply, Failure>;
+        fn invite<'a>(request: TicketRequest, address: &'a str) -> Result<TicketReply, Failure>;
+        fn keys() -> Result<KeysStatus, Failure>;
+        fn change_keys(request: KeysRequest) -> Result<AccessReply, Failure>;
+        fn change_access(request: AccessRequest) -> Result<AccessReply, Failure>;
+        fn set_formation(formation: Formation) -> Result<(), Failure>;
+        fn role<'a>(member: &'a str, request: RoleRequest) -> Result<(), Failure>;
+        fn images() -> Result<Vec<ImageRow>, Failure>;
+        fn binaries() -> Result<Vec<BinaryRow>, Failure>;
+        fn image_peers<'a>(name: &'a str) -> Result<ImagePeers, Failure>;
+        fn leave() -> Result<(), Failure>;
+        fn attachments(receipts: Option<String>) -> Result<engenho_tameshi::Attachments, Failure>;
+        fn compliance() -> Result<engenho_kensa::Report, Failure>;
+        fn kubeconfig(request: KubeconfigRequest) -> Result<String, Failure>;
+        fn snapshot(request: SnapshotRequest) -> Result<Manifest, Failure>;
+        fn upgrade(request: UpgradeRequest) -> Result<(), Failure>;
+        fn upgrade_kubernetes(request: KubernetesRequest) -> Result<KubernetesUpgrade, Failure>;
+        fn wait_for_failure_detector() -> ();
+        fn recover(force: bool) -> Result<RecoverReply, Failure>;
+        fn expel<'a, 'b>(member: &'a str, reason: &'b str) -> Result<(), Failure>;
+    }
+
+    fn volume_backups(&self) -> Vec<VolumeBackup> {
+        let published = volume_backups::published(&self.member, &self.stores);
+        latest_by_claim([(self.volume_backups)(), published].concat())
+    }
+
+    fn stored_volumes(&self) -> Vec<VolumeRow> {
+        self.stored_rows()
+    }
+
+    fn diagnostics(&self) -> Diagnostics {
+        (self.diagnostics)()
+    }
+
+    fn links(&self) -> Vec<revoada::member::LinkStatus> {
+        self.member.links()
+    }
+
+    fn snapshot_passphrase(&self) -> Result<String, Failure> {
+        self.snapshots.derived_passphrase().map_err(|message| Failure {
+            kind: FailureKind::Refused,
+            message,
+        })
+    }
+
+    fn snapshot_passphrases(&self) -> Result<Vec<String>, Failure> {
+        self.snapshots.derived_passphrases().map_err(|message| Failure {
+            kind: FailureKind::Refused,
+            message,
+        })
+    }
+
+    fn access(&self) -> AccessLists {
+        access::lists(&self.member)
+    }
+
+    fn formation(&self) -> Formation {
+        self.member.membership_view().state().formation()
+    }
+
+    fn image_work(&self, request: ImageRequest) -> BoxStream<'static, ImageEvent> {
+        engenho_images::admin::work(Arc::clone(&self.content), request)
+    }
+
+    fn image_work_with_warnings(&self, request: ImageRequest) -> BoxStream<'static, ImageUpdate> {
+        engenho_images::admin::work_with_warnings(Arc::clone(&self.content), request)
+    }
+
+    fn chain(&self) -> Result<Bundle, Failure> {
+        Ok(self.member.bundle())
+    }
+
+    fn kubernetes(&self) -> Option<KubernetesStatus> {
+        engenho_upgrade::kubernetes::status_with_nodes(&self.member, &self.local)
+    }
+
+    fn recovery_plan(&self, force: bool) -> Result<RecoverReply, Failure> {
+        let (keep, lost) = self.member.recovery_plan(force).map_err(Self::recover_failure)?;
+        Ok(RecoverReply {
+            keep: self.names(&keep),
+            lost: self.names(&lost),
+            epoch: None,
         })
     }
 }
