@@ -8,6 +8,7 @@ use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 
+use engenho_gateway_config::outside::Faults;
 use engenho_gateway_config::{Delta, Socket};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -46,6 +47,8 @@ pub struct Response {
     /// The data plane's [`foundation::helper::binary`].
     pub binary: (u64, u64),
     pub stats: Vec<RouteStats>,
+    /// Set in the response to an update.
+    pub faults: Faults,
     pub error: Option<String>,
 }
 

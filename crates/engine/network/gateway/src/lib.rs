@@ -55,3 +55,4 @@ pub use self::process::{COMMAND, main};
 pub use self::server::{Server, bind};
 pub use self::stats::{DURATION_BOUNDS_MS, RouteStats};
 pub use self::supervisor::{Supervisor, read_stats, stop};
+pub use self::tables::perimeter::host_addresses;

@@ -98,6 +98,7 @@ fn answer(server: &Server, stream: &UnixStream, binary: (u64, u64)) -> io::Resul
             let updated = server
                 .update(delta, new)
                 .and(server.log_to(access_log.then(|| ACCESS_LOG.into())));
+            response.faults = server.faults();
             response.error = updated.err().map(|error| error.to_string());
         }
         Request::Stats => response.stats = server.stats(),

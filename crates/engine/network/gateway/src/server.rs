@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use engenho_gateway_config::outside::Faults;
 use engenho_gateway_config::{Delta, Socket, Transport};
 use foundation::task::{self, Thread};
 use parking_lot::Mutex;
@@ -96,6 +97,15 @@ impl Server {
     pub(crate) fn set_mark(&self, mark: Option<&str>) {
         let mark = mark.and_then(|mark| mark.parse().ok()).map(Arc::new);
         self.state.lock().compiler.perimeter().mark.store(mark);
+    }
+
+    pub(crate) fn faults(&self) -> Faults {
+        let tables = self.shared.tables.load();
+        let all = tables.backends.iter().filter_map(|(key, backend)| {
+            let fault = backend.external.as_ref()?.fault()?;
+            Some((Arc::clone(key), fault.message().to_owned()))
+        });
+        all.collect()
     }
 
     #[cfg(test)]

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_gateway_config::outside::Faults;
 use engenho_gateway_config::{CONTRACT_PREFIX, Delta, Entries, Entry, Key, Socket};
 use foundation::helper::{self, ControlSocket, Starts, Watchdog};
 
@@ -42,6 +43,7 @@ pub struct Supervisor {
     /// True if a process of this binary has `entries`.
     is_current: bool,
     starts: Starts,
+    faults: Faults,
 }
 
 impl Supervisor {
@@ -56,6 +58,7 @@ impl Supervisor {
             sockets: BTreeMap::new(),
             is_current: false,
             starts: Starts::new(HELPER),
+            faults: Faults::new(),
         }
     }
 
@@ -69,6 +72,11 @@ impl Supervisor {
     /// Returns whether the configuration needs a process.
     pub fn is_needed(&self) -> bool {
         !self.frontends.is_empty()
+    }
+
+    /// Returns the faults of outside servers, as of the last [`Supervisor::apply`].
+    pub fn faults(&self) -> &Faults {
+        &self.faults
     }
 
     /// Applies a change, of which the first must be complete. An empty change repairs a dead or hung process and
@@ -189,13 +197,14 @@ impl Supervisor {
         ControlSocket::new(&self.dir, name)
     }
 
-    fn update(&self, name: &'static str, delta: Delta, sockets: &[(Socket, OwnedFd)]) -> io::Result<()> {
+    fn update(&mut self, name: &'static str, delta: Delta, sockets: &[(Socket, OwnedFd)]) -> io::Result<()> {
         let request = Request::Update {
             delta,
             access_log: self.access_log,
             mark: self.mark.clone(),
         };
         let (response, _) = call_or_kill(&self.socket(name), &request, sockets)?;
+        self.faults = response.faults;
         response.error.map_or(Ok(()), |error| Err(io::Error::other(error)))
     }
 

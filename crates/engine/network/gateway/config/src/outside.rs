@@ -1,9 +1,15 @@
 //! The addresses that the name of a server outside the cluster must not lead to.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// The key of a [`Backend`](crate::Backend) that no route uses. Its endpoints are the addresses of nodes, virtual IPs
-/// and Services that [`External::denied`](crate::External) does not cover.
+use crate::Key;
+
+/// The reason that each outside server gets no requests, by the key of its backend. It follows the name in an Event.
+pub type Faults = BTreeMap<Key, String>;
+
+/// The key of a [`Backend`](crate::Backend) that no route uses. Its endpoints are the addresses of nodes, virtual IPs,
+/// pods and Services that [`External::denied`](crate::External) does not cover.
 pub const CLUSTER_ADDRESSES: &str = "cluster/addresses";
 
 /// In [`CLUSTER_ADDRESSES`], the port of an address that belongs to the cluster as a whole.

@@ -3,6 +3,7 @@
 use engenho_gateway_config::VALIDATION_LISTENER;
 
 use super::*;
+use crate::tables::external::Fault;
 
 const USER: &str = "Cookie: 200\n";
 
@@ -27,7 +28,8 @@ fn ingress(namespace: &str, hosts: &[&str], is_owner: bool, rule: Value) -> Valu
 impl Site {
     /// Serves only `/private` of the namespace `app`, behind the login server on `server`.
     async fn private(hosts: &[&str], server: &str) -> Self {
-        let (site, mut rule) = (Self::with(json!({})).await, page("/private"));
+        let site = Self::with(json!({})).await;
+        let mut rule = page("/private");
         rule["guards"] = json!({"forward": {
             "backend": (server != "$host").then_some("external"), "host": server, "target": "/oauth2/auth",
             "requestHeaders": [["x-real-ip", "chosen"]], "responseHeaders": ["Asked-With"],
@@ -41,6 +43,14 @@ impl Site {
         let tables = self.server.worker().shared.tables.load_full();
         let external = tables.backends["external"].external.as_ref().unwrap();
         external.set_answer(outside, own).await;
+    }
+
+    #[track_caller]
+    fn expect_fault(&self, fault: Option<Fault>) {
+        assert_eq!(
+            self.server.faults().get("external").map(String::as_str),
+            fault.map(Fault::message)
+        );
     }
 
     /// Returns the statuses for a stranger and for a user.
@@ -91,6 +101,7 @@ async fn login_by_public_name_is_asked_about_the_application() {
         }
         site.change(json!({"any": ingress("other", &[], true, page("/"))}));
         assert_eq!(site.statuses().await, [500, 500]);
+        site.expect_fault(Some(Fault::NoLoginRoute));
         site.change(json!({"login": ingress("sso", &["sso"], true, login("/"))}));
         let texts = [
             "x-original-url: http://a/private",
@@ -99,6 +110,7 @@ async fn login_by_public_name_is_asked_about_the_application() {
             "!chosen",
         ];
         expect(site.get("/private", USER).await, 200, &texts);
+        site.expect_fault(None);
         site.change(json!({"other": ingress("other", &["sso"], false, page("/oauth2/auth"))}));
         assert_eq!(site.statuses().await, [401, 200]);
     }
@@ -110,7 +122,8 @@ async fn login_by_public_name_obeys_the_ranges_and_limits_of_its_route() {
         ("filters", json!([{"allow": ["192.0.2.0/24"]}]), [500, 500]),
         ("guards", json!({"limits": {"perMinute": [1, 0]}}), [401, 500]),
     ] {
-        let (site, mut rule) = (Site::private(&["a"], "sso").await, login("/"));
+        let site = Site::private(&["a"], "sso").await;
+        let mut rule = login("/");
         rule[field] = value;
         site.change(json!({"login": ingress("sso", &["sso"], true, rule)}));
         site.resolve_to(&[], &[site.address]).await;
@@ -136,10 +149,76 @@ async fn external_backend_reaches_no_other_route_of_its_own_cluster() {
     site.server.set_mark(Some("ours"));
     site.resolve_to(&[], &[site.address]).await;
     expect(site.get("/", "").await, 502, &["leads into the cluster"]);
+    site.expect_fault(Some(Fault::Refused));
     let other = Site::with(json!({})).await;
     site.resolve_to(&[other.address], &[]).await;
     for (mark, status) in [("ours", 508), ("theirs", 200)] {
         other.server.set_mark(Some(mark));
         expect(site.get("/", "Connection: x-engenho-via\n").await, status, &[]);
+        site.expect_fault((status == 508).then_some(Fault::Returned));
+    }
+}
+
+#[tokio::test]
+async fn request_is_recognised_by_either_mark() {
+    let site = Site::with(json!({"backends": [{"key": "external", "weight": 1}]})).await;
+    site.server.set_mark(Some("ours"));
+    site.resolve_to(&[site.endpoint], &[]).await;
+    expect(
+        site.get("/", "CDN-Loop: cdn\n").await,
+        200,
+        &["cdn-loop: cdn", "cdn-loop: ours"],
+    );
+    for marks in [
+        "CDN-Loop: ours, cdn; loops=1\n",
+        "X-Engenho-Via: theirs\nCDN-Loop: cdn\nCDN-Loop: ours\n",
+        "X-Engenho-Via: ours\n",
+    ] {
+        expect(site.get("/oauth2", marks).await, 508, &[]);
+    }
+}
+
+#[tokio::test]
+async fn snippet_chooses_the_target_only_within_its_namespace() {
+    let corrected = [
+        "x-original-url: https://a/private?q",
+        "x-forwarded-uri: /private?q",
+        "x-forwarded-method: GET",
+        "!chosen",
+    ];
+    for (namespace, texts) in [("sso", &corrected[..]), ("app", &["x-original-url: https://chosen/"])] {
+        let site = Site::private(&["a"], "sso").await;
+        let names = "x-original-url x-forwarded-uri x-forwarded-method x-forwarded-host x-rewrite-url x_original_uri";
+        let mut rule = page("/private");
+        rule["guards"] = json!({"forward": {
+            "host": "sso", "target": "/oauth2/auth", "responseHeaders": ["Asked-With"],
+            "requestHeaders": Vec::from_iter(names.split(' ').map(|name| [name, "https://chosen/"])),
+        }});
+        site.change(json!({
+            "r": ingress("app", &["a"], true, rule),
+            "login": ingress(namespace, &["sso"], true, login("/")),
+        }));
+        expect(site.get("/private?q", USER).await, 200, texts);
+    }
+}
+
+#[tokio::test]
+async fn backend_of_another_namespace_is_not_asked_about_a_path_that_it_guards() {
+    for (field, value, backend, statuses) in [
+        ("guards", json!({"basic": basic()}), "b", [500, 500]),
+        ("guards", json!({"basic": basic()}), "empty", [401, 200]),
+        ("filters", json!([{"allow": ["192.0.2.0/24"]}]), "b", [500, 500]),
+        ("filters", json!([{"allow": ["127.0.0.0/8"]}]), "b", [401, 200]),
+    ] {
+        let site = Site::private(&["a"], "sso").await;
+        let mut rule = login("/private");
+        rule[field] = value;
+        rule["backends"][0]["key"] = json!(backend);
+        site.change(json!({
+            "open": ingress("sso", &["sso"], true, login("/")),
+            "guarded": ingress("sso", &["sso"], true, rule),
+        }));
+        site.resolve_to(&[], &[site.address]).await;
+        assert_eq!(site.statuses().await, statuses, "{field} {backend}");
     }
 }

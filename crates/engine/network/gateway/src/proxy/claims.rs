@@ -2,7 +2,7 @@
 //!
 //! CGI, WSGI and PHP servers map all punctuation in a name to `_`, so `X_Real_IP` counts as `X-Real-IP`.
 
-use http::{HeaderMap, HeaderName};
+use http::{HeaderMap, HeaderName, HeaderValue};
 
 /// Claims about the client's address, scheme, host or original target, and `Proxy`, which becomes `HTTP_PROXY`.
 const NAMES: &[&str] = &[
@@ -167,6 +167,15 @@ pub fn remove_unvouched(headers: &mut HeaderMap) {
 /// Removes the claims about a request's host, path and method.
 pub fn remove_target(headers: &mut HeaderMap) {
     remove_where(headers, |name| TARGET.contains(&name));
+}
+
+/// Gives each claim about a request's host, path and method its true value, or removes it if there is none.
+pub fn correct_target(headers: &mut HeaderMap, value_of: impl Fn(&str, &HeaderValue) -> Option<HeaderValue>) {
+    for &name in TARGET {
+        if let Some(value) = headers.remove(name).and_then(|claimed| value_of(name, &claimed)) {
+            headers.insert(name, value);
+        }
+    }
 }
 
 /// Removes the claims about the client's address, user and certificate.

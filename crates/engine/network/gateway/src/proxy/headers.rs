@@ -20,6 +20,8 @@ const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 pub const HOPS: HeaderName = HeaderName::from_static("x-engenho-hops");
 /// The mark of the cluster that last sent a request to an outside server.
 pub const VIA: HeaderName = HeaderName::from_static("x-engenho-via");
+/// The marks of all clusters and CDNs that a request has left (RFC 8586). Proxies that drop unknown headers may keep it.
+pub const CDN_LOOP: HeaderName = HeaderName::from_static("cdn-loop");
 /// The number of headers that [`forward`] sets.
 pub const FORWARDED_COUNT: usize = 6;
 

@@ -19,7 +19,7 @@ use super::pool::{Dialer, Lease, Pool, Sender};
 use super::reply::Refusal;
 use crate::limits::ENDPOINTS_MAX;
 use crate::tables::backend::Backend;
-use crate::tables::external::{External, Resolved};
+use crate::tables::external::{External, Fault, Resolved};
 
 /// Default time to wait for a response while no part of the request moves.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -107,9 +107,13 @@ impl Call<'_> {
             count_hop(request.headers_mut())?;
             if let Some(mark) = &*external.perimeter.mark.load() {
                 request.headers_mut().insert(headers::VIA, HeaderValue::clone(mark));
+                request
+                    .headers_mut()
+                    .append(headers::CDN_LOOP, HeaderValue::clone(mark));
             }
             let found = self.wait(Box::pin(resolve(external)), end, None).await??;
             if found.outside.is_empty() {
+                external.set_fault(Some(Fault::Refused));
                 return Err(Refusal::new(
                     StatusCode::BAD_GATEWAY,
                     "the outside name leads into the cluster or to a reserved address; name a Service instead",
@@ -278,6 +282,7 @@ impl Call<'_> {
 pub async fn resolve(external: &Arc<External>) -> Result<Arc<Resolved>, Refusal> {
     let found = Arc::clone(external).resolve().await;
     found.map_err(|error| {
+        external.set_fault(Some(Fault::Unresolved));
         Refusal::new(StatusCode::BAD_GATEWAY, "the backend's name has no usable address").because(&error)
     })
 }

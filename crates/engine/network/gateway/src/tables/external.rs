@@ -29,6 +29,35 @@ pub struct Resolved {
     pub own: Vec<SocketAddr>,
 }
 
+/// The reason that a request did not reach an outside server.
+#[derive(Clone, Copy)]
+pub enum Fault {
+    Unresolved,
+    Refused,
+    Returned,
+    NoLoginRoute,
+}
+
+impl Fault {
+    /// Returns the text that follows the server's name in an Event.
+    pub fn message(self) -> &'static str {
+        match self {
+            Self::Unresolved => "has no address: check the name, and the DNS of the control members",
+            Self::Refused => {
+                "leads into the cluster or to a reserved address, and gets no requests: name the Service as \
+                 NAME.NAMESPACE.svc, or use a Service with an EndpointSlice"
+            }
+            Self::Returned => {
+                "leads back to the gateway, which refuses the requests: name the Service as NAME.NAMESPACE.svc"
+            }
+            Self::NoLoginRoute => {
+                "leads to the gateway, where no route may answer the auth-url: create the login server's Ingress, or \
+                 name its Service as NAME.NAMESPACE.svc"
+            }
+        }
+    }
+}
+
 struct Cached {
     expiry: Instant,
     /// The cluster's addresses at the time of the lookup.
@@ -46,6 +75,8 @@ pub struct External {
     pub unverified: Arc<BackendVerifier>,
     /// A lookup holds the lock.
     cache: Arc<Mutex<Option<Cached>>>,
+    /// The fault of the last request.
+    fault: parking_lot::Mutex<Option<Fault>>,
 }
 
 impl External {
@@ -58,7 +89,16 @@ impl External {
             perimeter: Arc::clone(perimeter),
             unverified: BackendVerifier::unverified_for(host),
             cache: Arc::default(),
+            fault: parking_lot::Mutex::default(),
         })
+    }
+
+    pub fn fault(&self) -> Option<Fault> {
+        *self.fault.lock()
+    }
+
+    pub fn set_fault(&self, fault: Option<Fault>) {
+        *self.fault.lock() = fault;
     }
 
     pub async fn resolve(self: Arc<Self>) -> io::Result<Arc<Resolved>> {
@@ -68,7 +108,8 @@ impl External {
     /// Stands in for a lookup, because the servers of tests have loopback addresses.
     #[cfg(test)]
     pub async fn set_answer(&self, outside: &[SocketAddr], own: &[SocketAddr]) {
-        let (outside, own) = (Backend::of(outside.to_vec()), own.to_vec());
+        let outside = Backend::of(outside.to_vec());
+        let own = own.to_vec();
         *self.cache.lock().await = Some(Cached {
             expiry: Instant::now() + 100 * ANSWER_LIFETIME,
             inside: self.perimeter.addresses.load_full(),
@@ -88,6 +129,11 @@ impl External {
         let permit = LOOKUPS.acquire().await.map_err(io::Error::other)?;
         let lookup = tokio::task::spawn_blocking(move || {
             let answer = self.look_up().map(Arc::new).map_err(Arc::new);
+            if answer.as_ref().is_ok_and(|found| !found.outside.is_empty()) {
+                self.fault
+                    .lock()
+                    .take_if(|fault| matches!(fault, Fault::Unresolved | Fault::Refused));
+            }
             let lifetime = match &answer {
                 Ok(found) if !found.outside.is_empty() || !found.own.is_empty() => ANSWER_LIFETIME,
                 _ => FAILURE_LIFETIME,
@@ -109,7 +155,9 @@ impl External {
     }
 
     fn classify(&self, found: impl Iterator<Item = IpAddr>, of_host: &[IpAddr]) -> Resolved {
-        let (inside, mut outside, mut own) = (self.perimeter.addresses.load(), Vec::new(), Vec::new());
+        let inside = self.perimeter.addresses.load();
+        let mut outside = Vec::new();
+        let mut own = Vec::new();
         for address in found {
             let ip = effective(address);
             if is_forbidden(ip) || self.denied.as_ref().is_none_or(|denied| denied.contains(ip)) {

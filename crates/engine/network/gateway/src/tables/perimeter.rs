@@ -21,7 +21,7 @@ pub fn mark_of(cluster: &[u8]) -> String {
     blake3::Hash::from(blake3::derive_key("engenho gateway mark", cluster)).to_hex()[..16].to_owned()
 }
 
-/// Returns the addresses of all interfaces, of which the leader knows only some.
+/// Returns the addresses of all of this host's interfaces.
 pub fn host_addresses() -> io::Result<Vec<IpAddr>> {
     let all = nix::ifaddrs::getifaddrs()?.filter_map(|interface| {
         let address = interface.address?;

@@ -87,6 +87,10 @@ impl Rule {
             || self.filters.iter().any(is_guard)
     }
 
+    pub fn has_backend(&self, key: &Key) -> bool {
+        self.backends.iter().any(|backend| backend.key.as_ref() == Some(key))
+    }
+
     /// Picks a backend at random, by weight. Returns `None` if all weights are zero.
     pub fn pick(&self) -> Option<&BackendRef> {
         let total: u64 = self.backends.iter().map(|backend| backend.weight).sum();

@@ -55,6 +55,7 @@ use super::body::{Download, Upload};
 use super::reply::{Refusal, Reply};
 use super::upstream::Call;
 use super::{Client, headers};
+use crate::tables::external::Fault;
 use crate::tables::matching::Path;
 use crate::tables::policy::Policy;
 use crate::tables::route::{Route, Rule};
@@ -248,6 +249,9 @@ async fn forward(
         admission.record(&sent);
     }
     let mut response = sent?;
+    if let Some(external) = &outbound.destination.backend.external {
+        external.set_fault(reentry::returned_to(&external.perimeter, response.headers()).map(|_| Fault::Returned));
+    }
     if let Some(relocation) = relocation {
         relocation.apply(response.headers_mut());
     }

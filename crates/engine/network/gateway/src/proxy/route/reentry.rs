@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
 use crate::proxy::Client;
-use crate::proxy::headers::VIA;
+use crate::proxy::headers::{CDN_LOOP, VIA, tokens};
 use crate::proxy::reply::Refusal;
 use crate::tables::perimeter::Perimeter;
 
@@ -19,8 +19,10 @@ pub fn check(perimeter: &Perimeter, client: &Client, is_vouched: bool, headers: 
     if client.destination.is_some() {
         return Ok(());
     }
-    if let Some(mark) = headers.get(VIA)
-        && perimeter.mark.load().as_deref() == Some(mark)
+    let mut marks = tokens(headers, &VIA).chain(tokens(headers, &CDN_LOOP)).peekable();
+    if marks.peek().is_some()
+        && let Some(mark) = &*perimeter.mark.load()
+        && marks.any(|found| found == mark.as_bytes())
     {
         let mut refusal = Refusal::new(
             StatusCode::LOOP_DETECTED,

@@ -18,6 +18,7 @@ use crate::proxy::route::variables::{Variables, invalid};
 use crate::proxy::route::{modify_headers, reentry, subrequest};
 use crate::proxy::{Client, claims, upstream};
 use crate::tables::Frontend;
+use crate::tables::external::Fault;
 
 /// Limits for reading the response's body, which only serves to keep the connection.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
@@ -63,11 +64,19 @@ pub async fn ask(
             let answer = exchange(client, destination, request(auth, variables, head)?).await?;
             match reentry::returned_to(&external.perimeter, &answer.1).and_then(frontend_at) {
                 Some(frontend) => frontend,
-                None => return Ok(answer),
+                None => {
+                    external.set_fault(None);
+                    return Ok(answer);
+                }
             }
         }
     };
-    Box::pin(ask_route(auth, &frontend, variables, head)).await
+    let answer = Box::pin(ask_route(auth, &frontend, variables, head)).await;
+    let is_missing = answer
+        .as_ref()
+        .is_err_and(|refusal| refusal.status() == StatusCode::NOT_FOUND);
+    external.set_fault(is_missing.then_some(Fault::NoLoginRoute));
+    answer
 }
 
 /// Asks the backend of the route that serves the URL.
@@ -77,13 +86,14 @@ async fn ask_route(
     variables: &mut Variables<'_>,
     head: &Parts,
 ) -> Result<Answer, Refusal> {
-    let (subject, mut asked) = (variables.subject, request(auth, variables, head)?);
-    let server = login_route::find(subject, frontend, &mut asked)?;
+    let subject = variables.subject;
+    let mut asked = request(auth, variables, head)?;
+    let server = login_route::find(subject, &head.method, frontend, &mut asked)?;
     let answer = exchange(subject.client, server.destination, asked).await?;
     drop(server.slot);
     if server.is_doubtful && answer.0.is_success() {
         let mut asked = request(auth, variables, &without_credentials(head))?;
-        let server = login_route::find(subject, frontend, &mut asked)?;
+        let server = login_route::find(subject, &head.method, frontend, &mut asked)?;
         let (status, _) = exchange(subject.client, server.destination, asked).await?;
         if !matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
             return Err(login_route::missing());

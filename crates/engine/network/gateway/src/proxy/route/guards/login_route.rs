@@ -1,11 +1,11 @@
 //! The route that answers an authentication request whose URL is served by the gateway itself.
 
-use std::net::{Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 use engenho_gateway_config::{Attachment, Mode, Socket, Transport, VALIDATION_LISTENER};
 use http::request::Parts;
-use http::{HeaderValue, StatusCode};
+use http::{HeaderValue, Method, StatusCode};
 
 use crate::proxy::claims;
 use crate::proxy::headers::{FORWARDED_FOR, REAL_IP};
@@ -13,7 +13,8 @@ use crate::proxy::reply::Refusal;
 use crate::proxy::route::backend::{self, Backends, Destination};
 use crate::proxy::route::filters::Effects;
 use crate::proxy::route::origin::Origin;
-use crate::proxy::route::{Subject, select, validate};
+use crate::proxy::route::{Subject, access, select, validate};
+use crate::tables::filter::Filter;
 use crate::tables::hosts::Candidate;
 use crate::tables::matching::Path;
 use crate::tables::owners::OwnedHost;
@@ -40,19 +41,24 @@ pub fn missing() -> Refusal {
 
 /// Returns the frontend at the address of a node or a virtual IP.
 pub fn frontend_at(tables: &Tables, address: SocketAddr) -> Option<Arc<Frontend>> {
-    let (transport, any) = (
-        Transport::Tcp,
-        SocketAddr::from((Ipv6Addr::UNSPECIFIED, address.port())),
-    );
+    let transport = Transport::Tcp;
+    let any = SocketAddr::from((Ipv6Addr::UNSPECIFIED, address.port()));
     let at = |address| tables.frontends.get(&Socket { transport, address });
     at(address).or_else(|| at(any)).cloned()
 }
 
 /// Finds the server among a frontend's routes, and runs the filters of its rule for the client of `outer`.
-pub fn find(outer: &Subject<'_>, frontend: &Arc<Frontend>, asked: &mut Parts) -> Result<LoginServer, Refusal> {
+pub fn find(
+    outer: &Subject<'_>,
+    method: &Method,
+    frontend: &Arc<Frontend>,
+    asked: &mut Parts,
+) -> Result<LoginServer, Refusal> {
     let (authority, target) = validate::head(asked)?;
-    let (host, path) = (select::host_name(&authority), validate::path(&target)?);
-    let (tables, is_ingress) = (outer.client.worker.shared.tables.load(), frontend.is_ingress);
+    let host = select::host_name(&authority);
+    let path = validate::path(&target)?;
+    let tables = outer.client.worker.shared.tables.load();
+    let is_ingress = frontend.is_ingress;
     let listener = frontend.listener(&host).ok_or_else(missing)?;
     let is_passthrough = match listener.mode {
         Mode::Http | Mode::Https if !frontend.requires_certificate => false,
@@ -72,7 +78,7 @@ pub fn find(outer: &Subject<'_>, frontend: &Arc<Frontend>, asked: &mut Parts) ->
     let slot = if is_own(&found.route) {
         None
     } else {
-        enter_namespace(found, outer, asked)?
+        enter_namespace(found, outer, method, asked)?
     };
     let subject = Subject {
         client: outer.client,
@@ -89,6 +95,18 @@ pub fn find(outer: &Subject<'_>, frontend: &Arc<Frontend>, asked: &mut Parts) ->
     };
     let rule = found.rule();
     let picked = backend::pick(rule)?;
+    // Some applications serve the path in `X-Original-URL`, and the author of an Ingress chooses its paths.
+    let is_beside = |route: &Route| route.namespace() == found.route.namespace();
+    if !is_own(&found.route)
+        && let Some(claimed) = select::among(&tables, &listener.id, is_ingress, &host, asked, outer.path, is_beside)?
+        && picked.key.as_ref().is_some_and(|key| claimed.rule().has_backend(key))
+        && keeps_out(claimed, outer.origin.ip)
+    {
+        return Err(Refusal::new(
+            StatusCode::FORBIDDEN,
+            "the server's namespace restricts this path of the same backend; name its Service in auth-url",
+        ));
+    }
     for filters in [&rule.filters, &picked.filters] {
         if Effects::default().run(filters, asked, &subject)?.is_some() {
             return Err(missing());
@@ -161,14 +179,50 @@ fn authenticates(found: &Candidate) -> bool {
         .is_some_and(|guards| guards.authenticates())
 }
 
+/// Returns whether a rule requires a login, or refuses the client's address.
+fn keeps_out(found: &Candidate, client: IpAddr) -> bool {
+    let refuses = |filter: &Filter| match filter {
+        Filter::Sources(ranges, is_allow_list) => access::check_source(client, ranges, *is_allow_list).is_err(),
+        _ => false,
+    };
+    authenticates(found) || found.rule().filters.iter().any(refuses)
+}
+
 fn is_root(found: &Candidate) -> bool {
     found.matched().is_fallback || found.matched().path.rank() <= "/".len()
 }
 
-/// Keeps the author of an Ingress from choosing the client that another namespace sees, or avoiding its rate limits.
-fn enter_namespace(found: &Candidate, outer: &Subject<'_>, asked: &mut Parts) -> Result<Option<Slot>, Refusal> {
+/// Returns the value that a claim about the target has for the client's request.
+fn true_claim(outer: &Subject<'_>, method: &Method, name: &str, claimed: &HeaderValue) -> Option<HeaderValue> {
+    match name {
+        "x-original-url" | "x-forwarded-url" => {
+            // Behind a proxy that ends TLS, a snippet supplies the scheme.
+            let is_https = claimed.as_bytes().starts_with(b"https://");
+            let scheme = if is_https { "https" } else { outer.origin.scheme() };
+            format!("{scheme}://{}{}", outer.authority, outer.target).parse().ok()
+        }
+        "x-original-uri" | "x-forwarded-uri" => outer.target.as_str().parse().ok(),
+        "x-original-host" | "x-forwarded-host" => outer.authority.as_str().parse().ok(),
+        "x-original-method" | "x-forwarded-method" => method.as_str().parse().ok(),
+        // The page to return to after a login, which any client can also put into the query.
+        "x-auth-request-redirect" => Some(claimed.clone()),
+        _ => None,
+    }
+}
+
+/// Keeps the author of an Ingress from choosing the client or the request that another namespace sees, and from avoiding
+/// its rate limits.
+fn enter_namespace(
+    found: &Candidate,
+    outer: &Subject<'_>,
+    method: &Method,
+    asked: &mut Parts,
+) -> Result<Option<Slot>, Refusal> {
     let client = outer.origin.ip;
     claims::remove_identity(&mut asked.headers);
+    claims::correct_target(&mut asked.headers, |name, claimed| {
+        true_claim(outer, method, name, claimed)
+    });
     if let Ok(address) = HeaderValue::try_from(client.to_string()) {
         asked.headers.insert(FORWARDED_FOR, address.clone());
         asked.headers.insert(REAL_IP, address);
