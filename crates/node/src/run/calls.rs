@@ -31,6 +31,7 @@ impl CallHandler for MeshCallHandler {
             controllers::METHOD_CONTROLLERS,
             engenho_upgrade::METHOD_PART,
             engenho_traffic::METHOD_POLL,
+            engenho_traffic::METHOD_REPORT,
             revoada::member::METHOD_SUPERSEDED,
         ]
         .contains(&method)
@@ -49,6 +50,11 @@ impl CallHandler for MeshCallHandler {
                 controllers::answer_explain(local, &payload)?
             }
             engenho_traffic::METHOD_POLL => self.traffic.answer(member, peer, &payload).await?,
+            engenho_traffic::METHOD_REPORT => self
+                .traffic
+                .accept_report(member, peer, &payload)
+                .map(|()| Vec::new())
+                .map_err(|error| error.to_string())?,
             engenho_attest::METHOD => {
                 let attestation = self.attestation.get().ok_or("this member is still starting")?;
                 attestation

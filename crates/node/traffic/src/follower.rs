@@ -1,5 +1,6 @@
 //! Follows the leader's feed, and passes it on to the data plane and the speaker of virtual IPs.
 
+use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -7,10 +8,11 @@ use std::time::Duration;
 
 use engenho_gateway::Supervisor;
 use engenho_gateway_config::Delta;
+use engenho_gateway_config::outside::Faults;
 use engenho_host::announcer::Announcer;
 use engenho_host::warnings::Warnings;
 use engenho_member::announce::TrafficReport;
-use engenho_routing::{Poll, Reply};
+use engenho_routing::{MemberReport, Poll, Reply};
 use engenho_vip::{DesiredState, HEARTBEAT_INTERVAL_MS, SpeakerClient};
 use foundation::Backoff;
 use futures_util::future::BoxFuture;
@@ -19,10 +21,10 @@ use revoada::Member;
 use revoada_core::view::is_majority;
 use revoada_core::{Class, MemberId};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::delta_queue::DeltaQueue;
-use crate::leader::{Leader, METHOD_POLL, START_WAIT, WAIT_MAX};
+use crate::leader::{Leader, METHOD_POLL, METHOD_REPORT, START_WAIT, WAIT_MAX};
 use crate::redirect::{self, Redirects};
 use crate::reserved::Refused;
 use crate::{TrafficConfig, hosts};
@@ -34,6 +36,8 @@ const TRANSFER_DEADLINE: Duration = Duration::from_secs(10);
 const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which the host's links are read again.
 const LINKS_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval at which an unchanged report is repeated, in case the leader has restarted unnoticed.
+const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 /// Socket errors that are announced. The announcement's size is limited.
 const ERRORS_MAX: usize = 16;
 
@@ -60,6 +64,8 @@ struct Follower {
     gateway: Arc<Mutex<Supervisor>>,
     deltas: DeltaQueue,
     refused: Mutex<Refused>,
+    /// The faults that the data plane has found.
+    faults: Arc<Mutex<Faults>>,
     /// Set if this member proxies the contracts of its pods.
     redirects: Option<Arc<Mutex<Redirects>>>,
     /// True while the configuration needs a data plane.
@@ -82,6 +88,7 @@ pub fn follow(deps: FollowerDeps) -> BoxFuture<'static, ()> {
             .map(|_| Arc::default()),
         deltas: DeltaQueue::default(),
         refused: Mutex::default(),
+        faults: Arc::default(),
         has_gateway: watch::Sender::new(false),
         addresses: watch::Sender::new(None),
         api_vip: watch::Sender::new(deps.config.api_vip),
@@ -93,6 +100,7 @@ pub fn follow(deps: FollowerDeps) -> BoxFuture<'static, ()> {
             follower.deltas.run(|delta| follower.apply(delta)),
             follower.repair_gateway(),
             follower.keep_addresses(),
+            follower.report_to_leader(),
             follower.report_abilities()
         );
     })
@@ -279,12 +287,14 @@ impl Follower {
         let own = engenho_member::ports::member_ports(&announcer.announcement(), &announcer.extra());
         self.refused.lock().filter(&mut delta, &own);
         let (gateway, redirects) = (Arc::clone(&self.gateway), self.redirects.clone());
+        let faults = Arc::clone(&self.faults);
         let applying = tokio::task::spawn_blocking(move || {
             let mut gateway = gateway.lock();
             redirects
                 .iter()
                 .for_each(|redirects| redirects.lock().follow(&mut delta));
             let applied = gateway.apply(delta);
+            faults.lock().clone_from(gateway.faults());
             let problem = match &applied {
                 Ok(failed) => failed
                     .iter()
@@ -374,6 +384,42 @@ impl Follower {
                 .collect(),
             needed: voters.len() / 2 + usize::from(!voters.contains(&member.id())),
         }
+    }
+
+    /// Tells each leader the host's addresses and the faults of outside servers.
+    async fn report_to_leader(&self) {
+        let mut last = None;
+        let mut sent_at = Instant::now();
+        loop {
+            let leader = leader_in_touch(&self.deps.member);
+            let mut faults = self.faults.lock().clone();
+            faults.extend(self.refused.lock().backends.clone());
+            let addresses = engenho_gateway::host_addresses()
+                .inspect_err(|error| tracing::warn!(%error, "failed to list the host's addresses"));
+            let mut next = leader.zip(addresses.ok().map(|addresses| MemberReport::new(addresses, faults)));
+            if let Some((leader, report)) = &next
+                && (next != last || sent_at.elapsed() >= REPORT_INTERVAL)
+            {
+                sent_at = Instant::now();
+                if let Err(error) = self.send_report(*leader, report).await {
+                    // A leader of an older release does not know the call.
+                    tracing::debug!(%error, "failed to report the host's addresses to the leader; retrying");
+                    next = None;
+                }
+            }
+            last = next;
+            let _ = tokio::time::timeout(LINKS_INTERVAL, self.leader_change(leader)).await;
+        }
+    }
+
+    async fn send_report(&self, leader: MemberId, report: &MemberReport) -> io::Result<()> {
+        let member = &self.deps.member;
+        let payload = serde_json::to_vec(report)?;
+        if leader == member.id() {
+            return Ok(self.deps.leader.accept_report(member, leader, &payload)?);
+        }
+        let called = member.call(leader, METHOD_REPORT, payload.into(), LINKS_INTERVAL).await;
+        called.map(drop).map_err(io::Error::other)
     }
 
     /// Announces the host's links, and whether it can serve the API's address.

@@ -1,10 +1,11 @@
 //! Starts the controllers of routing and caixa on the leader, and answers the members' polls.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_control::Extension;
-use engenho_routing::{Feed, Options, Poll, Reply};
+use engenho_routing::{Feed, MemberReport, MemberReports, Options, Poll, Reply};
 use revoada::Member;
 use revoada_core::{Class, MemberId};
 use tokio::sync::watch;
@@ -13,6 +14,8 @@ use crate::hosts;
 
 /// The mesh call with which a member polls the leader.
 pub const METHOD_POLL: &str = "traffic.poll";
+/// The mesh call with which a member sends its [`MemberReport`] to the leader.
+pub const METHOD_REPORT: &str = "traffic.report";
 
 /// Longest time for which a poll waits for a change.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -21,7 +24,11 @@ pub(crate) const START_WAIT: Duration = Duration::from_secs(2);
 
 /// The feed of this member, while it leads.
 #[derive(Default)]
-pub struct Leader(watch::Sender<Option<Arc<Feed>>>);
+pub struct Leader {
+    feed: watch::Sender<Option<Arc<Feed>>>,
+    /// The reports outlast a term, because members repeat them only now and then.
+    reports: watch::Sender<MemberReports>,
+}
 
 impl Leader {
     /// Returns the hook that adds the controllers at the start of each term.
@@ -57,7 +64,8 @@ impl Leader {
         Extension(Some(Arc::new(move |manager| {
             let (leader, member) = (Arc::clone(&leader), member.clone());
             let (known, receiver) = watch::channel(hosts::list(&member, &Default::default()));
-            let feed = engenho_routing::add_for_profile(manager, receiver, options, is_hardened);
+            let feed =
+                engenho_routing::add_for_profile(manager, receiver, leader.reports.subscribe(), options, is_hardened);
             let (nodes, contracts) = (watch::Sender::new(hosts::nodes(&member)), Arc::clone(&feed));
             if has_caixa {
                 engenho_caixa::add(
@@ -68,11 +76,11 @@ impl Leader {
             } else {
                 contracts.set_contracts(&Default::default());
             }
-            leader.0.send_replace(Some(Arc::clone(&feed)));
+            leader.feed.send_replace(Some(Arc::clone(&feed)));
             manager.add_named_task("traffic host tracker", |stop| async move {
                 stop.run_until_cancelled(hosts::follow(member, known, nodes)).await;
                 leader
-                    .0
+                    .feed
                     .send_if_modified(|current| current.take_if(|current| Arc::ptr_eq(current, &feed)).is_some());
             });
         })))
@@ -82,6 +90,30 @@ impl Leader {
     pub async fn answer(&self, member: &Member, peer: MemberId, payload: &[u8]) -> Result<Vec<u8>, String> {
         let poll = serde_json::from_slice(payload).map_err(|error| error.to_string())?;
         serde_json::to_vec(&self.poll(member, peer, poll).await?).map_err(|error| error.to_string())
+    }
+
+    /// Stores a member's report, and forgets those of former members.
+    pub fn accept_report(&self, member: &Member, peer: MemberId, payload: &[u8]) -> serde_json::Result<()> {
+        let mut sent: MemberReport = serde_json::from_slice(payload)?;
+        let view = member.membership_view();
+        let admitted = view.chain().admitted();
+        let Some(sender) = admitted.get(&peer) else {
+            return Ok(());
+        };
+        if view.chain().class(&peer) != Some(Class::Control) {
+            sent.faults.clear();
+        }
+        let report = MemberReport::new(sent.addresses, sent.faults);
+        self.reports.send_if_modified(|reports| {
+            let differs = reports.get(&sender.name) != Some(&report);
+            if differs {
+                let names = BTreeSet::from_iter(admitted.values().map(|known| &known.name));
+                reports.retain(|name, _| names.contains(name));
+                reports.insert(sender.name.clone(), report);
+            }
+            differs
+        });
+        Ok(())
     }
 
     /// Only control members get the gateway's configuration, because it has private keys.
@@ -94,7 +126,7 @@ impl Leader {
             .name
             .clone();
         poll.wants_config &= view.chain().class(&peer) == Some(Class::Control);
-        let mut feeds = self.0.subscribe();
+        let mut feeds = self.feed.subscribe();
         let started = async { feeds.wait_for(Option::is_some).await.ok()?.clone() };
         let feed = tokio::time::timeout(START_WAIT, started)
             .await

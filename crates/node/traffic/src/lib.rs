@@ -28,7 +28,7 @@ pub use engenho_vip::{COMMAND as VIP_COMMAND, main as vip_main};
 #[allow(deprecated)]
 pub use self::compat::{KEEPER_COMMAND, RouteFigures, keeper_main};
 pub use self::follower::{FollowerDeps, follow};
-pub use self::leader::{Leader, METHOD_POLL};
+pub use self::leader::{Leader, METHOD_POLL, METHOD_REPORT};
 
 /// A member's settings.
 #[derive(Debug, Clone, Default)]

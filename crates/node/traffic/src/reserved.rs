@@ -7,26 +7,31 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
+use engenho_gateway_config::outside::Faults;
 use engenho_gateway_config::{Backend, Delta, Entry, Key, Socket, Transport};
 use engenho_member::ports::Ports;
 
-/// The sockets of the frontends that are withheld from the data plane.
+/// The frontends and backends that are withheld from the data plane.
 #[derive(Default)]
-pub struct Refused(BTreeMap<Key, Vec<Socket>>);
+pub struct Refused {
+    sockets: BTreeMap<Key, Vec<Socket>>,
+    pub backends: Faults,
+}
 
 impl Refused {
     /// Turns each frontend on one of these ports into a removal, and each external backend into one without endpoints.
     /// Its address does not matter, because a host has more of them than its member knows.
     pub fn filter(&mut self, delta: &mut Delta, own: &Ports) {
         if delta.is_complete {
-            self.0.clear();
+            *self = Self::default();
         }
         let is_own = |socket: &Socket| match socket.transport {
             Transport::Tcp => own.tcp.contains(&socket.address.port()),
             Transport::Udp => own.udp.contains(&socket.address.port()),
         };
         for (key, entry) in &mut delta.changes {
-            self.0.remove(key);
+            self.sockets.remove(key);
+            self.backends.remove(key);
             if let Some(Entry::Backend(backend)) = entry.as_deref()
                 && backend
                     .external
@@ -34,12 +39,14 @@ impl Refused {
                     .is_some_and(|external| own.tcp.contains(&external.port))
             {
                 tracing::warn!(backend = %key, "refused an external backend on a port that engenho uses");
+                let why = "has a port that engenho uses, and gets no requests: use a Service with an EndpointSlice";
+                self.backends.insert(key.clone(), why.to_owned());
                 *entry = Some(Arc::new(Entry::Backend(Backend::default())));
             }
             if let Some(Entry::Frontend(frontend)) = entry.as_deref()
                 && frontend.sockets().iter().any(is_own)
             {
-                self.0.insert(key.clone(), frontend.sockets());
+                self.sockets.insert(key.clone(), frontend.sockets());
                 *entry = None;
             }
         }
@@ -48,7 +55,7 @@ impl Refused {
     /// Returns an error for each refused socket.
     pub fn errors(&self) -> impl Iterator<Item = (Socket, io::Error)> + '_ {
         let error = || io::Error::new(io::ErrorKind::AddrInUse, "engenho uses this port; choose another one");
-        self.0.values().flatten().map(move |socket| (*socket, error()))
+        self.sockets.values().flatten().map(move |socket| (*socket, error()))
     }
 }
 
@@ -64,6 +71,7 @@ mod tests {
             tcp: vec![10_250],
             udp: Vec::new(),
         };
+        let mut refused = Refused::default();
         for (port, is_kept) in [(10_250, false), (443, true)] {
             let external = Some(Box::new(External {
                 port,
@@ -75,7 +83,8 @@ mod tests {
             })));
             let mut delta = Delta::default();
             delta.changes.insert("nas".into(), backend.clone());
-            Refused::default().filter(&mut delta, &own);
+            refused.filter(&mut delta, &own);
+            assert_eq!(refused.backends.is_empty(), is_kept);
             assert_eq!(delta.changes["nas"] == backend, is_kept);
         }
     }

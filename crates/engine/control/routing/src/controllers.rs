@@ -7,6 +7,7 @@ use tokio::sync::watch;
 
 use crate::feed::Feed;
 use crate::host::Host;
+use crate::member_report::MemberReports;
 use crate::{acme, addresses, host_records, install, planner, status};
 
 /// The parts to run.
@@ -20,13 +21,15 @@ pub struct Options {
 
 /// Adds the controllers of one term. `hosts` are the cluster's members.
 pub fn add(manager: &mut Manager, hosts: watch::Receiver<Vec<Host>>, options: Options) -> Arc<Feed> {
-    add_for_profile(manager, hosts, options, false)
+    add_for_profile(manager, hosts, watch::Sender::default().subscribe(), options, false)
 }
 
-/// Like [`add`]. With `is_hardened`, Ingresses can name servers outside the cluster only if the settings allow it.
+/// Like [`add`], with the members' reports. With `is_hardened`, Ingresses can name servers outside the cluster only
+/// if the settings allow it.
 pub fn add_for_profile(
     manager: &mut Manager,
     hosts: watch::Receiver<Vec<Host>>,
+    reports: watch::Receiver<MemberReports>,
     options: Options,
     is_hardened: bool,
 ) -> Arc<Feed> {
@@ -63,7 +66,7 @@ pub fn add_for_profile(
         orders,
         owners,
     };
-    let planner = planner::Planner::new(&context, hosts, allocations, outputs, is_hardened);
+    let planner = planner::Planner::new(&context, hosts, reports, allocations, outputs, is_hardened);
     manager.add_named_task("route planner trigger", |stop| planner.triggers(stop));
     manager.add_controller(planner);
     feed

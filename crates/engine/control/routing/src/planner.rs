@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use engenho_controller_runtime::{Cache, ControlError, Controller, ControllerContext, Key, Kind, Requeue};
-use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Secret, Service};
+use engenho_gateway_config::outside::CLUSTER_ADDRESSES;
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Pod, Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -20,6 +22,7 @@ use crate::cluster::{CachedCluster, policy_key};
 use crate::endpoint_slices::service_of;
 use crate::feed::Feed;
 use crate::host::Host;
+use crate::member_report::MemberReports;
 use crate::order::Order;
 use crate::translate::inside::{self, Listed};
 use crate::translate::owners::Records;
@@ -48,8 +51,10 @@ struct Pending {
     endpoints: BTreeSet<Key>,
     /// True if another object has changed that was read.
     is_stale: bool,
-    /// True if the members, the allocations, a LoadBalancer Service or the listed addresses have changed.
+    /// True if the members, the allocations or a LoadBalancer Service have changed.
     has_moved: bool,
+    /// True if the listed addresses or the members' reports have changed, which concerns only outside servers.
+    concerns_outside: bool,
 }
 
 struct Shared {
@@ -58,7 +63,10 @@ struct Shared {
     balancers: Mutex<BTreeMap<Key, Arc<Service>>>,
     listed: Mutex<Arc<Listed>>,
     translator: Mutex<Translator>,
+    /// True if the last plan has outside servers.
+    has_outside: AtomicBool,
     trigger: Trigger,
+    reports: watch::Receiver<MemberReports>,
     hosts: watch::Receiver<Vec<Host>>,
     allocations: watch::Receiver<Option<Allocations>>,
     outputs: Outputs,
@@ -93,14 +101,16 @@ impl Shared {
         cache.subscribe::<T>(move |change, _| {
             let Some(shared) = shared.upgrade() else { return };
             let new = change.after.as_ref().map(|object| of(object, shared.cluster.layout()));
-            let (new, mut listed) = (new.filter(|new| !new.is_empty()), shared.listed.lock());
-            if listed.get(&change.key) != new.as_ref() {
+            let new = new.filter(|new| !new.is_empty());
+            let key = (T::KIND, change.key.clone());
+            let mut listed = shared.listed.lock();
+            if listed.get(&key) != new.as_ref() {
                 match new {
-                    Some(new) => Arc::make_mut(&mut listed).insert(change.key.clone(), new),
-                    None => Arc::make_mut(&mut listed).remove(&change.key),
+                    Some(new) => Arc::make_mut(&mut listed).insert(key, new),
+                    None => Arc::make_mut(&mut listed).remove(&key),
                 };
                 drop(listed);
-                shared.note(|pending| pending.has_moved = true);
+                shared.note(|pending| pending.concerns_outside = true);
             }
         });
     }
@@ -108,6 +118,7 @@ impl Shared {
     fn follow(self: &Arc<Self>, cache: &Cache) {
         self.follow_addresses::<Node>(cache, |node, _| inside::of_node(node));
         self.follow_addresses::<Service>(cache, inside::of_service);
+        self.follow_addresses::<Pod>(cache, inside::of_pod);
         self.follow_reads::<Service>(cache);
         self.follow_reads::<Secret>(cache);
         self.follow_reads::<ConfigMap>(cache);
@@ -150,6 +161,7 @@ impl Shared {
     fn plan(&self, cache: &Cache) {
         let (pending, mut translator) = (std::mem::take(&mut *self.pending.lock()), self.translator.lock());
         let mut is_changed = pending.has_moved || !pending.endpoints.is_empty();
+        is_changed |= pending.concerns_outside && self.has_outside.load(Ordering::Relaxed);
         for (id, json) in &pending.objects {
             is_changed |= translator.apply(id, json.as_deref());
         }
@@ -167,14 +179,18 @@ impl Shared {
         let (hosts, allocations) = (self.hosts.borrow().clone(), self.allocations.borrow().clone());
         let balancers: Vec<Arc<Service>> = self.balancers.lock().values().cloned().collect();
         let listed = Arc::clone(&self.listed.lock());
+        let reports = self.reports.borrow().clone();
         let network = Network {
             hosts: &hosts,
             allocations: &allocations.clone().unwrap_or_default(),
             balancers: &balancers,
             listed: &listed,
+            reports: &reports,
         };
         translator.restore(|| host_records::read(cache));
         let plan = translator.plan(&self.cluster, &network);
+        self.has_outside
+            .store(plan.entries.contains_key(CLUSTER_ADDRESSES), Ordering::Relaxed);
         publish(&self.outputs.owners, Some(plan.owners));
         publish(&self.outputs.requests, Some(plan.requests));
         // The first plan only tells the allocator what is needed. Publishing it would take every Gateway's address away.
@@ -190,6 +206,7 @@ impl Planner {
     pub fn new(
         context: &ControllerContext,
         hosts: watch::Receiver<Vec<Host>>,
+        reports: watch::Receiver<MemberReports>,
         allocations: watch::Receiver<Option<Allocations>>,
         outputs: Outputs,
         is_hardened: bool,
@@ -200,7 +217,9 @@ impl Planner {
             balancers: Mutex::default(),
             listed: Mutex::default(),
             translator: Mutex::default(),
+            has_outside: AtomicBool::new(false),
             trigger: Trigger::default(),
+            reports,
             hosts,
             allocations,
             outputs,
@@ -210,15 +229,20 @@ impl Planner {
         Self { cache, shared }
     }
 
-    /// Returns the task that wakes this controller when the members or the allocations change.
+    /// Returns the task that wakes this controller when the members, their reports or the allocations change.
     pub fn triggers(&self, stop: CancellationToken) -> impl Future<Output = ()> + use<> {
         let shared = Arc::clone(&self.shared);
         let (mut hosts, mut allocations) = (shared.hosts.clone(), shared.allocations.clone());
+        let mut reports = shared.reports.clone();
         async move {
             loop {
                 tokio::select! {
                     Ok(()) = hosts.changed() => {}
                     Ok(()) = allocations.changed() => {}
+                    Ok(()) = reports.changed() => {
+                        shared.note(|pending| pending.concerns_outside = true);
+                        continue;
+                    }
                     () = stop.cancelled() => return,
                 }
                 shared.note(|pending| pending.has_moved = true);

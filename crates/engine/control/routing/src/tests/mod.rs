@@ -2,6 +2,7 @@
 
 mod acme;
 mod addresses;
+mod outside;
 
 use std::time::Duration;
 

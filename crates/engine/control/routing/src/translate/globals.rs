@@ -1,6 +1,7 @@
 //! The cluster-wide settings: a ConfigMap in kube-system with the keys of ingress-nginx.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use engenho_controller_runtime::Key;
@@ -8,7 +9,7 @@ use engenho_gateway_config::{Edge, Entry, HeaderChanges, Template};
 
 use super::Cluster;
 use super::context::certificate_key;
-use super::reader::{Constants, Reader, header_names, present};
+use super::reader::{Constants, Reader, header_names, items, present};
 use super::references::{headers_in, key_of};
 use super::report::Problem;
 use crate::names::SYSTEM;
@@ -55,6 +56,8 @@ pub struct Globals {
     pub limit_status: Option<u16>,
     pub allows_cross_namespace: bool,
     pub refuses_external: bool,
+    /// The routers and proxies that forward to the cluster.
+    pub forwarders: Vec<IpAddr>,
     /// The reason that no Ingress is served.
     pub refusal: Option<Problem>,
     /// The reason that clients' addresses are unknown, so that no Ingress with source ranges is served.
@@ -120,6 +123,13 @@ impl Globals {
                 .extend(value.map(|value| (format!("auth-{name}"), value.to_owned())));
         }
         self.blocked = reader.ranges("block-cidrs");
+        let address = |item: &str| {
+            item.parse::<IpAddr>()
+                .map_err(|_| format!("{item:?} is not an IP address"))
+        };
+        self.forwarders = reader
+            .read("cluster-addresses", |text| items(text).map(address).collect())
+            .unwrap_or_default();
         self.open_paths = reader.list("no-auth-locations", CHALLENGE_PATH);
         self.plain_paths = reader.list("no-tls-redirect-locations", CHALLENGE_PATH);
     }

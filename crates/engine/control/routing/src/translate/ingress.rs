@@ -12,7 +12,7 @@ use engenho_gateway_config::{
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, IngressBackend, IngressSpec};
 
 use super::admission::{Scope, Uses};
-use super::annotations::{self, Settings};
+use super::annotations::{self, Login, Settings};
 use super::backends::{BackendId, Port};
 use super::budget::{INDEX_BYTES, Meter, host_bytes, weight};
 use super::closure::{blocking, widened_path};
@@ -61,6 +61,7 @@ pub struct IngressPlan {
     pub checks_certificate: bool,
     /// True if all paths of its hosts must check them.
     pub requires_certificate: bool,
+    pub login: Option<Login>,
     /// A host, and its other names.
     pub aliases: Option<(String, Vec<String>)>,
     /// The host names that it uses without naming them in a rule.
@@ -271,6 +272,10 @@ pub fn translate<'a>(
         hosts: BTreeMap::new(),
         plan,
     };
+    if !translation.plan.is_canary {
+        let is_own_host = |name: &str| hosts(ingress).any(|host| host == name);
+        translation.plan.login = Login::of(&ingress.annotations, &context.globals.auth, &settings, is_own_host);
+    }
     for refusal in &settings.refusals {
         translation.warn(Problem::new(
             refusal.reason,

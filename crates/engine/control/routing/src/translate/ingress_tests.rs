@@ -14,7 +14,7 @@ const CA: &str = "-----BEGIN CERTIFICATE-----";
 
 type Pairs<'a> = &'a [(&'a str, &'a str)];
 
-fn nginx(pairs: Pairs<'_>) -> Value {
+pub fn nginx(pairs: Pairs<'_>) -> Value {
     pairs
         .iter()
         .map(|(name, value)| (format!("{PREFIX}{name}"), *value))
@@ -22,7 +22,7 @@ fn nginx(pairs: Pairs<'_>) -> Value {
 }
 
 /// Returns a cluster with these settings, and the Secret `login` in the namespaces `a` and `closed`.
-fn world_with(settings: Pairs<'_>) -> World {
+pub fn world_with(settings: Pairs<'_>) -> World {
     let mut world = World::default();
     let cluster = &mut world.offline.cluster;
     let data = Some(
@@ -355,6 +355,15 @@ fn outside_server_brings_the_clusters_addresses_and_a_warning_if_it_has_one() {
 }
 
 #[test]
+fn listed_router_counts_as_part_of_the_cluster() {
+    let mut world = world_with(&[("cluster-addresses", "192.0.2.8, 192.0.2.9")]);
+    let plan = serve(&mut world, "/", &[("auth-url", "http://192.0.2.9:8080/")]);
+    assert_eq!(reasons(&plan, "a", "s"), ["RefNotPermitted"]);
+    let list = backend(&plan, Some(engenho_gateway_config::outside::CLUSTER_ADDRESSES));
+    assert_eq!(list.endpoints, [1, 8, 9].map(|host| ([192, 0, 2, host], 0).into()));
+}
+
+#[test]
 fn verified_backend_has_an_entry_of_its_own() {
     let annotations = [
         ("backend-protocol", "HTTPS"),
@@ -428,6 +437,7 @@ fn settings_that_restrict_access_fail_closed() {
     for (setting, has_old_members) in [
         (("block-cidrs", "10.0.0.0/33"), false),
         (("proxy-real-ip-cidr", "proxy"), false),
+        (("cluster-addresses", "router"), false),
         (("global-auth-url", "login"), false),
         (("server-snippet", "deny all;"), false),
         (("global-auth-url", "https://sso.example/"), true),

@@ -8,18 +8,18 @@ use engenho_controller_runtime::Key;
 use engenho_gateway_config::outside::{ALL_PORTS, CLUSTER_ADDRESSES, effective, is_forbidden};
 use engenho_gateway_config::{self as config, Backend, Entry};
 use ipnet::IpNet;
-use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::api::core::v1::{Node, Pod, Service};
 
 use super::backends::BackendId;
 use super::report::Problem;
 use super::{Layout, Network};
 
-/// Pairs of address and port for the Services of one namespace. Its excess leaves only its own Services unlisted.
+/// Pairs of address and port for the pods, and for the Services, of one namespace. An excess leaves only its own unlisted.
 const PER_NAMESPACE_MAX: usize = 4_096;
 const PER_NODE_MAX: usize = 64;
 
-/// The addresses of each Node and Service that has any to list.
-pub type Listed = BTreeMap<Key, Vec<SocketAddr>>;
+/// The addresses of each Node, pod and Service that has any to list, by kind and key.
+pub type Listed = BTreeMap<(&'static str, Key), Vec<SocketAddr>>;
 
 fn is_in_ranges(layout: &Layout, address: IpAddr) -> bool {
     let mut ranges = layout.ranges.iter().filter_map(|range| range.parse::<IpNet>().ok());
@@ -30,6 +30,19 @@ pub fn of_node(node: &Node) -> Vec<SocketAddr> {
     let all = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
     all.filter_map(|listed| Some(SocketAddr::new(listed.address.parse().ok()?, ALL_PORTS)))
         .take(PER_NODE_MAX)
+        .collect()
+}
+
+/// Returns the addresses that another CNI plugin has given a pod from its own ranges. A finished pod has returned them.
+pub fn of_pod(pod: &Pod, layout: &Layout) -> Vec<SocketAddr> {
+    let is_on_host = pod.spec.as_ref().is_some_and(|spec| spec.host_network == Some(true));
+    pod.status
+        .iter()
+        .filter(|status| !is_on_host && !matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")))
+        .flat_map(|status| status.pod_ips.iter().flatten())
+        .filter_map(|listed| listed.ip.parse().ok())
+        .filter(|address| !is_in_ranges(layout, *address))
+        .map(|address| SocketAddr::new(address, ALL_PORTS))
         .collect()
 }
 
@@ -56,10 +69,20 @@ pub fn of_service(service: &Service, layout: &Layout) -> Vec<SocketAddr> {
         .collect()
 }
 
+/// Returns the warning for an outside server at which a member's gateway has found a fault.
+pub fn reported_fault(backend: &BackendId, network: &Network<'_>) -> Option<Problem> {
+    let (host, port) = backend.external.as_ref()?;
+    let key = backend.key();
+    let mut gateways = network.hosts.iter().filter(|member| member.serves_gateways);
+    let why = gateways.find_map(|member| network.reports.get(&member.name)?.faults.get(&key))?;
+    Some(Problem::new("OutsideServerRefused", format!("{host}:{port} {why}")))
+}
+
 pub struct Inside(BTreeSet<SocketAddr>);
 
 impl Inside {
-    pub fn new(network: &Network<'_>) -> Self {
+    /// `forwarders` are the routers and proxies that the settings list.
+    pub fn new(network: &Network<'_>, forwarders: &[IpAddr]) -> Self {
         let mut whole: Vec<IpAddr> = network
             .allocations
             .by_owner
@@ -68,15 +91,23 @@ impl Inside {
             .flatten()
             .copied()
             .collect();
+        whole.extend(forwarders);
         for host in network.hosts {
+            whole.extend(
+                network
+                    .reports
+                    .get(&host.name)
+                    .into_iter()
+                    .flat_map(|report| &report.addresses),
+            );
             whole.extend(host.addresses.iter().chain(&host.serves_api_at));
             whole.extend(host.networks.iter().map(IpNet::addr));
         }
         let mut all = BTreeSet::from_iter(whole.into_iter().map(|address| SocketAddr::new(address, ALL_PORTS)));
         // Nodes have no namespace.
-        let mut room = BTreeMap::from([("", usize::MAX)]);
-        for (key, addresses) in network.listed {
-            let room = room.entry(&key.namespace).or_insert(PER_NAMESPACE_MAX);
+        let mut room = BTreeMap::from([(("Node", ""), usize::MAX)]);
+        for ((kind, key), addresses) in network.listed {
+            let room = room.entry((kind, &key.namespace)).or_insert(PER_NAMESPACE_MAX);
             all.extend(addresses.iter().take(*room));
             *room = room.saturating_sub(addresses.len());
         }
@@ -119,6 +150,23 @@ mod tests {
     use crate::translate::offline::Named;
 
     #[test]
+    fn only_running_pods_outside_the_cidr_are_listed() {
+        for (ip, phase, is_on_host, count) in [
+            ("192.0.2.1", "Running", false, 1),
+            ("192.0.2.1", "Running", true, 0),
+            ("192.0.2.1", "Succeeded", false, 0),
+            ("10.244.0.9", "Running", false, 0),
+        ] {
+            let pod = json!({
+                "metadata": {}, "spec": {"containers": [], "hostNetwork": is_on_host},
+                "status": {"phase": phase, "podIPs": [{"ip": ip}]},
+            });
+            let listed = of_pod(&from_value(pod).unwrap(), Named::default().layout());
+            assert_eq!(listed.len(), count, "{ip} {phase} {is_on_host}");
+        }
+    }
+
+    #[test]
     fn nodes_virtual_ips_and_services_are_listed_within_each_namespaces_limit() {
         let ip = |host: u8| IpAddr::from([192, 0, 2, host]);
         let node = json!({"metadata": {}, "status": {"addresses": [{"type": "ExternalIP", "address": ip(5)}]}});
@@ -127,28 +175,32 @@ mod tests {
             "ports": [{"port": 80}, {"port": 53, "protocol": "UDP"}],
         }});
         let many = Vec::from_iter((1..=PER_NAMESPACE_MAX).map(|port| SocketAddr::new(ip(9), port as u16)));
-        let Inside(all) = Inside::new(&Network {
-            hosts: &[Host {
-                addresses: vec![ip(1)],
-                networks: vec![IpNet::new(ip(2), 24).unwrap()],
-                serves_api_at: Some(ip(3)),
-                ..Host::default()
-            }],
-            allocations: &Allocations {
-                has_pool: true,
-                by_owner: [("Gateway/a/g".to_owned(), Ok(vec![ip(4)]))].into(),
+        let Inside(all) = Inside::new(
+            &Network {
+                hosts: &[Host {
+                    addresses: vec![ip(1)],
+                    networks: vec![IpNet::new(ip(2), 24).unwrap()],
+                    serves_api_at: Some(ip(3)),
+                    ..Host::default()
+                }],
+                allocations: &Allocations {
+                    has_pool: true,
+                    by_owner: [("Gateway/a/g".to_owned(), Ok(vec![ip(4)]))].into(),
+                },
+                balancers: &[],
+                listed: &Listed::from([
+                    (("Node", Key::new("", "node")), of_node(&from_value(node).unwrap())),
+                    (("Service", Key::new("a", "many")), many.clone()),
+                    (("Service", Key::new("a", "more")), vec![SocketAddr::new(ip(10), 80)]),
+                    (
+                        ("Service", Key::new("b", "web")),
+                        of_service(&from_value(service).unwrap(), Named::default().layout()),
+                    ),
+                ]),
+                reports: &BTreeMap::new(),
             },
-            balancers: &[],
-            listed: &Listed::from([
-                (Key::new("", "node"), of_node(&from_value(node).unwrap())),
-                (Key::new("a", "many"), many.clone()),
-                (Key::new("a", "more"), vec![SocketAddr::new(ip(10), 80)]),
-                (
-                    Key::new("b", "web"),
-                    of_service(&from_value(service).unwrap(), Named::default().layout()),
-                ),
-            ]),
-        });
+            &[],
+        );
         let expected = (1..=8).map(|host| SocketAddr::new(ip(host), if host <= 5 { ALL_PORTS } else { 80 }));
         assert_eq!(all, expected.chain(many).collect());
     }

@@ -18,6 +18,9 @@ mod ingress;
 mod ingress_tests;
 pub mod inside;
 mod listeners;
+#[cfg(test)]
+mod login_tests;
+mod logins;
 #[cfg(any(test, feature = "testing"))]
 pub mod offline;
 pub mod owners;
@@ -50,13 +53,15 @@ use self::closure::Closed;
 use self::context::Context;
 use self::ingress::{IngressPlan, Mains};
 use self::inside::{Inside, Listed};
-use self::owners::{Claimant, Owners, Records, SHARE};
-use self::report::Report;
+use self::logins::{Logins, Unowned};
+use self::owners::{Claimant, LOGIN_NAMESPACES, Owners, Records, SHARE};
+use self::report::{Problem, Report};
 use self::routes::RoutePlan;
 use self::sites::Sites;
 use crate::addresses::plan::{Allocations, Request};
 use crate::api::{Id, Kind, Object, Objects};
 use crate::host::Host;
+use crate::member_report::MemberReports;
 use crate::names::CONTROLLER;
 use crate::order::Order;
 
@@ -125,6 +130,7 @@ pub struct Network<'a> {
     /// All Services of type LoadBalancer.
     pub balancers: &'a [Arc<Service>],
     pub listed: &'a Listed,
+    pub reports: &'a MemberReports,
 }
 
 /// The result of a translation.
@@ -153,6 +159,7 @@ pub struct Translator {
     endpoints: BTreeMap<Key, usize>,
     /// `None` until the first plan, unless records were restored.
     records: Option<Arc<Records>>,
+    unowned: Unowned,
 }
 
 impl Translator {
@@ -185,6 +192,7 @@ impl Translator {
         *self = Self {
             objects: std::mem::take(&mut self.objects),
             records: self.records.take(),
+            unowned: std::mem::take(&mut self.unowned),
             ..Self::default()
         };
     }
@@ -211,7 +219,7 @@ impl Translator {
         let context =
             context.unwrap_or_else(|| Context::new(&self.objects, cluster, Budget::new(budget::SERVED, parts)));
         self.admit(&context, cluster);
-        let owners = self.decide_owners(&context);
+        let (owners, warnings) = self.decide_owners(&context);
         let mut ours = Vec::from_iter(
             self.ingresses
                 .iter_mut()
@@ -220,13 +228,17 @@ impl Translator {
         );
         ours.sort_by_cached_key(|(id, _)| self.objects.ingresses[*id].created);
         let mut sites = Sites::new(&mut ours, &owners);
+        for (id, problem) in warnings {
+            sites.warnings.entry(id).or_default().push(problem);
+        }
         let mut inside = None;
         for (id, plan) in &ours {
             let mut outside = plan.uses.backends.iter().filter(|backend| backend.external.is_some());
             let refusal = |backend| {
                 inside
-                    .get_or_insert_with(|| Inside::new(network))
+                    .get_or_insert_with(|| Inside::new(network, &context.globals.forwarders))
                     .refusal(backend, cluster.layout())
+                    .or_else(|| inside::reported_fault(backend, network))
             };
             if let Some(problem) = outside.find_map(refusal) {
                 sites.warnings.entry((*id).clone()).or_default().push(problem);
@@ -289,7 +301,8 @@ impl Translator {
         }
     }
 
-    fn decide_owners(&mut self, context: &Context) -> Owners {
+    /// Returns the owners, and the warnings about the hosts of logins.
+    fn decide_owners(&mut self, context: &Context) -> (Owners, Vec<(Id, Problem)>) {
         fn claimant<'a, T>(
             object: &'a Object<T>,
             claims: &'a [owners::Claim],
@@ -323,10 +336,20 @@ impl Translator {
         all.extend(routes.map(|(object, slot)| claimant(object, &slot.plan.claims, &slot.plan.parents)));
         all.sort_by_key(|(created, _)| *created);
         let claimants = Vec::from_iter(all.into_iter().map(|(_, claimant)| claimant));
-        let classes = objects.ingress_classes.values();
-        let share = classes
-            .filter(|class| class.spec.controller.as_deref() == Some(CONTROLLER))
-            .find_map(|class| class.annotation(SHARE));
+        let of_class = |annotation| {
+            objects
+                .ingress_classes
+                .values()
+                .filter(|class| class.spec.controller.as_deref() == Some(CONTROLLER))
+                .find_map(|class| class.annotation(annotation))
+        };
+        let with_login = self
+            .ingresses
+            .iter()
+            .filter_map(|(id, slot)| Some((id, &slot.plan, slot.plan.login.as_ref()?)));
+        let mut logins = Logins(with_login.collect());
+        logins.0.sort_by_cached_key(|(id, ..)| objects.ingresses[*id].created);
+        let names = logins.names(of_class(LOGIN_NAMESPACES));
         let is_adopting = self.records.is_none();
         let implied = self.ingresses.iter().flat_map(|(id, slot)| {
             slot.plan
@@ -334,13 +357,17 @@ impl Translator {
                 .iter()
                 .map(move |host| (host.as_str(), &*id.key.namespace))
         });
-        Owners::decide(
+        let mut owners = Owners::decide(
             self.records.get_or_insert_default(),
             named_hosts(objects).chain(implied),
             &claimants,
-            share,
+            &names,
+            of_class(SHARE),
             is_adopting,
-        )
+        );
+        logins.close_hosts(&mut owners);
+        let warnings = logins.warnings(&owners, &names, &mut self.unowned);
+        (owners, warnings)
     }
 
     /// Blocks the routes that would get the requests of an object for which not even blocking rules fit.

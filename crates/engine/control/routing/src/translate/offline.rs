@@ -154,6 +154,7 @@ impl Offline {
             allocations: &Allocations::default(),
             balancers: &[],
             listed: &BTreeMap::new(),
+            reports: &BTreeMap::new(),
         };
         self.translator.plan(&self.cluster, &network)
     }

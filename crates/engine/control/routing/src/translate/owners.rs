@@ -7,11 +7,14 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
+use super::reader::items;
 use crate::names::SYSTEM;
 
 /// On the owner's object, the namespaces that may use its hosts as if they owned them, or `*`. No other may then add
 /// paths. On an IngressClass, the default.
 pub const SHARE: &str = "engenho.io/share-hosts";
+/// On an IngressClass, the namespaces that may claim the name of another namespace's login server.
+pub const LOGIN_NAMESPACES: &str = "engenho.io/login-namespaces";
 /// A longer list shares with nobody.
 const SHARE_BYTES_MAX: usize = 2_048;
 /// The names of one namespace must fit into a ConfigMap. Further ones have no owner.
@@ -41,6 +44,20 @@ pub struct Claimant<'a> {
     pub parents: &'a [Arc<str>],
 }
 
+/// The names of login servers.
+pub struct LoginNames<'a> {
+    /// Each name with the namespace whose logins use it, or `None` for several.
+    pub users: BTreeMap<&'a str, Option<&'a str>>,
+    /// The value of [`LOGIN_NAMESPACES`].
+    pub listed: Option<&'a str>,
+}
+
+impl LoginNames<'_> {
+    pub fn lists(&self, namespace: &str) -> bool {
+        items(self.listed.unwrap_or_default()).any(|listed| listed == namespace)
+    }
+}
+
 /// The rights of a namespace on a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
@@ -65,6 +82,10 @@ pub struct Owners {
     default_share: Option<Arc<str>>,
     /// The namespaces to whose listeners the owner of a host has attached it.
     entrusted: HashSet<(Arc<str>, Arc<str>)>,
+    /// The hosts that a login depends on, with the only namespaces that may be guests there.
+    closed: HashMap<Arc<str>, HashSet<Arc<str>>>,
+    /// The names of login servers that no object of their owner has.
+    reserved: HashSet<Arc<str>>,
 }
 
 /// Returns the wildcard that covers a name, which is the name itself for a wildcard.
@@ -108,6 +129,7 @@ impl Owners {
         records: &mut Arc<Records>,
         named: impl Iterator<Item = (&'a str, &'a str)>,
         claimants: &[Claimant<'_>],
+        logins: &LoginNames<'_>,
         default_share: Option<&str>,
         is_adopting: bool,
     ) -> Self {
@@ -127,8 +149,18 @@ impl Owners {
                 *bytes.entry(Arc::clone(namespace)).or_default() += record.len() + 1;
             }
         }
+        let holders = owners.reserve(records, claimants, logins);
         if owners.by_host.len() < records.len() {
             Arc::make_mut(records).retain(|record, _| owners.by_host.contains_key(record.trim_end_matches(OPEN)));
+        }
+        for (name, holder) in holders {
+            owners.insert(&name, &holder.clone().unwrap_or_else(|| SYSTEM.into()));
+            let Some(holder) = holder else { continue };
+            let used = bytes.entry(Arc::clone(&holder)).or_default();
+            if *used < RECORD_BYTES_MAX {
+                *used += name.len() + 1;
+                Arc::make_mut(records).insert(name, holder);
+            }
         }
         let all = || {
             claimants
@@ -188,6 +220,67 @@ impl Owners {
             owners.apply_terms(claimants);
         }
         owners
+    }
+
+    /// Returns the holders of the login servers' names that would otherwise be free: a claimant that may take the name,
+    /// or else its last owner. `None` keeps a name for the namespaces in [`LOGIN_NAMESPACES`].
+    fn reserve(
+        &mut self,
+        records: &Records,
+        claimants: &[Claimant<'_>],
+        logins: &LoginNames<'_>,
+    ) -> HashMap<Arc<str>, Option<Arc<str>>> {
+        let mut holders = HashMap::new();
+        for &name in logins.users.keys().filter(|name| !self.by_host.contains_key(**name)) {
+            let is_free = self.owner(name).is_none();
+            let of_wildcard = || records.get(wildcard_of(name)?.as_str()).filter(|_| is_free);
+            let last = records.get(name).or_else(of_wildcard);
+            if last.is_some() || is_free && logins.listed.is_some() {
+                self.reserved.insert(name.into());
+                holders.insert(name.into(), last.cloned());
+            }
+        }
+        for claimant in claimants {
+            for claim in claimant.claims.iter().filter(|claim| claim.is_served) {
+                let is_only_user = || logins.users.get(&*claim.host) == Some(&Some(&**claimant.namespace));
+                if self.is_reserved(&claim.host)
+                    && (logins.lists(claimant.namespace) || is_only_user() && self.owner(&claim.host).is_none())
+                {
+                    self.reserved.remove(&claim.host);
+                    holders.insert(Arc::clone(&claim.host), Some(Arc::clone(claimant.namespace)));
+                }
+            }
+        }
+        holders
+    }
+
+    /// Returns whether a name has an owner only because a login uses it.
+    pub fn is_reserved(&self, host: &str) -> bool {
+        self.reserved.contains(host)
+    }
+
+    /// Returns whether a name is held as itself, rather than by a wildcard.
+    pub fn has_own_owner(&self, host: &str) -> bool {
+        self.by_host.contains_key(host)
+    }
+
+    /// Closes a host to all guests except those that a call names.
+    pub fn close(&mut self, host: &str, guest: Option<&Arc<str>>) {
+        self.closed.entry(host.into()).or_default().extend(guest.cloned());
+    }
+
+    /// Returns the permitted guests if a host is closed, or the wildcard that holds it.
+    fn guests(&self, host: &str) -> Option<&HashSet<Arc<str>>> {
+        let above = || {
+            self.closed
+                .get(wildcard_of(host)?.as_str())
+                .filter(|_| !self.has_own_owner(host))
+        };
+        self.closed.get(host).or_else(above)
+    }
+
+    pub fn is_closed(&self, host: &str) -> bool {
+        self.guests(host).is_some()
     }
 
     /// Returns false if the name has an owner.
@@ -271,6 +364,7 @@ impl Owners {
             Some(true) => Access::Owner,
             _ if self.entrusted.contains(&(host.into(), namespace.into())) => Access::Owner,
             Some(false) => Access::Denied,
+            None if self.guests(host).is_some_and(|guests| !guests.contains(namespace)) => Access::Denied,
             None => Access::Guest,
         }
     }

@@ -9,7 +9,7 @@ use engenho_gateway_config::{
 
 use super::closure::blocked;
 use super::ingress::{GATEWAY, HTTP_LISTENER, HTTPS_LISTENER, IngressPlan, Tls};
-use super::owners::{Access, Owners, SHARE, wildcard_of};
+use super::owners::{Access, LOGIN_NAMESPACES, Owners, SHARE, wildcard_of};
 use super::report::Problem;
 use crate::api::Id;
 use crate::names::SYSTEM;
@@ -18,6 +18,9 @@ use crate::names::SYSTEM;
 const CERTIFICATES_MAX: usize = 4;
 /// Namespaces whose wildcard certificate is considered for a host that they share.
 const SUPPLIERS_MAX: usize = 64;
+
+/// The key of the route without rules for [`vacant_logins`].
+pub const VACANT_LOGINS: &str = "ingress/vacant-logins";
 
 /// The rules of one Ingress for one host.
 pub struct HostRoute {
@@ -99,6 +102,37 @@ fn passthrough_listener(host: &str) -> config::Key {
     format!("ingress/passthrough/{host}").into()
 }
 
+/// Returns the names of login servers whose requests would go to a wildcard or a rule without a host in a namespace
+/// that has no rights to them. `served` are the hosts with rules of their owners.
+fn vacant_logins(all: &[(&Id, &mut IngressPlan)], served: &BTreeSet<String>, owners: &Owners) -> BTreeSet<String> {
+    let mut wide: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for (id, plan) in all {
+        for host in plan
+            .routes
+            .keys()
+            .filter(|host| host.is_empty() || host.starts_with('*'))
+        {
+            if owners.access(host, &id.key.namespace) != Access::Denied {
+                wide.entry(host).or_default().insert(&id.key.namespace);
+            }
+        }
+    }
+    let is_vacant = |name: &&String| {
+        let covering = wildcard_of(name).and_then(|wildcard| wide.get(wildcard.as_str()));
+        let mut namespaces = covering.or(wide.get("")).into_iter().flatten();
+        !served.contains(*name) && namespaces.any(|namespace| owners.access(name, namespace) != Access::Owner)
+    };
+    let names = all
+        .iter()
+        .flat_map(|(_, plan)| &plan.login)
+        .flat_map(|login| &login.names);
+    BTreeSet::from_iter(names)
+        .into_iter()
+        .filter(is_vacant)
+        .cloned()
+        .collect()
+}
+
 /// The result for all Ingresses.
 #[derive(Default)]
 pub struct Sites {
@@ -177,7 +211,9 @@ impl Sites {
             }
         }
         passed.retain(|host| !certified.contains(host));
-        sites.pass_through(&served, &passed);
+        let vacant = vacant_logins(all, &served, owners);
+        sites.pass_through(served.union(&vacant), &passed);
+        sites.leave_unserved(&vacant);
         let aliases = sites.aliases(all, &served, &passed, owners);
         // No other namespace's wildcard or default backend may answer a CA for a name that has no rule of its owner.
         let unserved = owners
@@ -210,8 +246,8 @@ impl Sites {
                     continue;
                 }
                 match (access, guests.get(host)) {
-                    (Access::Denied, _) => {
-                        sites.warn_foreign(id, "HostNotShared", host, owners, "its paths are not served");
+(Access::Denied, _) => {
+sites.warn_denied(id, host, owners);
                         continue;
                     }
                     (Access::Guest, _) if route.is_passthrough => {
@@ -240,6 +276,23 @@ impl Sites {
             }
         }
         sites
+    }
+
+    /// Makes all requests for these hosts get 404.
+    fn leave_unserved(&mut self, hosts: &BTreeSet<String>) {
+        if hosts.is_empty() {
+            return;
+        }
+        let attachment = |listener: &str| Attachment {
+            listener: listener.into(),
+            hostnames: hosts.iter().cloned().collect(),
+        };
+        let route = config::Route {
+            name: GATEWAY.to_owned(),
+            attachments: [HTTP_LISTENER, HTTPS_LISTENER].map(attachment).into(),
+            ..config::Route::default()
+        };
+        self.entries.insert(VACANT_LOGINS.into(), Arc::new(Entry::Route(route)));
     }
 
     fn ask_for_certificate(&mut self, id: &Id, host: &str, aliases: &[String], access: Access) {
@@ -286,6 +339,22 @@ impl Sites {
         if warnings.iter().all(|known| known.reason != reason) {
             warnings.push(Problem::new(reason, message()));
         }
+    }
+
+    fn warn_denied(&mut self, id: &Id, host: &str, owners: &Owners) {
+        if owners.is_reserved(host) {
+            return self.warn(id, "HostNotShared", || {
+                format!(
+                    "{host} is reserved for a login server, so its paths are not served: ask an administrator to list \
+                     this namespace in {LOGIN_NAMESPACES} on the IngressClass"
+                )
+            });
+        }
+        let effect = match owners.is_closed(host) {
+            true => "its paths are not served beside the login there",
+            false => "its paths are not served",
+        };
+        self.warn_foreign(id, "HostNotShared", host, owners, effect);
     }
 
     fn warn_foreign(&mut self, id: &Id, reason: &'static str, host: &str, owners: &Owners, effect: &str) {
@@ -402,8 +471,8 @@ impl Sites {
     }
 
     /// Adds the listeners of the `passed` hosts. A wildcard among them gets no name that has rules of its own.
-    fn pass_through(&mut self, served: &BTreeSet<String>, passed: &BTreeSet<String>) {
-        for host in served.iter().filter(|_| !passed.is_empty()) {
+    fn pass_through<'a>(&mut self, served: impl Iterator<Item = &'a String>, passed: &BTreeSet<String>) {
+        for host in served.filter(|_| !passed.is_empty()) {
             let (id, mode) = match wildcard_of(host) {
                 _ if passed.contains(host) => (passthrough_listener(host), Mode::Passthrough),
                 Some(wildcard) if passed.contains(&wildcard) => (HTTPS_LISTENER.into(), Mode::Https),

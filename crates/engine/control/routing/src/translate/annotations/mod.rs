@@ -6,6 +6,7 @@
 mod access;
 mod canary;
 pub mod catalog;
+mod login;
 mod proxy;
 mod url;
 
@@ -13,6 +14,7 @@ use std::collections::BTreeMap;
 
 use engenho_gateway_config::{Filter, Match, Rule};
 
+pub use self::login::Login;
 use self::url::{Url, is_host_name};
 use super::backends::{BackendId, Verification};
 use super::budget::weight;
