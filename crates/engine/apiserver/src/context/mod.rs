@@ -4,6 +4,7 @@ pub(crate) mod deps;
 pub mod extension;
 pub mod heartbeat;
 pub(crate) mod observers;
+mod recent_heartbeats;
 mod state;
 mod usage;
 

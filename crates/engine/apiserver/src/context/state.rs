@@ -15,6 +15,7 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use super::deps::Deps;
+use super::recent_heartbeats::RecentHeartbeats;
 use super::usage::UsageCache;
 use crate::admission_config::policies::Policies;
 use crate::admission_config::webhooks::Webhooks;
@@ -58,6 +59,8 @@ pub(crate) struct ServerState {
     pub aggregator: Aggregator,
     /// Cache of node and pod usage, for `metrics.k8s.io`.
     pub usages: UsageCache,
+    /// The sources of recent virtual Leases.
+    pub recent_heartbeats: Mutex<RecentHeartbeats>,
     /// Secondary indexes for lists with selectors.
     pub indexes: Indexes,
     /// Cached encodings of stored objects.
@@ -113,6 +116,7 @@ impl ServerState {
             webhooks: Webhooks::default(),
             aggregator: Aggregator::new(Catalog::for_version(version)),
             usages: UsageCache::default(),
+            recent_heartbeats: Mutex::default(),
             indexes: Indexes::default(),
             encodings: Encodings::default(),
             impersonation_modes: Mutex::new(TtlCache::new(IMPERSONATORS_MAX)),

@@ -7,11 +7,14 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
+use tokio::time::Instant;
 
 use super::{Hooks, virtual_object};
+use crate::base::selector::Selector;
 use crate::base::{object, times};
 use crate::context::Context;
 use crate::context::heartbeat::Heartbeat;
+use crate::protocol::status::Status;
 use crate::storage::parse_stored;
 
 /// Namespace of node Leases.
@@ -20,6 +23,8 @@ pub(crate) const NAMESPACE: &str = "kube-node-lease";
 const SYSTEM: &str = "kube-system";
 const COMPONENT: &str = "kube-apiserver";
 const IDENTITY_DURATION_S: u32 = 3600;
+/// Start of the name of every identity Lease.
+const IDENTITY_PREFIX: &str = "apiserver-";
 /// Interval at which a watch sends an event for each virtual Lease.
 pub(crate) const WATCH_INTERVAL: std::time::Duration = std::time::Duration::from_secs(10);
 
@@ -36,13 +41,49 @@ impl Hooks for Leases {
     }
 }
 
-/// Returns the virtual Leases in the request's namespace, ordered by node name.
+/// Returns whether the requested collection includes virtual Leases.
+pub(crate) fn are_requested(context: &Context) -> bool {
+    context.resource.group == "coordination.k8s.io"
+        && context.resource.plural == "leases"
+        && ["", NAMESPACE, SYSTEM].contains(&context.info.namespace.as_str())
+}
+
+/// Returns the current heartbeats and the store revision, and records them for watches that resume later.
+pub(crate) fn observe(context: &Context) -> (Vec<Heartbeat>, u64) {
+    let server = &context.server;
+    let revision = context.storage().client().store.revision();
+    let beats = server.deps.heartbeats.heartbeats();
+    server.recent_heartbeats.lock().record(&beats, revision, Instant::now());
+    (beats, revision)
+}
+
+/// Returns the virtual Leases that a client at `revision` may know, or 410 Gone if this server cannot tell.
+pub(crate) fn known_at(context: &Context, selector: &Selector, revision: u64) -> Result<Vec<Value>, Status> {
+    let name = selector.fields.exact("metadata.name");
+    let is_stored = context.info.namespace == SYSTEM && name.is_some_and(|name| !name.starts_with(IDENTITY_PREFIX));
+    if is_stored || !are_requested(context) {
+        return Ok(Vec::new());
+    }
+    let recent = context.server.recent_heartbeats.lock();
+    if revision < recent.complete_from() {
+        return Err(Status::too_old(revision, recent.complete_from()));
+    }
+    let beats = recent.all();
+    drop(recent);
+    Ok(derive(context, beats, revision))
+}
+
+/// Returns the current virtual Leases in the request's namespace.
 fn all(context: &Context) -> Vec<Value> {
-    if !["", NAMESPACE, SYSTEM].contains(&context.info.namespace.as_str()) {
+    if !are_requested(context) {
         return Vec::new();
     }
-    let revision = context.storage().client().store.revision();
-    let mut beats = context.server.deps.heartbeats.heartbeats();
+    let (beats, revision) = observe(context);
+    derive(context, beats, revision)
+}
+
+/// Converts heartbeats to the Leases in the request's namespace, ordered by node name.
+fn derive(context: &Context, mut beats: Vec<Heartbeat>, revision: u64) -> Vec<Value> {
     beats.sort_by(|a, b| a.node.cmp(&b.node));
     let of_node = |beat| lease(beat, &context.resource.api_version(), revision);
     let of_servers = beats
@@ -95,7 +136,7 @@ fn identity(node: &str, mut lease: Value) -> Value {
         hash.update(part);
     }
     let name = format!(
-        "apiserver-{}",
+        "{IDENTITY_PREFIX}{}",
         data_encoding::BASE32_NOPAD
             .encode(&hash.finalize()[..16])
             .to_lowercase()

@@ -1,12 +1,15 @@
 //! Watches: event order, selectors, bookmarks and termination.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use engenho_apiserver::Body;
+use engenho_apiserver::{ApiServer, Body, Deps, Heartbeat, Heartbeats, Options};
+use engenho_store::StoreClient;
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
-use crate::harness::{World, config_map, request};
+use crate::harness::{OneNode, World, config_map, deps, request};
 
 const CMS: &str = "/api/v1/namespaces/default/configmaps";
 const DEADLINE: Duration = Duration::from_secs(5);
@@ -220,5 +223,56 @@ async fn watchers_see_each_state_of_a_pod_deletion() {
         }
         let last = watch.expect("DELETED", "p").await;
         assert_eq!(last["object"]["metadata"]["deletionGracePeriodSeconds"], 0);
+    }
+}
+
+/// One node, which has left once the flag is set.
+#[derive(Default)]
+struct LeavingNode(AtomicBool);
+
+impl Heartbeats for LeavingNode {
+    fn heartbeats(&self) -> Vec<Heartbeat> {
+        if self.0.load(Ordering::Relaxed) {
+            Vec::new()
+        } else {
+            OneNode.heartbeats()
+        }
+    }
+}
+
+#[tokio::test]
+async fn resumed_lease_watch_replays_deletions_or_expires() {
+    let mut w = World::new().await;
+    let node = Arc::new(LeavingNode::default());
+    w.api = ApiServer::new(Deps {
+        heartbeats: node.clone(),
+        ..deps(
+            StoreClient::new(w.store.clone(), w.consensus.clone()),
+            Options::default(),
+        )
+    });
+    let leases = |namespace: &str| format!("/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases");
+    let (_, list) = w.call("GET", &leases("kube-node-lease"), None).await;
+    let revision = list["metadata"]["resourceVersion"].as_str().expect("a revision");
+    let resumed = |namespace: &str| format!("{}?watch=1&resourceVersion={revision}", leases(namespace));
+    node.0.store(true, Ordering::Relaxed);
+    let stored = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "lock"}});
+    for namespace in ["default", "kube-system"] {
+        assert_eq!(w.call("POST", &leases(namespace), Some(stored.clone())).await.0, 201);
+    }
+    let mut watch = Lines::open(&w, &resumed("kube-node-lease")).await;
+    let deleted = watch.expect("DELETED", "n1").await;
+    assert_eq!(deleted["object"]["metadata"]["resourceVersion"], revision);
+
+    // Another server does not know the members at that revision.
+    w.api = w.server(w.consensus.clone());
+    let mut watch = Lines::open(&w, &resumed("kube-node-lease")).await;
+    assert_eq!(watch.next().await.expect("an error")["object"]["code"], 410);
+    assert_eq!(watch.next().await, None);
+    for path in [
+        resumed("default"),
+        resumed("kube-system") + "&fieldSelector=metadata.name=lock",
+    ] {
+        Lines::open(&w, &path).await.expect("ADDED", "lock").await;
     }
 }

@@ -83,6 +83,10 @@ pub(crate) struct Page {
 pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> {
     let options = ListOptions::read(&context.info.query, false)?;
     let selector = selector(context)?;
+    if strategy::leases::are_requested(context) {
+        // Before the read, so that a watch can resume at the list's revision.
+        strategy::leases::observe(context);
+    }
     let page = Arc::new(read(context, &options, &selector).await?);
     let output = &context.output;
     if let Some(body) = assemble::list(context, &page).await? {

@@ -88,7 +88,7 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
             Start::State
         }
     };
-    let has_leases = context.resource.group == "coordination.k8s.io";
+    let has_leases = leases::are_requested(context);
     let mut watch = Watch {
         context: context.for_stream(),
         selector,
@@ -126,6 +126,12 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
     match context.storage().client().store.watch(range, after) {
         Ok(watcher) => watch.watcher = Some(watcher),
         Err(error) => watch.end_with(&error, after),
+    }
+    if matches!(start, Start::After(_))
+        && !watch.ended
+        && let Err(status) = watch.resume_leases()
+    {
+        watch.push_error(&status);
     }
     let stream = stream::unfold(watch, |mut watch| async move {
         let chunk = watch.next().await?;
@@ -326,8 +332,8 @@ impl Watch {
                 Polled::End => self.ended = true,
                 Polled::Definition => self.check_definition().await,
                 Polled::Deadline => {
-                    self.push_leases();
-                    if self.bookmarks {
+                    self.push_leases().await;
+                    if self.bookmarks && !self.ended {
                         self.push_bookmark(false);
                     }
                     self.ended = true;
@@ -339,7 +345,7 @@ impl Watch {
                         self.push_bookmark(false);
                     }
                 }
-                Polled::Leases => self.push_leases(),
+                Polled::Leases => self.push_leases().await,
                 Polled::Batch(Ok(batch)) => {
                     self.events(&batch).await;
                     self.gather().await;
@@ -352,12 +358,32 @@ impl Watch {
         }
     }
 
-    /// Queues events for the virtual Leases. A resumed watch gets no DELETED event for those that vanished earlier.
-    fn push_leases(&mut self) {
-        let now = hooks(&self.context.resource).virtual_objects(&self.context);
+    /// Queues DELETED events for the virtual Leases that may have vanished since the requested revision.
+    fn resume_leases(&mut self) -> Result<(), Status> {
+        let before = leases::known_at(&self.context, &self.selector, self.revision)?;
+        let now = std::mem::take(&mut self.leases);
+        for (kind, lease) in leases::events(&before, &now) {
+            if kind == "DELETED" && self.selector.matches(lease) {
+                self.push(kind, lease)?;
+            }
+        }
+        self.leases = now;
+        Ok(())
+    }
+
+    /// Queues events for the virtual Leases.
+    async fn push_leases(&mut self) {
+        if !leases::are_requested(&self.context) {
+            return;
+        }
+        let mut now = hooks(&self.context.resource).virtual_objects(&self.context);
+        self.catch_up().await;
+        if self.ended {
+            return;
+        }
         let mut before = std::mem::take(&mut self.leases);
-        // Clients resume at the resourceVersion of the last event.
-        for lease in &mut before {
+        // Clients resume at the resourceVersion of the last event, so it must not be ahead of the stored events.
+        for lease in before.iter_mut().chain(&mut now) {
             lease["metadata"]["resourceVersion"] = self.revision.to_string().into();
         }
         for (kind, lease) in leases::events(&before, &now) {
