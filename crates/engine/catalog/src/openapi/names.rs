@@ -1,5 +1,7 @@
 //! Names of definitions, tags and operations in OpenAPI documents.
 
+use engenho_features::KubernetesVersion;
+
 use crate::catalog::Catalog;
 use crate::resource::{GroupVersionKind, Resource, SchemaSource};
 use crate::schema::definitions;
@@ -32,10 +34,16 @@ pub(super) fn definition(resource: &Resource) -> String {
     }
 }
 
+/// Returns the definition name of a custom kind. As upstream, it gets a suffix if a built-in definition has that name.
 fn custom_definition(resource: &Resource, kind: &str) -> String {
     let mut labels: Vec<&str> = resource.group.split('.').collect();
     labels.reverse();
-    format!("{}.{}.{kind}", labels.join("."), resource.version)
+    let name = format!("{}.{}.{kind}", labels.join("."), resource.version);
+    let has_name = |version: &KubernetesVersion| definitions::for_version(*version).find(&name).is_some();
+    if name.starts_with("io.k8s.") && KubernetesVersion::KNOWN.iter().any(has_name) {
+        return format!("{name}_v2");
+    }
+    name
 }
 
 /// Returns the list kind of a resource.

@@ -239,3 +239,27 @@ fn a_custom_resource_gets_paths_and_definitions() {
     assert!(catalog.remove("stable.example.com", "v1", "widgets").is_some());
     assert_eq!(paths(&catalog), paths(Catalog::builtin()));
 }
+
+#[test]
+fn a_custom_resource_does_not_replace_a_builtin_definition() {
+    let mut catalog = Catalog::builtin().clone();
+    let before = parsed(&swagger(&catalog, &Descriptions::new()));
+    let schema = serde_json::json!({"type": "object"});
+    catalog.insert(Arc::new(Resource {
+        group: "core.api.k8s.io".into(),
+        schema: SchemaSource::Owned(Arc::new(CustomSchema {
+            node: Node::from_openapi(&schema, UnknownKeywords::Skip).expect("a schema"),
+            list_kind: "SecretList".into(),
+            published: Box::new(Shown(schema)),
+        })),
+        ..Resource::clone(Catalog::builtin().resource("", "v1", "secrets").expect("a resource"))
+    }));
+    let after = parsed(&swagger(&catalog, &Descriptions::new()));
+    let definitions = &after["definitions"];
+    for (name, builtin) in before["definitions"].as_object().expect("definitions") {
+        assert_eq!(&definitions[name], builtin, "{name}");
+    }
+    assert_eq!(definitions["io.k8s.api.core.v1.Secret_v2"]["title"], "V2");
+    let items = &definitions["io.k8s.api.core.v1.SecretList_v2"]["properties"]["items"]["items"];
+    assert_eq!(items["$ref"], "#/definitions/io.k8s.api.core.v1.Secret_v2");
+}
