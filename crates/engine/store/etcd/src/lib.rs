@@ -12,6 +12,7 @@
 //! | `unary` | gRPC framing of KV calls |
 //! | `replica` | state shared by all services |
 //! | `request`, `response`, `status` | pure conversions between etcd's messages and errors and the store's |
+//! | `object` | encoding of Kubernetes objects that clients put |
 //! | `commit` | group commit of writes |
 //! | `kv`, `watch`, `lease`, `maintenance`, `cluster`, `concurrency` | the gRPC services |
 
@@ -23,6 +24,7 @@ mod kv;
 mod lease;
 mod maintenance;
 mod metrics;
+mod object;
 mod replica;
 mod request;
 mod response;

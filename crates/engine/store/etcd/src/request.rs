@@ -7,7 +7,7 @@ use tonic::Status;
 use crate::pb::compare::TargetUnion;
 use crate::pb::range_request::{SortOrder, SortTarget};
 use crate::pb::request_op::Request;
-use crate::{pb, status};
+use crate::{object, pb, status};
 
 /// Maximum number of compares or operations in a transaction, including the enclosing ones; etcd's default.
 const OPS_MAX: usize = 128;
@@ -166,6 +166,13 @@ fn write(request: pb::PutRequest, registry_writes: bool) -> Result<Op, Status> {
     if !registry_writes && key.starts_with(REGISTRY) {
         return Err(status::read_only(&key));
     }
+    let encoded = key.starts_with(REGISTRY).then(|| object::encode(&value)).flatten();
+    if ignore_lease && encoded.is_some() {
+        return Err(Status::invalid_argument(
+            "engenho: a put with ignore_lease cannot set a Kubernetes object's resourceVersion: pass the lease instead",
+        ));
+    }
+    let (value, revision_splice) = encoded.map_or((value, None), |(json, offset)| (json, Some(offset)));
     Ok(if ignore_value || ignore_lease {
         Op::Update {
             key,
@@ -179,7 +186,7 @@ fn write(request: pb::PutRequest, registry_writes: bool) -> Result<Op, Status> {
             value,
             lease,
             prev_kv,
-            revision_splice: None,
+            revision_splice,
         }
     })
 }

@@ -426,3 +426,32 @@ async fn reflection_lists_the_services() {
         assert!(listed.contains(service), "{listed}");
     }
 }
+
+#[tokio::test]
+async fn kubernetes_object_gets_its_revision_as_resource_version() {
+    const KEY: &str = "/registry/x";
+    let fixture = Fixture::new(EtcdOptions {
+        registry_writes: true,
+        ..EtcdOptions::default()
+    });
+    let mut kv = KvClient::new(fixture.etcd.clone());
+    let stored = |key: &str| fixture.client.store.get(key.as_bytes()).unwrap();
+    for stale in ["", r#", "resourceVersion": "99""#] {
+        let sent = format!(r#"{{"a\"": [1], "apiVersion": "v1", "kind": "K", "metadata": {{"name": "x"{stale}}}}}"#);
+        let put = |key: &'static str, ignore_lease| pb::PutRequest {
+            key: key.into(),
+            value: sent.clone().into(),
+            ignore_lease,
+            ..Default::default()
+        };
+        kv.put(put(KEY, false)).await.unwrap();
+        let expected = r#"{"kind":"K","apiVersion":"v1","metadata":{"resourceVersion":"N","name":"x"},"a\"":[1]}"#;
+        assert_eq!(
+            stored(KEY).value,
+            expected.replace('N', &stored(KEY).mod_revision.to_string())
+        );
+        assert_eq!(kv.put(put(KEY, true)).await.unwrap_err().code(), Code::InvalidArgument);
+        kv.put(put("/other/x", false)).await.unwrap();
+        assert_eq!(stored("/other/x").value, sent);
+    }
+}
