@@ -7,7 +7,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use engenho_cri::v1;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value;
+
+use crate::spec::DeviceNode;
 
 /// CDI spec directories. A later directory takes precedence.
 pub(crate) const FOLDERS: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
@@ -53,14 +56,51 @@ struct Edits {
     others: BTreeMap<String, serde::de::IgnoredAny>,
 }
 
-/// A device node. Its type, numbers and owner are taken from the host's node.
-#[derive(Deserialize)]
+/// A device node. Its type and numbers are taken from the host's node.
+#[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Node {
     path: String,
     host_path: Option<String>,
     #[serde(default)]
     permissions: String,
+    #[serde(default, deserialize_with = "file_mode")]
+    file_mode: Option<u32>,
+    uid: Option<u32>,
+    gid: Option<u32>,
+}
+
+/// Reads the permission bits of a mode. YAML 1.1's octal form, such as `0660`, arrives as a string.
+fn file_mode<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u32>, D::Error> {
+    let value = Value::deserialize(from)?;
+    let mode = match &value {
+        Value::Null => return Ok(None),
+        Value::String(octal) => u64::from_str_radix(octal, 8).ok(),
+        number => number.as_u64(),
+    };
+    let mode = mode.ok_or_else(|| serde::de::Error::custom(format!("fileMode {value} is not a file mode")))?;
+    Ok(Some((mode & 0o777) as u32))
+}
+
+/// The edits that a CRI container config cannot express.
+#[derive(Debug, Default)]
+pub(crate) struct OciEdits {
+    pub(crate) hooks: Vec<Hook>,
+    nodes: Vec<Node>,
+}
+
+impl OciEdits {
+    /// Sets the mode and owner of the CDI device nodes. As in containerd, the owner defaults to the container's `uid` and
+    /// `gid`, unless they are root's.
+    pub(crate) fn set_ownership(&self, nodes: &mut [DeviceNode], uid: u32, gid: u32) {
+        for node in nodes {
+            if let Some(edit) = self.nodes.iter().rfind(|edit| edit.path == node.path) {
+                node.mode = edit.file_mode.unwrap_or(node.mode);
+                node.uid = edit.uid.unwrap_or(if uid == 0 { node.uid } else { uid });
+                node.gid = edit.gid.unwrap_or(if gid == 0 { node.gid } else { gid });
+            }
+        }
+    }
 }
 
 #[derive(Deserialize)]
@@ -89,12 +129,13 @@ pub(crate) struct Hook {
     timeout: Option<u32>,
 }
 
-/// Applies the edits of a container's CDI devices to its config, and returns their hooks.
-pub(crate) fn inject(config: &mut v1::ContainerConfig, folders: &[PathBuf]) -> Result<Vec<Hook>, CdiError> {
+/// Applies the edits of a container's CDI devices to its config, and returns the remaining ones.
+pub(crate) fn inject(config: &mut v1::ContainerConfig, folders: &[PathBuf]) -> Result<OciEdits, CdiError> {
     let names: BTreeSet<String> = config.cdi_devices.iter().map(|device| device.name.clone()).collect();
-    let (mut hooks, mut used) = (Vec::new(), BTreeSet::new());
+    let mut remaining = OciEdits::default();
+    let mut used = BTreeSet::new();
     if names.is_empty() {
-        return Ok(hooks);
+        return Ok(remaining);
     }
     let (files, damaged) = read_all(folders);
     for name in names {
@@ -117,10 +158,11 @@ pub(crate) fn inject(config: &mut v1::ContainerConfig, folders: &[PathBuf]) -> R
         let common = used.insert(number).then_some(&files[number].container_edits);
         for edits in common.into_iter().chain([&device.container_edits]) {
             edits.apply(config).map_err(refuse)?;
-            hooks.extend_from_slice(&edits.hooks);
+            remaining.hooks.extend_from_slice(&edits.hooks);
+            remaining.nodes.extend_from_slice(&edits.device_nodes);
         }
     }
-    Ok(hooks)
+    Ok(remaining)
 }
 
 /// Returns the readable spec files, and a message that describes the unreadable ones.
@@ -154,6 +196,13 @@ impl Edits {
         if let Some(lacking) = self.others.keys().chain(late).chain(kinds).next() {
             return Err(format!(
                 "requires `{lacking}`, which the embedded runtime does not support: use containerd on this node"
+            ));
+        }
+        // Permissions without a known letter, such as `none`, would otherwise grant everything.
+        let mut permissions = self.device_nodes.iter().map(|node| &node.permissions);
+        if let Some(unknown) = permissions.find(|letters| letters.chars().any(|letter| !"rwm".contains(letter))) {
+            return Err(format!(
+                "has the unsupported permissions `{unknown}`: use the letters r, w and m"
             ));
         }
         for pair in &self.env {
@@ -212,12 +261,16 @@ containerEdits:
 devices:
 - {name: a, containerEdits: {deviceNodes: [{path: /dev/a, hostPath: /dev/null}], additionalGids: [0, 44]}}
 - {name: b, containerEdits: {deviceNodes: [{path: /dev/zero, permissions: r}]}}
+- name: owned
+  containerEdits:
+    deviceNodes: [{path: /dev/a, fileMode: 0640, uid: 0, gid: 44}, {path: /dev/b, fileMode: 8576}, {path: /dev/c}]
+- {name: closed, containerEdits: {deviceNodes: [{path: /dev/zero, permissions: none}]}}
 - {name: cached, containerEdits: {intelRdt: {closID: x}}}
 - {name: late, containerEdits: {hooks: [{hookName: poststop, path: /bin/true}]}}
 - {name: old, containerEdits: {mounts: [{hostPath: /no/such.so, containerPath: /a.so}]}}
 ";
 
-    fn given(names: &[&str]) -> Result<(v1::ContainerConfig, Vec<Hook>), String> {
+    fn given(names: &[&str]) -> Result<(v1::ContainerConfig, OciEdits), String> {
         let dir = tempfile::tempdir().unwrap();
         let folders = ["etc", "run"].map(|name| dir.path().join(name));
         let stale = r#"{"kind": "example.com/gpu", "devices": [{"name": "a", "containerEdits": {"env": ["OLD=1"]}}]}"#;
@@ -230,13 +283,13 @@ devices:
             cdi_devices: names.map(|name| v1::CdiDevice { name }).collect(),
             ..Default::default()
         };
-        let hooks = inject(&mut config, &folders).map_err(|error| error.to_string())?;
-        Ok((config, hooks))
+        let edits = inject(&mut config, &folders).map_err(|error| error.to_string())?;
+        Ok((config, edits))
     }
 
     #[test]
     fn common_edits_are_applied_once() {
-        let (config, hooks) = given(&["a", "b", "a"]).unwrap();
+        let (config, OciEdits { hooks, .. }) = given(&["a", "b", "a"]).unwrap();
         let sources: Vec<_> = config.devices.iter().map(|device| &device.host_path).collect();
         assert_eq!(sources, ["/dev/null", "/dev/zero"]);
         let variables: Vec<_> = config.envs.iter().map(|pair| &pair.key).collect();
@@ -251,11 +304,34 @@ devices:
         for (name, told) in [
             ("c", "b.yaml: "),
             ("cached", "requires `intelRdt`"),
+            ("closed", "permissions `none`"),
             ("late", "requires `poststop`"),
             ("old", "requires /no/such.so"),
         ] {
             let error = given(&[name]).unwrap_err();
             assert!(error.contains(told), "{error}");
         }
+    }
+
+    #[test]
+    fn device_nodes_get_the_owner_and_mode_of_the_spec() {
+        let (_, edits) = given(&["owned"]).unwrap();
+        let owned = |uid, gid| {
+            let mut nodes = ["/dev/a", "/dev/b", "/dev/c", "/dev/other"].map(|path| DeviceNode {
+                source: path.to_owned(),
+                path: path.to_owned(),
+                rule: crate::cgroup::devices::EVERYTHING,
+                mode: 0o666,
+                uid: 1,
+                gid: 2,
+            });
+            edits.set_ownership(&mut nodes, uid, gid);
+            nodes.map(|node| (node.mode, node.uid, node.gid))
+        };
+        assert_eq!(
+            owned(7, 8),
+            [(0o640, 0, 44), (0o600, 7, 8), (0o666, 7, 8), (0o666, 1, 2)]
+        );
+        assert_eq!(owned(0, 0)[2], (0o666, 1, 2));
     }
 }

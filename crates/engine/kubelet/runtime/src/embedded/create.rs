@@ -198,8 +198,8 @@ impl Embedded {
         if sandbox.record.lock().handler == nvidia::HANDLER {
             nvidia::request_devices(&mut parts.config, &parts.image.env);
         }
-        let hooks = cdi::inject(&mut parts.config, &cdi::FOLDERS.map(PathBuf::from));
-        let hooks = hooks.map_err(|error| RuntimeError::Invalid(error.to_string()))?;
+        let edits = cdi::inject(&mut parts.config, &cdi::FOLDERS.map(PathBuf::from));
+        let edits = edits.map_err(|error| RuntimeError::Invalid(error.to_string()))?;
         let config = &parts.config;
         let invalid = |error: spec::SpecError| RuntimeError::Invalid(error.to_string());
         let mut security = spec::security(config);
@@ -257,6 +257,7 @@ impl Embedded {
             .home(identity.uid);
         }
         let (mut nodes, rules) = device_nodes(config, security.privileged)?;
+        edits.set_ownership(&mut nodes, identity.uid, identity.gid);
         if users.is_none() {
             nodes = view
                 .create_devices(nodes)
@@ -283,7 +284,7 @@ impl Embedded {
             v1_cgroups: v1_cgroups(cgroups, &parts.group),
             group: &parts.group,
             devices: &nodes,
-            hooks: &hooks,
+            hooks: &edits.hooks,
             filters: filters(&security, bounding)?,
             settings,
             device_program: match cgroups.unified() && !security.privileged {

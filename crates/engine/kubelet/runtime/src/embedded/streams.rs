@@ -365,6 +365,7 @@ fn write_process(
     launch.shared_root = false;
     launch.settings.clear();
     launch.device_program.clear();
+    launch.device_dirs.clear();
     if let Some(users) = &mut launch.users {
         users.user = Some(process_user(&process["user"]));
         process["user"] = serde_json::json!({ "uid": 0, "gid": 0 });

@@ -4,8 +4,10 @@
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::ffi::CString;
+use std::fs;
 use std::io::{self, PipeWriter, Write as _};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::rc::Rc;
 
@@ -92,6 +94,9 @@ impl Launcher {
         if let (Some(users), Some(user)) = (&self.taken.users, user) {
             change_user(users.as_fd(), user).map_err(failed("failed to switch user in the pod's user namespace"))?;
         }
+        for dir in &launch.device_dirs {
+            restrict_device_dir(dir).map_err(failed(&format!("failed to set the mode of {dir}")))?;
+        }
         self.finish_mounts()?;
         enter(Path::new(&launch.working_dir)).map_err(failed(&format!(
             "failed to change to working directory {}",
@@ -150,6 +155,15 @@ impl Launcher {
             false => Ok(()),
         }
     }
+}
+
+/// Gives a directory that libcontainer created without a umask the mode that runc uses. Mounts, such as `/dev/mqueue` or
+/// a masked path, have other modes and keep them.
+fn restrict_device_dir(dir: &str) -> io::Result<()> {
+    if fs::symlink_metadata(dir).is_ok_and(|found| found.is_dir() && found.mode() & 0o7777 == 0o777) {
+        fs::set_permissions(dir, fs::Permissions::from_mode(0o755))?;
+    }
+    Ok(())
 }
 
 /// Stops a mount from propagating to the host, and sets its flags.

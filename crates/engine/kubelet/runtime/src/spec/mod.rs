@@ -7,6 +7,7 @@ pub(crate) mod process;
 pub(crate) mod profiles;
 pub(crate) mod users;
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use engenho_cri::v1;
@@ -113,6 +114,9 @@ pub(crate) struct Launch {
     /// Set if the pod's runtime handler has an engine for guest programs.
     #[prost(message, optional, tag = "15")]
     pub(crate) guest: Option<crate::guest::spec::GuestLaunch>,
+    /// Directories below `/dev` that libcontainer creates for device nodes.
+    #[prost(string, repeated, tag = "16")]
+    pub(crate) device_dirs: Vec<String>,
 }
 
 /// A pod's user namespace, and the user that a process takes in it.
@@ -265,11 +269,9 @@ pub(crate) fn bundle(input: Input<'_>) -> Result<Bundle, SpecError> {
     let late = taken_along.iter().map(device_mount).chain(late).collect();
     // libcontainer creates devices after the mounts, and fails where a mount already supplies one.
     let is_mounted = |path: &str| input.binds.iter().any(|bind| Path::new(path).starts_with(&bind.target));
-    let devices: Vec<Value> = devices
-        .iter()
-        .filter(|node| !is_mounted(&node.path))
-        .map(device)
-        .collect();
+    let created = devices.iter().filter(|node| !is_mounted(&node.path));
+    let device_dirs = device_dirs(created.clone());
+    let devices: Vec<Value> = created.map(device).collect();
     let fence = |paths: &[String]| if privileged { Vec::new() } else { paths.to_vec() };
 
     let mut config = json!({
@@ -309,6 +311,7 @@ pub(crate) fn bundle(input: Input<'_>) -> Result<Bundle, SpecError> {
         users: input.users,
         shared_root: shared,
         guest: None,
+        device_dirs,
     };
     Ok(Bundle { config, launch })
 }
@@ -406,6 +409,16 @@ fn device(device: &DeviceNode) -> Value {
         "uid": device.uid,
         "gid": device.gid,
     })
+}
+
+/// Returns the directories between `/dev` and the device nodes.
+fn device_dirs<'a>(nodes: impl Iterator<Item = &'a DeviceNode>) -> Vec<String> {
+    let parents = nodes.flat_map(|node| Path::new(&node.path).ancestors().skip(1));
+    let dirs: BTreeSet<&str> = parents
+        .filter_map(Path::to_str)
+        .filter(|dir| dir.starts_with("/dev/"))
+        .collect();
+    dirs.into_iter().map(str::to_owned).collect()
 }
 
 fn device_mount(device: &DeviceNode) -> LateMount {

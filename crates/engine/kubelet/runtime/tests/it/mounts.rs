@@ -68,3 +68,21 @@ async fn mounts_on_links_and_devices_work_as_with_runc() {
     let masked = pod.start(config).await;
     assert_eq!(pod.exec_script(&masked, "ls /masked").await, "");
 }
+
+#[tokio::test]
+async fn device_directories_are_writable_only_by_root() {
+    let Some(fixture) = Fixture::new().await else { return };
+    let runtime = fixture.start().await;
+    let pod = Pod::new(&runtime, "device-dirs", fixture.dir.path()).await;
+    let mut config = pod.container("main", "sleep 1000");
+    config.devices = vec![v1::Device {
+        host_path: "/dev/zero".to_owned(),
+        container_path: "/dev/net/inner/zero".to_owned(),
+        ..Default::default()
+    }];
+    let linux = config.linux.get_or_insert_default();
+    linux.security_context.get_or_insert_default().run_as_user = Some(v1::Int64Value { value: 1000 });
+    let main = pod.start(config).await;
+    let script = "echo $(stat -c %a:%u /dev/net /dev/net/inner)";
+    assert_eq!(pod.exec_script(&main, script).await, "755:0 755:0");
+}

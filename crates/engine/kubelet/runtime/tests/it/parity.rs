@@ -18,7 +18,6 @@ const KNOWN: &[&str] = &[
     // containerd 2.1 has no nosuid, nodev and noexec there.
     "mount /dev/shm",
     "mount /sys/fs/cgroup/systemd",
-    "file /dev/net d",
     // The runtime's own mounts are hidden under the host's /dev.
     "host-dev mount /dev",
     // Whether unshared mounts form peer groups depends on the runc version.
