@@ -76,7 +76,7 @@ impl AttachLimits<'_> {
 
     async fn update(&self, driver: &str) {
         if let Err(error) = Box::pin(self.try_update(driver)).await {
-            tracing::warn!(driver, %error, "failed to update the attach limit in the CSINode");
+            tracing::warn!(driver, %error, "failed to update the CSINode");
         }
     }
 

@@ -40,6 +40,9 @@ impl CsiNodePublisher {
         }
         self.change_node(driver, Some(info)).await?;
         let entry = entry(driver, info);
+        // An entry is immutable, so an outdated one is removed by a write of its own.
+        self.remove_entries(|other| other.name == driver && *other != entry)
+            .await?;
         self.change(|drivers| {
             let is_same = drivers.contains(&entry);
             if !is_same {
@@ -51,25 +54,40 @@ impl CsiNodePublisher {
         .await
     }
 
-    /// Updates the attach limit of a driver, if it is still published.
+    /// Updates the attach limit of a driver, if it is still published. As upstream, a changed node ID or changed topology
+    /// keys are an error.
     pub async fn set_limit(&self, driver: &str, info: &NodeGetInfoResponse) -> Result<(), VolumeError> {
-        let limit = entry(driver, info).allocatable;
+        let entry = entry(driver, info);
+        let mut is_outdated = false;
         self.change(|drivers| {
-            let own = drivers.iter_mut().find(|own| own.name == driver);
-            own.is_some_and(|own| std::mem::replace(&mut own.allocatable, limit.clone()) != limit)
+            drivers.iter_mut().find(|own| own.name == driver).is_some_and(|own| {
+                let before = std::mem::replace(&mut own.allocatable, entry.allocatable.clone());
+                is_outdated = *own != entry;
+                before != entry.allocatable
+            })
         })
-        .await
+        .await?;
+        if is_outdated {
+            return Err(VolumeError::Driver(format!(
+                "CSI driver {driver} changed its node ID or topology keys: restart its pod on this node to publish them"
+            )));
+        }
+        Ok(())
     }
 
     /// Removes a driver from the CSINode and the Node's annotation.
     pub async fn remove(&self, driver: &str) -> Result<(), VolumeError> {
+        self.remove_entries(|other| other.name == driver).await?;
+        self.change_node(driver, None).await
+    }
+
+    async fn remove_entries(&self, matches: impl Fn(&CSINodeDriver) -> bool) -> Result<(), VolumeError> {
         self.change(|drivers| {
             let before = drivers.len();
-            drivers.retain(|other| other.name != driver);
+            drivers.retain(|other| !matches(other));
             drivers.len() != before
         })
-        .await?;
-        self.change_node(driver, None).await
+        .await
     }
 
     /// Applies [`node_patch`]. Conflicts are usual while the node starts.
@@ -94,7 +112,7 @@ impl CsiNodePublisher {
         }
     }
 
-    async fn change(&self, change: impl Fn(&mut Vec<CSINodeDriver>) -> bool) -> Result<(), VolumeError> {
+    async fn change(&self, mut change: impl FnMut(&mut Vec<CSINodeDriver>) -> bool) -> Result<(), VolumeError> {
         let objects: Api<CSINode> = Api::all(self.client.clone());
         let mut tries = 0;
         loop {
@@ -203,6 +221,10 @@ fn node_patch(node: &Node, driver: &str, info: Option<&NodeGetInfoResponse>) -> 
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use parking_lot::Mutex;
+
     use super::*;
     use crate::csi::v1::Topology;
 
@@ -258,5 +280,36 @@ mod tests {
         assert_eq!(node_patch(&empty, "d", None).unwrap(), None);
         let entry = entry("d", &info("a"));
         assert_eq!(entry.allocatable.unwrap().count, Some(i32::MAX));
+    }
+
+    #[tokio::test]
+    async fn changed_topology_is_reported_and_then_published_by_registration() {
+        let stored = Arc::new(Mutex::new(
+            json!({"spec": {"drivers": [{"name": "d", "nodeID": "i-1"}]}}),
+        ));
+        let shared = stored.clone();
+        let server = tower::service_fn(move |request: http::Request<kube::client::Body>| {
+            let stored = shared.clone();
+            async move {
+                if request.method() == "PUT" {
+                    let sent = request.into_body().collect_bytes().await.unwrap();
+                    let new: Value = serde_json::from_slice(&sent).unwrap();
+                    let old = std::mem::replace(&mut *stored.lock(), new.clone());
+                    if let [Some(old), Some(new)] = [&old, &new].map(|node| node.pointer("/spec/drivers/0")) {
+                        assert_eq!(old["topologyKeys"], new["topologyKeys"], "the field is immutable");
+                    }
+                }
+                http::Response::builder().body(stored.lock().to_string())
+            }
+        });
+        let publisher = CsiNodePublisher {
+            client: Client::new(server, "default"),
+            node_name: "n".into(),
+        };
+        let error = publisher.set_limit("d", &info("a")).await.unwrap_err();
+        assert!(error.to_string().contains("restart its pod"), "{error}");
+        publisher.add("d", &info("a")).await.unwrap();
+        assert_eq!(stored.lock()["spec"]["drivers"][0]["topologyKeys"], json!(["d/zone"]));
+        publisher.set_limit("d", &info("a")).await.unwrap();
     }
 }
