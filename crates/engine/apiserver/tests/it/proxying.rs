@@ -129,6 +129,13 @@ async fn web(mut sent: Request<Body>) -> Response<Body> {
             .header("content-type", "text/html; charset=utf-8")
             .header("access-control-allow-origin", "*")
             .body(full("<a href='/x'>x</a>")),
+        "/large" => response
+            .header("content-type", "text/html")
+            .body(full("x".repeat(9 << 20))),
+        "/br" | "/gzip" => response
+            .header("content-type", "text/html")
+            .header("content-encoding", &path[1..])
+            .body(full("x")),
         "/echo" => {
             let upgrade = hyper::upgrade::on(&mut sent);
             tokio::spawn(async move {
@@ -263,6 +270,17 @@ async fn pod_proxy_relays_requests_and_rewrites_links() {
     let (head, page) = send_request(&api, "GET", &format!("{proxy}/page"), "").await;
     assert_eq!(page, json!(format!("<a href=\"{proxy}/x\">x</a>")));
     assert!(!head.headers().contains_key("access-control-allow-origin"));
+    assert!(!head.headers().contains_key("warning"));
+    for (path, bytes, cause) in [
+        ("large", 9 << 20, "exceeds"),
+        ("br", 1, "neither"),
+        ("gzip", 1, "decoded"),
+    ] {
+        let (head, page) = send_request(&api, "GET", &format!("{proxy}/{path}"), "").await;
+        assert_eq!(page.as_str().map(str::len), Some(bytes));
+        let warning = head.headers()["warning"].to_str().expect("text");
+        assert!(warning.contains(cause), "{warning}");
+    }
     let (head, page) = send_request(&api, "HEAD", &format!("{proxy}/page"), "").await;
     assert_eq!((head.status().as_u16(), page), (200, json!("")));
 }

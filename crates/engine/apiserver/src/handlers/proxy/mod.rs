@@ -14,7 +14,7 @@ use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use serde_json::Value;
 
 use self::plan::{Backend, ProxyTarget, is_proxied, path_below};
-use self::rewrite::{Encoding, Rewriter};
+use self::rewrite::{Encoding, RewriteError, Rewriter};
 use crate::admission;
 use crate::base::random;
 use crate::context::{Context, ServerState};
@@ -26,7 +26,7 @@ use crate::protocol::request::RequestInfo;
 use crate::protocol::status::{GroupResource, Status};
 use crate::storage::parse_stored;
 
-/// Maximum size of an HTML page whose links are rewritten. Larger pages pass unchanged.
+/// Maximum size of an HTML page whose links are rewritten. Larger pages pass unchanged, with a warning.
 const PAGE_BYTES_MAX: usize = 8 << 20;
 /// Addresses of the client and of earlier proxies.
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
@@ -106,7 +106,7 @@ pub(crate) async fn handle(context: &Context, subresource: &Subresource) -> Resu
     let response = if context.method == Method::HEAD {
         rewrite_location(&rewriter, response)
     } else {
-        rewrite_page(rewriter, response).await
+        rewrite_page(context, rewriter, response).await
     };
     Ok(response.map(|reply| body::until_dropped(reply, permit)))
 }
@@ -324,33 +324,45 @@ fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> &'a str {
 }
 
 /// Rewrites a redirect, or else the links of an HTML page, to go through the proxy.
-async fn rewrite_page(rewriter: Rewriter, response: Response<Body>) -> Response<Body> {
+async fn rewrite_page(context: &Context, rewriter: Rewriter, response: Response<Body>) -> Response<Body> {
     let headers = response.headers();
     let media = text(headers, &header::CONTENT_TYPE)
         .split(';')
         .next()
         .unwrap_or_default()
         .trim();
-    let encoding = Encoding::parse(text(headers, &header::CONTENT_ENCODING));
-    let Some(encoding) = encoding.filter(|_| media == "text/html" && !headers.contains_key(header::LOCATION)) else {
+    if media != "text/html" || headers.contains_key(header::LOCATION) {
         return rewrite_location(&rewriter, response);
+    }
+    let Some(encoding) = Encoding::parse(text(headers, &header::CONTENT_ENCODING)) else {
+        warn_of_links(context, &RewriteError::UnknownEncoding);
+        return response;
     };
     let (mut parts, incoming) = response.into_parts();
-    let page = match collect(incoming).await {
+    let page = match collect(context, incoming).await {
         Ok(page) => page,
         Err(all) => return Response::from_parts(parts, all),
     };
     let bytes = page.clone();
     // Rewriting a large page would block the runtime.
     let changed = tokio::task::spawn_blocking(move || rewriter.page(&bytes, encoding, PAGE_BYTES_MAX)).await;
-    let changed = changed.inspect_err(|error| tracing::warn!(%error, "failed to rewrite the links of a proxied page"));
+    let changed = changed.unwrap_or_else(|panic| Err(RewriteError::Undecodable(panic.into())));
+    let changed = changed.inspect_err(|error| warn_of_links(context, error));
     let page = changed.ok().flatten().map_or(page, Bytes::from);
     parts.headers.remove(header::CONTENT_LENGTH);
     Response::from_parts(parts, body::full(page))
 }
 
+/// Reports a page that keeps its links to the client, and to the log because browsers show no `Warning` header.
+fn warn_of_links(context: &Context, error: &RewriteError) {
+    tracing::warn!(path = %context.uri.path(), %error, "failed to rewrite the links of a proxied page");
+    context.warn(format!(
+        "the links of this page do not lead through the proxy, because {error}; use kubectl port-forward"
+    ));
+}
+
 /// Buffers a page. If it is too large or fails midway, returns an equivalent of the original body as the error.
-async fn collect(mut incoming: Body) -> Result<Bytes, Body> {
+async fn collect(context: &Context, mut incoming: Body) -> Result<Bytes, Body> {
     let mut read = BytesMut::new();
     let rest = loop {
         let frame = match incoming.frame().await {
@@ -364,6 +376,12 @@ async fn collect(mut incoming: Body) -> Result<Bytes, Body> {
             Err(error) => break body::boxed(StreamBody::new(stream::iter([Err::<Frame<Bytes>, BoxError>(error)]))),
         }
         if read.len() > PAGE_BYTES_MAX {
+            warn_of_links(
+                context,
+                &RewriteError::TooLarge {
+                    bytes_max: PAGE_BYTES_MAX,
+                },
+            );
             break incoming;
         }
     };

@@ -33,6 +33,17 @@ impl Encoding {
     }
 }
 
+/// The reason why a page keeps its links.
+#[derive(Debug, thiserror::Error)]
+pub enum RewriteError {
+    #[error("it exceeds {bytes_max} bytes")]
+    TooLarge { bytes_max: usize },
+    #[error("its Content-Encoding is neither gzip nor deflate")]
+    UnknownEncoding,
+    #[error("it cannot be decoded: {0}")]
+    Undecodable(#[from] std::io::Error),
+}
+
 /// Rewrites the URLs in one response.
 #[derive(Debug, Clone)]
 pub struct Rewriter {
@@ -112,28 +123,30 @@ impl Rewriter {
         })
     }
 
-    /// Decompresses, rewrites and recompresses a page; `None` if it is unchanged, malformed or larger than `bytes_max`.
-    pub fn page(&self, bytes: &[u8], encoding: Encoding, bytes_max: usize) -> Option<Vec<u8>> {
-        let bounded = |reader: &mut dyn Read| {
+    /// Decompresses, rewrites and recompresses a page; `None` if it is unchanged.
+    pub fn page(&self, bytes: &[u8], encoding: Encoding, bytes_max: usize) -> Result<Option<Vec<u8>>, RewriteError> {
+        let rewrite = |reader: &mut dyn Read| {
             let mut page = Vec::new();
-            reader.take(bytes_max as u64 + 1).read_to_end(&mut page).ok()?;
-            (page.len() <= bytes_max).then_some(page)
+            reader.take(bytes_max as u64 + 1).read_to_end(&mut page)?;
+            if page.len() > bytes_max {
+                return Err(RewriteError::TooLarge { bytes_max });
+            }
+            Ok(self.links(&page))
         };
-        match encoding {
-            Encoding::Identity => self.links(bytes),
-            Encoding::Gzip => {
-                let page = self.links(&bounded(&mut MultiGzDecoder::new(bytes))?)?;
+        let rewritten = match encoding {
+            Encoding::Identity => self.links(bytes).map(Ok),
+            Encoding::Gzip => rewrite(&mut MultiGzDecoder::new(bytes))?.map(|page| {
                 let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
-                encoder.write_all(&page).ok()?;
-                encoder.finish().ok()
-            }
-            Encoding::Deflate => {
-                let page = self.links(&bounded(&mut DeflateDecoder::new(bytes))?)?;
+                encoder.write_all(&page)?;
+                encoder.finish()
+            }),
+            Encoding::Deflate => rewrite(&mut DeflateDecoder::new(bytes))?.map(|page| {
                 let mut encoder = DeflateEncoder::new(Vec::new(), Compression::fast());
-                encoder.write_all(&page).ok()?;
-                encoder.finish().ok()
-            }
-        }
+                encoder.write_all(&page)?;
+                encoder.finish()
+            }),
+        };
+        Ok(rewritten.transpose()?)
     }
 }
 
@@ -225,26 +238,33 @@ mod tests {
         let wanted = "<!doctype html>\r\n<A  href=\"/p/proxy/x?a=1&amp;b=2\"\r\n id=é>/x</a>\
             <img src=\"/p/proxy/y.png\" alt='/z'>\
             <script>var a = '<a href=\"/no\">';</script><a href='b'>é</a><form action=\"/p/proxy/f&#34;\">";
-        let changed = rewriter().page(page.as_bytes(), Encoding::Identity, 0).expect("a page");
+        let changed = rewriter()
+            .page(page.as_bytes(), Encoding::Identity, 0)
+            .unwrap()
+            .expect("a page");
         assert_eq!(String::from_utf8_lossy(&changed), wanted);
-        assert_eq!(rewriter().page(b"<a href='b'>", Encoding::Identity, 0), None);
+        assert_eq!(rewriter().page(b"<a href='b'>", Encoding::Identity, 0).unwrap(), None);
         let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
         encoder.write_all(page.as_bytes()).expect("bytes");
         let packed = encoder.finish().expect("bytes");
-        let changed = rewriter().page(&packed, Encoding::Gzip, 4096).expect("a page");
+        let changed = rewriter().page(&packed, Encoding::Gzip, 4096).unwrap().expect("a page");
         let mut text = String::new();
         MultiGzDecoder::new(&changed[..])
             .read_to_string(&mut text)
             .expect("text");
         assert_eq!(text, wanted);
-        assert_eq!(
-            rewriter().page(&packed, Encoding::Gzip, 100),
-            None,
+        assert!(
+            matches!(
+                rewriter().page(&packed, Encoding::Gzip, 100),
+                Err(RewriteError::TooLarge { .. })
+            ),
             "the page exceeds the limit"
         );
-        assert_eq!(
-            rewriter().page(page.as_bytes(), Encoding::Deflate, 4096),
-            None,
+        assert!(
+            matches!(
+                rewriter().page(page.as_bytes(), Encoding::Deflate, 4096),
+                Err(RewriteError::Undecodable(_))
+            ),
             "the page is not deflate-encoded"
         );
     }
@@ -252,7 +272,7 @@ mod tests {
     proptest! {
         #[test]
         fn arbitrary_html_does_not_panic(page in "(<(a|img|form) |(href|src|action)=?|['\"/> é&]|\\PC){0,24}") {
-            rewriter().page(page.as_bytes(), Encoding::Identity, 0);
+            rewriter().page(page.as_bytes(), Encoding::Identity, 0).unwrap();
         }
     }
 }
