@@ -317,3 +317,29 @@ async fn proxied_response_ends_at_the_timeout_and_watch_at_drain() {
     let next = tokio::time::timeout(std::time::Duration::from_secs(5), watch.frame());
     assert!(next.await.expect("in time").is_none(), "the watch ends");
 }
+
+#[tokio::test]
+async fn write_with_owner_references_gets_a_warning() {
+    let server = pets().await;
+    let world = world(&server).await;
+    set_available(&world, "True").await;
+    let owned = r#"{"metadata":{"ownerReferences":[{"name":"a"}]}}"#;
+    for (method, path, sent, is_warned) in [
+        ("POST", "dogs", owned, true),
+        ("PATCH", "dogs/rex", owned, true),
+        ("PUT", "dogs/rex/status", owned, false),
+        ("POST", "dogs", r#"{"metadata":{}}"#, false),
+    ] {
+        let path = format!("/apis/pets.example.org/v1/namespaces/default/{path}");
+        let frames = sent
+            .as_bytes()
+            .chunks(4)
+            .map(|part| Ok::<_, Infallible>(Frame::data(Bytes::from_static(part))));
+        let mut outgoing = request(method, &path, "application/json", None);
+        *outgoing.body_mut() = boxed(StreamBody::new(stream::iter(frames)));
+        let response = world.send(outgoing).await;
+        assert_eq!(response.headers().contains_key("warning"), is_warned, "{method} {path}");
+        let bytes = response.into_body().collect().await.expect("a body").to_bytes();
+        assert_eq!(serde_json::from_slice::<Value>(&bytes).expect("JSON")["body"], sent);
+    }
+}

@@ -1,5 +1,6 @@
 //! The aggregation layer: proxying to aggregated API servers, and their part of discovery.
 
+mod dependents;
 mod documents;
 mod proxy;
 

@@ -12,6 +12,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::dependents::OwnerScan;
 use crate::authorizer::Identity;
 use crate::context::ServerState;
 use crate::discovery::aggregated::RemoteApiService;
@@ -145,6 +146,7 @@ pub(crate) async fn handle(
     *outgoing.uri_mut() = path.parse::<Uri>().unwrap_or_default();
     outgoing.headers_mut().remove(header::HOST);
     identify(outgoing.headers_mut(), user);
+    let owners = OwnerScan::start(info, outgoing.body_mut());
     // Every client requests `/apis/GROUP/VERSION`, so it gets a short timeout.
     let discovery = !info.resource_request && info.path.trim_matches('/').split('/').count() == 3;
     let mut until = deadline;
@@ -154,7 +156,7 @@ pub(crate) async fn handle(
     // A watch may send nothing before its first event. The headers of any other response must arrive before the
     // deadline.
     let head_until = (info.verb != "watch").then_some(until);
-    let (response, permit) = match proxied.send(&server.egress(), &to, head_until, permit).await {
+    let (mut response, permit) = match proxied.send(&server.egress(), &to, head_until, permit).await {
         Ok((response, Some(permit))) => (response, permit),
         Ok((upgraded, None)) => return upgraded,
         Err(ProxyError::Outbound(error)) => {
@@ -163,6 +165,7 @@ pub(crate) async fn handle(
         }
         Err(error @ ProxyError::NotUpgradable) => return failed(StatusCode::BAD_REQUEST, &error.to_string()),
     };
+    owners.warn(&mut response);
     let end = match info.verb.as_str() {
         "watch" => End::Drain(server.drain.clone()),
         _ => End::At(until),
