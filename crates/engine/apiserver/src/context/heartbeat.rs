@@ -2,6 +2,8 @@
 
 use futures_util::future::BoxFuture;
 
+use crate::protocol::body::BoxError;
+
 /// One node's heartbeat, served as its Lease in `kube-node-lease`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Heartbeat {
@@ -19,13 +21,31 @@ pub struct Heartbeat {
     pub serves: bool,
 }
 
+/// Failure to learn which controllers the leader runs.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ControllersError {
+    /// No leader is known.
+    #[error("the cluster has no leader")]
+    NoLeader,
+    /// This member leads, but is shutting down.
+    #[error("the member is stopping")]
+    Stopping,
+    /// The call to the leader failed.
+    #[error("failed to reach the leader: {0}")]
+    Unreachable(#[source] BoxError),
+    /// The leader's response is malformed.
+    #[error("failed to decode the leader's response: {0}")]
+    Undecodable(#[from] serde_json::Error),
+}
+
 /// Source of the liveness of nodes and controllers.
 pub trait Heartbeats: Send + Sync + 'static {
     /// Returns the heartbeats of all live members that are nodes.
     fn heartbeats(&self) -> Vec<Heartbeat>;
 
-    /// Returns the names of the controllers that the leader runs, or the reason why they are unknown.
-    fn running_controllers(&self) -> BoxFuture<'_, Result<Vec<String>, String>> {
+    /// Returns the names of the controllers that the leader runs.
+    fn running_controllers(&self) -> BoxFuture<'_, Result<Vec<String>, ControllersError>> {
         Box::pin(async { Ok(Vec::new()) })
     }
 }

@@ -24,7 +24,13 @@ pub(super) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
     let check = |controller: Option<&str>| {
         health::quorum(&context.server)?;
         match controller {
-            Some(wanted) if !running.clone()?.iter().any(|name| name == wanted) => {
+            Some(wanted)
+                if !running
+                    .as_ref()
+                    .map_err(ToString::to_string)?
+                    .iter()
+                    .any(|name| name == wanted) =>
+            {
                 Err(format!("{wanted} is not running on the leader; see `engenho status`"))
             }
             _ => Ok(()),

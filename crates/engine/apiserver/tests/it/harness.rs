@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use engenho_apiserver::heartbeat::ControllersError;
 use engenho_apiserver::{
     ApiServer, Body, Deps, EncryptionError, EncryptionPolicy, Encryptor, Heartbeat, Heartbeats, Identity, Observers,
     Options, StoreAuthorizer, VersionInfo, bootstrap,
@@ -78,7 +79,7 @@ impl Heartbeats for OneNode {
         }]
     }
 
-    fn running_controllers(&self) -> futures_util::future::BoxFuture<'_, Result<Vec<String>, String>> {
+    fn running_controllers(&self) -> futures_util::future::BoxFuture<'_, Result<Vec<String>, ControllersError>> {
         Box::pin(async { Ok(vec!["default-scheduler".to_owned()]) })
     }
 }

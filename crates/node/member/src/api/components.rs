@@ -3,6 +3,7 @@
 use std::sync::Weak;
 use std::time::Duration;
 
+use engenho_apiserver::heartbeat::ControllersError;
 use engenho_apiserver::{Heartbeat, Heartbeats};
 use futures_util::future::BoxFuture;
 use serde::Deserialize;
@@ -31,20 +32,19 @@ impl Heartbeats for ClusterLiveness {
         self.gossip.heartbeats()
     }
 
-    fn running_controllers(&self) -> BoxFuture<'_, Result<Vec<String>, String>> {
+    fn running_controllers(&self) -> BoxFuture<'_, Result<Vec<String>, ControllersError>> {
         Box::pin(async move {
             let member = &self.gossip.0;
-            let leader = member.status().leader.ok_or("the cluster has no leader")?;
+            let leader = member.status().leader.ok_or(ControllersError::NoLeader)?;
             if leader == member.id() {
-                let health = self.local.upgrade().ok_or("the member is stopping")?.health();
+                let health = self.local.upgrade().ok_or(ControllersError::Stopping)?.health();
                 return Ok(health.iter().map(|controller| controller.name.to_owned()).collect());
             }
             let response = member
                 .call(leader, METHOD_CONTROLLERS, bytes::Bytes::new(), DEADLINE)
                 .await;
-            let response = response.map_err(|error| format!("failed to reach the leader: {error}"))?;
-            let controllers: Vec<Controller> = serde_json::from_slice(&response)
-                .map_err(|error| format!("failed to decode the leader's response: {error}"))?;
+            let response = response.map_err(|error| ControllersError::Unreachable(error.into()))?;
+            let controllers: Vec<Controller> = serde_json::from_slice(&response)?;
             Ok(controllers.into_iter().map(|controller| controller.name).collect())
         })
     }
