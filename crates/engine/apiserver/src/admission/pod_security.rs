@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use engenho_admission::{Lookup, Operation};
 use engenho_podsecurity::{
-    Config, NAMESPACE_POD_CHECK_TIMEOUT_MS, Outcome, PODS_NOT_LISTED, Request, Target, check_pods_at, create_namespace,
-    evaluate_pod_at, evaluate_template_at, update_namespace,
+    Config, NAMESPACE_POD_CHECK_TIMEOUT_MS, Outcome, PODS_NOT_LISTED, Policy, Request, Target, check_pods_at,
+    create_namespace, evaluate_pod_at, evaluate_template_at, update_namespace,
 };
 use serde_json::Value;
 
@@ -49,6 +49,18 @@ pub(super) fn check(
         }
         _ => evaluate_pod_at(version, &config, &request, object, old),
     };
+    let labels = [
+        if operation == Operation::Create {
+            "create"
+        } else {
+            "update"
+        },
+        if target == Target::Pod { "pod" } else { "controller" },
+        subresource,
+    ];
+    let (policy, _) = Policy::from_labels_over(request.labels, &config.defaults);
+    let metrics = &context.server.metrics.pod_security;
+    metrics.record(labels, version, &policy, &outcome);
     let Outcome {
         denied,
         warnings,

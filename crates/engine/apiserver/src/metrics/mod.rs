@@ -6,6 +6,7 @@ mod families;
 mod flow;
 mod impersonation;
 mod listener;
+mod pod_security;
 
 use std::time::Duration;
 
@@ -134,6 +135,8 @@ pub struct Metrics {
     pub(crate) flow: FlowMetrics,
     /// Constrained impersonation metrics.
     pub(crate) impersonation: impersonation::ImpersonationMetrics,
+    /// Pod Security admission metrics.
+    pub(crate) pod_security: pod_security::PodSecurityMetrics,
     /// Exec, attach and port-forward requests, by subresource and proxy type.
     pub(crate) streams: IntCounterVec,
     /// Requests by audit level.
@@ -287,6 +290,7 @@ impl Default for Metrics {
             outages: parking_lot::Mutex::default(),
             flow: FlowMetrics::new(&builder),
             impersonation: impersonation::ImpersonationMetrics::new(&builder),
+            pod_security: pod_security::PodSecurityMetrics::new(&builder),
             streams: builder.counters(
                 "apiserver_websocket_streaming_requests_total",
                 "Number of exec, attach and port-forward requests that were passed to a kubelet",

@@ -182,6 +182,28 @@ async fn pods_pass_service_account_and_pod_security_admission() {
         "{refused}"
     );
     assert_eq!(w.call("POST", pods, Some(pod("b", false))).await.0, 201);
+
+    let labels = json!({"metadata": {"labels": {
+        "pod-security.kubernetes.io/warn": "restricted", "pod-security.kubernetes.io/warn-version": "v1.999",
+        "pod-security.kubernetes.io/audit": "restricted", "pod-security.kubernetes.io/audit-version": "v1.30",
+    }}});
+    w.call_typed("PATCH", namespace, "application/merge-patch+json", Some(labels))
+        .await;
+    assert_eq!(w.call("POST", pods, Some(pod("c", false))).await.0, 201);
+    let (_, metrics) = w.call("GET", "/metrics", None).await;
+    for (decision, mode, level, version, count) in [
+        ("allow", "enforce", "privileged", "latest", 1),
+        ("allow", "enforce", "baseline", "latest", 2),
+        ("deny", "enforce", "baseline", "latest", 1),
+        ("deny", "warn", "restricted", "future", 1),
+        ("deny", "audit", "restricted", "v1.30", 1),
+    ] {
+        let sample = format!(
+            "pod_security_evaluations_total{{decision={decision:?},mode={mode:?},policy_level={level:?},\
+             policy_version={version:?},request_operation=\"create\",resource=\"pod\",subresource=\"\"}} {count}\n"
+        );
+        assert!(metrics.as_str().expect("text").contains(&sample), "{sample}");
+    }
 }
 
 #[tokio::test]
