@@ -59,12 +59,33 @@ const IMPURE: [&str; 12] = [
 /// Functions that read a whole file, whatever its size.
 const UNBOUNDED_READS: [&str; 4] = ["fs::read(", "fs::read_to_string(", "from_pem_file(", "pem_file_iter("];
 
-/// Returns true for the code of commands and member services, which reads files that users name.
+/// Files and directories that may read without a limit.
+const UNBOUNDED_READERS: &[&str] = &[
+    // Test support.
+    "crates/engine/content/src/testing",
+    "crates/engine/kubelet/cri/src/testing",
+    "crates/node/harness",
+    "crates/node/testserver",
+    // Files in `/proc` and `/sys`.
+    "crates/engine/kubelet/mounts/src/reserve.rs",
+    "crates/engine/kubelet/runtime/src/cgroup",
+    "crates/engine/kubelet/runtime/src/host.rs",
+    "crates/engine/kubelet/runtime/src/shim/unreadable_mounts.rs",
+    "crates/engine/kubelet/src/cgroups.rs",
+    "crates/engine/kubelet/src/server/metrics/cadvisor.rs",
+    "crates/engine/kubelet/src/stats",
+    "crates/engine/network/cni/src/kernel",
+    // Files that only root writes.
+    "crates/engine/network/cni/src/managers.rs",
+    "crates/engine/storage",
+    // A guest's own reads, under its container's memory limit.
+    "crates/engine/kubelet/runtime/guests/src/tlisp.rs",
+];
+
+/// Returns true for the code of commands, member services and the engine, which reads files that users or pods control.
 fn needs_bounded_reads(path: &Path) -> bool {
-    let is_for_tests = ["crates/node/harness", "crates/node/testserver"]
-        .iter()
-        .any(|folder| path.starts_with(folder));
-    path.starts_with("crates/node") && !is_for_tests
+    let is_in = |folders: &[&str]| folders.iter().any(|folder| path.starts_with(folder));
+    is_in(&["crates/engine", "crates/node"]) && !is_in(UNBOUNDED_READERS)
 }
 
 /// Checks every source file.
@@ -310,6 +331,8 @@ mod tests {
         let text = "//! Says.\nfs::read(\"/proc/stat\");\nstd::fs::read_to_string(path);\n";
         let found = messages("crates/node/src/a.rs", text);
         assert_eq!((found.len(), found[0].0), (1, 3));
+        assert_eq!(messages("crates/engine/kubelet/src/a.rs", text), found);
+        assert_eq!(messages("crates/engine/kubelet/src/stats/a.rs", text), []);
         assert_eq!(messages("crates/node/tests/it/a.rs", text), []);
     }
 

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use engenho_podspec::IdRange;
 use engenho_podspec::resize::ResourceAllocation;
-use foundation::file;
+use foundation::{file, input};
 use k8s_openapi::api::core::v1::Pod;
 use serde::{Deserialize, Serialize};
 
@@ -108,7 +108,7 @@ fn read(path: &Path) -> io::Result<PodCheckpoint> {
     if std::fs::metadata(path)?.len() > FILE_BYTES_MAX {
         return Err(io::Error::other("file is too large"));
     }
-    Ok(serde_json::from_slice(&std::fs::read(path)?)?)
+    Ok(serde_json::from_slice(&input::read(path, input::FILE_BYTES_MAX)?)?)
 }
 
 #[cfg(test)]

@@ -30,6 +30,8 @@
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
+use foundation::input;
+
 use crate::protocol::Exit;
 
 /// Root directories of the runtime's state.
@@ -122,7 +124,7 @@ impl ContainerDirs {
 
     /// Returns the exit status, if the shim recorded one.
     pub(crate) fn read_exit(&self) -> Option<Exit> {
-        serde_json::from_slice(&std::fs::read(self.exit()).ok()?).ok()
+        serde_json::from_slice(&input::read(self.exit(), input::FILE_BYTES_MAX).ok()?).ok()
     }
 
     /// Returns the path of the marker file that is created when the container starts.

@@ -7,7 +7,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Component, Path, PathBuf};
 
-use foundation::mountinfo;
+use foundation::{input, mountinfo};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
 use rustix::mount::{
@@ -239,9 +239,8 @@ pub(crate) fn read_in(root: &Path, path: &str) -> io::Result<Option<String>> {
         return Ok(None);
     }
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let file = fs::File::from(rustix::fs::open(descriptor_path(&file), flags, Mode::empty())?);
-    let mut text = Vec::new();
-    io::Read::read_to_end(&mut io::Read::take(file, IMAGE_FILE_BYTES_MAX), &mut text)?;
+    let mut file = fs::File::from(rustix::fs::open(descriptor_path(&file), flags, Mode::empty())?);
+    let text = input::read_from(&mut file, IMAGE_FILE_BYTES_MAX)?;
     Ok(Some(String::from_utf8_lossy(&text).into_owned()))
 }
 
@@ -407,5 +406,14 @@ mod tests {
             assert_eq!((made.is_dir(), made.is_file()), (is_dir, !is_dir), "{path}");
         }
         assert_eq!(fs::read_to_string(root.join("there")).expect("a file"), "as it was");
+    }
+
+    #[test]
+    fn oversized_image_file_is_refused_instead_of_truncated() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let file = fs::File::create(dir.path().join("passwd")).expect("a file");
+        file.set_len(IMAGE_FILE_BYTES_MAX + 1).expect("a sparse file");
+        let error = read_in(dir.path(), "/passwd").expect_err("a refusal");
+        assert_eq!(error.kind(), io::ErrorKind::FileTooLarge);
     }
 }

@@ -1,12 +1,11 @@
 //! Persistent sandbox and container records (protobuf). Fields are only ever added, so that records of older releases
 //! stay readable.
 
-use std::fs;
 use std::io;
 use std::path::Path;
 
 use engenho_cri::v1;
-use foundation::file;
+use foundation::{file, input};
 use prost::Message;
 
 /// Persistent state of a sandbox.
@@ -77,7 +76,9 @@ pub(crate) struct ImageVolume {
 /// Reads a record. Returns `None` if the file is missing, empty or cannot be decoded. Records are not fsynced, because no
 /// container outlives a power failure. That can leave an empty file, which protobuf would decode as a record without an ID.
 pub(crate) fn read<R: Message + Default>(path: &Path) -> Option<R> {
-    let content = fs::read(path).ok().filter(|content| !content.is_empty())?;
+    let content = input::read(path, input::FILE_BYTES_MAX)
+        .ok()
+        .filter(|content| !content.is_empty())?;
     R::decode(content.as_slice()).ok()
 }
 

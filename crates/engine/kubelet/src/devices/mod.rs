@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use engenho_cri::v1;
 use engenho_podspec::Devices as CriDevices;
-use foundation::{file, task};
+use foundation::{file, input, task};
 use k8s_openapi::api::core::v1::{Pod, ResourceStatus};
 use parking_lot::Mutex;
 use tokio::net::UnixListener;
@@ -82,7 +82,7 @@ pub(crate) struct DeviceManager {
 impl DeviceManager {
     /// Creates a manager for the device plugin directory `dir`. It is idle until [`DeviceManager::run`].
     pub fn new(dir: PathBuf, stop: CancellationToken) -> Arc<Self> {
-        let known = std::fs::read(dir.join(RESOURCES)).ok();
+        let known = input::read(dir.join(RESOURCES), input::FILE_BYTES_MAX).ok();
         let known: BTreeSet<String> = known
             .and_then(|text| serde_json::from_slice(&text).ok())
             .unwrap_or_default();

@@ -1,11 +1,11 @@
 //! The DRA checkpoint: the claims in use, in one file that is replaced atomically and synced to disk.
 
-use std::fs::{self, File};
-use std::io::{self, Read};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use foundation::file;
+use foundation::{file, input};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::claims::Claims;
@@ -69,8 +69,7 @@ impl Checkpoint {
 }
 
 fn read(path: &Path) -> io::Result<Claims> {
-    let mut content = Vec::new();
-    File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut content)?;
+    let content = input::read(path, FILE_BYTES_MAX)?;
     Ok(serde_json::from_slice(&content)?)
 }
 

@@ -10,9 +10,9 @@ use std::path::Path;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use engenho_cri::v1::AuthConfig;
+use foundation::input;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::Value;
-use tokio::io::AsyncReadExt;
 
 /// Maximum number of credentials tried for one image.
 const TRIED_MAX: usize = 16;
@@ -94,9 +94,8 @@ pub(super) fn lookup(all: Vec<Entries>, registry: &str, repository: &str) -> Vec
 /// Reads the node's credentials file. Returns no entries if the file is missing or unreadable.
 pub(super) async fn of_file(path: &Path) -> Entries {
     let read = async {
-        let mut bytes = Vec::new();
-        let file = tokio::fs::File::open(path).await?;
-        file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).await?;
+        let path = path.to_owned();
+        let bytes = tokio::task::spawn_blocking(move || input::read(path, FILE_BYTES_MAX)).await??;
         Ok::<Entries, io::Error>(parse_config(&bytes)?)
     };
     match read.await {

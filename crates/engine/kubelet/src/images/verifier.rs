@@ -1,12 +1,11 @@
 //! Credential verification for cached images: applies the policy to the pull records, and keeps them on disk.
 
-use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use engenho_cri::{IMPORTED_ANNOTATION, Runtime, RuntimeError, v1};
-use foundation::file;
+use foundation::{file, input};
 use parking_lot::Mutex;
 
 use super::name::ImageName;
@@ -99,8 +98,7 @@ impl Verifier {
 }
 
 fn read(path: &Path) -> io::Result<PullRecords> {
-    let mut content = Vec::new();
-    File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut content)?;
+    let content = input::read(path, FILE_BYTES_MAX)?;
     Ok(serde_json::from_slice(&content)?)
 }
 

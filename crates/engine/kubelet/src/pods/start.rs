@@ -15,6 +15,7 @@ use engenho_podspec::{
     ContainerContext, ImageUser, NodeSettings, PodContext, Sources, container_config, environment, hosts_file,
     referenced, sub_paths,
 };
+use foundation::input;
 use k8s_openapi::api::core::v1::{ImageVolumeSource, LifecycleHandler, Pod, Secret};
 
 use super::containers::PodContainer;
@@ -194,7 +195,8 @@ impl ContainerStarter {
             let path = self.volumes.sub_path(uid, volume, mount).await;
             context.sub_paths.insert(sub.mount, path.map_err(StartError::config)?);
         }
-        let host_hosts = tokio::fs::read_to_string(HOSTS).await.unwrap_or_default();
+        let host_hosts = tokio::task::spawn_blocking(|| input::read_to_string(HOSTS, input::FILE_BYTES_MAX)).await;
+        let host_hosts = host_hosts.map_err(StartError::config)?.unwrap_or_default();
         let hosts = hosts_file(&context.pod, &addresses, &host_hosts).map_err(StartError::config)?;
         let files = HostFiles {
             pod_dir: self.pods_dir.join(uid),
@@ -383,8 +385,8 @@ impl HostFiles {
         let mut hosts = None;
         if let Some(text) = self.hosts {
             let path = self.pod_dir.join("etc-hosts");
-            // Running containers have this file bind-mounted, so overwrite it in place.
-            if std::fs::read_to_string(&path).ok().as_ref() != Some(&text) {
+            // Running containers have this file bind-mounted, so overwrite it in place. They can also enlarge it.
+            if input::read_to_string(&path, text.len() as u64).ok().as_ref() != Some(&text) {
                 std::fs::write(&path, text)?;
                 std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644))?;
             }

@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use foundation::file;
+use foundation::{file, input};
 
 use crate::Shared;
 use crate::zone::ZoneSnapshot;
@@ -25,7 +25,7 @@ pub(crate) fn load(path: &Path) -> Option<ZoneSnapshot> {
 
 /// Returns the data of the `kube-dns` ConfigMap that [`save_custom`] wrote last.
 pub(crate) fn load_custom(path: &Path) -> Option<BTreeMap<String, String>> {
-    serde_json::from_slice(&std::fs::read(path.with_extension("custom.json")).ok()?).ok()
+    serde_json::from_slice(&input::read(path.with_extension("custom.json"), BYTES_MAX).ok()?).ok()
 }
 
 /// Writes the data of the `kube-dns` ConfigMap next to the zone snapshot.

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use foundation::file;
+use foundation::{file, input};
 use serde::{Deserialize, Serialize};
 
 use super::names;
@@ -62,7 +62,7 @@ impl VolumeData {
         make_dir(dir, GROUP_MAY_ENTER)?;
         let path = dir.join(VOLUME_DATA);
         let text = serde_json::to_vec(self).map_err(|error| VolumeError::Invalid(error.to_string()))?;
-        if fs::read(&path).is_ok_and(|old| old == text) {
+        if input::read(&path, BYTES_MAX).is_ok_and(|old| old == text) {
             return Ok(());
         }
         file::replace(&path, text, file::PUBLIC).map_err(VolumeError::io("write", &path))
@@ -72,15 +72,13 @@ impl VolumeData {
     /// failure. No retry brings that back, so an error would keep the pod terminating forever.
     pub fn load(dir: &Path) -> Result<Option<Self>, VolumeError> {
         let path = dir.join(VOLUME_DATA);
-        match fs::metadata(&path) {
+        let text = match input::read(&path, BYTES_MAX) {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(None),
-            Err(error) => return Err(VolumeError::io("access", path)(error)),
-            Ok(metadata) if metadata.len() > BYTES_MAX => {
+            Err(error) if error.kind() == ErrorKind::FileTooLarge => {
                 return Err(VolumeError::Invalid(format!("{} is too large", path.display())));
             }
-            Ok(_) => {}
-        }
-        let text = fs::read(&path).map_err(VolumeError::io("read", &path))?;
+            read => read.map_err(VolumeError::io("read", &path))?,
+        };
         if text.iter().all(|byte| *byte == 0) {
             return Ok(None);
         }

@@ -10,6 +10,7 @@ use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, chown, symlink};
 use std::path::{Path, PathBuf};
 
+use foundation::input;
 use k8s_openapi::jiff::Timestamp;
 
 use crate::VolumeError;
@@ -118,9 +119,9 @@ fn holds(dir: &Path, payload: &BTreeMap<PathBuf, &File>) -> bool {
                 left.push(path);
                 continue;
             }
-            let is_same = payload
-                .get(&path)
-                .is_some_and(|file| fs::read(entry.path()).is_ok_and(|data| data == file.data));
+            let is_same = payload.get(&path).is_some_and(|file| {
+                input::read(entry.path(), file.data.len() as u64).is_ok_and(|data| data == file.data)
+            });
             if !is_same {
                 return false;
             }

@@ -5,6 +5,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use foundation::input;
 use serde::{Deserialize, Serialize};
 
 use crate::VolumeError;
@@ -99,7 +100,7 @@ impl Records {
     /// Returns a volume's record, or `None` if it is missing or damaged.
     pub fn get(&self, name: &str) -> Option<Record> {
         let file = self.file(name);
-        let record = serde_json::from_slice(&fs::read(&file).ok()?).inspect_err(
+        let record = serde_json::from_slice(&input::read(&file, input::FILE_BYTES_MAX).ok()?).inspect_err(
             |error| tracing::warn!(path = %file.display(), %error, "failed to parse local-path volume record"),
         );
         record.ok()

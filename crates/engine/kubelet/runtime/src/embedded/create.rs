@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use engenho_cri::{RuntimeError, v1};
+use foundation::input;
 use oci_spec::image::ImageConfiguration;
 use prost::Message;
 
@@ -120,7 +121,8 @@ impl Embedded {
             layers: texts(layers),
             images: volumes,
             namespaces: self.namespaces_for(sandbox, &config)?,
-            hostname: fs::read_to_string(sandbox.dirs.persistent.join("hostname"))
+            // The pod's containers can write to this file.
+            hostname: input::read_to_string(sandbox.dirs.persistent.join("hostname"), input::KIB)
                 .unwrap_or_default()
                 .trim()
                 .to_owned(),
@@ -343,7 +345,7 @@ pub(super) fn write_bundle(dir: &Path, bundle: &Bundle) -> io::Result<()> {
 /// Updates the cgroup limits in the `launch` file of a container that has not started.
 pub(super) fn change_settings(dir: &Path, settings: Vec<CgroupWrite>) -> io::Result<()> {
     let file = dir.join("launch");
-    let mut launch = Launch::decode(fs::read(&file)?.as_slice()).map_err(io::Error::other)?;
+    let mut launch = Launch::decode(input::read(&file, input::FILE_BYTES_MAX)?.as_slice()).map_err(io::Error::other)?;
     launch
         .settings
         .retain(|old| settings.iter().all(|new| new.path != old.path));
@@ -408,7 +410,7 @@ fn filters(security: &v1::LinuxContainerSecurityContext, bounding: u64) -> Resul
         ProfileType::RuntimeDefault => seccomp::runtime_default(bounding),
         ProfileType::Localhost => {
             let path = &asked.localhost_ref;
-            let text = foundation::input::read_to_string(path, PROFILE_BYTES_MAX)
+            let text = input::read_to_string(path, PROFILE_BYTES_MAX)
                 .map_err(|error| RuntimeError::Invalid(format!("failed to read seccomp profile {path}: {error}")))?;
             seccomp::Profile::read(&text).and_then(|profile| seccomp::compile(&profile, bounding))
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use engenho_cri::{InfoSubject, RuntimeError};
+use foundation::input;
 use serde_json::{Value, json};
 
 use super::images::image_error;
@@ -51,7 +52,7 @@ impl Embedded {
         let container = self.container(id)?;
         let file = container.dirs.run.join("config.json");
         // The bundle does not survive a reboot.
-        let spec = blocking(move || Ok(std::fs::read(file).unwrap_or_default())).await?;
+        let spec = blocking(move || Ok(input::read(file, input::FILE_BYTES_MAX).unwrap_or_default())).await?;
         let spec: Value = serde_json::from_slice(&spec).unwrap_or_default();
         let (cgroup, upper) = (container.record.lock().group.clone(), container.dirs.upper());
         Ok(json!({

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_sync::try_blocking;
+use foundation::input;
 use futures_util::future::join_all;
 use parking_lot::RwLock;
 use tokio::sync::broadcast;
@@ -82,7 +83,7 @@ pub(super) async fn prepare(options: EmbeddedOptions) -> Result<Embedded, StartE
 fn clear_other_boot(layout: &Layout) -> io::Result<()> {
     // Every release compares the line break too.
     let now = foundation::boot::id()? + "\n";
-    if fs::read_to_string(layout.boot()).is_ok_and(|boot| boot == now) {
+    if input::read_to_string(layout.boot(), input::KIB).is_ok_and(|boot| boot == now) {
         return Ok(());
     }
     for entry in fs::read_dir(&layout.run_dir)? {

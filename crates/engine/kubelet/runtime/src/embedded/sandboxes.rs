@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_cri::{RuntimeError, v1};
-use foundation::task;
+use foundation::{input, task};
 use tokio::time::timeout;
 
 use super::state::{self, Lifecycle, Sandbox, UNKNOWN_EXIT_CODE, namespaces, pod_cgroup, shares_processes};
@@ -580,7 +580,7 @@ fn prepare(
     fs::create_dir_all(&dirs.run)?;
     records::write(&dirs.record(), record)?;
     fs::write(dirs.persistent.join("hostname"), format!("{}\n", plan.hostname))?;
-    let host_file = |path: &str| fs::read_to_string(path).unwrap_or_default();
+    let host_file = |path: &str| input::read_to_string(path, input::FILE_BYTES_MAX).unwrap_or_default();
     fs::write(dirs.persistent.join("hosts"), host_file("/etc/hosts"))?;
     let resolver = match config.dns_config.as_ref().map(resolver) {
         Some(text) if !text.is_empty() => text,

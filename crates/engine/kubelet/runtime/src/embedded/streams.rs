@@ -12,7 +12,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use engenho_cri::{Duplex, RuntimeError, Session, TerminalSize, v1};
-use foundation::task;
+use foundation::{input, task};
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::unix::pipe;
@@ -350,10 +350,12 @@ fn write_process(
     command: Vec<String>,
     terminal: bool,
 ) -> io::Result<()> {
-    let config: serde_json::Value = serde_json::from_slice(&fs::read(container.join("config.json"))?)?;
+    let config: serde_json::Value =
+        serde_json::from_slice(&input::read(container.join("config.json"), input::FILE_BYTES_MAX)?)?;
     let mut process = config["process"].clone();
     process["terminal"] = terminal.into();
-    let mut launch = Launch::decode(fs::read(container.join("launch"))?.as_slice()).map_err(io::Error::other)?;
+    let mut launch = Launch::decode(input::read(container.join("launch"), input::FILE_BYTES_MAX)?.as_slice())
+        .map_err(io::Error::other)?;
     if let Some(guest) = &mut launch.guest {
         guest.compiled.take_if(|_| command.first() != launch.args.first());
         guest.message_path = None;

@@ -6,9 +6,11 @@ pub(crate) mod cache;
 pub(crate) mod spec;
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::sync::OnceLock;
 use std::time::Duration;
+
+use foundation::input;
 
 const PROGRAM_BYTES_MAX: u64 = 512 << 20;
 
@@ -53,9 +55,7 @@ impl Program {
 
 fn read_program(mut file: File) -> io::Result<Vec<u8>> {
     check_size(&file.metadata()?)?;
-    let mut content = Vec::new();
-    file.read_to_end(&mut content)?;
-    Ok(content)
+    input::read_from(&mut file, PROGRAM_BYTES_MAX)
 }
 
 fn check_size(file: &std::fs::Metadata) -> io::Result<()> {

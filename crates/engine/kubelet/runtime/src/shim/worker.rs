@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
+use foundation::input;
 use libcontainer::container::builder::ContainerBuilder;
 use libcontainer::syscall::syscall::SyscallType;
 use nix::sys::signal::{SigSet, Signal, kill};
@@ -219,11 +220,7 @@ fn moved_to(state: &Path, container: &str) -> Option<String> {
 
 fn read_launch(path: &Path) -> Result<Launch, Failure> {
     let failed = |error: &dyn std::fmt::Display| Failure::other(format!("failed to read {}: {error}", path.display()));
-    let file = fs::File::open(path).map_err(|error| failed(&error))?;
-    let mut bytes = Vec::new();
-    file.take(LAUNCH_BYTES_MAX)
-        .read_to_end(&mut bytes)
-        .map_err(|error| failed(&error))?;
+    let bytes = input::read(path, LAUNCH_BYTES_MAX).map_err(|error| failed(&error))?;
     Launch::decode(bytes.as_slice()).map_err(|error| failed(&error))
 }
 
