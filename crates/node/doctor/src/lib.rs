@@ -2,12 +2,13 @@
 
 mod network;
 mod pods;
+mod saved_ruleset;
 mod storage;
 mod system;
 mod volumes;
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use engenho_host::runtime::Runtime;
 use ipnet::IpNet;
@@ -99,6 +100,7 @@ pub fn run(options: &CheckOptions) -> Vec<Check> {
     let mut checks = system::checks(&options.default_name);
     checks.extend(storage::checks(&options.data_dir, options.runtime != Runtime::None));
     checks.extend(network::checks(options));
+    checks.extend(saved_ruleset::checks(Path::new("/")));
     checks.extend(pods::checks(options));
     checks.extend(volumes::checks(options));
     checks
