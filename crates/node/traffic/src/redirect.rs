@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use engenho_gateway_config::{Delta, Entries, Entry, Frontend, Listener, Mode};
 use engenho_nft::{
-    Base, Chain, ChainType, Element, Error, Expression, Field, Hook, Protocol, Register, Rule, Set, Side, Table, Value,
-    Version, join, priority, steps,
+    Base, Chain, ChainType, Element, Error, Expression, Field, Hook, Meta, Protocol, Register, Rule, Set, Side, Table,
+    Value, Version, join, priority, steps,
 };
 
 const TABLE: &str = "engenho-contracts";
@@ -107,6 +107,12 @@ fn rule(version: Version) -> Rule {
             from: FIRST,
             not: false,
         },
+        // `nft -f` accepts a redirect to a port only after a match of the protocol.
+        Expression::Meta {
+            to: FIRST,
+            key: Meta::Protocol,
+        },
+        steps::equals(FIRST, [Protocol::Tcp.number()]),
         Expression::Load {
             to: FIRST,
             value: PORT.to_be_bytes().into(),

@@ -145,7 +145,7 @@ pub enum Field {
     /// An IP protocol number.
     Protocol = 12,
     Port = 13,
-    /// A 32-bit number in host byte order, displayed in hexadecimal.
+    /// A 32-bit number in host byte order.
     Number = 19,
     /// An interface index, whose value is a [`Value::Number`].
     Interface = 20,

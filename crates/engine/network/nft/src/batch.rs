@@ -6,7 +6,7 @@ use netlink_bindings::utils::IterableChunks;
 
 use crate::expression::{milliseconds, put_value};
 use crate::object::{Chain, Element, Extent, MapsTo, Rule, Set, Table, Target};
-use crate::userdata::{COMMENT, SET_COMMENT, comment, read_comment};
+use crate::userdata::{self, COMMENT, comment, read_comment};
 use crate::wire::{self, Attributes, BATCH_GENERATION, LIST_ELEMENT, element, flag, message};
 
 /// Maximum size of the elements in one message, in bytes. A netlink attribute holds less than 64 KiB.
@@ -164,14 +164,6 @@ impl Batch {
         self.elements(message::ELEMENT_DELETE, 0, set, elements);
     }
 
-    /// Deletes all elements of a set or map.
-    pub fn flush_set(&mut self, set: &str) {
-        self.message(message::ELEMENT_DELETE, 0, |out, table| {
-            out.put_text(element::TABLE, table);
-            out.put_text(element::SET, set);
-        });
-    }
-
     fn elements<'a>(&mut self, kind: u16, flags: u16, set: &str, elements: impl IntoIterator<Item = &'a Element>) {
         let mut elements = elements.into_iter().peekable();
         let new = kind == message::ELEMENT_NEW;
@@ -247,8 +239,8 @@ pub(crate) fn put_set(out: &mut Vec<u8>, set: &Set) {
     if let Some(timeout) = set.written.and_then(|written| written.timeout) {
         out.put_u64(wire::set::TIMEOUT, milliseconds(timeout));
     }
-    if let Some(text) = &set.comment {
-        out.put(wire::set::USERDATA, &comment(SET_COMMENT, text));
+    if let Some(data) = userdata::of_set(set) {
+        out.put(wire::set::USERDATA, &data);
     }
 }
 

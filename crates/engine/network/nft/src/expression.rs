@@ -214,8 +214,8 @@ pub enum Expression {
     },
     /// Loads the map's value for a key. Does not match if the key is absent.
     ///
-    /// Never pass the value to a lookup or a [`Dynset`](Self::Dynset). The kernel accepts that, but libnftables aborts
-    /// when it reads such a rule, which ends `nft` and firewalld.
+    /// Never pass the register `to` to a lookup or a [`Dynset`](Self::Dynset). The kernel accepts that, but libnftables
+    /// aborts when it reads such a rule, which ends `nft` and firewalld.
     Map {
         map: Name,
         from: Register,

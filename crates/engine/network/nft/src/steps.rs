@@ -64,13 +64,17 @@ pub fn load_port(to: Register) -> [Expression; 2] {
         to,
         key: Meta::Protocol,
     };
-    let port = Expression::Payload {
-        to: to.after(1),
+    [protocol, load_destination_port(to.after(1))]
+}
+
+/// Loads the destination port.
+pub fn load_destination_port(to: Register) -> Expression {
+    Expression::Payload {
+        to,
         header: Header::Transport,
         offset: 2,
         length: 2,
-    };
-    [protocol, port]
+    }
 }
 
 /// Offsets in the IPv4 and IPv6 headers, in bytes.

@@ -93,8 +93,6 @@ impl NftObject {
 pub struct Changes {
     /// Elements to delete, by set. An element whose value changes is deleted and added.
     pub gone: BTreeMap<Name, Vec<Arc<Element>>>,
-    /// Dynamic sets that are no longer claimed. A claim before their deletion must not bring their elements back.
-    pub flushed: Vec<Name>,
     pub sets: Vec<(Arc<Set>, Option<Arc<[Element]>>)>,
     pub chains: Vec<Arc<Chain>>,
     /// Names of the `chains` that already exist with different rules.
@@ -123,7 +121,6 @@ impl Changes {
         for (set, elements) in &self.gone {
             batch.delete_elements(set, elements.iter().map(Arc::as_ref));
         }
-        self.flushed.iter().for_each(|set| batch.flush_set(set));
         for (set, constant) in &self.sets {
             batch.add_set(set);
             batch.add_elements(&set.name, constant.iter().flat_map(|elements| elements.iter()));
@@ -262,7 +259,6 @@ impl DesiredState {
                 Some(NftObject::Element(set, element)) => {
                     changes.gone.entry(set.clone()).or_default().push(element.clone());
                 }
-                Some(NftObject::Set(set)) if set.written.is_some() => changes.flushed.push(set.name.clone()),
                 Some(NftObject::Chain(chain)) if wanted.is_some() => {
                     changes.rewritten.insert(chain.name.clone());
                 }

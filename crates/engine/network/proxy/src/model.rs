@@ -205,6 +205,12 @@ impl Model {
         self.sets.get(set).map_or(0, |(_, elements)| elements.len())
     }
 
+    /// Returns the number of elements that packets can add to all sets.
+    pub fn dynamic_capacity(&self) -> u32 {
+        let limits = self.sets.values().filter_map(|(set, _)| set.written);
+        limits.map(|limit| limit.size).sum()
+    }
+
     /// Passes a packet through the hooks of a node with the addresses `own`. A packet from one of them is locally
     /// generated.
     pub fn send(&self, own: &[IpAddr], packet: &Packet) -> Result<Packet, Lost> {
@@ -274,7 +280,6 @@ impl Model {
                     Meta::Protocol => registers.put(*to, &[packet.protocol.number()]),
                     other => panic!("{other:?}"),
                 },
-                Expression::Load { to, value } => registers.put(*to, value),
                 Expression::SetMark { from } => packet.mark = registers.number(*from),
                 Expression::Conntrack {
                     to,

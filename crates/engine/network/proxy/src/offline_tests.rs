@@ -31,8 +31,7 @@ fn service(number: usize, ports: usize, endpoints: usize, external: usize, affin
         json!({"kind": "Service", "metadata": metadata, "spec": {
             "clusterIPs": [address(96, number)], "ports": ports, "externalTrafficPolicy": "Local",
             "externalIPs": list(external, |ip| json!(address(200, ip))),
-            "sessionAffinity": if affinity > 0 { "ClientIP" } else { "None" },
-            "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": affinity}}}}),
+            "sessionAffinity": "ClientIP", "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": affinity}}}}),
         json!({"kind": "EndpointSlice", "metadata": metadata, "addressType": "IPv4", "ports": ports,
             "endpoints": list(endpoints, |ip| json!({"addresses": [address(1, ip)], "nodeName": "here"}))}),
     ]
@@ -88,6 +87,12 @@ fn service_whose_fields_multiply_is_refused_and_its_neighbour_is_not() {
 
 #[test]
 fn chains_of_a_namespace_are_limited() {
+    let services = (0..CHAINS_MAX + 10).flat_map(|number| service(number, 1, 1, 0, 1 + number));
+    assert_eq!(plan(&Vec::from_iter(services)).warnings, 10);
+}
+
+#[test]
+fn chains_of_source_ranges_are_limited() {
     let services = (0..CHAINS_MAX + 10).map(|number| {
         let [mut guarded, _] = service(number, 1, 0, 0, 0);
         guarded["spec"]["type"] = json!("LoadBalancer");
@@ -96,6 +101,19 @@ fn chains_of_a_namespace_are_limited() {
         guarded
     });
     assert_eq!(plan(&Vec::from_iter(services)).warnings, 10);
+}
+
+#[test]
+fn frontends_and_affinity_do_not_multiply_the_cost_of_endpoints() {
+    for (affinity, external) in [("None", 8), ("None", 1000), ("ClientIP", 1)] {
+        let [mut large, slice] = service(0, 6, 1000, external, 10);
+        large["spec"]["sessionAffinity"] = json!(affinity);
+        assert_eq!(
+            plan(&[large, slice]).warnings,
+            0,
+            "{affinity} with {external} external IPs"
+        );
+    }
 }
 
 #[test]
@@ -123,7 +141,7 @@ proptest! {
 
     #[test]
     fn services_of_a_namespace_stay_within_the_limits(
-        shapes in prop::collection::vec((count(10), count(10), count(10), 0..3_usize), 1..6),
+        shapes in prop::collection::vec((count(10), count(10), count(10), 1..4_usize), 1..6),
     ) {
         let build = |(number, shape): (usize, &(_, _, _, _))| service(number, shape.0, shape.1, shape.2, shape.3);
         let size = plan(&Vec::from_iter(shapes.iter().enumerate().flat_map(build)));

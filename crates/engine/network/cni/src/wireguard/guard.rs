@@ -23,8 +23,8 @@ pub(crate) fn apply(
     protected: &BTreeSet<IpNet>,
     clear: &BTreeSet<IpNet>,
 ) -> Result<(), Error> {
-    // No interface has this index.
-    let index = index.unwrap_or(u32::MAX).to_ne_bytes();
+    // No interface has this index, the highest that `nft -f` accepts.
+    let index = index.unwrap_or(i32::MAX.cast_unsigned()).to_ne_bytes();
     let load = |key| Expression::Meta { to: FIRST, key };
     let drop = || [Expression::Verdict(Verdict::Drop)];
     let confine = |interface: Meta, side: Side| {

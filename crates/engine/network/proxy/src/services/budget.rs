@@ -20,16 +20,13 @@ pub const CHAINS_MAX: usize = 500;
 /// The limit that a Service exceeds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Excess {
-    #[error(
-        "its ports times its endpoints and external IPs exceed {SERVICE_SIZE_MAX}, where an endpoint counts once for each \
-         IP and node port, or 10 times with session affinity; split it into smaller Services"
-    )]
+    #[error("its ports times its endpoints and external IPs exceed {SERVICE_SIZE_MAX}; split it into smaller Services")]
     Service,
     #[error("the Services of its namespace need more than {ELEMENTS_MAX} nftables elements; move some to another one")]
     Elements,
     #[error(
-        "the Services of its namespace need more than {CHAINS_MAX} nftables chains; use fewer different \
-         endpoint counts and source ranges"
+        "the Services of its namespace need more than {CHAINS_MAX} nftables chains; use fewer different session \
+         affinity timeouts and source ranges"
     )]
     Chains,
 }

@@ -7,10 +7,6 @@
 //! |---|---|---|
 //! | `services` | Service IP, protocol, port | the next chain |
 //! | `node-ports` | protocol, NodePort | the next chain |
-//! | `endpoints`, `local-endpoints` | cluster IP, protocol, port, index | endpoint IP and port |
-//! | `address-endpoints`, `local-address-endpoints` | external IP, protocol, port, index | endpoint IP and port |
-//! | `port-endpoints`, `local-port-endpoints` | protocol, NodePort, index | endpoint IP and port |
-//! | `clients-...` | a client IP with session affinity to one endpoint | |
 //! | `closed`, `closed-ports` | as `services` and `node-ports` | the verdict without endpoints |
 //! | `loopback-listeners` | protocol, NodePort that a host process has on 127.0.0.1 | |
 //! | `addresses` | cluster IP | |
@@ -18,7 +14,7 @@
 //! | `loops` | an endpoint IP twice, to detect hairpin traffic | |
 //! | `pods-...`, `port-addresses-...` | pod CIDRs; NodePort CIDRs | |
 //!
-//! The last chain is a [picker](super::picker), which chooses the endpoint.
+//! The last chain is a [picker](super::picker), which chooses the endpoint through maps of its own.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -29,7 +25,7 @@ use engenho_nft::{
 };
 use ipnet::IpNet;
 
-use super::picker;
+use super::picker::{self, EndpointPicker};
 use crate::NodePorts;
 use crate::desired::NftObject;
 use crate::ranges::{self, Range};
@@ -67,7 +63,7 @@ fn mark() -> [Expression; 3] {
     ]
 }
 
-pub(super) fn lookup(set: String, from: Register, not: bool) -> Expression {
+fn lookup(set: String, from: Register, not: bool) -> Expression {
     Expression::Lookup {
         set: set.into(),
         from,
@@ -258,45 +254,50 @@ impl Layout {
         (self.node_ports == NodePorts::All).then(|| rule(version, by_port))
     }
 
-    /// Returns the chain for cluster IP traffic, which ends with the rules of `picker`.
-    pub fn inner(&self, version: Version, picker: Chain) -> Chain {
+    /// Returns the chain that DNATs cluster IP traffic to an endpoint.
+    pub fn inner(&self, choice: EndpointPicker) -> Chain {
+        let version = choice.version;
         // Masquerade clients outside the pod CIDRs: a remote endpoint would not route its replies through this node.
         let outsiders = self.pods(version).map(|pods| {
             let outsiders = [version.load(Side::Source, FIRST), lookup(pods, FIRST, true)];
             rule(version, outsiders.into_iter().chain(mark()))
         });
-        Chain::new(picker.name, outsiders.into_iter().chain(picker.rules)).stamped()
+        Chain::new(choice.name(), outsiders.into_iter().chain(choice.rules())).stamped()
     }
 
-    /// Returns the chain that leads external traffic to one of these pickers.
+    /// Returns the chains that DNAT external traffic to an endpoint, the entry chain first.
     ///
     /// With `local` (`externalTrafficPolicy: Local`), traffic from outside stays on this node and keeps its source IP.
     /// Pods and the node itself still reach all endpoints, as if their traffic had left and returned through another
     /// node.
-    pub fn outer(&self, version: Version, cluster: &str, local: Option<Option<&str>>) -> Chain {
-        let go = |picker: &str| verdict(Verdict::Goto(picker.into()));
+    pub fn outer(&self, cluster: EndpointPicker, local: Option<Option<EndpointPicker>>) -> Vec<Chain> {
+        let version = cluster.version;
+        let go = |choice: &EndpointPicker| verdict(Verdict::Goto(choice.name().into()));
+        let mut chains = vec![Chain::new(cluster.name(), cluster.rules())];
         let (name, rules) = match local {
             None => {
-                let rules = vec![Rule::new(mark().into_iter().chain([go(cluster)]))];
-                (format!("from-outside-to-{cluster}"), rules)
+                let rules = vec![Rule::new(mark().into_iter().chain([go(&cluster)]))];
+                (format!("from-outside-to-{}", cluster.name()), rules)
             }
             Some(local) => {
                 let from_pods = self.pods(version).map(|pods| {
                     let source = version.load(Side::Source, FIRST);
-                    rule(version, [source, lookup(pods, FIRST, false), go(cluster)])
+                    rule(version, [source, lookup(pods, FIRST, false), go(&cluster)])
                 });
                 let from_here = steps::is_own(Side::Source, FIRST)
                     .into_iter()
                     .chain(mark())
-                    .chain([go(cluster)]);
+                    .chain([go(&cluster)]);
                 let mut rules: Vec<Rule> = from_pods.into_iter().collect();
                 rules.push(rule(version, from_here));
-                rules.extend(local.map(|local| Rule::new([go(local)])));
-                let stays = local.unwrap_or("nowhere");
-                (format!("from-outside-to-{stays}-or-{cluster}"), rules)
+                rules.extend(local.as_ref().map(|local| Rule::new([go(local)])));
+                chains.extend(local.map(|local| Chain::new(local.name(), local.rules())));
+                let stays = local.map_or_else(|| "nowhere".to_owned(), |local| local.name());
+                (format!("from-outside-to-{stays}-or-{}", cluster.name()), rules)
             }
         };
-        Chain::new(name, rules).stamped()
+        chains.insert(0, Chain::new(name, rules));
+        chains.into_iter().map(Chain::stamped).collect()
     }
 }
 

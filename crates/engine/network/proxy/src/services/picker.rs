@@ -1,25 +1,33 @@
-//! Pickers: the chains that choose an endpoint and DNAT to it.
+//! Pickers: the chains that choose an endpoint and DNAT to it, and their maps.
 //!
-//! Most ports use a [`SharedPicker`], which needs a copy of the endpoints for each frontend. A port with session affinity
-//! or many external IPs has a [`DedicatedPicker`] instead, with rules for each endpoint as in kube-proxy. A map from
-//! frontends to Services would serve both, but `nft` cannot read such rules: see [`Expression::Map`].
+//! A chain such as `cluster-3-of-service-4` picks one of three endpoints, and serves every port with that many. A port's
+//! endpoints are stored once, under its Service key: cluster IP, protocol and port.
+//!
+//! | map | key | value |
+//! |---|---|---|
+//! | `service-of-address` | external IP, protocol, port | protocol, Service key |
+//! | `service-of-port` | protocol, NodePort | protocol, Service key |
+//! | `endpoints`, `local-endpoints` | Service key, index | endpoint |
+//! | `affinity-endpoints`, `local-affinity-endpoints` | Service key, index | protocol, endpoint |
+//! | `sessions` | Service key, client IP | protocol, endpoint |
+//! | `members`, `local-members` | endpoint, Service key | the same endpoint |
+//!
+//! # Values that become keys
+//!
+//! libnftables aborts if a key includes the register at which a map's value starts. Such values therefore start with the
+//! protocol, as padding. Their other fields overwrite registers that hold packet fields of the same types.
+//!
+//! `nft` prints those packet fields and omits the lookup, so the rule's comment names the map. A table that was loaded
+//! from such a listing lacks the lookups. The syncer rebuilds it, because `nft` gives the index another data type.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_nft::reserved::Destination;
-use engenho_nft::{
-    Chain, DynamicSet, DynsetOp, Expression, Field, Meta, Name, Rule, Set, Side, Value, Version, join, steps,
-};
+use engenho_nft::{DynamicSet, DynsetOp, Expression, Field, Meta, Name, Register, Rule, Set, Side, Version, steps};
 
-use super::endpoints::Target;
-use super::layout::{FIRST, lookup, rule};
-use crate::desired::NftObject;
-use crate::ranges;
+use super::layout::{FIRST, rule};
 
-/// Maximum number of clients with session affinity to one endpoint. The kernel takes the low 16 bits as the size to
-/// allocate in advance.
-const CLIENTS_MAX: u32 = 1 << 16;
+/// Maximum number of session affinity entries of an IP family. Each takes about 150 bytes of kernel memory.
+const SESSIONS_MAX: u32 = 1 << 18;
 
 /// The kind of Service frontend that traffic is addressed to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,54 +47,105 @@ pub enum Scope {
     Local,
 }
 
-/// Returns the name of the map from a frontend and an index to an endpoint.
-pub fn map_name(frontend: FrontendKind, scope: Scope, version: Version) -> Name {
-    let scope = if scope == Scope::Local { "local-" } else { "" };
-    let frontend = match frontend {
-        FrontendKind::Service => "",
-        FrontendKind::Address => "address-",
-        FrontendKind::Port => "port-",
-    };
-    format!("{scope}{frontend}endpoints-{version}").into()
-}
+impl Scope {
+    /// Returns the name of the map from a Service key and an index to an endpoint.
+    pub fn endpoints(self, version: Version, has_affinity: bool) -> Name {
+        self.map_name(
+            if has_affinity {
+                "affinity-endpoints"
+            } else {
+                "endpoints"
+            },
+            version,
+        )
+    }
 
-/// Returns the maps of the shared pickers.
-pub fn maps(version: Version) -> Vec<Set> {
-    let key = [version.field(), Field::Protocol, Field::Port, Field::Number];
-    let keys = [
-        (FrontendKind::Service, &key[..]),
-        (FrontendKind::Address, &key[..]),
-        (FrontendKind::Port, &key[1..]),
-    ];
-    let of_scope = |scope| {
-        keys.map(|(frontend, key)| Set::map(map_name(frontend, scope, version), key, &[version.field(), Field::Port]))
-    };
-    [Scope::Cluster, Scope::Local].map(of_scope).concat()
-}
+    /// Returns the name of the map of the endpoints that sessions may still use.
+    pub fn members(self, version: Version) -> Name {
+        self.map_name("members", version)
+    }
 
-/// DNATs to the address and port in the first registers.
-fn translate(version: Version) -> Expression {
-    Expression::Nat {
-        side: Side::Destination,
-        version,
-        address: FIRST,
-        port: Some(FIRST.after(version.registers())),
+    fn map_name(self, kind: &str, version: Version) -> Name {
+        match self {
+            Self::Cluster => format!("{kind}-{version}").into(),
+            Self::Local => format!("local-{kind}-{version}").into(),
+        }
     }
 }
 
-/// A picker for all frontends with `count` endpoints.
+fn sessions(version: Version) -> Name {
+    format!("sessions-{version}").into()
+}
+
+/// Returns the maps of the pickers.
+pub fn maps(version: Version) -> Vec<Set> {
+    let address = version.field();
+    let padded_service = [Field::Protocol, address, Field::Protocol, Field::Port];
+    let padded_endpoint = [Field::Protocol, address, Field::Port];
+    let service = &padded_service[1..];
+    let endpoint = &padded_endpoint[1..];
+    let indexed = [service, &[Field::Number]].concat();
+    let mut maps = vec![
+        Set::map(format!("service-of-address-{version}"), service, &padded_service),
+        Set::map(format!("service-of-port-{version}"), &service[1..], &padded_service),
+        Set {
+            written: Some(DynamicSet {
+                size: SESSIONS_MAX,
+                timeout: None,
+            }),
+            ..Set::map(sessions(version), &[service, &[address]].concat(), &padded_endpoint)
+        },
+    ];
+    for scope in [Scope::Cluster, Scope::Local] {
+        maps.extend([
+            Set::map(scope.endpoints(version, false), &indexed, endpoint),
+            Set::map(scope.endpoints(version, true), &indexed, &padded_endpoint),
+            Set::map(scope.members(version), &[endpoint, service].concat(), endpoint),
+        ]);
+    }
+    maps
+}
+
+/// Register allocation, in an order that keeps each key contiguous. [`FIRST`] takes the padding of an endpoint. IPv6
+/// needs all 16 registers.
+struct RegisterLayout {
+    endpoint: Register,
+    /// Also takes the padding of a Service key, which is loaded before the endpoint.
+    endpoint_port: Register,
+    service: Register,
+    service_protocol: Register,
+    index_or_client: Register,
+}
+
+impl RegisterLayout {
+    fn new(version: Version) -> Self {
+        let endpoint = FIRST.after(1);
+        let endpoint_port = endpoint.after(version.registers());
+        let service = endpoint_port.after(1);
+        let service_protocol = service.after(version.registers());
+        Self {
+            endpoint,
+            endpoint_port,
+            service,
+            service_protocol,
+            index_or_client: service_protocol.after(2),
+        }
+    }
+}
+
+/// Parameters of a chain that picks one of `count` endpoints, with session affinity if `affinity` is set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SharedPicker {
+pub struct EndpointPicker {
     pub version: Version,
     pub frontend: FrontendKind,
     pub scope: Scope,
     pub count: u32,
+    pub affinity: Option<Duration>,
 }
 
-impl SharedPicker {
-    /// Returns the chain, with a name such as `cluster-3-of-service-4`.
-    pub fn chain(self) -> Chain {
-        let Self { version, count, .. } = self;
+impl EndpointPicker {
+    /// Returns the chain's name, such as `cluster-3-of-service-4` or `local-1-of-port-6-for-10800`.
+    pub fn name(&self) -> String {
         let scope = match self.scope {
             Scope::Cluster => "cluster",
             Scope::Local => "local",
@@ -96,121 +155,107 @@ impl SharedPicker {
             FrontendKind::Address => "address",
             FrontendKind::Port => "port",
         };
-        let (mut pick, port) = match self.frontend {
-            FrontendKind::Port => (Vec::new(), FIRST),
-            _ => (
-                vec![version.load(Side::Destination, FIRST)],
-                FIRST.after(version.registers()),
-            ),
+        let Self { count, version, .. } = self;
+        match self.affinity {
+            None => format!("{scope}-{count}-of-{frontend}-{version}"),
+            Some(time) => format!("{scope}-{count}-of-{frontend}-{version}-for-{}", time.as_secs()),
+        }
+    }
+
+    /// Returns the chain's rules.
+    pub fn rules(&self) -> Vec<Rule> {
+        let version = self.version;
+        let registers = RegisterLayout::new(version);
+        let endpoints = self.scope.endpoints(version, self.affinity.is_some());
+        let index = Expression::Random {
+            to: registers.index_or_client,
+            modulus: self.count,
         };
-        pick.extend(steps::load_port(port));
-        pick.extend([
-            Expression::Random {
-                to: port.after(2),
-                modulus: count,
-            },
+        let Some(time) = self.affinity else {
+            let steps = [index].into_iter().chain(self.translate(endpoints, registers.service));
+            return vec![self.rule(steps, None)];
+        };
+        let sessions = sessions(version);
+        let client = || version.load(Side::Source, registers.index_or_client);
+        let write = |how| Expression::Dynset {
+            set: sessions.clone(),
+            how,
+            key: registers.service,
+            value: Some(FIRST),
+            timeout: (how == DynsetOp::Update).then_some(time),
+        };
+        let known = || [client()].into_iter().chain(self.load_endpoint(&sessions));
+        let random = || [index.clone()].into_iter().chain(self.load_endpoint(&endpoints));
+        let go = || self.translate(self.scope.members(version), registers.endpoint);
+        vec![
+            self.rule(known().chain([write(DynsetOp::Update)]).chain(go()), Some(&sessions)),
+            // The session's endpoint is gone.
+            self.rule(known().chain([write(DynsetOp::Delete)]), Some(&sessions)),
+            self.rule(
+                random().chain([client(), write(DynsetOp::Update)]).chain(go()),
+                Some(&endpoints),
+            ),
+            // There is no room for another session.
+            self.rule(random().chain(go()), Some(&endpoints)),
+        ]
+    }
+
+    /// Builds a rule that loads the Service key and continues with `rest`, which may load an endpoint from `endpoint_map`.
+    fn rule(&self, rest: impl Iterator<Item = Expression>, endpoint_map: Option<&Name>) -> Rule {
+        let version = self.version;
+        let registers = RegisterLayout::new(version);
+        let mut find = vec![version.load(Side::Destination, registers.service)];
+        find.extend(steps::load_port(registers.service_protocol));
+        let service_map = match self.frontend {
+            FrontendKind::Service => None,
+            FrontendKind::Address => Some((format!("service-of-address-{version}"), registers.service)),
+            FrontendKind::Port => Some((format!("service-of-port-{version}"), registers.service_protocol)),
+        };
+        let mut omitted = Vec::new();
+        if let Some((map, from)) = service_map {
+            omitted.push(format!("cluster IP and port from @{map}"));
+            find.push(Expression::Map {
+                map: map.into(),
+                from,
+                to: registers.endpoint_port,
+            });
+        }
+        omitted.extend(endpoint_map.map(|map| format!("endpoint from @{map}")));
+        Rule {
+            comment: (!omitted.is_empty()).then(|| format!("not shown: {}", omitted.join(", "))),
+            ..rule(version, find.into_iter().chain(rest))
+        }
+    }
+
+    /// Loads the padded endpoint that a map has for the Service key and the index or client. The other loads are the
+    /// packet fields that `nft` prints in its place.
+    fn load_endpoint(&self, map: &Name) -> [Expression; 4] {
+        let registers = RegisterLayout::new(self.version);
+        [
+            self.version.load(Side::Destination, registers.endpoint),
+            steps::load_destination_port(registers.endpoint_port),
             Expression::Map {
-                map: map_name(self.frontend, self.scope, version),
-                from: FIRST,
+                map: map.clone(),
+                from: registers.service,
                 to: FIRST,
             },
-            translate(version),
-        ]);
-        Chain::new(
-            format!("{scope}-{count}-of-{frontend}-{version}"),
-            [rule(version, pick)],
-        )
-        .stamped()
-    }
-}
-
-/// A picker for all frontends of one Service port.
-pub struct DedicatedPicker<'a> {
-    /// The cluster IP and port.
-    pub service: Destination,
-    pub targets: &'a [Target],
-    pub affinity: Option<Duration>,
-}
-
-impl DedicatedPicker<'_> {
-    /// Returns the name of the chain, which changes with its rules.
-    pub fn chain_name(&self) -> Name {
-        let name = self.name("pick", self.targets);
-        Name::from(match self.affinity {
-            Some(time) => format!("{name}-for-{}", time.as_secs()),
-            None => name,
-        })
-    }
-
-    /// Adds the chain and its sets.
-    pub fn add_to(&self, nft_objects: &mut Vec<NftObject>) {
-        let version = Version::of(self.service.address);
-        let client = || version.load(Side::Source, FIRST);
-        // With affinity, the last kind serves new clients while the sets are full.
-        let (mut known, mut new, mut any) = (Vec::new(), Vec::new(), Vec::new());
-        for (index, target) in self.targets.iter().enumerate() {
-            let modulus = u32::try_from(self.targets.len() - index).unwrap_or(u32::MAX);
-            let draw = [Expression::Random { to: FIRST, modulus }, steps::equals(FIRST, [0; 4])];
-            if self.affinity.is_some() {
-                let set = self.name("clients", &[*target]);
-                let update = Expression::Dynset {
-                    set: set.as_str().into(),
-                    how: DynsetOp::Update,
-                    key: FIRST,
-                    value: None,
-                    timeout: self.affinity,
-                };
-                nft_objects.push(NftObject::Set(Arc::new(Set {
-                    written: Some(DynamicSet {
-                        size: CLIENTS_MAX,
-                        timeout: None,
-                    }),
-                    ..Set::new(set.as_str(), &[version.field()])
-                })));
-                known.push(self.rule([client(), lookup(set, FIRST, false), client(), update.clone()], *target));
-                new.push(self.rule(draw.clone().into_iter().chain([client(), update]), *target));
-            }
-            any.push(self.rule(draw, *target));
-        }
-        let chain = Chain::new(self.chain_name(), known.into_iter().chain(new).chain(any));
-        nft_objects.push(NftObject::Chain(Arc::new(chain.stamped())));
-    }
-
-    /// Returns a name with a digest of the Service port and of these endpoints.
-    fn name(&self, kind: &str, targets: &[Target]) -> String {
-        let mut hasher = blake3::Hasher::new();
-        hasher.update(&self.service.key());
-        for (address, port) in targets {
-            hasher.update(&join(&[Value::Address(*address), Value::Port(*port)]));
-        }
-        format!(
-            "{kind}-{}-{}",
-            ranges::short(&hasher),
-            Version::of(self.service.address)
-        )
-    }
-
-    fn rule(&self, conditions: impl IntoIterator<Item = Expression>, (address, port): Target) -> Rule {
-        let version = Version::of(address);
-        // `nft` allows a port in a DNAT only after a match of the protocol.
-        let protocol = [
             Expression::Meta {
                 to: FIRST,
                 key: Meta::Protocol,
             },
-            steps::equals(FIRST, [self.service.protocol.number()]),
-        ];
-        let go = [
-            Expression::Load {
-                to: FIRST,
-                value: Value::Address(address).bytes(),
+        ]
+    }
+
+    /// DNATs to the endpoint that a map has for the key at `from`.
+    fn translate(&self, map: Name, from: Register) -> [Expression; 2] {
+        [
+            Expression::Map { map, from, to: FIRST },
+            Expression::Nat {
+                side: Side::Destination,
+                version: self.version,
+                address: FIRST,
+                port: Some(FIRST.after(self.version.registers())),
             },
-            Expression::Load {
-                to: FIRST.after(version.registers()),
-                value: Value::Port(port).bytes(),
-            },
-            translate(version),
-        ];
-        rule(version, protocol.into_iter().chain(conditions).chain(go))
+        ]
     }
 }

@@ -5,23 +5,16 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use engenho_nft::reserved::{Destination, Holder, Reserved};
-use engenho_nft::{Chain, Element, Expression, Name, Protocol, Rule, Value, Verdict, Version, join};
+use engenho_nft::{Chain, Element, Name, Protocol, Value, Verdict, Version, join};
 
 use super::budget::Cost;
 use super::conntrack::{Frontend, UdpPort};
 use super::endpoints::{Candidate, SelectedEndpoints, Target, choose};
 use super::info::{ServiceInfo, ServicePort, SliceInfo};
 use super::layout::{Layout, guard, verdict_element};
-use super::picker::{DedicatedPicker, FrontendKind, Scope, SharedPicker, map_name};
+use super::picker::{EndpointPicker, FrontendKind, Scope};
 use crate::desired::NftObject;
 use crate::ranges;
-
-/// Maximum number of external IPs of one family that each get a copy of the endpoints.
-const COPIES_MAX: usize = 8;
-/// Size of an endpoint of a dedicated picker, for its rules and its set.
-const DEDICATED_SIZE: usize = 10;
-/// Number of frontends that add 1 to that size. The kernel validates a chain again for each element that leads to it.
-const FRONTENDS_PER_SIZE: usize = 8;
 
 /// The properties of the local node that Service rules depend on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -53,9 +46,7 @@ pub struct Planned {
     /// The first frontend that was left out because its port is reserved.
     pub skipped: Option<(String, Holder)>,
     /// The entry chain for each choice of endpoints. Many ports and addresses share one.
-    entries: BTreeMap<(SharedPicker, Option<SharedPicker>), Name>,
-    /// The chains of single ports. They count as part of the size, because they use no endpoint map.
-    dedicated: BTreeSet<Name>,
+    entries: BTreeMap<(EndpointPicker, Option<EndpointPicker>), Name>,
 }
 
 impl Planned {
@@ -64,9 +55,7 @@ impl Planned {
         let (mut elements, mut chains) = (0, BTreeSet::new());
         for nft_object in &self.nft_objects {
             match nft_object {
-                NftObject::Chain(chain) if !self.dedicated.contains(&chain.name) => {
-                    chains.insert(chain.name.clone());
-                }
+                NftObject::Chain(chain) => drop(chains.insert(chain.name.clone())),
                 NftObject::Constant(_, constant) => elements += constant.len(),
                 _ => elements += 1,
             }
@@ -78,7 +67,11 @@ impl Planned {
     }
 
     /// Returns a verdict that enters the first of the chains for this choice, which are built only once.
-    fn enter(&mut self, choice: (SharedPicker, Option<SharedPicker>), build: impl FnOnce() -> Vec<Chain>) -> Verdict {
+    fn enter(
+        &mut self,
+        choice: (EndpointPicker, Option<EndpointPicker>),
+        build: impl FnOnce() -> Vec<Chain>,
+    ) -> Verdict {
         let entry = self.entries.entry(choice).or_insert_with(|| {
             let chains = build();
             let first = chains[0].name.clone();
@@ -87,14 +80,6 @@ impl Planned {
             first
         });
         Verdict::Goto(entry.clone())
-    }
-
-    /// Adds a chain of a single port, and returns a verdict that enters it.
-    fn enter_dedicated(&mut self, chain: Chain) -> Verdict {
-        let name = chain.name.clone();
-        self.dedicated.insert(name.clone());
-        self.nft_objects.push(NftObject::Chain(Arc::new(chain)));
-        Verdict::Goto(name)
     }
 }
 
@@ -131,7 +116,7 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Returns the number of frontends and weighted endpoints of all ports, plus the source ranges. The time and memory of
+    /// Returns the number of endpoints and frontends of all ports, plus the source ranges. The time and memory of
     /// [`build`](Self::build) are proportional to it.
     pub fn size(&self) -> usize {
         let count = |slices: &Vec<(&SliceInfo, u16)>| slices.iter().map(|(slice, _)| slice.endpoints.len()).sum();
@@ -141,21 +126,10 @@ impl<'a> Plan<'a> {
             let frontends = 1 + of_version(&self.service.external_ips, version).len();
             for port in &self.service.ports {
                 let endpoints = endpoints.get(&(port.name.as_str(), port.protocol, version));
-                let weight = match self.is_dedicated(frontends - 1) {
-                    true => DEDICATED_SIZE + frontends / FRONTENDS_PER_SIZE,
-                    false => frontends + usize::from(port.node_port.is_some()),
-                };
-                size = size
-                    .saturating_add(frontends)
-                    .saturating_add(weight.saturating_mul(*endpoints.unwrap_or(&0)));
+                size = size.saturating_add(frontends + endpoints.unwrap_or(&0));
             }
         }
         size
-    }
-
-    /// Returns whether ports with this number of external IPs have dedicated pickers.
-    fn is_dedicated(&self, external: usize) -> bool {
-        self.service.affinity.is_some() || external > COPIES_MAX
     }
 
     /// Returns the rules of a Service that exceeds a limit. They refuse connections to its cluster IPs.
@@ -180,7 +154,7 @@ impl<'a> Plan<'a> {
             let guard = self.add_guard(version, &mut planned);
             for port in &self.service.ports {
                 let candidates = self.candidates(port, version);
-                let plan = PortPlan::new(self, *address, port, &candidates, self.is_dedicated(external.len()));
+                let plan = PortPlan::new(self, *address, port, &candidates);
                 plan.add_to(&external, guard.as_ref(), &candidates, &mut planned);
             }
         }
@@ -235,19 +209,12 @@ struct PortPlan<'a, 'b> {
     address: IpAddr,
     port: &'a ServicePort,
     chosen: SelectedEndpoints,
-    is_dedicated: bool,
     /// Element comment, such as `default/web:http`.
     comment: String,
 }
 
 impl<'a, 'b> PortPlan<'a, 'b> {
-    fn new(
-        plan: &'a Plan<'b>,
-        address: IpAddr,
-        port: &'a ServicePort,
-        candidates: &[Candidate<'_>],
-        is_dedicated: bool,
-    ) -> Self {
+    fn new(plan: &'a Plan<'b>, address: IpAddr, port: &'a ServicePort, candidates: &[Candidate<'_>]) -> Self {
         let version = Version::of(address);
         let service = &plan.service.name;
         Self {
@@ -256,7 +223,6 @@ impl<'a, 'b> PortPlan<'a, 'b> {
             address,
             port,
             chosen: choose(candidates, plan.local_node.zone.as_deref()),
-            is_dedicated,
             comment: if port.name.is_empty() {
                 service.to_string()
             } else {
@@ -274,10 +240,14 @@ impl<'a, 'b> PortPlan<'a, 'b> {
             .node_port
             .filter(|port| self.may_take_node_port(*port, planned));
         let has_inner = self.may_take(self.address, planned);
-        // Only local endpoints can send hairpin traffic through this node.
-        for (address, _) in &self.chosen.local {
-            let twice = [Value::Address(*address), Value::Address(*address)];
-            self.add(&mut planned.nft_objects, "loops", Element::new(join(&twice)));
+        let open_outside = !external.is_empty() || node_port.is_some();
+        let uses_local = service.internal_local || (service.external_local && open_outside);
+        let uses_cluster = !service.internal_local || open_outside;
+        if uses_cluster {
+            self.add_endpoints(Scope::Cluster, &mut planned.nft_objects);
+        }
+        if uses_local {
+            self.add_endpoints(Scope::Local, &mut planned.nft_objects);
         }
         if has_inner {
             self.add_inner(planned);
@@ -361,46 +331,54 @@ impl<'a, 'b> PortPlan<'a, 'b> {
         ]
     }
 
+    /// Encodes a map value that a [picker](super::picker) uses as part of another key.
+    fn padded(&self, value: &[Value]) -> Vec<u8> {
+        join(&[&[Value::Protocol(self.port.protocol)], value].concat())
+    }
+
     fn add(&self, nft_objects: &mut Vec<NftObject>, set: &str, element: Element) {
         let set = Name::from(format!("{set}-{}", self.version));
         nft_objects.push(NftObject::Element(set, Arc::new(element)));
     }
 
-    /// Adds a frontend's copy of the endpoints.
-    fn add_endpoints(&self, picker: SharedPicker, frontend: &[Value], planned: &mut Planned) {
-        let map = map_name(picker.frontend, picker.scope, self.version);
-        for (number, (address, port)) in (0..).zip(self.targets(picker.scope)) {
-            let key = join(&[frontend, &[Value::Number(number)]].concat());
-            let element = Element::new(key).with_value(join(&[Value::Address(*address), Value::Port(*port)]));
-            planned
-                .nft_objects
-                .push(NftObject::Element(map.clone(), Arc::new(element)));
+    fn add_endpoints(&self, scope: Scope, nft_objects: &mut Vec<NftObject>) {
+        let has_affinity = self.plan.service.affinity.is_some();
+        let set = scope.endpoints(self.version, has_affinity);
+        let members = scope.members(self.version);
+        let service = self.key(self.address);
+        for (number, (address, port)) in (0..).zip(self.targets(scope)) {
+            let target = [Value::Address(*address), Value::Port(*port)];
+            let key: Vec<Value> = service.into_iter().chain([Value::Number(number)]).collect();
+            let value = if has_affinity {
+                self.padded(&target)
+            } else {
+                join(&target)
+            };
+            let element = Element::new(join(&key)).with_value(value);
+            nft_objects.push(NftObject::Element(set.clone(), Arc::new(element)));
+            if has_affinity {
+                let key: Vec<Value> = target.into_iter().chain(service).collect();
+                let member = Element::new(join(&key)).with_value(join(&target));
+                nft_objects.push(NftObject::Element(members.clone(), Arc::new(member)));
+            }
+        }
+        // Only local endpoints can send hairpin traffic through this node.
+        for (address, _) in &self.chosen.local {
+            let twice = [Value::Address(*address), Value::Address(*address)];
+            self.add(nft_objects, "loops", Element::new(join(&twice)));
         }
     }
 
-    /// Adds a dedicated picker, unless another frontend has, and returns its name.
-    fn add_dedicated(&self, scope: Scope, planned: &mut Planned) -> Name {
-        let picker = DedicatedPicker {
-            service: Destination::new(self.port.protocol, (self.address, self.port.port)),
-            targets: self.targets(scope),
-            affinity: self.plan.service.affinity,
-        };
-        let name = picker.chain_name();
-        if planned.dedicated.insert(name.clone()) {
-            picker.add_to(&mut planned.nft_objects);
-        }
-        name
-    }
-
-    fn choice(&self, frontend: FrontendKind, scope: Scope) -> Option<SharedPicker> {
+    fn choice(&self, frontend: FrontendKind, scope: Scope) -> Option<EndpointPicker> {
         let count = u32::try_from(self.targets(scope).len())
             .ok()
             .filter(|&count| count > 0)?;
-        Some(SharedPicker {
+        Some(EndpointPicker {
             version: self.version,
             frontend,
             scope,
             count,
+            affinity: self.plan.service.affinity,
         })
     }
 
@@ -422,20 +400,10 @@ impl<'a, 'b> PortPlan<'a, 'b> {
             Scope::Cluster
         };
         let (map, verdict) = match self.choice(FrontendKind::Service, scope) {
-            Some(_) if self.is_dedicated => {
-                let picker = self.add_dedicated(scope, planned);
-                let go = Rule::new([Expression::Verdict(Verdict::Goto(picker.clone()))]);
-                let entry = Chain::new(format!("from-inside-to-{picker}"), [go]);
-                (
-                    "services",
-                    planned.enter_dedicated(self.plan.layout.inner(self.version, entry)),
-                )
-            }
-            Some(choice) => {
-                self.add_endpoints(choice, &self.key(self.address), planned);
-                let chains = || vec![self.plan.layout.inner(self.version, choice.chain())];
-                ("services", planned.enter((choice, None), chains))
-            }
+            Some(choice) => (
+                "services",
+                planned.enter((choice, None), || vec![self.plan.layout.inner(choice)]),
+            ),
             None if !self.chosen.any && self.plan.local_node.served.contains(&self.address) => return,
             None => ("closed", self.no_endpoints_verdict()),
         };
@@ -452,42 +420,20 @@ impl<'a, 'b> PortPlan<'a, 'b> {
             let key = vec![Value::Protocol(self.port.protocol), Value::Port(port)];
             (FrontendKind::Port, key)
         });
-        let mut dedicated = None;
+        let cluster_key = self.padded(&self.key(self.address));
         for (frontend, key) in external_frontends.chain(on_nodes) {
-            let (services, closed) = match frontend {
-                FrontendKind::Port => ("node-ports", "closed-ports"),
-                _ => ("services", "closed"),
+            let (services, outer, closed) = match frontend {
+                FrontendKind::Port => ("node-ports", "service-of-port", "closed-ports"),
+                _ => ("services", "service-of-address", "closed"),
             };
             let local_only = self.plan.service.external_local;
             let local = self.choice(frontend, Scope::Local).filter(|_| local_only);
             if let Some(cluster) = self.choice(frontend, Scope::Cluster) {
-                let entry = |cluster: &str, local: Option<&str>| {
-                    self.plan
-                        .layout
-                        .outer(self.version, cluster, local_only.then_some(local))
-                };
-                let verdict = if self.is_dedicated {
-                    let add = || {
-                        let cluster = self.add_dedicated(Scope::Cluster, planned);
-                        let local = local.map(|_| self.add_dedicated(Scope::Local, planned));
-                        planned.enter_dedicated(entry(&cluster, local.as_deref()))
-                    };
-                    dedicated.get_or_insert_with(add).clone()
-                } else {
-                    for picker in local.into_iter().chain([cluster]) {
-                        self.add_endpoints(picker, &key, planned);
-                    }
-                    planned.enter((cluster, local), || {
-                        let (cluster, local) = (cluster.chain(), local.map(SharedPicker::chain));
-                        let entry = entry(&cluster.name, local.as_ref().map(|local| &*local.name));
-                        [entry, cluster].into_iter().chain(local).collect()
-                    })
-                };
-                self.add(
-                    &mut planned.nft_objects,
-                    services,
-                    verdict_element(&key, verdict, &self.comment),
-                );
+                let chains = || self.plan.layout.outer(cluster, local_only.then_some(local));
+                let element = verdict_element(&key, planned.enter((cluster, local), chains), &self.comment);
+                self.add(&mut planned.nft_objects, services, element);
+                let element = Element::new(join(&key)).with_value(cluster_key.clone());
+                self.add(&mut planned.nft_objects, outer, element);
             }
             if !self.chosen.any || (local_only && local.is_none()) {
                 let element = verdict_element(&key, self.no_endpoints_verdict(), &self.comment);

@@ -334,7 +334,16 @@ fn node_local_service_ip_is_not_rejected_without_endpoints() {
 }
 
 #[test]
-fn dedicated_pickers_reach_the_same_endpoints_as_shared_ones() {
+fn session_affinity_adds_endpoint_membership_elements() {
+    let affinity =
+        json!({"sessionAffinity": "ClientIP", "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": 60}}});
+    let fixture = Fixture::new(&[web(affinity), slice("web", &ready(&["10.1.0.1", "10.1.0.2"]))]);
+    assert_eq!(fixture.ask(POD, "10.96.0.1:80"), "10.1.0.1:8080 10.1.0.2:8080");
+    assert_eq!(fixture.model.elements("members-4"), 2);
+}
+
+#[test]
+fn affinity_and_many_external_ips_do_not_change_the_reachable_endpoints() {
     for (internal, external) in [
         ("Cluster", "Cluster"),
         ("Cluster", "Local"),
@@ -357,6 +366,14 @@ fn dedicated_pickers_reach_the_same_endpoints_as_shared_ones() {
 }
 
 #[test]
+fn affinity_entries_have_one_limit_for_all_services() {
+    let endpoints = slice("web", &ready(&["10.1.0.1", "10.1.0.2", "10.1.0.3"]));
+    for objects in [&[][..], &[web(json!({"sessionAffinity": "ClientIP"})), endpoints]] {
+        assert_eq!(Fixture::new(objects).model.dynamic_capacity(), 2 * 262_144);
+    }
+}
+
+#[test]
 fn nft_lists_the_rules_of_any_services() {
     let either = |one, other| prop::sample::select(vec![one, other]);
     let policies = (
@@ -373,7 +390,8 @@ fn nft_lists_the_rules_of_any_services() {
         for (number, ((internal, external, affinity), [has_node_port, is_guarded], ips, endpoints)) in (1..).zip(shapes)
         {
             let both = |last: usize| [format!("10.96.{number}.{last}"), format!("fd96::{number}:{last}")];
-            let (name, node_port) = (format!("s{number}"), has_node_port.then_some(30000 + number));
+            let name = format!("s{number}");
+            let node_port = has_node_port.then_some(30000 + number);
             let mut object = service(
                 &name,
                 json!({"type": "LoadBalancer", "clusterIPs": both(0), "sessionAffinity": affinity,
@@ -576,11 +594,11 @@ fn service_beyond_its_namespaces_limit_is_forwarded_once_there_is_room() {
     for number in 0..super::budget::CHAINS_MAX {
         let name = format!("s{number}");
         let spec = json!({"clusterIPs": [format!("10.97.{}.{}", number / 256, number % 256)],
-            "ports": [{"name": "http", "port": 80}], "type": "LoadBalancer",
-            "loadBalancerSourceRanges": [format!("10.{}.{}.0/24", number / 256, number % 256)]});
-        let mut service = service(&name, spec);
-        service["status"] = json!({"loadBalancer": {"ingress": [{"ip": "203.0.113.1"}]}});
-        let service = compact(service);
+            "ports": [{"name": "http", "port": 80}], "sessionAffinity": "ClientIP",
+            "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": number + 1}}});
+        let slice = compact(slice(&name, &ready(&["10.1.0.1"])));
+        fixture.services.apply(Change::Slice(Update::One(slice)));
+        let service = compact(service(&name, spec));
         fixture.services.apply(Change::Service(Update::One(service)));
     }
     fixture.sync();

@@ -100,6 +100,25 @@ fn flushed_tables_are_restored() {
 }
 
 #[test]
+fn table_that_nft_loaded_from_a_listing_is_rebuilt() {
+    let Some(testbed) = Testbed::new().filter(|_| crate::listing::has_nft()) else {
+        return;
+    };
+    let _one = testbed.start("one");
+    testbed.api.put([
+        service(
+            "web",
+            &["10.96.0.1"],
+            json!({"type": "NodePort", "sessionAffinity": "ClientIP"}),
+        ),
+        slice("web", &[("two", "10.1.2.1")]),
+    ]);
+    expect(&testbed.client, "192.0.2.1:30080", "c 192.0.2.1");
+    testbed.one.run(crate::listing::reload);
+    expect(&testbed.client, "192.0.2.1:30080", "c 192.0.2.1");
+}
+
+#[test]
 fn chains_and_maps_of_an_earlier_release_are_removed() {
     // The first name is still in use, and the second is not.
     for name in ["cluster-1-of-service-4", "cluster-1-of-port-4-for-10800"] {

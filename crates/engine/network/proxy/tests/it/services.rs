@@ -101,6 +101,29 @@ fn session_affinity_holds_across_the_frontends_of_a_port() {
 }
 
 #[test]
+fn ipv6_session_affinity_moves_with_its_endpoint_and_holds_for_the_node_port() {
+    let Some(testbed) = Testbed::new() else { return };
+    let _one = testbed.start("one");
+    let both = [("one", "fd01::1:1"), ("two", "fd01::2:1")];
+    let spec = json!({"type": "NodePort", "sessionAffinity": "ClientIP"});
+    testbed
+        .api
+        .put([service("kept", &["fd96::2"], spec), slice("kept", &both[..1])]);
+    expect(&testbed.b, "[fd96::2]:80", "a fd01::1:2");
+    testbed.api.put([slice("kept", &both[1..])]);
+    expect(&testbed.b, "[fd96::2]:80", "c fd01::1:2");
+    // The second slice arrives after the first, so its answer shows that both are in force.
+    let marker = service("marker", &["fd96::3"], json!({"ports": [{"name": "tcp", "port": 80}]}));
+    testbed
+        .api
+        .put([marker, slice("kept", &both), slice("marker", &both[..1])]);
+    expect(&testbed.b, "[fd96::3]:80", "a fd01::1:2");
+    for frontend in ["[fd96::2]:80", "[2001:db8::1]:30080"].repeat(10) {
+        assert!(testbed.b.ask(frontend).unwrap().starts_with('c'), "{frontend}");
+    }
+}
+
+#[test]
 fn external_traffic_policy_local_preserves_the_source_ip() {
     let Some(testbed) = Testbed::new() else { return };
     let (_one, _two) = (testbed.start("one"), testbed.start("two"));
