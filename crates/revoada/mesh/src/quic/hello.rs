@@ -105,6 +105,14 @@ async fn exchange(
 ) -> Result<Hello, MeshError> {
     let failed = |error: FrameError| frame_error(peer, connection, error);
     let standing = trust.standing(peer);
+    let mut ours = ours.clone();
+    // A fenced peer needs only the cluster, the clock and the epoch to accept the proof.
+    if standing == Standing::Fenced {
+        ours.name.clear();
+        ours.software.clear();
+        ours.addresses.clear();
+    }
+    let ours = &ours;
     let validate = |theirs: &Hello| {
         let result = validate_hello(peer, standing, ours, theirs);
         let verdict = match &result {

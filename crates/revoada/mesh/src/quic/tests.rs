@@ -4,22 +4,32 @@ mod internet;
 mod nat;
 
 use std::net::SocketAddr;
+use std::sync::LazyLock;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use quinn::Connection;
 use revoada_core::ClusterId;
 use revoada_core::env::Clock;
+use revoada_core::key::SecretKey;
 
 use super::dial::Dialler;
 use super::*;
 use crate::identity::Identity;
 use crate::trust::{LocalHello, Standing, Trust};
+use crate::wire::{decode_hello, read_frame, write_frame};
+
+/// The secret of the only key that [`Everyone`] does not admit.
+const FENCED: u8 = 0xfe;
 
 struct Everyone;
 
 impl Trust for Everyone {
-    fn standing(&self, _: MemberId) -> Standing {
-        Standing::Admitted
+    fn standing(&self, peer: MemberId) -> Standing {
+        static ID: LazyLock<MemberId> = LazyLock::new(|| SecretKey::from_bytes(&[FENCED; 32]).member_id());
+        match peer == *ID {
+            true => Standing::Fenced,
+            false => Standing::Admitted,
+        }
     }
     fn members(&self) -> Vec<MemberId> {
         vec![]
@@ -93,6 +103,26 @@ async fn a_garbage_hello_is_refused() {
     }
     assert!(b.inner.peers.lock().values().all(|peer| peer.link().is_none()));
     tokio::join!(a.shutdown(), b.shutdown());
+}
+
+#[tokio::test]
+async fn hello_to_a_fenced_key_has_no_name_release_or_addresses() {
+    let responder = mesh(2);
+    for secret in [1, FENCED] {
+        let caller = mesh(secret);
+        let connection = handshake(&caller, &responder, tls::ALPN_MESH).await.unwrap();
+        let (mut send, mut recv) = connection.open_bi().await.unwrap();
+        write_frame(&mut send, &caller.inner.hello()).await.unwrap();
+        let hello = decode_hello(&read_frame(&mut recv).await.unwrap()).unwrap();
+        let withheld = [
+            hello.name.is_empty(),
+            hello.software.is_empty(),
+            hello.addresses.is_empty(),
+        ];
+        assert_eq!(withheld, [secret == FENCED; 3], "{hello:?}");
+        caller.shutdown().await;
+    }
+    responder.shutdown().await;
 }
 
 #[tokio::test]
