@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use revoada_core::chain::{AccessChange, Bundle, Checkpoint};
+use revoada_core::chain::{AccessChange, Bundle, ChainState, Checkpoint};
 use revoada_core::command::{Hold, MeshCommand};
 use revoada_core::consensus::ProposeError;
 use revoada_core::formation::Formation;
-use revoada_core::state::{MeshOutcome, MeshRefusal};
+use revoada_core::state::{MeshOutcome, MeshRefusal, MeshState};
 use revoada_core::{MemberId, Role};
 use tokio::time::Instant;
 
@@ -71,6 +71,22 @@ impl Shared {
                 "this member is a {class}, which cannot administer the cluster: run the command on a control member"
             ))),
         }
+    }
+
+    /// Exports the blocks and seals of `state` up to the head of `chain`, with a checkpoint signed by this member.
+    pub(super) fn export_chain(&self, state: &MeshState, chain: &ChainState) -> Bundle {
+        let mut checkpoint = Checkpoint::new(chain);
+        // Signing a fresh checkpoint is not expected to fail.
+        if let Err(error) = checkpoint.sign(&self.options.key) {
+            tracing::error!(%error, "failed to sign a checkpoint of the membership history");
+        }
+        let seals = state.seals().range(..=chain.height());
+        Bundle::new(
+            chain.genesis_block().clone(),
+            state.blocks().iter().take(chain.height() as usize).cloned().collect(),
+            seals.map(|(_, seal)| seal.clone()).collect(),
+            checkpoint.to_string(),
+        )
     }
 
     pub(crate) async fn admin(&self, command: MeshCommand) -> Result<MeshOutcome, AdminError> {
@@ -218,18 +234,6 @@ impl Member {
     /// Exports the chain with its seals and a checkpoint signed by this member, for offline verification.
     pub fn bundle(&self) -> Bundle {
         let membership = self.membership_view();
-        let state = membership.state();
-        let mut checkpoint = Checkpoint::new(membership.chain());
-        // Signing a fresh checkpoint is not expected to fail.
-        if let Err(error) = checkpoint.sign(self.key()) {
-            tracing::error!(%error, "failed to sign a checkpoint of the membership history");
-        }
-        let seals = state.seals().values().cloned().collect();
-        Bundle::new(
-            membership.chain().genesis_block().clone(),
-            state.blocks().to_vec(),
-            seals,
-            checkpoint.to_string(),
-        )
+        self.shared.export_chain(membership.state(), membership.chain())
     }
 }

@@ -19,13 +19,13 @@ use revoada_core::format::{self, Levels};
 use revoada_core::key::SecretKey;
 use revoada_core::state::{MeshOutcome, MeshRefusal};
 use revoada_core::ticket::{Ticket, is_issued_by, secret_hash};
-use revoada_core::{Class, Hash32, MemberId};
+use revoada_core::{Class, MemberId};
 use revoada_mesh::quic::open_join_tunnel;
 use revoada_mesh::{Identity, IncomingJoin, MeshStream};
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Response, Status};
 
-use self::holder::{Ends, INVALID_TICKET};
+use self::holder::{Ends, INVALID_TICKET, OLD_TICKET};
 pub(super) use self::tunnel::Joins;
 use super::{Member, Shared};
 use crate::gossip::MEMBERS_MAX;
@@ -142,7 +142,7 @@ pub async fn join(
 pub type JoinCheck<'a> = &'a (dyn Fn(&[Block]) -> Option<String> + Sync);
 
 /// Like [`join`], but spends no ticket on a cluster that `check` rejects. The check is skipped for a chain that this build
-/// cannot read, so the caller repeats it on the result.
+/// cannot read or that is truncated, so the caller repeats it on the result.
 pub async fn join_checked(
     dialer: &dyn JoinDialer,
     key: &SecretKey,
@@ -180,12 +180,13 @@ pub async fn join_checked(
             }
         })
         .collect();
-    let (mut last, mut denied) = (None, None);
+    let mut last = None;
+    let mut denied = None;
     while let Some(result) = attempts.next().await {
         match result {
             Ok(joined) => return Ok(joined),
             // Any host can say this, so the other addresses are still tried.
-            Err(JoinError::Refused { reason }) if reason == INVALID_TICKET => {
+            Err(JoinError::Refused { reason }) if reason == INVALID_TICKET || reason == OLD_TICKET => {
                 denied = Some(JoinError::Refused { reason })
             }
             Err(error @ JoinError::Refused { .. }) => return Err(error),
@@ -241,6 +242,7 @@ async fn attempt(
     let reached = (server, dialer.resolve(address).await.unwrap_or_default());
     if let Some(check) = check
         && let Ok(proof) = client.prove(ends.request(&params.ticket)).await
+        && !proof.get_ref().is_truncated
         && let Ok(bundle) = Bundle::from_json(&proof.get_ref().bundle_json)
         && let Some(reason) = check(&bundle.blocks)
     {
@@ -257,6 +259,7 @@ async fn attempt(
         level_min: format::SUPPORTED.min,
         level_max: format::SUPPORTED.max,
         unix_ms: now_ms,
+        cluster_tag: ends.request(&params.ticket).cluster_tag,
     };
     let reply = client
         .join(request)
@@ -303,10 +306,12 @@ async fn prove(client: &mut JoinClient, ends: Ends, params: &JoinParams, address
         cluster: params.ticket.cluster.short(),
         reason,
     };
+    let denied = |reason: &str| JoinError::Refused {
+        reason: reason.to_owned(),
+    };
     let failed = |status: Status| match status.code() {
-        Code::PermissionDenied => JoinError::Refused {
-            reason: INVALID_TICKET.to_owned(),
-        },
+        Code::PermissionDenied => denied(INVALID_TICKET),
+        Code::FailedPrecondition => denied(OLD_TICKET),
         Code::Unavailable => JoinError::Unreachable {
             tried: vec![address.to_owned()],
             last: status.message().to_owned(),
@@ -314,7 +319,7 @@ async fn prove(client: &mut JoinClient, ends: Ends, params: &JoinParams, address
         _ => wrong(status.message().to_owned()),
     };
     let server = ends.responder;
-    for _ in 0..PROOFS_MAX {
+    for round in 1..=PROOFS_MAX {
         let proof = client
             .prove(ends.request(&params.ticket))
             .await
@@ -332,6 +337,9 @@ async fn prove(client: &mut JoinClient, ends: Ends, params: &JoinParams, address
             || super::join_proof::vouched_control_members(&bundle, params.ticket.issuer).contains(&server)
         {
             return Ok(class);
+        }
+        if round == PROOFS_MAX && proof.is_truncated {
+            return Err(denied(OLD_TICKET));
         }
         // Across NAT, this may be the only member in reach.
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -429,15 +437,7 @@ impl Member {
 impl pb::join_server::Join for JoinService {
     async fn prove(&self, request: Request<pb::ProveRequest>) -> Result<Response<pb::ProveReply>, Status> {
         let caller = peer_of(&request)?.member;
-        self.shared.authorize_proof(caller, request.get_ref()).await?;
-        let bundle = Member {
-            shared: Arc::clone(&self.shared),
-        }
-        .bundle();
-        let json = bundle.to_json().map_err(|error| Status::internal(error.to_string()))?;
-        Ok(Response::new(pb::ProveReply {
-            bundle_json: json.into(),
-        }))
+        self.shared.proof(caller, request.get_ref()).await.map(Response::new)
     }
 
     async fn join(&self, request: Request<pb::JoinRequest>) -> Result<Response<pb::JoinReply>, Status> {
@@ -469,15 +469,17 @@ impl JoinService {
             .as_ref()
             .try_into()
             .map_err(|_| refused("the ticket's secret has the wrong size"))?;
+        let ticket = secret_hash(&secret);
+        // This comes first, because the other refusals show the class, the release, the clock or the voters.
+        self.shared
+            .authorize_join(peer.member, ticket, &request.cluster_tag)
+            .await?;
         // Reported as an unknown outcome, so that the joining member tries the ticket's other addresses.
         self.shared.require_control().map_err(|_| pb::Failure {
             message: "this is no control member".into(),
             outcome_unknown: true,
         })?;
-        let ticket = secret_hash(&secret);
-        if let Err(failure) = self.check(peer, &secret, &request) {
-            return Err(self.for_holder(peer, ticket, failure).await);
-        }
+        self.check(peer, &secret, &request)?;
         let mut name = request.name.clone();
         for attempt in 2..=100 {
             let command = MeshCommand::Admit {
@@ -499,12 +501,10 @@ impl JoinService {
                 Ok(MeshOutcome::Refused(refusal)) => return Err(refused(refusal.to_string())),
                 Ok(other) => return Err(refused(format!("{other:?}"))),
                 Err(error) => {
-                    let outcome_unknown = !matches!(error, ProposeError::NoQuorum { .. });
-                    let failure = pb::Failure {
+                    return Err(pb::Failure {
                         message: error.to_string(),
-                        outcome_unknown,
-                    };
-                    return Err(self.for_holder(peer, ticket, failure).await);
+                        outcome_unknown: !matches!(error, ProposeError::NoQuorum { .. }),
+                    });
                 }
             }
         }
@@ -553,18 +553,6 @@ impl JoinService {
             )));
         }
         Ok(())
-    }
-
-    /// Withholds a failure from a caller without a valid ticket, because it may show the release, the clock or the voters.
-    async fn for_holder(&self, peer: JoinPeer, ticket: Hash32, failure: pb::Failure) -> pb::Failure {
-        let is_held = |valid: &Hash32| *valid == ticket;
-        match self.shared.require_holder(peer.member, &is_held).await {
-            Ok(()) => failure,
-            Err(denial) => pb::Failure {
-                outcome_unknown: denial.outcome_unknown || failure.outcome_unknown,
-                ..denial
-            },
-        }
     }
 
     /// Builds the join response. Waits for a membership view in which the new member is admitted.

@@ -2,14 +2,22 @@
 //!
 //! A joining member needs the chain before it can trust its peer with the secret. So it first sends a tag, which is keyed
 //! with the secret's hash and covers the TLS keys of both sides. Its receiver can neither join with it nor replay it.
+//!
+//! Members know those hashes, and a banned member can call with a new key. So a tag shows the chain only up to the first
+//! expulsion or fencing after its ticket was issued.
 
 use std::time::Duration;
 
 use bytes::Bytes;
+use revoada_core::chain::{AccessChange, ChainError, ChainState, Event};
+use revoada_core::command::MeshCommand;
+use revoada_core::consensus::LogPosition;
+use revoada_core::state::{MeshOutcome, MeshRefusal};
 use revoada_core::ticket::Ticket;
 use revoada_core::{Hash32, MemberId};
 use tonic::Status;
 
+use super::refused;
 use crate::member::Shared;
 use crate::membership::MembershipView;
 use crate::rpc::pb;
@@ -23,7 +31,34 @@ const VIEW_DEADLINE: Duration = Duration::from_secs(2);
 pub(super) const INVALID_TICKET: &str = "the ticket has expired, is used up or was revoked, or its issuer is no control \
     member any more: make a new one with `engenho ticket`";
 
-const OUTDATED_VIEW: &str = "this member does not know the ticket, and has no quorum to ask";
+/// The refusal of a member that the truncated chain does not vouch for.
+pub(super) const OLD_TICKET: &str = "a member was expelled or fenced after the ticket was issued, so the ticket works only \
+    through members from before that: make a new one with `engenho ticket`";
+
+/// The refusal of a caller that sends no tag. It prints this after "ADDRESS does not belong to the ticket's cluster ID: ".
+const OLD_RELEASE: &str = "or it does, but its newer release cannot prove that to engenho 0.3.0 and older, which must reach \
+    the ticket's issuer: install the cluster's release here, or run `engenho ticket` on a control member that this machine \
+    reaches";
+
+/// An authenticated caller.
+enum Caller {
+    /// An admitted key. A join whose response was lost has spent its ticket.
+    Member,
+    /// The holder of the valid ticket with this hash.
+    Holder(Hash32),
+}
+
+/// The reason that a caller is not authenticated.
+#[derive(Debug, thiserror::Error)]
+enum Denial {
+    /// The chain records the ticket, which is no longer valid.
+    #[error("{INVALID_TICKET}")]
+    Ended,
+    #[error("{INVALID_TICKET}")]
+    Unknown,
+    #[error("this member does not know the ticket, and has no quorum to ask")]
+    OutdatedView,
+}
 
 /// The keys of a join connection.
 #[derive(Clone, Copy)]
@@ -50,59 +85,149 @@ impl Ends {
 }
 
 impl Shared {
-    /// Checks that the caller may read the chain.
-    pub(super) async fn authorize_proof(&self, caller: MemberId, request: &pb::ProveRequest) -> Result<(), Status> {
-        let ends = Ends {
-            caller,
-            responder: self.me,
-        };
+    /// Returns the part of the chain that the caller may read.
+    pub(super) async fn proof(&self, caller: MemberId, request: &pb::ProveRequest) -> Result<pb::ProveReply, Status> {
+        let caller = self.authorize_proof(caller, request).await?;
         let membership = self.trust.membership_view();
+        let ban = match caller {
+            Caller::Member => None,
+            Caller::Holder(ticket) => first_ban_after(&membership, ticket),
+        };
+        let truncated = ban.map(|ban| chain_before(&membership, ban)).transpose();
+        let truncated = truncated.map_err(|error| Status::internal(error.to_string()))?;
+        let chain = truncated.as_ref().unwrap_or(membership.chain());
+        // The caller decides by this class whether to send its secret.
+        if chain.class(&self.me) != membership.chain().class(&self.me) {
+            return Err(Status::failed_precondition(OLD_TICKET));
+        }
+        let json = self.export_chain(membership.state(), chain).to_json();
+        Ok(pb::ProveReply {
+            bundle_json: json.map_err(|error| Status::internal(error.to_string()))?.into(),
+            is_truncated: truncated.is_some(),
+        })
+    }
+
+    async fn authorize_proof(&self, caller: MemberId, request: &pb::ProveRequest) -> Result<Caller, Status> {
         if request.ticket_tag.is_empty() {
-            return match membership.chain().standing(&caller).is_admitted() {
-                true => Ok(()),
-                false => Err(Status::unauthenticated(
-                    "engenho 0.3.0 and older can join only through the ticket's issuer: install the cluster's release",
-                )),
+            return match self.trust.membership_view().chain().standing(&caller).is_admitted() {
+                true => Ok(Caller::Member),
+                false => Err(Status::unauthenticated(OLD_RELEASE)),
             };
         }
-        if ends.tag(membership.chain().cluster().as_bytes()) != request.cluster_tag[..] {
+        if !self.is_tag_of(caller, self.cluster.as_bytes(), &request.cluster_tag) {
             return Err(Status::not_found("it is a member of another cluster"));
         }
-        let is_held = |ticket: &Hash32| ends.tag(&ticket.0) == request.ticket_tag[..];
-        self.require_holder(caller, &is_held)
+        let is_held = |ticket: &Hash32| self.is_tag_of(caller, &ticket.0, &request.ticket_tag);
+        self.authenticate(caller, &is_held)
             .await
-            .map_err(|failure| match failure.outcome_unknown {
-                true => Status::unavailable(failure.message),
-                false => Status::permission_denied(failure.message),
+            .map_err(|denial| match denial {
+                Denial::OutdatedView => Status::unavailable(denial.to_string()),
+                Denial::Ended | Denial::Unknown => Status::permission_denied(denial.to_string()),
             })
     }
 
-    /// Checks that the caller holds a valid ticket, or is admitted: a join whose response was lost has spent its ticket.
-    pub(super) async fn require_holder(
+    /// Checks a join's ticket against this member's view, so that an invalid one costs no log entry.
+    pub(super) async fn authorize_join(
+        &self,
+        caller: MemberId,
+        ticket: Hash32,
+        cluster_tag: &[u8],
+    ) -> Result<(), pb::Failure> {
+        match self.authenticate(caller, &|valid| *valid == ticket).await {
+            Ok(_) => Ok(()),
+            Err(Denial::Ended) => Err(self.ended_ticket_refusal(caller, ticket)),
+            Err(denial @ Denial::OutdatedView) if self.is_tag_of(caller, self.cluster.as_bytes(), cluster_tag) => {
+                Err(pb::Failure {
+                    message: denial.to_string(),
+                    outcome_unknown: true,
+                })
+            }
+            Err(_) => Err(refused(INVALID_TICKET)),
+        }
+    }
+
+    /// Returns the state machine's reason to refuse an ended ticket, from a dry run on a copy.
+    fn ended_ticket_refusal(&self, member: MemberId, secret_hash: Hash32) -> pb::Failure {
+        let command = MeshCommand::Admit {
+            member,
+            name: String::new(),
+            witness: false,
+            secret_hash,
+        };
+        let mut state = self.trust.membership_view().state().clone();
+        match state.apply(LogPosition { index: 0, term: 0 }, self.unix_ms(), self.me, &command) {
+            MeshOutcome::Refused(refusal) if refusal != MeshRefusal::TicketUnknown => refused(refusal.to_string()),
+            _ => refused(INVALID_TICKET),
+        }
+    }
+
+    fn is_tag_of(&self, caller: MemberId, secret: &[u8], tag: &[u8]) -> bool {
+        let responder = self.me;
+        Ends { caller, responder }.tag(secret) == *tag
+    }
+
+    /// Identifies the caller. Waits briefly for a ticket that this member's view does not have.
+    async fn authenticate(
         &self,
         caller: MemberId,
         is_held: &(dyn Fn(&Hash32) -> bool + Sync),
-    ) -> Result<(), pb::Failure> {
-        let is_known = |membership: &MembershipView| {
-            membership.chain().standing(&caller).is_admitted()
-                || membership
-                    .state()
-                    .tickets(self.unix_ms())
-                    .iter()
-                    .any(|ticket| is_held(&ticket.id))
-        };
+    ) -> Result<Caller, Denial> {
         let mut watch = self.trust.watch();
-        let known = async { watch.wait_for(|membership| is_known(membership)).await.is_ok() };
-        if tokio::time::timeout(VIEW_DEADLINE, known).await.unwrap_or(false) {
-            return Ok(());
+        let deadline = tokio::time::Instant::now() + VIEW_DEADLINE;
+        loop {
+            let membership = watch.borrow_and_update().clone();
+            if membership.chain().standing(&caller).is_admitted() {
+                return Ok(Caller::Member);
+            }
+            let tickets = membership.state().tickets(self.unix_ms());
+            if let Some(ticket) = tickets.iter().find(|ticket| is_held(&ticket.id)) {
+                return Ok(Caller::Holder(ticket.id));
+            }
+            if issuing_block(&membership, is_held).is_some() {
+                return Err(Denial::Ended);
+            }
+            if !matches!(tokio::time::timeout_at(deadline, watch.changed()).await, Ok(Ok(()))) {
+                break;
+            }
         }
-        let is_outdated =
-            self.quorum_lost().is_some() || (self.running().is_some() && self.leaderless_for(VIEW_DEADLINE));
-        Err(pb::Failure {
-            message: if is_outdated { OUTDATED_VIEW } else { INVALID_TICKET }.into(),
-            outcome_unknown: is_outdated,
-        })
+        match self.quorum_lost().is_some() || (self.running().is_some() && self.leaderless_for(VIEW_DEADLINE)) {
+            true => Err(Denial::OutdatedView),
+            false => Err(Denial::Unknown),
+        }
     }
+}
+
+/// Returns the index of the block that issued a ticket. A ticket issued below format level 3 has none.
+fn issuing_block(membership: &MembershipView, is_held: &dyn Fn(&Hash32) -> bool) -> Option<u64> {
+    membership.state().blocks().iter().find_map(|block| match &block.event {
+        Event::Access {
+            change: AccessChange::TicketIssued { ticket, .. },
+            ..
+        } if is_held(ticket) => Some(block.index),
+        _ => None,
+    })
+}
+
+/// Returns the index of the first block that expelled or fenced a member after the ticket was issued.
+fn first_ban_after(membership: &MembershipView, ticket: Hash32) -> Option<u64> {
+    let issued = issuing_block(membership, &|issued| *issued == ticket)?;
+    let chain = membership.chain();
+    let bans = chain.expelled().values().chain(chain.fenced().values());
+    bans.map(|ban| ban.block).filter(|ban| *ban > issued).min()
+}
+
+/// Replays the blocks that precede `index`.
+fn chain_before(membership: &MembershipView, index: u64) -> Result<ChainState, ChainError> {
+    let mut chain = ChainState::genesis(membership.chain().genesis_block().clone())?;
+    for block in membership
+        .state()
+        .blocks()
+        .iter()
+        .take_while(|block| block.index < index)
+    {
+        chain.extend(block)?;
+    }
+    Ok(chain)
 }
 
 #[cfg(test)]
