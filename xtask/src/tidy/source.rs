@@ -64,6 +64,7 @@ const UNBOUNDED_READERS: &[&str] = &[
     // Test support.
     "crates/engine/content/src/testing",
     "crates/engine/kubelet/cri/src/testing",
+    "crates/engine/kubelet/mounts/src/files/atomic_tests.rs",
     "crates/node/harness",
     "crates/node/testserver",
     // Files in `/proc` and `/sys`.
