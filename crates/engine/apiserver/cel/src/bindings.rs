@@ -48,7 +48,7 @@ impl<'a> Bindings<'a> {
         Self::default()
     }
 
-    /// Lets an escaped field such as `a__dot__b` select the key `a.b` of any map, as in JWT claim expressions.
+    /// Lets an escaped field or index such as `a__dot__b` select the key `a.b` of a map, as in JWT claim expressions.
     #[must_use]
     pub fn with_escaped_fields(mut self) -> Self {
         self.unescapes_fields = true;

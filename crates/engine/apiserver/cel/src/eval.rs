@@ -179,6 +179,8 @@ impl<'a, 'b> Evaluator<'a, 'b> {
             let cost = call_cost(function, arguments, &mut self.meter)?;
             self.meter.charge(cost)?;
         }
+        let unescaped = self.unescaped_lookup(call, arguments);
+        let arguments = unescaped.as_deref().unwrap_or(arguments);
         let known = match (function, arguments) {
             ("!_", [Value::Bool(value)]) => Some(Ok(Value::Bool(!value))),
             ("sum", [Value::List(list)]) if list.is_empty() => Some(Ok(empty_sum(call))),
@@ -202,6 +204,32 @@ impl<'a, 'b> Evaluator<'a, 'b> {
         let result = result?;
         self.meter.charge(result_cost(function, &result))?;
         Ok(result)
+    }
+
+    /// Returns the arguments of an index or `in` with the key unescaped, if a variable's map has that key. The keys of a
+    /// map literal must match exactly, because a claim may choose among them.
+    fn unescaped_lookup(&self, call: &Call, arguments: &[Value<'a>]) -> Option<Vec<Value<'a>>> {
+        if !self.bindings.unescapes_fields {
+            return None;
+        }
+        let (map_at, key_at) = match (&*call.function, call.arguments.as_slice()) {
+            ("_[_]" | "_[?_]", _) => (0, 1),
+            // As upstream, `in` does not unescape the keys of a nested map.
+            ("@in", [_, within]) if matches!(within.kind, Kind::Ident(_)) => (1, 0),
+            _ => return None,
+        };
+        let of = match arguments.get(map_at)? {
+            Value::Optional(of) => of.as_deref()?,
+            of => of,
+        };
+        let Value::Map(map @ Map::Json(..)) = of else {
+            return None;
+        };
+        let key = crate::unescape(arguments.get(key_at)?.as_str()?);
+        map.field(&key)?;
+        let mut unescaped = arguments.to_vec();
+        unescaped[key_at] = Value::text(key);
+        Some(unescaped)
     }
 
     /// Evaluates a conditional's branch or an index. A bare variable has no cost in these positions.

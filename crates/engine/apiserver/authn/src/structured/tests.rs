@@ -109,6 +109,23 @@ fn rules_find_claims_by_their_escaped_names() {
 }
 
 #[test]
+fn indices_are_unescaped_in_claims_and_not_in_literals() {
+    let claims = claims(|c| c["a.b"] = json!({"c-d": [{"e/f": "x"}]}));
+    for rule in [
+        "claims['a__dot__b']['c__dash__d'][0]['e__slash__f'] == 'x'",
+        "claims['a.b']['c-d'][0]['e/f'] == 'x'",
+        "claims[?'a__dot__b']['c__dash__d'].hasValue()",
+        "!claims[?'a__dot__c'].hasValue()",
+        "('a__dot__b' in claims)",
+        "!('c__dash__d' in claims.a__dot__b)",
+        "!{'a.b':1}[?'a__dot__b'].hasValue()",
+    ] {
+        let authenticator = one(&EXPRESSIONS.replace("claims.exp - claims.nbf <= 86400", rule));
+        ask(&authenticator, &claims).expect(rule);
+    }
+}
+
+#[test]
 fn distributed_groups_claim_is_rejected() {
     let mut claims = claims(|c| c["_claim_names"] = json!({"roles": "source"}));
     ask(&one(PLAIN), &claims).expect("the token has the groups too");
