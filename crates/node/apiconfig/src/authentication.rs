@@ -10,7 +10,7 @@ use engenho_apiserver::{
     WebhookTokens,
 };
 use engenho_authn::Accepted;
-use engenho_authn::structured::AuthenticationConfig;
+use engenho_authn::structured::{AnonymousConfig, AuthenticationConfig};
 use engenho_authz::TokenTable;
 use engenho_member::keys::ISSUER;
 use engenho_member::os::OsClock;
@@ -83,6 +83,8 @@ pub struct Authentication {
     /// Static tokens.
     pub tokens: Arc<Authenticators>,
     providers: Arc<Authenticators>,
+    /// The authenticators in `providers`, from which a reload takes over.
+    oidc: RwLock<Vec<Arc<OidcTokens>>>,
     webhook: Arc<Authenticators>,
     /// Request header authentication, if it is configured.
     pub front_proxy: Option<FrontProxy>,
@@ -105,6 +107,7 @@ impl Authentication {
         let all = Self {
             tokens: Arc::default(),
             providers: Arc::default(),
+            oidc: RwLock::default(),
             webhook: Arc::default(),
             front_proxy: front_proxy(files)?,
             anonymous: watch::Sender::new(Anonymous::Everywhere),
@@ -131,12 +134,31 @@ impl Authentication {
         Ok(())
     }
 
-    /// Loads the AuthenticationConfiguration.
+    /// Loads the AuthenticationConfiguration without contacting its issuers, which may run in this cluster.
     pub fn load_providers(&self, files: &AuthenticationFiles) -> Result<()> {
+        let (oidc, anonymous) = self.read_providers(files)?;
+        self.set_providers(oidc, anonymous);
+        Ok(())
+    }
+
+    /// Replaces the AuthenticationConfiguration if every new issuer serves its keys, so that a wrong URL or CA locks
+    /// nobody out.
+    pub async fn reload_providers(&self, files: &AuthenticationFiles) -> Result<()> {
+        let (oidc, anonymous) = self.read_providers(files)?;
+        let previous = self.oidc.read().clone();
+        if let Some(path) = &files.config {
+            for provider in &oidc {
+                let taken = provider.take_over(&previous).await;
+                taken.map_err(|error| providers_error(path, &error.into()))?;
+            }
+        }
+        self.set_providers(oidc, anonymous);
+        Ok(())
+    }
+
+    fn read_providers(&self, files: &AuthenticationFiles) -> Result<(Vec<Arc<OidcTokens>>, Option<AnonymousConfig>)> {
         let read = |path: &PathBuf| {
-            let failed = |error: anyhow::Error| {
-                file::load_error("authentication configuration", path, "--authentication-config", &error)
-            };
+            let failed = |error: anyhow::Error| providers_error(path, &error);
             let text = file::read_text(path).map_err(failed)?;
             let parsed = (!file::is_blank(&text))
                 .then(|| AuthenticationConfig::parse(&text, std::slice::from_ref(&self.issuer)));
@@ -144,8 +166,14 @@ impl Authentication {
         };
         let parsed = files.config.as_ref().map(read).transpose()?.flatten();
         let (jwt, anonymous) = parsed.map(|parsed| (parsed.jwt, parsed.anonymous)).unwrap_or_default();
-        let provider = |jwt| Arc::new(OidcTokens::new(jwt, Arc::clone(&self.outbound), Arc::new(OsClock))) as _;
-        self.providers.replace(jwt.into_iter().map(provider).collect());
+        let provider = |jwt| Arc::new(OidcTokens::new(jwt, Arc::clone(&self.outbound), Arc::new(OsClock)));
+        Ok((jwt.into_iter().map(provider).collect(), anonymous))
+    }
+
+    fn set_providers(&self, oidc: Vec<Arc<OidcTokens>>, anonymous: Option<AnonymousConfig>) {
+        let all = oidc.iter().map(|one| Arc::clone(one) as Arc<dyn TokenAuthenticator>);
+        self.providers.replace(all.collect());
+        *self.oidc.write() = oidc;
         self.anonymous.send_replace(match anonymous {
             None if self.is_hardened => crate::hardened::anonymous(),
             None => Anonymous::Everywhere,
@@ -153,7 +181,6 @@ impl Authentication {
             Some(settings) if settings.conditions.is_empty() => Anonymous::Everywhere,
             Some(settings) => Anonymous::Paths(settings.conditions.into_iter().map(|c| c.path).collect()),
         });
-        Ok(())
     }
 
     /// Loads the kubeconfig of the token webhook.
@@ -179,6 +206,10 @@ impl Authentication {
         self.webhook.replace(further);
         Ok(())
     }
+}
+
+fn providers_error(path: &Path, error: &anyhow::Error) -> anyhow::Error {
+    file::load_error("authentication configuration", path, "--authentication-config", error)
 }
 
 fn front_proxy(files: &AuthenticationFiles) -> Result<Option<FrontProxy>> {
@@ -221,5 +252,46 @@ impl TokenAuthenticator for StaticTokens {
             identity,
             ..Accepted::default()
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use engenho_apiserver::outbound::Https;
+    use serde_json::json;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn reload_with_a_new_unreachable_issuer_changes_nothing() {
+        // A socket that is bound and does not listen refuses connections.
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let url = |realm: &str| format!("https://{}/{realm}", socket.local_addr().unwrap());
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let write = |realm: &str, is_anonymous: bool| {
+            let config = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthenticationConfiguration",
+                "anonymous": {"enabled": is_anonymous},
+                "jwt": [{"issuer": {"url": url(realm), "audiences": ["web"]},
+                    "claimMappings": {"username": {"claim": "sub", "prefix": "idp:"}}}]});
+            std::fs::write(file.path(), config.to_string()).unwrap();
+        };
+        let files = AuthenticationFiles {
+            config: Some(file.path().to_owned()),
+            ..AuthenticationFiles::default()
+        };
+        let outbound: Arc<dyn Outbound> = Arc::new(Https::new());
+        write("old", true);
+        let authentication = Authentication::read(&files, &outbound).unwrap();
+
+        write("new", false);
+        let error = authentication.reload_providers(&files).await.unwrap_err();
+        assert!(format!("{error:#}").contains(&url("new")), "{error:#}");
+        assert_eq!(authentication.providers.jwks_fetches()[0].issuer, url("old"));
+        assert!(matches!(*authentication.anonymous.borrow(), Anonymous::Everywhere));
+
+        write("old", false);
+        authentication.reload_providers(&files).await.unwrap();
+        assert!(matches!(*authentication.anonymous.borrow(), Anonymous::Nowhere));
     }
 }

@@ -29,6 +29,9 @@ const INTERVAL: Duration = Duration::from_millis(300);
 /// Number of polls after which an invalid configuration file is retried, because the error may be in a file that it
 /// refers to.
 const POLLS_PER_RETRY: u32 = 10;
+/// Number of polls after which a refused authentication configuration is retried, because its issuer may be back.
+const POLLS_PER_ISSUER_RETRY: u32 = 50;
+
 /// The inputs from which the configuration is computed again.
 pub struct ConfigSource {
     /// The command line.
@@ -64,6 +67,17 @@ enum WatchedFile {
     Authorization,
     Admission,
     Audit,
+}
+
+impl WatchedFile {
+    /// Returns whether this poll retries the file after a failed load, although it has not changed.
+    fn is_retried_at(self, poll: u32) -> bool {
+        match self {
+            Self::File | Self::Admission => poll.is_multiple_of(POLLS_PER_RETRY),
+            Self::Providers => poll.is_multiple_of(POLLS_PER_ISSUER_RETRY),
+            _ => false,
+        }
+    }
 }
 
 /// Load order. The configuration file is first because it names the others.
@@ -129,10 +143,7 @@ impl Reloader {
             for (at, part) in WATCHED_FILES.into_iter().enumerate() {
                 let now = self.version(part);
                 let is_settled = std::mem::replace(&mut seen[at], now.clone()) == now;
-                let is_retry = matches!(part, WatchedFile::File | WatchedFile::Admission)
-                    && errors.contains_key(&part)
-                    && is_settled
-                    && polls.is_multiple_of(POLLS_PER_RETRY);
+                let is_retry = errors.contains_key(&part) && is_settled && part.is_retried_at(polls);
                 if !(is_hangup
                     || is_retry
                     || now != loaded[at] && (is_settled || has_loaded && path_of(&now) != path_of(&loaded[at])))
@@ -197,7 +208,7 @@ impl Reloader {
                     .await
             }
             WatchedFile::Tokens => self.api.authentication.load_tokens(files)?,
-            WatchedFile::Providers => self.api.authentication.load_providers(files)?,
+            WatchedFile::Providers => self.api.authentication.reload_providers(files).await?,
             WatchedFile::Webhook => self.api.authentication.load_webhook(files)?,
             WatchedFile::Authorization => {
                 if let Some(path) = live

@@ -1,5 +1,5 @@
 //! OIDC token authenticator. A provider's discovery document and JWKS are fetched lazily, when one of its tokens
-//! arrives.
+//! arrives, or when a reload adds the provider.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +20,8 @@ use crate::outbound::{Call, Outbound, Roots, call};
 
 /// Timeout of one request to the provider.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout of a new provider's check. The reloads of other files wait for it.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of a provider's response.
 const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 /// Minimum interval between fetches of the JWKS.
@@ -63,6 +65,37 @@ impl OidcTokens {
         }
     }
 
+    /// Prepares this authenticator to replace those of the `previous` configuration. An unchanged provider keeps its
+    /// JWKS until a fetch succeeds, so that its outage neither locks its users out nor delays the removal of another.
+    ///
+    /// # Errors
+    /// The provider's URLs or CA are new, and its JWKS cannot be fetched.
+    pub async fn take_over(&self, previous: &[Arc<Self>]) -> Result<(), TokenError> {
+        if let Some(same) = previous.iter().find(|other| other.key_source() == self.key_source()) {
+            let keys = same.cache.lock().keys.clone();
+            self.cache.lock().keys = keys;
+            return Ok(());
+        }
+        let fetched = tokio::time::timeout(CHECK_TIMEOUT, Box::pin(self.fetch())).await;
+        let fetched = fetched.unwrap_or_else(|_| Err(format!("no response within {CHECK_TIMEOUT:?}")));
+        let issuer = &self.authenticator.provider.url;
+        let found = fetched.map_err(|error| TokenError::Unavailable {
+            reason: format!("failed to fetch the JWKS of issuer {issuer}: {error}"),
+        })?;
+        self.record(Ok(found));
+        Ok(())
+    }
+
+    /// Returns the settings that determine the JWKS.
+    fn key_source(&self) -> (&str, Option<&str>, Option<&str>) {
+        let provider = &self.authenticator.provider;
+        (
+            &provider.url,
+            provider.discovery_url.as_deref(),
+            provider.certificate_authority.as_deref(),
+        )
+    }
+
     /// Returns the provider's JWKS. `force` requests a refresh because a key ID is missing. Only one fetch runs at a
     /// time, and other callers wait for it only if the cached keys are of no use to them.
     async fn keys(&self, force: bool) -> Option<Arc<Jwks>> {
@@ -80,7 +113,11 @@ impl OidcTokens {
         if !wanted {
             return keys;
         }
-        let found = self.fetch().await;
+        self.record(self.fetch().await)
+    }
+
+    /// Records the result of a fetch, and returns the JWKS in effect.
+    fn record(&self, found: Result<(Jwks, String), String>) -> Option<Arc<Jwks>> {
         let mut cache = self.cache.lock();
         cache.attempted_ms = Some(self.clock.unix_ms());
         match found {

@@ -41,12 +41,9 @@ fn reason(result: Result<engenho_authn::Accepted, TokenError>) -> String {
     }
 }
 
-#[tokio::test]
-async fn jwks_is_cached_and_refetched_after_key_rotation() {
-    let keys = Arc::new(Mutex::new(TokenKeys::generate().expect("keys")));
-    let fetched = Arc::new(AtomicUsize::new(0));
-    let (served, counted) = (keys.clone(), fetched.clone());
-    let server = TlsServer::start(&["127.0.0.1"], move |request| {
+/// Starts an OIDC provider that serves these keys and counts its requests.
+async fn provider(served: Arc<Mutex<TokenKeys>>, counted: Arc<AtomicUsize>) -> TlsServer {
+    TlsServer::start(&["127.0.0.1"], move |request| {
         counted.fetch_add(1, Ordering::SeqCst);
         let host = request.headers()["host"].to_str().expect("text").to_owned();
         let url = format!("https://{host}");
@@ -59,19 +56,53 @@ async fn jwks_is_cached_and_refetched_after_key_rotation() {
         };
         async move { Response::new(full(response)) }
     })
-    .await;
-    let url = format!("https://127.0.0.1:{}", server.port);
+    .await
+}
+
+fn authenticator(url: &str, ca_pem: &str, clock: Arc<ManualClock>) -> OidcTokens {
     let text = json!({
         "apiVersion": "apiserver.config.k8s.io/v1",
         "kind": "AuthenticationConfiguration",
         "jwt": [{
-            "issuer": {"url": url, "audiences": ["web"], "certificateAuthority": server.ca_pem},
+            "issuer": {"url": url, "audiences": ["web"], "certificateAuthority": ca_pem},
             "claimMappings": {"username": {"claim": "sub", "prefix": "idp:"}},
         }],
     });
     let mut config = AuthenticationConfig::parse(&text.to_string(), &[]).expect("a configuration");
+    OidcTokens::new(config.jwt.remove(0), Arc::new(Https::new()), clock)
+}
+
+#[tokio::test]
+async fn reload_checks_a_new_provider_and_keeps_the_keys_of_an_unchanged_one() {
+    let keys = Arc::new(Mutex::new(TokenKeys::generate().expect("keys")));
+    let server = provider(keys.clone(), Arc::default()).await;
+    let url = format!("https://127.0.0.1:{}", server.port);
+    let previous = [Arc::new(authenticator(&url, &server.ca_pem, clock()))];
+    assert_eq!(previous[0].take_over(&[]).await, Ok(()));
+
+    let other = provider(keys.clone(), Arc::default()).await;
+    for (url, ca_pem) in [(&format!("{url}/typo"), &server.ca_pem), (&url, &other.ca_pem)] {
+        let refused = authenticator(url, ca_pem, clock()).take_over(&previous).await;
+        assert!(matches!(refused, Err(TokenError::Unavailable { .. })), "{url}");
+    }
+
+    let unchanged = authenticator(&url, &server.ca_pem, clock());
+    drop(server);
+    assert_eq!(unchanged.take_over(&previous).await, Ok(()));
+    let claims = json!({"iss": url, "aud": "web", "sub": "jane", "exp": NOW_S + 60});
+    let token = keys.lock().sign(&claims).expect("a token");
+    let jane = unchanged.authenticate(&token, &[]).await.expect("accepted");
+    assert_eq!(jane.identity.user, "idp:jane");
+}
+
+#[tokio::test]
+async fn jwks_is_cached_and_refetched_after_key_rotation() {
+    let keys = Arc::new(Mutex::new(TokenKeys::generate().expect("keys")));
+    let fetched = Arc::new(AtomicUsize::new(0));
+    let server = provider(keys.clone(), fetched.clone()).await;
+    let url = format!("https://127.0.0.1:{}", server.port);
     let clock = clock();
-    let tokens = OidcTokens::new(config.jwt.remove(0), Arc::new(Https::new()), clock.clone());
+    let tokens = authenticator(&url, &server.ca_pem, clock.clone());
     let token = |sub: &str| {
         let claims = json!({"iss": url, "aud": "web", "sub": sub, "exp": NOW_S + 6000});
         keys.lock().sign(&claims).expect("a token")
