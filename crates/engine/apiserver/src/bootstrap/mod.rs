@@ -65,6 +65,9 @@ async fn create_missing(api: &ApiServer, objects: Vec<Value>, fence: Option<u64>
             }
             continue;
         }
+        if object["kind"] == "ClusterRoleBinding" && object::name(&object) == "system:public-info-viewer" {
+            object = public_info_binding(api, resource, object)?;
+        }
         complete(api, &mut object);
         let object = with_managed_fields(api, resource, object);
         missing.push((resource, key, encode(resource, object)));
@@ -104,6 +107,26 @@ async fn create_missing(api: &ApiServer, objects: Vec<Value>, fence: Option<u64>
         }
     }
     Ok(created)
+}
+
+/// Returns the missing binding `system:public-info-viewer`. As upstream, it is a reconciled copy of `system:discovery`,
+/// so anonymous users gain no access in a cluster that has turned off that binding's `autoupdate`.
+fn public_info_binding(api: &ApiServer, bindings: &Resource, default: Value) -> Result<Value, Status> {
+    let Some(stored) = api.storage().get(&bindings.storage_key("", "system:discovery"))? else {
+        return Ok(default);
+    };
+    let mut copy: Value = parse_stored(&stored.bytes)?;
+    let metadata = std::mem::replace(&mut copy["metadata"], json!({"name": object::name(&default)}));
+    for field in ["labels", "annotations"] {
+        if let Some(value) = metadata.get(field) {
+            object::set_meta(&mut copy, field, value.clone());
+        }
+    }
+    copy["roleRef"] = default["roleRef"].clone();
+    Ok(match reconcile(&default, &copy) {
+        Some(Reconciled::Update(binding) | Reconciled::Recreate(binding)) => binding,
+        None => copy,
+    })
 }
 
 fn encode(resource: &Resource, object: Value) -> Encoded {

@@ -487,3 +487,26 @@ async fn health_endpoints_are_authorized() {
         world.call("DELETE", binding, None).await;
     }
 }
+
+#[tokio::test]
+async fn deleted_public_info_binding_returns_as_a_reconciled_copy_of_discovery() {
+    let world = World::new().await;
+    let bindings = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
+    let source = format!("{bindings}/system:discovery");
+    let binding = format!("{bindings}/system:public-info-viewer");
+    for (autoupdate, anonymous_code) in [("false", 403), ("true", 200)] {
+        let (_, mut discovery) = world.call("GET", &source, None).await;
+        discovery["metadata"]["annotations"]["rbac.authorization.kubernetes.io/autoupdate"] = autoupdate.into();
+        discovery["subjects"][0]["name"] = "staff".into();
+        assert_eq!(world.call("PUT", &source, Some(discovery)).await.0, 200);
+        assert_eq!(world.call("DELETE", &binding, None).await.0, 200);
+        bootstrap(&world.api, None).await.expect("restored");
+        assert_eq!(bootstrap(&world.api, None).await.expect("unchanged"), 0);
+        let (_, restored) = world.call("GET", &binding, None).await;
+        assert_eq!(restored["subjects"][0]["name"], "staff");
+        assert_eq!(restored["roleRef"]["name"], "system:public-info-viewer");
+        let anonymous = user("system:anonymous", &["system:unauthenticated"]);
+        let (code, _) = send_request(&world.api, anonymous, "GET", "/version", None).await;
+        assert_eq!(code, anonymous_code);
+    }
+}
