@@ -13,16 +13,13 @@ use crate::base::object;
 use crate::context::Context;
 use crate::protocol::status::{FieldError, Status};
 
-/// Rejects a request whose signature is wrong, and warns if its algorithm is not implemented.
+/// Rejects a request whose signature is wrong or cannot be verified. The requester chooses the algorithm.
 pub(super) fn check(context: &Context, request: &Value) -> Result<(), Status> {
     let detail = match verify(text(&request["spec"]["request"])) {
         Some(Ok(())) => return Ok(()),
         Some(Err(X509Error::SignatureUnsupportedAlgorithm)) => {
-            context.warn(
-                "spec.request: the signature was not verified, because its algorithm is not supported; use RSA, \
-                 Ed25519, or ECDSA with P-256 or P-384 and SHA-256 or SHA-384",
-            );
-            return Ok(());
+            "the signature cannot be verified, because its algorithm is not supported; use RSA, Ed25519, or ECDSA \
+             with P-256 or P-384 and SHA-256 or SHA-384"
         }
         Some(Err(_)) => "the signature does not match the public key, or an RSA key has fewer than 2048 bits",
         None => "asn1: structure error: malformed request",

@@ -177,9 +177,17 @@ async fn signing_request_needs_a_valid_signature() {
     let w = World::new().await;
     let key = rcgen::KeyPair::generate().unwrap();
     let signed = rcgen::CertificateParams::default().serialize_request(&key).unwrap();
-    for (flipped_bits, wanted) in [(1, 422), (0, 201)] {
+    let ecdsa_with_sha256 = [0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 2];
+    let algorithm = signed
+        .der()
+        .windows(8)
+        .position(|oid| oid == ecdsa_with_sha256)
+        .unwrap();
+    // The algorithm's last arc is 2 for SHA-256 and 4 for SHA-512. 99 is unassigned.
+    for (flipped_bits, arc, wanted) in [(1, 2, 422), (0, 4, 422), (0, 99, 422), (0, 2, 201)] {
         let mut der = signed.der().to_vec();
         *der.last_mut().unwrap() ^= flipped_bits;
+        der[algorithm + 7] = arc;
         let pem = format!(
             "-----BEGIN CERTIFICATE REQUEST-----\n{}\n-----END CERTIFICATE REQUEST-----\n",
             base64(&der)
