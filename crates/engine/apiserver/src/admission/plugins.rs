@@ -454,10 +454,15 @@ impl<'a> Admission<'a> {
         if !with_dynamic {
             return Ok(extras);
         }
-        if webhooks::may_call_webhooks(self.context)? {
-            Box::pin(self.mutate_dynamic(&mut nothing, Some(old), options, true)).await?;
+        // Rules recognise a `deletecollection` by its empty name, as upstream. Those that protect an object by its name
+        // must hold too, so both forms are admitted.
+        let unnamed = (self.context.info.verb == "deletecollection").then_some(Self { name: "", ..*self });
+        for admission in unnamed.into_iter().chain([*self]) {
+            if webhooks::may_call_webhooks(self.context)? {
+                Box::pin(admission.mutate_dynamic(&mut nothing, Some(old), options, true)).await?;
+            }
+            admission.validate_dynamic(&Value::Null, Some(old), options).await?;
         }
-        self.validate_dynamic(&Value::Null, Some(old), options).await?;
         for admitter in self.admitters() {
             extras.and(admitter.validate_deletion(&self.write(Some(old)), old).await?);
         }

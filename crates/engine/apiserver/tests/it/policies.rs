@@ -504,3 +504,21 @@ async fn policy_with_a_compile_error_is_rejected() {
         "Invalid value: \"1\": must evaluate to bool but got int"
     );
 }
+
+#[tokio::test]
+async fn deletecollection_is_admitted_without_and_with_the_name() {
+    for (expression, names, single_code) in [
+        ("request.?name.orValue('') != ''", json!([]), 200),
+        ("request.?name.orValue('') != 'c'", json!([]), 422),
+        ("false", json!(["c"]), 422),
+    ] {
+        let mut constraints = about(&["DELETE"], "", &["configmaps"]);
+        constraints["resourceRules"][0]["resourceNames"] = names;
+        let spec = json!({"matchConstraints": constraints, "validations": [{"expression": expression}]});
+        let w = bound(spec, json!({})).await;
+        assert_eq!(create(&w, config_map("c")).await.0, 201);
+        assert_eq!(w.call("DELETE", CMS, None).await.0, 422, "{expression}");
+        let (code, _) = w.call("DELETE", &format!("{CMS}/c"), None).await;
+        assert_eq!(code, single_code, "{expression}");
+    }
+}
