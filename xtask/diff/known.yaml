@@ -59,6 +59,8 @@
   when:
     upstream: '^500 (duplicate nodePort|invalid resource name|resource name may not be empty|list element types|unable to find api field in struct RawExtension)'
     engenho: '^(403|422) '
+- compat: Some invalid requests get a 4xx
+  when: {request: ^PATCH, upstream: "^500 .*Object 'apiVersion' is missing", engenho: '^422 '}
 - compat: Server-side apply refuses every `managedFields`
   when: {request: 'apply-patch.*"managedFields":\[null\]', engenho: ^400 metadata.managedFields must be nil$}
 - compat: The time `0001-01-01T00:00:00Z` counts as absent

@@ -245,14 +245,17 @@ async fn prepare(
     let hooks = strategy::hooks(&context.resource);
     let is_admitted_here = matches!(plan.input, Input::Object | Input::Patch);
     keep_system_fields(context, new, old);
-    if let Some(warning) = engenho_warnings::dedup_owner_references(new, false) {
-        context.warn(warning);
+    if plan.input != Input::Patch {
+        context.warn_all(engenho_warnings::dedup_owner_references(new, false));
     }
     let admission = Admission::update(context, plan.subresource, plan.name, plan.options.dry_run);
     match plan.input {
         Input::Object | Input::Patch => admission.mutate(new, Some(old)).await?,
         Input::Scale => scale::admit(context, &admission, new, old).await?,
         Input::Admitted => {}
+    }
+    if plan.input == Input::Patch {
+        context.warn_all(engenho_warnings::dedup_owner_references(new, true));
     }
     // These follow mutating admission, which may change both fields.
     check_revision(context, plan, new, revision)?;

@@ -510,3 +510,23 @@ async fn create_fails_if_the_crd_is_deleted_concurrently() {
     let (_, list) = world.call("GET", LAMPS, None).await;
     assert_eq!(list["items"], json!([]));
 }
+
+#[tokio::test]
+async fn patched_status_needs_a_well_formed_api_version() {
+    let world = with_lamps().await;
+    assert_eq!(world.call("POST", LAMPS, Some(lamp("a", json!({})))).await.0, 201);
+    let path = format!("{LAMPS}/a/status");
+    for (version, wanted) in [
+        (Value::Null, 422),
+        (json!(""), 422),
+        (json!(1), 422),
+        (json!("a/b/c"), 422),
+        (json!("light.example.org/v9"), 200),
+    ] {
+        let patch = json!([{"op": "replace", "path": "/apiVersion", "value": version}]);
+        let (code, response) = world
+            .call_typed("PATCH", &path, "application/json-patch+json", Some(patch))
+            .await;
+        assert_eq!(code, wanted, "{version}: {response}");
+    }
+}

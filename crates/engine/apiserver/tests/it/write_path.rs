@@ -202,3 +202,26 @@ async fn api_version_may_name_the_empty_group() {
     let sent = json!({"apiVersion": "/v1", "kind": "ConfigMap", "metadata": {"name": "a"}});
     assert_eq!(create(&World::new().await, MAPS, sent).await["apiVersion"], "v1");
 }
+
+#[tokio::test]
+async fn duplicate_owners_of_a_patch_are_removed_after_admission() {
+    let world = World::new().await;
+    let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "1"});
+    let object = json!({"metadata": {"name": "a", "ownerReferences": [owner, owner]}});
+    for (method, path, kind, wanted) in [
+        ("POST", MAPS, JSON, "duplicate entries; "),
+        ("PUT", MAP, JSON, "duplicate entries; "),
+        (
+            "PATCH",
+            MAP,
+            MERGE,
+            "duplicate entries after mutating admission happens; ",
+        ),
+    ] {
+        let response = world.send(request(method, path, kind, Some(object.clone()))).await;
+        let warning = response.headers()["warning"].to_str().unwrap();
+        assert!(warning.contains(wanted), "{method}: {warning}");
+        let (_, stored) = world.call("GET", MAP, None).await;
+        assert_eq!(stored["metadata"]["ownerReferences"], json!([owner]));
+    }
+}

@@ -173,8 +173,9 @@ impl PatchRequest {
         let Some((custom, version)) = context.custom_version() else {
             return self.decode_builtin(context, object, &expected, IndexedSchema::of(&context.resource));
         };
-        // Validation rejects a different kind or version.
-        if object["kind"].as_str().is_none_or(str::is_empty) {
+        // A different kind or version is rejected by validation, and ignored by `/status`.
+        let is_malformed = |version: &str| version.is_empty() || version.matches('/').count() > 1;
+        if object["kind"].as_str().is_none_or(str::is_empty) || object["apiVersion"].as_str().is_none_or(is_malformed) {
             return Err(wrong_kind(object));
         }
         let unpruned = self.unpruned(object);
