@@ -143,23 +143,71 @@ async fn token_request_is_defaulted_again_after_admission() {
     assert_eq!(issued["spec"]["expirationSeconds"], 3600);
 }
 
+fn autoscalers(version: &str) -> String {
+    format!("/apis/autoscaling/{version}/namespaces/default/horizontalpodautoscalers")
+}
+
+fn autoscaler(version: &str, mut spec: Value) -> Value {
+    spec["scaleTargetRef"] = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"});
+    spec["maxReplicas"] = 9.into();
+    json!({"apiVersion": format!("autoscaling/{version}"), "kind": "HorizontalPodAutoscaler",
+        "metadata": {"name": "h"}, "spec": spec})
+}
+
+fn utilization(resource: &str, percent: u32) -> Value {
+    let target = json!({"type": "Utilization", "averageUtilization": percent});
+    json!({"type": "Resource", "resource": {"name": resource, "target": target}})
+}
+
+/// The expected values are those of kube-apiserver 1.34.
+#[tokio::test]
+async fn autoscaler_keeps_its_metrics_when_written_in_v1() {
+    let world = World::new().await;
+    let v2 = format!("{}/h", autoscalers("v2"));
+    let spec = json!({"metrics": [utilization("cpu", 70), utilization("memory", 60)],
+        "behavior": {"scaleDown": {"stabilizationWindowSeconds": 7}}});
+    for (method, kind, manager, cpu, window) in [
+        ("PATCH", APPLY, "one", None, None),
+        ("PATCH", APPLY, "one", Some(50), None),
+        ("PATCH", APPLY, "two&force=true", Some(50), Some(7)),
+        ("PATCH", MERGE, "two", Some(50), Some(7)),
+        ("PUT", JSON, "two", Some(50), Some(7)),
+    ] {
+        let (code, _) = apply(&world, &autoscalers("v2"), "one", autoscaler("v2", spec.clone())).await;
+        assert_eq!(code, 201);
+        let v1 = format!("{}/h?fieldManager={manager}", autoscalers("v1"));
+        let mut sent = match method {
+            "PUT" => world.call("GET", &v1, None).await.1,
+            _ => autoscaler("v1", json!({})),
+        };
+        if let Some(percent) = cpu {
+            sent["spec"]["targetCPUUtilizationPercentage"] = json!(percent);
+        }
+        assert_eq!(world.call_typed(method, &v1, kind, Some(sent)).await.0, 200);
+        let (_, stored) = world.call("GET", &v2, None).await;
+        let metrics = json!([utilization("memory", 60), utilization("cpu", cpu.unwrap_or(70))]);
+        assert_eq!(stored["spec"]["metrics"], metrics, "{kind} by {manager}");
+        let scale_down = &stored["spec"]["behavior"]["scaleDown"];
+        assert_eq!(
+            scale_down["stabilizationWindowSeconds"].as_u64(),
+            window,
+            "{kind} by {manager}"
+        );
+        assert_eq!(world.call("DELETE", &v2, None).await.0, 200);
+    }
+}
+
 #[tokio::test]
 async fn autoscaler_managers_are_tracked_across_versions() {
     let world = World::new().await;
-    let send = async |version: &str, manager: &str, mut spec: Value| {
-        spec["scaleTargetRef"] = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"});
-        spec["maxReplicas"] = 9.into();
-        let object = json!({"apiVersion": format!("autoscaling/{version}"), "kind": "HorizontalPodAutoscaler",
-            "metadata": {"name": "h"}, "spec": spec});
-        let path = format!("/apis/autoscaling/{version}/namespaces/default/horizontalpodautoscalers");
-        apply(&world, &path, manager, object).await
+    let send = async |version: &str, manager: &str, spec: Value| {
+        apply(&world, &autoscalers(version), manager, autoscaler(version, spec)).await
     };
     assert_eq!(
         send("v1", "one", json!({"targetCPUUtilizationPercentage": 50})).await.0,
         201
     );
-    let target = json!({"type": "Utilization", "averageUtilization": 70});
-    let spec = json!({"metrics": [{"type": "Resource", "resource": {"name": "cpu", "target": target}}]});
+    let spec = json!({"metrics": [utilization("cpu", 70)]});
     let (code, refused) = send("v2", "two", spec.clone()).await;
     assert_eq!(code, 409, "{refused}");
     assert_eq!(
