@@ -220,7 +220,8 @@ impl<'a> Case<'_, 'a> {
     /// Tries a random half of the verbs as each user, with dry runs. The object need not exist.
     async fn try_each_user(&mut self, collection: &str, object: &Value) -> anyhow::Result<()> {
         let Some(users) = &self.users else { return Ok(()) };
-        let (resource, path) = (self.subject.resource, &self.session.path);
+        let resource = self.subject.resource;
+        let path = &self.session.path;
         let by_name = format!(
             "fieldSelector=metadata.name%3D{}",
             object["metadata"]["name"].as_str().unwrap_or_default()

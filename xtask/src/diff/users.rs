@@ -115,7 +115,8 @@ impl<'a> Users<'a> {
     }
 
     async fn service_account(&mut self) -> anyhow::Result<User> {
-        let (accounts, name) = ("/api/v1/namespaces/default/serviceaccounts", self.name.clone());
+        let accounts = "/api/v1/namespaces/default/serviceaccounts";
+        let name = self.name.clone();
         self.add(accounts, &name, json!({})).await?;
         let request = Request::new(
             Method::POST,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
+use foundation::task;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -45,20 +46,22 @@ impl Webhooks {
         let acceptor = TlsAcceptor::from(Arc::new(config));
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let url = format!("https://{}", listener.local_addr()?);
-        tokio::spawn(async move {
+        task::critical("webhook listener", async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let acceptor = acceptor.clone();
                 // The API server reports a failed call in its response.
-                tokio::spawn(async move {
+                task::isolated("webhook connection", async move {
                     stream.set_nodelay(true)?;
                     let stream = TokioIo::new(acceptor.accept(stream).await?);
                     http1::Builder::new()
                         .serve_connection(stream, service_fn(serve))
                         .await?;
                     anyhow::Ok(())
-                });
+                })
+                .spawn();
             }
-        });
+        })
+        .spawn();
         let ca_bundle = BASE64_STANDARD.encode(identity.cert.pem());
         Ok(Self { url, ca_bundle })
     }

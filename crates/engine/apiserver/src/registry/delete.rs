@@ -256,7 +256,11 @@ async fn write(
     expected: u64,
     extras: TxnExtras,
 ) -> Result<u64, Failed> {
-    let encoded = custom::encode(context, &custom::stored(context, object.clone()).await?, &[]);
+    let encoded = if custom::is_converted(context) {
+        custom::encode(context, &custom::stored(context, object.clone()).await?, &[])
+    } else {
+        custom::encode(context, object, &[])
+    };
     let storage = context.storage();
     let revision = storage
         .write(&context.resource, key, &encoded, expected, extras)

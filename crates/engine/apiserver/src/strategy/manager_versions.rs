@@ -122,7 +122,8 @@ impl<'a> Conversion<IndexedSchema<'a>> for Versions<'a> {
         if let Some((custom, _)) = self.context.custom_version() {
             return self.custom(&custom.definition, object, to);
         }
-        let (from, to) = (self.builtin(from)?, self.builtin(to)?);
+        let from = self.builtin(from)?;
+        let to = self.builtin(to)?;
         // Upstream converts typed objects, which have their defaults and no nulls.
         let mut object = object.clone();
         Strategy::of(from, "")

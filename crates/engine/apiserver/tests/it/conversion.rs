@@ -89,6 +89,15 @@ async fn post_in(world: World, server: &TlsServer) -> World {
     world
 }
 
+/// Reads a Letter from the store, without conversion.
+fn stored_letter(world: &World, name: &str) -> Value {
+    let catalog = world.api.catalog();
+    let letters = catalog.resource("post.example.org", "v1", "letters").expect("served");
+    let key = letters.storage_key("default", name);
+    let stored = world.store.get(key.as_bytes()).expect("stored");
+    serde_json::from_slice(&stored.value).expect("JSON")
+}
+
 fn letter(version: &str, name: &str, field: &str, value: &str) -> Value {
     json!({"apiVersion": format!("post.example.org/{version}"), "kind": "Letter", "metadata": {"name": name},
         "spec": {field: value}})
@@ -105,11 +114,7 @@ async fn webhook_converts_reads_writes_and_watches() {
         world.call("POST", V1, Some(letter("v1", "b", "to", "Bob"))).await.0,
         201
     );
-    let stored = world
-        .store
-        .get(b"/registry/post.example.org/letters/default/a")
-        .expect("stored");
-    let stored: Value = serde_json::from_slice(&stored.value).expect("JSON");
+    let stored = stored_letter(&world, "a");
     assert_eq!(
         (&stored["apiVersion"], &stored["spec"]["to"]),
         (&json!("post.example.org/v1"), &json!("Ann"))
@@ -258,11 +263,7 @@ async fn unchanged_write_migrates_to_the_storage_version_once() {
     redefine(&world, "", &storage).await;
     let path = format!("{V2}/a");
     let (_, migrated) = world.call_typed("PATCH", &path, MERGE, Some(json!({}))).await;
-    let stored = world
-        .store
-        .get(b"/registry/post.example.org/letters/default/a")
-        .unwrap();
-    let stored: Value = serde_json::from_slice(&stored.value).unwrap();
+    let stored = stored_letter(&world, "a");
     assert_eq!(stored["spec"], json!({"receiver": "Ann"}));
     assert_eq!(world.call("PUT", &path, Some(migrated.clone())).await, (200, migrated));
 

@@ -273,7 +273,8 @@ async fn certificates_and_tokens_are_authenticated() {
 async fn draining_listener_refuses_new_connections() {
     let (listener, _) = listener(Arc::new(NoReplica));
     let socket = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let (address, stop) = (socket.local_addr().expect("an address"), CancellationToken::new());
+    let address = socket.local_addr().expect("an address");
+    let stop = CancellationToken::new();
     let mut serving = listener.serve(socket, stop.clone());
     let _open = TcpStream::connect(address).await.expect("a connection");
     // The reply to a later connection shows that the first was accepted.

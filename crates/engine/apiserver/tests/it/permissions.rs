@@ -204,7 +204,8 @@ async fn signing_request_needs_a_valid_signature() {
 #[tokio::test]
 async fn changing_a_binding_needs_read_access_to_its_params() {
     let w = World::new().await;
-    let (group, plural) = ("admissionregistration.k8s.io", "validatingadmissionpolicybindings");
+    let group = "admissionregistration.k8s.io";
+    let plural = "validatingadmissionpolicybindings";
     let reference = json!({"name": "secret", "parameterNotFoundAction": "Deny"});
     let spec = json!({"policyName": "p", "paramRef": reference, "validationActions": ["Audit"]});
     let path = format!("/apis/{group}/v1/{plural}");
