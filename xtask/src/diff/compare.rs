@@ -30,13 +30,13 @@ pub fn responses([upstream, engenho]: &[Response; 2]) -> Vec<Difference> {
         });
     } else if upstream.is_success() {
         values("", Some(&upstream.body), Some(&engenho.body), &mut found);
-        let (upstream, engenho) = (calls_only_in(upstream, engenho), calls_only_in(engenho, upstream));
-        if upstream != engenho {
-            found.push(Difference {
-                path: "(admission calls)".to_owned(),
-                upstream,
-                engenho,
-            });
+        let calls = Difference {
+            path: "(admission calls)".to_owned(),
+            upstream: calls_only_in(upstream, engenho),
+            engenho: calls_only_in(engenho, upstream),
+        };
+        if calls.upstream != calls.engenho {
+            found.push(calls);
         }
     }
     found

@@ -98,5 +98,5 @@ pub use storage::quota::StoreQuota;
 pub use storage::retry::Attempt;
 pub use storage::{encryption, retry};
 pub use tokens::{
-    BearerToken, JwksFetches, OidcTokens, TokenAuthenticator, TokenError, WebhookSettings, WebhookTokens,
+    BearerToken, IssuerError, JwksFetches, OidcTokens, TokenAuthenticator, TokenError, WebhookSettings, WebhookTokens,
 };

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use engenho_authn::Accepted;
 use http::{HeaderMap, header};
 
-pub use self::oidc::OidcTokens;
+pub use self::oidc::{IssuerError, OidcTokens};
 pub use self::webhook::{WebhookSettings, WebhookTokens};
 
 /// Failure to authenticate a bearer token.

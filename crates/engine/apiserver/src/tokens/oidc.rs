@@ -29,6 +29,15 @@ const FETCH_INTERVAL_MS_MIN: u64 = 10_000;
 /// Age after which the JWKS is fetched again at its next use.
 const KEYS_AGE_MS_MAX: u64 = 60 * 60 * 1000;
 
+/// Failure to fetch the JWKS of a new issuer.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("failed to fetch the JWKS of issuer {issuer}: {reason}")]
+#[non_exhaustive]
+pub struct IssuerError {
+    issuer: String,
+    reason: String,
+}
+
 /// A provider's cached JWKS.
 #[derive(Default)]
 struct KeyCache {
@@ -70,7 +79,7 @@ impl OidcTokens {
     ///
     /// # Errors
     /// The provider's URLs or CA are new, and its JWKS cannot be fetched.
-    pub async fn take_over(&self, previous: &[Arc<Self>]) -> Result<(), TokenError> {
+    pub async fn take_over(&self, previous: &[Arc<Self>]) -> Result<(), IssuerError> {
         if let Some(same) = previous.iter().find(|other| other.key_source() == self.key_source()) {
             let keys = same.cache.lock().keys.clone();
             self.cache.lock().keys = keys;
@@ -78,10 +87,8 @@ impl OidcTokens {
         }
         let fetched = tokio::time::timeout(CHECK_TIMEOUT, Box::pin(self.fetch())).await;
         let fetched = fetched.unwrap_or_else(|_| Err(format!("no response within {CHECK_TIMEOUT:?}")));
-        let issuer = &self.authenticator.provider.url;
-        let found = fetched.map_err(|error| TokenError::Unavailable {
-            reason: format!("failed to fetch the JWKS of issuer {issuer}: {error}"),
-        })?;
+        let issuer = self.authenticator.provider.url.clone();
+        let found = fetched.map_err(|reason| IssuerError { issuer, reason })?;
         self.record(Ok(found));
         Ok(())
     }

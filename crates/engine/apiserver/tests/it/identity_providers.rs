@@ -83,7 +83,7 @@ async fn reload_checks_a_new_provider_and_keeps_the_keys_of_an_unchanged_one() {
     let other = provider(keys.clone(), Arc::default()).await;
     for (url, ca_pem) in [(&format!("{url}/typo"), &server.ca_pem), (&url, &other.ca_pem)] {
         let refused = authenticator(url, ca_pem, clock()).take_over(&previous).await;
-        assert!(matches!(refused, Err(TokenError::Unavailable { .. })), "{url}");
+        assert!(refused.expect_err(url).to_string().contains(url.as_str()));
     }
 
     let unchanged = authenticator(&url, &server.ca_pem, clock());
