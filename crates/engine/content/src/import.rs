@@ -9,6 +9,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use foundation::input;
 use futures_util::{StreamExt as _, stream};
 use oci_spec::image::{Descriptor, ImageIndex};
 use rustix::fs::{AtFlags, CWD};
@@ -315,15 +316,10 @@ impl<'a> ImportSource<'a> {
     }
 
     fn short(&self, path: &str, bytes_max: u64) -> Result<Vec<u8>, ContentError> {
-        let mut content = Vec::new();
-        self.file(path)?
-            .take(bytes_max + 1)
-            .read_to_end(&mut content)
-            .map_err(|error| ContentError::io("failed to read", &Path::new(&self.name).join(path), error))?;
-        match content.len() as u64 > bytes_max {
-            true => Err(self.invalid_image(format!("{path} is larger than {bytes_max} bytes"))),
-            false => Ok(content),
-        }
+        input::read_from(&mut self.file(path)?, bytes_max).map_err(|error| match error.kind() {
+            io::ErrorKind::FileTooLarge => self.invalid_image(format!("{path} is larger than {bytes_max} bytes")),
+            _ => ContentError::io("failed to read", &Path::new(&self.name).join(path), error),
+        })
     }
 
     /// Reads a manifest, index or config from an OCI layout and verifies its digest.

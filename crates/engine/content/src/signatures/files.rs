@@ -4,14 +4,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use foundation::file;
+use foundation::{file, input};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::digest::Digest;
 use crate::error::ContentError;
 use crate::reference::Reference;
-use crate::store::{Store, files};
+use crate::store::Store;
 
 const DIRECTORY: &str = "signatures";
 
@@ -31,7 +31,7 @@ pub(super) fn of_tag(store: &Store, reference: &Reference) -> PathBuf {
 
 /// Returns `None` for a missing or damaged file. Its content can be fetched again.
 pub(super) fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
-    serde_json::from_slice(&files::read(path, 2 * super::BYTES_MAX as u64).ok()?).ok()
+    serde_json::from_slice(&input::read(path, 2 * super::BYTES_MAX as u64).ok()?).ok()
 }
 
 pub(super) fn write(path: &Path, value: &impl Serialize) -> Result<(), ContentError> {

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
+use foundation::input;
+
 use super::files;
 use crate::digest::Digest;
 use crate::error::ContentError;
@@ -58,7 +60,7 @@ impl Blobs {
     pub(crate) fn read(&self, digest: &Digest, bytes_max: u64) -> Result<Vec<u8>, ContentError> {
         let path = self.path(digest);
         let content =
-            files::read(&path, bytes_max).map_err(|error| ContentError::io("failed to read", &path, error))?;
+            input::read(&path, bytes_max).map_err(|error| ContentError::io("failed to read", &path, error))?;
         match digest.matches(&content) {
             true => Ok(content),
             false => Err(ContentError::DigestMismatch {

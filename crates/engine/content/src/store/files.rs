@@ -1,7 +1,7 @@
-//! Private files, bounded reads and idempotent removal.
+//! Private files and idempotent removal.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
@@ -13,19 +13,6 @@ pub(crate) fn create(path: &Path) -> io::Result<File> {
         .truncate(true)
         .mode(0o600)
         .open(path)
-}
-
-/// Reads a whole file, or fails if it is larger than `bytes_max`.
-pub(crate) fn read(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
-    let mut content = Vec::new();
-    File::open(path)?.take(bytes_max + 1).read_to_end(&mut content)?;
-    match content.len() as u64 > bytes_max {
-        true => Err(io::Error::new(
-            io::ErrorKind::FileTooLarge,
-            format!("the file is larger than {bytes_max} bytes"),
-        )),
-        false => Ok(content),
-    }
 }
 
 /// Removes a file or a directory tree. Succeeds if the path does not exist.

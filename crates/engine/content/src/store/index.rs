@@ -4,9 +4,8 @@
 use std::io;
 use std::path::Path;
 
-use foundation::file;
+use foundation::{file, input};
 
-use super::files;
 use super::records::{Image, Records};
 use crate::digest::Digest;
 use crate::error::ContentError;
@@ -76,7 +75,7 @@ pub(super) fn save(dir: &Path, records: &Records) -> Result<(), ContentError> {
 }
 
 fn read(path: &Path) -> Result<Option<Vec<u8>>, ContentError> {
-    match files::read(path, BYTES_MAX) {
+    match input::read(path, BYTES_MAX) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         content => content
             .map(Some)

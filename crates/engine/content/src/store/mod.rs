@@ -28,6 +28,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use foundation::input;
 use parking_lot::{Mutex, RwLock};
 
 use self::blobs::Blobs;
@@ -182,7 +183,7 @@ impl Store {
     fn load_holders(&self) -> Result<BTreeMap<String, Vec<u64>>, ContentError> {
         let mut holders = BTreeMap::new();
         for entry in entries(&self.dir.join("holders"))? {
-            let folders = files::read(&entry, HOLDER_BYTES_MAX).ok();
+            let folders = input::read(&entry, HOLDER_BYTES_MAX).ok();
             let folders = folders.and_then(|content| serde_json::from_slice(&content).ok());
             match (folders, entry.file_name().and_then(|name| name.to_str())) {
                 (Some(folders), Some(name)) => {

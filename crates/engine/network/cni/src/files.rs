@@ -1,12 +1,12 @@
 //! Files of the state directory, and inter-process file locks.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{ErrorKind, Read};
+use std::io::ErrorKind;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use foundation::file;
+use foundation::{file, input};
 use rustix::fs::{FlockOperation, flock};
 
 use crate::error::Error;
@@ -18,21 +18,14 @@ const LOCK_PAUSE: Duration = Duration::from_millis(2);
 
 /// Reads a file of at most `bytes_max` bytes. Returns `None` if it does not exist.
 pub(crate) fn read(path: &Path, bytes_max: u64) -> Result<Option<Vec<u8>>, Error> {
-    let file = match File::open(path) {
-        Ok(file) => file,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(Error::file(path)(error)),
-    };
-    let mut content = Vec::new();
-    file.take(bytes_max + 1)
-        .read_to_end(&mut content)
-        .map_err(Error::file(path))?;
-    match content.len() as u64 > bytes_max {
-        true => Err(Error::Content {
+    match input::read(path, bytes_max) {
+        Ok(content) => Ok(Some(content)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) if error.kind() == ErrorKind::FileTooLarge => Err(Error::Content {
             path: path.to_owned(),
             why: format!("larger than {bytes_max} bytes"),
         }),
-        false => Ok(Some(content)),
+        Err(error) => Err(Error::file(path)(error)),
     }
 }
 
