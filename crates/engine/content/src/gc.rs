@@ -210,7 +210,7 @@ mod tests {
                     bytes: 1000,
                     inodes: 10,
                     boot: None,
-                    userxattr: false,
+                    userxattr: None,
                 };
                 records.layers.entry(chain_id.clone()).or_insert(layer);
             }

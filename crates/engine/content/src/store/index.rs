@@ -6,7 +6,7 @@ use std::path::Path;
 
 use foundation::{file, input};
 
-use super::records::{Image, Records};
+use super::records::{Image, Records, UnpackedLayer};
 use crate::digest::Digest;
 use crate::error::ContentError;
 
@@ -55,7 +55,15 @@ pub(super) fn load(dir: &Path, is_whole: impl Fn(&Image) -> bool) -> Result<(Rec
         }
     }
     // Directory numbers may have been reused. Layers on which the files disagree are unpacked again.
-    records.layers.retain(|id, layer| plain.layers.get(id) == Some(layer));
+    records.layers.retain(|id, layer| {
+        plain.layers.get(id).is_some_and(|other| {
+            *layer
+                == UnpackedLayer {
+                    userxattr: other.userxattr.or(layer.userxattr),
+                    ..other.clone()
+                }
+        })
+    });
     Ok((records, false))
 }
 

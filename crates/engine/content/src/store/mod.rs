@@ -140,17 +140,22 @@ impl Store {
             }
             whole
         });
+        // An older release chose the attribute names by the same probe.
+        for layer in records.layers.values_mut() {
+            layer.userxattr.get_or_insert(self.userxattr);
+        }
         let is_current = |layer: &UnpackedLayer| layer.boot.as_ref().is_none_or(|boot| *boot == self.boot);
         // A layer has wrong owners or whiteouts if it was unpacked with other privileges, or given to another user.
         let user = rustix::process::geteuid().as_raw();
         let is_own = |layer: &UnpackedLayer| {
             let found = fs::metadata(self.layer(layer.folder));
-            layer.userxattr == self.userxattr && found.is_ok_and(|found| found.is_dir() && found.uid() == user)
+            layer.userxattr == Some(self.userxattr) && found.is_ok_and(|found| found.is_dir() && found.uid() == user)
         };
         records.layers.retain(|_, layer| is_current(layer) && is_own(layer));
 
         let holders = self.load_holders()?;
         let mut known: BTreeSet<u64> = records.layers.values().map(|layer| layer.folder).collect();
+        // A container may still have a layer mounted whose record was dropped above.
         known.extend(holders.values().flatten());
         self.folder_next
             .store(known.last().map_or(1, |last| last + 1), Ordering::Relaxed);
@@ -159,11 +164,7 @@ impl Store {
                 .file_name()
                 .and_then(|name| name.to_str())
                 .and_then(|name| name.parse().ok());
-            if number.is_none_or(|number| !known.contains(&number))
-                && let Err(error) = files::remove(&entry)
-            {
-                // Only root can empty an image's read-only directories.
-                tracing::warn!(path = %entry.display(), %error, "failed to remove unused image layer");
+            if number.is_none_or(|number| !known.contains(&number)) && !remove_unused_layer(&entry) {
                 self.folder_next
                     .fetch_max(number.unwrap_or(0_u64).saturating_add(1), Ordering::Relaxed);
             }
@@ -183,8 +184,12 @@ impl Store {
     fn load_holders(&self) -> Result<BTreeMap<String, Vec<u64>>, ContentError> {
         let mut holders = BTreeMap::new();
         for entry in entries(&self.dir.join("holders"))? {
-            let folders = input::read(&entry, HOLDER_BYTES_MAX).ok();
-            let folders = folders.and_then(|content| serde_json::from_slice(&content).ok());
+            let folders = match input::read(&entry, HOLDER_BYTES_MAX) {
+                Ok(content) => serde_json::from_slice(&content).ok(),
+                Err(error) if matches!(error.kind(), io::ErrorKind::FileTooLarge | io::ErrorKind::IsADirectory) => None,
+                // The container may be running, and any layer may be one of its own.
+                Err(error) => return Err(ContentError::io("failed to read", &entry, error)),
+            };
             match (folders, entry.file_name().and_then(|name| name.to_str())) {
                 (Some(folders), Some(name)) => {
                     holders.insert(name.to_owned(), folders);
@@ -281,7 +286,7 @@ impl Store {
             bytes,
             inodes,
             boot: Some(self.boot.clone()),
-            userxattr: self.userxattr,
+            userxattr: Some(self.userxattr),
         };
         self.change(|records| records.layers.insert(chain_id, layer))?;
         Ok(folder)
@@ -301,12 +306,19 @@ impl Store {
     /// Releases a container's layers, and removes those that nothing else needs.
     pub(crate) fn release(&self, holder: &str) -> Result<(), ContentError> {
         let path = self.holder(holder)?;
-        let folders = {
-            let mut claims = self.claims.lock();
-            files::remove(&path).map_err(|error| ContentError::io("failed to remove", &path, error))?;
-            claims.holders.remove(holder).unwrap_or_default()
-        };
+        let mut claims = self.claims.lock();
+        files::remove(&path).map_err(|error| ContentError::io("failed to remove", &path, error))?;
+        let folders = claims.holders.remove(holder).unwrap_or_default();
         let records = self.records();
+        let mut unrecorded = folders.clone();
+        unrecorded.retain(|folder| {
+            records.layers.values().all(|layer| layer.folder != *folder)
+                && claims.holders.values().all(|held| !held.contains(folder))
+        });
+        drop(claims);
+        for folder in unrecorded {
+            remove_unused_layer(&self.layer(folder));
+        }
         let needed = records.needed_layers();
         let freed = records
             .layers
@@ -436,6 +448,14 @@ impl Drop for WorkDir {
     }
 }
 
+/// Removes a layer directory that has neither a record nor a holder. Logs a failure and returns false, because only root
+/// can empty an image's read-only directories.
+fn remove_unused_layer(path: &Path) -> bool {
+    files::remove(path)
+        .inspect_err(|error| tracing::warn!(path = %path.display(), %error, "failed to remove unused image layer"))
+        .is_ok()
+}
+
 fn entries(folder: &Path) -> Result<Vec<PathBuf>, ContentError> {
     let read = || -> io::Result<Vec<PathBuf>> { fs::read_dir(folder)?.map(|entry| Ok(entry?.path())).collect() };
     read().map_err(|error| ContentError::io("failed to read", folder, error))
@@ -504,6 +524,53 @@ mod tests {
         assert_eq!(folders(&store), 1);
         store.release("container").unwrap();
         assert!(store.hold("../x", Vec::new()).is_err());
+    }
+
+    #[test]
+    fn layer_of_an_older_release_is_kept_with_any_privileges() {
+        for userxattr in [false, true] {
+            let dir = tempfile::tempdir().unwrap();
+            let mut store = Store::open(dir.path()).unwrap();
+            let chain_id = add(&store, &["app"], &["app"]).layers[0].chain_id.clone();
+            store
+                .change(|records| records.layers.get_mut(&chain_id).unwrap().userxattr = None)
+                .unwrap();
+            store.userxattr = userxattr;
+            store.recover().unwrap();
+            assert_eq!(store.records().layers[&chain_id].userxattr, Some(userxattr));
+            assert_eq!(folders(&store), 1);
+        }
+    }
+
+    #[test]
+    fn invalid_layer_stays_until_its_last_container_is_released() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut store = Store::open(dir.path()).unwrap();
+        let image = add(&store, &["app"], &["app"]);
+        let folder = store.records().layers[&image.layers[0].chain_id].folder;
+        for holder in ["first", "second"] {
+            store.hold(holder, vec![folder]).unwrap();
+        }
+        store.userxattr ^= true;
+        for holder in ["first", "second"] {
+            store.recover().unwrap();
+            assert!(store.records().layers.is_empty());
+            assert!(store.layer(folder).is_dir());
+            store.release(holder).unwrap();
+        }
+        assert_eq!(folders(&store), 0);
+    }
+
+    #[test]
+    fn no_layer_is_removed_while_a_holder_is_unreadable() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut store = Store::open(dir.path()).unwrap();
+        add(&store, &["app"], &["app"]);
+        // Unlike a file mode, a loop also stops root.
+        std::os::unix::fs::symlink("loop", dir.path().join("holders/loop")).unwrap();
+        store.userxattr ^= true;
+        assert!(store.recover().unwrap_err().to_string().contains("holders/loop"));
+        assert_eq!(folders(&store), 1);
     }
 
     #[test]

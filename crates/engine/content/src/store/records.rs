@@ -127,9 +127,9 @@ pub(crate) struct UnpackedLayer {
     pub(crate) inodes: u64,
     /// ID of the boot in which the layer was unpacked, or `None` once the layer is synced to disk.
     pub(crate) boot: Option<String>,
-    /// True if opaque directories are marked for a mount with the `userxattr` option.
-    #[serde(default)]
-    pub(crate) userxattr: bool,
+    /// True if opaque directories are marked for a mount with the `userxattr` option. Releases up to 0.3.0 did not
+    /// record it.
+    pub(crate) userxattr: Option<bool>,
 }
 
 /// All images and unpacked layers.

@@ -58,10 +58,8 @@ async fn root_gets_exact_layers_from_a_store_of_another_user() {
             .layers(&images.find("app:1").unwrap(), "container")
             .await
             .unwrap();
-        let (whiteout, su) = (
-            layers[0].join("gone").metadata().unwrap(),
-            layers[1].join("bin/su").metadata().unwrap(),
-        );
+        let whiteout = layers[0].join("gone").metadata().unwrap();
+        let su = layers[1].join("bin/su").metadata().unwrap();
         assert_eq!((su.uid(), su.gid(), su.mode() & 0o7777), (0, 0, 0o4755));
         assert_eq!((whiteout.mode(), whiteout.rdev()), (libc::S_IFCHR, 0));
         images.release("container").await.unwrap();
@@ -71,8 +69,17 @@ async fn root_gets_exact_layers_from_a_store_of_another_user() {
     check().await;
 
     // chown changes the owners in the unpacked layers, and clears setuid.
+    let images = Images::open(options(&store)).unwrap();
+    let mounted = images.layers(&images.find("app:1").unwrap(), "running").await.unwrap();
+    drop(images);
     give_to(USER);
     check().await;
+    assert!(
+        mounted[1].join("bin/su").exists(),
+        "a running container keeps its layers"
+    );
+    Images::open(options(&store)).unwrap().release("running").await.unwrap();
+    assert!(!mounted[1].exists());
     import_without_root();
     give_to(0);
     check().await;
