@@ -1,5 +1,6 @@
 //! Image records: the metadata of stored images and unpacked layers. Pure; [`Store`](super::Store) does the I/O.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -175,17 +176,28 @@ impl Records {
             return false;
         }
         self.tags.remove(&name);
-        let stored: BTreeSet<&String> = self.images.values().flat_map(|image| &image.names).collect();
-        let absent = self.tags.iter().filter(|(name, _)| !stored.contains(name));
-        let mut absent: Vec<_> = absent
-            .map(|(name, record)| (record.change.is_import, record.change.stamp, name.clone()))
-            .collect();
-        absent.sort();
-        for (.., name) in absent.iter().rev().skip(ABSENT_TAGS_MAX - 1) {
-            self.tags.remove(name);
-        }
+        self.trim_absent_tags(ABSENT_TAGS_MAX - 1);
         self.tags.insert(name, record);
         true
+    }
+
+    /// Keeps `count_max` records of tags that name no stored image: imports first, and then the latest.
+    fn trim_absent_tags(&mut self, count_max: usize) {
+        if self.tags.len() <= count_max {
+            return;
+        }
+        let stored: BTreeSet<&String> = self.images.values().flat_map(|image| &image.names).collect();
+        let mut absent: Vec<_> = self.tags.iter().filter(|(name, _)| !stored.contains(name)).collect();
+        if absent.len() <= count_max {
+            return;
+        }
+        absent.select_nth_unstable_by_key(count_max, |(_, record)| {
+            Reverse((record.change.is_import, record.change.stamp))
+        });
+        let excess: Vec<String> = absent.drain(count_max..).map(|(name, _)| name.clone()).collect();
+        for name in excess {
+            self.tags.remove(&name);
+        }
     }
 
     /// Pins the images that have one of these tags, and unpins all others.

@@ -107,3 +107,18 @@ fn last_use_is_recorded_at_most_every_ten_minutes() {
     records.used(&image.id, 600);
     assert!(!records.should_record_use(&image.id, 601));
 }
+
+#[test]
+fn oldest_absent_pushes_are_forgotten_first() {
+    let mut records = Records::default();
+    let stored = records.add(image(&["x"], &["app:0"]));
+    let name = |number| format!("docker.io/library/app:{number}");
+    for number in 0..ABSENT_TAGS_MAX + 3 {
+        let mut record = TagRecord::new(crate::tags::Build::of(&stored), Default::default());
+        record.change.stamp = number as u64;
+        record.change.is_import = number == 1;
+        assert!(records.merge_tag(name(number), record));
+    }
+    let forgotten = (0..ABSENT_TAGS_MAX + 3).filter(|number| !records.tags.contains_key(&name(*number)));
+    assert_eq!(Vec::from_iter(forgotten), [2, 3]);
+}
