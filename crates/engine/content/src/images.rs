@@ -26,7 +26,7 @@ use crate::registry::credentials::Credentials;
 use crate::single_flight::Pulls;
 use crate::store::records::Image;
 use crate::store::{Claim, Store, now_secs};
-use crate::tags::{RecentSources, TagRecord};
+use crate::tags::{TagObservers, TagRecord};
 use crate::unpack::growing::GrowingBlob;
 use crate::unpack::tree::can_set_owners;
 use crate::unpack::{self, Limits, UnpackJob};
@@ -45,7 +45,7 @@ pub(crate) struct Inner {
     /// The current value of `options.registries`.
     pub(crate) registries: parking_lot::RwLock<crate::Registries>,
     pub(crate) pulls: Pulls,
-    pub(crate) recent_sources: RecentSources,
+    pub(crate) tag_observers: TagObservers,
     pub(crate) peers: OnceLock<Weak<dyn Peers>>,
     pub(crate) workloads: OnceLock<Arc<dyn Workloads>>,
     /// The images that garbage collection recently found to be needed.
@@ -87,7 +87,7 @@ impl Images {
             only_verifies,
             store: Arc::new(store),
             pulls: Pulls::default(),
-            recent_sources: RecentSources::default(),
+            tag_observers: TagObservers::default(),
             peers: OnceLock::new(),
             workloads: OnceLock::new(),
             kept: parking_lot::Mutex::default(),
@@ -112,7 +112,7 @@ impl Images {
     ///
     /// The reference is resolved on every call, so that the caller's permission to pull is checked and a moved tag is
     /// noticed. With [peers](Images::share_with), layers come from peers first, and peers resolve a reference that the
-    /// registry does not, or a tag that was imported after its last push. [`Images::tag_source`] tells which happened.
+    /// registry does not, or a tag that was imported after its last push. [`Images::observe_tag`] tells which happened.
     ///
     /// Concurrent pulls with the same reference and credentials share one operation (single flight), which stops when
     /// the last future is dropped. A later pull resumes it, even after a restart.
@@ -401,7 +401,9 @@ impl Inner {
         for layer in &image.layers {
             // The semaphore is never closed.
             let _permit = self.unpacks.acquire().await;
-            let (job, store, layer) = (self.job(layer, meter), self.store.clone(), layer.clone());
+            let job = self.job(layer, meter);
+            let store = self.store.clone();
+            let layer = layer.clone();
             blocking(move |stop| unpack::verify(&job, stop).map_err(|error| layer_error(&store, &layer, error)))
                 .await?;
         }

@@ -117,7 +117,7 @@ impl Mirror {
                 Ok(Ok(found)) => found,
                 _ => {
                     let source = TagSource::Fallback("neither the registry nor a member resolved the tag".to_owned());
-                    self.images.0.recent_sources.note(&reference, source);
+                    self.images.0.tag_observers.note(&reference, source);
                     self.read(stored.manifest.clone()).await?
                 }
             },

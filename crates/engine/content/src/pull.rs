@@ -116,8 +116,8 @@ pub(crate) async fn document(inner: Arc<Inner>, reference: Reference) -> Result<
     let pull = Pull::begin(inner, reference, None, watch::Sender::default()).await?;
     let document = pull.document(pull.reference.version()).await?;
     pull.inner
-        .recent_sources
-        .note(&pull.reference, pull.resolution.choice.source);
+        .tag_observers
+        .note(&pull.reference, pull.resolution.source(&document.0));
     Ok(document)
 }
 

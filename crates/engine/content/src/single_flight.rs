@@ -9,7 +9,7 @@ use futures_util::future::{BoxFuture, Shared, WeakShared};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::images::Inner;
+use crate::images::{Images, Inner};
 use crate::pull::{Progress, PullResult, on_image_threads, pull};
 use crate::reference::{Reference, Version};
 use crate::registry::credentials::Credentials;
@@ -35,13 +35,16 @@ impl Pulls {
         credentials: Option<Credentials>,
         progress: Option<watch::Sender<Progress>>,
     ) -> PullResult {
-        let (mut pull, mut seen) = inner.pulls.running(inner, reference.clone(), credentials.clone());
+        let observer = Images(inner.clone()).observe_tag(&reference.to_string());
+        let (pull, seen) = inner.pulls.running(inner, reference.clone(), credentials.clone());
         // A pull that is downloading layers resolved its tag before this call, and the tag may have moved since.
-        let is_late = matches!(reference.version(), Version::Tag(_)) && seen.borrow().layers > 0;
-        if is_late {
-            Self::wait(pull, seen, progress.clone()).await?;
-            (pull, seen) = inner.pulls.running(inner, reference, credentials);
+        let is_late = seen.borrow().layers > 0;
+        let image = Self::wait(pull, seen, progress.clone()).await?;
+        // Without a result, the pull had all but ended before this call.
+        if matches!(reference.version(), Version::Digest(_)) || (!is_late && observer.has_result()) {
+            return Ok(image);
         }
+        let (pull, seen) = inner.pulls.running(inner, reference, credentials);
         Self::wait(pull, seen, progress).await
     }
 

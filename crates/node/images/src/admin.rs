@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use engenho_content::{ContentError, Image, Images, Progress, TagSource};
+use engenho_content::{ContentError, Image, Progress, TagSource};
 use engenho_cri::{Runtime as PodRuntime, v1};
 use engenho_host::failure::{Failure, FailureKind};
 use engenho_images_api::{BinaryRow, BlobPeers, ImageEvent, ImagePeers, ImageRequest, ImageRow, ImageUpdate};
@@ -199,7 +199,6 @@ async fn perform(
         ..v1::ImageSpec::default()
     };
     let images = content.images().await.map_err(failed)?;
-    let started = Instant::now();
     match (request, external_runtime(&content)) {
         (ImageRequest::Binary(hash), _) => {
             let to = content.paths.images.with_file_name(format!("engenho-{}", hash.short()));
@@ -220,11 +219,13 @@ async fn perform(
             import(&content, &path, Some(name.parse().map_err(failed)?), tell, warnings).await
         }
         (ImageRequest::Pull(name), None) => {
+            let observer = images.observe_tag(&name);
             images.pull(&name, None, Some(tell)).await.map_err(refused)?;
-            warnings.extend(pull_warning(&images, &name, started));
+            warnings.extend(pull_warning(&name, observer.source()));
             Ok(vec![name])
         }
         (ImageRequest::Pull(name), Some(runtime)) => {
+            let observer = images.observe_tag(&name);
             // CRI reports no pull progress, so track the same pull in this store. The runtime waits for it unless it
             // bypasses the mirror.
             let own = images.pull(&name, None, Some(tell)).then(|_| std::future::pending());
@@ -232,8 +233,9 @@ async fn perform(
                 pulled = runtime.pull_image(spec(name.clone()), None, None) => pulled,
                 never = own => never,
             };
-            warnings.extend(pull_warning(&images, &name, started));
-            pulled.map(|_| vec![name]).map_err(failed)
+            pulled.map_err(failed)?;
+            warnings.extend(pull_warning(&name, observer.source()));
+            Ok(vec![name])
         }
         (ImageRequest::Remove(name), runtime) => {
             let was_here = images.remove(&name).await.map_err(failed)?;
@@ -278,8 +280,8 @@ async fn import(
     Ok(taken.iter().map(name).collect())
 }
 
-fn pull_warning(images: &Images, name: &str, since: Instant) -> Option<String> {
-    match images.tag_source(name, since) {
+fn pull_warning(name: &str, source: TagSource) -> Option<String> {
+    match source {
         TagSource::Fallback(reason) => Some(format!("{name} may be outdated: {reason}")),
         TagSource::Import => Some(format!(
             "{name} is the latest import; to use a registry's build, run `engenho image rm {name}` on every member first"

@@ -3,17 +3,18 @@
 //! Each member records the latest change of a tag that it knows of, as a last-writer-wins register. A change is
 //! announced to all members, and a member surveys the others before it uses a tag. None of this needs a quorum.
 
+mod observer;
 mod plan;
 mod registry;
 
-use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use foundation::task;
 use futures_util::future::BoxFuture;
-use parking_lot::Mutex;
 
+pub use self::observer::TagObserver;
+pub(crate) use self::observer::TagObservers;
 pub use self::plan::TagSurvey;
 pub(crate) use self::plan::{Build, TagRecord};
 use self::plan::{Change, Choice, Report};
@@ -32,15 +33,15 @@ use crate::store::records::{Image, Origin};
 
 /// Interval of surveys while a member that has just started waits for the others.
 const SURVEY_INTERVAL: Duration = Duration::from_millis(250);
-/// Number of recent pulls whose [`TagSource`] is kept.
-const SOURCES_MAX: usize = 512;
 
-/// The source of a pulled tag's image.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+/// The source of a pulled tag's image. The known sources are ordered by increasing doubt.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum TagSource {
-    /// The registry.
+    /// This store resolved no tag: the reference is a digest, or an external runtime pulled it by itself.
     #[default]
+    Unknown,
+    /// The registry.
     Registry,
     /// An import. The registry has nothing later.
     Import,
@@ -58,23 +59,6 @@ pub struct Refreshed {
     pub replacement: Option<Digest>,
     /// The reason why the tag may still name an outdated build.
     pub warning: Option<String>,
-}
-
-/// The recent pulls that the registry did not determine. CRI cannot return that with the pull.
-#[derive(Default)]
-pub(crate) struct RecentSources(Mutex<VecDeque<(Reference, Instant, TagSource)>>);
-
-impl RecentSources {
-    pub(crate) fn note(&self, reference: &Reference, source: TagSource) {
-        if let TagSource::Fallback(reason) = &source {
-            tracing::warn!(%reference, reason, "failed to confirm that an image is the latest build of its tag");
-        }
-        if source != TagSource::Registry {
-            let mut recent = self.0.lock();
-            recent.push_front((reference.clone(), Instant::now(), source));
-            recent.truncate(SOURCES_MAX);
-        }
-    }
 }
 
 /// The resolution of a pull's reference.
@@ -104,16 +88,23 @@ impl Resolution {
         }
     }
 
+    /// Returns the source of the tag, if the pull got the manifest or index `top`.
+    pub(crate) fn source(&self, top: &Digest) -> TagSource {
+        match &self.choice.manifest {
+            Some(manifest) if manifest != top => {
+                TagSource::Fallback("the members failed to send their build, so the registry's is used".to_owned())
+            }
+            _ => self.choice.source.clone(),
+        }
+    }
+
     /// Returns the record of a pulled image, and the source of its tag. `top` is the digest of its manifest or index.
     fn outcome(&self, image: &Image, top: &Digest, is_private: bool) -> (Option<TagRecord>, TagSource) {
-        let (build, source) = (Build::of(image), self.choice.source.clone());
+        let build = Build::of(image);
+        let source = self.source(top);
         let same = self.latest.as_ref().filter(|latest| latest.build.is(image));
         match &self.choice.manifest {
-            Some(manifest) if manifest == top => (self.latest.clone(), source),
-            Some(_) => (
-                self.latest.clone(),
-                TagSource::Fallback("the members failed to send their build, so the registry's is used".to_owned()),
-            ),
+            Some(_) => (self.latest.clone(), source),
             None if is_private => (
                 self.latest.clone().map(|latest| TagRecord {
                     is_overridden: same.is_none(),
@@ -127,7 +118,8 @@ impl Resolution {
                     && change.unordered.is_none()
                     && change.registry.as_ref() != Some(top)
                 {
-                    (change.unordered, change.stamp) = (Some(top.clone()), self.next_stamp);
+                    change.unordered = Some(top.clone());
+                    change.stamp = self.next_stamp;
                 }
                 (latest, source)
             }
@@ -241,7 +233,8 @@ impl Inner {
         if let Version::Digest(_) = reference.version() {
             return self.keep(image, Vec::new()).await;
         }
-        let (name, records) = (reference.to_string(), self.store.records());
+        let name = reference.to_string();
+        let records = self.store.records();
         let (mut record, source) = resolution.outcome(&image, top, is_private);
         // An import during the download is later than this pull.
         if let Some(now) = records.tags.get(&name)
@@ -265,7 +258,7 @@ impl Inner {
         let image = self
             .keep(image, Vec::from_iter(record.map(|record| (name.clone(), record))))
             .await?;
-        self.recent_sources.note(reference, source);
+        self.tag_observers.note(reference, source);
         if is_news && let Some((peers, announcement)) = self.peers().zip(self.announcement(&name)) {
             task::isolated(
                 "image tag announcement",
@@ -323,7 +316,8 @@ impl Inner {
         let (name, record) = announcement
             .strip_prefix(&format!("{} ", self.options.platform))?
             .split_once(' ')?;
-        let (name, record): (_, TagRecord) = (parse_tag(name)?.to_string(), serde_json::from_str(record).ok()?);
+        let name = parse_tag(name)?.to_string();
+        let record: TagRecord = serde_json::from_str(record).ok()?;
         let store = self.store.clone();
         let stored = blocking(move |_| {
             store.change(|records| records.merge_tag(name, TagRecord::new(record.build, record.change)))
@@ -396,16 +390,6 @@ impl Images {
             Some(image) => is_trusted_import && (own.is_some() || latest.change.stamp >= image.added_secs),
             None => is_trusted_import && latest.build.id.as_ref().is_none_or(|id| id.to_string() != cached),
         }
-    }
-
-    /// Returns what determined the image in the pulls of `name` that ended after `since`, also through the
-    /// [`Mirror`](crate::Mirror).
-    pub fn tag_source(&self, name: &str, since: Instant) -> TagSource {
-        let (tag, recent) = (parse_tag(name), self.0.recent_sources.0.lock());
-        let found = recent
-            .iter()
-            .find(|(reference, at, _)| Some(reference) == tag.as_ref() && *at >= since);
-        found.map(|(.., source)| source.clone()).unwrap_or_default()
     }
 
     /// Returns the question that tells members of the latest change of a fully qualified tag. Those that accept it

@@ -24,7 +24,8 @@ pub(super) async fn resolve(
     for source in &*sources {
         asking.push_back(resolve_at(source.clone(), tag, silence_max));
     }
-    let (mut failures, mut last) = (0, SourceError::Failed("no registry is usable".to_owned()));
+    let mut failures = 0;
+    let mut last = SourceError::Failed("no registry is usable".to_owned());
     while let Some(answer) = asking.next().await {
         match answer {
             Ok(digest) => {
@@ -32,7 +33,10 @@ pub(super) async fn resolve(
                 return Ok(digest);
             }
             // The registry comes after its mirrors.
-            Err(error) => (failures, last) = (failures + 1, error),
+            Err(error) => {
+                failures += 1;
+                last = error;
+            }
         }
     }
     Err(last)

@@ -68,8 +68,8 @@ pub(crate) struct ImageError {
     pub until_ms: Option<u64>,
 }
 
-/// Image reference, start and duration of a pull, shared by all its waiters.
-type PullResult = Result<(String, Instant, Duration), RuntimeError>;
+/// Image reference, start, duration and source of a pull, shared by all its waiters.
+type PullResult = Result<(String, Instant, Duration, TagSource), RuntimeError>;
 /// Image, runtime handler, and the UIDs and resource versions of the pull secrets.
 type PullKey = (String, String, Vec<(String, String)>);
 
@@ -296,15 +296,15 @@ impl ImageManager {
             format!("Pulling image {:?}", request.image),
         );
         let began = Instant::now();
-        let (store, is_always) = ((self.store)(), request.policy == Some("Always"));
-        let stored = store.as_ref().and_then(|store| store.find(&named.image));
+        let is_always = request.policy == Some("Always");
+        let stored = (self.store)().and_then(|store| store.find(&named.image));
         let mut pulled = self.pulled(request, named, spec.clone(), &secrets).await;
         // A pull that another pod started may have resolved the tag before the last push.
-        if is_always && pulled.as_ref().is_ok_and(|(_, started, _)| *started < began) {
+        if is_always && pulled.as_ref().is_ok_and(|(_, started, ..)| *started < began) {
             pulled = self.pulled(request, named, spec.clone(), &secrets).await;
         }
         let whole = began.elapsed();
-        let (reference, started, alone) = match pulled {
+        let (reference, _, alone, source) = match pulled {
             Ok(pulled) => pulled,
             Err(error) => return Err(self.pull_failed(request, key, &error)),
         };
@@ -332,8 +332,9 @@ impl ImageManager {
             )
         };
         let record = |message| self.record_event(request, Kind::Normal, "Pulled", message);
-        match store.map_or(TagSource::Registry, |store| store.tag_source(&named.image, started)) {
-            TagSource::Registry => record(success("")),
+        match source {
+            // Upstream's message repeats the runtime's result, and names no source.
+            TagSource::Registry | TagSource::Unknown => record(success("")),
             TagSource::Fallback(reason) => self.warn_of_fallback(request, &image, &reason),
             TagSource::UncheckedImport(error) if is_always => {
                 let reason = format!(
@@ -376,7 +377,8 @@ impl ImageManager {
                         repository: named.qualified(),
                         secrets: PullSecret::all(secrets, named),
                     });
-                    let pulling = pull(runtime, permits, spec, auths, request.sandbox.clone(), recorded)
+                    let store = (self.store)();
+                    let pulling = pull(runtime, store, permits, spec, auths, request.sandbox.clone(), recorded)
                         .boxed()
                         .shared();
                     if let Some(weak) = pulling.downgrade() {
@@ -437,6 +439,7 @@ const PULL_ERROR_MS: u64 = 2_000;
 /// Pulls with each credential in turn, or anonymously if there is none.
 async fn pull(
     runtime: Arc<dyn Runtime>,
+    store: Option<Images>,
     permits: Arc<Semaphore>,
     spec: v1::ImageSpec,
     auths: Vec<v1::AuthConfig>,
@@ -452,12 +455,16 @@ async fn pull(
     }
     let mut last = RuntimeError::Failed("no image pull was attempted".to_owned());
     for auth in auths {
+        let observer = store.as_ref().map(|store| store.observe_tag(&spec.image));
         let pulled = match &recorded {
             Some(recorded) => recorded.attempt(&runtime, &spec, auth, &sandbox).await,
             None => runtime.pull_image(spec.clone(), auth, Some(sandbox.clone())).await,
         };
         match pulled {
-            Ok(reference) => return Ok((reference, began, began.elapsed())),
+            Ok(reference) => {
+                let source = observer.map_or(TagSource::Unknown, |observer| observer.source());
+                return Ok((reference, began, began.elapsed(), source));
+            }
             Err(error) => last = error,
         }
     }

@@ -1,7 +1,5 @@
 //! A tag means the build that was last pushed or imported, on every member.
 
-use std::time::Instant;
-
 use engenho_content::testing::{Faults, TestImage};
 use engenho_content::{Credentials, TagSource};
 
@@ -18,9 +16,9 @@ impl Machine {
 
     /// Acts as for the pull policy `Always`.
     async fn pulled(&self, name: &str) -> (u8, TagSource) {
-        let since = Instant::now();
+        let observer = self.images.observe_tag(name);
         self.images.pull(name, None, None).await.unwrap();
-        (self.build(name), self.images.tag_source(name, since))
+        (self.build(name), observer.source())
     }
 
     /// Acts as for the other pull policies. Returns the build and any warning.
@@ -81,7 +79,9 @@ async fn member_without_a_majority_warns() {
 #[tokio::test(flavor = "multi_thread")]
 async fn pushes_and_imports_replace_each_other_in_order() {
     let world = World::new(2, 1_000).await;
-    let (first, second, name) = (&world.machines[0], &world.machines[1], &world.name);
+    let first = &world.machines[0];
+    let second = &world.machines[1];
+    let name = &world.name;
     first.import(name, 1).await;
     assert_eq!(second.pulled(name).await, (1, TagSource::Import));
     for build in [2, 0, 2] {
@@ -121,7 +121,8 @@ async fn push_of_unknown_age_warns_until_the_next_push() {
 #[tokio::test(flavor = "multi_thread")]
 async fn private_pull_over_an_unchecked_import_warns_at_later_starts() {
     let world = World::new(1, 1_000).await;
-    let (machine, name) = (&world.machines[0], &world.name);
+    let machine = &world.machines[0];
+    let name = &world.name;
     world.close_registry();
     machine.import(name, 1).await;
     world.registry.fail(Faults::default());
@@ -133,7 +134,8 @@ async fn private_pull_over_an_unchecked_import_warns_at_later_starts() {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_does_not_replace_the_images_of_others() {
     let (world, name) = imported(2).await;
-    let (control, node) = (&world.machines[0], &world.machines[1]);
+    let control = &world.machines[0];
+    let node = &world.machines[1];
     world.nodes.lock().push(node.id);
     node.import(&name, 2).await;
     assert!(node.exchange.announce(&name).await.is_empty());
@@ -145,7 +147,8 @@ async fn node_does_not_replace_the_images_of_others() {
 #[tokio::test(flavor = "multi_thread")]
 async fn private_pull_is_neither_shared_nor_undone_by_an_earlier_import() {
     let (world, name) = imported(2).await;
-    let (importer, puller) = (&world.machines[0], &world.machines[1]);
+    let importer = &world.machines[0];
+    let puller = &world.machines[1];
     world.registry.push("own:1", &TestImage::noise(1_000, 2));
     let credentials = Credentials::RegistryToken("secret".to_owned());
     puller.images.pull(&name, Some(credentials), None).await.unwrap();
@@ -155,4 +158,12 @@ async fn private_pull_is_neither_shared_nor_undone_by_an_earlier_import() {
     );
     importer.import(&name, 3).await;
     assert_eq!(puller.cached(&name).await, (3, None));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pull_that_bypasses_the_store_warns_of_an_import() {
+    let (world, name) = imported(1).await;
+    let source = |name| world.machines[0].images.observe_tag(name).source();
+    assert_eq!(source(&world.name), TagSource::Unknown);
+    assert!(matches!(source(&name), TagSource::Fallback(why) if why.contains("mirror")));
 }
