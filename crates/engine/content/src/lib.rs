@@ -87,5 +87,5 @@ pub use registry::endpoints::{Registries, RegistryOptions};
 pub use registry::file::read_registries;
 pub use signatures::{Signature, SignatureFormat};
 pub use store::records::Image;
-pub use tags::{Refreshed, TagObserver, TagSource, TagSurvey};
+pub use tags::{Refreshed, SurveyScope, TagObserver, TagSource, TagSurvey};
 pub use window::window_bytes;

@@ -21,7 +21,7 @@ use crate::platform::Platform;
 use crate::reference::{Reference, Version};
 use crate::source::{BlobStream, Source, SourceError};
 use crate::store::records::Image;
-use crate::tags::TagSurvey;
+use crate::tags::{SurveyScope, TagSurvey};
 
 /// Other members that may have the content of a pull. Lookups and transfers must fail quickly, because the registry is
 /// tried next.
@@ -34,7 +34,7 @@ pub trait Peers: Send + Sync {
     async fn ask(&self, question: &str) -> Vec<Vec<u8>>;
 
     /// Returns each peer's [answer](Images::answer) to a question about the latest build of `tag`.
-    async fn survey(&self, tag: &Reference, _question: &str) -> TagSurvey {
+    async fn survey(&self, tag: &Reference, _question: &str, _scope: SurveyScope) -> TagSurvey {
         let mut survey = TagSurvey::default();
         survey.add_older_release(self.resolve(tag).await.map(|manifest| (manifest, 0)), false);
         survey

@@ -172,6 +172,8 @@ pub struct Exchange {
     timed_out: Mutex<HashMap<MemberId, Instant>>,
     /// The time at which each slow member responded to a probe.
     slow: Mutex<HashMap<MemberId, Instant>>,
+    /// The members that missed a tag survey, and have not responded to any query since.
+    pub(crate) late: Mutex<HashSet<MemberId>>,
     pub(crate) distrusted: Distrusted,
     pub(crate) connections: Mutex<HashMap<MemberId, (Connection, Instant)>>,
     /// Opened on first use, because it starts its own threads.
@@ -202,6 +204,7 @@ impl Exchange {
             silent: Mutex::default(),
             timed_out: Mutex::default(),
             slow: Mutex::default(),
+            late: Mutex::default(),
             connections: Mutex::default(),
             piece_store: Default::default(),
             tasks: TaskTracker::new(),
@@ -351,6 +354,7 @@ impl Exchange {
             self.silent.lock().retain(|_, since| since.elapsed() < SILENT_MAX);
             self.slow.lock().retain(|_, since| since.elapsed() < SLOW_MAX);
             self.timed_out.lock().retain(|id, _| self.members.is_admitted(id));
+            self.spawn("late member probe", Arc::clone(&self).probe_late());
             self.events.sweep();
             let sweep = async {
                 let is_wanted = |digest: &Digest| self.wanted.lock().contains_key(digest);
@@ -383,6 +387,18 @@ impl Exchange {
         request: &Request,
         without: &HashSet<MemberId>,
     ) -> Vec<(MemberId, T)> {
+        self.queries(request, without)
+            .filter_map(std::future::ready)
+            .collect()
+            .await
+    }
+
+    /// Returns the queries of [`Self::query_all`]. One that fails yields `None`.
+    pub(crate) fn queries<T: DeserializeOwned + Send>(
+        &self,
+        request: &Request,
+        without: &HashSet<MemberId>,
+    ) -> FuturesUnordered<impl Future<Output = Option<(MemberId, T)>> + Send> {
         let asking = FuturesUnordered::new();
         for peer in self.peers_to_ask() {
             if without.contains(&peer.id) || self.distrusted.members.lock().contains(&peer.id) {
@@ -409,6 +425,7 @@ impl Exchange {
                     {
                         Ok(response) => {
                             self.silent.lock().remove(&peer.id);
+                            self.late.lock().remove(&peer.id);
                             return Some((peer.id, response));
                         }
                         Err(error) => {
@@ -424,7 +441,7 @@ impl Exchange {
                 None
             });
         }
-        asking.filter_map(std::future::ready).collect().await
+        asking
     }
 
     /// Probes the members that timed out after `since`, and marks those that respond as slow. Returns true if any does.

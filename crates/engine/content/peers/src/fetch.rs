@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bao_tree::blake3;
 use bytes::Bytes;
-use engenho_content::{Digest, Hasher, Peers, Reference, TagSurvey};
+use engenho_content::{Digest, Hasher, Peers, Reference, SurveyScope, TagSurvey};
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use iroh::endpoint::RecvStream;
@@ -60,8 +60,8 @@ impl Peers for Exchange {
         answers.into_iter().filter_map(|(_, answer)| answer).collect()
     }
 
-    async fn survey(&self, tag: &Reference, question: &str) -> TagSurvey {
-        self.survey_tag(tag, question).await
+    async fn survey(&self, tag: &Reference, question: &str, scope: SurveyScope) -> TagSurvey {
+        self.survey_tag(tag, question, scope).await
     }
 
     async fn resolve(&self, reference: &Reference) -> Option<Digest> {

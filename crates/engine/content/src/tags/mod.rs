@@ -15,9 +15,9 @@ use futures_util::future::BoxFuture;
 
 pub use self::observer::TagObserver;
 pub(crate) use self::observer::TagObservers;
-pub use self::plan::TagSurvey;
 pub(crate) use self::plan::{Build, TagRecord};
 use self::plan::{Change, Choice, Report};
+pub use self::plan::{SurveyScope, TagSurvey};
 use self::registry::RESOLVE_TIMEOUT;
 use crate::blocking::blocking;
 use crate::digest::Digest;
@@ -162,11 +162,11 @@ impl Inner {
         }
     }
 
-    async fn survey_once(&self, tag: &Reference) -> TagSurvey {
+    pub(crate) async fn survey_once(&self, tag: &Reference, scope: SurveyScope) -> TagSurvey {
         let mut survey = match self.peers() {
             Some(peers) => {
                 peers
-                    .survey(tag, &format!("latest {} {tag}", self.options.platform))
+                    .survey(tag, &format!("latest {} {tag}", self.options.platform), scope)
                     .await
             }
             None => TagSurvey::default(),
@@ -175,20 +175,23 @@ impl Inner {
         survey
     }
 
-    /// Asks all members about a tag. Waits for those that are late if the result depends on them.
-    async fn survey(&self, tag: &Reference) -> TagSurvey {
+    /// Asks the members about a tag. Waits for those that are late if the result depends on them.
+    async fn survey(&self, tag: &Reference, mut scope: SurveyScope) -> TagSurvey {
         let started = Instant::now();
         loop {
-            let survey = self.survey_once(tag).await;
-            let lacks_import =
-                survey.latest().is_some_and(|latest| latest.change.is_import) && survey.latest_manifest().is_none();
-            if survey.is_starting && survey.silent > 0 && (lacks_import || !survey.has_majority()) {
+            let survey = self.survey_once(tag, scope).await;
+            let missing = survey.latest().filter(|_| survey.latest_manifest().is_none());
+            let lacks_import = missing.is_some_and(|latest| latest.change.is_import);
+            let is_early = survey.is_starting && survey.silent > 0 && (lacks_import || !survey.has_majority());
+            if scope == SurveyScope::Responsive && survey.silent > 0 && (missing.is_some() || is_early) {
+                scope = SurveyScope::All;
+            } else if is_early {
                 tokio::time::sleep(SURVEY_INTERVAL).await;
             } else if lacks_import
                 && let Some(peers) = self.peers()
                 && peers.wait_for_slow_peers(started).await
             {
-                return self.survey_once(tag).await;
+                return self.survey_once(tag, scope).await;
             } else {
                 return survey;
             }
@@ -204,7 +207,11 @@ impl Inner {
             }
             return resolution;
         }
-        let survey = self.survey(reference).await;
+        let scope = match self.store.records().find(&reference.to_string()) {
+            Some(_) => SurveyScope::Responsive,
+            None => SurveyScope::All,
+        };
+        let survey = self.survey(reference, scope).await;
         let mut resolution = Resolution::new(&survey, None);
         let import = survey.latest().filter(|latest| latest.change.is_import);
         if self.peers().is_some() && (survey.has_holder() || import.is_some()) {
@@ -282,7 +289,7 @@ impl Inner {
                 Err(_) => None,
             }
         };
-        let (survey, answer) = tokio::join!(self.survey(&tag), asking);
+        let (survey, answer) = tokio::join!(self.survey(&tag, SurveyScope::All), asking);
         let before = survey.latest();
         let change = Change {
             stamp: survey.next_stamp(now_secs()),
@@ -341,7 +348,7 @@ impl Images {
             let Some(tag) = parse_tag(name) else {
                 return Refreshed::default();
             };
-            let survey = self.0.survey(&tag).await;
+            let survey = self.0.survey(&tag, SurveyScope::Responsive).await;
             let kept = |warning| Refreshed {
                 replacement: None,
                 warning,

@@ -87,6 +87,16 @@ pub(super) struct Report {
     pub held: Option<TagRecord>,
 }
 
+/// The members that a [survey](crate::Peers::survey) waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SurveyScope {
+    /// All members that appear alive.
+    All,
+    /// The members that respond promptly, so that a hung one does not delay every container.
+    Responsive,
+}
+
 /// The members' answers about one tag. See [`Peers::survey`](crate::Peers::survey).
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
@@ -225,7 +235,8 @@ impl TagSurvey {
             );
         }
         (latest.change.is_import && !self.has_majority()).then(|| {
-            let (silent, all) = (self.silent, self.silent + self.reports.len());
+            let silent = self.silent;
+            let all = silent + self.reports.len();
             format!("{silent} of {all} members did not answer, and may have imported a later build")
         })
     }

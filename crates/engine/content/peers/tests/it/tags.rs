@@ -2,6 +2,7 @@
 
 use engenho_content::testing::{Faults, TestImage};
 use engenho_content::{Credentials, TagSource};
+use futures_util::FutureExt as _;
 
 use crate::{Machine, World};
 
@@ -166,4 +167,19 @@ async fn pull_that_bypasses_the_store_warns_of_an_import() {
     let source = |name| world.machines[0].images.observe_tag(name).source();
     assert_eq!(source(&world.name), TagSource::Unknown);
     assert!(matches!(source(&name), TagSource::Fallback(why) if why.contains("mirror")));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hung_member_delays_one_start_and_is_asked_again_for_its_import() {
+    let world = World::new(2, 1_000).await;
+    let machine = &world.machines[0];
+    let hung = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let address = std::mem::replace(&mut world.roster.lock()[1].addresses[0], hung.local_addr().unwrap());
+    machine.import(&world.name, 1).await;
+    let first = machine.cached(&world.name).await;
+    assert!(matches!(&first, (1, Some(why)) if why.contains("1 of 2 members")));
+    assert_eq!(machine.cached(&world.name).now_or_never(), Some(first));
+    world.roster.lock()[1].addresses[0] = address;
+    world.machines[1].import(&world.name, 2).await;
+    assert_eq!(machine.cached(&world.name).await, (2, None));
 }
