@@ -47,6 +47,8 @@ pub(crate) struct Inner {
     pub(crate) pulls: Pulls,
     pub(crate) tag_observers: TagObservers,
     pub(crate) peers: OnceLock<Weak<dyn Peers>>,
+    /// See [`Images::isolate`].
+    pub(crate) has_other_members: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     pub(crate) workloads: OnceLock<Arc<dyn Workloads>>,
     /// The images that garbage collection recently found to be needed.
     pub(crate) kept: parking_lot::Mutex<BTreeMap<Digest, Instant>>,
@@ -89,6 +91,7 @@ impl Images {
             pulls: Pulls::default(),
             tag_observers: TagObservers::default(),
             peers: OnceLock::new(),
+            has_other_members: OnceLock::new(),
             workloads: OnceLock::new(),
             kept: parking_lot::Mutex::default(),
             public_pulls: PublicPulls::default(),

@@ -8,6 +8,7 @@ use engenho_content::{ContentError, Image, Progress, TagSource};
 use engenho_cri::{Runtime as PodRuntime, v1};
 use engenho_host::failure::{Failure, FailureKind};
 use engenho_images_api::{BinaryRow, BlobPeers, ImageEvent, ImagePeers, ImageRequest, ImageRow, ImageUpdate};
+use engenho_member::announce::NodeAnnouncement;
 use engenho_member::api::member_name;
 use engenho_peers::{Binary, Exchange};
 use foundation::task;
@@ -295,14 +296,24 @@ fn pull_warning(name: &str, source: TagSource) -> Option<String> {
 
 /// Tells the other members of an imported tag. Returns a warning that names those that may keep an earlier build.
 async fn announce(content: &ImageService, tag: &str) -> Option<String> {
-    let (open, mut others) = (content.opened()?, others_with_images(&content.member));
+    let open = content.opened()?;
+    let mut others = others_with_images(&content.member);
     if let Some(exchange) = &open.exchange {
         let informed = exchange.announce(tag).await;
         others.retain(|id| !informed.contains(id));
+        if !open.images.is_tag_replaced(tag) {
+            // No member that could be asked has an earlier build.
+            let peer_states = content.member.watch_peer_states().borrow().clone();
+            others.retain(|id| {
+                peer_states.get(id).is_some_and(|peer| {
+                    peer.liveness.is_alive() && NodeAnnouncement::of(&peer.announcement).content.is_empty()
+                })
+            });
+        }
     }
     let mut names: Vec<String> = others.iter().map(|id| member_name(&content.member, id)).collect();
     names.sort();
-    (open.images.is_tag_replaced(tag) && !names.is_empty()).then(|| {
+    (!names.is_empty()).then(|| {
         format!(
             "{} may keep an earlier build of {tag}: a member that is down follows when it returns; import the image on \
              the others too",

@@ -326,6 +326,10 @@ impl ImageService {
             .await?
             .context("failed to open the image store")?;
         images.protect_images_of(self.workloads.clone());
+        if self.socket.is_none() {
+            let member = self.member.clone();
+            images.isolate(move || !others_with_images(&member).is_empty());
+        }
         let exchange = self.socket.clone().map(|socket| {
             let channel = self.member.mesh().datagrams(CONTENT_CHANNEL);
             let members = Arc::new(ClusterMembers {

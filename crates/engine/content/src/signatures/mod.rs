@@ -183,7 +183,7 @@ impl Images {
             ("tag", reference) if is_trusted => {
                 serde_json::to_vec(&self.known_tag(&reference.parse().ok()?).await?).ok()
             }
-            ("latest", tag) => self.0.answer_survey(tag),
+            ("latest", tag) => self.0.answer_survey(tag, is_trusted),
             ("moved", announcement) if is_trusted => self.0.accept_announcement(announcement).await,
             ("keeps", image) => serde_json::to_vec(&self.keeps(image)?).ok(),
             _ => None,

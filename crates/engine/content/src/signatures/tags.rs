@@ -14,9 +14,12 @@ use crate::reference::{Reference, Version};
 use crate::registry::credentials::Credentials;
 use crate::source::SourceError;
 use crate::store::now_secs;
+use crate::tags::{SurveyScope, TagSource};
 
 /// Time for the registry before the members are asked. Admission has 12 s, also for the signatures.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(7);
+/// Time for the members to name a later import and its signatures.
+const MEMBERS_TIMEOUT: Duration = Duration::from_millis(4500);
 
 /// The digest of a tag, and the time at which a member learned it. The latest is the greatest.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -28,7 +31,8 @@ pub(super) struct KnownTag {
 }
 
 impl Images {
-    /// Resolves a reference at its registry. If that fails or is slow, returns the digest that a member saw last.
+    /// Resolves a reference at its registry. If that fails or is slow, returns the digest that a member saw last. A
+    /// later import wins if it has signatures.
     pub async fn resolve(
         &self,
         reference: &Reference,
@@ -58,22 +62,22 @@ impl Images {
         let change = records.tags.get(&reference.to_string()).map(|record| &record.change);
         let import = change.filter(|change| change.is_import && !change.is_untrusted);
         match resolved {
-            // Any member can answer, so only the registry decides what is admitted while it is reachable.
-            Ok(pushed) if import.is_some_and(|import| import.registry.as_ref() == Some(&pushed)) => {
-                let known = self.latest_known(reference).await;
-                let is_same = known.is_some_and(|known| known.digest == pushed);
-                Ok((
-                    pushed,
-                    (!is_same).then(|| {
-                        "the registry's build is used, but another was imported later; push that one".to_owned()
-                    }),
-                ))
-            }
             Ok(digest) => {
-                if is_public && let Err(error) = self.remember_tag(reference, digest.clone()).await {
+                let is_replaced = import.is_some_and(|import| import.registry.as_ref() == Some(&digest));
+                if is_public
+                    && !is_replaced
+                    && let Err(error) = self.remember_tag(reference, digest.clone()).await
+                {
                     tracing::warn!(%reference, %error, "failed to store the digest of a tag");
                 }
-                Ok((digest, None))
+                let choosing = Box::pin(self.prefer_signed_import(reference, digest.clone()));
+                let chosen = tokio::time::timeout(MEMBERS_TIMEOUT, choosing).await;
+                Ok(chosen.unwrap_or_else(|_| {
+                    (
+                        digest,
+                        import.map(|_| "the members did not answer about an import of the tag".to_owned()),
+                    )
+                }))
             }
             Err(error) => {
                 let Some(known) = self.latest_known(reference).await else {
@@ -84,6 +88,31 @@ impl Images {
                 Ok((known.digest, (!is_only_imported).then(|| error.to_string())))
             }
         }
+    }
+
+    /// Chooses between the registry's digest and a later import on a trusted member, with the reason for any doubt. An
+    /// import without signatures could pass no policy, and may be a `docker save` of the registry's signed image.
+    async fn prefer_signed_import(&self, tag: &Reference, pushed: Digest) -> (Digest, Option<String>) {
+        let survey = self.0.survey_once(tag, SurveyScope::Responsive).await;
+        let imported = survey.latest_digests();
+        if imported.contains(&pushed) {
+            return (pushed, None);
+        }
+        let choice = survey.choose(&Ok(pushed.clone()));
+        let warning = match choice.source {
+            TagSource::Fallback(reason) => Some(reason),
+            _ => None,
+        };
+        if choice.manifest.is_none() {
+            return (pushed, warning);
+        }
+        for digest in imported {
+            if !self.signatures(&digest).await.is_empty() || !self.peer_signatures(&digest).await.is_empty() {
+                return (digest, warning);
+            }
+        }
+        let warning = "the registry's build is used, because a later import has no signatures; import it with them";
+        (pushed, Some(warning.to_owned()))
     }
 
     async fn resolve_at_registry(
@@ -140,13 +169,7 @@ impl Images {
         let path = files::of_tag(&self.0.store, reference);
         let remembered: Option<KnownTag> = blocking(move |_| Ok(files::read(&path))).await.ok().flatten();
         let stored = self.offer(reference).and_then(|image| {
-            let repository = format!("{}@", reference.name());
-            let digests = image
-                .digests
-                .iter()
-                .filter_map(|name| name.strip_prefix(&repository)?.parse::<Digest>().ok());
-            // An index is preferred to the manifest of this platform.
-            let digest = digests.max_by_key(|digest| *digest != image.manifest)?;
+            let digest = image.repository_digests(reference).into_iter().next()?;
             Some(KnownTag {
                 secs: self.tagged_secs(reference, &image),
                 is_from_registry: false,

@@ -102,6 +102,17 @@ impl Image {
         !self.origins.is_empty() && references.all(|name| self.origins.get(name) == Some(&Origin::Registry))
     }
 
+    /// Returns the image's digests in the repository of `tag`. An index comes before the manifest of this platform.
+    pub(crate) fn repository_digests(&self, tag: &Reference) -> Vec<Digest> {
+        let repository = format!("{}@", tag.name());
+        let names = self.digests.iter().rev();
+        let mut digests: Vec<Digest> = names
+            .filter_map(|name| name.strip_prefix(&repository)?.parse().ok())
+            .collect();
+        digests.sort_by_key(|digest| *digest == self.manifest);
+        digests
+    }
+
     fn user_part(&self) -> &str {
         self.user.split_once(':').map_or(self.user.as_str(), |(user, _)| user)
     }

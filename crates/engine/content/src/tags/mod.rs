@@ -71,6 +71,8 @@ pub(crate) struct Resolution {
     /// This member's record at that time.
     own: Option<TagRecord>,
     next_stamp: u64,
+    /// The registry's digest that an import for another platform has replaced.
+    replaced: Option<Digest>,
 }
 
 impl Resolution {
@@ -85,6 +87,7 @@ impl Resolution {
             latest: survey.latest().filter(|_| !survey.is_ambiguous()).cloned(),
             own: survey.reports.last().and_then(|own| own.latest.clone()),
             next_stamp: survey.next_stamp(now_secs()),
+            replaced: survey.foreign().and_then(|import| import.registry.clone()),
         }
     }
 
@@ -94,6 +97,7 @@ impl Resolution {
             Some(manifest) if manifest != top => {
                 TagSource::Fallback("the members failed to send their build, so the registry's is used".to_owned())
             }
+            None if self.replaced.as_ref() == Some(top) => TagSource::Fallback(plan::FOREIGN.to_owned()),
             _ => self.choice.source.clone(),
         }
     }
@@ -101,8 +105,14 @@ impl Resolution {
     /// Returns the record of a pulled image, and the source of its tag. `top` is the digest of its manifest or index.
     fn outcome(&self, image: &Image, top: &Digest, is_private: bool) -> (Option<TagRecord>, TagSource) {
         let build = Build::of(image);
-        let source = self.source(top);
         let same = self.latest.as_ref().filter(|latest| latest.build.is(image));
+        // An import and a push of the same image need no order, and the latest build is not unavailable once pulled.
+        let is_confirmed = self.choice.manifest.is_none() && same.is_some() && self.replaced.as_ref() != Some(top);
+        let source = if is_confirmed {
+            TagSource::Registry
+        } else {
+            self.source(top)
+        };
         match &self.choice.manifest {
             Some(_) => (self.latest.clone(), source),
             None if is_private => (
@@ -110,7 +120,7 @@ impl Resolution {
                     is_overridden: same.is_none(),
                     ..latest
                 }),
-                if same.is_some() { TagSource::Registry } else { source },
+                source,
             ),
             None if !self.choice.is_latest && same.is_none() => {
                 let mut latest = self.latest.clone();
@@ -130,12 +140,10 @@ impl Resolution {
                 let pushed = Change {
                     stamp: self.next_stamp,
                     registry: Some(top.clone()),
+                    generation: self.latest.as_ref().map_or(0, |latest| latest.change.generation),
                     ..Change::default()
                 };
-                (
-                    Some(TagRecord::new(build, known.cloned().unwrap_or(pushed))),
-                    TagSource::Registry,
-                )
+                (Some(TagRecord::new(build, known.cloned().unwrap_or(pushed))), source)
             }
         }
     }
@@ -146,9 +154,19 @@ impl Inner {
         self.peers.get().and_then(Weak::upgrade)
     }
 
-    fn report(&self, name: &str) -> Report {
+    fn report(&self, tag: &Reference) -> Report {
+        let name = &tag.to_string();
         let records = self.store.records();
-        let held = records.find(name).filter(|image| !image.private).map(|image| {
+        let latest = records.tags.get(name);
+        let image = records.find(name);
+        let shared = image.filter(|image| !image.private);
+        let private = image.filter(|image| image.private).and_then(|image| {
+            let is_pushed = |digest: &Digest| image.origins.get(&tag.at(digest).to_string()) == Some(&Origin::Registry);
+            let overridden = latest.filter(|record| record.is_overridden);
+            let stamp = overridden.map_or(0, |record| record.change.stamp).max(image.added_secs);
+            Some((stamp, image.repository_digests(tag).into_iter().find(is_pushed)?))
+        });
+        let held = shared.map(|image| {
             let change = Change {
                 stamp: image.added_secs,
                 is_import: image.origins.get(name) == Some(&Origin::Import),
@@ -157,8 +175,11 @@ impl Inner {
             TagRecord::new(Build::of(image), change)
         });
         Report {
-            latest: records.tags.get(name).cloned(),
+            latest: latest.cloned(),
             held,
+            digests: shared.map(|image| image.repository_digests(tag)).unwrap_or_default(),
+            private,
+            foreign: None,
         }
     }
 
@@ -171,7 +192,9 @@ impl Inner {
             }
             None => TagSurvey::default(),
         };
-        survey.add(self.report(&tag.to_string()), true);
+        survey.add(self.report(tag), true);
+        survey.is_isolated =
+            tag.to_string() != EMPTY_IMAGE && self.has_other_members.get().is_some_and(|has_others| has_others());
         survey
     }
 
@@ -224,6 +247,8 @@ impl Inner {
             let answer = registry::resolve(sources, reference.version(), silence_max).await;
             resolution.choice = survey.choose(&answer);
             resolution.registry = answer.ok();
+        } else if survey.is_isolated && import.is_some() {
+            resolution.choice.source = TagSource::Fallback(plan::IMPORT_REPLACED.to_owned());
         }
         resolution
     }
@@ -295,7 +320,8 @@ impl Inner {
             stamp: survey.next_stamp(now_secs()),
             is_import: true,
             is_checked: answer.is_some(),
-            registry: answer.unwrap_or_else(|| before?.change.registry.clone()),
+            registry: answer.unwrap_or_else(|| survey.last_pushed()),
+            generation: survey.next_generation(&build),
             unordered: None,
             has_moved: before.is_some_and(|before| before.change.has_moved || !before.build.is_same(&build)),
             is_untrusted: false,
@@ -309,12 +335,22 @@ impl Inner {
     }
 
     /// Answers a peer's question `PLATFORM TAG`.
-    pub(crate) fn answer_survey(&self, question: &str) -> Option<Vec<u8>> {
+    pub(crate) fn answer_survey(&self, question: &str, is_trusted: bool) -> Option<Vec<u8>> {
         let (platform, name) = question.split_once(' ')?;
-        let report = match platform == self.options.platform.to_string() {
-            true => self.report(&parse_tag(name)?.to_string()),
-            false => Report::default(),
-        };
+        let mut report = self.report(&parse_tag(name)?);
+        report.private = report.private.filter(|_| is_trusted);
+        if platform != self.options.platform.to_string() {
+            let import = report.latest.zip(report.held).filter(|(latest, held)| {
+                latest.change.is_import
+                    && !latest.change.is_untrusted
+                    && latest.build.is_same(&held.build)
+                    && name != EMPTY_IMAGE
+            });
+            report = Report {
+                foreign: import.map(|(latest, _)| latest.change),
+                ..Report::default()
+            };
+        }
         serde_json::to_vec(&report).ok()
     }
 
@@ -341,6 +377,12 @@ fn parse_tag(name: &str) -> Option<Reference> {
 }
 
 impl Images {
+    /// Marks the store of a member that does not share images. Its imported tags get a warning while
+    /// `has_other_members` returns true. Only the first call has an effect.
+    pub fn isolate(&self, has_other_members: impl Fn() -> bool + Send + Sync + 'static) {
+        let _ = self.0.has_other_members.set(Box::new(has_other_members));
+    }
+
     /// Checks that the image with the ID `cached` is the latest build of a tag that any member knows of, and fetches
     /// that build from the members otherwise. Never contacts a registry.
     pub fn refresh<'a>(&'a self, name: &'a str, cached: &'a str) -> BoxFuture<'a, Refreshed> {

@@ -50,6 +50,9 @@ pub(crate) struct Change {
     pub unordered: Option<Digest>,
     /// True if the import replaced another build.
     pub has_moved: bool,
+    /// Number of the imported build, for comparison between platforms. Stamps cannot serve, because the builds of one
+    /// release are imported one after the other. An import catches up with the greatest number of any platform.
+    pub generation: u64,
     /// True if only a member of the class node vouches for the change.
     pub is_untrusted: bool,
 }
@@ -85,6 +88,13 @@ pub(super) struct Report {
     pub latest: Option<TagRecord>,
     /// The image that it shares under the tag, stamped with the time of its arrival.
     pub held: Option<TagRecord>,
+    /// The digests of that image in the tag's repository, an index first.
+    #[serde(default)]
+    pub digests: Vec<Digest>,
+    /// The stamp and the registry's digest of the tag's image, if that was pulled with a pod's credentials.
+    pub private: Option<(u64, Digest)>,
+    /// The tag's import, in the answer to a member of another platform.
+    pub foreign: Option<Change>,
 }
 
 /// The members that a [survey](crate::Peers::survey) waits for.
@@ -107,6 +117,8 @@ pub struct TagSurvey {
     pub silent: usize,
     /// True for a few seconds after this member's start, while it may not have heard from the others yet.
     pub is_starting: bool,
+    /// True if there are other members, but image sharing is off on this one.
+    pub(super) is_isolated: bool,
 }
 
 /// The result of resolving a tag.
@@ -139,7 +151,13 @@ impl TagSurvey {
                 },
             )
         });
-        self.add(Report { latest: None, held }, is_trusted);
+        self.add(
+            Report {
+                held,
+                ..Report::default()
+            },
+            is_trusted,
+        );
     }
 
     pub(super) fn add(&mut self, mut report: Report, is_trusted: bool) {
@@ -151,6 +169,13 @@ impl TagSurvey {
                 record.change.is_untrusted = true;
                 record.change.stamp = record.change.stamp.min(UNTRUSTED_STAMP_MAX);
             }
+        }
+        if !is_trusted {
+            report = Report {
+                latest: report.latest,
+                held: report.held,
+                ..Report::default()
+            };
         }
         self.reports.push(report);
     }
@@ -188,7 +213,9 @@ impl TagSurvey {
     pub(super) fn next_stamp(&self, now_secs: u64) -> u64 {
         self.recorded()
             .chain(self.unrecorded())
-            .map(|record| record.change.stamp.saturating_add(1))
+            .map(|record| &record.change)
+            .chain(self.foreign())
+            .map(|change| change.stamp.saturating_add(1))
             .fold(now_secs, u64::max)
     }
 
@@ -197,6 +224,72 @@ impl TagSurvey {
         let latest = self.latest()?;
         let held = self.held().find(|held| held.build.is_same(&latest.build))?;
         Some(held.build.manifest.clone())
+    }
+
+    /// Returns the digests under which trusted members have the latest build.
+    pub(crate) fn latest_digests(&self) -> Vec<Digest> {
+        let latest = self.latest();
+        let has_latest = |report: &&Report| {
+            report
+                .held
+                .as_ref()
+                .zip(latest)
+                .is_some_and(|(held, latest)| held.build.is_same(&latest.build))
+        };
+        let mut digests = Vec::new();
+        for digest in self
+            .reports
+            .iter()
+            .filter(has_latest)
+            .flat_map(|report| &report.digests)
+        {
+            if !digests.contains(digest) {
+                digests.push(digest.clone());
+            }
+        }
+        digests
+    }
+
+    /// Returns the digest that a member last saw at the registry, with or without a pod's credentials.
+    pub(super) fn last_pushed(&self) -> Option<Digest> {
+        let public = self.latest().and_then(|TagRecord { change, .. }| {
+            Some((
+                change.stamp,
+                change.unordered.clone().or_else(|| change.registry.clone())?,
+            ))
+        });
+        let private = self.reports.iter().filter_map(|report| report.private.clone());
+        Some(public.into_iter().chain(private).max_by_key(|(stamp, _)| *stamp)?.1)
+    }
+
+    /// Returns the latest import for another platform.
+    pub(super) fn foreign(&self) -> Option<&Change> {
+        let imports = self.reports.iter().filter_map(|report| report.foreign.as_ref());
+        imports.max_by_key(|import| (import.generation, import.stamp))
+    }
+
+    /// Returns the [generation](Change::generation) for an import of `build`.
+    pub(super) fn next_generation(&self, build: &Build) -> u64 {
+        let own = self
+            .latest()
+            .filter(|latest| !latest.change.is_untrusted)
+            .map_or(1, |latest| {
+                latest
+                    .change
+                    .generation
+                    .saturating_add((!latest.build.is_same(build)).into())
+            });
+        own.max(self.foreign().map_or(0, |import| import.generation))
+    }
+
+    /// Returns true if another platform has an import that is later than this platform's build.
+    fn is_behind_foreign(&self) -> bool {
+        self.foreign()
+            .is_some_and(|import| match self.latest().map(|latest| &latest.change) {
+                Some(own) if own.is_import => import.generation > own.generation,
+                Some(own) => import.stamp > own.stamp || (own.registry.is_some() && import.registry == own.registry),
+                None => true,
+            })
     }
 
     pub(super) fn has_holder(&self) -> bool {
@@ -219,7 +312,13 @@ impl TagSurvey {
 
     /// Returns the reason why a build may have been imported after the latest one.
     pub(super) fn doubt(&self) -> Option<String> {
+        if self.is_behind_foreign() {
+            return Some(FOREIGN.to_owned());
+        }
         let latest = self.latest()?;
+        if self.is_isolated && latest.change.is_import {
+            return Some(ISOLATED.to_owned());
+        }
         if self.is_ambiguous() {
             return Some(AMBIGUOUS.to_owned());
         }
@@ -242,7 +341,7 @@ impl TagSurvey {
     }
 
     /// Chooses the source of a tag, given the registry's answer.
-    pub(super) fn choose(&self, registry: &Result<Digest, SourceError>) -> Choice {
+    pub(crate) fn choose(&self, registry: &Result<Digest, SourceError>) -> Choice {
         let from_registry = |source, is_latest| Choice {
             manifest: None,
             source,
@@ -291,9 +390,15 @@ impl TagSurvey {
 
 pub(super) const UNAVAILABLE: &str =
     "no reachable member has the latest build: it was removed, or its member is down; import or pull the tag again";
+pub(super) const FOREIGN: &str =
+    "a later build was imported for another architecture; import the tag on a member of this one too";
+const ISOLATED: &str =
+    "this member has --content off, so it cannot check for a later import; name the image by its digest";
+pub(super) const IMPORT_REPLACED: &str =
+    "this member has --content off, so the registry's build replaced an import that may be later";
 const AMBIGUOUS: &str = "members have different builds from an older release; import or pull the tag again";
 pub(super) const UNORDERED: &str = "a build was imported while the registry did not answer or wanted credentials, \
-    and the registry has another; push the right build, or import it under another tag";
+    and the registry has another; push the right build, or import it again";
 
 #[cfg(test)]
 mod tests {
@@ -317,6 +422,7 @@ mod tests {
         Report {
             latest: Some(record.clone()),
             held: Some(record),
+            ..Report::default()
         }
     }
 

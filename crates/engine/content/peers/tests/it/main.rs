@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use engenho_content::testing::{Faults, TestImage, TestRegistry};
-use engenho_content::{Credentials, Digest, GcPolicy, Images, ImagesOptions, Workloads};
+use engenho_content::{Credentials, Digest, GcPolicy, Images, ImagesOptions, Platform, Workloads};
 use engenho_peers::{Exchange, Members, Peer, Recipients, Socket};
 use foundation::Wait;
 use futures_util::future::{BoxFuture, join_all};
@@ -84,9 +84,13 @@ struct World {
 
 impl World {
     async fn new(count: u8, bytes: usize) -> Self {
+        Self::of_platforms(vec![Platform::host(); count.into()], bytes).await
+    }
+
+    async fn of_platforms(platforms: Vec<Platform>, bytes: usize) -> Self {
         let (roster, nodes, mut machines) = (Roster::default(), Nodes::default(), Vec::new());
         let suspects = Roster::default();
-        for number in 1..=count {
+        for (number, platform) in (1..).zip(platforms) {
             let (key, dir, stop) = (
                 SecretKey::from_bytes(&[number; 32]),
                 tempfile::tempdir().unwrap(),
@@ -100,6 +104,7 @@ impl World {
             });
             let images = Images::open(ImagesOptions {
                 reserve_bytes: 0,
+                platform,
                 ..ImagesOptions::new(dir.path())
             })
             .unwrap();

@@ -1,7 +1,7 @@
 //! A tag means the build that was last pushed or imported, on every member.
 
-use engenho_content::testing::{Faults, TestImage};
-use engenho_content::{Credentials, TagSource};
+use engenho_content::testing::{Access, Faults, TestImage};
+use engenho_content::{Credentials, Images, ImagesOptions, Platform, Signature, SignatureFormat, TagSource};
 use futures_util::FutureExt as _;
 
 use crate::{Machine, World};
@@ -182,4 +182,109 @@ async fn hung_member_delays_one_start_and_is_asked_again_for_its_import() {
     world.roster.lock()[1].addresses[0] = address;
     world.machines[1].import(&world.name, 2).await;
     assert_eq!(machine.cached(&world.name).await, (2, None));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn import_wins_over_an_earlier_private_pull_until_the_next_push() {
+    let world = World::new(3, 1_000).await;
+    let name = &world.name;
+    world
+        .registry
+        .allow(Access::Basic("user".to_owned(), "secret".to_owned()));
+    let pulled = async |machine: &Machine| {
+        let credentials = Credentials::Basic {
+            username: "user".to_owned(),
+            password: "secret".to_owned(),
+        };
+        let observer = machine.images.observe_tag(name);
+        machine.images.pull(name, Some(credentials), None).await.unwrap();
+        (machine.build(name), observer.source())
+    };
+    let puller = &world.machines[1];
+    assert_eq!(pulled(puller).await, (0, TagSource::Registry));
+    let question = format!("latest {} {name}", Platform::host());
+    let answer = puller.images.answer(&question, false).await.unwrap();
+    assert!(!String::from_utf8(answer).unwrap().contains("sha256"));
+    for pushed in [2, 3] {
+        world.machines[0].import(name, 1).await;
+        for machine in &world.machines {
+            assert_eq!(pulled(machine).await, (1, TagSource::Import));
+        }
+        world.registry.push("app:1", &TestImage::noise(1_000, pushed));
+        assert_eq!(pulled(puller).await.0, pushed);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn admission_prefers_a_later_import_only_if_it_is_signed_and_trusted() {
+    let world = World::new(3, 1_000).await;
+    world.nodes.lock().push(world.machines[2].id);
+    let tag = world.name.parse().unwrap();
+    let resolve = async || world.machines[0].images.resolve_with_warning(&tag, None).await.unwrap();
+    let sign = async |machine: &Machine| {
+        let digest = machine.images.find(&world.name).unwrap().manifest.clone();
+        let signature = Signature {
+            format: SignatureFormat::Bundle,
+            annotations: Default::default(),
+            content: "{}".to_owned(),
+        };
+        machine.images.keep_signatures(&digest, vec![signature]).await.unwrap();
+        digest
+    };
+    let (pushed, _) = resolve().await;
+    world.machines[2].import(&world.name, 2).await;
+    sign(&world.machines[2]).await;
+    assert_eq!(resolve().await.0, pushed);
+    world.machines[1].import(&world.name, 1).await;
+    assert!(matches!(resolve().await, (digest, Some(why)) if digest == pushed && why.contains("no signatures")));
+    let imported = sign(&world.machines[1]).await;
+    assert_eq!(resolve().await, (imported.clone(), None));
+    world.registry.push("app:1", &TestImage::noise(1_000, 3));
+    assert!(matches!(resolve().await, (digest, None) if digest != pushed && digest != imported));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn other_platform_warns_until_its_own_import_or_a_push() {
+    // A later variant is another platform, and runs the same test images.
+    let variant = Platform {
+        variant: "v9".to_owned(),
+        ..Platform::host()
+    };
+    let world = World::of_platforms(vec![Platform::host(), variant], 1_000).await;
+    let name = &world.name;
+    let first = &world.machines[0];
+    let second = &world.machines[1];
+    first.import(name, 1).await;
+    assert!(matches!(second.pulled(name).await, (0, TagSource::Fallback(why)) if why.contains("architecture")));
+    for (ahead, behind, build) in [(first, second, 2), (second, first, 1), (first, second, 3)] {
+        ahead.import(name, build).await;
+        assert!(behind.cached(name).await.1.unwrap().contains("architecture"));
+        behind.import(name, build).await;
+        for machine in &world.machines {
+            assert_eq!(machine.cached(name).await, (build, None));
+        }
+    }
+    first.import(name, 1).await;
+    world.registry.push("app:1", &TestImage::noise(1_000, 2));
+    assert_eq!(second.pulled(name).await, (2, TagSource::Registry));
+    assert_eq!(second.cached(name).await, (2, None));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn member_without_sharing_warns_of_an_imported_tag() {
+    let mut world = World::new(1, 1_000).await;
+    let dir = tempfile::tempdir().unwrap();
+    let machine = &mut world.machines[0];
+    machine.images = Images::open(ImagesOptions {
+        reserve_bytes: 0,
+        ..ImagesOptions::new(dir.path())
+    })
+    .unwrap();
+    let name = &world.name;
+    machine.import(name, 1).await;
+    assert_eq!(machine.cached(name).await, (1, None));
+    machine.images.isolate(|| true);
+    assert!(matches!(machine.cached(name).await, (1, Some(why)) if why.contains("--content off")));
+    assert!(matches!(machine.pulled(name).await, (0, TagSource::Fallback(why)) if why.contains("replaced")));
+    assert_eq!(machine.cached(name).await, (0, None));
 }
