@@ -4,12 +4,16 @@
 use std::io;
 use std::path::Path;
 
+use engenho_versioned::Format;
 use foundation::{file, input};
+use serde::de::IgnoredAny;
 
 use super::records::{Image, Records, UnpackedLayer};
 use crate::digest::Digest;
 use crate::error::ContentError;
 
+/// Releases up to 0.3.0 write no version, and ignore it. Their files are version 1 without its optional fields.
+const FORMAT: Format = Format { version: 1 };
 const FILE: &str = "images.json";
 const COPY: &str = "images.json.copy";
 
@@ -27,6 +31,12 @@ pub(super) fn load(dir: &Path, is_whole: impl Fn(&Image) -> bool) -> Result<(Rec
         let (checksum, content) = std::str::from_utf8(copy).ok()?.split_once('\n')?;
         (Digest::of(content.as_bytes()).hex() == checksum).then_some(content.as_bytes())
     });
+    // The checksum tells a newer version from a damaged digit.
+    if let Some(bytes) = copy.or(content.as_deref())
+        && let Err(error @ engenho_versioned::Error::Version { .. }) = FORMAT.decode::<IgnoredAny>(&path, bytes)
+    {
+        return Err(ContentError::Invalid(error.to_string()));
+    }
     let is_stored = content.as_deref() == copy;
     let plain = match content.map(|content| serde_json::from_slice::<Records>(&content)) {
         Some(Err(error)) => {
@@ -71,7 +81,7 @@ pub(super) fn load(dir: &Path, is_whole: impl Fn(&Image) -> bool) -> Result<(Rec
 pub(super) fn save(dir: &Path, records: &Records) -> Result<(), ContentError> {
     let path = dir.join(FILE);
     let write = || {
-        let content = serde_json::to_vec(records)?;
+        let content = FORMAT.encode(records)?;
         file::replace(&path, &content, file::PRIVATE)?;
         file::replace(
             &dir.join(COPY),
@@ -90,3 +100,7 @@ fn read(path: &Path) -> Result<Option<Vec<u8>>, ContentError> {
             .map_err(|error| ContentError::io("failed to read", path, error)),
     }
 }
+
+#[cfg(test)]
+#[path = "index_tests.rs"]
+mod tests;
