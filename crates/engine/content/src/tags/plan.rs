@@ -167,6 +167,7 @@ impl TagSurvey {
                 // The ID would let it pass off any manifest as the latest build.
                 record.build.id = None;
                 record.change.is_untrusted = true;
+                record.change.generation = 0;
                 record.change.stamp = record.change.stamp.min(UNTRUSTED_STAMP_MAX);
             }
         }
