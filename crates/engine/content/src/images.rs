@@ -385,7 +385,8 @@ impl Inner {
             below: below.iter().rev().map(|folder| self.store.layer(*folder)).collect(),
             ..self.job(layer, meter)
         };
-        let (store, layer) = (self.store.clone(), layer.clone());
+        let store = self.store.clone();
+        let layer = layer.clone();
         blocking(move |stop| {
             let _guard = guard;
             let work = store.work()?;

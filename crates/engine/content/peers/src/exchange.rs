@@ -387,7 +387,7 @@ impl Exchange {
         request: &Request,
         without: &HashSet<MemberId>,
     ) -> Vec<(MemberId, T)> {
-        self.queries(request, without)
+        self.queries::<T>(request, without)
             .filter_map(std::future::ready)
             .collect()
             .await

@@ -448,8 +448,8 @@ impl Drop for WorkDir {
     }
 }
 
-/// Removes a layer directory that has neither a record nor a holder. Logs a failure and returns false, because only root
-/// can empty an image's read-only directories.
+/// Removes a layer directory that has neither a record nor a holder. Logs a failure and returns false, because only
+/// root can empty an image's read-only directories.
 fn remove_unused_layer(path: &Path) -> bool {
     files::remove(path)
         .inspect_err(|error| tracing::warn!(path = %path.display(), %error, "failed to remove unused image layer"))

@@ -1,7 +1,7 @@
 //! A tag means the build that was last pushed or imported, on every member.
 
 use engenho_content::testing::{Access, Faults, TestImage};
-use engenho_content::{Credentials, Images, ImagesOptions, Platform, Signature, SignatureFormat, TagSource};
+use engenho_content::{Credentials, Images, ImagesOptions, Platform, Reference, Signature, SignatureFormat, TagSource};
 use futures_util::FutureExt as _;
 
 use crate::{Machine, World};
@@ -164,7 +164,7 @@ async fn private_pull_is_neither_shared_nor_undone_by_an_earlier_import() {
 #[tokio::test(flavor = "multi_thread")]
 async fn pull_that_bypasses_the_store_warns_of_an_import() {
     let (world, name) = imported(1).await;
-    let source = |name| world.machines[0].images.observe_tag(name).source();
+    let source = |name: &str| world.machines[0].images.observe_tag(name).source();
     assert_eq!(source(&world.name), TagSource::Unknown);
     assert!(matches!(source(&name), TagSource::Fallback(why) if why.contains("mirror")));
 }
@@ -219,7 +219,7 @@ async fn import_wins_over_an_earlier_private_pull_until_the_next_push() {
 async fn admission_prefers_a_later_import_only_if_it_is_signed_and_trusted() {
     let world = World::new(3, 1_000).await;
     world.nodes.lock().push(world.machines[2].id);
-    let tag = world.name.parse().unwrap();
+    let tag: Reference = world.name.parse().unwrap();
     let resolve = async || world.machines[0].images.resolve_with_warning(&tag, None).await.unwrap();
     let sign = async |machine: &Machine| {
         let digest = machine.images.find(&world.name).unwrap().manifest.clone();
