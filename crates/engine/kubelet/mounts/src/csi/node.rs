@@ -291,6 +291,9 @@ mod tests {
         let server = tower::service_fn(move |request: http::Request<kube::client::Body>| {
             let stored = shared.clone();
             async move {
+                if !request.uri().path().contains("/csinodes/") {
+                    return http::Response::builder().body(json!({"metadata": {"name": "n"}}).to_string());
+                }
                 if request.method() == "PUT" {
                     let sent = request.into_body().collect_bytes().await.unwrap();
                     let new: Value = serde_json::from_slice(&sent).unwrap();
