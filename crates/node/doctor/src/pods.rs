@@ -105,8 +105,7 @@ fn overlay(data_dir: &Path) -> Check {
 /// Reports host firewalls that drop pod traffic, and the ports that other members need.
 async fn firewall(args: &CheckOptions, options: &Options) -> Vec<Check> {
     let found = network::inspect_firewalls(options).await;
-    let (foreign, mut failures) = (found.blocking, found.failures);
-    let is_firewalld = foreign.iter().any(|problem| problem.contains("firewall-cmd"));
+    let mut failures = found.failures;
     let policy = network::iptables_input().await.unwrap_or_else(|error| {
         if error.kind() != io::ErrorKind::NotFound {
             failures.push(format!(
@@ -116,33 +115,12 @@ async fn firewall(args: &CheckOptions, options: &Options) -> Vec<Check> {
         String::new()
     });
     let tunnel = options.tunnel.as_ref().map_or(0, |tunnel| tunnel.port);
-    let (tcp, mut udp) = ([args.api.port(), KUBELET_PORT], vec![args.mesh.port(), 7444, tunnel]);
+    let tcp = [args.api.port(), KUBELET_PORT, engenho_volume_agent::PORT];
+    let mut udp = vec![args.mesh.port(), 7444, tunnel];
     udp.extend(options.encryption.as_ref().map(|encryption| encryption.port));
-    let each = |format: fn(u16, &str) -> String, separator| {
-        let all = tcp
-            .map(|port| format(port, "tcp"))
-            .into_iter()
-            .chain(udp.iter().map(|port| format(*port, "udp")));
-        all.collect::<Vec<_>>().join(separator)
-    };
-    let ports = if is_firewalld {
-        Some(format!(
-            "run `firewall-cmd --permanent {}`",
-            each(|port, kind| format!("--add-port={port}/{kind}"), " ")
-        ))
-    } else if policy.contains("-j ufw-") && policy.contains("-P INPUT DROP") {
-        Some(format!(
-            "run `{}`",
-            each(|port, kind| format!("ufw allow {port}/{kind}"), "; ")
-        ))
-    } else {
-        let is_closed = !foreign.is_empty()
-            || ["-P INPUT DROP", "-A INPUT -j REJECT", "-A INPUT -j DROP"]
-                .iter()
-                .any(|rule| policy.contains(rule));
-        is_closed.then(|| format!("allow {}", each(|port, kind| format!("{port}/{kind}"), ", ")))
-    };
-    let mut checks: Vec<Check> = foreign
+    let ports = port_advice(&found.filtering_input, &policy, &tcp, &udp);
+    let mut checks: Vec<Check> = found
+        .blocking
         .into_iter()
         .chain(failures)
         .map(|found| Check::new("firewall", Level::Warn, found, ""))
@@ -159,6 +137,34 @@ async fn firewall(args: &CheckOptions, options: &Options) -> Vec<Check> {
     let found = "the host firewall filters incoming connections, and other members need these ports";
     checks.extend(ports.map(|advice| Check::new("firewall", Level::Info, found, advice)));
     checks
+}
+
+/// Returns the way to open these ports, if nftables `tables` or the iptables `policy` filter incoming connections.
+fn port_advice(tables: &[String], policy: &str, tcp: &[u16], udp: &[u16]) -> Option<String> {
+    let each = |format: fn(u16, &str) -> String, separator| {
+        let all = tcp
+            .iter()
+            .map(|port| format(*port, "tcp"))
+            .chain(udp.iter().map(|port| format(*port, "udp")));
+        all.collect::<Vec<_>>().join(separator)
+    };
+    if tables.iter().any(|table| table == "inet firewalld") {
+        Some(format!(
+            "run `firewall-cmd --permanent {} && firewall-cmd --reload`",
+            each(|port, kind| format!("--add-port={port}/{kind}"), " ")
+        ))
+    } else if policy.contains("-j ufw-") && policy.contains("-P INPUT DROP") {
+        Some(format!(
+            "run `{}`",
+            each(|port, kind| format!("ufw allow {port}/{kind}"), "; ")
+        ))
+    } else {
+        let is_closed = !tables.is_empty()
+            || ["-P INPUT DROP", "-A INPUT -j REJECT", "-A INPUT -j DROP"]
+                .iter()
+                .any(|rule| policy.contains(rule));
+        is_closed.then(|| format!("allow {}", each(|port, kind| format!("{port}/{kind}"), ", ")))
+    }
 }
 
 async fn external_runtime(socket: &Path) -> Check {
@@ -246,4 +252,18 @@ fn ports(args: &CheckOptions, options: &Options) -> Vec<Check> {
         )
     }));
     checks
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn firewalld_advice_takes_effect_at_once() {
+        assert_eq!(
+            port_advice(&["inet firewalld".to_owned()], "", &[6443], &[7443]).unwrap(),
+            "run `firewall-cmd --permanent --add-port=6443/tcp --add-port=7443/udp && firewall-cmd --reload`"
+        );
+        assert_eq!(port_advice(&[], "-P INPUT ACCEPT", &[6443], &[7443]), None);
+    }
 }

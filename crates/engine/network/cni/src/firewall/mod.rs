@@ -41,6 +41,8 @@ pub fn foreign_firewalls(options: &Options) -> BoxFuture<'_, Vec<String>> {
 pub struct Firewalls {
     /// A warning for each table that drops pod traffic.
     pub blocking: Vec<String>,
+    /// The tables that drop incoming connections by default, such as `inet firewalld`.
+    pub filtering_input: Vec<String>,
     /// A warning for each part of the ruleset that could not be read.
     pub failures: Vec<String>,
     /// True if nothing was read, because `nft` is not installed.

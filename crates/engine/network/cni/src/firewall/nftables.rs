@@ -49,7 +49,12 @@ pub(super) async fn inspect(nft: &str, options: &Options) -> Firewalls {
             .await
             .and_then(require_ruleset)
         {
-            Ok(json) => found.blocking.extend(describe(&table, &json, options)),
+            Ok(json) => {
+                found.blocking.extend(describe(&table, &json, options));
+                if closed_chains(&json).iter().any(|chain| chain["hook"] == "input") {
+                    found.filtering_input.push(table);
+                }
+            }
             Err(error) => found
                 .failures
                 .push(failure(&format!("the nftables table {table}"), error)),
@@ -78,14 +83,7 @@ fn describe(table: &str, json: &str, options: &Options) -> Option<String> {
     if is_named(&options.bridge) && !lacks_wireguard || is_named("engenho*") {
         return None;
     }
-    let listed: Value = serde_json::from_str(json).ok()?;
-    let objects = listed["nftables"].as_array()?;
-    let chains = objects.iter().map(|object| &object["chain"]);
-    let is_filter = |chain: &&Value| chain["hook"] == "input" || chain["hook"] == "forward";
-    let closed: Vec<&Value> = chains
-        .filter(is_filter)
-        .filter(|chain| drops_the_rest(chain, objects))
-        .collect();
+    let closed = closed_chains(json);
     if closed.is_empty() {
         return None;
     }
@@ -117,6 +115,19 @@ fn describe(table: &str, json: &str, options: &Options) -> Option<String> {
     ))
 }
 
+/// Returns a table's input and forward chains that drop by default.
+fn closed_chains(json: &str) -> Vec<Value> {
+    let listed: Value = serde_json::from_str(json).unwrap_or_default();
+    let objects = listed["nftables"].as_array().map_or(&[][..], Vec::as_slice);
+    objects
+        .iter()
+        .map(|object| &object["chain"])
+        .filter(|chain| chain["hook"] == "input" || chain["hook"] == "forward")
+        .filter(|chain| drops_the_rest(chain, objects))
+        .cloned()
+        .collect()
+}
+
 /// Returns whether a base chain drops by its policy, or by a last rule without conditions.
 fn drops_the_rest(chain: &Value, objects: &[Value]) -> bool {
     let last = objects
@@ -146,21 +157,36 @@ mod tests {
         describe(table, &json.to_string(), &Options::default())
     }
 
+    /// Inspects the ruleset that a shell script prints in place of `nft`.
+    async fn inspect_script(script: &str) -> Firewalls {
+        let dir = tempfile::tempdir().unwrap();
+        let [source, nft] = ["source", "nft"].map(|name| format!("{}/{name}", dir.path().display()));
+        std::fs::write(&source, format!("#!/bin/sh\n{script}\n")).unwrap();
+        // A file that this process has written can be busy while another test forks.
+        run("install", &[&source, &nft]).await.unwrap();
+        inspect(&nft, &Options::default()).await
+    }
+
+    #[tokio::test]
+    async fn firewall_that_is_open_for_pods_still_filters_input() {
+        let chain = json!({"chain": {"name": "in", "hook": "input", "policy": "drop"}});
+        let rule = json!({"rule": {"chain": "in", "expr": [{"match": {"right": "engenho0"}}, {"accept": null}]}});
+        let json = json!({"nftables": [chain, rule]});
+        let found = inspect_script(&format!("[ $1 = list ] && echo table inet firewalld || echo '{json}'")).await;
+        assert!(found.blocking.is_empty());
+        assert_eq!(found.filtering_input, ["inet firewalld"]);
+    }
+
     #[tokio::test]
     async fn failed_listing_is_not_taken_for_an_open_firewall() {
-        let (dir, options) = (tempfile::tempdir().unwrap(), Options::default());
-        let [source, nft] = ["source", "nft"].map(|name| format!("{}/{name}", dir.path().display()));
-        let found = inspect(&nft, &options).await;
+        let found = inspect("/nonexistent/nft", &Options::default()).await;
         assert!(found.lacks_nft && found.failures.is_empty());
         for (script, expected) in [
             ("kill -KILL $$", "SIGKILL"),
             ("[ $1 = list ] && echo table inet own", "table inet own"),
             ("echo table inet own", "printed no ruleset"),
         ] {
-            std::fs::write(&source, format!("#!/bin/sh\n{script}\n")).unwrap();
-            // A file that this process has written can be busy while another test forks.
-            run("install", &[&source, &nft]).await.unwrap();
-            let found = inspect(&nft, &options).await;
+            let found = inspect_script(script).await;
             assert!(found.failures.concat().contains(expected), "{found:?}");
         }
     }
