@@ -28,7 +28,8 @@ fn nft_lists_the_tables_of_any_pod_network() {
         1..100_u32,
     );
     check(values, |(own, pods, members, dns, port, index)| {
-        let (mac, dns) = ([2; 6], dns.map(|address| SocketAddr::new(address, port)));
+        let mac = [2; 6];
+        let dns = dns.map(|address| SocketAddr::new(address, port));
         masquerade::apply(
             masquerade::Bridge { index, mac },
             &Vec::from_iter(own.clone()),

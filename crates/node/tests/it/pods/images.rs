@@ -32,7 +32,8 @@ fn sleeping(name: &str, image: &str, policy: &str) -> Value {
 
 /// An image in a private registry is available only to the pod that has the pull secret.
 pub async fn private(world: &Namespaced<'_>) -> anyhow::Result<()> {
-    let (session, runtime) = (world.session(), tokio::runtime::Handle::current());
+    let session = world.session();
+    let runtime = tokio::runtime::Handle::current();
     let registry = world
         .ground
         .host("n1")?

@@ -4,7 +4,9 @@ use engenho_gateway_config::Entry;
 use engenho_gateway_config::outside::CLUSTER_ADDRESSES;
 
 use super::*;
-use crate::{MemberReport, MemberReports, Poll, add_for_profile};
+use crate::controllers::add_for_profile;
+use crate::feed::Poll;
+use crate::member_report::{MemberReport, MemberReports};
 
 #[tokio::test]
 async fn reports_and_pods_extend_the_clusters_addresses_and_a_fault_becomes_an_event() {
