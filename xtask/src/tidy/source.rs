@@ -172,7 +172,8 @@ fn check_file(file: &File, test: bool, found: &mut Vec<Violation>) {
 
 /// Returns true if `path` is test code.
 fn is_test(path: &Path) -> bool {
-    path.components().any(|part| part.as_os_str() == "tests") || path.file_name().is_some_and(|name| name == "tests.rs")
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    path.components().any(|part| part.as_os_str() == "tests") || name == "tests.rs" || name.ends_with("_tests.rs")
 }
 
 /// Returns the out-of-line `#[cfg(test)]` modules that `file` declares, as paths without `.rs`.
