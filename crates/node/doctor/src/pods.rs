@@ -16,6 +16,9 @@ use super::{Check, CheckOptions, Level};
 /// Timeout of requests to an external CRI runtime.
 const CRI_DEADLINE: Duration = Duration::from_secs(5);
 
+/// The TCP ports on which the gateway serves Ingresses.
+const INGRESS_PORTS: [u16; 2] = [80, 443];
+
 /// Runs the pod checks. None has the level `Fail`, because a member also runs without pods. Ports are not checked while
 /// a member is running.
 pub fn checks(args: &CheckOptions) -> Vec<Check> {
@@ -102,7 +105,7 @@ fn overlay(data_dir: &Path) -> Check {
     }
 }
 
-/// Reports host firewalls that drop pod traffic, and the ports that other members need.
+/// Reports host firewalls that drop pod traffic, and the ports that other members and clients need.
 async fn firewall(args: &CheckOptions, options: &Options) -> Vec<Check> {
     let found = network::inspect_firewalls(options).await;
     let mut failures = found.failures;
@@ -119,6 +122,7 @@ async fn firewall(args: &CheckOptions, options: &Options) -> Vec<Check> {
     let mut udp = vec![args.mesh.port(), 7444, tunnel];
     udp.extend(options.encryption.as_ref().map(|encryption| encryption.port));
     let ports = port_advice(&found.filtering_input, &policy, &tcp, &udp);
+    let ingress_ports = port_advice(&found.filtering_input, &policy, &INGRESS_PORTS, &[]);
     let mut checks: Vec<Check> = found
         .blocking
         .into_iter()
@@ -136,6 +140,9 @@ async fn firewall(args: &CheckOptions, options: &Options) -> Vec<Check> {
     }
     let found = "the host firewall filters incoming connections, and other members need these ports";
     checks.extend(ports.map(|advice| Check::new("firewall", Level::Info, found, advice)));
+    let found = "the host firewall filters incoming connections: on a control member, clients need these ports for \
+        Ingresses, and the ports of any Gateways";
+    checks.extend(ingress_ports.map(|advice| Check::new("firewall", Level::Info, found, advice)));
     checks
 }
 
