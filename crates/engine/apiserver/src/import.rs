@@ -134,5 +134,6 @@ fn context(server: &Loopback, resource: &Arc<Resource>) -> Context {
         audited: None,
         stale: Default::default(),
         behind: Default::default(),
+        pod_security: Default::default(),
     }
 }

@@ -58,9 +58,12 @@ pub(super) fn check(
         if target == Target::Pod { "pod" } else { "controller" },
         subresource,
     ];
-    let (policy, _) = Policy::from_labels_over(request.labels, &config.defaults);
-    let metrics = &context.server.metrics.pod_security;
-    metrics.record(labels, version, &policy, &outcome);
+    let counted = context.pod_security.lock().replace(outcome.clone());
+    if counted.as_ref() != Some(&outcome) {
+        let (policy, _) = Policy::from_labels_over(request.labels, &config.defaults);
+        let metrics = &context.server.metrics.pod_security;
+        metrics.record(labels, version, &policy, &outcome);
+    }
     let Outcome {
         denied,
         warnings,

@@ -80,6 +80,8 @@ pub(crate) struct Context {
     pub stale: Mutex<Option<String>>,
     /// Set if the read has to be retried on another replica.
     pub behind: AtomicBool,
+    /// The latest outcome of Pod Security admission. An internal retry with the same outcome is not counted again.
+    pub pod_security: Mutex<Option<engenho_podsecurity::Outcome>>,
 }
 
 impl Context {
@@ -279,6 +281,7 @@ impl Context {
             audited: self.audited.clone(),
             stale: Mutex::default(),
             behind: AtomicBool::default(),
+            pod_security: Mutex::default(),
         }
     }
 

@@ -143,6 +143,7 @@ async fn handle_resource(authorized: Authorized<'_>, request: Request<Body>) -> 
         audited: authorized.audited.cloned(),
         stale: Mutex::default(),
         behind: AtomicBool::default(),
+        pod_security: Mutex::default(),
     };
     warn_if_deprecated(&context);
     let served = match authorized.retry_mode {

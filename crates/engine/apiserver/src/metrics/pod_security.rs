@@ -16,7 +16,7 @@ pub(crate) struct PodSecurityMetrics {
 impl PodSecurityMetrics {
     pub fn new(builder: &RegistryBuilder) -> Self {
         let labels = |own: &[&'static str]| [own, &["request_operation", "resource", "subresource"]].concat();
-        Self {
+        let metrics = Self {
             evaluations: builder.counters(
                 "pod_security_evaluations_total",
                 "Number of Pod Security evaluations. The audit and warn modes count only violations",
@@ -32,7 +32,14 @@ impl PodSecurityMetrics {
                 "Number of Pod Security evaluations in namespaces with invalid policy labels",
                 &labels(&["fatal"]),
             ),
+        };
+        // As upstream, the common series exist from the start, so that `increase` sees the first exemption.
+        for operation in ["create", "update"] {
+            for resource in ["pod", "controller"] {
+                metrics.exemptions.with_label_values(&[operation, resource, ""]);
+            }
         }
+        metrics
     }
 
     /// Counts an outcome. `request` has the labels for the operation, the resource and the subresource.

@@ -204,6 +204,8 @@ async fn pods_pass_service_account_and_pod_security_admission() {
         );
         assert!(metrics.as_str().expect("text").contains(&sample), "{sample}");
     }
+    let unused = r#"pod_security_exemptions_total{request_operation="create",resource="pod",subresource=""} 0"#;
+    assert!(metrics.as_str().expect("text").contains(unused));
 }
 
 #[tokio::test]
