@@ -387,7 +387,7 @@ mod tests {
         assert_eq!(messages(catalog, "engenho-catalog", table).len(), 1);
         let impure = "[dependencies]\nengenho-store.workspace = true\n";
         assert_eq!(
-            messages("crates/engine/apiserver/patch/Cargo.toml", "engenho-patch", impure).len(),
+            messages("crates/engine/patch/Cargo.toml", "engenho-patch", impure).len(),
             1
         );
     }
