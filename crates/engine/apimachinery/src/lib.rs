@@ -15,5 +15,6 @@ pub mod quantity;
 pub mod quote;
 pub mod secret_references;
 pub mod selector;
+pub mod storage_key;
 pub mod time;
 pub mod zpages;

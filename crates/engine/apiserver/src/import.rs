@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use engenho_apimachinery::storage_key;
 use engenho_catalog::Resource;
 use engenho_validation::Validator;
 use serde_json::Value;
@@ -21,7 +22,7 @@ pub use crate::strategy::services::{NODE_PORT_KEYS, NODE_PORTS};
 use crate::strategy::{self, convert};
 
 /// The storage key that exists while an import holds the controllers back.
-pub const HOLD_KEY: &str = "/registry/import.engenho.io/hold";
+pub const HOLD_KEY: &str = storage_key::IMPORT_HOLD;
 
 /// An object that is ready to be stored.
 #[non_exhaustive]

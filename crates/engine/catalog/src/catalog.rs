@@ -328,6 +328,16 @@ mod tests {
     }
 
     #[test]
+    fn named_storage_prefixes_belong_to_served_resources() {
+        let catalog = Catalog::for_version(KubernetesVersion::V1_36);
+        let served = Vec::from_iter(catalog.resources().map(|resource| resource.storage_prefix()));
+        for prefix in engenho_apimachinery::storage_key::RESOURCES {
+            let is_extension = prefix.contains(".engenho.io/") || prefix.contains(".cattle.io/");
+            assert_eq!(served.iter().any(|known| known == prefix), !is_extension, "{prefix}");
+        }
+    }
+
+    #[test]
     fn versions_are_ordered_by_maturity() {
         let mut versions = [
             "v1alpha1", "foo10", "v10", "v2", "v11beta2", "v3beta1", "foo1", "v1", "v10beta3",

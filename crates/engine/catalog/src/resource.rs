@@ -3,6 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
+use engenho_apimachinery::storage_key;
+
 use crate::Str;
 use crate::schema::{Dialect, Node, Schema, SchemaType, definitions};
 
@@ -218,22 +220,17 @@ impl Resource {
     /// Returns the key prefix of all objects: `/registry/<group, or "core">/<plural>/`. Resources that share a storage
     /// version share the prefix.
     pub fn storage_prefix(&self) -> String {
-        self.key_of(["", "", ""])
+        self.key_of(None, "")
     }
 
-    fn key_of(&self, [namespace, slash, name]: [&str; 3]) -> String {
+    fn key_of(&self, namespace: Option<&str>, name: &str) -> String {
         let (group, _) = self.storage_group_version();
-        let group = if group.is_empty() { "core" } else { group };
-        ["/registry/", group, "/", &self.plural, "/", namespace, slash, name].concat()
+        storage_key::object(group, &self.plural, namespace, name)
     }
 
     /// Returns the storage key of an object. `namespace` is ignored for cluster-scoped resources.
     pub fn storage_key(&self, namespace: &str, name: &str) -> String {
-        self.key_of(if self.namespaced {
-            [namespace, "/", name]
-        } else {
-            ["", "", name]
-        })
+        self.key_of(self.namespaced.then_some(namespace), name)
     }
 
     /// Returns the key prefix of the objects in a namespace, or of all objects if the resource is cluster-scoped.

@@ -3,6 +3,7 @@
 use async_trait::async_trait;
 use engenho_apimachinery::json::{fields, text};
 use engenho_apimachinery::secret_references::{ANNOTATION, RESOLVE_PARAMETER};
+use engenho_apimachinery::storage_key;
 use engenho_apiserver::extension::{Admitter, Handler, Loopback, RequestInfo, Write};
 use engenho_apiserver::status::GroupResource;
 use engenho_apiserver::storage::TxnExtras;
@@ -126,9 +127,11 @@ impl Handler for SecretReferences {
         }
         // The kubelet may have seen a change on a replica that is ahead. Without a quorum, the local state serves.
         server.storage().prepare_read(None).await?;
-        let stored = server
-            .storage()
-            .get(&format!("/registry/core/secrets/{}/{}", info.namespace, info.name))?;
+        let stored = server.storage().get(&storage_key::namespaced(
+            storage_key::SECRETS,
+            &info.namespace,
+            &info.name,
+        ))?;
         let stored = stored.ok_or_else(|| Status::not_found(SECRETS, &info.name))?;
         let mut secret = Secret::from_json(&stored.bytes).map_err(Status::internal)?;
         let data = Resolver::new(server.clone(), &info.namespace).data(&secret).await;

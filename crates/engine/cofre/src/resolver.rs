@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use engenho_apimachinery::storage_key;
 use engenho_apiserver::extension::Loopback;
 use foundation::task;
 use k8s_openapi::ByteString;
@@ -195,7 +196,7 @@ impl Resolver {
     async fn open(&mut self, name: &str) -> Result<OpenSource, ResolveError> {
         Ok(match Source::of(&self.object("SecretSource", PREFIX, name)?)? {
             Source::Sops { file, age_key } => {
-                let map = self.object("ConfigMap", "/registry/core/configmaps/", &file.config_map)?;
+                let map = self.object("ConfigMap", storage_key::CONFIG_MAPS, &file.config_map)?;
                 let text = map["data"][&file.key]
                     .as_str()
                     .ok_or_else(|| ResolveError::NoConfigMapKey {
@@ -229,7 +230,7 @@ impl Resolver {
     }
 
     fn secret_value(&self, name: &str, key: &str) -> Result<Vec<u8>, ResolveError> {
-        let secret = self.object("Secret", "/registry/core/secrets/", name)?;
+        let secret = self.object("Secret", storage_key::SECRETS, name)?;
         let value = secret["data"][key].as_str().ok_or_else(|| ResolveError::NoSecretKey {
             name: name.to_owned(),
             key: key.to_owned(),

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use engenho_apimachinery::duration;
+use engenho_apimachinery::storage_key;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -11,7 +12,7 @@ use crate::generate::Generator;
 use crate::vault::Vault;
 
 /// The prefix of SecretSources in the store.
-pub const PREFIX: &str = "/registry/cofre.engenho.io/secretsources/";
+pub const PREFIX: &str = storage_key::SECRET_SOURCES;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]

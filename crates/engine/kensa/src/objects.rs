@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use engenho_apimachinery::json::{items, text, texts};
+use engenho_apimachinery::storage_key;
 use engenho_podsecurity::{Level, LevelVersion, evaluate};
 use serde::Deserialize;
 use serde_json::Value;
@@ -13,15 +14,15 @@ pub const SYSTEM: &str = "kube-system";
 
 /// The store prefixes of the objects that [`Findings::add`] takes, in the order in which it needs them.
 pub const PREFIXES: [&str; 9] = [
-    "/registry/core/namespaces/",
-    "/registry/core/pods/",
-    "/registry/core/serviceaccounts/",
-    "/registry/networking.k8s.io/networkpolicies/",
-    "/registry/sekiban.engenho.io/imagepolicies/",
-    "/registry/rbac.authorization.k8s.io/clusterroles/",
-    "/registry/rbac.authorization.k8s.io/roles/",
-    "/registry/rbac.authorization.k8s.io/clusterrolebindings/",
-    "/registry/rbac.authorization.k8s.io/rolebindings/",
+    storage_key::NAMESPACES,
+    storage_key::PODS,
+    storage_key::SERVICE_ACCOUNTS,
+    storage_key::NETWORK_POLICIES,
+    storage_key::IMAGE_POLICIES,
+    storage_key::CLUSTER_ROLES,
+    storage_key::ROLES,
+    storage_key::CLUSTER_ROLE_BINDINGS,
+    storage_key::ROLE_BINDINGS,
 ];
 
 /// A list of objects that a control is about.

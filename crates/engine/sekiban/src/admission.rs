@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use engenho_apimachinery::storage_key;
 use engenho_apiserver::extension::{Admitter, Loopback, Write};
 use engenho_apiserver::storage::TxnExtras;
 use engenho_apiserver::{Status, object};
@@ -18,8 +19,6 @@ use tokio::time::{Instant, timeout_at};
 use crate::checker::{Checker, ImageAccess};
 use crate::policy::Policy;
 use crate::{GROUP, receipt, workload};
-
-const PREFIX: &str = "/registry/sekiban.engenho.io/imagepolicies/";
 
 /// Time for all images of one object.
 const TIMEOUT: Duration = Duration::from_secs(12);
@@ -60,7 +59,10 @@ impl ImageAdmission {
     }
 
     fn policies(&self, server: &Loopback) -> Result<Vec<Arc<Policy>>, Status> {
-        let (listed, mut loaded) = (server.storage().list(PREFIX)?.kvs, self.loaded.lock());
+        let (listed, mut loaded) = (
+            server.storage().list(storage_key::IMAGE_POLICIES)?.kvs,
+            self.loaded.lock(),
+        );
         if !loaded.stored.iter().eq(listed.iter().map(|kv| &kv.value)) {
             let mut policies = Vec::new();
             for kv in &listed {

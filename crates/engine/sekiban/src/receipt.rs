@@ -1,6 +1,7 @@
 //! The receipt that is committed with an admitted workload.
 
 use engenho_apimachinery::json::text;
+use engenho_apimachinery::storage_key;
 use engenho_apimachinery::time;
 use engenho_apiserver::extension::{Loopback, Write};
 use engenho_apiserver::storage::TxnExtras;
@@ -62,10 +63,10 @@ pub fn too_large() -> String {
 fn owner_uid(server: &Loopback, pod: &Value) -> Result<Option<String>, Status> {
     let Some(owner) = controller(pod) else { return Ok(None) };
     let job = match text(&owner["kind"]) {
-        "Job" => server.get(&format!(
-            "/registry/batch/jobs/{}/{}",
+        "Job" => server.get(&storage_key::namespaced(
+            storage_key::JOBS,
             object::namespace(pod),
-            text(&owner["name"])
+            text(&owner["name"]),
         ))?,
         _ => None,
     };

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use engenho_apimachinery::json::{items, optional_text, text};
+use engenho_apimachinery::storage_key;
 use engenho_apiserver::Status;
 use engenho_apiserver::extension::Loopback;
 use serde_json::Value;
@@ -53,7 +54,11 @@ pub fn controller(object: &Value) -> Option<&Value> {
 pub fn pull_secrets(server: &Loopback, namespace: &str, spec: &Value) -> Result<Vec<Value>, Status> {
     let account = optional_text(&spec["serviceAccountName"]).unwrap_or("default");
     let account = server
-        .get(&format!("/registry/core/serviceaccounts/{namespace}/{account}"))?
+        .get(&storage_key::namespaced(
+            storage_key::SERVICE_ACCOUNTS,
+            namespace,
+            account,
+        ))?
         .unwrap_or_default();
     let lists = [spec, &account].map(|holder| items(&holder["imagePullSecrets"]));
     let named = lists.into_iter().find(|list| !list.is_empty()).unwrap_or_default();
@@ -65,7 +70,7 @@ pub fn pull_secrets(server: &Loopback, namespace: &str, spec: &Value) -> Result<
     {
         let Some(stored) = server
             .storage()
-            .get(&format!("/registry/core/secrets/{namespace}/{name}"))?
+            .get(&storage_key::namespaced(storage_key::SECRETS, namespace, name))?
         else {
             continue;
         };

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use engenho_apimachinery::storage_key;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
@@ -22,7 +23,7 @@ pub type PrefixOf = fn(&[u8]) -> Option<usize>;
 
 /// Returns the length of a key's `/registry/<group-or-core>/<resource>/` prefix.
 pub fn registry_prefix(key: &[u8]) -> Option<usize> {
-    const ROOT: &[u8] = b"/registry/";
+    const ROOT: &[u8] = storage_key::ROOT.as_bytes();
     let rest = key.strip_prefix(ROOT)?;
     let mut slashes = rest.iter().enumerate().filter(|(_, byte)| **byte == b'/');
     let second = slashes.nth(1)?.0;

@@ -1,5 +1,6 @@
 //! Receipts: the record that a workload was admitted with these images under these policies.
 
+use engenho_apimachinery::storage_key;
 use revoada_core::chain::{AccessChange, Block, Bundle, Event};
 use serde::{Deserialize, Serialize};
 
@@ -8,7 +9,7 @@ use crate::tree::{self, Hash, Tree};
 /// The API group of receipts.
 pub const GROUP: &str = "tameshi.engenho.io";
 /// Their prefix in the store.
-pub const PREFIX: &str = "/registry/tameshi.engenho.io/receipts/";
+pub const PREFIX: &str = storage_key::RECEIPTS;
 /// The definition of the kind, for the API server.
 pub const KINDS: &str = include_str!("kinds.yaml");
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use engenho_apimachinery::storage_key;
 use engenho_engine::apimachinery::guest::HANDLER_LABEL;
 use engenho_engine::control::runtime::{ControlError, Controller, ControllerContext, Requeue};
 use engenho_engine::runtime::{guest, nvidia};
@@ -10,7 +11,7 @@ use engenho_host::runtime::Runtime;
 use serde_json::json;
 use tokio::sync::watch;
 
-const PREFIX: &str = "/registry/node.k8s.io/runtimeclasses/";
+const PREFIX: &str = storage_key::RUNTIME_CLASSES;
 /// The leader may be built without the handlers, so it has its own list.
 const HANDLERS: [&str; 3] = ["wasi", "tlisp", nvidia::HANDLER];
 

@@ -9,6 +9,8 @@ mod policies;
 mod reinvocation;
 mod webhooks;
 
+use engenho_apimachinery::storage_key;
+
 pub(crate) use plugins::{Admission, connect};
 
 pub(crate) use webhooks::may_call_webhooks;
@@ -43,7 +45,7 @@ pub(crate) fn create(context: &Context, name: &str) -> Result<TxnExtras, Status>
     if !context.resource.namespaced {
         return Ok(extras);
     }
-    let key = ["/registry/core/namespaces/", namespace].concat();
+    let key = storage_key::cluster_scoped(storage_key::NAMESPACES, namespace);
     let Some(stored) = context.storage().get(&key)? else {
         return Err(Status::not_found(NAMESPACES, namespace));
     };

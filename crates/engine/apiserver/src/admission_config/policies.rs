@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use engenho_apimachinery::storage_key;
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -12,11 +13,6 @@ use super::policy::{Binding, Policy};
 use crate::protocol::status::Status;
 use crate::storage::change_detector::ChangeDetector;
 use crate::storage::{Storage, parse_stored};
-
-/// Common key prefix of the validating policies and their bindings.
-const VALIDATING: &str = "/registry/admissionregistration.k8s.io/validatingadmissionpolic";
-/// Common key prefix of the mutating policies and their bindings.
-const MUTATING: &str = "/registry/admissionregistration.k8s.io/mutatingadmissionpolic";
 
 /// A policy with its bindings.
 #[derive(Debug)]
@@ -54,12 +50,20 @@ impl Policies {
     /// # Errors
     /// The store cannot be read. The caller must then fail the request.
     pub(crate) fn current(&self, storage: &Storage) -> Result<Arc<Vec<PolicyHook>>, Status> {
-        hooks(&mut self.validating.lock(), storage, VALIDATING)
+        hooks(
+            &mut self.validating.lock(),
+            storage,
+            storage_key::VALIDATING_POLICIES_AND_BINDINGS,
+        )
     }
 
     /// Like [`Self::current`], for the mutating policies.
     pub(crate) fn mutating(&self, storage: &Storage) -> Result<Arc<Vec<PolicyHook>>, Status> {
-        hooks(&mut self.mutating.lock(), storage, MUTATING)
+        hooks(
+            &mut self.mutating.lock(),
+            storage,
+            storage_key::MUTATING_POLICIES_AND_BINDINGS,
+        )
     }
 }
 

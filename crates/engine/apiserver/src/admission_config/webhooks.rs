@@ -5,15 +5,13 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use engenho_apimachinery::storage_key;
 use parking_lot::Mutex;
 
 use super::webhook::Webhook;
 use crate::protocol::status::Status;
 use crate::storage::change_detector::ChangeDetector;
 use crate::storage::{Storage, parse_stored};
-
-const MUTATING: &str = "/registry/admissionregistration.k8s.io/mutatingwebhookconfigurations/";
-const VALIDATING: &str = "/registry/admissionregistration.k8s.io/validatingwebhookconfigurations/";
 
 /// Webhooks in call order: by configuration name, then as listed.
 pub(crate) type WebhookList = Arc<Vec<Arc<Webhook>>>;
@@ -45,7 +43,7 @@ impl Webhooks {
     /// # Errors
     /// The store cannot be read. The caller must then fail the request.
     pub(crate) fn mutating(&self, storage: &Storage) -> Result<WebhookList, Status> {
-        current(&mut self.mutating.lock(), MUTATING, storage)
+        current(&mut self.mutating.lock(), storage_key::MUTATING_WEBHOOKS, storage)
     }
 
     /// Returns the validating webhooks.
@@ -53,7 +51,7 @@ impl Webhooks {
     /// # Errors
     /// The store cannot be read. The caller must then fail the request.
     pub(crate) fn validating(&self, storage: &Storage) -> Result<WebhookList, Status> {
-        current(&mut self.validating.lock(), VALIDATING, storage)
+        current(&mut self.validating.lock(), storage_key::VALIDATING_WEBHOOKS, storage)
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use engenho_apimachinery::storage_key;
 use engenho_authz::NodeGraph;
 use engenho_authz::graph::Vertex;
 use engenho_store::{Event, EventKind, KeyRange, RangeRequest, Store, Watcher};
@@ -13,10 +14,10 @@ use crate::base::object::without_managed_fields;
 
 /// The graph's source resources and their key prefixes.
 const PARTS: [(Vertex, &str); 4] = [
-    (Vertex::Pod, "/registry/core/pods/"),
-    (Vertex::Volume, "/registry/core/persistentvolumes/"),
-    (Vertex::VolumeAttachment, "/registry/storage.k8s.io/volumeattachments/"),
-    (Vertex::ResourceSlice, "/registry/resource.k8s.io/resourceslices/"),
+    (Vertex::Pod, storage_key::PODS),
+    (Vertex::Volume, storage_key::PERSISTENT_VOLUMES),
+    (Vertex::VolumeAttachment, storage_key::VOLUME_ATTACHMENTS),
+    (Vertex::ResourceSlice, storage_key::RESOURCE_SLICES),
 ];
 
 /// A node graph that catches up with the store before each query.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use engenho_apimachinery::storage_key;
 use engenho_authz::union::RulesUnion;
 use engenho_authz::{
     Attributes, Decision, EscalationError, GROUP_MASTERS, Identity, NODE_RULES_UNKNOWN, NonResourceRule, Policy,
@@ -20,8 +21,6 @@ use super::chain::{AuthorizerChain, Kind, Link};
 use super::node_graph::NodeGraphCache;
 use super::webhook::{Lookup, NO_RULES, PendingReview};
 use crate::storage::change_detector::ChangeDetector;
-
-const PREFIX: &str = "/registry/rbac.authorization.k8s.io/";
 
 /// The authorizer chain over a store. The RBAC policy is compiled on first use, and again before the next decision
 /// after a role or binding changes, so a grant takes effect immediately.
@@ -86,7 +85,10 @@ impl StoreAuthorizer {
     }
 
     fn compile(&self, state: &mut State) {
-        let read = match self.store.range(&RangeRequest::new(KeyRange::prefix(PREFIX))) {
+        let read = match self
+            .store
+            .range(&RangeRequest::new(KeyRange::prefix(storage_key::RBAC_GROUP)))
+        {
             Ok(read) => read,
             Err(error) => {
                 return tracing::error!(%error, "failed to list RBAC objects; keeping the previous policy");
@@ -94,7 +96,7 @@ impl StoreAuthorizer {
         };
         let mut kinds: [Vec<Value>; 4] = Default::default();
         for kv in &read.kvs {
-            let key = String::from_utf8_lossy(&kv.key[PREFIX.len().min(kv.key.len())..]).into_owned();
+            let key = String::from_utf8_lossy(&kv.key[storage_key::RBAC_GROUP.len().min(kv.key.len())..]).into_owned();
             let slot = match key.split('/').next() {
                 Some("roles") => 0,
                 Some("clusterroles") => 1,
@@ -127,7 +129,9 @@ impl StoreAuthorizer {
             tracing::warn!(%skipped, "ignoring invalid RBAC object");
         }
         state.policy = Arc::new(policy);
-        state.change_detector.follow(&self.store, PREFIX, read.revision);
+        state
+            .change_detector
+            .follow(&self.store, storage_key::RBAC_GROUP, read.revision);
     }
 
     fn walk(&self) -> Walk {

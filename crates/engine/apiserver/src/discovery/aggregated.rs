@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use engenho_apimachinery::json::{flag, int, items, text};
+use engenho_apimachinery::storage_key;
 use engenho_catalog::Catalog;
 use engenho_catalog::catalog::version_order;
 use parking_lot::Mutex;
@@ -16,8 +17,6 @@ use crate::outbound::services::ServiceRef;
 use crate::protocol::status::Status;
 use crate::storage::change_detector::ChangeDetector;
 use crate::storage::{Storage, parse_stored};
-
-const PREFIX: &str = "/registry/apiregistration.k8s.io/apiservices/";
 
 /// An APIService that is backed by an aggregated API server.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -118,7 +117,7 @@ impl Aggregator {
         let mut state = self.state.lock();
         let unchanged = state.change_detector.is_unchanged();
         if !unchanged {
-            let found = storage.list(PREFIX)?;
+            let found = storage.list(storage_key::API_SERVICES)?;
             let mut all = BTreeMap::new();
             for kv in &found.kvs {
                 let object = parse_stored(&storage.open(kv)?.bytes)?;
@@ -134,7 +133,7 @@ impl Aggregator {
             }
             state
                 .change_detector
-                .follow(&storage.client().store, PREFIX, found.revision);
+                .follow(&storage.client().store, storage_key::API_SERVICES, found.revision);
         }
         Ok(state.remotes.clone())
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use engenho_apimachinery::json::text;
+use engenho_apimachinery::storage_key;
 use engenho_catalog::{Catalog, Resource};
 use engenho_crd::conversion::{self, ReviewVersion};
 use engenho_crd::{Definition, Version};
@@ -22,7 +23,7 @@ use crate::outbound::webhook_client::WebhookClient;
 use crate::storage::change_detector::ChangeDetector;
 
 /// Key prefix of CustomResourceDefinitions.
-pub(crate) const PREFIX: &str = "/registry/apiextensions.k8s.io/customresourcedefinitions/";
+pub(crate) const PREFIX: &str = storage_key::CRDS;
 /// Maximum number of objects in one ConversionReview.
 const BATCH: usize = 500;
 /// Timeout of one call to a conversion webhook.

@@ -10,6 +10,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_apimachinery::storage_key;
 use engenho_authz::Identity;
 use engenho_flowcontrol::{
     Classification, DroppedRequestsTracker, FlowSchema, Levels, ListOptions, PriorityLevel, Rejection, RequestDigest,
@@ -30,7 +31,6 @@ use crate::discovery::custom::CustomResources;
 use crate::metrics::{FlowMetrics, flow_families};
 use crate::protocol::request::RequestInfo;
 
-const PREFIX: &str = "/registry/flowcontrol.apiserver.k8s.io/";
 const SCHEMA_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
 const LEVEL_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid");
 /// Maximum interval between configuration checks while requests are queued.
@@ -380,7 +380,7 @@ impl FlowController {
         if state.watcher.as_mut().is_some_and(Watcher::is_unchanged) {
             return;
         }
-        let read = match store.range(&RangeRequest::new(KeyRange::prefix(PREFIX))) {
+        let read = match store.range(&RangeRequest::new(KeyRange::prefix(storage_key::FLOW_CONTROL_GROUP))) {
             Ok(read) => read,
             Err(error) => {
                 return tracing::error!(%error, "failed to list APF objects; keeping the previous configuration");
@@ -388,7 +388,8 @@ impl FlowController {
         };
         let (mut levels, mut schemas) = (Vec::new(), Vec::new());
         for kv in &read.kvs {
-            let key = String::from_utf8_lossy(&kv.key[PREFIX.len().min(kv.key.len())..]).into_owned();
+            let key = String::from_utf8_lossy(&kv.key[storage_key::FLOW_CONTROL_GROUP.len().min(kv.key.len())..])
+                .into_owned();
             let object: Value = serde_json::from_slice(&kv.value).unwrap_or_default();
             let is_used = match key.split('/').next() {
                 Some("flowschemas") => FlowSchema::parse(&object).map(|schema| schemas.push(schema)).is_some(),
@@ -405,7 +406,9 @@ impl FlowController {
         let State { levels, dropped, .. } = state;
         dropped.retain(|name| levels.has(name));
         state.deliver();
-        state.watcher = store.watch(KeyRange::prefix(PREFIX), read.revision).ok();
+        state.watcher = store
+            .watch(KeyRange::prefix(storage_key::FLOW_CONTROL_GROUP), read.revision)
+            .ok();
     }
 
     /// Returns the current APF gauges.

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
+use engenho_apimachinery::storage_key;
 use engenho_store::{KeyRange, RangeRequest};
 use http::{HeaderValue, Response, StatusCode, header};
 
@@ -151,7 +152,7 @@ fn any_key(server: &ServerState, prefix: &str) -> Result<bool, String> {
     let request = RangeRequest {
         limit: 1,
         keys_only: true,
-        ..RangeRequest::new(KeyRange::prefix(format!("/registry/{prefix}")))
+        ..RangeRequest::new(KeyRange::prefix(storage_key::below_root(prefix)))
     };
     let found = server.storage.range(&request).map_err(|error| error.to_string())?;
     Ok(!found.kvs.is_empty())

@@ -1,5 +1,6 @@
 //! `/metrics`: gathers the metrics of all parts of the server.
 
+use engenho_apimachinery::storage_key;
 use engenho_features::Feature;
 use engenho_store::{KeyRange, RangeRequest};
 use http::{Response, StatusCode};
@@ -102,7 +103,7 @@ fn api_services(server: &ServerState) -> Vec<MetricFamily> {
         "aggregator_unavailable_apiservice_total",
         "Number of times that the APIService became unavailable",
     );
-    let listed = server.storage.list("/registry/apiregistration.k8s.io/apiservices/");
+    let listed = server.storage.list(storage_key::API_SERVICES);
     let stored = listed
         .iter()
         .flat_map(|listed| &listed.kvs)

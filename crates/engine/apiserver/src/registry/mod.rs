@@ -12,6 +12,7 @@ pub(crate) mod update;
 pub mod validate;
 mod written;
 
+use engenho_apimachinery::storage_key;
 use serde_json::Value;
 
 pub(crate) use self::written::Written;
@@ -92,7 +93,7 @@ fn validate_against_namespace(
     old: Option<&Value>,
 ) -> Result<Option<FieldError>, Status> {
     context.strategy(subresource).validate_against_namespace(new, old, || {
-        let key = format!("/registry/core/namespaces/{}", context.info.namespace);
+        let key = storage_key::cluster_scoped(storage_key::NAMESPACES, &context.info.namespace);
         let stored = context.storage().get(&key)?;
         stored.map(|stored| parse_stored(&stored.bytes)).transpose()
     })

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use engenho_apimachinery::storage_key;
 use engenho_validation::Validator;
 use engenho_warnings::Warner;
 use http::StatusCode;
@@ -367,8 +368,7 @@ pub(crate) fn check_uid(context: &Context, name: &str, wanted: &str, stored: &st
     if wanted.is_empty() || wanted == stored {
         return Ok(());
     }
-    // Upstream's keys of the core group have no group segment.
-    let key = context.key(name).replacen("/registry/core/", "/registry/", 1);
+    let key = storage_key::upstream(&context.key(name));
     let text = format!(
         "StorageError: invalid object, Code: 4, Key: {key}, ResourceVersion: 0, AdditionalErrorMsg: \
          Precondition failed: UID in precondition: {wanted}, UID in object meta: {stored}"

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use engenho_apimachinery::storage_key;
 use engenho_authz::Identity;
 use engenho_store::{KeyRange, RangeRequest, Store};
 use parking_lot::Mutex;
@@ -144,7 +145,7 @@ impl StoreQuota {
 
 impl Usage {
     fn scan(store: &Store) -> Result<Self, Status> {
-        let all = store.range(&RangeRequest::new(KeyRange::prefix("/registry/")));
+        let all = store.range(&RangeRequest::new(KeyRange::prefix(storage_key::ROOT)));
         let all = all.map_err(|error| Status::unavailable(&error.to_string()))?.kvs;
         let mut namespaces = BTreeMap::<&str, u64>::new();
         for kv in &all {

@@ -1,6 +1,7 @@
 //! Re-encryption of stored objects that use an old key, or that should be encrypted at rest and are not.
 
 use bytes::Bytes;
+use engenho_apimachinery::storage_key;
 use engenho_store::{Compare, KeyRange, KeyValue, RangeRequest, Txn};
 use futures_util::StreamExt;
 
@@ -20,7 +21,7 @@ impl Storage {
     pub async fn reencrypt(&self, term: u64) -> Result<usize, Status> {
         self.linearize().await.map_err(|error| self.read_status(&error))?;
         let prefixes: Vec<String> = self.encryption.resources.iter().map(|name| prefix(name)).collect();
-        let (mut range, mut found) = (KeyRange::prefix("/registry/"), 0);
+        let (mut range, mut found) = (KeyRange::prefix(storage_key::ROOT), 0);
         loop {
             let request = RangeRequest::new(range.clone()).limit(PAGE);
             let mut page = self.range(&request).map_err(Status::internal)?.kvs;
@@ -68,5 +69,5 @@ impl Storage {
 /// Returns the storage prefix of `secrets` or `resource.group`.
 fn prefix(resource: &str) -> String {
     let (plural, group) = resource.split_once('.').unwrap_or((resource, "core"));
-    format!("/registry/{group}/{plural}/")
+    storage_key::resource(group, plural)
 }

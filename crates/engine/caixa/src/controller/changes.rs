@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::RawChange;
 use parking_lot::Mutex;
 
@@ -22,7 +23,7 @@ impl UsedNamespaces {
     pub fn note<'a>(&self, change: &RawChange<'a>) -> Option<&'a str> {
         let (resource, namespace) = change
             .key
-            .strip_prefix("/registry/")?
+            .strip_prefix(storage_key::ROOT)?
             .rsplit_once('/')?
             .0
             .rsplit_once('/')?;

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use engenho_apimachinery::json::{fields, text};
+use engenho_apimachinery::storage_key;
 use engenho_apiserver::object;
 use engenho_controller_runtime::{Client, ControlError, Delete, Propagation};
 use serde_json::{Value, json};
@@ -78,11 +79,8 @@ impl Writer<'_> {
             _ if self.in_sync.get(&key) == Some(&fingerprint(text(&live[SPEC_HASH]))) => return Ok(false),
             _ => {
                 let mut repaired = wanted.clone();
-                let key = format!(
-                    "/registry/{}/{}/{name}",
-                    OwnedKind::ALL[kind as usize].2,
-                    owner.namespace()
-                );
+                let key =
+                    storage_key::below_root(&[OwnedKind::ALL[kind as usize].2, owner.namespace(), name].join("/"));
                 let Some((_, mut whole)) = self.client.stored_at(key.as_bytes())? else {
                     return Ok(true);
                 };

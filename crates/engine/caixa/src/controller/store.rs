@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use engenho_apimachinery::storage_key;
 use engenho_apiserver::extension::Loopback;
 use engenho_apiserver::{Status, object};
 use serde_json::Value;
@@ -32,7 +33,7 @@ pub fn caixas(
 ) -> Result<Result<(Vec<Caixa>, Usage), Excess>, Status> {
     let (mut caixas, mut usage) = (Vec::new(), Usage::default());
     for kind in Kind::ALL {
-        for object in server.list(&format!("/registry/{GROUP}/{}/{namespace}/", kind.plural()))? {
+        for object in server.list(&storage_key::object(GROUP, kind.plural(), Some(namespace), ""))? {
             match Caixa::new(kind, object?) {
                 Ok(caixa) if is_deleting(&caixa.object) || except.is_some_and(|other| other.is(&caixa)) => {}
                 Ok(caixa) => {
@@ -59,7 +60,12 @@ pub async fn namespace(server: &Loopback, name: &str, caixas: Vec<Caixa>) -> Res
     // All lists are taken before the first yield, so that they show nearly the same revision as the caixa objects.
     let mut lists = Vec::new();
     for (kind, _, resource) in OwnedKind::ALL {
-        lists.push((kind, storage.list(&format!("/registry/{resource}/{name}/"))?.kvs));
+        lists.push((
+            kind,
+            storage
+                .list(&storage_key::below_root(&format!("{resource}/{name}/")))?
+                .kvs,
+        ));
     }
     for (kind, kvs) in lists {
         for kv in kvs {

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_apimachinery::storage_key;
 use engenho_apiserver::extension::VERSION;
 use engenho_apiserver::object;
 use engenho_controller_runtime::{
@@ -85,7 +86,7 @@ impl Reconciler for Cofre {
                         .is_some_and(|names| names.contains(*name))
                 })
             };
-            let input = under("/registry/core/secrets/").or_else(|| under("/registry/core/configmaps/"));
+            let input = under(storage_key::SECRETS).or_else(|| under(storage_key::CONFIG_MAPS));
             if let Some((namespace, _)) = under(PREFIX).or(input.filter(is_input)) {
                 queue.add(Key::new("", namespace));
             }

@@ -1,5 +1,6 @@
 //! Helpers for the controllers of engenho's own kinds, which they handle as JSON.
 
+use engenho_apimachinery::storage_key;
 use engenho_apiserver::object;
 use k8s_openapi::ByteString;
 use serde_json::{Value, json};
@@ -38,11 +39,8 @@ fn is_ready_condition(condition: &Value) -> bool {
 fn storage_key(path: &str, stored: &Value) -> String {
     let group = path.split('/').nth(2).unwrap_or_default();
     let plural = path.rsplit('/').nth(1).unwrap_or_default();
-    let name = object::name(stored);
-    match object::namespace(stored) {
-        "" => format!("/registry/{group}/{plural}/{name}"),
-        namespace => format!("/registry/{group}/{plural}/{namespace}/{name}"),
-    }
+    let namespace = Some(object::namespace(stored)).filter(|namespace| !namespace.is_empty());
+    storage_key::object(group, plural, namespace, object::name(stored))
 }
 
 impl Client {
@@ -94,7 +92,9 @@ impl Client {
 
     /// Returns the random key in a Secret of kube-system, which is created on first use.
     pub async fn cluster_key(&self, name: &str) -> Result<[u8; 32], ControlError> {
-        let secret = match self.stored_at(format!("/registry/core/secrets/kube-system/{name}").as_bytes())? {
+        let secret = match self
+            .stored_at(storage_key::namespaced(storage_key::SECRETS, "kube-system", name).as_bytes())?
+        {
             Some((_, secret)) => secret,
             None => {
                 let key = ByteString(self.api().loopback().random_key().into());

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use engenho_apimachinery::storage_key;
 use engenho_apiserver::storage::Storage;
 use engenho_store::{EventKind, KeyRange, RangeRequest, WatchError};
 use parking_lot::RwLock;
@@ -27,8 +28,6 @@ const FIRST_SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 const RELIST_DELAY: Duration = Duration::from_millis(100);
 /// Number of watch events after which the cache yields to other tasks.
 const YIELD_AFTER_EVENTS: usize = 256;
-/// Prefix of all storage keys of API objects.
-const REGISTRY: &str = "/registry/";
 
 /// An undecoded change of a stored object of any kind, including custom resources.
 #[derive(Debug, Clone, Copy)]
@@ -207,9 +206,9 @@ impl Cache {
 
     /// Lists all objects at one revision, replaces the informers' contents, and returns that revision.
     fn relist(&self) -> Result<u64, ControlError> {
-        let read = self
-            .storage
-            .range(&RangeRequest::new(KeyRange::prefix(REGISTRY.as_bytes().to_vec())))?;
+        let read = self.storage.range(&RangeRequest::new(KeyRange::prefix(
+            storage_key::ROOT.as_bytes().to_vec(),
+        )))?;
         let informers = self.informers.read().clone();
         let raw = self.raw.read();
         let before = std::mem::take(&mut *self.raw_revisions.lock());
@@ -276,7 +275,7 @@ impl Cache {
     /// Applies one watch event and calls the event handlers.
     fn apply_event(&self, key: &Bytes, value: Option<&Bytes>, revision: u64) {
         let Ok(text) = std::str::from_utf8(key) else { return };
-        if !text.starts_with(REGISTRY) {
+        if !text.starts_with(storage_key::ROOT) {
             return;
         }
         let informers = self.informers.read();

@@ -3,6 +3,7 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
+use engenho_apimachinery::storage_key;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
@@ -190,6 +191,5 @@ pub fn controller_reference<T: Kind>(owner: &T) -> OwnerReference {
 
 /// Returns the storage key prefix of a kind.
 pub(crate) fn storage_prefix<T: Kind>() -> String {
-    let group = if T::GROUP.is_empty() { "core" } else { T::GROUP };
-    format!("/registry/{group}/{}/", T::URL_PATH_SEGMENT)
+    storage_key::resource(T::GROUP, T::URL_PATH_SEGMENT)
 }

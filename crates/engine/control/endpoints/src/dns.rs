@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::{
     Cache, ControlError, Controller, ControllerContext, Delete, Key, Requeue, TypedClient,
 };
@@ -77,8 +78,8 @@ impl Controller for DnsService {
 
     fn ranges(&self) -> Vec<KeyRange> {
         vec![
-            KeyRange::prefix(format!("/registry/core/services/{NAMESPACE}/")),
-            KeyRange::key(format!("/registry/core/namespaces/{NAMESPACE}")),
+            KeyRange::prefix(storage_key::in_namespace(storage_key::SERVICES, NAMESPACE)),
+            KeyRange::key(storage_key::cluster_scoped(storage_key::NAMESPACES, NAMESPACE)),
         ]
     }
 

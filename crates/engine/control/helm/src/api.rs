@@ -3,6 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use engenho_apimachinery::json::{fields, text};
+use engenho_apimachinery::storage_key;
 use engenho_apimachinery::{duration, names};
 use engenho_apiserver::extension::Loopback;
 use engenho_apiserver::{Status, object};
@@ -11,14 +12,11 @@ use serde_json::Value;
 
 pub const GROUP: &str = "helm.cattle.io";
 pub const SYSTEM: &str = "kube-system";
-pub const CHARTS: &str = "/registry/helm.cattle.io/helmcharts/";
-pub const CONFIGS: &str = "/registry/helm.cattle.io/helmchartconfigs/";
-pub const NAMESPACES: &str = "/registry/core/namespaces/";
+pub const CHARTS: &str = storage_key::HELM_CHARTS;
+pub const CONFIGS: &str = storage_key::HELM_CHART_CONFIGS;
+pub const NAMESPACES: &str = storage_key::NAMESPACES;
 /// The CRDs that k3s's controller creates when it starts.
-pub const CRDS: [&str; 2] = [
-    "/registry/apiextensions.k8s.io/customresourcedefinitions/helmcharts.helm.cattle.io",
-    "/registry/apiextensions.k8s.io/customresourcedefinitions/helmchartconfigs.helm.cattle.io",
-];
+pub const CRDS: [&str; 2] = storage_key::HELM_CRDS;
 pub const FINALIZER: &str = "helm.engenho.io/uninstall";
 /// The finalizers of k3s's controller. A chart from an older k3s can have the second.
 pub const K3S_FINALIZERS: [&str; 2] = [

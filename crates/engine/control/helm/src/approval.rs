@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use engenho_apimachinery::json::text;
+use engenho_apimachinery::storage_key;
 use engenho_apiserver::extension::Loopback;
 use engenho_apiserver::storage::TxnExtras;
 use engenho_apiserver::{Status, object};
@@ -20,7 +21,7 @@ use crate::api::{Chart, SYSTEM};
 use crate::job;
 
 /// Storage key prefix, which `NAMESPACE.NAME` follows.
-pub const PREFIX: &str = "/registry/core/secrets/kube-system/helm-approval.";
+pub const PREFIX: &str = storage_key::HELM_APPROVALS;
 /// The Secret's data key, which is the version of the format.
 const VERSION: &str = "v1";
 

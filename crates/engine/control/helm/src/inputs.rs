@@ -6,6 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use engenho_apimachinery::json::{entries, flag, items, text, texts};
 use engenho_apimachinery::secret_references;
+use engenho_apimachinery::storage_key;
 use engenho_apiserver::object;
 use serde_json::{Value, json};
 
@@ -45,7 +46,7 @@ impl<'a> Reference<'a> {
     }
 
     pub fn storage_key(&self, namespace: &str) -> String {
-        format!("/registry/core/{}/{namespace}/{}", self.plural, self.name)
+        storage_key::object("", self.plural, Some(namespace), &self.name)
     }
 
     pub fn select<'v>(&self, source: &'v Value) -> &'v Value {

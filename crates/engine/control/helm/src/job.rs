@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use engenho_apimachinery::storage_key;
 use engenho_apiserver::object;
 use engenho_controller_runtime::Key;
 use serde_json::{Map, Value, json};
@@ -14,7 +15,7 @@ use crate::plan::Action;
 
 pub const SCRIPT: &str = include_str!("run.sh");
 /// The cluster's settings. They are a Secret, because their writer chooses a program that runs as cluster-admin.
-pub const SETTINGS: &str = "/registry/core/secrets/kube-system/engenho-helm";
+pub const SETTINGS: &str = storage_key::HELM_SETTINGS;
 /// Only its `helm` and `sh` are used.
 const DEFAULT_IMAGE: &str = "docker.io/rancher/klipper-helm:v0.13.3-build20260727";
 /// Annotations of a Job. Admission may change its container's image.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::{Cache, ControllerContext, Key, Kind, Members};
 use engenho_gateway_config::KeyPair;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret, Service};
@@ -22,7 +23,6 @@ use crate::translate::{Certificate, Cluster, Layout};
 const PEM_BYTES_MAX: usize = 512 * 1024;
 /// The format level from which all members know the cluster-wide settings.
 const SETTINGS_LEVEL: u32 = 5;
-const POLICIES: &str = "/registry/networking.k8s.io/networkpolicies/";
 
 /// The result of a check for each object, with its resourceVersion.
 type Checked<T> = Mutex<BTreeMap<Key, (Option<String>, Result<T, String>)>>;
@@ -44,7 +44,9 @@ pub struct CachedCluster {
 
 /// Returns the key of a stored object if it is a NetworkPolicy.
 pub fn policy_key(storage_key: &str) -> Option<Key> {
-    let (namespace, name) = storage_key.strip_prefix(POLICIES)?.split_once('/')?;
+    let (namespace, name) = storage_key
+        .strip_prefix(storage_key::NETWORK_POLICIES)?
+        .split_once('/')?;
     Some(Key::new(namespace, name))
 }
 
@@ -78,7 +80,11 @@ impl CachedCluster {
             true => self.policies.lock().insert(key.clone()),
             false => self.policies.lock().remove(key),
         };
-        is_changed && self.reads.lock().contains(&(POLICIES, Key::new(&key.namespace, "")))
+        is_changed
+            && self
+                .reads
+                .lock()
+                .contains(&(storage_key::NETWORK_POLICIES, Key::new(&key.namespace, "")))
     }
 
     /// Returns whether the last plan depends on a format level that the cluster had not reached.
@@ -158,7 +164,7 @@ impl Cluster for CachedCluster {
 
     fn has_network_policy(&self, namespace: &str) -> bool {
         let first = Key::new(namespace, "");
-        self.reads.lock().insert((POLICIES, first.clone()));
+        self.reads.lock().insert((storage_key::NETWORK_POLICIES, first.clone()));
         let policies = self.policies.lock();
         policies
             .range(first..)

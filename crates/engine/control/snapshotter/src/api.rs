@@ -2,6 +2,7 @@
 //!
 //! Specs and statuses stay JSON, and every write is a patch, because a user's CRDs may have more fields than ours.
 
+use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::{ControlError, ControllerContext, Key, Kind, TypedClient, times};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::{ClusterResourceScope, Metadata, NamespaceResourceScope, Resource};
@@ -20,7 +21,7 @@ pub const IS_DEFAULT: &str = "snapshot.storage.kubernetes.io/is-default-class";
 /// Name of the VolumeSnapshotClass that engenho creates.
 pub const BUILT_IN_CLASS: &str = "engenho";
 /// Storage key prefix of Volumes.
-pub const VOLUMES: &str = "/registry/storage.engenho.io/volumes/";
+pub const VOLUMES: &str = storage_key::VOLUMES;
 
 macro_rules! kind {
     ($name:ident, $kind:literal, $plural:literal, $scope:ty, [$($field:ident),*] $(, $index:ident)?) => {

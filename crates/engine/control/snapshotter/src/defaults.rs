@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::{ControlError, Controller, ControllerContext, Requeue, TypedClient};
 use engenho_store::KeyRange;
 use engenho_volume_api::{DRIVER, FORMAT_LEVEL, is_ours};
@@ -36,7 +37,7 @@ impl Defaults {
 
     async fn create_class(&self) -> Result<(), ControlError> {
         // The cache may still have the classes of a deleted CRD.
-        let classes = self.client.client().stored(&format!("/registry/{GROUP}/{CLASSES}/"))?;
+        let classes = self.client.client().stored(&storage_key::resource(GROUP, CLASSES))?;
         if classes
             .iter()
             .any(|class| is_ours(text(&class["driver"])) || class["metadata"]["name"] == BUILT_IN_CLASS)
@@ -60,7 +61,7 @@ impl Defaults {
             format!("system:engenho:volume-snapshots-{target}"),
         );
         if client
-            .revision_of(&format!("/registry/{RBAC}/clusterroles/{name}"))
+            .revision_of(&storage_key::cluster_scoped(storage_key::CLUSTER_ROLES, &name))
             .is_none()
         {
             let role = json!({

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::{Cache, Client, ControlError, ControllerContext, Key, Requeue, Watches};
 use k8s_openapi::api::coordination::v1::LeaseSpec;
 use k8s_openapi::api::core::v1::Pod;
@@ -27,7 +28,7 @@ pub fn register(on: &Watches) {
 
 /// Returns the storage key of the CRD of a snapshot resource.
 pub fn crd_key(plural: &str) -> String {
-    format!("/registry/apiextensions.k8s.io/customresourcedefinitions/{plural}.{GROUP}")
+    storage_key::cluster_scoped(storage_key::CRDS, &format!("{plural}.{GROUP}"))
 }
 
 pub fn has_crds(client: &Client) -> bool {
@@ -36,7 +37,7 @@ pub fn has_crds(client: &Client) -> bool {
 
 pub fn has_controller(context: &ControllerContext, client: &Client) -> Result<bool, ControlError> {
     for namespace in trusted_namespaces(&context.cache) {
-        let key = format!("/registry/coordination.k8s.io/leases/{namespace}/{PROGRAM}-leader");
+        let key = storage_key::namespaced(storage_key::LEASES, namespace, &format!("{PROGRAM}-leader"));
         let lease = client.stored_at(key.as_bytes())?;
         let renewed = lease.and_then(|(_, lease)| LeaseSpec::deserialize(&lease["spec"]).ok()?.renew_time);
         let renewed_ms = renewed.and_then(|time| u64::try_from(time.0.as_millisecond()).ok());

@@ -1,10 +1,11 @@
 //! Listing of active (not terminating) Namespaces.
 
+use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::{Client, ControlError};
 use serde_json::Value;
 
 /// Storage key prefix of Namespaces.
-pub(super) const PREFIX: &str = "/registry/core/namespaces/";
+pub(super) const PREFIX: &str = storage_key::NAMESPACES;
 
 /// Returns the names of the Namespaces that are not terminating, read from the local replica.
 pub(super) fn active(client: &Client) -> Result<Vec<String>, ControlError> {

@@ -1,14 +1,13 @@
 //! Cluster authentication trust controller: publishes the ConfigMap `extension-apiserver-authentication`, with which
 //! aggregated API servers authenticate requests.
 
+use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue};
 use std::sync::Arc;
 
 use engenho_store::KeyRange;
 use serde_json::{Map, Value, json};
 
-const KEY: &str = "/registry/core/configmaps/kube-system/extension-apiserver-authentication";
-const NAMESPACE_KEY: &str = "/registry/core/namespaces/kube-system";
 const PATH: &str = "/api/v1/namespaces/kube-system/configmaps";
 const NAME: &str = "extension-apiserver-authentication";
 
@@ -64,14 +63,22 @@ impl Controller for ClusterAuthenticationTrust {
     const NAME: &'static str = "cluster-authentication-trust-controller";
 
     fn ranges(&self) -> Vec<KeyRange> {
-        vec![KeyRange::key(KEY), KeyRange::key(NAMESPACE_KEY)]
+        vec![
+            KeyRange::key(storage_key::EXTENSION_AUTHENTICATION),
+            KeyRange::key(storage_key::KUBE_SYSTEM),
+        ]
     }
 
     async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
         let entries = entries(&self.root_ca_pem, self.front_proxy_ca_pem.as_deref());
-        let written = match self.client.stored_at(KEY.as_bytes())? {
+        let written = match self
+            .client
+            .stored_at(storage_key::EXTENSION_AUTHENTICATION.as_bytes())?
+        {
             // A new cluster has no kube-system namespace yet.
-            None if self.client.stored_at(NAMESPACE_KEY.as_bytes())?.is_none() => return Ok(Requeue::OnChange),
+            None if self.client.stored_at(storage_key::KUBE_SYSTEM.as_bytes())?.is_none() => {
+                return Ok(Requeue::OnChange);
+            }
             None => {
                 let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": NAME}, "data": entries});
                 self.client.create(PATH, &map).await

@@ -2,11 +2,11 @@
 //!
 //! [`engenho_authz::aggregate`] computes the rules.
 
+use engenho_apimachinery::storage_key;
 use engenho_authz::aggregate;
 use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment};
 use engenho_store::KeyRange;
 
-const PREFIX: &str = "/registry/rbac.authorization.k8s.io/clusterroles/";
 const PATH: &str = "/apis/rbac.authorization.k8s.io/v1/clusterroles";
 
 /// Keeps the rules of aggregated ClusterRoles up to date.
@@ -26,11 +26,11 @@ impl Controller for ClusterRoles {
     const NAME: &'static str = "clusterrole-aggregation-controller";
 
     fn ranges(&self) -> Vec<KeyRange> {
-        vec![KeyRange::prefix(PREFIX)]
+        vec![KeyRange::prefix(storage_key::CLUSTER_ROLES)]
     }
 
     async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
-        let roles = self.client.stored(PREFIX)?;
+        let roles = self.client.stored(storage_key::CLUSTER_ROLES)?;
         let changes = aggregate(&roles)?;
         let (of, mut errors) = (changes.len(), Vec::new());
         for change in changes {

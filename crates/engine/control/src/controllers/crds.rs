@@ -2,6 +2,7 @@
 //!
 //! [`engenho_crd::conditions`] computes the status.
 
+use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment, times};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +14,6 @@ use engenho_store::KeyRange;
 use revoada_core::env::Clock;
 use serde_json::{Value, json};
 
-const PREFIX: &str = "/registry/apiextensions.k8s.io/customresourcedefinitions/";
 const PATH: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 /// Resync interval while custom resources of a terminating CRD remain. They are also watched.
 const REMAINING: Duration = Duration::from_secs(5);
@@ -78,7 +78,7 @@ impl Crds {
         } else if conditions::is_true(crd, "Established")
             && let Ok(definition) = Definition::compile(crd)
         {
-            let prefix = format!("/registry/{}/{}/", definition.group, definition.accepted.plural);
+            let prefix = storage_key::resource(&definition.group, &definition.accepted.plural);
             let instances = self.client.stored(&prefix)?;
             for instance in &instances {
                 self.client
@@ -126,7 +126,7 @@ fn name(object: &Value) -> &str {
 
 /// Returns the API group in a CRD's storage key, which ends with `PLURAL.GROUP`.
 fn group_of(key: &[u8]) -> &[u8] {
-    let name = key.get(PREFIX.len()..).unwrap_or_default();
+    let name = key.get(storage_key::CRDS.len()..).unwrap_or_default();
     name.splitn(2, |byte| *byte == b'.').nth(1).unwrap_or_default()
 }
 
@@ -145,14 +145,14 @@ impl Controller for Crds {
     const NAME: &'static str = "customresourcedefinition-controller";
 
     fn ranges(&self) -> Vec<KeyRange> {
-        let own = std::iter::once(KeyRange::prefix(PREFIX));
+        let own = std::iter::once(KeyRange::prefix(storage_key::CRDS));
         own.chain(self.remaining.iter().cloned()).collect()
     }
 
     async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
         self.remaining.clear();
         let mut revisions: BTreeMap<Vec<u8>, Vec<u64>> = BTreeMap::new();
-        self.client.stored_where(PREFIX, |kv| {
+        self.client.stored_where(storage_key::CRDS, |kv| {
             revisions
                 .entry(group_of(&kv.key).to_vec())
                 .or_default()
@@ -161,7 +161,9 @@ impl Controller for Crds {
         })?;
         // CRDs are large, and their names conflict only within a group, so only changed groups are decoded.
         let is_changed = |group: &[u8]| revisions.get(group) != self.settled.get(group);
-        let mut crds = self.client.stored_where(PREFIX, |kv| is_changed(group_of(&kv.key)))?;
+        let mut crds = self
+            .client
+            .stored_where(storage_key::CRDS, |kv| is_changed(group_of(&kv.key)))?;
         let (of, mut errors, mut remain) = (crds.len(), Vec::new(), false);
         for at in 0..crds.len() {
             let crd = crds[at].clone();

@@ -1,12 +1,13 @@
 //! ServiceAccount controller: creates the ServiceAccount `default` in every Namespace.
 
+use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment};
 use engenho_store::KeyRange;
 use serde_json::json;
 
 use super::active;
 
-const PREFIX: &str = "/registry/core/serviceaccounts/";
+const PREFIX: &str = storage_key::SERVICE_ACCOUNTS;
 /// The ServiceAccount of Pods that specify none.
 const DEFAULT: &str = "default";
 

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 const NOW: &str = "2025-06-01T00:00:00Z";
 
 fn recordings() -> Option<PathBuf> {
-    let folder = PathBuf::from("../../../../../shared/golden/recorded");
+    let folder = PathBuf::from("../../../../shared/golden/recorded");
     if folder.is_dir() {
         return Some(folder);
     }

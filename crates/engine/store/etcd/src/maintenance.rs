@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use engenho_apimachinery::storage_key;
 use engenho_store::{KeyRange, Op, RangeRequest, Store, StoreCommand, Txn};
 use prost::Message;
 use tonic::{Request, Response, Status};
@@ -14,7 +15,7 @@ use crate::{RpcResult, pb, request, response, status};
 /// The etcd version that is reported and emulated. kube-apiserver requests watch progress only from 3.5.13 on.
 pub(crate) const VERSION: &str = "3.5.21";
 /// Key prefix of NOSPACE alarms, followed by the member ID. Storing alarms as keys makes them replicated and durable.
-const ALARMS: &str = "/registry/etcd.engenho.io/alarms/";
+const ALARMS: &str = storage_key::ETCD_ALARMS;
 /// Timeout for a physical compaction or a defragmentation.
 const COMPACTION_DEADLINE: Duration = Duration::from_secs(300);
 /// Number of keys read per page while hashing.

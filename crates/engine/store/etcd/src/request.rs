@@ -1,6 +1,7 @@
 //! Pure conversion of etcd requests into store requests.
 
 use bytes::Bytes;
+use engenho_apimachinery::storage_key;
 use engenho_store::{Compare, CompareResult, CompareTarget, KeyRange, NestedTxn, Op, RangeRequest, Txn};
 use tonic::Status;
 
@@ -14,7 +15,7 @@ const OPS_MAX: usize = 128;
 /// Maximum size of a range bound: one byte more than the longest key, and far below the history's limit for row keys.
 const KEY_BYTES_MAX: usize = 16 * 1024 + 1;
 /// Key range of this cluster's own Kubernetes objects.
-const REGISTRY: &[u8] = b"/registry/";
+const REGISTRY: &[u8] = storage_key::ROOT.as_bytes();
 const AFTER_REGISTRY: &[u8] = b"/registry0";
 
 /// Truncates a range bound without changing how it compares with any valid key.

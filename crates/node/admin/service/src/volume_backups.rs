@@ -1,6 +1,7 @@
 //! The backup state of other members' claims, from the Nodes in the local replica. It needs no quorum.
 
 use engenho_admin::volumes::{NODE_ANNOTATION, VolumeBackup};
+use engenho_apimachinery::storage_key;
 use engenho_member::api::Stores;
 use revoada::Member;
 use serde_json::Value;
@@ -11,7 +12,7 @@ pub(super) fn published(member: &Member, stores: &Stores) -> Vec<VolumeBackup> {
         return Vec::new();
     };
     let of_node = |name: &str| -> Option<Vec<VolumeBackup>> {
-        let stored = store.get(format!("/registry/core/nodes/{name}").as_bytes())?;
+        let stored = store.get(storage_key::cluster_scoped(storage_key::NODES, name).as_bytes())?;
         let text = str::from_utf8(&stored.value)
             .ok()
             .filter(|text| text.contains(NODE_ANNOTATION))?;

@@ -1,5 +1,6 @@
 //! The controller that records admissions, departures and role changes as Events about Members.
 
+use engenho_apimachinery::storage_key;
 use engenho_apimachinery::time;
 use engenho_apiserver::extension::VERSION;
 use engenho_controller_runtime::{Client, ControlError, Controller, Requeue};
@@ -53,7 +54,7 @@ impl Controller for MemberEvents {
             );
             if self
                 .client
-                .revision_of(&format!("/registry/core/events/default/{name}"))
+                .revision_of(&storage_key::namespaced(storage_key::EVENTS, "default", &name))
                 .is_some()
             {
                 continue;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::Result;
 use async_trait::async_trait;
 use engenho_apimachinery::json::text;
+use engenho_apimachinery::storage_key;
 use engenho_apiserver::extension::{Admitter, Loopback, Write};
 use engenho_apiserver::outbound::url;
 use engenho_apiserver::storage::TxnExtras;
@@ -19,7 +20,7 @@ use serde_json::Value;
 pub use self::publisher::Publisher;
 use crate::GROUP;
 
-const PREFIX: &str = "/registry/revoada.engenho.io/chainwitnesses/";
+const PREFIX: &str = storage_key::CHAIN_WITNESSES;
 /// The reason in the condition of a witness that knows a different history.
 const INCONSISTENT: &str = "Inconsistent";
 

@@ -1,5 +1,6 @@
 //! The controller that runs in place of the held ones. It confirms that they have stopped, and releases them.
 
+use engenho_apimachinery::storage_key;
 use engenho_apiserver::Status;
 use engenho_apiserver::extension::Loopback;
 use engenho_controller_runtime::{ControlError, Controller, Manager, Requeue, times};
@@ -103,7 +104,7 @@ type Change = fn(&Loopback, &mut Transaction<'_>, &str, &Mark) -> Result<(), Sta
 /// Protects an object whose owner or claim is missing, returns a Pod to its node, lets a volume's backups begin, and
 /// ends a CronJob's missed runs.
 fn complete(server: &Loopback, txn: &mut Transaction<'_>, key: &str, mark: &Mark) -> Result<(), Status> {
-    let is_cron_job = key.starts_with("/registry/batch/cronjobs/") && mark.is_stored();
+    let is_cron_job = key.starts_with(storage_key::CRON_JOBS) && mark.is_stored();
     if (is_cron_job || mark.is_dependent || mark.node.is_some())
         && let Some(mut stored) = server.get(key)?
     {

@@ -2,8 +2,10 @@
 
 use std::fmt;
 
+use engenho_apimachinery::storage_key;
+
 /// The start of every storage key.
-pub const REGISTRY: &str = "/registry/";
+pub const REGISTRY: &str = storage_key::ROOT;
 /// The namespaces that every cluster has.
 pub const SYSTEM_NAMESPACES: [&str; 4] = ["default", "kube-node-lease", "kube-public", "kube-system"];
 

@@ -1,5 +1,6 @@
 //! Marks: one key for each object that the source has sent, until the finish. The objects themselves are not labelled.
 
+use engenho_apimachinery::storage_key;
 use engenho_apiserver::extension::Loopback;
 use engenho_apiserver::storage::Stored;
 use engenho_apiserver::{Status, object};
@@ -9,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::REGISTRY;
 
-pub const PREFIX: &str = "/registry/import.engenho.io/marks/";
+pub const PREFIX: &str = storage_key::IMPORT_MARKS;
 /// The size of a typical mark with its key, plus that of the object's key.
 pub const OVERHEAD_BYTES: u64 = 300;
 /// Number of marks in one read.

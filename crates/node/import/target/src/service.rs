@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use engenho_apimachinery::storage_key;
 use engenho_apiserver::extension::{Extensions, Handler, Loopback, RequestInfo};
 use engenho_apiserver::import::NODE_PORTS;
 use engenho_apiserver::{Body, Identity, Status, body};
@@ -109,7 +110,7 @@ impl Call<'_> {
             pod_cidrs: ranges(&self.cluster.pod_cidr),
             node_ports: NODE_PORTS.into_inner(),
             domain: options.cluster_domain.clone(),
-            nodes: self.server.list("/registry/core/nodes/")?.collect::<Result<_, _>>()?,
+            nodes: self.server.list(storage_key::NODES)?.collect::<Result<_, _>>()?,
             free_bytes: batch::free_bytes(self.server),
             obstacle: self.obstacle(state.as_ref())?,
             import: state.map(|state| state.progress),
@@ -161,7 +162,7 @@ impl Call<'_> {
             }
             Some(_) => {}
             None => {
-                let own = self.server.get("/registry/core/namespaces/kube-system")?;
+                let own = self.server.get(storage_key::KUBE_SYSTEM)?;
                 if own.is_some_and(|own| own["metadata"]["uid"] == source) {
                     return Err(refusal(
                         "the source is this cluster itself: check the kubeconfig given with --from",

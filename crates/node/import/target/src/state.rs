@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use engenho_apimachinery::storage_key;
 use engenho_apiserver::Status;
 use engenho_store::Store;
 use engenho_versioned::Format;
@@ -11,7 +12,7 @@ use crate::webhooks::dependencies::Dependencies;
 use crate::wire::{Phase, Progress};
 
 /// The record's key. Clients of the etcd API cannot write below `/registry/`.
-pub const KEY: &str = "/registry/import.engenho.io/state";
+pub const KEY: &str = storage_key::IMPORT_STATE;
 /// The format of the record. Its version covers the marks too.
 pub const FORMAT: Format = Format { version: 1 };
 

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 
+use engenho_apimachinery::storage_key;
 use engenho_catalog::{Catalog, Resource};
 use engenho_store::Op;
 use ipnet::IpNet;
@@ -24,7 +25,7 @@ pub const NODE_PORTS: RangeInclusive<u16> = 30_000..=32_767;
 /// End of the static band, which is reserved for explicitly requested node ports until the dynamic band is full.
 const NODE_PORTS_STATIC_END: u16 = 30_086;
 /// Key prefix of node port allocations.
-pub const NODE_PORT_KEYS: &str = "/registry/ranges/servicenodeports/";
+pub const NODE_PORT_KEYS: &str = storage_key::NODE_PORTS;
 /// Field manager of IPAddress objects.
 const MANAGER: &str = "kube-apiserver";
 /// Maximum number of addresses tried before a large range counts as full.

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_apimachinery::storage_key;
 use engenho_apiserver::storage::{TxnExtras, WriteFailure};
 use engenho_apiserver::{ApiServer, Status, object};
 use k8s_openapi::api::core::v1::ObjectReference;
@@ -29,7 +30,6 @@ use crate::{panics, times};
 
 /// Name of the ConfigMap in kube-system.
 const NAME: &str = "engenho-quarantine";
-const STORAGE_KEY: &str = "/registry/core/configmaps/kube-system/engenho-quarantine";
 const DATA_KEY: &str = "crashes.json";
 /// Interval at which a key that is held back is checked again.
 pub(crate) const RECHECK: Duration = Duration::from_secs(2);
@@ -57,7 +57,7 @@ pub async fn publish(api: &ApiServer) -> Result<(), ControlError> {
 
 /// Returns the ConfigMap and its record. Data that cannot be read counts as an empty record.
 fn load(api: &ApiServer) -> Result<(Option<Value>, Record), Status> {
-    let stored = api.loopback().get(STORAGE_KEY)?;
+    let stored = api.loopback().get(storage_key::QUARANTINE)?;
     let text = stored.as_ref().and_then(|map| map["data"][DATA_KEY].as_str());
     let record = text.and_then(|text| serde_json::from_str(text).ok());
     Ok((stored, record.unwrap_or_default()))
@@ -84,9 +84,13 @@ async fn update(api: &ApiServer, change: impl FnOnce(&mut Record)) -> Result<(),
         .resource("", "v1", "configmaps")
         .ok_or_else(Status::no_such_resource)?;
     let encoded = object::encode(&map, "ConfigMap", "v1");
-    let write = api
-        .storage()
-        .write(resource, STORAGE_KEY, &encoded, revision, TxnExtras::default());
+    let write = api.storage().write(
+        resource,
+        storage_key::QUARANTINE,
+        &encoded,
+        revision,
+        TxnExtras::default(),
+    );
     match Box::pin(write).await {
         Ok(_) => Ok(()),
         Err(WriteFailure::Status(status)) => Err(status.into()),
@@ -116,7 +120,7 @@ pub(crate) struct Admitted<'a> {
 
 impl ControllerContext {
     fn crash_record(&self) -> Arc<Record> {
-        let revision = self.deps.api.storage().revision_of(STORAGE_KEY);
+        let revision = self.deps.api.storage().revision_of(storage_key::QUARANTINE);
         let mut loaded = self.quarantine.loaded.lock();
         loaded.take_if(|(at, _)| *at != revision);
         let (_, record) = loaded.get_or_insert_with(|| {

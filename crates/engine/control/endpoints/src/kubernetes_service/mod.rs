@@ -5,6 +5,7 @@ mod plan;
 
 use std::sync::Arc;
 
+use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::{
     Cache, ControlError, Controller, ControllerContext, Key, Members, Requeue, TypedClient,
 };
@@ -46,11 +47,11 @@ impl Controller for KubernetesService {
     const NAME: &'static str = "kubernetes-endpoints";
 
     fn ranges(&self) -> Vec<KeyRange> {
-        let key = |plural: &str| KeyRange::key(format!("/registry/{plural}/{NAMESPACE}/{NAME}"));
+        let key = |resource| KeyRange::key(storage_key::namespaced(resource, NAMESPACE, NAME));
         vec![
-            key("core/services"),
-            key("core/endpoints"),
-            key("discovery.k8s.io/endpointslices"),
+            key(storage_key::SERVICES),
+            key(storage_key::ENDPOINTS),
+            key(storage_key::ENDPOINT_SLICES),
         ]
     }
 

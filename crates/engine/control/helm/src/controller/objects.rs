@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use engenho_apimachinery::storage_key;
 use engenho_apiserver::object;
 use engenho_controller_runtime::{ControlError, Delete, EventKind, Key, Requeue, controller_of};
 use k8s_openapi::api::core::v1::{ObjectReference, Pod};
@@ -29,7 +30,7 @@ impl Objects<'_> {
 
     pub fn job(&self, namespace: &str) -> Result<Value> {
         for name in job::names(self.key, namespace) {
-            let job = self.read(&format!("/registry/batch/jobs/{namespace}/{name}"))?;
+            let job = self.read(&storage_key::namespaced(storage_key::JOBS, namespace, &name))?;
             if job::belongs_to(&job, self.key) {
                 return Ok(job);
             }
@@ -58,7 +59,7 @@ impl Objects<'_> {
 
     /// Returns Helm's latest record of the release.
     pub fn release(&self, chart: Chart<'_>) -> Result<Value> {
-        let folder = format!("/registry/core/{}s/{}/", chart.driver(), chart.target_namespace());
+        let folder = storage_key::object("", &format!("{}s", chart.driver()), Some(chart.target_namespace()), "");
         let prefix = format!("{folder}{}{}", release::NAME_PREFIX, self.key.name);
         self.charts.triggers.add(self.key, &prefix);
         let stored = self.charts.server.storage().list(&format!("{prefix}.v"))?.kvs;
@@ -109,16 +110,16 @@ impl Objects<'_> {
         let (client, name) = (&self.charts.client, job::account(self.key));
         let core = |plural| {
             (
-                format!("core/{plural}/{namespace}"),
+                storage_key::object("", plural, Some(namespace), &name),
                 format!("/api/v1/namespaces/{namespace}/{plural}"),
             )
         };
         let bindings = (
-            "rbac.authorization.k8s.io/clusterrolebindings".to_owned(),
+            storage_key::cluster_scoped(storage_key::CLUSTER_ROLE_BINDINGS, &name),
             job::BINDINGS.to_owned(),
         );
-        for (folder, collection) in [bindings, core("serviceaccounts"), core("secrets")] {
-            for derived in client.stored(&format!("/registry/{folder}/{name}"))? {
+        for (prefix, collection) in [bindings, core("serviceaccounts"), core("secrets")] {
+            for derived in client.stored(&prefix)? {
                 self.delete(&collection, &derived).await?;
             }
         }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use engenho_apimachinery::json::text;
+use engenho_apimachinery::storage_key;
 use engenho_apiserver::object;
 use engenho_controller_runtime::{ControlError, Readiness, Requeue};
 use serde_json::{Value, json};
@@ -274,9 +275,10 @@ impl Pass<'_> {
         let (objects, chart, charts) = (self.objects, self.chart, self.objects.charts);
         if let Some(name) = chart.service_account()
             && objects
-                .read(&format!(
-                    "/registry/core/serviceaccounts/{}/{name}",
-                    chart.job_namespace()
+                .read(&storage_key::namespaced(
+                    storage_key::SERVICE_ACCOUNTS,
+                    chart.job_namespace(),
+                    name,
                 ))?
                 .is_null()
         {

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::{
     ControlError, ControllerContext, Delete, Key, Kind, Reconciler, Requeue, TypedClient, Watches, path_of,
 };
@@ -24,8 +25,6 @@ use self::request::ParsedCsr;
 
 /// Upstream's ServiceAccount for the CSR controllers.
 const ACCOUNT: &str = "certificate-controller";
-/// Storage prefix of RBAC objects.
-const POLICY: &str = "/registry/rbac.authorization.k8s.io/";
 
 /// Approves CSRs for kubelet client certificates if a SubjectAccessReview authorizes the requester.
 pub(crate) struct Approver {
@@ -52,7 +51,7 @@ impl Reconciler for Approver {
         on.for_kind::<CertificateSigningRequest>();
         let (refused, queue) = (self.refused.clone(), on.queue().clone());
         on.cache().subscribe_raw(move |change, _| {
-            if change.key.starts_with(POLICY) {
+            if change.key.starts_with(storage_key::RBAC_GROUP) {
                 refused.lock().iter().for_each(|key| queue.add(key.clone()));
             }
         });

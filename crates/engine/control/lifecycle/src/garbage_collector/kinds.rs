@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use engenho_apimachinery::storage_key;
 use engenho_catalog::{Catalog, Resource, Verb};
 use engenho_controller_runtime::segment;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
@@ -10,7 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use super::graph::{Id, OwnerLocation, OwnerResolver};
 
 /// Prefix of all storage keys of API objects.
-pub(super) const REGISTRY: &str = "/registry/";
+pub(super) const REGISTRY: &str = storage_key::ROOT;
 
 /// The kinds that can be garbage collected, by storage prefix.
 pub(super) struct Kinds {

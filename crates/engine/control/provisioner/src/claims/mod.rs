@@ -6,6 +6,7 @@ mod source;
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::EventKind::{Normal, Warning};
 use engenho_controller_runtime::{Cache, ControlError, Key, Reconciler, Requeue, Watches};
 use engenho_volume_api::{DRIVER, FORMAT_LEVEL, Volume, is_ours, persistent_volume};
@@ -152,7 +153,7 @@ impl Reconciler for Claims {
         self.0.watch_nodes(on, pending);
         let queue = on.queue().clone();
         on.cache().subscribe_raw(move |change, cache| {
-            if change.key.starts_with("/registry/snapshot.storage.k8s.io/") {
+            if change.key.starts_with(storage_key::SNAPSHOT_GROUP) {
                 pending(cache).into_iter().for_each(|key| queue.add(key));
             }
         });

@@ -1,5 +1,6 @@
 //! Data sources of claims: VolumeSnapshots, and other claims through a temporary snapshot.
 
+use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::Key;
 use engenho_volume_api::{SnapshotHandle, SnapshotState, Source, VolumeSpec, is_ours};
 use engenho_volumes::storage::{claim_spec, is_terminating, uid};
@@ -87,7 +88,7 @@ fn bound_snapshot(cluster: &Cluster, key: &Key) -> Result<SnapshotHandle, Stop> 
         let stored = cluster
             .objects
             .client()
-            .stored_at(format!("/registry/{SNAPSHOT_GROUP}/{path}").as_bytes())?;
+            .stored_at([storage_key::SNAPSHOT_GROUP, &path].concat().as_bytes())?;
         Ok(stored.ok_or_else(waiting)?.1)
     };
     let snapshot = read(format!("volumesnapshots/{key}"))?;

@@ -7,6 +7,7 @@ pub mod route;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::Key;
 use k8s_openapi::api::networking::v1::{IngressClassSpec, IngressSpec};
 use serde::de::DeserializeOwned;
@@ -90,19 +91,17 @@ impl Id {
         Self { kind, key }
     }
 
-    /// Parses `/registry/GROUP/PLURAL/[NAMESPACE/]NAME`.
+    /// Parses a storage key.
     pub fn of_storage_key(key: &str) -> Option<Self> {
-        let (group, rest) = key.strip_prefix("/registry/")?.split_once('/')?;
-        let (plural, rest) = rest.split_once('/')?;
+        let key = storage_key::parse(key)?;
         let (kind, ..) = KINDS
             .into_iter()
-            .find(|(kind, _, name)| *name == plural && kind.group() == group)?;
-        let (namespace, name) = rest.split_once('/').unwrap_or(("", rest));
-        Some(Self::new(kind, namespace, name))
+            .find(|(kind, _, name)| *name == key.plural && kind.group() == key.group)?;
+        Some(Self::new(kind, key.namespace.unwrap_or_default(), key.name))
     }
 
     pub fn storage_key(&self) -> String {
-        format!("/registry/{}/{}/{}", self.kind.group(), self.kind.plural(), self.key)
+        storage_key::resource(self.kind.group(), self.kind.plural()) + &self.key.to_string()
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! It runs once in each term. It creates what is missing, and upgrades only CRDs that nobody has replaced.
 
+use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::{Client, ControlError, Controller, ControllerContext, Requeue};
 use serde_json::{Value, json};
 
@@ -132,9 +133,7 @@ impl Installer {
         let mut due = Vec::new();
         for kind in crate::api::gateway_kinds() {
             let name = format!("{}.{GROUP}", kind.plural());
-            let installed = self.metadata(&format!(
-                "/registry/apiextensions.k8s.io/customresourcedefinitions/{name}"
-            ))?;
+            let installed = self.metadata(&storage_key::cluster_scoped(storage_key::CRDS, &name))?;
             due.extend(installed.as_ref().is_none_or(is_outdated).then_some(name));
         }
         for crd in if due.is_empty() { Vec::new() } else { definitions() } {
@@ -157,7 +156,10 @@ impl Installer {
     }
 
     async fn create_class(&self, group: &str, kind: &str, plural: &str, spec: Value) -> Result<(), ControlError> {
-        if self.metadata(&format!("/registry/{group}/{plural}/{CLASS}"))?.is_some() {
+        if self
+            .metadata(&storage_key::object(group, plural, None, CLASS))?
+            .is_some()
+        {
             return Ok(());
         }
         let mut class =

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::Key;
 use engenho_gateway_config::{Entries, KeyPair};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service};
@@ -138,7 +139,7 @@ impl Default for Offline {
 impl Offline {
     /// Stores or removes the object with a key such as `networking.k8s.io/ingresses/NAMESPACE/NAME`.
     pub fn apply(&mut self, key: &str, json: Option<&[u8]>) {
-        if let Some(id) = Id::of_storage_key(&format!("/registry/{key}")) {
+        if let Some(id) = Id::of_storage_key(&storage_key::below_root(key)) {
             self.translator.apply(&id, json);
         }
     }

@@ -4,10 +4,10 @@
 mod plan;
 mod types;
 
+use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment};
 use engenho_store::KeyRange;
 
-const PREFIX: &str = "/registry/admissionregistration.k8s.io/validatingadmissionpolicies/";
 const PATH: &str = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies";
 /// Field manager of the status. It differs from the controller's name.
 const MANAGER: &str = "validatingadmissionpolicy-status";
@@ -29,11 +29,11 @@ impl Controller for Policies {
     const NAME: &'static str = "validatingadmissionpolicy-status-controller";
 
     fn ranges(&self) -> Vec<KeyRange> {
-        vec![KeyRange::prefix(PREFIX)]
+        vec![KeyRange::prefix(storage_key::VALIDATING_POLICIES)]
     }
 
     async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
-        let policies = self.client.stored(PREFIX)?;
+        let policies = self.client.stored(storage_key::VALIDATING_POLICIES)?;
         let waiting: Vec<_> = policies.iter().filter(|policy| plan::is_unobserved(policy)).collect();
         let (of, mut errors) = (waiting.len(), Vec::new());
         for policy in waiting {

@@ -2,6 +2,7 @@
 
 mod plan;
 
+use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment, times};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,9 +15,7 @@ use serde_json::Value;
 
 use self::plan::{Availability, Write};
 
-const PREFIX: &str = "/registry/apiregistration.k8s.io/apiservices/";
 const PATH: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
-const DEFINITIONS: &str = "/registry/apiextensions.k8s.io/customresourcedefinitions/";
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
 /// Interval between discovery checks of aggregated API servers.
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
@@ -46,7 +45,7 @@ impl ApiServices {
     /// Returns the outlines of all CRDs, and decodes only those that have changed.
     fn definitions(&mut self) -> Result<Vec<Value>, ControlError> {
         let (mut current, mut changed) = (BTreeMap::new(), Vec::new());
-        let decoded = self.client.stored_where(DEFINITIONS, |kv| {
+        let decoded = self.client.stored_where(storage_key::CRDS, |kv| {
             let id = (kv.key.to_vec(), kv.mod_revision);
             let Some(outline) = self.outlines.remove(&id) else {
                 changed.push(id);
@@ -88,8 +87,8 @@ impl ApiServices {
         }
         let field = |key: &str| reference[key].as_str().unwrap_or_default();
         let (namespace, service) = (field("namespace"), field("name"));
-        let key = format!("/registry/core/services/{namespace}/{service}");
-        let slices_prefix = format!("/registry/discovery.k8s.io/endpointslices/{namespace}/");
+        let key = storage_key::namespaced(storage_key::SERVICES, namespace, service);
+        let slices_prefix = storage_key::in_namespace(storage_key::ENDPOINT_SLICES, namespace);
         let found = self.client.stored_at(key.as_bytes())?.map(|(_, service)| service);
         let slices = self.client.stored(&slices_prefix)?;
         self.followed.push(KeyRange::key(key));
@@ -113,13 +112,16 @@ impl Controller for ApiServices {
     const NAME: &'static str = "apiservice-controller";
 
     fn ranges(&self) -> Vec<KeyRange> {
-        let own = [KeyRange::prefix(PREFIX), KeyRange::prefix(DEFINITIONS)];
+        let own = [
+            KeyRange::prefix(storage_key::API_SERVICES),
+            KeyRange::prefix(storage_key::CRDS),
+        ];
         own.into_iter().chain(self.followed.iter().cloned()).collect()
     }
 
     async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
         self.followed.clear();
-        let services = self.client.stored(PREFIX)?;
+        let services = self.client.stored(storage_key::API_SERVICES)?;
         self.register(&services).await?;
         let (of, mut errors, mut retry) = (services.len(), Vec::new(), false);
         for service in &services {

@@ -5,6 +5,7 @@
 
 mod plan;
 
+use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::{ControlDeps, ControlError, Controller, Requeue};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,7 +46,7 @@ impl EventTtl {
             store: deps.store.clone(),
             clock: deps.clock.clone(),
             term: deps.term,
-            prefix: events.map_or_else(|| "/registry/core/events/".to_owned(), |events| events.storage_prefix()),
+            prefix: events.map_or_else(|| storage_key::EVENTS.to_owned(), |events| events.storage_prefix()),
             known: BTreeMap::new(),
         }
     }

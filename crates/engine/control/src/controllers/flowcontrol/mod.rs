@@ -6,6 +6,7 @@
 
 mod plan;
 
+use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment, times};
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use engenho_store::KeyRange;
 use revoada_core::env::Clock;
 use serde_json::{Value, json};
 
-const PREFIX: &str = "/registry/flowcontrol.apiserver.k8s.io/";
+const PREFIX: &str = storage_key::FLOW_CONTROL_GROUP;
 const PATH: &str = "/apis/flowcontrol.apiserver.k8s.io/v1";
 /// Minimum interval between two restorations of the default objects. As upstream, a user's edit stays visible for a
 /// while.

@@ -1,19 +1,19 @@
 //! Deletion of a Namespace's content in aggregated API servers, found through discovery.
 
 use engenho_apimachinery::json::{items, text};
+use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::{Client, ControlError, segment};
 use serde_json::Value;
 
 use super::content::{DeletionResult, delete_each, needs_deletion};
 
-const API_SERVICES: &str = "/registry/apiregistration.k8s.io/apiservices/";
 /// Maximum number of objects of one resource per reconcile.
 const PAGE: usize = 500;
 
 /// Deletes the content and records remaining objects. An unreachable server may still hold objects, so it is recorded
 /// as a discovery failure.
 pub(super) async fn delete(client: &Client, namespace: &str, content: &mut DeletionResult) -> Result<(), ControlError> {
-    for service in client.stored(API_SERVICES)? {
+    for service in client.stored(storage_key::API_SERVICES)? {
         let spec = &service["spec"];
         if !spec["service"].is_object() {
             continue;

@@ -4,6 +4,7 @@ mod aggregated;
 mod content;
 mod plan;
 
+use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment};
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,6 @@ use engenho_store::KeyRange;
 use revoada_core::env::Clock;
 use serde_json::Value;
 
-const PREFIX: &str = "/registry/core/namespaces/";
 const PATH: &str = "/api/v1/namespaces";
 /// Resync interval while content remains. The content is also watched.
 const REMAINING: Duration = Duration::from_secs(15);
@@ -71,14 +71,14 @@ impl Controller for Namespaces {
     const NAME: &'static str = "namespace-controller";
 
     fn ranges(&self) -> Vec<KeyRange> {
-        let mut ranges = vec![KeyRange::prefix(PREFIX)];
+        let mut ranges = vec![KeyRange::prefix(storage_key::NAMESPACES)];
         ranges.extend(self.remaining.iter().cloned());
         ranges
     }
 
     async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
         self.remaining.clear();
-        let mut namespaces = self.client.stored(PREFIX)?;
+        let mut namespaces = self.client.stored(storage_key::NAMESPACES)?;
         namespaces.retain(plan::needs_finalization);
         let (of, mut waiting, mut errors) = (namespaces.len(), false, Vec::new());
         for namespace in &namespaces {

@@ -7,6 +7,7 @@ mod startup;
 mod status;
 mod taints;
 
+use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::{
     Client, ControlDeps, ControlError, Controller, MemberInfo, Members, Requeue, segment,
 };
@@ -23,7 +24,6 @@ use tokio::time::Instant;
 use self::plan::Write;
 use self::startup::StartupGrace;
 
-const PREFIX: &str = "/registry/core/nodes/";
 const PATH: &str = "/api/v1/nodes";
 /// Field manager of writes to Nodes.
 const MANAGER: &str = "engenho";
@@ -63,14 +63,14 @@ impl Nodes {
     fn member_nodes(&mut self, members: &[MemberInfo]) -> Result<Vec<Value>, ControlError> {
         let names: BTreeSet<&[u8]> = members.iter().map(|member| member.name.as_bytes()).collect();
         let (mut newest, mut marked) = (self.searched, BTreeSet::new());
-        let nodes = self.client.stored_where(PREFIX, |kv| {
+        let nodes = self.client.stored_where(storage_key::NODES, |kv| {
             newest = newest.max(kv.mod_revision);
             let is_marked = match kv.mod_revision > self.searched {
                 true => str::from_utf8(&kv.value).is_ok_and(|json| json.contains(metadata::MEMBER)),
                 false => self.marked.contains(&kv.mod_revision),
             };
             marked.extend(is_marked.then_some(kv.mod_revision));
-            is_marked || names.contains(&kv.key[PREFIX.len()..])
+            is_marked || names.contains(&kv.key[storage_key::NODES.len()..])
         })?;
         (self.searched, self.marked) = (newest, marked);
         Ok(nodes)
@@ -118,7 +118,7 @@ impl Controller for Nodes {
     const NAME: &'static str = "nodes";
 
     fn ranges(&self) -> Vec<KeyRange> {
-        vec![KeyRange::prefix(PREFIX)]
+        vec![KeyRange::prefix(storage_key::NODES)]
     }
 
     fn signal(&self) -> Option<watch::Receiver<u64>> {

@@ -6,6 +6,7 @@
 mod lookup;
 mod plan;
 
+use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,9 +21,6 @@ use serde_json::Value;
 use self::lookup::StoreLookup;
 use self::plan::{Amounts, CountedResource};
 
-const PREFIX: &str = "/registry/core/resourcequotas/";
-const DEVICE_CLASSES: &str = "/registry/resource.k8s.io/deviceclasses/";
-const RESOURCE_CLAIMS: &str = "/registry/resource.k8s.io/resourceclaims/";
 /// Interval of the periodic recalculation.
 const RESYNC: Duration = Duration::from_secs(300);
 /// Maximum number of watched key ranges. Beyond that, each resource is watched across all Namespaces.
@@ -78,7 +76,7 @@ impl Quotas {
         if extended != tally.extended {
             tally
                 .objects
-                .retain(|key, _| !key.starts_with(RESOURCE_CLAIMS.as_bytes()));
+                .retain(|key, _| !key.starts_with(storage_key::RESOURCE_CLAIMS.as_bytes()));
             tally.extended = extended;
         }
         Ok(())
@@ -164,7 +162,7 @@ impl Controller for Quotas {
     const NAME: &'static str = "resourcequota-controller";
 
     fn ranges(&self) -> Vec<KeyRange> {
-        let mut ranges = vec![KeyRange::prefix(PREFIX)];
+        let mut ranges = vec![KeyRange::prefix(storage_key::RESOURCE_QUOTAS)];
         ranges.extend(self.ranges.iter().cloned());
         ranges
     }
@@ -172,7 +170,7 @@ impl Controller for Quotas {
     async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
         // Read quotas before the objects. An object created in between updates its quota, so a status calculated
         // without the object fails with a conflict.
-        let quotas = self.client.stored(PREFIX)?;
+        let quotas = self.client.stored(storage_key::RESOURCE_QUOTAS)?;
         let mut before = std::mem::take(&mut self.tallies);
         self.ranges.clear();
         if quotas.is_empty() {
@@ -203,7 +201,7 @@ impl Controller for Quotas {
             .map(KeyRange::prefix)
             .collect();
         if self.tallies.values().any(|tally| tally.extended.depends_on_classes()) {
-            self.ranges.push(KeyRange::prefix(DEVICE_CLASSES));
+            self.ranges.push(KeyRange::prefix(storage_key::DEVICE_CLASSES));
         }
         match ControlError::partial("ResourceQuotas", quotas.len(), errors) {
             Some(error) => Err(error),

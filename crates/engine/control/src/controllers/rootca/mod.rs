@@ -2,6 +2,7 @@
 
 mod plan;
 
+use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use engenho_store::KeyRange;
 use self::plan::Write;
 use super::active;
 
-const PREFIX: &str = "/registry/core/configmaps/";
+const PREFIX: &str = storage_key::CONFIG_MAPS;
 
 /// Maintains the ConfigMap `kube-root-ca.crt` in each Namespace.
 pub(crate) struct RootCa {

@@ -2,14 +2,11 @@
 
 mod plan;
 
+use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment};
 use engenho_store::KeyRange;
 use serde_json::Value;
 
-const CLAIMS: &str = "/registry/core/persistentvolumeclaims/";
-const VOLUMES: &str = "/registry/core/persistentvolumes/";
-const CLASSES: &str = "/registry/storage.k8s.io/volumeattributesclasses/";
-const PODS: &str = "/registry/core/pods/";
 const ACCOUNTS: [&str; 3] = [
     "pvc-protection-controller",
     "pv-protection-controller",
@@ -40,12 +37,12 @@ fn is_terminating(object: &Value) -> bool {
 fn path_of(collection: &str, object: &Value) -> String {
     let meta = |field: &str| segment(object["metadata"][field].as_str().unwrap_or_default()).to_string();
     match collection {
-        CLAIMS => format!(
+        storage_key::PERSISTENT_VOLUME_CLAIMS => format!(
             "/api/v1/namespaces/{}/persistentvolumeclaims/{}",
             meta("namespace"),
             meta("name")
         ),
-        VOLUMES => format!("/api/v1/persistentvolumes/{}", meta("name")),
+        storage_key::PERSISTENT_VOLUMES => format!("/api/v1/persistentvolumes/{}", meta("name")),
         _ => format!("/apis/storage.k8s.io/v1/volumeattributesclasses/{}", meta("name")),
     }
 }
@@ -54,26 +51,37 @@ impl Controller for Protection {
     const NAME: &'static str = "storage-protection-controller";
 
     fn ranges(&self) -> Vec<KeyRange> {
-        [CLAIMS, VOLUMES, CLASSES]
-            .into_iter()
-            .chain(self.watches_pods.then_some(PODS))
-            .map(KeyRange::prefix)
-            .collect()
+        [
+            storage_key::PERSISTENT_VOLUME_CLAIMS,
+            storage_key::PERSISTENT_VOLUMES,
+            storage_key::VOLUME_ATTRIBUTES_CLASSES,
+        ]
+        .into_iter()
+        .chain(self.watches_pods.then_some(storage_key::PODS))
+        .map(KeyRange::prefix)
+        .collect()
     }
 
     async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
         let [reader, ..] = &self.clients;
-        let [claims, volumes, classes] = [reader.stored(CLAIMS)?, reader.stored(VOLUMES)?, reader.stored(CLASSES)?];
+        let [claims, volumes, classes] = [
+            reader.stored(storage_key::PERSISTENT_VOLUME_CLAIMS)?,
+            reader.stored(storage_key::PERSISTENT_VOLUMES)?,
+            reader.stored(storage_key::VOLUME_ATTRIBUTES_CLASSES)?,
+        ];
         self.watches_pods = claims.iter().any(is_terminating);
         let pods = if self.watches_pods {
-            reader.stored(PODS)?
+            reader.stored(storage_key::PODS)?
         } else {
             Vec::new()
         };
         let free = [
-            (CLAIMS, plan::claims(&claims, &pods)),
-            (VOLUMES, plan::volumes(&volumes)),
-            (CLASSES, plan::classes(&classes, &volumes, &claims)),
+            (storage_key::PERSISTENT_VOLUME_CLAIMS, plan::claims(&claims, &pods)),
+            (storage_key::PERSISTENT_VOLUMES, plan::volumes(&volumes)),
+            (
+                storage_key::VOLUME_ATTRIBUTES_CLASSES,
+                plan::classes(&classes, &volumes, &claims),
+            ),
         ];
         let (of, mut errors) = (free.iter().map(|(_, objects)| objects.len()).sum(), Vec::new());
         for ((collection, objects), client) in free.into_iter().zip(&self.clients) {

@@ -2,6 +2,7 @@
 
 mod plan;
 
+use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,8 +12,7 @@ use engenho_store::KeyRange;
 
 use self::plan::Step;
 
-const SECRETS: &str = "/registry/core/secrets/";
-const ACCOUNTS: &str = "/registry/core/serviceaccounts/";
+const ACCOUNTS: &str = storage_key::SERVICE_ACCOUNTS;
 
 /// Populates token Secrets, and deletes them when their ServiceAccount is deleted.
 pub(crate) struct Tokens {
@@ -166,7 +166,7 @@ impl Tokens {
     }
 
     fn listed(&self) -> Result<Vec<(Vec<u8>, u64)>, ControlError> {
-        let read = self.client.api().storage().list(SECRETS);
+        let read = self.client.api().storage().list(storage_key::SECRETS);
         let read = read.map_err(|source| ControlError::Storage {
             what: "list Secrets",
             source,
@@ -179,7 +179,7 @@ impl Controller for Tokens {
     const NAME: &'static str = "tokens-controller";
 
     fn ranges(&self) -> Vec<KeyRange> {
-        vec![KeyRange::prefix(SECRETS), KeyRange::prefix(ACCOUNTS)]
+        vec![KeyRange::prefix(storage_key::SECRETS), KeyRange::prefix(ACCOUNTS)]
     }
 
     async fn reconcile(&mut self) -> Result<Requeue, ControlError> {

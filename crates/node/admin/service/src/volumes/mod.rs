@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use engenho_admin::api::{Failure, FailureKind};
 use engenho_admin::replicas::{Removal, VolumeRequest, VolumeRow};
+use engenho_apimachinery::storage_key;
 use engenho_apiserver::{Identity, body, send_as};
 use engenho_member::api::{ApiRouter, MeshApi, Stores, member_name};
 use engenho_store::{KeyRange, RangeRequest};
-use engenho_volume_api::{FORMAT_LEVEL, GROUP, PATH, Volume};
+use engenho_volume_api::{FORMAT_LEVEL, PATH, Volume};
 use http::{Method, Request, header};
 use revoada::Member;
 use revoada_core::Class;
@@ -29,7 +30,7 @@ const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
 /// Returns the Volumes of the local replica, which needs no quorum; `None` if they cannot be read there.
 fn stored(stores: &Stores) -> Option<Vec<Volume>> {
-    let range = RangeRequest::new(KeyRange::prefix(format!("/registry/{GROUP}/volumes/")));
+    let range = RangeRequest::new(KeyRange::prefix(storage_key::VOLUMES));
     let read = stores.current()?.range(&range).ok()?;
     read.kvs
         .iter()

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use engenho_apimachinery::json::{is_empty, items, text};
+use engenho_apimachinery::storage_key;
 use engenho_apiserver::Status;
 use engenho_apiserver::extension::{Admitter, FailedCall, Loopback, Write};
 use engenho_apiserver::storage::TxnExtras;
@@ -28,12 +29,11 @@ use crate::wire::Phase;
 pub const WAIVER_MS_MAX: u64 = 24 * 3_600_000;
 /// Time after the finish at which pods no longer wait for a webhook that fails open.
 pub const FAIL_OPEN_WAIT_MS: u64 = 300_000;
-const CONFIGURATIONS: &str = "/registry/admissionregistration.k8s.io/";
 
 /// Returns the Services, as `NAMESPACE/NAME`, whose pods serve a webhook that may be awaited this long after the finish.
 pub fn services(server: &Loopback, elapsed_ms: u64) -> Result<Vec<String>, Status> {
     let mut services = BTreeSet::new();
-    for configuration in server.list(CONFIGURATIONS)? {
+    for configuration in server.list(storage_key::ADMISSION_GROUP)? {
         for webhook in items(&configuration?["webhooks"]) {
             let service = &webhook["clientConfig"]["service"];
             let name = format!("{}/{}", text(&service["namespace"]), text(&service["name"]));
@@ -217,7 +217,11 @@ impl Controller for Startup {
     const NAME: &'static str = "import-webhooks";
 
     fn ranges(&self) -> Vec<KeyRange> {
-        let prefixes = self.slices.iter().cloned().chain([CONFIGURATIONS.to_owned()]);
+        let prefixes = self
+            .slices
+            .iter()
+            .cloned()
+            .chain([storage_key::ADMISSION_GROUP.to_owned()]);
         prefixes.map(KeyRange::prefix).collect()
     }
 
