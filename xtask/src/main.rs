@@ -16,6 +16,7 @@ mod netns;
 mod robustness;
 mod tidy;
 mod upstream;
+mod weight;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -41,6 +42,8 @@ enum Command {
     ForgeProtobuf(forge_protobuf::Args),
     /// Check repository rules that rustc and clippy do not enforce
     Tidy(tidy::Args),
+    /// Print the machine code that each crate generates, and fail on growth that is not recorded
+    Weight(weight::Args),
     /// Run the upstream Kubernetes e2e suite against three members in Linux namespaces
     Conformance(conformance::Args),
     /// Run Gateway API's conformance suite against three members in Linux namespaces
@@ -70,6 +73,7 @@ fn main() -> ExitCode {
         Command::Forge(args) => forge::run(args),
         Command::ForgeProtobuf(args) => forge_protobuf::run(args),
         Command::Tidy(args) => tidy::run(args),
+        Command::Weight(args) => weight::run(&args),
         Command::Conformance(args) => conformance::run(args),
         Command::GatewayConformance(args) => gateway_conformance::run(&args),
         Command::Addons(args) => addons::run(&args),
