@@ -5,6 +5,7 @@ pub use engenho_apiserver as apiserver;
 pub use engenho_authn as authn;
 pub use engenho_authz as authz;
 pub use engenho_catalog as catalog;
+pub use engenho_client as client;
 pub use engenho_cni as network;
 pub use engenho_content as content;
 pub use engenho_control as control;

@@ -2,7 +2,7 @@
 //!
 //! k8s-openapi is stricter than Go's decoder, which defines what the API accepts: it rejects a condition without
 //! `lastTransitionTime`, null list items, base64 with line breaks and the last day of the year 9999. All typed clients
-//! therefore decode through this crate: controllers with [`from_slice`], clients on a node with [`response::repair`].
+//! therefore decode through this crate, with [`Kind`], which compiles each kind's codec once.
 //!
 //! | stored | decoded as |
 //! |---|---|
@@ -14,6 +14,10 @@
 //!
 //! An object is never dropped from a list or a watch, so no client mistakes it for deleted.
 
+pub mod embedded;
+mod kinds;
+mod partial;
+mod pod_codec;
 mod repair;
 pub mod response;
 mod scan;
@@ -28,6 +32,10 @@ use engenho_features::KubernetesVersion;
 use k8s_openapi::Resource;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+
+pub use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+pub use kinds::{Key, Kind, controller_of, controller_reference};
+pub use partial::{metadata, without_managed_fields};
 
 /// Decodes an object of a built-in kind.
 ///

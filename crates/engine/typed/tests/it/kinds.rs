@@ -42,13 +42,13 @@ fn readers() -> Vec<Reader> {
         certificates::v1::{CertificateSigningRequest},
         coordination::v1::{Lease},
         core::v1::{ConfigMap, Endpoints, Event, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod},
-        core::v1::{ReplicationController, Secret, Service, ServiceAccount},
+        core::v1::{ReplicationController, ResourceQuota, Secret, Service, ServiceAccount},
         discovery::v1::{EndpointSlice},
         networking::v1::{IPAddress, NetworkPolicy, ServiceCIDR},
         node::v1::{RuntimeClass},
         policy::v1::{PodDisruptionBudget},
         resource::v1::{DeviceClass, ResourceClaim, ResourceClaimTemplate, ResourceSlice},
-        storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment},
+        storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment, VolumeAttributesClass},
     ]
 }
 

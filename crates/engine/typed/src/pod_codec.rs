@@ -1,9 +1,9 @@
 //! Decoding of Pods for the informer. Most updates keep the spec, which is then copied from the previous version.
 
-use engenho_apiserver::projection::locate;
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 
 use crate::kinds::Kind;
+use crate::partial::locate;
 
 /// Implements [`Kind::from_update`].
 pub(crate) fn decode(json: &[u8], before: Option<(&[u8], &Pod)>) -> serde_json::Result<Pod> {
@@ -51,7 +51,9 @@ mod tests {
             "spec": {"containers": [{"name": "c", "image": image}], "overhead": {"cpu": "0.1"}, "priority": priority},
             "status": {"phase": phase},
         });
-        engenho_apimachinery::json::put(&mut pod["spec"], "nodeName", node);
+        if !node.is_null() {
+            pod["spec"]["nodeName"] = node.clone();
+        }
         pod.to_string().into()
     }
 

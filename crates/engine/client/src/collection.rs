@@ -1,0 +1,177 @@
+//! Untyped requests for one resource: paths, selectors and lists.
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http::{Method, header};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, ListMeta};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+use crate::client::{Client, Payload, build};
+use crate::error::{Error, Result};
+
+const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b':');
+/// Text in the `Warning` header of a response from a replica that could not confirm that it is current.
+const STALE_READ: &str = "stale read:";
+
+/// The field and label selectors of a list or a watch.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub struct Selector {
+    fields: Option<String>,
+    labels: Option<String>,
+}
+
+impl Selector {
+    /// Selects every object.
+    pub fn all() -> Self {
+        Self::default()
+    }
+
+    /// Selects the object with this name.
+    pub fn name(name: &str) -> Self {
+        Self::fields(&format!("metadata.name={name}"))
+    }
+
+    /// Selects by a field selector.
+    pub fn fields(selector: &str) -> Self {
+        Self {
+            fields: Some(selector.to_owned()),
+            labels: None,
+        }
+    }
+
+    /// Selects by a label selector.
+    pub fn labels(selector: &str) -> Self {
+        Self::all().and_labels(selector)
+    }
+
+    /// Sets the label selector.
+    #[must_use]
+    pub fn and_labels(self, selector: &str) -> Self {
+        Self {
+            labels: Some(selector.to_owned()),
+            ..self
+        }
+    }
+}
+
+/// One response to a list request.
+pub(crate) struct Page {
+    pub metadata: ListMeta,
+    pub items: Vec<Bytes>,
+    /// The replica warned that it may be behind.
+    pub is_stale: bool,
+}
+
+/// The objects of one resource, in one namespace or in all.
+#[derive(Debug, Clone)]
+pub(crate) struct Collection {
+    pub client: Client,
+    pub path: String,
+    /// The field manager of writes. The default follows from the user agent.
+    pub manager: Option<String>,
+}
+
+impl Collection {
+    pub fn path_of(api_version: &str, resource: &str, namespace: &str) -> String {
+        let root = if api_version.contains('/') { "apis" } else { "api" };
+        if namespace.is_empty() {
+            return format!("/{root}/{api_version}/{resource}");
+        }
+        let namespace = utf8_percent_encode(namespace, SEGMENT);
+        format!("/{root}/{api_version}/namespaces/{namespace}/{resource}")
+    }
+
+    /// Returns the path of an object. Refuses a name that would address the whole collection or its parent.
+    pub fn object(&self, name: &str) -> Result<String> {
+        if matches!(name, "" | "." | "..") {
+            return Err(Error::Request(format!("{name:?} is not the name of an object")));
+        }
+        Ok(format!("{}/{}", self.path, utf8_percent_encode(name, SEGMENT)))
+    }
+
+    /// Returns the path of the collection, with a query of the selector and `parameters`.
+    pub fn query(&self, selector: &Selector, parameters: &[(&str, &str)]) -> String {
+        let selectors = [("fieldSelector", &selector.fields), ("labelSelector", &selector.labels)];
+        let selectors = selectors
+            .into_iter()
+            .filter_map(|(name, value)| Some((name, value.as_deref()?)));
+        with_query(
+            self.path.clone(),
+            &Vec::from_iter(selectors.chain(parameters.iter().copied())),
+        )
+    }
+
+    pub fn get(&self, name: &str) -> BoxFuture<'_, Result<Bytes>> {
+        self.request(Method::GET, self.object(name), None)
+    }
+
+    pub fn delete(&self, name: &str, options: &DeleteOptions) -> BoxFuture<'_, Result<Bytes>> {
+        match serde_json::to_string(options) {
+            Ok(options) => self.request(Method::DELETE, self.object(name), Some(Payload::Json(options))),
+            Err(error) => Box::pin(std::future::ready(Err(Error::Encode(error)))),
+        }
+    }
+
+    /// Writes to the collection, or to an object or its subresource. Server-side apply is forced.
+    pub fn write(
+        &self,
+        method: Method,
+        name: Option<&str>,
+        subresource: Option<&str>,
+        payload: Payload,
+    ) -> BoxFuture<'_, Result<Bytes>> {
+        let manager = self.manager.as_deref().map(|manager| ("fieldManager", manager));
+        let force = matches!(payload, Payload::Apply(_)).then_some(("force", "true"));
+        let path = name.map_or_else(|| Ok(self.path.clone()), |name| self.object(name));
+        let path = path.map(|mut path| {
+            path.extend(subresource.into_iter().flat_map(|subresource| ["/", subresource]));
+            with_query(path, &Vec::from_iter(manager.into_iter().chain(force)))
+        });
+        self.request(method, path, Some(payload))
+    }
+
+    fn request(&self, method: Method, path: Result<String>, payload: Option<Payload>) -> BoxFuture<'_, Result<Bytes>> {
+        Box::pin(async move { self.client.request(method, &path?, payload).await })
+    }
+
+    /// Returns the items of one page, and the continue token of the next.
+    pub async fn page(&self, limit: u32, token: &str) -> Result<(Vec<Bytes>, Option<String>)> {
+        let limit = limit.to_string();
+        let parameters = [("limit", limit.as_str()), ("continue", token)];
+        let page = self.list(&Selector::all(), &parameters).await?;
+        Ok((page.items, page.metadata.continue_.filter(|next| !next.is_empty())))
+    }
+
+    pub fn list(&self, selector: &Selector, parameters: &[(&str, &str)]) -> BoxFuture<'_, Result<Page>> {
+        #[derive(Deserialize)]
+        struct List<'a> {
+            #[serde(default)]
+            metadata: ListMeta,
+            /// May be null, but a response without it is not a list.
+            #[serde(borrow, deserialize_with = "Option::deserialize")]
+            items: Option<Vec<&'a RawValue>>,
+        }
+        let request = build(Method::GET, &self.query(selector, parameters), None);
+        Box::pin(async move {
+            let (head, body) = self.client.exchange(request?).await?.into_parts();
+            let list: List<'_> = serde_json::from_slice(&body).map_err(Error::Decode)?;
+            let items = list.items.into_iter().flatten();
+            let mut warnings = head.headers.get_all(header::WARNING).iter();
+            Ok(Page {
+                metadata: list.metadata,
+                items: items.map(|item| body.slice_ref(item.get().as_bytes())).collect(),
+                is_stale: warnings.any(|warning| String::from_utf8_lossy(warning.as_bytes()).contains(STALE_READ)),
+            })
+        })
+    }
+}
+
+fn with_query(path: String, parameters: &[(&str, &str)]) -> String {
+    if parameters.is_empty() {
+        return path;
+    }
+    let mut query = form_urlencoded::Serializer::new(String::new());
+    format!("{path}?{}", query.extend_pairs(parameters).finish())
+}
