@@ -14,6 +14,10 @@ mod raft;
 mod rpc;
 pub mod superseded;
 
+#[cfg(test)]
+#[path = "../tests/it/main.rs"]
+mod it;
+
 #[allow(deprecated)]
 pub use compat::{Everyone, Heard, JoinIntent, Known, NameWish, Pulse, RaftFigures, known};
 pub use gossip::{Announcement, HeartbeatPayload, PeerState, PeerStates};

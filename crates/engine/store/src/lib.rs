@@ -23,6 +23,10 @@ pub mod testing;
 mod txn;
 mod watch;
 
+#[cfg(test)]
+#[path = "../tests/it/main.rs"]
+mod it;
+
 pub use client::{PreparedTxn, StoreClient, TxnOutcome, WriteError};
 pub use command::{
     Compare, CompareResult, CompareTarget, DecodeError, NestedTxn, Op, StoreCommand, Txn, splice_revision,

@@ -18,6 +18,3 @@ pub mod tree;
 
 pub use export::{Attachments, Export};
 pub use receipt::{GROUP, Inclusion, KINDS, PREFIX, Receipt, ReceiptProof, Verdict, Workload};
-
-#[cfg(test)]
-mod tests;

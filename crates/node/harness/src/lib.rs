@@ -21,6 +21,10 @@ pub mod volumes;
 mod wait;
 pub mod web;
 
+#[cfg(test)]
+#[path = "../tests/it/main.rs"]
+mod it;
+
 pub use api::{Access, ApiClient, Connection, Lines, Reply};
 pub use cluster::Cluster;
 pub use kubectl::{Kubectl, KubectlProcess};

@@ -105,7 +105,10 @@ mod tests {
     /// Cargo ignores a patch whose version no longer fits, with only a warning.
     #[test]
     fn lock_file_has_no_other_crate_of_this_name() {
-        let lock = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../Cargo.lock")).unwrap();
+        let mut folders = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
+        let lock = folders
+            .find_map(|folder| std::fs::read_to_string(folder.join("Cargo.lock")).ok())
+            .unwrap();
         assert_eq!(lock.matches("name = \"base2histogram\"").count(), 1);
     }
 }

@@ -29,6 +29,10 @@ mod stats;
 pub mod testing;
 mod writer;
 
+#[cfg(test)]
+#[path = "../tests/it/main.rs"]
+mod it;
+
 #[allow(deprecated)]
 pub use compat::{Done, Drain};
 pub use disk::{Disk, DiskFile, OpenMode};

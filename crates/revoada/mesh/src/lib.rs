@@ -22,6 +22,10 @@ pub mod stream;
 pub mod trust;
 pub mod wire;
 
+#[cfg(test)]
+#[path = "../tests/it/main.rs"]
+mod it;
+
 pub use address_book::{AddressBook, AddressSource};
 pub use datagram::{DATAGRAM_BYTES_MAX, DATAGRAM_BYTES_UNSPLIT, DatagramChannel};
 pub use discovery::DiscoveryConfig;

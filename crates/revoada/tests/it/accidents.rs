@@ -9,9 +9,9 @@ use revoada::Status;
 use revoada_mesh::Trust;
 use tokio::test;
 
-use crate::cluster::{alone, voters};
-use crate::harness::{FUTURE, Node, wait};
-use crate::muted_gossip::MUTED;
+use crate::it::cluster::{alone, voters};
+use crate::it::harness::{FUTURE, Node, wait};
+use crate::it::muted_gossip::MUTED;
 
 async fn three(root: &Path) -> [Node; 3] {
     let first = Node::found(root, 1).await;
@@ -66,7 +66,7 @@ async fn voter_without_its_log_does_not_vote_until_it_is_rebuilt() {
     assert_eq!(second.list().await, ["only on two"]);
     first.kill().await;
     wait(&second, "it votes again", |status| {
-        status.quorum && status.leader != Some(crate::harness::key(1).member_id())
+        status.quorum && status.leader != Some(crate::it::harness::key(1).member_id())
     })
     .await;
     assert_eq!(second.put("after").await.unwrap(), "2");

@@ -6,7 +6,7 @@ use revoada_core::chain::verify_bundle;
 use revoada_core::consensus::Consensus;
 use tokio::test;
 
-use crate::harness::{Node, key, wait};
+use crate::it::harness::{Node, key, wait};
 
 pub fn voters(status: &revoada::Status) -> usize {
     status
@@ -302,9 +302,9 @@ async fn slow_write_is_appended_once() {
         consensus.propose(text.into(), None, deadline).await.unwrap().index
     };
     // The entries of a new cluster are appended during the first write.
-    propose(crate::harness::SLOW).await;
+    propose(crate::it::harness::SLOW).await;
     propose("first").await;
-    let slow = propose(crate::harness::SLOW).await;
+    let slow = propose(crate::it::harness::SLOW).await;
     assert_eq!(propose("next").await, slow + 1);
     node.kill().await;
 }

@@ -283,7 +283,7 @@ impl Node {
         let member = Member::start(
             options,
             start,
-            crate::muted_gossip::wrap(mesh.clone()),
+            crate::it::muted_gossip::wrap(mesh.clone()),
             trust.clone(),
             boot,
         )

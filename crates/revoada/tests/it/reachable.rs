@@ -8,7 +8,7 @@ use revoada_core::Class;
 use revoada_mesh::Identity;
 use revoada_mesh::quic::JoinListener;
 
-use crate::harness::{Node, VERSION, key, wait};
+use crate::it::harness::{Node, VERSION, key, wait};
 
 fn alive(count: usize) -> impl Fn(&Status) -> bool {
     move |status| {

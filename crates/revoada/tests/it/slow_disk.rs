@@ -9,8 +9,8 @@ use std::time::Duration;
 use revoada::Timing;
 use revoada_log::{Disk, DiskFile, OpenMode, OsDisk};
 
-use crate::cluster::{alone, voters};
-use crate::harness::{HOST, Host, Node, key, wait};
+use crate::it::cluster::{alone, voters};
+use crate::it::harness::{HOST, Host, Node, key, wait};
 
 /// Delays every fsync by this many milliseconds.
 struct SlowDisk(Arc<AtomicU64>);

@@ -18,8 +18,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex, split};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::cluster::{alone, voters};
-use crate::harness::{Node, VERSION, genesis, key, options, trust};
+use crate::it::cluster::{alone, voters};
+use crate::it::harness::{Node, VERSION, genesis, key, options, trust};
 
 const ADDRESS: &str = "127.0.0.1:1";
 const DEADLINE: Duration = Duration::from_secs(5);

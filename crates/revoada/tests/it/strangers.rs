@@ -15,7 +15,7 @@ use revoada_core::env::Clock;
 use revoada_core::ticket::Ticket;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-use crate::harness::{Node, VERSION, key, wait};
+use crate::it::harness::{Node, VERSION, key, wait};
 
 #[allow(dead_code, clippy::all)]
 mod pb {

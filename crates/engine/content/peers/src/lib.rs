@@ -38,6 +38,10 @@ mod watch_events;
 mod window;
 mod wire;
 
+#[cfg(test)]
+#[path = "../tests/it/main.rs"]
+mod it;
+
 pub use binary::Binary;
 #[allow(deprecated)]
 pub use compat::{Figures, Holding};

@@ -28,6 +28,10 @@ pub mod steps;
 mod userdata;
 mod wire;
 
+#[cfg(test)]
+#[path = "../tests/it/main.rs"]
+mod it;
+
 pub use address::{Field, Protocol, UnknownProtocol, Value, Version, join};
 pub use batch::Batch;
 #[allow(deprecated)]

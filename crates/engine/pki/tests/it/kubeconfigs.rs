@@ -7,7 +7,7 @@ use engenho_pki::{ClientSubject, ClusterCa, IssuedCertificate, Kubeconfig, Kubec
 use proptest::prelude::*;
 use serde_json::Value;
 
-use crate::certificates::{NOW, ca};
+use super::certificates::{NOW, ca};
 
 fn access(ca: &ClusterCa, server: &str) -> Kubeconfig {
     Kubeconfig {

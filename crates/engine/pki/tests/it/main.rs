@@ -6,3 +6,4 @@ mod certificates;
 mod encryption;
 mod kubeconfigs;
 mod rotation;
+mod serials;

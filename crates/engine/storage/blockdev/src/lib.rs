@@ -28,6 +28,10 @@ mod probe;
 mod server;
 mod shared;
 
+#[cfg(test)]
+#[path = "../tests/it/main.rs"]
+mod it;
+
 pub use error::Error;
 pub use frontend::{
     Device, Fault, Frontend, Handler, IN_FLIGHT_MAX, Op, REQUEST_BYTES_MAX, Reply, Request, SECTOR_BYTES, TAG_BYTES_MAX,

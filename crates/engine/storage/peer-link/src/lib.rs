@@ -13,6 +13,10 @@ mod link;
 mod listener;
 mod tls;
 
+#[cfg(test)]
+#[path = "../tests/it/main.rs"]
+mod it;
+
 pub use config::Config;
 pub use error::Error;
 pub use handshake::connect;

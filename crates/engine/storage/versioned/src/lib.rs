@@ -3,9 +3,6 @@
 //! A file is one object, with the key `version` beside the fields of its content. The content is a struct that has no
 //! such field and ignores unknown ones. Access to files blocks.
 
-#[cfg(test)]
-mod tests;
-
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 

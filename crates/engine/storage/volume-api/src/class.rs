@@ -74,28 +74,3 @@ fn size_bytes_min(fs_type: &str) -> Result<u64, ParameterError> {
         .map(|(_, bytes)| *bytes)
         .ok_or_else(|| ParameterError::FileSystem(fs_type.to_owned()))
 }
-
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    proptest! {
-        #[test]
-        fn parsed_parameters_are_supported(key in "replicas|fsType|.{0,5}", value in "-?[0-9]{1,3}|xfs|.{0,5}") {
-            if let Ok(parsed) = Parameters::parse(Some(&[(key, value)].into())) {
-                prop_assert!((1..=3).contains(&parsed.replicas) && size_bytes_min(&parsed.fs_type).is_ok());
-            }
-        }
-
-        #[test]
-        fn size_covers_the_request_within_bounds(bits: u64, shift in 0..64) {
-            let requested = bits >> shift;
-            match Parameters::size_for(requested, Some("xfs")) {
-                Ok(size) => prop_assert!((requested.max(300 * MIB)..=SIZE_BYTES_MAX).contains(&size) && size % MIB == 0),
-                Err(_) => prop_assert!(requested > SIZE_BYTES_MAX),
-            }
-        }
-    }
-}

@@ -33,6 +33,10 @@ mod status;
 mod unary;
 mod watch;
 
+#[cfg(test)]
+#[path = "../tests/it/main.rs"]
+mod it;
+
 pub use cluster::{Cluster, ClusterMember};
 use engenho_etcd_wire::etcdserverpb as pb;
 pub use replica::EtcdOptions;

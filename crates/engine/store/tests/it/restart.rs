@@ -7,7 +7,7 @@ use engenho_store::*;
 use proptest::prelude::*;
 use revoada_core::consensus::Application;
 
-use crate::model::{SECOND, apply, snapshot_bytes};
+use crate::it::model::{SECOND, apply, snapshot_bytes};
 
 fn open(dir: &Path) -> Arc<Store> {
     Store::open(StoreOptions::with_history(dir))

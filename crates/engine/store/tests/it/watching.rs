@@ -7,7 +7,7 @@ use std::time::Duration;
 use engenho_store::*;
 use revoada_core::consensus::{Application, LogPosition};
 
-use crate::model::{SECOND, apply, snapshot_bytes};
+use crate::it::model::{SECOND, apply, snapshot_bytes};
 
 fn tiny(dir: &std::path::Path) -> StoreOptions {
     StoreOptions {

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use revoada_log::{Log, LogOptions, Poisoned};
 
-use crate::model::{Call, Model, calls};
-use crate::util::{all, dir, done, entry, inline, sync, threaded, wait};
+use crate::it::model::{Call, Model, calls};
+use crate::it::util::{all, dir, done, entry, inline, sync, threaded, wait};
 use revoada_log::testing::{Fault, FaultDisk};
 
 const SEEDS: std::ops::Range<u64> = 0..7;

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use revoada_log::{DamagedEntry, Disk, Log, LogOptions, OpenError};
 
-use crate::model::Model;
-use crate::util::{all, dir, entry, inline, sync};
+use crate::it::model::Model;
+use crate::it::util::{all, dir, entry, inline, sync};
 use revoada_log::testing::FaultDisk;
 
 fn segment(seq: u64) -> PathBuf {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use revoada_log::{Log, LogOptions, OsDisk, STATE_BYTES_MAX};
 
-use crate::util::{all, dir, done, entry, eventually, inline, sync, threaded, wait};
+use crate::it::util::{all, dir, done, entry, eventually, inline, sync, threaded, wait};
 use revoada_log::testing::FaultDisk;
 
 #[test]

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use revoada_log::{Log, LogOptions};
 
-use crate::util::{all, dir, entry, inline, sync};
+use crate::it::util::{all, dir, entry, inline, sync};
 use revoada_log::testing::FaultDisk;
 
 #[derive(Clone, Debug)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use revoada_mesh::{DiscoveryConfig, Mesh, StreamClass};
 
-use crate::support::{Member, Options, eventually, within};
+use crate::it::support::{Member, Options, eventually, within};
 
 /// Returns a configuration with its own port, so that tests do not receive each other's beacons.
 fn beacons(port: u16) -> Option<DiscoveryConfig> {

@@ -7,7 +7,7 @@ use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig
 use foundation::Wait;
 use revoada_mesh::{GossipDirectory, GossipTransport, Mesh, gossip_address};
 
-use crate::support::{DEADLINE, Member, Options, identity};
+use crate::it::support::{DEADLINE, Member, Options, identity};
 
 async fn gossip(member: &Member, seeds: &[u8]) -> ChitchatHandle {
     let directory = Arc::new(GossipDirectory::default());

@@ -3,7 +3,7 @@
 use revoada_mesh::{MeshError, connect_join};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::support::{Options, identity, within};
+use crate::it::support::{Options, identity, within};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn join_connection_carries_one_stream() {

@@ -7,7 +7,7 @@ use futures_util::FutureExt as _;
 use revoada_mesh::{AddressSource, BindError, LinkPath, Mesh, MeshConfig, MeshError, QuicMesh, StreamClass};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::support::{Options, TestClock, TestTrust, ask, echo, eventually, identity, pair, within};
+use crate::it::support::{Options, TestClock, TestTrust, ask, echo, eventually, identity, pair, within};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn simultaneous_dials_leave_one_connection() {

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use revoada_core::ClusterId;
 use revoada_mesh::{AddressSource, Mesh, MeshError, Refusal, Standing, StreamClass};
 
-use crate::support::{ask, echo, eventually, identity, pair, within};
+use crate::it::support::{ask, echo, eventually, identity, pair, within};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn expelled_unknown_and_departed_keys_get_their_refusal_code() {

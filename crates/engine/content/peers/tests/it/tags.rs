@@ -4,7 +4,7 @@ use engenho_content::testing::{Access, Faults, TestImage};
 use engenho_content::{Credentials, Images, ImagesOptions, Platform, Reference, Signature, SignatureFormat, TagSource};
 use futures_util::FutureExt as _;
 
-use crate::{Machine, World};
+use crate::it::{Machine, World};
 
 impl Machine {
     /// Returns the seed of the image that a tag names on this member.

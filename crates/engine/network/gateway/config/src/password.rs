@@ -66,20 +66,3 @@ impl HashScheme {
         }
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    proptest! {
-        #[test]
-        fn costly_hashes_are_refused(cost in 4..32_u32, rounds in 1_000..2 * SHA_ROUNDS_MAX) {
-            let (bcrypt, sha) = (format!("$2y${cost:02}${}", "a".repeat(53)), format!("$6$rounds={rounds}$salt$sum"));
-            prop_assert_eq!(HashScheme::of(&bcrypt).is_ok(), cost <= BCRYPT_COST_MAX);
-            prop_assert_eq!(HashScheme::of(&sha).is_ok(), rounds <= SHA_ROUNDS_MAX);
-            prop_assert_eq!(HashScheme::of(&sha.replace("$sum", "")), Err(HashError::Unknown));
-        }
-    }
-}

@@ -299,19 +299,3 @@ pub struct Affinity {
     /// The cookie's lifetime in seconds; `None` for the browser's session.
     pub max_age_s: Option<u64>,
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn regex_matches_whole_values_and_cannot_escape_its_anchors() {
-        let regex = compile_regex("a|b+").unwrap();
-        assert_eq!(
-            ["a", "bb", "ab", "xa"].map(|text| regex.is_match(text.as_bytes())),
-            [true, true, false, false]
-        );
-        assert!(compile_regex("a)|(b").is_err());
-        assert!(compile_regex("(a{1000}){1000}").is_err());
-    }
-}

@@ -5,11 +5,11 @@ use std::net::UdpSocket;
 use engenho_nft::hostports::{self, HostPort};
 use engenho_nft::{Protocol, Version};
 
-use crate::netns::{Netns, eventually, talk_udp};
+use crate::it::netns::{Netns, eventually, talk_udp};
 
 /// Creates a client, a node, and a pod behind the node.
 fn network() -> Option<[Netns; 3]> {
-    let namespaces = [crate::netns()?, crate::netns()?, crate::netns()?];
+    let namespaces = [crate::it::netns()?, crate::it::netns()?, crate::it::netns()?];
     let [client, node, pod] = &namespaces;
     client.join(
         "eth0",
@@ -134,7 +134,7 @@ fn existing_udp_flow_reaches_a_new_pod() {
 /// Each CNI plugin invocation is a separate process, and many pods start at once.
 #[test]
 fn concurrent_changes_are_all_applied() {
-    let Some(node) = crate::netns() else { return };
+    let Some(node) = crate::it::netns() else { return };
     node.run(|| {
         let adding = |number: u16| {
             let owner = format!("sandbox-{number}");

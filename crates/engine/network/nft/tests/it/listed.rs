@@ -5,7 +5,7 @@ use engenho_nft::reserved::{self, Destination, Holder, Reserved};
 use engenho_nft::{Chain, Element, Field, Netlink, Protocol, Set, Table, Value, join};
 use proptest::prelude::*;
 
-use crate::listing::{address, check, reload};
+use crate::it::listing::{address, check, reload};
 
 #[test]
 fn nft_lists_any_host_ports_and_reserved_ports() {

@@ -8,7 +8,7 @@ use engenho_nft::{
     priority, steps,
 };
 
-use crate::netns;
+use crate::it::netns;
 
 const A: Register = Register::new(0);
 const B: Register = Register::new(8);

@@ -14,12 +14,12 @@ use rustix::fs::{FallocateFlags, fallocate};
 
 pub const PROCESSES: Processes = Processes {
     keeper: Helper {
-        subcommand: "helper::keeper",
+        subcommand: "it::helper::keeper",
         process_name: c"test-keeper",
         reaper_name: "keeper reaper",
     },
     server: Helper {
-        subcommand: "helper::server",
+        subcommand: "it::helper::server",
         process_name: c"test-server",
         reaper_name: "server reaper",
     },

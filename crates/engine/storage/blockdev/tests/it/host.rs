@@ -14,7 +14,7 @@ use rustix::mount::{MountPropagationFlags, UnmountFlags, mount_change, unmount};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tempfile::TempDir;
 
-use crate::helper::PROCESSES;
+use crate::it::helper::PROCESSES;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 

@@ -14,3 +14,11 @@ mod power_cuts;
 mod pressure;
 mod slow_link;
 mod workload;
+
+// Source files whose tests need private items.
+#[allow(dead_code)]
+#[path = "../../src/assignments.rs"]
+mod assignments;
+#[allow(dead_code)]
+#[path = "../../src/control.rs"]
+mod control;

@@ -1,5 +1,9 @@
 //! The stored form of a Volume. Later releases must read `v1alpha1.json`, so only add to it.
 
+mod class;
+mod copies;
+mod snapshot;
+
 use engenho_volume_api::Volume;
 use serde_json::Value;
 

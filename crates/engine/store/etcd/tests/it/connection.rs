@@ -11,7 +11,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::{DEADLINE, Fixture};
+use crate::it::{DEADLINE, Fixture};
 
 struct Client {
     requests: SendRequest<Bytes>,

@@ -1,8 +1,12 @@
+//! Tests of files with a format version.
+
+use std::fs;
 use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 
+use engenho_versioned::{Error, Format, remove};
 use proptest::prelude::*;
-
-use super::*;
+use serde::{Deserialize, Serialize};
 
 const FORMAT: Format = Format { version: 3 };
 

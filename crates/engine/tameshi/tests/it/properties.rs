@@ -1,8 +1,9 @@
+//! Properties of parsers and proofs.
+
+use engenho_tameshi::tree::{self, Hash, Tree};
+use engenho_tameshi::{Attachments, Export, ReceiptProof, cosigning};
 use proptest::prelude::*;
 use serde_json::json;
-
-use crate::tree::{self, Hash, Tree};
-use crate::{Attachments, Export, ReceiptProof, cosigning};
 
 fn proof(images: &[String]) -> String {
     let workload = json!({"kind": "Pod", "namespace": "a", "name": "b", "uid": "c"});
