@@ -71,8 +71,6 @@ impl Images {
     /// Opens the store and cleans up after an interrupted run. Only one process can have the store open. Blocks for
     /// seconds at most, unless there is much to clean up.
     pub fn open(mut options: ImagesOptions) -> Result<Images, ContentError> {
-        // TLS uses the process-wide crypto provider, which is already installed except in tests.
-        let _ = rustls::crypto::ring::default_provider().install_default();
         let pinned: Result<BTreeSet<String>, ContentError> = options
             .pinned
             .iter()

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use reqwest::Url;
+use engenho_http::Url;
 
 /// Path of the trace service, below the collector's base URL.
 const TRACES_PATH: &str = "/v1/traces";

@@ -5,9 +5,11 @@
 
 mod endpoint;
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use engenho_http::Trust;
 use opentelemetry::KeyValue;
 use opentelemetry::trace::TracerProvider as _;
 use opentelemetry_otlp::{Protocol, WithExportConfig as _, WithHttpConfig as _};
@@ -57,9 +59,16 @@ pub struct Exporter {
 impl Exporter {
     /// Starts the export thread without contacting the collector. Must not be called from an async runtime.
     pub fn start(options: Options) -> Result<Self> {
+        // The variable may be meant for another program, so it must not keep a member from starting.
+        let (trust, ca_error) = match trust() {
+            Ok(trust) => (trust, None),
+            Err(error) => (Trust::HostAnd(Vec::new()), Some(error.to_string())),
+        };
+        let mut http = engenho_http::Options::new(trust);
+        http.timeout = Some(EXPORT_TIMEOUT);
         let otlp = opentelemetry_otlp::SpanExporter::builder()
             .with_http()
-            .with_http_client(http_client().context("failed to create an HTTP client")?)
+            .with_http_client(http.blocking_client().context("failed to create an HTTP client")?)
             .with_protocol(Protocol::HttpBinary)
             .with_endpoint(options.endpoint.to_string())
             .with_timeout(EXPORT_TIMEOUT)
@@ -67,6 +76,7 @@ impl Exporter {
         let exporter = WarnOnFailure {
             otlp,
             endpoint: options.endpoint,
+            ca_error,
             warned_at: Mutex::new(None),
         };
         let batching = BatchConfigBuilder::default()
@@ -106,16 +116,17 @@ impl Drop for Exporter {
     }
 }
 
-fn http_client() -> reqwest::Result<reqwest::blocking::Client> {
-    // This fails only if a provider is already installed.
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    let builder = || {
-        // A redirect could carry the credentials in OTEL_EXPORTER_OTLP_HEADERS to another host.
-        let builder = reqwest::blocking::Client::builder().redirect(reqwest::redirect::Policy::none());
-        builder.timeout(EXPORT_TIMEOUT)
-    };
-    // A machine without CA certificates can still use plain HTTP.
-    builder().build().or_else(|_| builder().tls_certs_only([]).build())
+/// Returns the host's CAs, and those in the file that OpenTelemetry's variables name.
+fn trust() -> Result<Trust, engenho_http::Error> {
+    let variables = [
+        "OTEL_EXPORTER_OTLP_TRACES_CERTIFICATE",
+        "OTEL_EXPORTER_OTLP_CERTIFICATE",
+    ];
+    let file = variables
+        .into_iter()
+        .filter_map(std::env::var_os)
+        .find(|path| !path.is_empty());
+    Trust::host_and_file(file.as_deref().map(Path::new))
 }
 
 /// Logs failed exports at a limited rate. The SDK's own logging is compiled out, because it reports every batch.
@@ -123,6 +134,8 @@ fn http_client() -> reqwest::Result<reqwest::blocking::Client> {
 struct WarnOnFailure {
     otlp: opentelemetry_otlp::SpanExporter,
     endpoint: Endpoint,
+    /// Why the CA file is not used. Logging has not started when it is read.
+    ca_error: Option<String>,
     warned_at: Mutex<Option<Instant>>,
 }
 
@@ -136,6 +149,7 @@ impl SpanExporter for WarnOnFailure {
                 tracing::warn!(
                     endpoint = %self.endpoint,
                     %error,
+                    ca_error = self.ca_error.as_deref(),
                     "failed to export spans; check --otlp-endpoint, which must be an OTLP/HTTP receiver (usually port 4318)"
                 );
             }

@@ -14,7 +14,7 @@ use super::{Context, ServerState};
 use crate::authorizer::{Attributes, Identity};
 use crate::base::{object, random, times};
 pub use crate::discovery::bundled::VERSION;
-use crate::outbound::{self, Roots};
+use crate::outbound;
 use crate::protocol::body::{self, Body};
 pub use crate::protocol::request::RequestInfo;
 use crate::protocol::status::{FieldError, Status};
@@ -301,10 +301,6 @@ impl Loopback {
         ca_pem: &str,
         timeout: Duration,
     ) -> Result<Response<Bytes>, String> {
-        let roots = match ca_pem {
-            "" => Roots::System,
-            pem => Roots::Bundle(pem.to_owned().into()),
-        };
-        Box::pin(outbound::url::fetch(&self.0.egress(), request, roots, timeout)).await
+        Box::pin(outbound::url::fetch(&self.0.egress(), request, ca_pem, timeout)).await
     }
 }

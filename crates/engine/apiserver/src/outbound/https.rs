@@ -9,6 +9,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use engenho_http::{Identity, Proxies, Trust};
 use http::uri::{Authority, Scheme};
 use http::{Request, Response, Uri};
 use hyper::rt::ReadBufCursor;
@@ -22,7 +23,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use super::{Destination, Outbound, OutboundError, Tls, tls};
+use super::{Destination, External, Outbound, OutboundError, Roots, Tls};
 use crate::protocol::body::{self, Body};
 
 /// Connect timeout for each address.
@@ -38,16 +39,19 @@ const CLIENTS_MAX: usize = 256;
 /// Maximum number of addresses tried for one host name.
 const ADDRESSES_MAX: usize = 8;
 
-/// Egress dialer that connects directly over TCP.
+/// Egress dialer that connects over TCP. Only requests to Vault, witnesses and OIDC issuers may use a proxy.
 #[derive(Default)]
 pub struct Https {
     clients: Mutex<Clients>,
 }
 
+/// A TLS configuration, and whether the requests are [`External`].
+type Key = (Option<Arc<Tls>>, bool);
+
 #[derive(Default)]
 struct Clients {
     /// Clients by TLS configuration, each with the value of `uses` at its last use.
-    by_tls: HashMap<Option<Arc<Tls>>, (Client<Connector, Body>, u64)>,
+    by_tls: HashMap<Key, (Client<Connector, Body>, u64)>,
     uses: u64,
 }
 
@@ -57,46 +61,66 @@ impl Https {
         Self::default()
     }
 
-    async fn client(&self, wanted: &Option<Arc<Tls>>) -> Result<Client<Connector, Body>, OutboundError> {
+    async fn client(&self, wanted: &Key) -> Result<Client<Connector, Body>, OutboundError> {
         if let Some(client) = self.clients.lock().find(wanted) {
             return Ok(client);
         }
-        let connector = match wanted {
-            None => Connector { secured: None },
+        let (tls, is_external) = wanted;
+        let secured = match tls {
+            None => None,
             Some(wanted) => {
                 let wanted = wanted.clone();
                 let name = ServerName::try_from(wanted.server_name.clone()).map_err(|_| OutboundError::Tls {
                     reason: format!("tls: invalid server name {:?}", wanted.server_name),
                 })?;
                 // Loading the host's trust store reads files.
-                let config = tokio::task::spawn_blocking(move || tls::config(&wanted)).await;
+                let config = tokio::task::spawn_blocking(move || tls_config(&wanted)).await;
                 let config = config.map_err(|error| OutboundError::Broken {
                     reason: error.to_string(),
-                })??;
-                Connector {
-                    secured: Some((Arc::new(config), name)),
-                }
+                })?;
+                let config = config.map_err(|error| OutboundError::Credentials {
+                    reason: error.to_string(),
+                })?;
+                Some((Arc::new(config), name))
             }
         };
+        let proxies = is_external.then(Proxies::from_env).unwrap_or_default();
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(IDLE_TIMEOUT)
             .pool_max_idle_per_host(IDLE_PER_HOST_MAX)
-            .build(connector);
+            .build(Connector { secured, proxies });
         self.clients.lock().keep(wanted.clone(), client.clone());
         Ok(client)
     }
 }
 
+/// Blocks briefly the first time that the host's trust store is loaded.
+fn tls_config(tls: &Tls) -> Result<ClientConfig, engenho_http::Error> {
+    let trust = match &tls.roots {
+        Roots::Bundle(pem) => Trust::bundle(pem)?,
+        Roots::System => Trust::Host,
+        Roots::Unverified => Trust::Unverified,
+    };
+    let identity = tls
+        .client
+        .as_ref()
+        .map(|client| Identity::from_pem(&client.chain_pem, &client.key_pem));
+    let mut config = engenho_http::tls_config(&trust, identity.transpose()?.as_ref())?;
+    // HTTP/1.1 only: upgrades need it, and its many connections spread the load over a Service's endpoints.
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Ok(config)
+}
+
 impl Clients {
-    fn find(&mut self, wanted: &Option<Arc<Tls>>) -> Option<Client<Connector, Body>> {
+    fn find(&mut self, wanted: &Key) -> Option<Client<Connector, Body>> {
         self.uses += 1;
         let (client, used) = self.by_tls.get_mut(wanted)?;
         *used = self.uses;
         Some(client.clone())
     }
 
-    fn keep(&mut self, wanted: Option<Arc<Tls>>, client: Client<Connector, Body>) {
+    fn keep(&mut self, wanted: Key, client: Client<Connector, Body>) {
         if self.by_tls.len() >= CLIENTS_MAX
             && let Some(oldest) = self.by_tls.iter().min_by_key(|(_, (_, used))| *used)
         {
@@ -110,7 +134,8 @@ impl Clients {
 #[async_trait]
 impl Outbound for Https {
     async fn send(&self, to: &Destination, mut request: Request<Body>) -> Result<Response<Body>, OutboundError> {
-        let client = self.client(&to.tls).await?;
+        let key = (to.tls.clone(), request.extensions().get::<External>().is_some());
+        let client = self.client(&key).await?;
         let wrong = |error: http::Error| OutboundError::Broken {
             reason: error.to_string(),
         };
@@ -134,6 +159,7 @@ impl Outbound for Https {
 #[derive(Clone)]
 struct Connector {
     secured: Option<(Arc<ClientConfig>, ServerName<'static>)>,
+    proxies: Proxies,
 }
 
 impl tower_service::Service<Uri> for Connector {
@@ -146,23 +172,41 @@ impl tower_service::Service<Uri> for Connector {
     }
 
     fn call(&mut self, to: Uri) -> Self::Future {
-        let secured = self.secured.clone();
+        let Self { secured, proxies } = self.clone();
         Box::pin(async move {
             let host = to.host().unwrap_or_default();
             let host = host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host);
-            let plain = dial(host, to.port_u16().unwrap_or(443)).await?;
-            let Some((config, name)) = secured else {
-                return Ok(Stream(TokioIo::new(Box::new(plain))));
+            let port = to.port_u16().unwrap_or(443);
+            let Some(secured) = secured else {
+                return Ok(Stream(TokioIo::new(Box::new(dial(host, port).await?))));
             };
-            let handshake = TlsConnector::from(config).connect(name, plain);
-            match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
-                Ok(Ok(stream)) => Ok(Stream(TokioIo::new(Box::new(stream)))),
-                Ok(Err(error)) => Err(OutboundError::handshake(&error)),
-                Err(_) => Err(OutboundError::Tls {
-                    reason: "net/http: TLS handshake timeout".to_owned(),
-                }),
+            if let Some(tunnel) = proxies.tunnel(&to).await.transpose() {
+                let stream = match tunnel {
+                    Ok(tunnel) => handshake(&secured, tunnel).await.map_err(|error| error.to_string()),
+                    Err(error) => Err(error.to_string()),
+                };
+                match stream {
+                    Ok(stream) => return Ok(stream),
+                    // The proxy may be meant only for registries.
+                    Err(error) => tracing::warn!(host, %error, "failed to use the HTTPS proxy; connecting directly"),
+                }
             }
+            handshake(&secured, dial(host, port).await?).await
         })
+    }
+}
+
+async fn handshake(
+    (config, name): &(Arc<ClientConfig>, ServerName<'static>),
+    plain: TcpStream,
+) -> Result<Stream, OutboundError> {
+    let handshake = TlsConnector::from(Arc::clone(config)).connect(name.clone(), plain);
+    match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
+        Ok(Ok(stream)) => Ok(Stream(TokioIo::new(Box::new(stream)))),
+        Ok(Err(error)) => Err(OutboundError::handshake(&error)),
+        Err(_) => Err(OutboundError::Tls {
+            reason: "net/http: TLS handshake timeout".to_owned(),
+        }),
     }
 }
 

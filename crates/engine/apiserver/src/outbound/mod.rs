@@ -8,7 +8,6 @@ mod error;
 mod https;
 pub mod reverse_proxy;
 pub mod services;
-mod tls;
 pub mod url;
 pub(crate) mod webhook_client;
 
@@ -80,6 +79,10 @@ pub struct Destination {
     /// Name of the node if the server is its kubelet. The dialer may then use the mesh instead of `host`.
     pub node: Option<String>,
 }
+
+/// Extension of a request to a server outside the cluster. [`Https`] then tries the environment's proxy first.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct External;
 
 /// The egress dialer: an HTTP client for the API server's outgoing requests.
 #[async_trait]

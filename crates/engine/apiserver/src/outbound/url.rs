@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use engenho_http::{Remedies, pem};
 use http::{HeaderValue, Request, Response, Uri, header};
 
 use super::services::{self, ServiceRef};
-use super::{Call, Destination, Egress, OutboundError, Roots, Tls, call};
+use super::{Call, Destination, Egress, External, OutboundError, Roots, Tls, call};
 
 const RESPONSE_BYTES_MAX: usize = 2 << 20;
 
@@ -34,7 +35,7 @@ fn service<'a>(host: &'a str, port: u16, cluster_domain: &str) -> Option<Service
 pub(crate) async fn fetch(
     egress: &Egress<'_>,
     mut request: Request<Bytes>,
-    roots: Roots,
+    ca_pem: &str,
     timeout: Duration,
 ) -> Result<Response<Bytes>, String> {
     let uri = request.uri().clone();
@@ -50,7 +51,14 @@ pub(crate) async fn fetch(
     let (host, port) = match service(name, port, egress.cluster_domain) {
         Some(service) => services::resolve(egress.storage, egress.catalog, egress.entropy, &service)
             .map_err(|status| status.message)?,
-        None => (name.to_owned(), port),
+        None => {
+            request.extensions_mut().insert(External);
+            (name.to_owned(), port)
+        }
+    };
+    let roots = match ca_pem {
+        "" => Roots::System,
+        saved => Roots::Bundle(pem::normalize(saved.as_bytes()).into()),
     };
     let tls = (!is_plain).then(|| {
         Arc::new(Tls {
@@ -74,7 +82,10 @@ pub(crate) async fn fetch(
         response_bytes_max: RESPONSE_BYTES_MAX,
     };
     let outbound = egress.outbound.ok_or_else(|| OutboundError::Disabled.to_string())?;
-    call(outbound, outgoing).await.map_err(|error| error.to_string())
+    call(outbound, outgoing).await.map_err(|error| match error {
+        OutboundError::Tls { reason } => Remedies::new("caBundle").explain(&reason).unwrap_or(reason),
+        error => error.to_string(),
+    })
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use serde_json::Value;
 use super::{JwksFetches, TokenAuthenticator, TokenError};
 use crate::metrics::hash_label;
 use crate::outbound::endpoint::destination;
-use crate::outbound::{Call, Outbound, Roots, call};
+use crate::outbound::{Call, External, Outbound, Roots, call};
 
 /// Timeout of one request to the provider.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -179,6 +179,7 @@ impl OidcTokens {
         };
         let (to, path) = destination(url, roots)?;
         let request = Request::get(path)
+            .extension(External)
             .header(header::ACCEPT, "application/json, */*")
             .body(Bytes::new())
             .map_err(|error| error.to_string())?;

@@ -183,3 +183,28 @@ async fn connections_are_upgraded() {
     stream.read_exact(&mut bytes).await.expect("an echo");
     assert_eq!(&bytes, b"ping");
 }
+
+#[tokio::test]
+async fn self_signed_vault_or_witness_needs_its_ca_bundle() {
+    let key = KeyPair::generate().expect("a key");
+    let mut params = CertificateParams::new(vec!["127.0.0.1".into()]).expect("names");
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let own = params.self_signed(&key).expect("a certificate");
+    let private = PrivateKeyDer::Pkcs8(key.serialize_der().into());
+    let handler = |_| async { Response::new(body::empty()) };
+    let server = TlsServer::serve(own.pem(), vec![own.der().clone()], private, handler).await;
+    let world = crate::harness::World::new().await;
+    let fetch = async |ca_pem: &str| {
+        let request = Request::get(format!("https://127.0.0.1:{}/", server.port));
+        let request = request.body(Bytes::new()).expect("a request");
+        world
+            .api
+            .loopback()
+            .fetch(request, ca_pem, Duration::from_secs(60))
+            .await
+    };
+    let saved = format!("\u{feff}  {}", own.pem().replace('\n', "\r\n  "));
+    assert_eq!(fetch(&saved).await.expect("a response").status(), StatusCode::OK);
+    let error = fetch(&authority().0).await.unwrap_err();
+    assert!(error.contains("set caBundle"), "{error}");
+}

@@ -10,8 +10,8 @@ use std::os::unix::fs::FileTypeExt as _;
 use std::time::Duration;
 use std::{fs, io};
 
+use engenho_http::Response;
 use hyper_util::client::legacy::connect::HttpInfo;
-use reqwest::Response;
 
 use super::os;
 use crate::window::window_bytes;
@@ -147,7 +147,6 @@ mod tests {
 
     #[tokio::test]
     async fn nearby_registry_gets_a_small_receive_window() {
-        let _ = rustls::crypto::ring::default_provider().install_default();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let (windows, offered) = mpsc::channel();

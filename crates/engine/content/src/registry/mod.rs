@@ -4,43 +4,36 @@
 mod authorization;
 mod clamp;
 pub(crate) mod credentials;
-mod diagnosis;
 pub(crate) mod endpoints;
 pub(crate) mod file;
 mod os;
-mod redirect;
 mod retry;
 mod transport;
 
 use std::collections::HashMap;
 use std::io::Read as _;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::Duration;
 
 use async_trait::async_trait;
+use engenho_http::redirect::{self, REDIRECTS_MAX, is_same_party};
+use engenho_http::{Client, Error, Response, Url};
 use futures_util::StreamExt as _;
 use http::header::{ACCEPT, ACCEPT_ENCODING, AUTHORIZATION, CONTENT_ENCODING, CONTENT_RANGE, RANGE};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
-use reqwest::{Client, Response, Url};
 use serde::Deserialize;
 use tokio::sync::Mutex;
 
 use self::authorization::{Challenge, TOKEN_BYTES_MAX, bearer, challenge, initial_authorization, secret};
 use self::clamp::WindowClamp;
 use self::credentials::Credentials;
-use self::diagnosis::{SETTINGS, describe_error};
 use self::endpoints::Endpoint;
-use self::redirect::{REDIRECTS_MAX, is_same_party};
+use self::transport::{REMEDIES, SETTINGS};
 use crate::digest::Digest;
 use crate::manifest::{MANIFEST_BYTES_MAX, MANIFEST_TYPES};
 use crate::reference::Version;
 use crate::source::{BlobStream, Source, SourceError};
 use crate::unpack::decode::unpacked;
 
-/// Timeout for establishing a connection.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
-/// Maximum time without data from a registry.
-const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum size of an error response body.
 const ERROR_BYTES_MAX: u64 = 64 << 10;
 /// Maximum length of a registry's error message that is passed on to users.
@@ -64,15 +57,8 @@ pub(crate) struct Registry {
 impl Registry {
     /// Creates the client without sending a request. Blocks briefly to load the system's CA certificates.
     pub(crate) fn new(endpoint: Endpoint, repository: &str) -> Result<Registry, SourceError> {
-        let failed = |reason: String| SourceError::Failed(format!("{}: {reason}", endpoint.name));
-        let client = transport::builder(&endpoint)
-            .map_err(failed)?
-            .user_agent(concat!("engenho/", env!("CARGO_PKG_VERSION")))
-            .connect_timeout(CONNECT_TIMEOUT)
-            .read_timeout(READ_TIMEOUT)
-            .redirect(reqwest::redirect::Policy::none())
-            .build()
-            .map_err(|error| failed(describe_error(&error)))?;
+        let client = transport::client(&endpoint);
+        let client = client.map_err(|error| SourceError::Failed(format!("{}: {error}", endpoint.name)))?;
         Ok(Registry {
             authorizations: Mutex::default(),
             repository: endpoint.rewrite(repository),
@@ -98,10 +84,10 @@ impl Registry {
 
     /// Switches to the next scheme if the current one seems wrong, and returns true if there is one to try. A TLS
     /// server responds to plain HTTP with 400, if at all.
-    fn try_next_scheme(&self, answer: &reqwest::Result<Response>) -> bool {
+    fn try_next_scheme(&self, answer: &Result<Response, Error>) -> bool {
         let is_wrong = match answer {
             Ok(response) => response.status() == StatusCode::BAD_REQUEST,
-            Err(error) => !error.is_timeout(),
+            Err(error) => !matches!(error, Error::TimedOut),
         };
         let next = self.scheme.load(Ordering::Relaxed) + 1;
         let has_next = next < self.endpoint.schemes.len();
@@ -120,7 +106,7 @@ impl Registry {
     /// Returns the target if a response is a redirect, and counts it.
     fn redirect(&self, from: &Url, response: &Response, count: &mut usize) -> Result<Option<Url>, SourceError> {
         let target = redirect::target(from, response.status(), response.headers()).transpose();
-        let target = target.map_err(|reason| self.failed(reason))?;
+        let target = target.map_err(|error| self.failed(error.to_string()))?;
         *count += usize::from(target.is_some());
         match *count > REDIRECTS_MAX {
             true => Err(self.failed(format!("the request has more than {REDIRECTS_MAX} redirects"))),
@@ -150,13 +136,14 @@ impl Registry {
                 .headers(headers)
                 .header(ACCEPT_ENCODING, "identity")
                 .send()
-                .await;
+                .await
+                .map_err(Error::from);
             if redirected.is_none() && self.try_next_scheme(&answer) {
                 continue;
             }
             let response = answer.map_err(|error| match &redirected {
-                Some(url) => self.failed(format!("redirect to {}: {}", origin(url), describe_error(&error))),
-                None => self.failed(describe_error(&error)),
+                Some(url) => self.failed(format!("redirect to {}: {}", origin(url), REMEDIES.describe(error))),
+                None => self.failed(REMEDIES.describe(error)),
             })?;
             self.has_responded.store(true, Ordering::Relaxed);
             if let Some(target) = self.redirect(&url, &response, &mut redirects)? {
@@ -279,7 +266,7 @@ impl Registry {
             let response = request
                 .send()
                 .await
-                .map_err(|error| self.failed(format!("token server {}: {}", origin(&url), describe_error(&error))))?;
+                .map_err(|error| self.failed(format!("token server {}: {}", origin(&url), REMEDIES.describe(error))))?;
             match self.redirect(&url, &response, &mut redirects)? {
                 Some(target) => url = target,
                 None if has_password && !is_oauth && matches!(response.status().as_u16(), 400 | 404 | 405) => {
@@ -311,16 +298,10 @@ impl Registry {
     /// Reads a response body of at most `bytes_max` bytes.
     async fn read(&self, mut response: Response, bytes_max: u64) -> Result<Vec<u8>, SourceError> {
         let too_large = || self.failed(format!("the response is larger than {bytes_max} bytes"));
-        let mut content = Vec::new();
-        while let Some(piece) = response
-            .chunk()
-            .await
-            .map_err(|error| self.failed(describe_error(&error)))?
-        {
-            if (content.len() + piece.len()) as u64 > bytes_max {
-                return Err(too_large());
-            }
-            content.extend_from_slice(&piece);
+        let content = engenho_http::read_past(&mut response, usize::try_from(bytes_max).unwrap_or(usize::MAX)).await;
+        let content = content.map_err(|error| self.failed(REMEDIES.describe(error)))?;
+        if content.len() as u64 > bytes_max {
+            return Err(too_large());
         }
         if !response.headers().contains_key(CONTENT_ENCODING) {
             return Ok(content);
@@ -425,7 +406,7 @@ impl Source for Registry {
             .bytes_stream()
             .inspect(move |_| clamp.iter().for_each(WindowClamp::renew));
         let pieces = pieces.map(move |piece| {
-            piece.map_err(|error| SourceError::Failed(format!("{name}: {}", describe_error(&error))))
+            piece.map_err(|error| SourceError::Failed(format!("{name}: {}", REMEDIES.describe(error))))
         });
         Ok(BlobStream {
             offset,

@@ -1,14 +1,14 @@
-//! Retry policy for registry requests. Pure.
+//! Retry policy for registry requests.
 
 use std::time::Duration;
 
+use engenho_http::retry;
 use foundation::Backoff;
-use http::header::RETRY_AFTER;
 use http::{HeaderMap, StatusCode};
 
 /// Maximum number of retries of a request that was throttled or timed out.
 const RETRIES_MAX: u32 = 3;
-/// Delays before the retries, unless the registry sends `Retry-After`.
+/// Delays before the retries, unless `Retry-After` asks for more.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), DELAY_MAX);
 /// A longer `Retry-After` fails the pull, so that the pod shows the reason while it backs off.
 const DELAY_MAX: Duration = Duration::from_secs(10);
@@ -17,23 +17,19 @@ const DELAY_MAX: Duration = Duration::from_secs(10);
 ///
 /// As in containerd, a server error is retried once, and only if no other endpoint is left to try (`is_last`).
 pub(super) fn delay(status: StatusCode, headers: &HeaderMap, retries: u32, is_last: bool) -> Option<Duration> {
-    let allowed = match status.as_u16() {
-        408 | 429 => RETRIES_MAX,
-        500 | 502..=504 if is_last => 1,
+    let allowed = match (retry::is_transient(status), status.is_server_error()) {
+        (true, false) => RETRIES_MAX,
+        (true, true) if is_last => 1,
         _ => 0,
     };
-    if retries >= allowed {
-        return None;
-    }
-    let asked = headers
-        .get(RETRY_AFTER)
-        .and_then(|value| value.to_str().ok()?.trim().parse().ok());
-    let delay = asked.map_or(BACKOFF.delay(retries + 1), Duration::from_secs);
+    let delay = retry::pause(&BACKOFF, retries + 1, allowed + 1, retry::after(headers))?;
     (delay <= DELAY_MAX).then_some(delay)
 }
 
 #[cfg(test)]
 mod tests {
+    use http::header::RETRY_AFTER;
+
     use super::*;
 
     #[test]

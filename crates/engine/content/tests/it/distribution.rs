@@ -55,8 +55,8 @@ impl Server {
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
-        // Opening a store installs the TLS crypto provider, which reqwest requires even for plain HTTP.
-        drop(store());
+        // reqwest requires a TLS crypto provider even for plain HTTP.
+        let _ = rustls::crypto::ring::default_provider().install_default();
         let server = Server {
             process,
             address: port.to_string(),

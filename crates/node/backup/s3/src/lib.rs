@@ -12,11 +12,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use engenho_host::escape::clean;
+use engenho_http::header::{CONTENT_LENGTH, ETAG, HeaderMap};
+use engenho_http::{Client, Method, Options, Remedies, Response, StatusCode, Trust, Url, retry};
 use foundation::Backoff;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use reqwest::header::HeaderMap;
-use reqwest::{Certificate, Client, Method, Response, StatusCode, Url};
 use rusty_s3::{Bucket as Address, Credentials, S3Action};
 use tokio::io::AsyncReadExt;
 
@@ -43,10 +43,14 @@ const OBJECTS_MAX: usize = 50_000;
 /// Validity of a signed request.
 const SIGNED_FOR: Duration = Duration::from_secs(15 * 60);
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum time without progress. A server with slow disks takes long to store a part.
+const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Timeout for the start of a response, which includes sending a part, and between its chunks.
-const READ_TIMEOUT: Duration = Duration::from_secs(120);
+const REMEDIES: Remedies = {
+    let mut remedies = Remedies::new("AWS_CA_BUNDLE");
+    remedies.plain_http = Some("an http:// URL as --s3-endpoint");
+    remedies
+};
 
 /// Timeout for a whole body that is read into memory. S3 sends whitespace while it completes an upload.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10 * 60);
@@ -116,32 +120,13 @@ impl Bucket {
     }
 
     fn with_settings(bucket: &str, folder: &str, settings: Settings) -> Result<Self> {
-        // This fails only if a provider is already installed.
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let builder = || {
-            let builder = Client::builder().redirect(reqwest::redirect::Policy::none());
-            builder.connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT)
-        };
-        let trusting = |roots: Vec<Certificate>| {
-            let merged = builder().tls_certs_merge(roots.clone()).build();
-            // A machine without CA certificates can still use plain HTTP.
-            merged.or_else(|_| builder().tls_certs_only(roots).build())
-        };
-        let with_bundle = |path: &str| {
-            let roots = Certificate::from_pem_bundle(settings::read_text(path)?.as_bytes())?;
-            ensure!(!roots.is_empty(), "{path} has no certificate in PEM");
-            anyhow::Ok(trusting(roots)?)
-        };
         // The variable may be meant for another program, so it must not keep a member from starting.
-        let client = settings
-            .ca_bundle
-            .as_deref()
-            .map(with_bundle)
-            .transpose()
-            .unwrap_or_else(|error| {
-                tracing::warn!(error = format!("{error:#}"), "failed to load AWS_CA_BUNDLE");
-                None
-            });
+        let trust = Trust::host_and_file(settings.ca_bundle.as_deref().map(Path::new)).unwrap_or_else(|error| {
+            tracing::warn!(%error, "failed to load AWS_CA_BUNDLE");
+            Trust::HostAnd(Vec::new())
+        });
+        let mut options = Options::new(trust);
+        options.stall_timeout = STALL_TIMEOUT;
         Ok(Self {
             bucket: settings.bucket(bucket, &settings.region, false)?,
             confirmed: Mutex::default(),
@@ -151,7 +136,7 @@ impl Bucket {
                 format!("{folder}/")
             },
             settings,
-            client: client.map_or_else(|| trusting(Vec::new()), Ok)?,
+            client: options.client()?,
         })
     }
 
@@ -244,10 +229,7 @@ impl Bucket {
             }
             let sign: Sign<'_> = &|bucket, keys| bucket.upload_part(keys, &key, number, id).sign(SIGNED_FOR);
             let answer = self.send("upload", name, Method::PUT, sign, part.into()).await?;
-            let etag = answer
-                .headers()
-                .get(reqwest::header::ETAG)
-                .and_then(|etag| etag.to_str().ok());
+            let etag = answer.headers().get(ETAG).and_then(|etag| etag.to_str().ok());
             etags.push(etag.ok_or_else(|| not_s3("a part has no ETag"))?.to_owned());
         }
         let body = self
@@ -367,35 +349,38 @@ impl Bucket {
             if let Some((name, value)) = header {
                 request = request.header(name, value);
             }
-            if matches!(*method, Method::PUT | Method::POST) {
-                request = request
-                    .header(reqwest::header::CONTENT_LENGTH, body.len())
-                    .body(body.clone());
+            if *method == Method::POST {
+                request = request.header(CONTENT_LENGTH, body.len()).body(body.clone());
             }
-            let failure = match request.send().await {
+            let answer = if *method == Method::PUT {
+                self.client.upload(request, body.clone()).await
+            } else {
+                request.send().await.map_err(engenho_http::Error::from)
+            };
+            let failure = match answer {
                 Ok(answer) if answer.status().is_success() => return Ok(Ok(answer)),
                 Ok(answer) => {
                     let (status, headers) = (answer.status(), answer.headers().clone());
                     Ok(Refusal::new(status, &headers, &text(answer).await.unwrap_or_default()))
                 }
-                Err(error) => Err(error.without_url()),
+                Err(error) => Err(error),
             };
             let attempts = |usual: u32| self.settings.attempts.unwrap_or(usual).clamp(ATTEMPTS, ATTEMPTS_MAX);
             let (attempts, asked) = match &failure {
-                Ok(refusal) if refusal.is_throttled() => (attempts(THROTTLED_ATTEMPTS), refusal.retry_after),
-                Ok(refusal) if refusal.is_transient() => (attempts(ATTEMPTS), refusal.retry_after),
-                Ok(_) => (1, Duration::ZERO),
-                Err(_) => (attempts(ATTEMPTS), Duration::ZERO),
+                Ok(refusal) if refusal.is_throttled() => (attempts(THROTTLED_ATTEMPTS), Some(refusal.retry_after)),
+                Ok(refusal) if refusal.is_transient() => (attempts(ATTEMPTS), Some(refusal.retry_after)),
+                Err(error) if error.is_transient() => (attempts(ATTEMPTS), None),
+                _ => (1, None),
             };
-            let pause = BACKOFF.delay(attempt).max(asked);
-            paused = paused.saturating_add(pause);
-            if attempt >= attempts || paused > PAUSES_MAX {
+            let pause = retry::pause(&BACKOFF, attempt, attempts, asked);
+            let Some(pause) = pause.filter(|pause| paused + *pause <= PAUSES_MAX) else {
                 let server = bucket.base_url().origin().ascii_serialization();
-                return failure
-                    .map(Err)
-                    .with_context(|| format!("{failed}: check that {server} can be reached"));
-            }
-            attempt += 1;
+                return failure.map(Err).map_err(|error| match REMEDIES.describe_tls(&error) {
+                    Some(described) => anyhow!("{failed} at {server}: {described}"),
+                    None => anyhow!(error).context(format!("{failed}: check that {server} can be reached")),
+                });
+            };
+            (attempt, paused) = (attempt + 1, paused + pause);
             tokio::time::sleep(pause).await;
         }
     }
@@ -403,17 +388,8 @@ impl Bucket {
 
 /// Reads the body until it has more than `bytes` or ends.
 async fn read_past(answer: &mut Response, bytes: usize) -> Result<Vec<u8>> {
-    let read = async {
-        let mut body = Vec::new();
-        while body.len() <= bytes
-            && let Some(chunk) = answer.chunk().await.map_err(reqwest::Error::without_url)?
-        {
-            body.extend_from_slice(&chunk);
-        }
-        Ok(body)
-    };
-    let read = tokio::time::timeout(BODY_TIMEOUT, read).await;
-    read.map_err(|_| not_s3("the body does not end"))?
+    let read = tokio::time::timeout(BODY_TIMEOUT, engenho_http::read_past(answer, bytes)).await;
+    Ok(read.map_err(|_| not_s3("the body does not end"))??)
 }
 
 async fn text(mut answer: Response) -> Result<String> {

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use reqwest::{Method, Response, StatusCode};
+use engenho_http::{Method, Response, StatusCode};
 use rusty_s3::S3Action;
 
 use crate::refusal::Refusal;
@@ -33,7 +33,7 @@ impl Download {
 
     /// Returns the next piece, or `None` at the end.
     pub async fn chunk(&mut self) -> Result<Option<Bytes>> {
-        Ok(self.0.chunk().await.map_err(reqwest::Error::without_url)?)
+        Ok(self.0.chunk().await.map_err(engenho_http::Error::from)?)
     }
 }
 

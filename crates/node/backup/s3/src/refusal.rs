@@ -3,10 +3,8 @@
 use std::time::Duration;
 
 use engenho_host::escape::clean;
-use jiff::Timestamp;
-use jiff::fmt::rfc2822::DateTimeParser;
-use reqwest::header::HeaderMap;
-use reqwest::{StatusCode, Url};
+use engenho_http::header::HeaderMap;
+use engenho_http::{StatusCode, Url, retry};
 
 use super::settings::is_region;
 use super::xml::element;
@@ -25,12 +23,6 @@ pub(super) struct Refusal {
 impl Refusal {
     pub fn new(status: StatusCode, headers: &HeaderMap, body: &str) -> Self {
         let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
-        let date = |name: &str| DateTimeParser::new().parse_timestamp(header(name)?).ok();
-        let until_date = || {
-            let now = date("date").unwrap_or_else(Timestamp::now);
-            u64::try_from(date("retry-after")?.as_second() - now.as_second()).ok()
-        };
-        let seconds = header("retry-after").and_then(|text| text.parse::<u64>().ok());
         let region = header("x-amz-bucket-region").map(str::to_owned);
         let location = header("location").and_then(|url| Url::parse(url).ok());
         Self {
@@ -42,7 +34,7 @@ impl Refusal {
             region: region
                 .or_else(|| element(body, "Region"))
                 .filter(|region| is_region(region)),
-            retry_after: Duration::from_secs(seconds.or_else(until_date).unwrap_or(0)),
+            retry_after: retry::after(headers).unwrap_or_default(),
             location: location.map(|url| url.origin().ascii_serialization()),
         }
     }
@@ -69,7 +61,9 @@ impl Refusal {
 
     pub fn is_transient(&self) -> bool {
         self.is_throttled()
-            || matches!(self.status.as_u16(), 408 | 500 | 502..=599)
+            || retry::is_transient(self.status)
+            // Gateways such as Cloudflare have statuses of their own.
+            || matches!(self.status.as_u16(), 505..=599)
             || matches!(
                 self.code.as_str(),
                 "RequestTimeout"

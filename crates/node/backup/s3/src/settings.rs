@@ -105,7 +105,7 @@ fn keys(get: &dyn Fn(&str) -> Option<String>) -> Option<Credentials> {
     })
 }
 
-pub(super) fn read_text(path: &str) -> Result<String> {
+fn read_text(path: &str) -> Result<String> {
     let bytes = foundation::input::read(path, FILE_BYTES_MAX).with_context(|| format!("failed to read {path}"))?;
     ensure!(
         !bytes.starts_with(b"\xff\xfe") && !bytes.starts_with(b"\xfe\xff"),

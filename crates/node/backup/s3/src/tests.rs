@@ -15,10 +15,10 @@ async fn requests(variables: &str, responses: &[(u16, &str)], client: impl Async
     let port = address.port();
     let settings = resolve(&format!("{KEYS} AWS_ENDPOINT_URL=http://s3.test:{port} {variables}")).unwrap();
     let mut s3 = Bucket::with_settings("b", "", settings).unwrap();
-    let builder = Client::builder()
-        .resolve("s3.test", address)
-        .resolve("b.s3.test", address);
-    s3.client = builder.no_proxy().tls_certs_only([]).build().unwrap();
+    let mut options = Options::new(Trust::Unverified);
+    options.proxies = engenho_http::Proxies::default();
+    options.addresses = vec![("s3.test".to_owned(), address), ("b.s3.test".to_owned(), address)];
+    s3.client = options.client().unwrap();
     let server = async move {
         let mut seen = Vec::new();
         for (status, body) in responses {
@@ -146,4 +146,45 @@ async fn recursive_listing_never_drops_an_object() {
     };
     let seen = requests("", &[(200, good.as_str()), (200, bad.as_str())], client).await;
     assert!(!seen[0].contains("delimiter"));
+}
+
+#[tokio::test]
+async fn self_signed_server_needs_the_ca_bundle_and_is_not_retried_without_it() {
+    let key = rcgen::KeyPair::generate().unwrap();
+    let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let certificate = params.self_signed(&key).unwrap();
+    let key = rustls::pki_types::PrivateKeyDer::Pkcs8(key.serialize_der().into());
+    let config = rustls::ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![certificate.der().clone()], key)
+        .unwrap();
+    let tls = tokio_rustls::TlsAcceptor::from(std::sync::Arc::new(config));
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), format!("\u{feff}{}", certificate.pem())).unwrap();
+    for bundle in [format!(" AWS_CA_BUNDLE={}", file.path().display()), String::new()] {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let settings = resolve(&format!("{KEYS} AWS_ENDPOINT_URL=https://{address}{bundle}")).unwrap();
+        let s3 = Bucket::with_settings("b", "", settings).unwrap();
+        // It takes one connection, so a retry would end with another error.
+        let server = async {
+            let (stream, _) = listener.accept().await.unwrap();
+            drop(listener);
+            let Ok(stream) = tls.accept(stream).await else { return };
+            let mut stream = BufReader::new(stream);
+            while stream.read_line(&mut String::new()).await.unwrap() > 2 {}
+            stream.write_all(b"HTTP/1.1 204 X\r\n\r\n").await.unwrap();
+            stream.flush().await.unwrap();
+        };
+        let ((), deleted) = tokio::join!(Box::pin(server), Box::pin(s3.delete("a")));
+        if bundle.is_empty() {
+            let error = deleted.unwrap_err().to_string();
+            assert!(error.contains("set AWS_CA_BUNDLE"), "{error}");
+        } else {
+            deleted.unwrap();
+        }
+    }
 }

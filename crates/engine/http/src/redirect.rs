@@ -1,17 +1,19 @@
 //! Redirects, and the origins that may receive credentials. Pure.
 //!
-//! The client follows redirects itself. An HTTP library would hide which host sent a challenge, and would repeat a
-//! request body that holds a refresh token to any host.
+//! A client with credentials follows redirects itself, or not at all. An HTTP library would hide which host sent a
+//! challenge, and would repeat a request body that holds a refresh token to any host.
 
 use http::header::LOCATION;
 use http::{HeaderMap, StatusCode};
 use reqwest::Url;
 
+use crate::Error;
+
 /// Maximum number of redirects of one request, as in containerd.
-pub(super) const REDIRECTS_MAX: usize = 10;
+pub const REDIRECTS_MAX: usize = 10;
 
 /// Returns the target of a response to a request for `from`, or `None` if it is no redirect.
-pub(super) fn target(from: &Url, status: StatusCode, headers: &HeaderMap) -> Option<Result<Url, String>> {
+pub fn target(from: &Url, status: StatusCode, headers: &HeaderMap) -> Option<Result<Url, Error>> {
     let location = headers.get(LOCATION)?;
     if !matches!(status.as_u16(), 301..=303 | 307 | 308) {
         return None;
@@ -20,12 +22,12 @@ pub(super) fn target(from: &Url, status: StatusCode, headers: &HeaderMap) -> Opt
         .ok()
         .and_then(|text| from.join(text).ok());
     let url = url.filter(|url| matches!(url.scheme(), "http" | "https"));
-    Some(url.ok_or_else(|| "the target of a redirect is not an HTTP URL".to_owned()))
+    Some(url.ok_or(Error::RedirectTarget))
 }
 
 /// Returns whether `url` may receive the credentials of `owner`: it has the same scheme, host and port, or is that
 /// host's upgrade from HTTP to HTTPS.
-pub(super) fn is_same_party(owner: &Url, url: &Url) -> bool {
+pub fn is_same_party(owner: &Url, url: &Url) -> bool {
     let is_upgrade = (owner.scheme(), url.scheme()) == ("http", "https") && owner.port() == url.port();
     owner.origin() == url.origin() || is_upgrade && owner.host() == url.host()
 }

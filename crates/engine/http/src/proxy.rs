@@ -1,0 +1,187 @@
+//! HTTP proxies, and the hosts that bypass them.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use http::Uri;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::connect::proxy::Tunnel;
+use hyper_util::client::proxy::matcher::{Intercept, Matcher};
+use reqwest::{ClientBuilder, NoProxy, Proxy};
+use tokio::net::TcpStream;
+use tower::ServiceExt;
+
+use crate::Error;
+use crate::client::CONNECT_TIMEOUT;
+
+/// In the order of precedence.
+const VARIABLES: [&str; 3] = ["HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY"];
+/// Timeout for reaching the proxy of a tunnel. It leaves the caller time for a direct connection.
+const TUNNEL_DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The proxies of a client. The default is none.
+#[derive(Clone, Default)]
+pub struct Proxies {
+    /// The variables that are set, with their values.
+    urls: Vec<(&'static str, String)>,
+    /// The hosts that are reached directly, in reqwest's syntax.
+    bypass: String,
+}
+
+/// Omits the URLs, because they may contain passwords.
+impl std::fmt::Debug for Proxies {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Proxies").finish_non_exhaustive()
+    }
+}
+
+impl Proxies {
+    /// Reads `HTTP_PROXY`, `HTTPS_PROXY`, `ALL_PROXY` and `NO_PROXY`, in upper or lower case.
+    pub fn from_env() -> Self {
+        Self::from_variables(&|name| std::env::var(name).ok())
+    }
+
+    pub(crate) fn from_variables(environment: &dyn Fn(&str) -> Option<String>) -> Self {
+        let variable = |name: &str| {
+            let values = [environment(name), environment(&name.to_lowercase())];
+            values.into_iter().flatten().find(|value| !value.is_empty())
+        };
+        let urls = VARIABLES.into_iter().filter_map(|name| Some((name, variable(name)?)));
+        Self {
+            urls: urls.collect(),
+            bypass: bypass_list(&variable("NO_PROXY").unwrap_or_default()),
+        }
+    }
+
+    /// Sends every request through one proxy, such as the `proxy-url` of a kubeconfig.
+    pub fn only(url: String) -> Result<Self, Error> {
+        let proxies = Self {
+            urls: vec![("proxy-url", url)],
+            bypass: String::new(),
+        };
+        proxies.check().map(|()| proxies)
+    }
+
+    /// Fails if a proxy's URL is invalid. A client ignores such a proxy, with a warning.
+    pub fn check(&self) -> Result<(), Error> {
+        self.parsed().try_for_each(|proxy| proxy.map(drop))
+    }
+
+    fn parsed(&self) -> impl Iterator<Item = Result<Proxy, Error>> {
+        self.urls.iter().map(|(name, url)| {
+            let proxy = match *name {
+                "HTTP_PROXY" => Proxy::http(url),
+                "HTTPS_PROXY" => Proxy::https(url),
+                _ => Proxy::all(url),
+            };
+            proxy.map_err(|_| Error::ProxyUrl(name))
+        })
+    }
+
+    pub(crate) fn apply(&self, builder: ClientBuilder) -> ClientBuilder {
+        let mut builder = builder.no_proxy();
+        for proxy in self.parsed() {
+            match proxy {
+                Ok(proxy) => builder = builder.proxy(proxy.no_proxy(NoProxy::from_string(&self.bypass))),
+                Err(error) => tracing::warn!(%error, "failed to use a proxy; connecting without it"),
+            }
+        }
+        builder
+    }
+
+    /// Opens a tunnel to the server of an `https` URL with CONNECT. Returns `None` if no `http://` proxy applies to it,
+    /// or if the server has a private address.
+    pub async fn tunnel(&self, to: &Uri) -> Result<Option<TcpStream>, Error> {
+        let Some(proxy) = self.tunnel_proxy(to) else {
+            return Ok(None);
+        };
+        let host = to.host().unwrap_or_default().trim_matches(['[', ']']);
+        // Behind a proxy, public names often do not resolve.
+        let mut addresses = tokio::net::lookup_host((host, 0)).await.into_iter().flatten();
+        if addresses.any(|address| is_private(address.ip())) {
+            return Ok(None);
+        }
+        connect(&proxy, to).await.map(Some)
+    }
+
+    pub(crate) fn tunnel_proxy(&self, to: &Uri) -> Option<Intercept> {
+        let (_, url) = self.urls.iter().find(|(name, _)| *name != "HTTP_PROXY")?;
+        let proxy = Matcher::builder().https(url).no(&self.bypass).build().intercept(to)?;
+        (proxy.uri().scheme_str() == Some("http")).then_some(proxy)
+    }
+}
+
+pub(crate) async fn connect(proxy: &Intercept, to: &Uri) -> Result<TcpStream, Error> {
+    let mut connector = HttpConnector::new();
+    connector.set_connect_timeout(Some(TUNNEL_DIAL_TIMEOUT));
+    connector.set_nodelay(true);
+    let mut tunnel = Tunnel::new(proxy.uri().clone(), connector);
+    if let Some(credentials) = proxy.basic_auth() {
+        tunnel = tunnel.with_auth(credentials.clone());
+    }
+    match tokio::time::timeout(CONNECT_TIMEOUT, tunnel.oneshot(to.clone())).await {
+        Ok(Ok(stream)) => Ok(stream.into_inner()),
+        Ok(Err(error)) => Err(Error::Tunnel(Box::new(error))),
+        Err(_) => Err(Error::TimedOut),
+    }
+}
+
+/// Returns whether an address belongs to this host, a LAN or a VPN, which includes 100.64.0.0/10.
+fn is_private(address: IpAddr) -> bool {
+    let address = address.to_canonical();
+    let is_local = match address {
+        IpAddr::V4(v4) => v4.is_private() || v4.is_link_local() || matches!(v4.octets(), [100, 64..128, ..]),
+        IpAddr::V6(v6) => v6.is_unique_local() || v6.is_unicast_link_local(),
+    };
+    is_local || address.is_loopback() || address.is_unspecified()
+}
+
+/// Translates Go's `NO_PROXY` syntax into reqwest's, which supports neither ports nor `*.`. Go never proxies loopback.
+fn bypass_list(no_proxy: &str) -> String {
+    fn host(entry: &str) -> &str {
+        let entry = entry.trim();
+        let entry = entry.strip_prefix("*.").unwrap_or(entry);
+        match entry.strip_prefix('[') {
+            Some(rest) => rest.split(']').next().unwrap_or(rest),
+            None if entry.matches(':').count() == 1 => entry.split(':').next().unwrap_or(entry),
+            None => entry,
+        }
+    }
+    let mut all: Vec<&str> = no_proxy.split(',').map(host).filter(|host| !host.is_empty()).collect();
+    if all.contains(&"*") {
+        all.extend(["0.0.0.0/0", "::/0"]);
+    }
+    all.extend(["localhost", "127.0.0.0/8", "::1"]);
+    all.join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn loopback_and_every_form_of_no_proxy_bypass_the_proxy() {
+        assert_eq!(
+            bypass_list("registry:5000, *.corp.example,[fd00::1]:443,fd00::/8,,10.0.0.0/8"),
+            "registry,corp.example,fd00::1,fd00::/8,10.0.0.0/8,localhost,127.0.0.0/8,::1"
+        );
+    }
+
+    #[test]
+    fn lan_and_vpn_addresses_are_private() {
+        let is = |text: &str| is_private(text.parse().unwrap());
+        assert!(
+            ["192.168.1.5", "100.100.1.1", "::ffff:10.0.0.1", "fd00::1", "::1"]
+                .into_iter()
+                .all(is)
+        );
+        assert!(!["192.0.2.1", "100.128.0.1", "2001:db8::1"].into_iter().any(is));
+    }
+
+    #[test]
+    fn invalid_proxy_is_named_without_its_password() {
+        let proxies = Proxies::from_variables(&|name| (name == "https_proxy").then(|| "http://a:secret@[".to_owned()));
+        let error = proxies.check().unwrap_err().to_string();
+        assert_eq!(error, "HTTPS_PROXY is not the URL of an HTTP proxy");
+    }
+}
