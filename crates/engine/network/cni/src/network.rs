@@ -6,11 +6,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_client::{Client, Watch, WatchEvent};
 use foundation::Backoff;
-use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::Node;
-use kube::runtime::{WatchStreamExt, watcher};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -43,8 +42,6 @@ const CNI_CONFIG_POLL: Duration = Duration::from_secs(5);
 const FIREWALL_CHECK: Duration = Duration::from_secs(2);
 /// Backoff after a failed sync.
 const SYNC_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(30));
-/// Delay after the end of the Node watch.
-const WATCH_RETRY: Duration = Duration::from_secs(1);
 
 /// Readiness and problems of the pod network.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -291,7 +288,11 @@ impl Network {
     ///
     /// The client must be allowed to list and watch all Nodes, like the role `system:node-proxier`. A kubelet's client
     /// sees only its own Node.
-    pub fn run(&self, client: kube::Client, cancel: CancellationToken) -> BoxFuture<'_, ()> {
+    pub fn run(&self, client: impl Into<Client>, cancel: CancellationToken) -> BoxFuture<'_, ()> {
+        self.run_until(client.into(), cancel)
+    }
+
+    fn run_until(&self, client: Client, cancel: CancellationToken) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let run = async {
                 match &self.inner.plugins {
@@ -386,13 +387,12 @@ impl Network {
         Ok(())
     }
 
-    async fn follow_nodes(&self, client: kube::Client) {
+    async fn follow_nodes(&self, client: Client) {
         let _overlay = self.inner.loopback.open(&self.inner.options);
         if let Err(error) = self.resume().await {
             self.fail(&error);
         }
-        let watch = watcher(kube::Api::<Node>::all(client), watcher::Config::default()).default_backoff();
-        let mut watch = std::pin::pin!(watch);
+        let mut watch = client.all::<Node>().watch(Watch::all().paged());
         let mut changes = NetlinkMonitor::follow(&self.inner.options.interfaces());
         let (mut nodes, mut members) = (NodeCache::default(), self.inner.members.subscribe());
         let (mut keyring, mut tunnels) = (self.inner.keyring.subscribe(), self.inner.tunnels.subscribe());
@@ -402,19 +402,17 @@ impl Network {
         loop {
             tokio::select! {
                 event = watch.next() => match event {
-                    Some(Ok(event)) => {
-                        if nodes.take(event) {
-                            next = next.min(Instant::now() + DEBOUNCE);
-                        }
-                    }
-                    Some(Err(error)) => {
+                    WatchEvent::Failed(error) => {
                         tracing::debug!(%error, "failed to watch Nodes");
                         if nodes.all().is_none() {
                             self.fail(&Error::NotReady(format!("failed to watch Nodes: {error}")));
                         }
                     }
-                    // The watcher restarts by itself.
-                    None => tokio::time::sleep(WATCH_RETRY).await,
+                    event => {
+                        if nodes.take(event) {
+                            next = next.min(Instant::now() + DEBOUNCE);
+                        }
+                    }
                 },
                 _ = checks.tick() => {
                     let now = Some((firewall::generation().await, sysctl::are_bridges_filtered()));

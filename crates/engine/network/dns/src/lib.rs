@@ -25,6 +25,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use engenho_client::Client;
 use foundation::task;
 use futures_util::future::{BoxFuture, OptionFuture, join_all};
 use hickory_server::Server;
@@ -37,7 +38,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 #[allow(deprecated)]
-pub use compat::Figures;
+pub use compat::{DnsOptions, Figures};
 pub use stand_in::StandIn;
 pub use stats::{Counters, DnsStats};
 
@@ -47,10 +48,11 @@ use zone::Zone;
 
 /// Options of the cluster DNS server.
 #[derive(Clone)]
-pub struct DnsOptions {
+#[non_exhaustive]
+pub struct DnsSetup {
     /// Client that watches Services, EndpointSlices and Namespaces in the whole cluster. Without it the zone stays as
     /// loaded from `memory`.
-    pub client: Option<kube::Client>,
+    pub client: Option<Client>,
     /// Zone snapshot file: loaded at startup if it exists, and rewritten when the zone changes.
     pub memory: Option<PathBuf>,
     /// The cluster domain, such as `cluster.local`.
@@ -64,6 +66,21 @@ pub struct DnsOptions {
     pub resolv_conf: PathBuf,
     /// Stops the server.
     pub stop: CancellationToken,
+}
+
+impl DnsSetup {
+    /// Returns options without a client or a snapshot, which forward to the servers in `/etc/resolv.conf`.
+    pub fn new(domain: &str, listen: Vec<SocketAddr>, stop: CancellationToken) -> Self {
+        Self {
+            client: None,
+            memory: None,
+            domain: domain.to_owned(),
+            listen,
+            upstreams: Vec::new(),
+            resolv_conf: "/etc/resolv.conf".into(),
+            stop,
+        }
+    }
 }
 
 /// A failure to start the DNS server.
@@ -106,7 +123,11 @@ struct Shared {
 impl Dns {
     /// Starts listening and watching. Until the initial lists complete, unknown names get SERVFAIL, so that clients
     /// retry.
-    pub fn start(options: DnsOptions) -> BoxFuture<'static, Result<Self, DnsError>> {
+    pub fn start(options: impl Into<DnsSetup>) -> BoxFuture<'static, Result<Self, DnsError>> {
+        Self::launch(options.into())
+    }
+
+    fn launch(options: DnsSetup) -> BoxFuture<'static, Result<Self, DnsError>> {
         Box::pin(async move {
             let domain = Name::from_ascii(&options.domain)
                 .map_err(|error| error.to_string())
@@ -199,13 +220,13 @@ async fn listen(address: SocketAddr) -> io::Result<(SocketAddr, UdpSocket, TcpLi
 }
 
 async fn run(
-    options: DnsOptions,
+    options: DnsSetup,
     addresses: Vec<SocketAddr>,
     shared: Arc<Shared>,
     mut server: Server<Handler>,
     listeners: Vec<TcpListener>,
 ) {
-    let DnsOptions {
+    let DnsSetup {
         client,
         memory,
         upstreams,
@@ -240,12 +261,10 @@ async fn run(
 }
 
 /// Keeps the zone and its snapshot up to date. Never returns.
-async fn watch_cluster(client: kube::Client, shared: Arc<Shared>, memory: Option<PathBuf>) {
+async fn watch_cluster(client: Client, shared: Arc<Shared>, memory: Option<PathBuf>) {
     tokio::join!(
-        watch::services(client.clone(), &shared),
-        watch::slices(client.clone(), &shared),
-        watch::namespaces(client.clone(), &shared),
-        watch::custom(client.clone(), &shared, memory.as_deref()),
+        watch::records(&client, &shared),
+        watch::custom(&client, &shared, memory.as_deref()),
         OptionFuture::from(memory.as_deref().map(|path| snapshot::save_on_change(path, &shared))),
     );
 }

@@ -14,7 +14,7 @@ use tokio::net::UnixListener;
 use tokio::net::unix::pipe;
 use tokio::process::Command;
 
-use crate::{Dns, DnsError, DnsOptions};
+use crate::{Dns, DnsError, DnsSetup};
 
 const SOCKET: &str = "stand-in.sock";
 /// Time allowed for a stand-in to exit.
@@ -40,7 +40,7 @@ impl StandIn {
         reaper_name: "dns-reaper",
     };
 
-    /// Returns the [`DnsOptions::memory`] path for a server whose stand-in keeps its files in `dir`.
+    /// Returns the [`DnsSetup::memory`] path for a server whose stand-in keeps its files in `dir`.
     pub fn memory(dir: &Path) -> PathBuf {
         dir.join("names.json")
     }
@@ -87,7 +87,8 @@ impl StandIn {
     }
 
     /// Runs the stand-in until it is dismissed.
-    pub fn run(dir: &Path, options: DnsOptions) -> BoxFuture<'_, io::Result<()>> {
+    pub fn run(dir: &Path, options: impl Into<DnsSetup>) -> BoxFuture<'_, io::Result<()>> {
+        let options: DnsSetup = options.into();
         Box::pin(async move {
             let socket = ControlSocket::new(dir, SOCKET);
             let listener = socket.bind()?;
@@ -111,7 +112,7 @@ impl StandIn {
     }
 }
 
-async fn take_over(options: &DnsOptions) -> Result<Dns, DnsError> {
+async fn take_over(options: &DnsSetup) -> Result<Dns, DnsError> {
     for _ in 1..ATTEMPTS_MAX {
         match Dns::start(options.clone()).await {
             Err(DnsError::Listen { .. }) => tokio::time::sleep(PAUSE).await,

@@ -1,72 +1,39 @@
 //! Watches that feed the DNS zone: Namespaces, Services, EndpointSlices and the `kube-dns` ConfigMap.
 
 use std::collections::HashSet;
-use std::fmt::Debug;
-use std::pin::pin;
 
-use futures_util::StreamExt;
-use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Service};
-use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kube::api::Api;
-use kube::runtime::watcher::Event;
-use kube::runtime::{WatchStreamExt, watcher};
-use kube::{Client, Resource};
-use serde::de::DeserializeOwned;
+use engenho_client::{Client, Kind, Selector, Subscription, Watch, WatchEvent};
+use k8s_openapi::api::core::v1::ConfigMap;
 
 use crate::Shared;
 use crate::custom::Custom;
 use crate::zone::{ResourceKind, Zone, key};
 
-pub(crate) async fn namespaces(client: Client, shared: &Shared) {
-    follow(
-        Api::<Namespace>::all(client),
-        ResourceKind::Namespaces,
-        shared,
-        Zone::apply_namespace,
-    )
-    .await;
-}
-
-pub(crate) async fn services(client: Client, shared: &Shared) {
-    follow(
-        Api::<Service>::all(client),
-        ResourceKind::Services,
-        shared,
-        Zone::apply_service,
-    )
-    .await;
-}
-
-pub(crate) async fn slices(client: Client, shared: &Shared) {
-    follow(
-        Api::<EndpointSlice>::all(client),
-        ResourceKind::EndpointSlices,
-        shared,
-        Zone::apply_slice,
-    )
-    .await;
+/// Keeps the zone up to date. Never returns.
+pub(crate) async fn records(client: &Client, shared: &Shared) {
+    let services = client.all().watch(Watch::all());
+    let slices = client.all().watch(Watch::all().uncached());
+    let namespaces = client.all().watch(Watch::all());
+    tokio::join!(
+        follow(services, ResourceKind::Services, shared, Zone::apply_service),
+        follow(slices, ResourceKind::EndpointSlices, shared, Zone::apply_slice),
+        follow(namespaces, ResourceKind::Namespaces, shared, Zone::apply_namespace),
+    );
 }
 
 /// Watches the ConfigMap `kube-system/kube-dns`. Never returns.
-pub(crate) async fn custom(client: Client, shared: &Shared, memory: Option<&std::path::Path>) {
-    let api = Api::<ConfigMap>::namespaced(client, "kube-system");
-    let mut events = pin!(watcher(api, watcher::Config::default().fields("metadata.name=kube-dns")).default_backoff());
-    let (mut listed, mut applied) = (None, None);
-    while let Some(event) = events.next().await {
-        let map = match event {
-            Ok(Event::InitApply(map)) => {
-                listed = Some(map);
-                continue;
-            }
-            Ok(Event::InitDone) => listed.take(),
-            Ok(Event::Apply(map)) => Some(map),
-            Ok(Event::Delete(_)) => None,
-            Ok(Event::Init) | Err(_) => {
-                listed = None;
-                continue;
-            }
+pub(crate) async fn custom(client: &Client, shared: &Shared, memory: Option<&std::path::Path>) {
+    let watch = Watch::new(Selector::name("kube-dns")).paged().uncached();
+    let mut events = client.namespaced::<ConfigMap>("kube-system").watch(watch);
+    let mut applied = None;
+    loop {
+        let data = match events.next().await {
+            WatchEvent::Listed(list) if list.skipped().is_empty() => list.objects().last().and_then(|map| map.data),
+            WatchEvent::Applied(map) => map.data.clone(),
+            WatchEvent::Deleted(_) => None,
+            WatchEvent::Listed(_) | WatchEvent::Failed(_) => continue,
         };
-        let data = map.and_then(|map| map.data).unwrap_or_default();
+        let data = data.unwrap_or_default();
         if applied.as_ref() == Some(&data) {
             continue;
         }
@@ -89,36 +56,29 @@ pub(crate) async fn custom(client: Client, shared: &Shared, memory: Option<&std:
 
 /// Applies a resource's watch events to the zone. Never returns. The zone is unchanged while the API server is
 /// unavailable.
-async fn follow<K>(api: Api<K>, table: ResourceKind, shared: &Shared, apply: fn(&mut Zone, &K))
-where
-    K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
-{
-    let mut events = pin!(watcher(api, watcher::Config::default().streaming_lists()).default_backoff());
-    let mut read = HashSet::new();
+async fn follow<K: Kind>(mut events: Subscription<K>, table: ResourceKind, shared: &Shared, apply: fn(&mut Zone, &K)) {
     let mut trouble = false;
-    while let Some(event) = events.next().await {
-        let event = match event {
-            Ok(event) => event,
-            Err(error) => {
+    loop {
+        match events.next().await {
+            WatchEvent::Listed(list) => {
+                let mut present: HashSet<_> = list.skipped().iter().map(key).collect();
+                for object in list.objects() {
+                    present.insert(key(object.metadata()));
+                    apply(&mut shared.zone.write(), &object);
+                }
+                shared.zone.write().keep(table, &present);
+            }
+            WatchEvent::Applied(object) => apply(&mut shared.zone.write(), &object),
+            WatchEvent::Deleted(object) => shared.zone.write().remove(table, &key(object.metadata())),
+            WatchEvent::Failed(error) => {
                 // Log only the first of consecutive errors.
                 if !std::mem::replace(&mut trouble, true) {
                     tracing::warn!(resource = ?table, %error, "failed to watch resource; serving the last known DNS records");
                 }
                 continue;
             }
-        };
-        trouble = false;
-        let mut zone = shared.zone.write();
-        match event {
-            Event::Init => read.clear(),
-            Event::InitApply(object) => {
-                read.insert(key(object.meta()));
-                apply(&mut zone, &object);
-            }
-            Event::InitDone => zone.keep(table, &std::mem::take(&mut read)),
-            Event::Apply(object) => apply(&mut zone, &object),
-            Event::Delete(object) => zone.remove(table, &key(object.meta())),
         }
+        trouble = false;
         shared.changed.notify_one();
     }
 }

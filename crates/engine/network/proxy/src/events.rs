@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
+use engenho_client::Client;
 use k8s_openapi::api::core::v1::{Event, EventSource, ObjectReference};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use k8s_openapi::jiff::Timestamp;
-use kube::api::PostParams;
-use kube::{Api, Client};
 use tokio::sync::mpsc::{Receiver, Sender};
 
 use crate::desired::Owner;
@@ -68,8 +67,8 @@ pub async fn publish(client: Client, node: String, mut warnings: Receiver<Warnin
             last_timestamp: now,
             ..Event::default()
         };
-        let (events, params) = (Api::namespaced(client.clone(), namespace), PostParams::default());
-        let written = tokio::time::timeout(TIMEOUT, Box::pin(events.create(&params, &event))).await;
+        let events = client.namespaced::<Event>(namespace);
+        let written = tokio::time::timeout(TIMEOUT, events.create(&event)).await;
         if let Ok(Err(error)) = written {
             tracing::debug!(%error, "failed to write an Event");
         }

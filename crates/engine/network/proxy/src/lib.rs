@@ -49,9 +49,9 @@ mod ticker;
 mod watch;
 
 #[allow(deprecated)]
-pub use compat::{Figures, TableFigures};
+pub use compat::{Figures, ProxyOptions, TableFigures};
 pub use engenho_nft::reserved::{Destination, Holder, Reserved};
 pub use error::ProxyError;
 pub use offline::{PlanSize, plan_size};
-pub use proxy::{NodePorts, Proxy, ProxyOptions, probe, reserve_ports, reset};
+pub use proxy::{NodePorts, Proxy, ProxySetup, probe, reserve_ports, reset};
 pub use stats::{ProxyStats, TableStats};

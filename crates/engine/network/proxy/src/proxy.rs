@@ -3,13 +3,12 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use engenho_client::{Client, Selector, Watch};
 use engenho_nft::reserved::Reserved;
 use engenho_nft::{Protocol, Table, Version};
 use foundation::task;
 use futures_util::future::BoxFuture;
 use ipnet::IpNet;
-use kube::Client;
-use kube::runtime::watcher::Config;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -24,7 +23,7 @@ use crate::services::{self, LocalNode, Services};
 use crate::stats::SharedStats;
 use crate::syncer::TableSyncer;
 use crate::ticker::QUEUE_CAPACITY;
-use crate::watch::{CompactObject, Update, informer};
+use crate::watch::Source;
 use crate::{ProxyError, ProxyStats};
 
 /// Label selector that excludes the EndpointSlices of headless Services and of Services handled by another proxy.
@@ -34,7 +33,8 @@ const SLICES: &str = "!service.kubernetes.io/headless,!service.kubernetes.io/ser
 const OVERRIDDEN_MAX: usize = 8;
 
 /// Options of a node's proxy.
-pub struct ProxyOptions {
+#[non_exhaustive]
+pub struct ProxySetup {
     /// Client that watches Services, EndpointSlices, Nodes, NetworkPolicies, Pods and Namespaces in the whole cluster.
     pub client: Client,
     /// Name of this host's Node.
@@ -52,8 +52,31 @@ pub struct ProxyOptions {
     pub without_services: bool,
     /// Leaves NetworkPolicies to another plugin, and removes their rules.
     pub without_policies: bool,
+    /// Ports that Services must not take.
+    pub reserved: watch::Receiver<Arc<Reserved>>,
+    /// Client that writes Warning Events. Without it, warnings are only logged.
+    pub events: Option<Client>,
     /// Stops all tasks. The rules stay in the kernel.
     pub stop: CancellationToken,
+}
+
+impl ProxySetup {
+    /// Returns options that enable Services and NetworkPolicies, with NodePorts on all addresses.
+    pub fn new(client: impl Into<Client>, node_name: String, stop: CancellationToken) -> Self {
+        Self {
+            client: client.into(),
+            node_name,
+            node_addresses: Vec::new(),
+            pod_cidrs: Vec::new(),
+            local_addresses: Vec::new(),
+            node_ports: NodePorts::All,
+            without_services: false,
+            without_policies: false,
+            reserved: watch::channel(Arc::default()).1,
+            events: None,
+            stop,
+        }
+    }
 }
 
 /// The node addresses on which NodePorts are open.
@@ -86,20 +109,11 @@ impl Proxy {
     ///
     /// # Panics
     /// Outside of a tokio runtime.
-    pub fn start(options: ProxyOptions) -> Result<Self, ProxyError> {
-        Self::start_with(options, watch::channel(Arc::default()).1, None)
+    pub fn start(options: impl Into<ProxySetup>) -> Result<Self, ProxyError> {
+        Self::launch(options.into())
     }
 
-    /// Like [`Proxy::start`], but keeps Services off the `reserved` ports, and writes Warning Events with the client
-    /// `events`.
-    ///
-    /// # Errors
-    /// nftables is unavailable. Later failures are retried.
-    pub fn start_with(
-        options: ProxyOptions,
-        reserved: watch::Receiver<Arc<Reserved>>,
-        events: Option<Client>,
-    ) -> Result<Self, ProxyError> {
+    fn launch(mut options: ProxySetup) -> Result<Self, ProxyError> {
         let open = |table: &str, is_disabled: bool| match is_disabled {
             true => engenho_nft::remove(&Table::inet(table)).map(|()| None),
             false => TableSyncer::open(table).map(Some),
@@ -116,45 +130,48 @@ impl Proxy {
             stats: Arc::default(),
             tasks: TaskTracker::new(),
         };
-        if let Some(client) = events {
+        if let Some(client) = options.events.take() {
             let publishing = events::publish(client, options.node_name.clone(), unpublished);
             let publishing = options.stop.clone().run_until_cancelled_owned(publishing);
             task::critical("kube-proxy event recorder", publishing).spawn_tracked(&proxy.tasks);
         }
+        let source = Source {
+            client: options.client.clone(),
+            node: options.node_name.clone(),
+            stop: options.stop.clone(),
+        };
         if let Some(policies) = policies {
-            proxy.spawn_policies(&options, policies, receiver);
+            proxy.spawn_policies(&source, policies, receiver);
         }
         if let Some(services) = services {
-            proxy.spawn_services(options, services, reserved);
+            proxy.spawn_services(options, &source, services);
         }
         proxy.tasks.close();
         Ok(proxy)
     }
 
-    fn spawn_services(&self, options: ProxyOptions, syncer: TableSyncer, mut reserved: watch::Receiver<Arc<Reserved>>) {
+    fn spawn_services(&self, options: ProxySetup, source: &Source, syncer: TableSyncer) {
         let (changes, receiver) = mpsc::channel(QUEUE_CAPACITY);
-        let node = Config::default().fields(&format!("metadata.name={}", options.node_name));
-        self.follow(
-            "kube-proxy Service informer",
-            &options,
-            Config::default(),
-            services::Change::Service,
-            &changes,
-        );
-        self.follow(
-            "kube-proxy EndpointSlice informer",
-            &options,
-            Config::default().labels(SLICES),
-            services::Change::Slice,
-            &changes,
-        );
-        self.follow(
-            "kube-proxy Node informer",
-            &options,
-            node,
-            services::Change::Node,
-            &changes,
-        );
+        let slices = Watch::new(Selector::labels(SLICES)).uncached();
+        let node = Watch::new(Selector::name(&options.node_name));
+        for informer in [
+            source.informer(
+                "kube-proxy Service informer",
+                Watch::all(),
+                services::Change::Service,
+                &changes,
+            ),
+            source.informer(
+                "kube-proxy EndpointSlice informer",
+                slices,
+                services::Change::Slice,
+                &changes,
+            ),
+            source.informer("kube-proxy Node informer", node, services::Change::Node, &changes),
+        ] {
+            informer.spawn_tracked(&self.tasks);
+        }
+        let mut reserved = options.reserved;
         let ports = HealthPorts::new(options.node_ports.clone(), options.node_addresses.clone());
         let layout = Layout {
             pods: options.pod_cidrs,
@@ -195,36 +212,14 @@ impl Proxy {
         task::critical("Service syncer", syncing).spawn_tracked(&self.tasks);
     }
 
-    fn spawn_policies(&self, options: &ProxyOptions, syncer: TableSyncer, messages: Receiver<Message>) {
+    fn spawn_policies(&self, source: &Source, syncer: TableSyncer, messages: Receiver<Message>) {
         let wrap = |update| Message::Change(policies::Change::Policy(update));
-        self.follow(
-            "NetworkPolicy informer",
-            options,
-            Config::default(),
-            wrap,
-            &self.policies,
-        );
-        let watches = PodWatches::new(options.client.clone(), options.node_name.clone(), self.policies.clone());
+        let informer = source.informer("NetworkPolicy informer", Watch::all().uncached(), wrap, &self.policies);
+        informer.spawn_tracked(&self.tasks);
+        let watches = PodWatches::new(source.clone(), self.policies.clone());
         let worker = policies::Worker::new(syncer, self.stats.clone(), self.warnings.clone());
-        let syncing = policies::run(worker, messages, watches, options.stop.clone());
+        let syncing = policies::run(worker, messages, watches, source.stop.clone());
         task::critical("NetworkPolicy syncer", syncing).spawn_tracked(&self.tasks);
-    }
-
-    fn follow<T, M>(
-        &self,
-        name: &'static str,
-        options: &ProxyOptions,
-        config: Config,
-        wrap: impl Fn(Update<T>) -> M + Clone + Send + Sync + 'static,
-        updates: &Sender<M>,
-    ) where
-        T: CompactObject + Send + Sync + 'static,
-        T::Object:
-            kube::Resource<DynamicType = ()> + Clone + serde::de::DeserializeOwned + std::fmt::Debug + Send + 'static,
-        M: Send + 'static,
-    {
-        let (client, node, stop) = (options.client.clone(), options.node_name.clone(), options.stop.clone());
-        informer(name, client, config, node, wrap, updates.clone(), stop).spawn_tracked(&self.tasks);
     }
 
     /// Waits until a local pod's NetworkPolicies are enforced. Call it after attaching the pod and before starting its

@@ -1,15 +1,12 @@
 //! Informers of the proxy: watch API objects and forward a compact form of each.
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
-use std::pin::pin;
+use std::sync::Arc;
 
+use engenho_client::{Client, Key, Kind, Watch, WatchEvent};
 use foundation::task::{self, Task};
-use futures_util::StreamExt;
-use kube::runtime::watcher::{Config, Event};
-use kube::runtime::{WatchStreamExt, watcher};
-use kube::{Api, Client, Resource, ResourceExt};
-use serde::de::DeserializeOwned;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::{Metadata, Resource};
 use tokio::sync::mpsc::Sender;
 use tokio_util::sync::CancellationToken;
 
@@ -17,7 +14,7 @@ use crate::desired::Owner;
 
 /// The compact form of an API object, with only the fields that the proxy uses.
 pub trait CompactObject: Sized + PartialEq {
-    type Object;
+    type Object: Kind;
     /// State shared between conversions, such as interners.
     type Shared: Default + Send;
 
@@ -33,11 +30,18 @@ pub trait CompactObject: Sized + PartialEq {
 pub enum Update<T> {
     /// A complete list, which replaces the cache.
     All(Vec<T>),
+    /// A complete list, and the names of objects that keep their state because they could not be decoded.
+    AllBut(Vec<T>, Vec<Owner>),
     One(T),
     Gone(Owner),
 }
 
 impl<T: CompactObject> Update<T> {
+    /// Returns whether the update is a complete list.
+    pub fn is_list(&self) -> bool {
+        matches!(self, Self::All(_) | Self::AllBut(..))
+    }
+
     /// Applies the update to `known`. Calls `changed` with the old and new value of each object that differs.
     pub fn apply(self, known: &mut BTreeMap<Owner, T>, mut changed: impl FnMut(&Owner, Option<&T>, Option<&T>)) {
         let mut put = |known: &mut BTreeMap<Owner, T>, before: Option<T>, compact: T| {
@@ -58,6 +62,11 @@ impl<T: CompactObject> Update<T> {
                     changed(&name, Some(&compact), None);
                 }
             }
+            Self::AllBut(objects, kept) => {
+                let kept = Vec::from_iter(kept.iter().filter_map(|name| known.remove_entry(name)));
+                Self::All(objects).apply(known, changed);
+                known.extend(kept);
+            }
             Self::One(compact) => {
                 let before = known.remove(compact.name());
                 put(known, before, compact);
@@ -71,88 +80,101 @@ impl<T: CompactObject> Update<T> {
     }
 }
 
-/// Returns a task that sends updates until `stop`. After a panic it starts again with a relist.
-pub fn informer<T, M>(
-    name: &'static str,
-    client: Client,
-    config: Config,
-    node: String,
-    wrap: impl Fn(Update<T>) -> M + Clone + Send + Sync + 'static,
-    updates: Sender<M>,
-    stop: CancellationToken,
-) -> Task<()>
-where
-    T: CompactObject + Send + Sync + 'static,
-    T::Object: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + 'static,
-    M: Send + 'static,
-{
-    task::restarting_until(name, stop, move || {
-        follow(
-            client.clone(),
-            config.clone(),
-            node.clone(),
-            wrap.clone(),
-            updates.clone(),
-        )
-    })
+/// The API client and the node for which objects are converted.
+#[derive(Clone)]
+pub struct Source {
+    pub client: Client,
+    pub node: String,
+    pub stop: CancellationToken,
 }
 
-/// Sends updates until the receiver or the future is dropped. While the API server is unavailable nothing is sent, so
-/// caches keep their content. A relist arrives as one update.
-async fn follow<T, M>(client: Client, config: Config, node: String, wrap: impl Fn(Update<T>) -> M, updates: Sender<M>)
-where
-    T: CompactObject,
-    T::Object: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
-    <T::Object as Resource>::DynamicType: Default,
-{
-    let api = Api::<T::Object>::all(client);
-    let mut events = pin!(watcher(api, config.streaming_lists()).default_backoff());
-    let mut shared = T::Shared::default();
-    let mut all = BTreeMap::new();
-    let mut failing = false;
-    while let Some(event) = events.next().await {
-        let update = match event {
-            Ok(Event::Init) => {
-                all.clear();
-                continue;
-            }
-            Ok(Event::InitApply(object)) => {
-                let name = name_of(&object);
-                match T::new(object, &node, &mut shared) {
-                    Some(compact) => all.insert(name, compact),
-                    None => all.remove(&name),
-                };
-                continue;
-            }
-            Ok(Event::InitDone) => {
-                failing = false;
-                Update::All(std::mem::take(&mut all).into_values().collect())
-            }
-            Ok(Event::Apply(object)) => {
-                let name = name_of(&object);
-                T::new(object, &node, &mut shared).map_or(Update::Gone(name), Update::One)
-            }
-            Ok(Event::Delete(object)) => Update::Gone(name_of(&object)),
-            Err(error) => {
-                let kind = T::Object::kind(&Default::default()).into_owned();
-                if failing {
-                    tracing::debug!(kind, %error, "failed to watch resource again; retrying");
-                } else {
-                    tracing::warn!(kind, %error, "failed to watch resource; keeping the current nftables rules");
+impl Source {
+    /// Returns a task that sends updates until `stop`. After a panic it starts again with a list.
+    pub fn informer<T: CompactObject + Send + Sync + 'static, M: Send + 'static>(
+        &self,
+        name: &'static str,
+        watch: Watch,
+        wrap: impl Fn(Update<T>) -> M + Clone + Send + Sync + 'static,
+        updates: &Sender<M>,
+    ) -> Task<()> {
+        let source = self.clone();
+        let updates = updates.clone();
+        task::restarting_until(name, self.stop.clone(), move || {
+            source.clone().follow(watch.clone(), wrap.clone(), updates.clone())
+        })
+    }
+
+    /// Sends updates until the receiver or the future is dropped. While the API server is unavailable nothing is sent,
+    /// so caches keep their content.
+    async fn follow<T: CompactObject, M>(self, watch: Watch, wrap: impl Fn(Update<T>) -> M, updates: Sender<M>) {
+        let mut events = self.client.all::<T::Object>().watch(watch);
+        let mut shared = T::Shared::default();
+        let mut failing = false;
+        loop {
+            let update = match events.next().await {
+                WatchEvent::Listed(list) => {
+                    failing = false;
+                    let all = list
+                        .objects()
+                        .filter_map(|object| T::new(object, &self.node, &mut shared));
+                    Update::AllBut(all.collect(), list.skipped().iter().map(name_of).collect())
                 }
-                failing = true;
-                continue;
+                WatchEvent::Applied(object) => {
+                    let name = name_of(object.metadata());
+                    let compact = T::new(Arc::unwrap_or_clone(object), &self.node, &mut shared);
+                    compact.map_or(Update::Gone(name), Update::One)
+                }
+                WatchEvent::Deleted(object) => Update::Gone(name_of(object.metadata())),
+                WatchEvent::Failed(error) => {
+                    let kind = T::Object::KIND;
+                    if std::mem::replace(&mut failing, true) {
+                        tracing::debug!(kind, %error, "failed to watch resource again; retrying");
+                    } else {
+                        tracing::warn!(kind, %error, "failed to watch resource; keeping the current nftables rules");
+                    }
+                    continue;
+                }
+            };
+            if updates.send(wrap(update)).await.is_err() {
+                return;
             }
-        };
-        if updates.send(wrap(update)).await.is_err() {
-            return;
         }
     }
 }
 
-fn name_of(object: &impl ResourceExt) -> Owner {
-    match object.namespace() {
-        Some(namespace) => format!("{namespace}/{}", object.name_any()).into(),
-        None => object.name_any().into(),
+fn name_of(metadata: &ObjectMeta) -> Owner {
+    Key::of_metadata(metadata).to_string().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::api::core::v1::Namespace;
+
+    use super::*;
+
+    #[derive(PartialEq)]
+    struct Named(Owner);
+
+    impl CompactObject for Named {
+        type Object = Namespace;
+        type Shared = ();
+
+        fn new(object: Namespace, _: &str, (): &mut ()) -> Option<Self> {
+            Some(Self(name_of(&object.metadata)))
+        }
+
+        fn name(&self) -> &Owner {
+            &self.0
+        }
+    }
+
+    #[test]
+    fn list_keeps_objects_that_could_not_be_decoded() {
+        let mut known = BTreeMap::new();
+        Update::All(vec![Named("a".into()), Named("b".into())]).apply(&mut known, |_, _, _| {});
+        let mut changed = Vec::new();
+        Update::AllBut(Vec::new(), vec!["a".into()]).apply(&mut known, |name, _, _| changed.push(name.clone()));
+        assert_eq!(changed, [Owner::from("b")]);
+        assert_eq!(Vec::from_iter(known.into_keys()), [Owner::from("a")]);
     }
 }

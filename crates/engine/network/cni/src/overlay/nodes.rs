@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use engenho_client::WatchEvent;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
-use kube::runtime::watcher::Event;
 
 use super::NodeInfo;
 
@@ -16,42 +16,35 @@ const ADDRESS_TYPES: [&str; 2] = ["InternalIP", "ExternalIP"];
 #[derive(Debug, Default)]
 pub(crate) struct NodeCache {
     known: BTreeMap<String, NodeInfo>,
-    /// The relist in progress. It replaces `known` only when it is complete.
-    listed: BTreeMap<String, NodeInfo>,
     /// True once the initial list has completed.
     complete: bool,
 }
 
 impl NodeCache {
     /// Applies a watch event. Returns whether anything relevant to the network changed.
-    pub fn take(&mut self, event: Event<Node>) -> bool {
+    pub fn take(&mut self, event: WatchEvent<Node>) -> bool {
         match event {
-            Event::Init => {
-                self.listed.clear();
-                false
-            }
-            Event::InitApply(node) => {
-                self.listed.extend(named(&node));
-                false
-            }
-            Event::InitDone => {
-                let listed = std::mem::take(&mut self.listed);
-                let changed = !self.complete || listed != self.known;
-                (self.known, self.complete) = (listed, true);
-                changed
-            }
-            Event::Apply(node) => match named(&node) {
+            WatchEvent::Listed(list) => self.replace(list.objects()),
+            WatchEvent::Applied(node) => match named(&node) {
                 Some((name, node_info)) if self.known.get(&name) != Some(&node_info) => {
                     self.known.insert(name, node_info);
                     true
                 }
                 _ => false,
             },
-            Event::Delete(node) => {
-                let name = node.metadata.name.unwrap_or_default();
-                self.known.remove(&name).is_some()
+            WatchEvent::Deleted(node) => {
+                let name = node.metadata.name.as_deref().unwrap_or_default();
+                self.known.remove(name).is_some()
             }
+            WatchEvent::Failed(_) => false,
         }
+    }
+
+    fn replace(&mut self, nodes: impl Iterator<Item = Node>) -> bool {
+        let listed: BTreeMap<_, _> = nodes.filter_map(|node| named(&node)).collect();
+        let changed = !self.complete || listed != self.known;
+        (self.known, self.complete) = (listed, true);
+        changed
     }
 
     /// Returns the Nodes, or `None` before the initial list has completed.
@@ -135,23 +128,22 @@ mod tests {
     fn relist_takes_effect_only_when_complete() {
         let mut nodes = NodeCache::default();
         let (a, b) = (node("a", json!(["10.0.1.0/24"])), node("b", json!(["10.0.2.0/24"])));
-        for event in [Event::Init, Event::InitApply(a.clone()), Event::InitApply(b.clone())] {
-            assert!(!nodes.take(event));
-            assert!(nodes.all().is_none());
-        }
-        assert!(nodes.take(Event::InitDone));
+        assert!(nodes.all().is_none());
+        assert!(nodes.replace([a.clone(), b.clone()].into_iter()));
         assert_eq!(nodes.all().unwrap().len(), 2);
-        assert!(!nodes.take(Event::Apply(b.clone())), "a heartbeat changes nothing");
-        assert!(nodes.take(Event::Apply(node("b", json!(["10.0.3.0/24"])))));
-        assert!(!nodes.take(Event::Init));
-        assert!(!nodes.take(Event::InitApply(a)));
+        assert!(
+            !nodes.take(WatchEvent::Applied(b.clone().into())),
+            "a heartbeat changes nothing"
+        );
+        assert!(nodes.take(WatchEvent::Applied(node("b", json!(["10.0.3.0/24"])).into())));
+        assert!(!nodes.take(WatchEvent::Failed(engenho_client::Error::Stale.into())));
         assert_eq!(
             nodes.all().unwrap().len(),
             2,
             "nobody is gone before the list is complete"
         );
-        assert!(nodes.take(Event::InitDone));
+        assert!(nodes.replace([a].into_iter()));
         assert_eq!(nodes.all().unwrap().len(), 1);
-        assert!(!nodes.take(Event::Delete(b)));
+        assert!(!nodes.take(WatchEvent::Deleted(b.into())));
     }
 }

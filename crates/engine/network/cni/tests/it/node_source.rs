@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use engenho_cni::Peer;
 use engenho_nft::Table;
-use engenho_proxy::{NodePorts, Proxy, ProxyOptions};
+use engenho_proxy::{Proxy, ProxySetup};
 use serde_json::json;
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
@@ -139,17 +139,9 @@ pub fn start_proxy<const N: usize>(node: &Node, addresses: [&'static str; N], ap
             .build()
             .unwrap();
         let guard = runtime.enter();
-        let options = ProxyOptions {
-            client: api.client(),
-            node_name,
-            node_addresses: addresses.map(ip).to_vec(),
-            pod_cidrs: vec!["10.244.0.0/16".parse().unwrap(), "fd44::/48".parse().unwrap()],
-            local_addresses: Vec::new(),
-            node_ports: NodePorts::All,
-            without_services: false,
-            without_policies: false,
-            stop: CancellationToken::new(),
-        };
+        let mut options = ProxySetup::new(api.client(), node_name, CancellationToken::new());
+        options.node_addresses = addresses.map(ip).to_vec();
+        options.pod_cidrs = vec!["10.244.0.0/16".parse().unwrap(), "fd44::/48".parse().unwrap()];
         let proxy = Proxy::start(options).unwrap();
         drop(guard);
         (proxy, runtime)

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use engenho_dns::{Dns, DnsOptions};
+use engenho_dns::{Dns, DnsSetup};
 use foundation::Wait;
 use hickory_server::proto::op::{Edns, Message, Query, ResponseCode};
 use hickory_server::proto::rr::Name;
@@ -27,17 +27,11 @@ pub struct Server {
 impl Server {
     pub async fn start(api: &Api, upstreams: Vec<SocketAddr>, resolv_conf: PathBuf) -> Self {
         let stop = CancellationToken::new();
-        let dns = Dns::start(DnsOptions {
-            client: Some(api.client()),
-            memory: None,
-            domain: "cluster.local".to_owned(),
-            listen: vec!["127.0.0.1:0".parse().unwrap()],
-            upstreams,
-            resolv_conf,
-            stop: stop.clone(),
-        })
-        .await
-        .unwrap();
+        let mut setup = DnsSetup::new("cluster.local", vec!["127.0.0.1:0".parse().unwrap()], stop.clone());
+        setup.client = Some(api.client().into());
+        setup.upstreams = upstreams;
+        setup.resolv_conf = resolv_conf;
+        let dns = Dns::start(setup).await.unwrap();
         let address = dns.addresses()[0];
         Self { dns, address, stop }
     }

@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use engenho_client::{Selector, Watch};
 use engenho_sync::run_blocking;
-use kube::runtime::watcher::Config;
 use tokio::sync::mpsc::{Receiver, Sender};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
@@ -16,7 +16,7 @@ use crate::events::{self, Warning};
 use crate::stats::SharedStats;
 use crate::syncer::TableSyncer;
 use crate::ticker::{ResyncTicker, Wakeup};
-use crate::watch::informer;
+use crate::watch::Source;
 
 /// Field selector for the pods whose IPs are subject to NetworkPolicies.
 const PODS: &str = "spec.hostNetwork=false,status.phase!=Succeeded,status.phase!=Failed";
@@ -49,9 +49,8 @@ pub struct Worker {
 
 /// The Pod, Namespace and Node watches, which run only while there are NetworkPolicies.
 pub struct PodWatches {
-    pub client: kube::Client,
-    pub node: String,
-    pub messages: Sender<Message>,
+    source: Source,
+    messages: Sender<Message>,
     running: Option<(u32, [AbortOnDropHandle<()>; 3])>,
 }
 
@@ -71,47 +70,34 @@ pub async fn run(
         };
         let Some(back) = run_blocking(work).await else { return };
         worker = back;
-        watches.follow(worker.policies.watch_generation(), &stop);
+        watches.follow(worker.policies.watch_generation());
         ticker.check_in(worker.syncer.check_in(), checked);
     }
 }
 
 impl PodWatches {
     /// Starts no watch yet.
-    pub fn new(client: kube::Client, node: String, messages: Sender<Message>) -> Self {
+    pub fn new(source: Source, messages: Sender<Message>) -> Self {
         Self {
-            client,
-            node,
+            source,
             messages,
             running: None,
         }
     }
 
-    fn follow(&mut self, generation: Option<u32>, stop: &CancellationToken) {
+    fn follow(&mut self, generation: Option<u32>) {
         if self.running.as_ref().map(|(generation, _)| *generation) == generation {
             return;
         }
         self.running = generation.map(|generation| {
-            let (client, node, messages) = (self.client.clone(), self.node.clone(), self.messages.clone());
+            let Self { source, messages, .. } = &*self;
             let wrap = move |update| Message::Change(Change::Pod(generation, update));
-            let config = Config::default().fields(PODS);
-            let pods = informer(
-                "NetworkPolicy Pod informer",
-                client,
-                config,
-                node,
-                wrap,
-                messages,
-                stop.clone(),
-            );
-            let (client, node, messages) = (self.client.clone(), self.node.clone(), self.messages.clone());
+            let watch = Watch::new(Selector::fields(PODS)).uncached();
+            let pods = source.informer("NetworkPolicy Pod informer", watch, wrap, messages);
             let wrap = move |update| Message::Change(Change::Namespace(generation, update));
-            let (name, config) = ("NetworkPolicy Namespace informer", Config::default());
-            let namespaces = informer(name, client, config, node, wrap, messages, stop.clone());
-            let (client, node, messages) = (self.client.clone(), self.node.clone(), self.messages.clone());
+            let namespaces = source.informer("NetworkPolicy Namespace informer", Watch::all(), wrap, messages);
             let wrap = move |update| Message::Change(Change::Host(generation, update));
-            let (name, config) = ("NetworkPolicy Node informer", Config::default());
-            let hosts = informer(name, client, config, node, wrap, messages, stop.clone());
+            let hosts = source.informer("NetworkPolicy Node informer", Watch::all(), wrap, messages);
             let handles = [pods.spawn(), namespaces.spawn(), hosts.spawn()];
             (generation, handles.map(AbortOnDropHandle::new))
         });

@@ -112,11 +112,11 @@ impl Policies {
         match change {
             Change::Policy(update) => self.apply_policies(update, desired),
             Change::Pod(generation, update) if self.watch_generation() == Some(generation) => {
-                self.seen[1] |= matches!(update, Update::All(_));
+                self.seen[1] |= update.is_list();
                 self.apply_pods(update, desired);
             }
             Change::Namespace(generation, update) if self.watch_generation() == Some(generation) => {
-                self.seen[2] |= matches!(update, Update::All(_));
+                self.seen[2] |= update.is_list();
                 self.apply_namespaces(update, desired);
             }
             Change::Host(generation, update) if self.watch_generation() == Some(generation) => {
@@ -129,7 +129,7 @@ impl Policies {
     }
 
     fn apply_policies(&mut self, update: Update<PolicyInfo>, desired: &mut DesiredState) {
-        self.seen[0] |= matches!(update, Update::All(_));
+        self.seen[0] |= update.is_list();
         let before = self.policies.len();
         update.apply(&mut self.policies, |name, old, new| {
             self.selecting_hosts += usize::from(new.is_some_and(PolicyInfo::selects_hosts));
@@ -167,6 +167,9 @@ impl Policies {
     fn apply_pods(&mut self, update: Update<PodInfo>, desired: &mut DesiredState) {
         let update = match update {
             Update::All(pods) => Update::All(pods.into_iter().map(|pod| self.with_assigned_ips(pod)).collect()),
+            Update::AllBut(pods, kept) => {
+                Update::AllBut(pods.into_iter().map(|pod| self.with_assigned_ips(pod)).collect(), kept)
+            }
             Update::One(pod) => Update::One(self.with_assigned_ips(pod)),
             Update::Gone(name) => Update::Gone(name),
         };

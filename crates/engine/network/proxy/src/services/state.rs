@@ -98,13 +98,13 @@ impl Services {
         let changed = &mut self.changed;
         match change {
             Change::Service(update) => {
-                self.seen[0] |= matches!(update, Update::All(_));
+                self.seen[0] |= update.is_list();
                 update.apply(&mut self.services, |name, _, _| {
                     changed.insert(name.clone());
                 });
             }
             Change::Slice(update) => {
-                self.seen[1] |= matches!(update, Update::All(_));
+                self.seen[1] |= update.is_list();
                 let slices_of = &mut self.slices_of;
                 update.apply(&mut self.slices, |name, before, now| {
                     if let Some(slice) = before {
@@ -118,7 +118,7 @@ impl Services {
                 });
             }
             Change::Node(update) => {
-                self.seen[2] |= matches!(update, Update::All(_));
+                self.seen[2] |= update.is_list();
                 update.apply(&mut self.nodes, |_, _, _| {});
                 self.update_local_node();
             }

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use engenho_proxy::{NodePorts, Proxy, ProxyOptions};
+use engenho_proxy::{Proxy, ProxySetup};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
@@ -127,17 +127,9 @@ impl Testbed {
                 .unwrap();
             let stop = CancellationToken::new();
             let guard = runtime.enter();
-            let options = ProxyOptions {
-                client: api.client(),
-                node_name,
-                node_addresses: vec![address.parse().unwrap()],
-                pod_cidrs: vec!["10.1.0.0/16".parse().unwrap(), "fd01::/64".parse().unwrap()],
-                local_addresses: Vec::new(),
-                node_ports: NodePorts::All,
-                without_services: false,
-                without_policies: false,
-                stop: stop.clone(),
-            };
+            let mut options = ProxySetup::new(api.client(), node_name, stop.clone());
+            options.node_addresses = vec![address.parse().unwrap()];
+            options.pod_cidrs = vec!["10.1.0.0/16".parse().unwrap(), "fd01::/64".parse().unwrap()];
             let proxy = Proxy::start(options).unwrap();
             drop(guard);
             Running { proxy, runtime, stop }
