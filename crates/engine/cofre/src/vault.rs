@@ -7,6 +7,7 @@ use engenho_apimachinery::json::text;
 use engenho_apiserver::extension::Loopback;
 use engenho_apiserver::outbound::url;
 use engenho_controller_runtime::segment;
+use engenho_http::retry;
 use foundation::Backoff;
 use http::{HeaderMap, Method, Request, StatusCode};
 use serde::Deserialize;
@@ -164,11 +165,8 @@ fn active_node(status: StatusCode, headers: &HeaderMap, address: &str) -> Option
 
 /// Returns the delay before another attempt. 412 comes from a standby that does not know a new token yet.
 fn retry_pause(status: StatusCode, headers: &HeaderMap, attempt: u32) -> Option<Duration> {
-    let asked_s = headers
-        .get("retry-after")
-        .and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
-    let pause = BACKOFF.delay(attempt).max(Duration::from_secs(asked_s.unwrap_or(0)));
-    (attempt < ATTEMPTS && matches!(status.as_u16(), 412 | 429 | 500 | 502..=504)).then_some(pause)
+    let is_transient = retry::is_transient(status) || status == StatusCode::PRECONDITION_FAILED;
+    retry::pause(&BACKOFF, attempt, ATTEMPTS, retry::after(headers)).filter(|_| is_transient)
 }
 
 /// Returns the cause of an error response. Vault's 404 has no `errors`.

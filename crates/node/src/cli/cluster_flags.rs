@@ -63,7 +63,7 @@ fn issuer(text: &str) -> Result<String, String> {
         && text
             .bytes()
             .all(|byte| byte.is_ascii_graphic() && !b"?#@".contains(&byte));
-    match is_plain && text.starts_with("https://") && reqwest::Url::parse(text).is_ok() {
+    match is_plain && text.starts_with("https://") && engenho_http::Url::parse(text).is_ok() {
         true => Ok(text.to_owned()),
         false => Err("expected an https:// URL without a user, query or fragment".to_owned()),
     }

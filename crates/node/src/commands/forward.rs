@@ -2,17 +2,15 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use engenho_admin::Target;
 use engenho_admin::remote::KubeContext;
 use engenho_engine::pki::Kubeconfig;
+use engenho_http::{Client, Identity, Options, Proxies, Trust, pem};
 use foundation::task;
 use futures_util::future::select_ok;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::Value;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -36,7 +34,7 @@ fn address(server: &str) -> Option<SocketAddr> {
 }
 
 /// Returns the local address, the members, and a client with the context's credentials.
-fn read(path: &Path, context: Option<&str>) -> Result<(SocketAddr, Vec<SocketAddr>, reqwest::Client)> {
+fn read(path: &Path, context: Option<&str>) -> Result<(SocketAddr, Vec<SocketAddr>, Client)> {
     let yaml = foundation::input::read(path, FILE_BYTES_MAX)?;
     let document = Document::parse(&yaml)?;
     let access = document.access(context)?;
@@ -52,24 +50,13 @@ fn read(path: &Path, context: Option<&str>) -> Result<(SocketAddr, Vec<SocketAdd
     Ok((local, members, client(&access)?))
 }
 
-pub(super) fn client(access: &Kubeconfig) -> Result<reqwest::Client> {
-    let mut roots = rustls::RootCertStore::empty();
-    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(access.authority_pem.as_bytes()).flatten());
-    let chain = CertificateDer::pem_slice_iter(access.client.certificate_pem().as_bytes())
-        .flatten()
-        .collect();
-    let tls = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_client_auth_cert(
-            chain,
-            PrivateKeyDer::from_pem_slice(access.client.key_pem().as_bytes())?,
-        )?;
-    Ok(reqwest::Client::builder()
-        .tls_backend_preconfigured(tls)
-        .no_proxy()
-        .timeout(CHECK)
-        .build()?)
+pub(super) fn client(access: &Kubeconfig) -> Result<Client> {
+    let mut options = Options::new(Trust::Only(pem::certificates(access.authority_pem.as_bytes())));
+    let (chain, key) = (access.client.certificate_pem(), access.client.key_pem());
+    options.identity = Some(Identity::from_pem(chain.as_bytes(), key.as_bytes())?);
+    options.proxies = Proxies::default();
+    options.timeout = Some(CHECK);
+    Ok(options.client()?)
 }
 
 /// Runs the command until the process is stopped.
@@ -108,7 +95,7 @@ pub async fn forward(target: &Target) -> Result<(), CommandError> {
 }
 
 /// Returns the member if it is ready. Any refusal of the credentials also shows that it serves.
-async fn check(client: &reqwest::Client, member: SocketAddr) -> Result<SocketAddr> {
+async fn check(client: &Client, member: SocketAddr) -> Result<SocketAddr> {
     let status = client.get(format!("https://{member}/readyz")).send().await?.status();
     ensure!(!status.is_server_error(), "{member} is not ready");
     Ok(member)
@@ -116,7 +103,7 @@ async fn check(client: &reqwest::Client, member: SocketAddr) -> Result<SocketAdd
 
 /// Keeps `current` at a healthy member, and learns of new members.
 async fn follow_members(
-    client: &reqwest::Client,
+    client: &Client,
     seeds: Vec<SocketAddr>,
     current: &watch::Sender<Option<SocketAddr>>,
 ) -> Result<(), CommandError> {
@@ -153,7 +140,7 @@ async fn follow_members(
     }
 }
 
-async fn replicas(client: &reqwest::Client, member: SocketAddr) -> Result<Vec<SocketAddr>> {
+async fn replicas(client: &Client, member: SocketAddr) -> Result<Vec<SocketAddr>> {
     let slice: Value = client
         .get(format!("https://{member}/{ENDPOINTS}"))
         .send()

@@ -1,38 +1,27 @@
 //! Authenticated GET requests to the server of a kubeconfig. No other method can be sent.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
 use data_encoding::BASE64_MIME;
 use engenho_admin::remote::KubeContext;
+use engenho_client::{BoxError, Client, read_body};
+use engenho_http::{Identity, Options, Proxies, Trust};
 use foundation::input;
 use http::{Request, Response, header};
-use http_body_util::{BodyExt, Limited};
-use kube::client::{AuthError, ConfigExt};
+use kube::client::AuthError;
 use kube::config::KubeconfigError;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const USER_AGENT: &str = concat!("engenho-import/", env!("CARGO_PKG_VERSION"));
-
-pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 #[derive(Clone)]
 pub(super) struct Transport {
     /// The server's URL, without a trailing slash.
     pub server: String,
+    /// Private, because it could write.
     client: Client,
-}
-
-#[derive(Clone)]
-enum Client {
-    Kube(kube::Client),
-    /// For the X.509 v1 client certificates of MicroK8s, which kube refuses to load.
-    OldCertificate(reqwest::Client),
 }
 
 impl Transport {
@@ -59,9 +48,10 @@ impl Transport {
         config.connect_timeout = Some(CONNECT_TIMEOUT);
         let server = config.cluster_url.to_string().trim_end_matches('/').to_owned();
         let client = match kube::Client::try_from(config.clone()) {
-            Ok(client) => Ok(Client::Kube(client)),
+            Ok(client) => Ok(Client::from(client)),
+            // kube refuses to load the X.509 v1 client certificates of MicroK8s.
             Err(kube::Error::RustlsTls(error)) if error.to_string().contains("UnsupportedCertVersion") => {
-                with_old_certificate(config).map(Client::OldCertificate)
+                with_old_certificate(config).map(|http| over(http, server.clone()))
             }
             Err(error) => Err(anyhow!(describe(&error))),
         };
@@ -71,28 +61,28 @@ impl Transport {
         Ok(Self { server, client })
     }
 
-    /// Sends a GET. A body of more than `bytes_max` fails with [`http_body_util::LengthLimitError`].
-    pub async fn get(&self, path: &str, bytes_max: usize) -> Result<Response<Bytes>, BoxError> {
-        let request = Request::builder()
+    /// Sends a GET, and reads a body of at most `bytes_max` bytes.
+    pub async fn get(&self, path: &str, bytes_max: usize) -> engenho_client::Result<Response<Bytes>> {
+        let request = Request::get(path)
             .header(header::ACCEPT, "application/json")
-            .header(header::USER_AGENT, USER_AGENT);
-        let (head, body) = match &self.client {
-            Client::Kube(client) => {
-                let (head, body) = client
-                    .send(request.uri(path).body(Bytes::new().into())?)
-                    .await?
-                    .into_parts();
-                (head, Limited::new(body, bytes_max).collect().await?)
-            }
-            Client::OldCertificate(client) => {
-                let request = request.uri(format!("{}{path}", self.server)).body(Bytes::new())?;
-                let (head, body) =
-                    Response::<reqwest::Body>::from(client.execute(request.try_into()?).await?).into_parts();
-                (head, Limited::new(body, bytes_max).collect().await?)
-            }
-        };
-        Ok(Response::from_parts(head, body.to_bytes()))
+            .header(header::USER_AGENT, USER_AGENT)
+            .body(Bytes::new());
+        let request = request.map_err(|error| engenho_client::Error::Request(error.to_string()))?;
+        let (head, body) = self.client.send(request).await?.into_parts();
+        Ok(Response::from_parts(head, read_body(body, bytes_max).await?))
     }
+}
+
+/// Returns a client that sends each request to `server` as a GET.
+fn over(http: engenho_http::Client, server: String) -> Client {
+    Client::new(move |request: Request<Bytes>| {
+        let http = http.clone();
+        let url = format!("{server}{}", request.uri());
+        async move {
+            let response = http.get(url).headers(request.into_parts().0.headers).send().await?;
+            Ok::<_, BoxError>(Response::<engenho_http::Body>::from(response))
+        }
+    })
 }
 
 /// Returns the root cause of an error, without the output of an exec plugin, which can be a credential.
@@ -108,8 +98,8 @@ pub(super) fn describe(error: &(dyn std::error::Error + 'static)) -> String {
     }
 }
 
-/// Builds a client that presents its certificate without parsing it. The server is verified as usual.
-fn with_old_certificate(mut config: kube::Config) -> anyhow::Result<reqwest::Client> {
+/// Builds a client that can present the certificate. The server is verified as usual.
+fn with_old_certificate(mut config: kube::Config) -> anyhow::Result<engenho_http::Client> {
     let user = serde_json::to_value(std::mem::take(&mut config.auth_info))?;
     if config.tls_server_name.is_some() || !user["as"].is_null() {
         bail!("an X.509 v1 client certificate works only without `tls-server-name` and `as`");
@@ -119,18 +109,17 @@ fn with_old_certificate(mut config: kube::Config) -> anyhow::Result<reqwest::Cli
         (None, Some(file)) => Ok(input::read(file, input::FILE_BYTES_MAX)?),
         (None, None) => Err(anyhow!("an X.509 v1 client certificate needs `{field}`")),
     };
-    let chain = CertificateDer::pem_slice_iter(&pem("client-certificate")?).collect::<Result<_, _>>()?;
-    let key = PrivateKeyDer::from_pem_slice(&pem("client-key")?)?;
-    let mut tls = config.rustls_client_config()?;
-    let key = tls.crypto_provider().key_provider.load_private_key(key)?;
-    tls.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key)));
-    let mut builder = reqwest::Client::builder()
-        .tls_backend_preconfigured(tls)
-        .redirect(reqwest::redirect::Policy::none())
-        .connect_timeout(CONNECT_TIMEOUT)
-        .no_proxy();
-    if let Some(proxy) = &config.proxy_url {
-        builder = builder.proxy(reqwest::Proxy::all(proxy.to_string())?);
-    }
-    Ok(builder.build()?)
+    let mut options = Options::new(match config.root_cert {
+        _ if config.accept_invalid_certs => Trust::Unverified,
+        Some(certificates) => Trust::Only(certificates.into_iter().map(Into::into).collect()),
+        None => Trust::HostAnd(Vec::new()),
+    });
+    options.identity = Some(Identity::from_pem(&pem("client-certificate")?, &pem("client-key")?)?);
+    options.proxies = match config.proxy_url {
+        Some(proxy) => Proxies::only(proxy.to_string())?,
+        None => Proxies::default(),
+    };
+    // The caller limits each request.
+    options.stall_timeout = Duration::from_secs(3600);
+    Ok(options.client()?)
 }

@@ -58,10 +58,8 @@ pub enum AcmeError {
     Api(#[from] Box<ControlError>),
     #[error(transparent)]
     Protocol(#[from] instant_acme::Error),
-    #[error(transparent)]
-    Http(#[from] reqwest::Error),
-    #[error(transparent)]
-    Tls(#[from] rustls::Error),
+    #[error("{0}")]
+    Http(String),
     #[error(transparent)]
     Csr(#[from] rcgen::Error),
     #[error(transparent)]

@@ -4,22 +4,17 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
+use engenho_http::{Client, Options, Remedies, RequestBuilder, Response, Trust, pem, retry};
 use http::header::RETRY_AFTER;
 use http_body_util::BodyExt;
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient};
-use jiff::Timestamp;
-use jiff::fmt::rfc2822::DateTimeParser;
 use parking_lot::Mutex;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 
 use super::error::AcmeError;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
-/// The longest period of Let's Encrypt's rate limits.
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(7 * 86_400);
 
 /// The `Retry-After` of the latest response. The errors of instant-acme do not carry it.
 #[derive(Clone, Default)]
@@ -31,64 +26,50 @@ impl RetryAfter {
     }
 }
 
-/// Parses seconds or a date.
-fn parse_retry_after(text: &str, now: Timestamp) -> Option<Duration> {
-    let seconds = text.trim().parse::<u64>().ok().or_else(|| {
-        let date = DateTimeParser::new().parse_timestamp(text.trim()).ok()?;
-        Some(u64::try_from(date.as_second() - now.as_second()).unwrap_or(0))
-    })?;
-    Some(Duration::from_secs(seconds).min(RETRY_AFTER_MAX))
+fn failed(error: impl Into<engenho_http::Error>) -> AcmeError {
+    AcmeError::Http(Remedies::new("ca.crt in the ConfigMap kube-system/engenho-acme").describe(error))
 }
 
 #[derive(Clone)]
 pub struct Http {
-    client: reqwest::Client,
+    client: Client,
     retry_after: RetryAfter,
 }
 
 impl Http {
     /// `ca_pem` has CAs that are trusted besides the host's.
     pub fn new(ca_pem: &str, retry_after: &RetryAfter) -> Result<Self, AcmeError> {
-        let mut roots = rustls::RootCertStore::empty();
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        roots.add_parsable_certificates(CertificateDer::pem_slice_iter(ca_pem.as_bytes()).flatten());
-        let tls = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
-        let tls = tls
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
-        let builder = reqwest::Client::builder()
-            .tls_backend_preconfigured(tls)
-            .https_only(true);
+        let mut options = Options::new(Trust::HostAnd(pem::certificates(ca_pem.as_bytes())));
+        options.timeout = Some(REQUEST_TIMEOUT);
+        options.follows_https_redirects = true;
         Ok(Self {
-            client: builder.user_agent("engenho").timeout(REQUEST_TIMEOUT).build()?,
+            client: options.client().map_err(failed)?,
             retry_after: retry_after.clone(),
         })
     }
 
     pub async fn get_json(&self, url: &str) -> Result<serde_json::Value, AcmeError> {
         let (response, body) = self.exchange(self.client.get(url)).await?;
-        response.error_for_status()?;
+        response.error_for_status().map_err(failed)?;
         Ok(serde_json::from_slice(&body)?)
     }
 
-    async fn exchange(&self, request: reqwest::RequestBuilder) -> Result<(reqwest::Response, Bytes), AcmeError> {
-        let mut response = request.send().await?;
-        let header = response.headers_mut().remove(RETRY_AFTER);
-        let delay = header.and_then(|value| parse_retry_after(value.to_str().ok()?, Timestamp::now()));
+    async fn exchange(&self, request: RequestBuilder) -> Result<(Response, Bytes), AcmeError> {
+        let mut response = request.send().await.map_err(failed)?;
+        let delay = retry::after(response.headers());
+        response.headers_mut().remove(RETRY_AFTER);
         *self.retry_after.0.lock() = delay;
         if let Some(delay) = delay {
             // instant-acme would panic on a value that overflows its clock.
             response.headers_mut().insert(RETRY_AFTER, delay.as_secs().into());
         }
-        let mut body = BytesMut::new();
-        while let Some(chunk) = response.chunk().await? {
-            body.extend_from_slice(&chunk);
-            if body.len() > RESPONSE_BYTES_MAX {
-                return Err(AcmeError::ResponseTooLarge);
-            }
+        let body = engenho_http::read_past(&mut response, RESPONSE_BYTES_MAX)
+            .await
+            .map_err(failed)?;
+        if body.len() > RESPONSE_BYTES_MAX {
+            return Err(AcmeError::ResponseTooLarge);
         }
-        Ok((response, body.freeze()))
+        Ok((response, body.into()))
     }
 }
 
@@ -139,31 +120,5 @@ impl<H: HttpClient> HttpClient for CheckedDirectory<H> {
             }
             Ok(response)
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn retry_after_is_seconds_or_a_date() {
-        let now: Timestamp = "2015-10-21T07:00:00Z".parse().unwrap();
-        let texts = [
-            "120",
-            "Wed, 21 Oct 2015 07:28:00 GMT",
-            "Tue, 20 Oct 2015 07:28:00 GMT",
-            "soon",
-        ];
-        let seconds = texts.map(|text| parse_retry_after(text, now).map(|delay| delay.as_secs()));
-        assert_eq!(seconds, [Some(120), Some(1_680), Some(0), None]);
-    }
-
-    proptest::proptest! {
-        #[test]
-        fn retry_after_is_bounded(text in "[0-9]{1,22}|[0-3][0-9] Oct [0-9]{4} 07:28:00 GMT|.{0,40}") {
-            let delay = parse_retry_after(&text, Timestamp::UNIX_EPOCH);
-            proptest::prop_assert!(delay.unwrap_or_default() <= RETRY_AFTER_MAX);
-        }
     }
 }

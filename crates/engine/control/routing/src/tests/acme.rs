@@ -118,7 +118,12 @@ async fn serve(ca: &Mutex<Ca>, tls: &TlsAcceptor, stream: TcpStream) -> Option<(
 async fn start(host: &'static str) -> (World, Arc<Mutex<Ca>>) {
     let (world, listener) = (world(&["a"]).await, TcpListener::bind("127.0.0.1:0").await.unwrap());
     let base = format!("https://{}", listener.local_addr().unwrap());
-    let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    // As from `openssl req -x509`, the server's own certificate is marked as a CA.
+    let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let signing_key = rcgen::KeyPair::generate().unwrap();
+    let cert = params.self_signed(&signing_key).unwrap();
+    let own = rcgen::CertifiedKey { cert, signing_key };
     let data = json!({"directory": format!("{base}/directory"), "ca.crt": own.cert.pem()});
     let settings = json!({"metadata": {"name": "engenho-acme"}, "data": data});
     world

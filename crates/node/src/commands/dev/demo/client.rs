@@ -35,7 +35,7 @@ pub struct Node {
 
 /// State that the requests share with the loop that watches the members.
 pub struct DemoClient {
-    http: reqwest::Client,
+    http: engenho_http::Client,
     kubeconfig: PathBuf,
     /// API addresses of the members that are running and ready.
     pub servers: RefCell<Vec<SocketAddr>>,
@@ -172,9 +172,8 @@ impl DemoClient {
     /// Applies an object through the member whose `turn` it is.
     async fn apply(&self, turn: u64, path: &str, mut object: Value) -> Result<Value> {
         object["metadata"] = json!({"name": path.rsplit('/').next()});
-        let request = self
-            .http
-            .patch(self.api_url(turn, &format!("{path}?fieldManager=engenho-dev&force=true"))?);
+        let url = self.api_url(turn, &format!("{path}?fieldManager=engenho-dev&force=true"))?;
+        let request = self.http.request(http::Method::PATCH, url);
         let request = request.header(http::header::CONTENT_TYPE, "application/apply-patch+yaml");
         let response = request.body(object.to_string()).timeout(load::DEADLINE).send().await?;
         let status = response.status();
