@@ -104,9 +104,15 @@ impl Cache {
             }
             return Some(change);
         }
-        let Some(objects) = self.objects.as_ref().filter(|_| queue.needs_list) else {
-            return queue.error.take().map(Delivery::Failed);
-        };
+        if queue.needs_list && self.objects.is_some() {
+            return self.take_list(id);
+        }
+        queue.error.take().map(Delivery::Failed)
+    }
+
+    fn take_list(&mut self, id: u64) -> Option<Delivery> {
+        let objects = self.objects.as_ref()?;
+        let queue = self.queues.get_mut(&id)?;
         queue.needs_list = false;
         queue.has_listed = true;
         let mut snapshot = Snapshot::default();
@@ -161,6 +167,16 @@ impl Cache {
 
     /// Removes an object. If its final state cannot be decoded, subscribers learn of the deletion from a list.
     pub fn delete(&mut self, key: &Key, last: Option<&Object>) {
+        // A first list that has not been taken is made now, or its subscriber would never see the deletion.
+        let unlisted = self.queues.iter().filter(|(_, queue)| !queue.has_listed);
+        for id in Vec::from_iter(unlisted.map(|(id, _)| *id)) {
+            if self.objects.is_some()
+                && let Some(list) = self.take(id)
+                && let Some(queue) = self.queues.get_mut(&id)
+            {
+                queue.changes.insert(self.sequence, (key.clone(), list));
+            }
+        }
         self.sequence += 1;
         if let Some(objects) = &mut self.objects {
             objects.remove(key);
