@@ -6,21 +6,16 @@
 //! only.
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_client::{Client, Error, Key, Kind, Selector, Watch, WatchEvent};
 use engenho_mounts::secret_references;
 use engenho_podspec::References;
-use futures_util::StreamExt;
 use futures_util::future::try_join_all;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Secret, Service};
 use k8s_openapi::api::node::v1::RuntimeClass;
-use kube::api::Api;
-use kube::runtime::reflector::{Store, store::Writer};
-use kube::runtime::{WatchStreamExt, watcher};
 use parking_lot::Mutex;
-use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -49,26 +44,29 @@ pub(crate) struct EnvSources {
     pub secrets: BTreeMap<String, Arc<Secret>>,
 }
 
+/// The Services of all namespaces, or `None` until they are first listed.
+type Services = Option<BTreeMap<Key, Arc<Service>>>;
+
 /// Fetches objects on demand, and watches the objects that all pods need.
 pub(crate) struct ApiObjects {
-    client: kube::Client,
+    client: Client,
     config_maps: FallbackCache<ConfigMap>,
     secrets: FallbackCache<Secret>,
     /// Secrets with their references resolved, by pod UID and name.
     resolved: FallbackCache<Secret>,
     classes: FallbackCache<RuntimeClass>,
-    services: Store<Service>,
+    services: watch::Receiver<Services>,
     node: watch::Receiver<Option<Arc<Node>>>,
 }
 
 impl ApiObjects {
     /// Returns the reader, and the future that runs the Service and Node informers until `stop` is cancelled.
     pub fn new(
-        client: kube::Client,
+        client: Client,
         node_name: String,
         stop: CancellationToken,
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
-        let writer = Writer::<Service>::default();
+        let (writer, services) = watch::channel(None);
         let (own, node) = watch::channel(None);
         let objects = Self {
             client: client.clone(),
@@ -76,14 +74,14 @@ impl ApiObjects {
             secrets: FallbackCache::new("secret"),
             resolved: FallbackCache::new("secret"),
             classes: FallbackCache::new("runtimeclass"),
-            services: writer.as_reader(),
+            services,
             node,
         };
         let following = async move {
             tokio::select! {
                 () = stop.cancelled() => {}
-                () = watch_services(client.clone(), writer) => {}
-                () = watch_node(client, node_name, own) => {}
+                () = watch_services(&client, writer) => {}
+                () = watch_node(&client, &node_name, own) => {}
             }
         };
         (objects, following)
@@ -92,13 +90,12 @@ impl ApiObjects {
     /// Returns the Services of all namespaces, stripped of fields that environment variables do not need. Waits briefly
     /// for the informer to sync; without the API server, a container starts without Service environment variables.
     pub async fn services(&self) -> Vec<Arc<Service>> {
-        if tokio::time::timeout(READ_TIMEOUT, self.services.wait_until_ready())
-            .await
-            .is_err()
-        {
+        let mut services = self.services.clone();
+        let Ok(Ok(all)) = tokio::time::timeout(READ_TIMEOUT, services.wait_for(Option::is_some)).await else {
             tracing::warn!("Service informer has not synced; starting container without Service environment variables");
-        }
-        self.services.state()
+            return Vec::new();
+        };
+        all.iter().flat_map(BTreeMap::values).cloned().collect()
     }
 
     /// Watches this node's Node object; `None` until it is first observed.
@@ -108,7 +105,7 @@ impl ApiObjects {
 
     /// Reads a Node from the API server, bypassing the watch. Returns `None` if that fails.
     pub async fn live_node(&self, name: &str) -> Option<Node> {
-        let nodes = Api::<Node>::all(self.client.clone());
+        let nodes = self.client.all::<Node>();
         tokio::time::timeout(LIVE_NODE_TIMEOUT, nodes.get(name))
             .await
             .ok()?
@@ -147,7 +144,7 @@ impl ApiObjects {
     /// that its containers can restart.
     async fn resolve(&self, pod_uid: &str, name: &str, secret: Arc<Secret>) -> Result<Arc<Secret>, ReadError> {
         let key = (pod_uid.to_owned(), name.to_owned());
-        let resolved = secret_references::resolve(&self.client, secret)
+        let resolved = secret_references::resolve_values(&self.client, secret)
             .await
             .or_else(|error| {
                 let earlier = self.resolved.objects.lock().get(&key).map(|(secret, _)| secret.clone());
@@ -168,8 +165,7 @@ impl ApiObjects {
 
     /// Reads a RuntimeClass.
     pub async fn runtime_class(&self, name: &str) -> Result<Option<Arc<RuntimeClass>>, ReadError> {
-        let api = Api::all(self.client.clone());
-        self.classes.read_from(&api, "", name).await
+        self.classes.read(&self.client, "", name).await
     }
 }
 
@@ -180,10 +176,7 @@ struct FallbackCache<K> {
     objects: Mutex<BTreeMap<(String, String), (Arc<K>, u64)>>,
 }
 
-impl<K> FallbackCache<K>
-where
-    K: Clone + Debug + DeserializeOwned + kube::Resource,
-{
+impl<K: Kind> FallbackCache<K> {
     fn new(kind: &'static str) -> Self {
         Self {
             kind,
@@ -191,16 +184,9 @@ where
         }
     }
 
-    async fn read(&self, client: &kube::Client, namespace: &str, name: &str) -> Result<Option<Arc<K>>, ReadError>
-    where
-        K: kube::Resource<Scope = k8s_openapi::NamespaceResourceScope>,
-        K::DynamicType: Default,
-    {
-        let api = Api::namespaced(client.clone(), namespace);
-        self.read_from(&api, namespace, name).await
-    }
-
-    async fn read_from(&self, api: &Api<K>, namespace: &str, name: &str) -> Result<Option<Arc<K>>, ReadError> {
+    /// `namespace` is empty for a cluster-scoped kind.
+    async fn read(&self, client: &Client, namespace: &str, name: &str) -> Result<Option<Arc<K>>, ReadError> {
+        let api = client.namespaced::<K>(namespace);
         let key = (namespace.to_owned(), name.to_owned());
         let problem = match tokio::time::timeout(READ_TIMEOUT, api.get_opt(name)).await {
             Ok(Ok(Some(object))) => {
@@ -213,7 +199,7 @@ where
                 return Ok(None);
             }
             // A 4xx response is authoritative. Only server errors and timeouts fall back to the cache.
-            Ok(Err(kube::Error::Api(status))) if status.code < 500 => status.message,
+            Ok(Err(Error::Api(status))) if status.code < 500 => status.message,
             other => {
                 let mut objects = self.objects.lock();
                 if let Some((object, used)) = objects.get_mut(&key) {
@@ -245,36 +231,54 @@ where
     }
 }
 
-async fn watch_services(client: kube::Client, mut writer: Writer<Service>) {
-    let services = watcher(Api::<Service>::all(client), watcher::Config::default()).default_backoff();
-    tokio::pin!(services);
-    while let Some(event) = services.next().await {
-        match event {
-            Ok(event) => writer.apply_watcher_event(&event.modify(|service| {
-                service.metadata.managed_fields = None;
-                service.metadata.annotations = None;
-                service.status = None;
-            })),
-            Err(error) => tracing::debug!(%error, "failed to watch Services; retrying"),
+async fn watch_services(client: &Client, services: watch::Sender<Services>) {
+    let entry = |mut service: Service| {
+        service.metadata.annotations = None;
+        service.status = None;
+        (Key::of(&service), Arc::new(service))
+    };
+    let mut events = client.all::<Service>().watch(Watch::all());
+    loop {
+        match events.next().await {
+            WatchEvent::Listed(list) => {
+                let mut all = BTreeMap::new();
+                all.extend(list.objects().map(entry));
+                // A Service that cannot be decoded keeps its last version.
+                let skipped = list.skipped().iter().map(Key::of_metadata);
+                all.extend(
+                    skipped.filter_map(|key| Some((key.clone(), services.borrow().as_ref()?.get(&key)?.clone()))),
+                );
+                services.send_replace(Some(all));
+            }
+            WatchEvent::Applied(service) => {
+                services.send_modify(|all| {
+                    all.get_or_insert_default()
+                        .extend([entry(Arc::unwrap_or_clone(service))])
+                });
+            }
+            WatchEvent::Deleted(service) => {
+                services.send_modify(|all| drop(all.get_or_insert_default().remove(&Key::of(&*service))));
+            }
+            WatchEvent::Failed(error) => tracing::debug!(%error, "failed to watch Services; retrying"),
         }
     }
-    unreachable!("the Service watch ended, although its backoff has no limit");
 }
 
-async fn watch_node(client: kube::Client, name: String, own: watch::Sender<Option<Arc<Node>>>) {
-    let api = Api::<Node>::all(client);
-    let only = watcher::Config::default().fields(&format!("metadata.name={name}"));
-    let nodes = watcher(api, only).default_backoff();
-    tokio::pin!(nodes);
-    while let Some(event) = nodes.next().await {
-        match event {
-            Ok(watcher::Event::Apply(node) | watcher::Event::InitApply(node)) => {
-                own.send_replace(Some(Arc::new(node)));
+async fn watch_node(client: &Client, name: &str, own: watch::Sender<Option<Arc<Node>>>) {
+    let mut events = client.all::<Node>().watch(Watch::new(Selector::name(name)).paged());
+    loop {
+        let node = match events.next().await {
+            WatchEvent::Listed(list) => list.objects().last().map(Arc::new),
+            WatchEvent::Applied(node) => Some(node),
+            WatchEvent::Deleted(_) => None,
+            WatchEvent::Failed(error) => {
+                tracing::debug!(%error, "failed to watch the Node; retrying");
+                None
             }
-            // Keep the last observed Node until there is a new one.
-            Ok(_) => {}
-            Err(error) => tracing::debug!(%error, "failed to watch the Node; retrying"),
+        };
+        // Keep the last observed Node until there is a new one.
+        if node.is_some() {
+            own.send_replace(node);
         }
     }
-    unreachable!("the Node watch ended, although its backoff has no limit");
 }

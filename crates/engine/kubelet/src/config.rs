@@ -489,7 +489,7 @@ mod tests {
             (tuning.cpu_period_us, tuning.restart_delay_max),
             (Some(10_000), Some(period))
         );
-        tuning.drop_disabled(Features::default());
+        tuning.drop_disabled(Features::V1_34);
         assert_eq!((tuning.cpu_period_us, tuning.restart_delay_max), (None, None));
         assert_eq!(tuning.shutdown_by_priority, BTreeMap::from([(7, period)]));
     }

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 pub use engenho_apimachinery::events::EventKind as Kind;
 use engenho_apimachinery::events::{Action, Correlator, Occurrence};
+use engenho_client::{Client, Error, Patch};
 use k8s_openapi::api::core::v1::{Event, EventSource, ObjectReference, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kube::api::{Api, Patch, PatchParams, PostParams};
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -69,7 +69,7 @@ pub struct Recorder {
 impl Recorder {
     /// Returns a recorder, and the future that writes its Events until `stop` is cancelled.
     pub fn new(
-        client: kube::Client,
+        client: Client,
         node: String,
         stop: CancellationToken,
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
@@ -157,12 +157,7 @@ fn reference(pod: &Pod, field_path: Option<String>) -> ObjectReference {
     }
 }
 
-async fn write_all(
-    client: kube::Client,
-    node: String,
-    mut receiver: mpsc::Receiver<QueuedEvent>,
-    dropped: Arc<AtomicU64>,
-) {
+async fn write_all(client: Client, node: String, mut receiver: mpsc::Receiver<QueuedEvent>, dropped: Arc<AtomicU64>) {
     let mut correlator = Correlator::default();
     while let Some(queued) = receiver.recv().await {
         let action = correlator.correlate(&queued.occurrence(), queued.at_ms);
@@ -177,16 +172,11 @@ async fn write_all(
 }
 
 /// Writes an Event, retrying until it is too old or the API server rejects it.
-async fn write_with_retries(
-    client: &kube::Client,
-    node: &str,
-    queued: &QueuedEvent,
-    action: &Action,
-) -> Result<(), String> {
+async fn write_with_retries(client: &Client, node: &str, queued: &QueuedEvent, action: &Action) -> Result<(), String> {
     loop {
         let problem = match tokio::time::timeout(WRITE_TIMEOUT, write(client, node, queued, action)).await {
             Ok(Ok(())) => return Ok(()),
-            Ok(Err(kube::Error::Api(status))) if status.code < 500 && status.code != 429 => {
+            Ok(Err(Error::Api(status))) if status.code < 500 && status.code != 429 => {
                 return Err(status.message.clone());
             }
             Ok(Err(error)) => error.to_string(),
@@ -199,18 +189,18 @@ async fn write_with_retries(
     }
 }
 
-async fn write(client: &kube::Client, node: &str, queued: &QueuedEvent, action: &Action) -> Result<(), kube::Error> {
+async fn write(client: &Client, node: &str, queued: &QueuedEvent, action: &Action) -> Result<(), Error> {
     let namespace = queued.object.namespace.as_deref().unwrap_or("default");
-    let events: Api<Event> = Api::namespaced(client.clone(), namespace);
+    let events = client.namespaced::<Event>(namespace);
     let at = clock::time(queued.at_ms / 1000 * 1000);
     let (name, message, count) = match action {
         Action::Drop => return Ok(()),
         Action::Create { name, message } => (name, message, 1),
         Action::Update { name, message, count } => {
             let patch = json!({"count": count, "lastTimestamp": at, "message": message});
-            match events.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await {
+            match events.patch(name, Patch::Merge(&patch)).await {
                 // The Event expired after its one-hour TTL, or was deleted.
-                Err(kube::Error::Api(status)) if status.code == 404 => (name, message, *count),
+                Err(error) if error.is_not_found() => (name, message, *count),
                 other => return other.map(drop),
             }
         }
@@ -236,9 +226,9 @@ async fn write(client: &kube::Client, node: &str, queued: &QueuedEvent, action: 
         type_: Some(format!("{:?}", queued.kind)),
         ..Event::default()
     };
-    match events.create(&PostParams::default(), &event).await {
+    match events.create(&event).await {
         // An earlier attempt succeeded, but its response was lost.
-        Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
+        Err(error) if error.is_conflict() => Ok(()),
         other => other.map(drop),
     }
 }

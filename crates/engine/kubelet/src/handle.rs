@@ -29,7 +29,7 @@ use crate::stats::{StatsProvider, Summary};
 /// Dependencies of the server beyond the public methods of [`KubeletHandle`].
 pub(crate) struct ServerDeps {
     /// For TokenReviews and SubjectAccessReviews.
-    pub client: kube::Client,
+    pub client: engenho_client::Client,
     /// For `/configz`.
     pub tuning: Tuning,
     /// For `/metrics/cadvisor`.

@@ -5,9 +5,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_client::Client;
 use engenho_cri::Runtime;
 use engenho_features::Feature;
-use engenho_mounts::{VolumeError, VolumeEvent, Volumes, VolumesOptions};
+use engenho_mounts::{VolumeError, VolumeEvent, Volumes, VolumesSetup};
 use engenho_podspec::CgroupVersion;
 use foundation::task;
 use futures_util::future::BoxFuture;
@@ -35,7 +36,7 @@ use crate::mirror_client::MirrorClient;
 use crate::mirror_pods::MirrorPods;
 use crate::node_state::NodeState;
 use crate::node_status::NodeStatusUpdater;
-use crate::options::{KubeletOptions, Tuning};
+use crate::options::{KubeletSetup, Tuning};
 use crate::pleg::{LastRelist, Pleg};
 use crate::pod_cache::PodCache;
 use crate::pods::{
@@ -88,19 +89,11 @@ impl Kubelet {
     ///
     /// # Errors
     /// A failure that retrying does not fix, such as an unusable directory.
-    pub fn start(options: KubeletOptions) -> Result<Self, KubeletError> {
-        Self::start_with_image_store(options, Arc::new(|| None))
+    pub fn start(setup: impl Into<KubeletSetup>) -> Result<Self, KubeletError> {
+        Self::launch(setup.into())
     }
 
-    /// Like [`Kubelet::start`], for a runtime that gets its images from the member's store. Containers then start from
-    /// the cluster's latest build of a tag, or with a warning Event.
-    ///
-    /// # Errors
-    /// As for [`Kubelet::start`].
-    pub fn start_with_image_store(
-        mut options: KubeletOptions,
-        image_store: ImageStoreLookup,
-    ) -> Result<Self, KubeletError> {
+    fn launch(mut options: KubeletSetup) -> Result<Self, KubeletError> {
         options.tuning.drop_disabled(options.settings.features);
         options.settings.cpu_period_us = options.tuning.cpu_period_us.or(options.settings.cpu_period_us);
         let (tasks, stop) = (TaskTracker::new(), options.stop.clone());
@@ -113,7 +106,7 @@ impl Kubelet {
         let store = CheckpointStore::open(dir.clone()).map_err(unusable)?;
         let checkpoints = store.load().map_err(unusable)?;
         let (volume_events, events) = mpsc::channel(VOLUME_EVENTS_MAX);
-        let components = Components::new(options, image_store, volume_events, tasks.clone())?;
+        let components = Components::new(options, volume_events, tasks.clone())?;
         let workers = components.pod_workers(store, checkpoints);
         let handle = components.handle(workers.clone());
         let startup = stop
@@ -140,7 +133,7 @@ impl Kubelet {
 
 /// The building blocks from which the kubelet's parts are assembled. It exists only during startup.
 struct Components {
-    client: kube::Client,
+    client: Client,
     runtime: Arc<dyn Runtime>,
     node: Arc<NodeState>,
     dir: PathBuf,
@@ -168,8 +161,7 @@ struct Components {
 
 impl Components {
     fn new(
-        options: KubeletOptions,
-        image_store: ImageStoreLookup,
+        options: KubeletSetup,
         volume_events: mpsc::Sender<VolumeEvent>,
         tasks: TaskTracker,
     ) -> Result<Self, KubeletError> {
@@ -180,13 +172,13 @@ impl Components {
         let (objects, informers) = ApiObjects::new(client.clone(), settings.name.clone(), stop.clone());
         task::critical("kubelet Service and Node informers", informers).spawn_tracked(&tasks);
         let devices = DeviceManager::new(dir.join("device-plugins"), stop.clone());
-        let volumes = Volumes::new(VolumesOptions {
-            dir: dir.clone(),
-            client: client.clone(),
-            node_name: settings.name.clone(),
-            allocatable: settings.allocatable.clone(),
-            events: volume_events,
-        })?;
+        let volumes = Volumes::new(VolumesSetup::new(
+            dir.clone(),
+            client.clone(),
+            settings.name.clone(),
+            settings.allocatable.clone(),
+            volume_events,
+        ))?;
         let dra = Dra::start(DraOptions {
             client: client.clone(),
             features: settings.features,
@@ -235,7 +227,7 @@ impl Components {
             devices,
             dra,
             verifier,
-            image_store,
+            image_store: options.image_store,
             cgroups,
             tasks,
             stop,

@@ -75,7 +75,9 @@ mod user_namespaces;
 
 pub use cgroups::stop_slice;
 #[allow(deprecated)]
-pub use compat::{Agent, AgentError, AgentHandle, AgentOptions, Least, Marks, NodeFacts, Rotation, Soft};
+pub use compat::{
+    Agent, AgentError, AgentHandle, AgentOptions, KubeletOptions, Least, Marks, NodeFacts, Rotation, Soft,
+};
 pub use config::{ConfigError, KubeletConfig};
 pub use devices::DeviceCount;
 pub use eviction::{Signal, SoftThreshold, ThresholdValue, Thresholds};
@@ -88,7 +90,7 @@ pub use images::verification::PullVerification;
 pub use kubelet::{Kubelet, KubeletError};
 pub use logs::LogRotation;
 pub use node_report::{NodeStatusReport, Pressure};
-pub use options::{KubeletOptions, Tuning};
+pub use options::{KubeletSetup, Tuning};
 pub use pod_view::{ContainerView, LookupError, PodView};
 pub use server::{Body, Caller, Server, ServerOptions};
 pub use shutdown::ShutdownGrace;

@@ -3,21 +3,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_client::{Client, Error};
 use k8s_openapi::api::core::v1::{Node, Pod};
-use kube::api::{Api, DeleteParams, PostParams, Preconditions};
 use tokio::sync::watch;
 
 use crate::mirror_pods::{MirrorPods, Step, mirror_of, mirrored};
 use crate::pod_cache::PodCache;
 use crate::source_sync::Progress;
-use crate::status_manager::StatusManager;
+use crate::status_manager::{StatusManager, immediately};
 
 /// Delay before a failed create or delete is retried.
 const RETRY: Duration = Duration::from_secs(10);
 
 /// Creates and deletes mirror pods in the API server.
 pub(crate) struct MirrorClient {
-    pub client: kube::Client,
+    pub client: Client,
     pub mirror_pods: Arc<MirrorPods>,
     pub pod_cache: Arc<PodCache>,
     pub status_manager: Arc<StatusManager>,
@@ -58,21 +58,16 @@ impl MirrorClient {
         }
     }
 
-    async fn execute(&self, step: &Step) -> Result<(), kube::Error> {
-        let api = |namespace: &str| Api::<Pod>::namespaced(self.client.clone(), namespace);
+    async fn execute(&self, step: &Step) -> Result<(), Error> {
+        let api = |namespace: &str| self.client.namespaced::<Pod>(namespace);
         match step {
             Step::Delete(uid, mirror) => {
-                let now = DeleteParams {
-                    grace_period_seconds: Some(0),
-                    preconditions: Some(Preconditions {
-                        uid: Some(uid.clone()),
-                        resource_version: None,
-                    }),
-                    ..DeleteParams::default()
-                };
-                match api(&mirror.namespace).delete(&mirror.name, &now).await {
-                    Err(kube::Error::Api(status)) if status.code == 404 || status.code == 409 => {}
-                    other => drop(other?),
+                match api(&mirror.namespace)
+                    .delete(&mirror.name, &immediately(uid.clone()))
+                    .await
+                {
+                    Err(error) if error.is_not_found() || error.is_conflict() => {}
+                    other => other?,
                 }
                 self.mirror_pods.forget(uid);
             }
@@ -80,7 +75,7 @@ impl MirrorClient {
                 let node = self.node_object.borrow().clone();
                 let mirror = mirror_of(pod, node.as_deref());
                 let namespace = pod.metadata.namespace.as_deref().unwrap_or("default");
-                let created = api(namespace).create(&PostParams::default(), &mirror).await?;
+                let created = api(namespace).create(&mirror).await?;
                 self.mirror_pods.seen(&created);
                 let uid = pod.metadata.uid.as_deref().unwrap_or_default();
                 if let Some(status) = self.pod_cache.get(uid).and_then(|view| view.pod.status.clone()) {
@@ -109,7 +104,7 @@ mod tests {
             let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {}});
             Ok::<_, Infallible>(http::Response::new(Body::from(pod.to_string().into_bytes())))
         });
-        let client = kube::Client::new(service, "n");
+        let client = Client::from(kube::Client::new(service, "n"));
         let mirrors = Arc::new(MirrorClient {
             status_manager: Arc::new(StatusManager::new(client.clone(), Arc::default())),
             client,

@@ -5,12 +5,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_client::Client;
 use engenho_cri::Runtime;
 use engenho_features::{Feature, Features};
 use engenho_podspec::NodeSettings;
 use tokio_util::sync::CancellationToken;
 
 use crate::eviction::Thresholds;
+use crate::images::ImageStoreLookup;
 use crate::images::gc_policy::ImageGcPolicy;
 use crate::images::providers::CredentialProvider;
 use crate::images::verification::PullVerification;
@@ -18,9 +20,10 @@ use crate::logs::LogRotation;
 use crate::shutdown::ShutdownGrace;
 
 /// Options for [`Kubelet::start`](crate::Kubelet::start).
-pub struct KubeletOptions {
+#[non_exhaustive]
+pub struct KubeletSetup {
     /// API client, authenticated as `system:node:NAME`.
-    pub client: kube::Client,
+    pub client: Client,
     /// The container runtime.
     pub runtime: Arc<dyn Runtime>,
     /// Node settings: name, addresses, resources and DNS.
@@ -33,8 +36,34 @@ pub struct KubeletOptions {
     pub log_links: Option<PathBuf>,
     /// Settings that rarely need changing.
     pub tuning: Tuning,
+    /// The member's image store, if the runtime gets its images from it. Containers then start from the cluster's latest
+    /// build of a tag, or with a warning Event.
+    pub image_store: ImageStoreLookup,
     /// Stops the kubelet. Pods keep running.
     pub stop: CancellationToken,
+}
+
+impl KubeletSetup {
+    /// Creates options with the default tuning, and without static pods, log symlinks or an image store.
+    pub fn new(
+        client: impl Into<Client>,
+        runtime: Arc<dyn Runtime>,
+        settings: NodeSettings,
+        dir: PathBuf,
+        stop: CancellationToken,
+    ) -> Self {
+        Self {
+            client: client.into(),
+            runtime,
+            settings,
+            dir,
+            static_pods: None,
+            log_links: None,
+            tuning: Tuning::default(),
+            image_store: Arc::new(|| None),
+            stop,
+        }
+    }
 }
 
 /// Tunable settings. Most defaults are those of upstream's kubelet.

@@ -10,7 +10,9 @@ use crate::VolumeError;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Awaits an API request with a timeout.
-pub(crate) async fn with_timeout<T>(request: impl Future<Output = Result<T, kube::Error>>) -> Result<T, VolumeError> {
+pub(crate) async fn with_timeout<T>(
+    request: impl Future<Output = engenho_client::Result<T>>,
+) -> Result<T, VolumeError> {
     match timeout(REQUEST_TIMEOUT, request).await {
         Ok(answer) => answer.map_err(VolumeError::from),
         Err(_) => Err(VolumeError::Timeout(format!(

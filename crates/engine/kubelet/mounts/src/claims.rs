@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use engenho_client::Client;
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Volume};
-use kube::{Api, Client};
 
 use crate::api::with_timeout;
 use crate::pods;
@@ -48,15 +48,13 @@ pub(crate) async fn look_up(
 async fn look_up_one(client: &Client, pod: &Pod, volume: &Volume, name: &str) -> Result<BoundClaim, String> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let processing = |error: String| format!("error processing PVC {namespace}/{name}: {error}");
-    let claims: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), namespace);
-    let claim = with_timeout(claims.get(name)).await;
+    let claim = with_timeout(client.namespaced::<PersistentVolumeClaim>(namespace).get(name)).await;
     let claim = claim.map_err(|error| processing(format!("failed to fetch PVC from API server: {error}")))?;
     let bound = bound_volume(&claim).map_err(|error| processing(error.to_owned()))?;
     if volume.ephemeral.is_some() {
         is_own(pod, &claim)?;
     }
-    let volumes: Api<PersistentVolume> = Api::all(client.clone());
-    let found = with_timeout(volumes.get(bound)).await;
+    let found = with_timeout(client.all::<PersistentVolume>().get(bound)).await;
     let found = found.map_err(|error| processing(format!("failed to fetch PV {bound} from API server: {error}")))?;
     is_for(&found, &claim).map_err(processing)?;
     Ok(BoundClaim {

@@ -55,11 +55,11 @@ impl VolumeError {
     }
 }
 
-impl From<kube::Error> for VolumeError {
+impl From<engenho_client::Error> for VolumeError {
     /// Keeps only the message of an API error, which already names the object.
-    fn from(error: kube::Error) -> Self {
+    fn from(error: engenho_client::Error) -> Self {
         match error {
-            kube::Error::Api(status) if !status.message.is_empty() => Self::Api(status.message),
+            engenho_client::Error::Api(status) if !status.message.is_empty() => Self::Api(status.message),
             other => Self::Api(other.to_string()),
         }
     }

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use engenho_apimachinery::quantity::canonical;
+use engenho_client::Patch;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
-use kube::Api;
-use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
 
 use crate::api::with_timeout;
@@ -30,9 +29,9 @@ pub(crate) async fn expand_if_needed(inner: &Inner, pod: &Arc<Pod>, planned: &Vo
         if !inner.csi.expand(request, bytes).await? {
             return Ok(false);
         }
-        let claims: Api<PersistentVolumeClaim> = Api::namespaced(inner.client.clone(), pods::namespace(pod));
+        let claims = inner.client.namespaced::<PersistentVolumeClaim>(pods::namespace(pod));
         let patch = grown_status(&with_timeout(claims.get(claim)).await?, bytes);
-        with_timeout(claims.patch_status(claim, &PatchParams::default(), &Patch::Merge(patch))).await?;
+        with_timeout(claims.patch_status(claim, Patch::Merge(&patch))).await?;
         Ok::<_, VolumeError>(true)
     };
     let (is_warning, reason, message) = match grown.await {

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
-use kube::Client;
+use engenho_client::Client;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -13,7 +13,7 @@ use crate::csi::Csi;
 use crate::files::SourceCaches;
 use crate::layout::Layout;
 use crate::local_path::records::Records;
-use crate::options::{VolumeEvent, VolumesOptions};
+use crate::options::{VolumeEvent, VolumesSetup};
 use crate::pod::PodSlot;
 use crate::tokens::Tokens;
 use crate::watch_manager::WatchManager;
@@ -36,7 +36,7 @@ pub(crate) struct Inner {
 }
 
 impl Inner {
-    pub fn new(options: VolumesOptions, layout: Layout) -> Arc<Self> {
+    pub fn new(options: VolumesSetup, layout: Layout) -> Arc<Self> {
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
         let client = options.client;
         let tokens = Arc::new(Tokens::new(client.clone()));

@@ -15,6 +15,7 @@ mod api;
 mod blocking;
 mod claims;
 mod clock;
+mod compat;
 pub mod csi;
 mod dir_watch;
 mod error;
@@ -48,8 +49,10 @@ mod tree;
 mod volumes;
 mod watch_manager;
 
+#[allow(deprecated)]
+pub use compat::VolumesOptions;
 pub use error::{SetUpError, VolumeError, VolumeFailure};
-pub use options::{VolumeEvent, VolumesOptions};
+pub use options::{VolumeEvent, VolumesSetup};
 pub use os::awaited;
 pub use plugins::{PluginHandler, PluginInfo};
 pub use pod_volumes::{HostVolume, PodVolumes, VolumeStats};

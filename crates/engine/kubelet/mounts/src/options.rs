@@ -4,15 +4,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use engenho_apimachinery::quantity::amounts::Amounts;
+use engenho_client::Client;
 use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::mpsc;
 
 /// Configuration of [`Volumes`](crate::Volumes).
-pub struct VolumesOptions {
+#[non_exhaustive]
+pub struct VolumesSetup {
     /// Kubelet root directory, such as `/var/lib/kubelet`; created if missing. CSI driver manifests refer to this path.
     pub dir: PathBuf,
     /// API client with the node's credentials.
-    pub client: kube::Client,
+    pub client: Client,
     /// Name of the Node.
     pub node_name: String,
     /// Node allocatable. It caps memory-backed volumes, and is the downward API's default for containers without
@@ -20,6 +22,25 @@ pub struct VolumesOptions {
     pub allocatable: Amounts,
     /// Receives Events that occur while pods run. If the channel is full, the Event is only logged.
     pub events: mpsc::Sender<VolumeEvent>,
+}
+
+impl VolumesSetup {
+    /// Creates the configuration from its required fields.
+    pub fn new(
+        dir: PathBuf,
+        client: impl Into<Client>,
+        node_name: String,
+        allocatable: Amounts,
+        events: mpsc::Sender<VolumeEvent>,
+    ) -> Self {
+        Self {
+            dir,
+            client: client.into(),
+            node_name,
+            allocatable,
+            events,
+        }
+    }
 }
 
 /// An Event to record for a pod.

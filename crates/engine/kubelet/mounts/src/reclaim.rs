@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_client::Client;
 use futures_util::future::{BoxFuture, select_all};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use k8s_openapi::jiff::Timestamp;
@@ -169,14 +170,18 @@ fn scan(records: &Records, roots: &[PathBuf], mounts: &[Mount]) -> BTreeSet<Stri
 }
 
 /// Deletes the directories of removed local-path PersistentVolumes, until `stop` is cancelled. `dir` is the kubelet
-/// root, as in [`VolumesOptions`](crate::VolumesOptions).
+/// root, as in [`VolumesSetup`](crate::VolumesSetup).
 ///
 /// The client must be allowed to watch PersistentVolumes. A node's own credentials can read a PV only while one of its
 /// pods uses it.
 ///
 /// # Errors
 /// The record directory cannot be created.
-pub fn reclaim(dir: &Path, client: kube::Client, stop: CancellationToken) -> BoxFuture<'_, Result<(), VolumeError>> {
+pub fn reclaim(
+    dir: &Path,
+    client: impl Into<Client>,
+    stop: CancellationToken,
+) -> BoxFuture<'_, Result<(), VolumeError>> {
     reclaim_and_report(dir, Vec::new(), client, Box::new(drop), stop)
 }
 
@@ -188,7 +193,17 @@ pub fn reclaim(dir: &Path, client: kube::Client, stop: CancellationToken) -> Box
 pub fn reclaim_and_report(
     dir: &Path,
     roots: Vec<PathBuf>,
-    client: kube::Client,
+    client: impl Into<Client>,
+    report: Box<dyn Fn(Vec<String>) + Send + Sync>,
+    stop: CancellationToken,
+) -> BoxFuture<'_, Result<(), VolumeError>> {
+    run(dir, roots, client.into(), report, stop)
+}
+
+fn run(
+    dir: &Path,
+    roots: Vec<PathBuf>,
+    client: Client,
     report: Box<dyn Fn(Vec<String>) + Send + Sync>,
     stop: CancellationToken,
 ) -> BoxFuture<'_, Result<(), VolumeError>> {

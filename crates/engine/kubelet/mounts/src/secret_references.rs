@@ -3,17 +3,20 @@
 use std::sync::Arc;
 
 use engenho_apimachinery::secret_references::{ANNOTATION, RESOLVE_PARAMETER};
+use engenho_client::{Client, Error, Kind};
+use http::Method;
 use k8s_openapi::api::core::v1::Secret;
-use kube::{Client, ResourceExt};
 
 use crate::VolumeError;
 use crate::api::with_timeout;
+#[allow(deprecated)]
+pub use crate::compat::resolve;
 
 /// Returns whether a Secret's values have to be resolved.
 pub fn has_references(secret: &Secret) -> bool {
-    secret
-        .annotations()
-        .get(ANNOTATION)
+    let annotations = secret.metadata.annotations.as_ref();
+    annotations
+        .and_then(|all| all.get(ANNOTATION))
         .is_some_and(|value| value == "true")
 }
 
@@ -21,20 +24,22 @@ pub fn has_references(secret: &Secret) -> bool {
 ///
 /// # Errors
 /// A source is down or refuses. The message names the reference.
-pub async fn resolve(client: &Client, secret: Arc<Secret>) -> Result<Arc<Secret>, VolumeError> {
+pub async fn resolve_values(client: &Client, secret: Arc<Secret>) -> Result<Arc<Secret>, VolumeError> {
     if !has_references(&secret) {
         return Ok(secret);
     }
-    let (namespace, name) = (secret.namespace().unwrap_or_default(), secret.name_any());
-    let request = http::Request::get(format!(
-        "/api/v1/namespaces/{namespace}/secrets/{name}?{RESOLVE_PARAMETER}=true"
-    ));
-    let request = request.body(Vec::new()).map_err(kube::Error::HttpError)?;
-    let resolved: Secret = with_timeout(client.request(request)).await?;
-    match has_references(&resolved) {
-        true => Err(VolumeError::Api(format!(
+    let namespace = secret.metadata.namespace.as_deref().unwrap_or_default();
+    let name = secret.metadata.name.as_deref().unwrap_or_default();
+    let path = format!(
+        "{}?{RESOLVE_PARAMETER}=true",
+        client.namespaced::<Secret>(namespace).path(name)?
+    );
+    let json = with_timeout(client.request(Method::GET, &path, None)).await?;
+    let resolved = Secret::from_json(&json).map_err(Error::Decode)?;
+    if has_references(&resolved) {
+        return Err(VolumeError::Api(format!(
             "the API server cannot resolve the references of Secret {name}: upgrade all members"
-        ))),
-        false => Ok(Arc::new(resolved)),
+        )));
     }
+    Ok(Arc::new(resolved))
 }

@@ -5,12 +5,11 @@ use std::hash::{BuildHasher, RandomState};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use engenho_client::Client;
 use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec};
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
-use kube::api::PostParams;
-use kube::{Api, Client};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -151,8 +150,8 @@ impl Tokens {
             }),
             status: None,
         };
-        let api: Api<ServiceAccount> = Api::namespaced(self.client.clone(), namespace);
-        let answer = with_timeout(api.create_token_request(account, &PostParams::default(), &request)).await;
+        let accounts = self.client.namespaced::<ServiceAccount>(namespace);
+        let answer = with_timeout(accounts.create_subresource(account, "token", &request)).await;
         let refused = |why: String| VolumeError::Api(format!("failed to fetch token: {why}"));
         let answer = answer.map_err(|error| refused(error.to_string()))?;
         answer

@@ -16,7 +16,7 @@ use crate::csi::watch_plugins;
 use crate::error::{SetUpError, VolumeFailure};
 use crate::inner::Inner;
 use crate::layout::{Layout, is_component};
-use crate::options::VolumesOptions;
+use crate::options::VolumesSetup;
 use crate::plan::Kind;
 use crate::plugins::PluginHandler;
 use crate::pod::PodState;
@@ -41,7 +41,11 @@ impl Volumes {
     ///
     /// # Errors
     /// The directories cannot be created.
-    pub fn new(mut options: VolumesOptions) -> Result<Self, VolumeError> {
+    pub fn new(setup: impl Into<VolumesSetup>) -> Result<Self, VolumeError> {
+        Self::create(setup.into())
+    }
+
+    fn create(mut options: VolumesSetup) -> Result<Self, VolumeError> {
         let make = |path: PathBuf| {
             let made = DirBuilder::new().recursive(true).mode(DIR_MODE).create(&path);
             made.map_err(VolumeError::io("create", &path)).map(|()| path)

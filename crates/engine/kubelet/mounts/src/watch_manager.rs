@@ -2,19 +2,14 @@
 //! watch-based manager.
 
 use std::collections::HashMap;
-use std::fmt::Debug;
-use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use engenho_client::{Api, Client, Selector, Watch, WatchEvent};
 use foundation::task;
-use futures_util::StreamExt;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, Secret};
 use k8s_openapi::api::storage::v1::CSIDriver;
-use kube::runtime::{WatchStreamExt, watcher};
-use kube::{Api, Client, Resource};
 use parking_lot::Mutex;
-use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -26,14 +21,9 @@ use crate::VolumeError;
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A resource type that can be watched.
-pub(crate) trait Kind:
-    Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + Sync + 'static
-{
+pub(crate) trait Kind: engenho_client::Kind {
     /// Resource name for error messages.
     const NAME: &'static str;
-
-    /// Returns the API client of the resource.
-    fn api(client: Client, namespace: &str) -> Api<Self>;
 
     /// Returns whether the object is immutable, so that its watch can stop.
     fn is_immutable(&self) -> bool {
@@ -44,10 +34,6 @@ pub(crate) trait Kind:
 impl Kind for ConfigMap {
     const NAME: &'static str = "configmap";
 
-    fn api(client: Client, namespace: &str) -> Api<Self> {
-        Api::namespaced(client, namespace)
-    }
-
     fn is_immutable(&self) -> bool {
         self.immutable == Some(true)
     }
@@ -56,10 +42,6 @@ impl Kind for ConfigMap {
 impl Kind for Secret {
     const NAME: &'static str = "secret";
 
-    fn api(client: Client, namespace: &str) -> Api<Self> {
-        Api::namespaced(client, namespace)
-    }
-
     fn is_immutable(&self) -> bool {
         self.immutable == Some(true)
     }
@@ -67,18 +49,10 @@ impl Kind for Secret {
 
 impl Kind for CSIDriver {
     const NAME: &'static str = "csidriver";
-
-    fn api(client: Client, _: &str) -> Api<Self> {
-        Api::all(client)
-    }
 }
 
 impl Kind for PersistentVolume {
     const NAME: &'static str = "persistentvolume";
-
-    fn api(client: Client, _: &str) -> Api<Self> {
-        Api::all(client)
-    }
 }
 
 /// Cached state of an object.
@@ -116,7 +90,7 @@ impl<K: Kind> WatchManager<K> {
         }
     }
 
-    /// Returns the watch of an object, starting it if necessary.
+    /// Returns the watch of an object, starting it if necessary. `namespace` is empty for a cluster-scoped kind.
     pub fn hold(&self, namespace: &str, name: &str) -> Arc<ObjectWatch<K>> {
         let mut held = self.held.lock();
         let key = (namespace.to_owned(), name.to_owned());
@@ -126,7 +100,7 @@ impl<K: Kind> WatchManager<K> {
         held.retain(|_, entry| entry.strong_count() > 0);
         let (send, state) = watch::channel(State::Unknown(None));
         let stop = self.stop.child_token();
-        let api = K::api(self.client.clone(), namespace);
+        let api = self.client.namespaced(namespace);
         let (object, ended) = (name.to_owned(), stop.clone());
         task::isolated("volume source watch", async move {
             tokio::select! {
@@ -199,25 +173,18 @@ impl<K: Kind> ObjectWatch<K> {
 
 /// Keeps `state` up to date until the object becomes immutable.
 async fn follow<K: Kind>(api: Api<K>, name: &str, state: &watch::Sender<State<K>>) {
-    let config = watcher::Config::default()
-        .fields(&format!("metadata.name={name}"))
-        .streaming_lists();
-    let mut events = pin!(watcher(api, config).default_backoff());
-    let mut listed = None;
-    while let Some(event) = events.next().await {
-        let new = match event {
-            Ok(watcher::Event::Init) => {
-                listed = None;
-                continue;
-            }
-            Ok(watcher::Event::InitApply(object)) => {
-                listed = Some(strip_managed_fields(object));
-                continue;
-            }
-            Ok(watcher::Event::InitDone) => listed.take().map_or(State::Missing(None), State::Present),
-            Ok(watcher::Event::Apply(object)) => State::Present(strip_managed_fields(object)),
-            Ok(watcher::Event::Delete(object)) => State::Missing(Some(strip_managed_fields(object))),
-            Err(error) => {
+    let mut events = api.watch(Watch::new(Selector::name(name)).uncached());
+    loop {
+        let new = match events.next().await {
+            // The object exists, but cannot be decoded.
+            WatchEvent::Listed(list) if !list.skipped().is_empty() => continue,
+            WatchEvent::Listed(list) => list
+                .objects()
+                .next()
+                .map_or(State::Missing(None), |object| State::Present(Arc::new(object))),
+            WatchEvent::Applied(object) => State::Present(object),
+            WatchEvent::Deleted(object) => State::Missing(Some(object)),
+            WatchEvent::Failed(error) => {
                 tracing::debug!(kind = K::NAME, name, %error, "watch failed; retrying");
                 state.send_if_modified(|state| {
                     let is_unknown = matches!(state, State::Unknown(_));
@@ -243,20 +210,64 @@ async fn follow<K: Kind>(api: Api<K>, name: &str, state: &watch::Sender<State<K>
     }
 }
 
-/// Drops `managedFields` to save memory.
-fn strip_managed_fields<K: Kind>(mut object: K) -> Arc<K> {
-    object.meta_mut().managed_fields = None;
-    Arc::new(object)
-}
-
 /// Returns whether the object is unchanged, as after a relist.
 fn is_same<K: Kind>(old: &State<K>, new: &State<K>) -> bool {
     match (old, new) {
         (State::Present(old), State::Present(new)) => {
-            let version = |object: &K| (object.meta().uid.clone(), object.meta().resource_version.clone());
-            old.meta().resource_version.is_some() && version(old) == version(new)
+            let [old, new] = [old.metadata(), new.metadata()];
+            old.resource_version.is_some() && (&old.uid, &old.resource_version) == (&new.uid, &new.resource_version)
         }
         (State::Missing(_), State::Missing(None)) => true,
         _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use futures_util::{StreamExt, stream};
+    use http_body_util::StreamBody;
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    /// Returns the state of a PV after a watch has sent these events, the end of the list, and then `changes`.
+    async fn state_after(listed: &[Value], changes: &[Value]) -> State<PersistentVolume> {
+        let end = json!({"resourceVersion": "1", "annotations": {"k8s.io/initial-events-end": "true"}});
+        let end = json!({"type": "BOOKMARK", "object": {"metadata": end}});
+        let lines: String = listed
+            .iter()
+            .chain([&end])
+            .chain(changes)
+            .map(|event| format!("{event}\n"))
+            .collect();
+        let client = Client::new(move |_| {
+            let frame = Ok::<_, Infallible>(http_body::Frame::data(bytes::Bytes::from(lines.clone())));
+            let body = StreamBody::new(stream::iter([frame]).chain(stream::pending()));
+            std::future::ready(Ok::<_, Infallible>(http::Response::new(body)))
+        });
+        let watch = WatchManager::new(client, CancellationToken::new(), TaskTracker::new()).hold("", "v");
+        // Paused time advances only when all tasks are idle.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        watch.changes().borrow().clone()
+    }
+
+    fn event(change: &str, kind: &str) -> Value {
+        json!({"type": change, "object": {"kind": kind, "metadata": {"name": "v", "resourceVersion": "2"}}})
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn undecodable_object_is_not_missing() {
+        let state = state_after(&[event("ADDED", "Other")], &[]).await;
+        assert!(matches!(state, State::Unknown(Some(_))), "{state:?}");
+        assert!(matches!(state_after(&[], &[]).await, State::Missing(None)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn deletion_right_after_the_list_has_the_last_version() {
+        let kind = "PersistentVolume";
+        let state = state_after(&[event("ADDED", kind)], &[event("DELETED", kind)]).await;
+        assert!(matches!(state, State::Missing(Some(_))), "{state:?}");
     }
 }

@@ -125,7 +125,7 @@ fn with_pod_limit(memory: &str, init_cpu: &str) -> Pod {
 #[test]
 fn raising_the_version_resizes_nothing() {
     let pod = with_pod_limit("2Gi", "1");
-    assert_eq!(complete(granted(&pod), &pod, Features::default()), granted(&pod));
+    assert_eq!(complete(granted(&pod), &pod, Features::V1_34), granted(&pod));
     let raised = complete(granted(&pod), &pod, Features::for_version(KubernetesVersion::V1_36));
     assert_eq!(allocated(&pod, &raised), None);
     assert!(changes(&pod, &raised).is_empty());

@@ -91,7 +91,7 @@ mod tests {
             let policy = RestartPolicy::of(&pod, &container, features);
             [1, 42, 43].map(|code| (policy.restarts(code), policy.restarts_all(code)))
         };
-        assert_eq!(outcomes(Features::default()), [(true, false); 3]);
+        assert_eq!(outcomes(Features::V1_34), [(true, false); 3]);
         assert_eq!(
             outcomes(Features::for_version(KubernetesVersion::V1_36)),
             [(false, false), (true, false), (true, true)]

@@ -98,7 +98,7 @@ impl Default for NodeSettings {
             allowed_sysctls: Vec::new(),
             kernel: (5, 4),
             masked_paths: Vec::new(),
-            features: Features::default(),
+            features: Features::UNRECORDED,
         }
     }
 }

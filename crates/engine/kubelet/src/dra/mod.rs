@@ -18,12 +18,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use engenho_client::{Client, Error};
 use engenho_features::{Feature, Features};
 use engenho_sync::{KeyGuard, KeyedMutex};
 use foundation::task;
 use k8s_openapi::api::core::v1::{Container, Node, Pod, ResourceStatus};
 use k8s_openapi::api::resource::v1::ResourceClaim;
-use kube::api::Api;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -60,7 +60,7 @@ const WIPE_DELAY: Duration = Duration::from_secs(30);
 
 /// Dependencies of [`Dra`].
 pub(crate) struct DraOptions<'a> {
-    pub client: kube::Client,
+    pub client: Client,
     pub features: Features,
     /// The kubelet's root directory.
     pub dir: &'a Path,
@@ -72,7 +72,7 @@ pub(crate) struct DraOptions<'a> {
 
 /// The kubelet's DRA manager.
 pub(crate) struct Dra {
-    client: kube::Client,
+    client: Client,
     features: Features,
     plugins: Arc<Plugins>,
     checkpoint: Arc<Checkpoint>,
@@ -257,10 +257,10 @@ impl Dra {
     }
 
     async fn fetch(&self, key: &ClaimKey) -> Result<ResourceClaim, DraError> {
-        let api = Api::<ResourceClaim>::namespaced(self.client.clone(), &key.namespace);
+        let api = self.client.namespaced::<ResourceClaim>(&key.namespace);
         let error = match tokio::time::timeout(API_TIMEOUT, api.get(&key.name)).await {
             Ok(Ok(claim)) => return Ok(claim),
-            Ok(Err(kube::Error::Api(status))) => status.message.clone(),
+            Ok(Err(Error::Api(status))) => status.message.clone(),
             Ok(Err(error)) => error.to_string(),
             Err(_) => "context deadline exceeded".to_owned(),
         };

@@ -318,7 +318,7 @@ mod tests {
             let mut node = Node::default();
             node.metadata.name = Some("n1".to_owned());
             let wiper = SliceWiper::new(
-                kube::Client::new(api, "default"),
+                kube::Client::new(api, "default").into(),
                 watch::channel(Some(Arc::new(node))).1,
             );
             Self {

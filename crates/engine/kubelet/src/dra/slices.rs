@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_client::{Client, Selector};
 use foundation::Backoff;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::resource::v1::ResourceSlice;
-use kube::api::{Api, DeleteParams, ListParams};
 use tokio::sync::watch;
 
 use super::API_TIMEOUT;
@@ -17,12 +17,12 @@ const ATTEMPTS_MAX: u32 = 100;
 
 #[derive(Clone)]
 pub(super) struct SliceWiper {
-    client: kube::Client,
+    client: Client,
     node: watch::Receiver<Option<Arc<Node>>>,
 }
 
 impl SliceWiper {
-    pub fn new(client: kube::Client, node: watch::Receiver<Option<Arc<Node>>>) -> Self {
+    pub fn new(client: Client, node: watch::Receiver<Option<Arc<Node>>>) -> Self {
         Self { client, node }
     }
 
@@ -37,12 +37,11 @@ impl SliceWiper {
             Some(driver) => format!("spec.nodeName={name},spec.driver={driver}"),
             None => format!("spec.nodeName={name}"),
         };
-        let api = Api::<ResourceSlice>::all(self.client.clone());
-        let (delete, list) = (DeleteParams::default(), ListParams::default().fields(&selector));
+        let api = self.client.all::<ResourceSlice>();
         let mut backoff = RETRY_BACKOFF;
         for _ in 0..ATTEMPTS_MAX {
-            let error = match tokio::time::timeout(API_TIMEOUT, api.delete_collection(&delete, &list)).await {
-                Ok(Ok(_)) => return,
+            let error = match tokio::time::timeout(API_TIMEOUT, api.delete_all(&Selector::fields(&selector))).await {
+                Ok(Ok(())) => return,
                 Ok(Err(error)) => error.to_string(),
                 Err(error) => error.to_string(),
             };

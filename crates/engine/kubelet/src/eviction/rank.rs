@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use engenho_apimachinery::quantity::Quantity;
-use engenho_apimachinery::quantity::amounts::{self, Amounts};
+use engenho_apimachinery::quantity::amounts::Amounts;
 use engenho_podspec::requests;
 use k8s_openapi::api::core::v1::Pod;
 
@@ -88,8 +88,9 @@ pub(super) fn disk_of(container: &ContainerStats) -> u64 {
 fn of_container(pod: &Pod, name: &str) -> Amounts {
     let found = crate::pods::container(pod, name);
     let requests = found.and_then(|container| container.resources.clone()?.requests);
-    let requests = requests.and_then(|requests| serde_json::to_value(requests).ok());
-    requests.map(|requests| amounts::read(&requests)).unwrap_or_default()
+    let all = requests.into_iter().flatten();
+    all.filter_map(|(name, amount)| Some((name, Quantity::parse(amount.0.trim()).ok()?)))
+        .collect()
 }
 
 /// Returns the pod to evict first. Pods are ranked by whether usage exceeds requests, then by lowest priority, then by

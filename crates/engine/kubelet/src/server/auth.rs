@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use engenho_authz::{Identity, identity_from_certificate};
+use engenho_client::{Client, Kind};
 use http::{HeaderMap, Method, Request, StatusCode, header};
 use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec};
 use k8s_openapi::api::authorization::v1::{ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kube::api::{Api, PostParams};
 use moka::Expiry;
 use moka::policy::EvictionPolicy;
 use moka::sync::Cache;
@@ -50,7 +50,7 @@ enum Review {
     Access { is_allowed: bool },
 }
 
-/// Reviews by the SHA-256 of the token or of the SubjectAccessReview spec, with their TTLs.
+/// Reviews by the SHA-256 of the token or of the SubjectAccessReview, with their TTLs.
 type ReviewCache = Cache<[u8; 32], (Duration, Review)>;
 
 /// Expires each entry after its own TTL.
@@ -82,14 +82,14 @@ fn review_cache() -> ReviewCache {
 
 /// Authenticates and authorises requests through the API server.
 pub(super) struct Auth {
-    client: kube::Client,
+    client: Client,
     tokens: ReviewCache,
     decisions: ReviewCache,
 }
 
 impl Auth {
     /// `client` must be allowed to create TokenReviews and SubjectAccessReviews, as nodes are.
-    pub fn new(client: kube::Client) -> Self {
+    pub fn new(client: Client) -> Self {
         Self {
             client,
             tokens: review_cache(),
@@ -201,16 +201,15 @@ impl Auth {
             }),
             non_resource_attributes: None,
         };
-        let written = serde_json::to_vec(&spec).map_err(|error| error.to_string())?;
-        let key: [u8; 32] = Sha256::digest(written).into();
-        if let Some((_, Review::Access { is_allowed })) = self.decisions.get(&key) {
-            return Ok(is_allowed);
-        }
         let review = SubjectAccessReview {
             metadata: ObjectMeta::default(),
             spec,
             status: None,
         };
+        let key: [u8; 32] = Sha256::digest(review.to_json().map_err(|error| error.to_string())?).into();
+        if let Some((_, Review::Access { is_allowed })) = self.decisions.get(&key) {
+            return Ok(is_allowed);
+        }
         let allowed = self
             .create_review(&review)
             .await?
@@ -222,12 +221,8 @@ impl Auth {
         Ok(allowed)
     }
 
-    async fn create_review<K>(&self, review: &K) -> Result<K, String>
-    where
-        K: kube::Resource<DynamicType = ()> + serde::Serialize + serde::de::DeserializeOwned + Clone + std::fmt::Debug,
-    {
-        let (api, parameters) = (Api::<K>::all(self.client.clone()), PostParams::default());
-        let asked = tokio::time::timeout(REVIEW_TIMEOUT, api.create(&parameters, review)).await;
+    async fn create_review<K: Kind>(&self, review: &K) -> Result<K, String> {
+        let asked = tokio::time::timeout(REVIEW_TIMEOUT, self.client.all::<K>().create(review)).await;
         match asked {
             Ok(answered) => answered.map_err(|error| error.to_string()),
             Err(_) => Err("request to the API server timed out".to_owned()),

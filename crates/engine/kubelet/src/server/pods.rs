@@ -3,31 +3,22 @@
 use std::sync::Arc;
 
 use engenho_cri::v1::ContainerState;
+use engenho_typed::Kind;
 use http::Response;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use serde::Serialize;
 
-use super::response::{Body, RequestError, json};
+use super::response::{Body, RequestError, encoded_json};
 use crate::handle::KubeletHandle;
 use crate::pod_view::PodView;
 
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct PodList<'p> {
-    kind: &'static str,
-    api_version: &'static str,
-    metadata: ObjectMeta,
-    items: Vec<&'p Pod>,
-}
-
 fn list<'p>(pods: impl Iterator<Item = &'p Pod>) -> Result<Response<Body>, RequestError> {
-    json(&PodList {
-        kind: "PodList",
-        api_version: "v1",
-        metadata: ObjectMeta::default(),
-        items: pods.collect(),
-    })
+    let items: serde_json::Result<Vec<String>> = pods.map(Pod::to_json).collect();
+    let items = items
+        .map_err(|error| RequestError::internal(error.to_string()))?
+        .join(",");
+    let list = format!(r#"{{"kind":"PodList","apiVersion":"v1","metadata":{{}},"items":[{items}]}}"#);
+    Ok(encoded_json(list.into_bytes()))
 }
 
 /// Lists the pods bound to this node, with their latest statuses.

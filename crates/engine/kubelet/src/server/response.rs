@@ -68,7 +68,12 @@ pub(super) fn text(status: StatusCode, text: impl Into<Bytes>) -> Response<Body>
 /// Returns a JSON response.
 pub(super) fn json(object: &impl Serialize) -> Result<Response<Body>, RequestError> {
     let written = serde_json::to_vec(object).map_err(|error| RequestError::internal(error.to_string()))?;
+    Ok(encoded_json(written))
+}
+
+/// Returns a response with JSON that is already encoded.
+pub(super) fn encoded_json(written: Vec<u8>) -> Response<Body> {
     let mut response = Response::new(full(written));
     response.headers_mut().insert(header::CONTENT_TYPE, JSON);
-    Ok(response)
+    response
 }

@@ -27,7 +27,7 @@ use self::api::Api;
 use super::*;
 use crate::eviction::Thresholds;
 use crate::kubelet::Kubelet;
-use crate::options::{KubeletOptions, Tuning};
+use crate::options::Tuning;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -141,7 +141,8 @@ impl Fixture {
             ..NodeSettings::default()
         };
         let stop = CancellationToken::new();
-        let kubelet = Kubelet::start(KubeletOptions {
+        #[allow(deprecated)]
+        let kubelet = Kubelet::start(crate::KubeletOptions {
             client: client(&api, &reviews),
             runtime: Local::new(),
             settings,

@@ -1,88 +1,110 @@
 //! References from a static pod to API objects (`PreventStaticPodAPIReferences`).
 
 use engenho_podspec::is_static;
-use k8s_openapi::api::core::v1::Pod;
-use serde_json::Value;
+use k8s_openapi::api::core::v1::{EnvFromSource, EnvVar, EnvVarSource, Pod, PodSpec, Volume, VolumeProjection};
 
-/// Volume types that need an API object, with upstream's name for it.
-const VOLUMES: [(&str, &str); 4] = [
-    ("csi", "csidrivers (via CSI volumes)"),
-    ("glusterfs", "endpoints (via glusterFS volumes)"),
-    ("persistentVolumeClaim", "persistentvolumeclaims"),
-    ("ephemeral", "persistentvolumeclaims (via ephemeral volumes)"),
-];
-/// The same for the sources of a projected volume.
-const PROJECTIONS: [(&str, &str); 3] = [
-    ("serviceAccountToken", "serviceaccounts (via projected volumes)"),
-    ("clusterTrustBundle", "clustertrustbundles"),
-    ("podCertificate", "podcertificates"),
-];
-
-/// Returns the first resource that a pod spec refers to, in upstream's order.
-pub(super) fn first(spec: &Value) -> Option<&'static str> {
-    let has_account = is_named(&spec["serviceAccountName"]) || is_named(&spec["serviceAccount"]);
-    let has_secret = uses(spec, "secret")
-        || items(&spec["imagePullSecrets"]).any(|secret| is_named(&secret["name"]))
-        || items(&spec["volumes"]).any(has_credentials);
-    let of_pod = [
+/// Returns the first resource that a pod spec refers to, in upstream's order and with upstream's name.
+pub(super) fn first(spec: &PodSpec) -> Option<&'static str> {
+    let volumes = || spec.volumes.iter().flatten();
+    let has_account = [&spec.service_account_name, &spec.service_account]
+        .into_iter()
+        .flatten()
+        .any(|name| !name.is_empty());
+    let has_secret = env(spec).any(|(whole, _)| whole.iter().any(|from| from.secret_ref.is_some()))
+        || variables(spec).any(|from| from.secret_key_ref.is_some())
+        || volumes().any(|volume| volume.secret.is_some() || has_credentials(volume))
+        || volumes().flat_map(projections).any(|source| source.secret.is_some())
+        || spec.image_pull_secrets.iter().flatten().any(|one| !one.name.is_empty());
+    let has_config_map = env(spec).any(|(whole, _)| whole.iter().any(|from| from.config_map_ref.is_some()))
+        || variables(spec).any(|from| from.config_map_key_ref.is_some())
+        || volumes()
+            .any(|volume| volume.config_map.is_some() || projections(volume).any(|one| one.config_map.is_some()));
+    first_used(&[
         (has_account, "serviceaccounts"),
         (has_secret, "secrets"),
-        (uses(spec, "configMap"), "configmaps"),
-        (items(&spec["resourceClaims"]).next().is_some(), "resourceclaims"),
-    ];
-    let found = of_pod
-        .into_iter()
-        .find_map(|(is_used, resource)| is_used.then_some(resource));
-    found.or_else(|| items(&spec["volumes"]).find_map(of_volume))
+        (has_config_map, "configmaps"),
+        (spec.resource_claims.iter().flatten().next().is_some(), "resourceclaims"),
+    ])
+    .or_else(|| volumes().find_map(of_volume))
 }
 
-/// Like [`first`], for a decoded pod. Returns `None` if it is not static.
+/// Like [`first`], for a pod. Returns `None` if it is not static.
 pub(crate) fn of_static_pod(pod: &Pod) -> Option<&'static str> {
-    let spec = pod.spec.as_ref().filter(|_| is_static(pod))?;
-    first(&serde_json::to_value(spec).ok()?)
+    first(pod.spec.as_ref().filter(|_| is_static(pod))?)
 }
 
-fn of_volume(volume: &Value) -> Option<&'static str> {
-    let mut projections = items(&volume["projected"]["sources"]);
-    lookup(volume, &VOLUMES).or_else(|| projections.find_map(|source| lookup(source, &PROJECTIONS)))
+fn of_volume(volume: &Volume) -> Option<&'static str> {
+    let of_projection = |source: &VolumeProjection| {
+        first_used(&[
+            (
+                source.service_account_token.is_some(),
+                "serviceaccounts (via projected volumes)",
+            ),
+            (source.cluster_trust_bundle.is_some(), "clustertrustbundles"),
+            (source.pod_certificate.is_some(), "podcertificates"),
+        ])
+    };
+    first_used(&[
+        (volume.csi.is_some(), "csidrivers (via CSI volumes)"),
+        (volume.glusterfs.is_some(), "endpoints (via glusterFS volumes)"),
+        (volume.persistent_volume_claim.is_some(), "persistentvolumeclaims"),
+        (
+            volume.ephemeral.is_some(),
+            "persistentvolumeclaims (via ephemeral volumes)",
+        ),
+    ])
+    .or_else(|| projections(volume).find_map(of_projection))
 }
 
-fn lookup(source: &Value, table: &[(&str, &'static str)]) -> Option<&'static str> {
-    table
+fn first_used(resources: &[(bool, &'static str)]) -> Option<&'static str> {
+    resources
         .iter()
-        .find_map(|&(field, resource)| source[field].is_object().then_some(resource))
+        .find_map(|&(is_used, resource)| is_used.then_some(resource))
 }
 
-/// Returns true if a variable or a volume comes from a `secret`, or from a `configMap`.
-fn uses(spec: &Value, kind: &str) -> bool {
-    let (whole, key) = (format!("{kind}Ref"), format!("{kind}KeyRef"));
-    let in_env = |container: &Value| {
-        items(&container["envFrom"]).any(|from| from[whole.as_str()].is_object())
-            || items(&container["env"]).any(|variable| variable["valueFrom"][key.as_str()].is_object())
-    };
-    let in_volume = |volume: &Value| {
-        volume[kind].is_object() || items(&volume["projected"]["sources"]).any(|source| source[kind].is_object())
-    };
-    let lists = ["initContainers", "containers", "ephemeralContainers"];
-    lists.into_iter().flat_map(|list| items(&spec[list])).any(in_env) || items(&spec["volumes"]).any(in_volume)
+/// Returns the `envFrom` and `env` of each container.
+fn env(spec: &PodSpec) -> impl Iterator<Item = (&[EnvFromSource], &[EnvVar])> {
+    let containers = spec.init_containers.iter().flatten().chain(&spec.containers);
+    let ephemeral = spec.ephemeral_containers.iter().flatten();
+    containers
+        .map(|one| (&one.env_from, &one.env))
+        .chain(ephemeral.map(|one| (&one.env_from, &one.env)))
+        .map(|(whole, keys)| {
+            (
+                whole.as_deref().unwrap_or_default(),
+                keys.as_deref().unwrap_or_default(),
+            )
+        })
+}
+
+fn variables(spec: &PodSpec) -> impl Iterator<Item = &EnvVarSource> {
+    env(spec)
+        .flat_map(|(_, keys)| keys)
+        .filter_map(|variable| variable.value_from.as_ref())
+}
+
+fn projections(volume: &Volume) -> impl Iterator<Item = &VolumeProjection> {
+    volume
+        .projected
+        .iter()
+        .flat_map(|projected| projected.sources.iter().flatten())
 }
 
 /// Returns true if a volume's driver takes its credentials from a Secret.
-fn has_credentials(volume: &Value) -> bool {
-    let mut sources = volume.as_object().into_iter().flat_map(|fields| fields.values());
-    sources.any(|source| {
-        is_named(&source["secretName"])
-            || is_named(&source["secretRef"]["name"])
-            || is_named(&source["nodePublishSecretRef"]["name"])
-    })
-}
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
-}
-
-fn is_named(name: &Value) -> bool {
-    name.as_str().is_some_and(|name| !name.is_empty())
+fn has_credentials(volume: &Volume) -> bool {
+    let references = [
+        volume.cephfs.as_ref().map(|source| &source.secret_ref),
+        volume.cinder.as_ref().map(|source| &source.secret_ref),
+        volume.csi.as_ref().map(|source| &source.node_publish_secret_ref),
+        volume.flex_volume.as_ref().map(|source| &source.secret_ref),
+        volume.iscsi.as_ref().map(|source| &source.secret_ref),
+        volume.rbd.as_ref().map(|source| &source.secret_ref),
+        volume.storageos.as_ref().map(|source| &source.secret_ref),
+    ];
+    let required = volume.scale_io.iter().map(|source| &source.secret_ref);
+    let mut references = references.into_iter().flatten().flatten().chain(required);
+    references.any(|secret| !secret.name.is_empty())
+        || volume.azure_file.iter().any(|source| !source.secret_name.is_empty())
 }
 
 #[cfg(test)]
@@ -108,7 +130,8 @@ mod tests {
                 Some("serviceaccounts (via projected volumes)"),
             ),
         ] {
-            assert_eq!(first(&spec), expected, "{spec}");
+            let typed = serde_json::from_value(spec.clone()).unwrap();
+            assert_eq!(first(&typed), expected, "{spec}");
         }
     }
 }

@@ -5,6 +5,7 @@ use engenho_defaults::Defaulter;
 use engenho_features::{Feature, Features, KubernetesVersion};
 use engenho_patch::defaults;
 use engenho_podspec::CONFIG_SOURCE;
+use engenho_typed::Kind;
 use k8s_openapi::api::core::v1::{Pod, Toleration};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -46,7 +47,6 @@ pub(super) fn read(bytes: &[u8], node: &str, features: Features) -> Result<Pod, 
     if value["spec"]["containers"].as_array().is_none_or(Vec::is_empty) {
         return Err(ManifestError::Missing("spec.containers"));
     }
-    check_references(&value, features)?;
     apply_defaults(&mut value, HASHED);
     let digest = Sha256::new()
         .chain_update(node)
@@ -59,13 +59,13 @@ pub(super) fn read(bytes: &[u8], node: &str, features: Features) -> Result<Pod, 
         apply_defaults(&mut value, features);
     }
     value["spec"]["nodeName"] = json!(node);
-    // `from_value` would compile a second deserializer for `Pod`.
-    let mut pod: Pod = serde_json::from_slice(value.to_string().as_bytes()).map_err(|error| {
+    let mut pod = Pod::from_exact_json(value.to_string().as_bytes()).map_err(|error| {
         // The position refers to the intermediate JSON, not to the manifest.
         let position = format!(" at line {} column {}", error.line(), error.column());
         let message = error.to_string().replace(&position, "");
         ManifestError::Fields(engenho_yaml::config::without_values(&message, &value))
     })?;
+    check_references(&pod, features)?;
     let metadata = &mut pod.metadata;
     // Append the node name, because other nodes may have the same manifest.
     metadata.name = metadata.name.take().map(|name| format!("{name}-{node}").to_lowercase());
@@ -96,17 +96,16 @@ fn apply_defaults(pod: &mut Value, features: Features) {
 }
 
 /// Refuses a pod that refers to API objects. At 1.34 it only warns, because earlier releases ran such pods.
-fn check_references(pod: &Value, features: Features) -> Result<(), ManifestError> {
-    let found = api_references::first(&pod["spec"]);
+fn check_references(pod: &Pod, features: Features) -> Result<(), ManifestError> {
+    let found = pod.spec.as_ref().and_then(api_references::first);
     let Some(resource) = found.filter(|_| features.enabled(Feature::PreventStaticPodAPIReferences)) else {
         return Ok(());
     };
     if features.version() >= KubernetesVersion::V1_36 {
         return Err(ManifestError::ApiReference(resource));
     }
-    let name = pod["metadata"]["name"].as_str().unwrap_or_default();
     tracing::warn!(
-        pod = name,
+        pod = pod.metadata.name,
         resource,
         "static pod references API objects, and will be stopped at Kubernetes 1.36; remove the reference"
     );
@@ -161,7 +160,7 @@ mod tests {
     #[test]
     fn api_references_are_refused_from_1_36() {
         let text = format!("{MANIFEST}  serviceAccountName: a\n");
-        let mut pod = read(text.as_bytes(), "n", Features::default()).unwrap();
+        let mut pod = read(text.as_bytes(), "n", Features::V1_34).unwrap();
         assert_eq!(api_references::of_static_pod(&pod), Some("serviceaccounts"));
         pod.metadata.annotations = None;
         assert_eq!(api_references::of_static_pod(&pod), None);

@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_client::{Client, DeleteOptions, Error, Patch, Preconditions};
 use foundation::Backoff;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
-use kube::api::{Api, DeleteParams, Patch, PatchParams, Preconditions};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -55,7 +55,7 @@ struct Job {
 
 /// Queue of pod statuses to write.
 pub(crate) struct StatusManager {
-    client: kube::Client,
+    client: Client,
     mirrors: Arc<MirrorPods>,
     waiting: Mutex<BTreeMap<String, Entry>>,
     /// The resourceVersion of each pod after its last status write.
@@ -65,7 +65,7 @@ pub(crate) struct StatusManager {
 
 impl StatusManager {
     /// Creates the manager. Statuses of static pods are written to their mirror pods.
-    pub fn new(client: kube::Client, mirrors: Arc<MirrorPods>) -> Self {
+    pub fn new(client: Client, mirrors: Arc<MirrorPods>) -> Self {
         Self {
             client,
             mirrors,
@@ -181,7 +181,7 @@ impl StatusManager {
         let problem = match tokio::time::timeout(TIMEOUT, self.send(&job)).await {
             Ok(Ok(())) => None,
             // The pod is already deleted.
-            Ok(Err(kube::Error::Api(status))) if status.code == 404 => None,
+            Ok(Err(error)) if error.is_not_found() => None,
             Ok(Err(error)) => Some(error.to_string()),
             Err(_) => Some("request timed out".to_owned()),
         };
@@ -201,7 +201,7 @@ impl StatusManager {
         }
     }
 
-    async fn send(&self, job: &Job) -> Result<(), kube::Error> {
+    async fn send(&self, job: &Job) -> Result<(), Error> {
         let metadata = &job.pod.metadata;
         let name = metadata.name.as_deref().unwrap_or_default();
         let Some(uid) = self.mirrors.uid_in_api(&job.pod, &job.uid) else {
@@ -209,10 +209,10 @@ impl StatusManager {
             return Ok(());
         };
         let namespace = metadata.namespace.as_deref().unwrap_or("default");
-        let pods: Api<Pod> = Api::namespaced(self.client.clone(), namespace);
+        let pods = self.client.namespaced::<Pod>(namespace);
         if let Some(status) = &job.status {
-            let patch = Patch::Strategic(patch::patch(&uid, status));
-            match pods.patch_status(name, &PatchParams::default(), &patch).await {
+            let patch = patch::patch(&uid, status);
+            match pods.patch_status(name, Patch::Strategic(&patch)).await {
                 Ok(written) => {
                     // The pod may have been removed meanwhile.
                     if let Some(version) = version(&written).filter(|_| self.waiting.lock().contains_key(&job.uid)) {
@@ -220,33 +220,37 @@ impl StatusManager {
                     }
                 }
                 // The name now belongs to another pod.
-                Err(kube::Error::Api(status)) if status.code == 422 && status.message.contains("metadata.uid") => {
+                Err(Error::Api(status)) if status.code == 422 && status.message.contains("metadata.uid") => {
                     tracing::debug!(uid, name, "pod was deleted and recreated; dropping its status");
                     return Ok(());
                 }
                 // Retrying cannot succeed, but the pod can still be deleted.
-                Err(kube::Error::Api(status)) if status.code == 422 => {
+                Err(Error::Api(status)) if status.code == 422 => {
                     tracing::warn!(uid, error = status.message, "API server rejected the pod status");
                 }
                 Err(error) => return Err(error),
             }
         }
         if job.is_last {
-            let now = DeleteParams {
-                grace_period_seconds: Some(0),
-                preconditions: Some(Preconditions {
-                    uid: Some(uid),
-                    resource_version: None,
-                }),
-                ..DeleteParams::default()
-            };
-            match pods.delete(name, &now).await {
+            match pods.delete(name, &immediately(uid)).await {
                 // The uid precondition failed: the name now belongs to another pod.
-                Err(kube::Error::Api(status)) if status.code == 409 && status.message.contains("UID") => {}
-                deleted => drop(deleted?),
+                Err(Error::Api(status)) if status.code == 409 && status.message.contains("UID") => {}
+                deleted => deleted?,
             }
         }
         Ok(())
+    }
+}
+
+/// Returns the options that delete the pod with this UID without a grace period.
+pub(crate) fn immediately(uid: String) -> DeleteOptions {
+    DeleteOptions {
+        grace_period_seconds: Some(0),
+        preconditions: Some(Preconditions {
+            uid: Some(uid),
+            resource_version: None,
+        }),
+        ..DeleteOptions::default()
     }
 }
 

@@ -3,20 +3,14 @@
 //! The patch does not depend on the current object, because the kubelet may not have observed its own last write yet.
 
 use engenho_podspec::status::{ALL_CONTAINERS_RESTARTING, KUBELET_CONDITIONS};
-use k8s_openapi::api::core::v1::PodStatus;
+use engenho_typed::Kind;
+use k8s_openapi::api::core::v1::{Pod, PodCondition, PodStatus};
 use serde_json::{Map, Value, json};
 
 /// The kubelet's conditions that are deleted when they no longer apply.
 const TRANSIENT: [&str; 2] = ["PodResizePending", "PodResizeInProgress"];
 /// A condition that other components also set, and the reason that marks it as the kubelet's.
 const DISRUPTION: (&str, &str) = ("DisruptionTarget", "TerminationByKubelet");
-/// Fields that other components own.
-const FOREIGN: [&str; 4] = [
-    "nominatedNodeName",
-    "resourceClaimStatuses",
-    "extendedResourceClaimStatus",
-    "nodeAllocatableResourceClaimStatuses",
-];
 /// Fields that are cleared when absent.
 const OPTIONAL: [&str; 6] = ["reason", "message", "podIP", "podIPs", "hostIP", "hostIPs"];
 /// Lists that must be replaced instead of merged.
@@ -24,13 +18,21 @@ const MERGED: [&str; 2] = ["podIPs", "hostIPs"];
 
 /// Returns the patch that sets the status of the pod with this UID.
 pub(super) fn patch(uid: &str, status: &PodStatus) -> Value {
-    let mut fields = match serde_json::to_value(status) {
-        Ok(Value::Object(fields)) => fields,
-        _ => Map::new(),
+    let mut own = PodStatus {
+        // Other components own these fields.
+        nominated_node_name: None,
+        resource_claim_statuses: None,
+        extended_resource_claim_status: None,
+        node_allocatable_resource_claim_statuses: None,
+        ..status.clone()
     };
-    for field in FOREIGN {
-        fields.remove(field);
-    }
+    let conditions = own.conditions.get_or_insert_default();
+    conditions.retain(is_own);
+    let ended = TRANSIENT
+        .into_iter()
+        .filter(|name| !conditions.iter().any(|one| one.type_ == *name));
+    let deletions = Vec::from_iter(ended.map(|name| json!({"type": name, "$patch": "delete"})));
+    let mut fields = encode(own).unwrap_or_default();
     for field in OPTIONAL {
         fields.entry(field).or_insert(Value::Null);
     }
@@ -39,35 +41,42 @@ pub(super) fn patch(uid: &str, status: &PodStatus) -> Value {
             items.push(json!({"$patch": "replace"}));
         }
     }
-    let is_own = |condition: &Value| {
-        let text = |field: &str| condition[field].as_str().unwrap_or_default();
-        KUBELET_CONDITIONS.contains(&text("type"))
-            || text("type") == ALL_CONTAINERS_RESTARTING
-            || (text("type"), text("reason")) == DISRUPTION
-    };
     let mut conditions = match fields.remove("conditions") {
         Some(Value::Array(conditions)) => conditions,
         _ => Vec::new(),
     };
-    conditions.retain(is_own);
     // Conditions are merged too: without explicit nulls, one that became true would keep its old reason.
     for condition in conditions.iter_mut().filter_map(Value::as_object_mut) {
         for field in ["reason", "message"] {
             condition.entry(field).or_insert(Value::Null);
         }
     }
-    for name in TRANSIENT {
-        if !conditions.iter().any(|one| one["type"] == name) {
-            conditions.push(json!({"type": name, "$patch": "delete"}));
-        }
-    }
+    conditions.extend(deletions);
     fields.insert("conditions".to_owned(), Value::Array(conditions));
     json!({"metadata": {"uid": uid}, "status": fields})
+}
+
+fn is_own(condition: &PodCondition) -> bool {
+    let name = condition.type_.as_str();
+    KUBELET_CONDITIONS.contains(&name)
+        || name == ALL_CONTAINERS_RESTARTING
+        || (name, condition.reason.as_deref().unwrap_or_default()) == DISRUPTION
+}
+
+/// Returns the JSON fields of a status. It is encoded within a pod, whose codec is already compiled.
+fn encode(status: PodStatus) -> Option<Map<String, Value>> {
+    let pod = Pod {
+        status: Some(status),
+        ..Pod::default()
+    };
+    let mut pod: Value = serde_json::from_slice(pod.to_json().ok()?.as_bytes()).ok()?;
+    pod.get_mut("status")?.as_object_mut().map(std::mem::take)
 }
 
 #[cfg(test)]
 mod tests {
     use engenho_catalog::Catalog;
+    use engenho_features::KubernetesVersion;
     use engenho_patch::strategic;
     use engenho_typed::testing::{assert_kept, samples_of, schemas};
 
@@ -89,7 +98,9 @@ mod tests {
             "conditions": [{"type": "Ready", "status": "False"}, {"type": "example.com/gate", "status": "Old"}],
         }))
         .unwrap();
-        let schema = Catalog::builtin().schema("", "v1", "Pod").unwrap();
+        let schema = Catalog::for_version(KubernetesVersion::V1_34)
+            .schema("", "v1", "Pod")
+            .unwrap();
         let patched = |before: Value| strategic::apply(before, patch("u", &now), &schema).unwrap();
         let after = patched(before);
         let expected = json!({"metadata": {"name": "p", "uid": "u"}, "status": {
@@ -110,7 +121,7 @@ mod tests {
     }
 
     /// The kubelet starts from the status in the API, so its copy of another writer's field can be stale. A new field
-    /// fails this test until it is listed here or in `FOREIGN`.
+    /// fails this test until it is listed here or cleared in `patch`.
     #[test]
     fn patches_keep_fields_of_every_known_version() {
         let owned = [

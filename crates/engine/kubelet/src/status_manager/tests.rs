@@ -64,7 +64,7 @@ fn statuses(server: Server) -> (Arc<Server>, Arc<StatusManager>) {
         async move { Ok::<_, Infallible>(server.answer(request).await) }.boxed()
     });
     let client = kube::Client::new(service, "n");
-    (server, Arc::new(StatusManager::new(client, Arc::default())))
+    (server, Arc::new(StatusManager::new(client.into(), Arc::default())))
 }
 
 fn pod(name: &str, version: &str, phase: &str) -> Arc<Pod> {

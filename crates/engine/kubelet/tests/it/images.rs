@@ -20,7 +20,7 @@ async fn cached_private_image_needs_its_secret_from_1_36() {
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/dockercfg",
         "metadata": {"name": "s", "namespace": "default", "uid": "s1"}, "data": {".dockercfg": config}});
     fixture.api.put("secrets", secret);
-    for (name, features) in [("old", Features::default()), ("new", v1_36)] {
+    for (name, features) in [("old", Features::V1_34), ("new", v1_36)] {
         let kubelet = fixture.start_with(features);
         create(&fixture, name, &format!("r.example/{name}"), "IfNotPresent", "s");
         until("the pulling pod to run", || fixture.is_ready(name)).await;

@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use engenho_features::Features;
-use engenho_kubelet::{Kubelet, KubeletOptions, Thresholds, Tuning};
+use engenho_kubelet::{Kubelet, KubeletSetup, Thresholds, Tuning};
 use engenho_podspec::{CgroupVersion, NodeSettings};
 use foundation::Wait;
 use serde_json::{Value, json};
@@ -74,7 +74,7 @@ impl Fixture {
     }
 
     fn start(&self) -> Kubelet {
-        self.start_with(Features::default())
+        self.start_with(Features::V1_34)
     }
 
     fn start_with(&self, features: Features) -> Kubelet {
@@ -96,25 +96,23 @@ impl Fixture {
             features,
             ..NodeSettings::default()
         };
-        let kubelet = Kubelet::start(KubeletOptions {
-            client: self.api.client(),
-            runtime: self.runtime.clone(),
+        let stop = CancellationToken::new();
+        let mut setup = KubeletSetup::new(
+            self.api.client(),
+            self.runtime.clone(),
             settings,
-            dir: self.path("kubelet"),
-            static_pods: Some(self.path("manifests")),
-            log_links: None,
-            tuning: Tuning {
-                // Disable eviction, so that the tests do not depend on the host's disk usage.
-                eviction: Thresholds {
-                    hard: BTreeMap::new(),
-                    transition_ms: 0,
-                    ..Thresholds::default()
-                },
-                ..tuning
-            },
-            stop: CancellationToken::new(),
-        });
-        kubelet.unwrap()
+            self.path("kubelet"),
+            stop,
+        );
+        setup.static_pods = Some(self.path("manifests"));
+        setup.tuning = tuning;
+        // Disable eviction, so that the tests do not depend on the host's disk usage.
+        setup.tuning.eviction = Thresholds {
+            hard: BTreeMap::new(),
+            transition_ms: 0,
+            ..Thresholds::default()
+        };
+        Kubelet::start(setup).unwrap()
     }
 
     fn phase(&self, name: &str) -> String {
@@ -510,7 +508,7 @@ async fn node_shutdown_terminates_critical_pods_last() {
         shutdown_fails_pods: true,
         ..Tuning::default()
     };
-    let kubelet = fixture.start_tuned(Features::default(), tuning);
+    let kubelet = fixture.start_tuned(Features::V1_34, tuning);
     let one = || json!([{"name": "web", "image": "a"}]);
     let important = json!({"containers": one(), "priority": 2_000_000_000, "terminationGracePeriodSeconds": 3});
     fixture.api.put("pods", pod("important", important));

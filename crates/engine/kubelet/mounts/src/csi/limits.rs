@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec, VolumeAttachment};
-use kube::Api;
 use tokio::time::{Instant, sleep};
 
 use super::names;
@@ -61,7 +60,7 @@ impl AttachLimits<'_> {
     /// Returns true if attaching a volume keeps failing because of the limit. The limit is then updated, so that the
     /// scheduler places the pod's replacement elsewhere.
     pub async fn is_exceeded_by(&self, volume: &CsiVolume) -> bool {
-        let attachments: Api<VolumeAttachment> = Api::all(self.publisher.client.clone());
+        let attachments = self.publisher.client.all::<VolumeAttachment>();
         let name = names::attachment(&volume.driver, &volume.handle, &self.publisher.node_name);
         let began = Instant::now();
         while with_timeout(attachments.get(&name)).await.is_ok_and(is_exhausted) {

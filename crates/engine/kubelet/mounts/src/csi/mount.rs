@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_client::Client;
 use engenho_sync::KeyedMutex;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec, VolumeAttachment};
-use kube::{Api, Client};
 use serde_json::{Map, Value, json};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -176,7 +176,7 @@ impl Csi {
         stop: &CancellationToken,
     ) -> Result<BTreeMap<String, String>, VolumeError> {
         let name = names::unique(&volume.driver, &volume.handle);
-        let attachments: Api<VolumeAttachment> = Api::all(self.client.clone());
+        let attachments = self.client.all::<VolumeAttachment>();
         let attachment = names::attachment(&volume.driver, &volume.handle, &self.node_name);
         let attached = async {
             self.in_use.is_reported(&name).await;
@@ -296,10 +296,9 @@ impl Csi {
         let Some((namespace, name)) = reference else {
             return Ok(BTreeMap::new());
         };
-        let secrets: Api<Secret> = Api::namespaced(self.client.clone(), namespace);
-        let secret = with_timeout(secrets.get(name)).await;
+        let secret = with_timeout(self.client.namespaced::<Secret>(namespace).get(name)).await;
         let refused = |error| VolumeError::Api(format!("fetching {field} {namespace}/{name} failed: {error}"));
-        let secret = crate::secret_references::resolve(&self.client, secret.map_err(refused)?.into()).await;
+        let secret = crate::secret_references::resolve_values(&self.client, secret.map_err(refused)?.into()).await;
         let data = secret.map_err(refused)?.data.clone().unwrap_or_default().into_iter();
         Ok(data
             .map(|(key, value)| (key, String::from_utf8_lossy(&value.0).into_owned()))

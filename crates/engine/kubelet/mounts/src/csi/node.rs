@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use engenho_client::{Client, Patch};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::storage::v1::{CSINode, CSINodeDriver, CSINodeSpec, VolumeNodeResources};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
-use kube::api::{Patch, PatchParams, PostParams};
-use kube::{Api, Client};
 use serde_json::{Value, json};
 
 use super::v1::NodeGetInfoResponse;
@@ -17,7 +16,6 @@ use crate::api::with_timeout;
 const NODE_IDS: &str = "csi.volume.kubernetes.io/nodeid";
 /// Maximum number of attempts on write conflicts.
 const TRIES_MAX: u32 = 5;
-const CONFLICT: u16 = 409;
 
 /// Publishes this node's CSI drivers.
 #[derive(Clone)]
@@ -92,7 +90,7 @@ impl CsiNodePublisher {
 
     /// Applies [`node_patch`]. Conflicts are usual while the node starts.
     async fn change_node(&self, driver: &str, info: Option<&NodeGetInfoResponse>) -> Result<(), VolumeError> {
-        let (nodes, params) = (Api::<Node>::all(self.client.clone()), PatchParams::default());
+        let nodes = self.client.all::<Node>();
         let mut tries = 0;
         loop {
             tries += 1;
@@ -101,8 +99,8 @@ impl CsiNodePublisher {
                 return Ok(());
             };
             let is_written = async {
-                match nodes.patch(&self.node_name, &params, &Patch::Merge(patch)).await {
-                    Err(kube::Error::Api(status)) if status.code == CONFLICT && tries < TRIES_MAX => Ok(false),
+                match nodes.patch(&self.node_name, Patch::Merge(&patch)).await {
+                    Err(error) if error.is_conflict() && tries < TRIES_MAX => Ok(false),
                     written => written.map(|_| true),
                 }
             };
@@ -113,7 +111,7 @@ impl CsiNodePublisher {
     }
 
     async fn change(&self, mut change: impl FnMut(&mut Vec<CSINodeDriver>) -> bool) -> Result<(), VolumeError> {
-        let objects: Api<CSINode> = Api::all(self.client.clone());
+        let objects = self.client.all::<CSINode>();
         let mut tries = 0;
         loop {
             tries += 1;
@@ -123,18 +121,18 @@ impl CsiNodePublisher {
                     if !change(&mut object.spec.drivers) {
                         return Ok(());
                     }
-                    objects.replace(&self.node_name, &PostParams::default(), &object).await
+                    objects.replace(&self.node_name, &object).await
                 }
                 None => {
-                    let nodes: Api<Node> = Api::all(self.client.clone());
+                    let nodes = self.client.all::<Node>();
                     let mut object = csi_node(&with_timeout(nodes.get(&self.node_name)).await?);
                     change(&mut object.spec.drivers);
-                    objects.create(&PostParams::default(), &object).await
+                    objects.create(&object).await
                 }
             };
             match written {
                 Ok(_) => return Ok(()),
-                Err(kube::Error::Api(status)) if status.code == CONFLICT && tries < TRIES_MAX => {}
+                Err(error) if error.is_conflict() && tries < TRIES_MAX => {}
                 Err(error) => return Err(error.into()),
             }
         }
@@ -244,13 +242,13 @@ mod tests {
             let mut left = 0..conflicts;
             let server = tower::service_fn(move |request: http::Request<kube::client::Body>| {
                 let (code, body) = match request.method() == "PATCH" && left.next().is_some() {
-                    true => (CONFLICT, json!({"status": "Failure", "code": CONFLICT})),
+                    true => (409, json!({"status": "Failure", "code": 409})),
                     false => (200, json!({"metadata": {"name": "n"}})),
                 };
                 std::future::ready(http::Response::builder().status(code).body(body.to_string()))
             });
             let publisher = CsiNodePublisher {
-                client: Client::new(server, "default"),
+                client: kube::Client::new(server, "default").into(),
                 node_name: "n".into(),
             };
             let changed = publisher.change_node("d", Some(&info("a"))).await;
@@ -306,7 +304,7 @@ mod tests {
             }
         });
         let publisher = CsiNodePublisher {
-            client: Client::new(server, "default"),
+            client: kube::Client::new(server, "default").into(),
             node_name: "n".into(),
         };
         let error = publisher.set_limit("d", &info("a")).await.unwrap_err();

@@ -97,7 +97,7 @@ pub(crate) async fn watch_plugins(
     dir: &Path,
     drivers: &Drivers,
     handlers: &[&dyn PluginHandler],
-    client: kube::Client,
+    client: engenho_client::Client,
     node: &str,
     stop: &CancellationToken,
 ) {

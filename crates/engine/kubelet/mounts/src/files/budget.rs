@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
+use engenho_client::Client;
 use k8s_openapi::api::core::v1::Secret;
-use kube::{Client, ResourceExt};
 
 use super::atomic::{File, Payload};
 use crate::{VolumeError, secret_references};
@@ -15,13 +15,16 @@ const POD_BYTES_MAX: usize = 64 << 20;
 /// Size that each component of a file's path counts: the page or block that a file or directory takes at least.
 const ENTRY_BYTES: usize = 4096;
 
+/// Name and resourceVersion of a Secret.
+type Version = (Option<String>, Option<String>);
+
 /// State that the file volumes of one pod share.
 #[derive(Default)]
 pub(crate) struct PodFiles {
     /// Size by volume name.
     used: parking_lot::Mutex<BTreeMap<String, usize>>,
-    /// The resolved Secrets that a write is using, by name and resourceVersion.
-    resolved: tokio::sync::Mutex<BTreeMap<(String, Option<String>), Weak<Secret>>>,
+    /// The resolved Secrets that a write is using.
+    resolved: tokio::sync::Mutex<BTreeMap<Version, Weak<Secret>>>,
 }
 
 impl PodFiles {
@@ -50,13 +53,13 @@ impl PodFiles {
         if !secret_references::has_references(&secret) {
             return Ok(secret);
         }
-        let key = (secret.name_any(), secret.resource_version());
+        let key = (secret.metadata.name.clone(), secret.metadata.resource_version.clone());
         let mut resolved = self.resolved.lock().await;
         resolved.retain(|_, secret| secret.strong_count() > 0);
         if let Some(secret) = resolved.get(&key).and_then(Weak::upgrade) {
             return Ok(secret);
         }
-        let secret = secret_references::resolve(client, secret).await?;
+        let secret = secret_references::resolve_values(client, secret).await?;
         resolved.insert(key, Arc::downgrade(&secret));
         Ok(secret)
     }

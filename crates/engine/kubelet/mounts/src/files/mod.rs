@@ -39,7 +39,7 @@ pub(crate) type Change = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Caches and settings that supply the contents of file volumes.
 pub(crate) struct SourceCaches {
-    pub client: kube::Client,
+    pub client: engenho_client::Client,
     pub config_maps: WatchManager<ConfigMap>,
     pub secrets: WatchManager<Secret>,
     pub tokens: Arc<Tokens>,

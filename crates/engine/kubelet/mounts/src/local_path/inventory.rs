@@ -158,7 +158,7 @@ impl Inventory {
         self.live.remove(volume)
     }
 
-    /// Returns a volume's journal for [`replace_volume`](super::replace_volume).
+    /// Returns a volume's journal for [`recreate_volume`](super::recreate_volume).
     pub fn journal_file(&self, volume: &str) -> PathBuf {
         self.live.journal_file(volume)
     }

@@ -13,7 +13,7 @@ pub(crate) use inventory::remove_data;
 pub use inventory::{Inventory, LocalVolume, VolumeState};
 pub use lock::VolumeLock;
 pub(crate) use relocate::moved_to;
-pub use relocate::{MOVED_TO, is_on, replace_volume, saved_volume};
+pub use relocate::{MOVED_TO, is_on, recreate_volume, saved_volume};
 pub use restore::{PROVISIONERS, Placement, Restore, Restorer, Target};
 pub use users::{container_mounts, container_of};
 
@@ -21,6 +21,8 @@ use std::path::Path;
 
 use k8s_openapi::api::core::v1::PersistentVolume;
 
+#[allow(deprecated)]
+pub use crate::compat::replace_volume;
 use crate::plan::is_own_directory;
 
 /// Parent directory of the volumes of a StorageClass without the parameter `nodePath`.

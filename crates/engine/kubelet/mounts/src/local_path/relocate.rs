@@ -3,13 +3,14 @@
 //! The old PV is saved on disk first, so that an interrupted move can resume. It is deleted with the policy `Retain`, so
 //! that no node takes that as a request to remove data. The claim is not written.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use engenho_client::{Client, DeleteOptions, Patch, Preconditions};
 use engenho_versioned::Format;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume};
+use k8s_openapi::api::core::v1::{
+    Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume, VolumeNodeAffinity,
+};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
-use kube::{Api, ResourceExt};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -27,12 +28,13 @@ const FORMAT: Format = Format { version: 1 };
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Journal {
-    persistent_volume: Box<PersistentVolume>,
+    #[serde(with = "engenho_typed::embedded")]
+    persistent_volume: PersistentVolume,
 }
 
 /// Returns the host name that a volume was moved to, if it was moved.
 pub(crate) fn moved_to(volume: &PersistentVolume) -> Option<&String> {
-    volume.annotations().get(MOVED_TO)
+    volume.metadata.annotations.as_ref()?.get(MOVED_TO)
 }
 
 /// Returns the host names in a PV's node affinity.
@@ -51,34 +53,41 @@ pub(super) fn hostnames(volume: &PersistentVolume) -> Vec<&String> {
 
 /// Returns whether a local-path volume's node affinity names this node.
 pub fn is_on(volume: &PersistentVolume, node: &Node) -> bool {
-    node.labels()
-        .get(HOSTNAME)
-        .is_some_and(|name| hostnames(volume).contains(&name))
+    let name = node.metadata.labels.as_ref().and_then(|labels| labels.get(HOSTNAME));
+    name.is_some_and(|name| hostnames(volume).contains(&name))
 }
 
 /// Builds the PV that replaces `old` on another host.
-pub(super) fn successor(old: &PersistentVolume, hostname: &str) -> Result<PersistentVolume, VolumeError> {
-    let mut annotations = old.annotations().clone();
+pub(super) fn successor(old: &PersistentVolume, hostname: &str) -> PersistentVolume {
+    let mut annotations = old.metadata.annotations.clone().unwrap_or_default();
     annotations.insert(DIRECTORY.into(), CREATED.into());
     annotations.insert(MOVED_TO.into(), hostname.into());
-    let term = json!({"matchExpressions": [{"key": HOSTNAME, "operator": "In", "values": [hostname]}]});
-    let affinity = serde_json::from_value(json!({"required": {"nodeSelectorTerms": [term]}}));
+    let on_host = NodeSelectorRequirement {
+        key: HOSTNAME.into(),
+        operator: "In".into(),
+        values: Some(vec![hostname.into()]),
+    };
+    let node_selector_terms = vec![NodeSelectorTerm {
+        match_expressions: Some(vec![on_host]),
+        match_fields: None,
+    }];
+    let required = Some(NodeSelector { node_selector_terms });
     let mut spec = old.spec.clone().unwrap_or_default();
-    spec.node_affinity = affinity.map_err(|error| VolumeError::Invalid(error.to_string()))?;
+    spec.node_affinity = Some(VolumeNodeAffinity { required });
     let metadata = ObjectMeta {
         name: old.metadata.name.clone(),
         labels: old.metadata.labels.clone(),
         annotations: Some(annotations),
         ..ObjectMeta::default()
     };
-    Ok(PersistentVolume {
+    PersistentVolume {
         metadata,
         spec: Some(spec),
         status: None,
-    })
+    }
 }
 
-/// Returns the original of the PV `live`, if an interrupted [`replace_volume`] has changed or deleted it.
+/// Returns the original of the PV `live`, if an interrupted [`recreate_volume`] has changed or deleted it.
 ///
 /// # Errors
 /// The journal is unreadable, damaged or of another version.
@@ -86,9 +95,14 @@ pub async fn saved_volume(
     journal: PathBuf,
     live: Option<&PersistentVolume>,
 ) -> Result<Option<Box<PersistentVolume>>, VolumeError> {
-    let journal = blocking(move || Ok(FORMAT.read::<Journal>(&journal)?)).await?;
-    let saved = journal.map(|journal| journal.persistent_volume);
+    let saved = blocking(move || Ok(read_journal(&journal)?)).await?;
     Ok(saved.filter(|saved| live.is_none_or(|live| live.metadata.uid == saved.metadata.uid)))
+}
+
+fn read_journal(path: &Path) -> Result<Option<Box<PersistentVolume>>, engenho_versioned::Error> {
+    Ok(FORMAT
+        .read::<Journal>(path)?
+        .map(|journal| Box::new(journal.persistent_volume)))
 }
 
 /// Deletes the PV `old` if it still exists, without releasing its data, and creates `new` under the same name.
@@ -98,46 +112,50 @@ pub async fn saved_volume(
 /// # Errors
 /// A request or system call failed, or `old` has a finalizer that `new` lacks, other than that of the protection
 /// controller.
-pub async fn replace_volume(
-    api: &Api<PersistentVolume>,
+pub async fn recreate_volume(
+    client: &Client,
     old: &PersistentVolume,
     new: &PersistentVolume,
     journal: PathBuf,
 ) -> Result<(), VolumeError> {
-    let (path, persistent_volume) = (journal.clone(), Box::new(old.clone()));
-    blocking(move || Ok(FORMAT.write(&path, &Journal { persistent_volume })?)).await?;
-    let (name, params) = (old.name_any(), PatchParams::default());
+    let path = journal.clone();
+    let saved = Box::new(Journal {
+        persistent_volume: old.clone(),
+    });
+    blocking(move || Ok(FORMAT.write(&path, &saved)?)).await?;
+    let api = client.all::<PersistentVolume>();
+    let name = old.metadata.name.as_deref().unwrap_or_default();
     // The UID is immutable, so each write fails on a PV that another machine has created meanwhile.
-    if with_timeout(api.get_opt(&name)).await?.is_some() {
-        let retain = json!({"metadata": {"uid": old.uid()}, "spec": {"persistentVolumeReclaimPolicy": "Retain"}});
-        with_timeout(api.patch(&name, &params, &Patch::Merge(retain))).await?;
-        let only = DeleteParams {
+    let uid = &old.metadata.uid;
+    if with_timeout(api.get_opt(name)).await?.is_some() {
+        let retain = json!({"metadata": {"uid": uid}, "spec": {"persistentVolumeReclaimPolicy": "Retain"}});
+        with_timeout(api.patch(name, Patch::Merge(&retain))).await?;
+        let only = DeleteOptions {
             preconditions: Some(Preconditions {
-                uid: old.uid(),
+                uid: uid.clone(),
                 // Controllers write the PV in response to its new policy.
                 resource_version: None,
             }),
-            ..DeleteParams::default()
+            ..DeleteOptions::default()
         };
-        with_timeout(api.delete(&name, &only)).await?;
+        with_timeout(api.delete(name, &only)).await?;
     }
-    if let Some(mut left) = with_timeout(api.get_opt(&name)).await? {
-        left.finalizers_mut()
-            .retain(|finalizer| finalizer != PROTECTION && !new.finalizers().contains(finalizer));
-        let release = json!({"metadata": {"uid": old.uid(), "finalizers": left.finalizers()}});
-        let released = with_timeout(api.patch(&name, &params, &Patch::Merge(release)))
-            .await
-            .map(drop);
+    let left = with_timeout(api.get_opt(name)).await?;
+    if let Some(mut finalizers) = left.map(|left| left.metadata.finalizers.unwrap_or_default()) {
+        let of_new = new.metadata.finalizers.as_deref().unwrap_or_default();
+        finalizers.retain(|finalizer| finalizer != PROTECTION && !of_new.contains(finalizer));
+        let release = json!({"metadata": {"uid": uid, "finalizers": finalizers}});
+        let released = with_timeout(api.patch(name, Patch::Merge(&release))).await.map(drop);
         // A controller may have removed the last finalizer meanwhile.
-        if with_timeout(api.get_opt(&name)).await?.is_some() {
+        if with_timeout(api.get_opt(name)).await?.is_some() {
             released?;
-            let other = left.finalizers().join(", ");
+            let other = finalizers.join(", ");
             return Err(VolumeError::Invalid(format!(
                 "PersistentVolume {name} has the finalizer {other}: repeat the restore when it is gone"
             )));
         }
     }
-    with_timeout(api.create(&PostParams::default(), new)).await?;
+    with_timeout(api.create(new)).await?;
     blocking(move || Ok(engenho_versioned::remove(&journal)?)).await
 }
 

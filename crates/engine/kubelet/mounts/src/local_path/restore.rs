@@ -5,16 +5,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_client::{Api, Client, Patch, Selector};
 use foundation::Wait;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
-use kube::api::{ListParams, Patch, PatchParams, PostParams};
-use kube::{Api, Client, ResourceExt};
 use serde_json::json;
 
 use super::lock::NEW_CLAIM;
 use super::records::is_absent;
-use super::relocate::{HOSTNAME, hostnames, is_on, replace_volume, saved_volume, successor};
+use super::relocate::{HOSTNAME, hostnames, is_on, recreate_volume, saved_volume, successor};
 use super::set_up::{CREATED, DIRECTORY, LocalPath, PENDING};
 use super::staging::{Staging, has_data};
 use super::{Inventory, VolumeLock, directory_of};
@@ -59,10 +58,8 @@ impl Target {
     /// Returns whether a pod has used the volume, so that it should have a directory.
     pub fn was_used(&self) -> bool {
         let is_pending = |volume: &PersistentVolume| {
-            volume
-                .annotations()
-                .get(DIRECTORY)
-                .is_some_and(|state| state == PENDING)
+            let state = volume.metadata.annotations.as_ref().and_then(|all| all.get(DIRECTORY));
+            state.is_some_and(|state| state == PENDING)
         };
         self.bound.as_ref().is_some_and(|(volume, _)| !is_pending(volume))
     }
@@ -93,24 +90,24 @@ pub struct Restorer {
 
 impl Restorer {
     /// `client` must be allowed to write PersistentVolumes and claims.
-    pub fn new(inventory: Inventory, client: Client, node_name: &str) -> Self {
+    pub fn new(inventory: Inventory, client: impl Into<Client>, node_name: &str) -> Self {
         Self {
             inventory,
-            client,
+            client: client.into(),
             node_name: node_name.to_owned(),
         }
     }
 
     fn volumes(&self) -> Api<PersistentVolume> {
-        Api::all(self.client.clone())
+        self.client.all()
     }
 
     fn nodes(&self) -> Api<Node> {
-        Api::all(self.client.clone())
+        self.client.all()
     }
 
     fn claims(&self, namespace: &str) -> Api<PersistentVolumeClaim> {
-        Api::namespaced(self.client.clone(), namespace)
+        self.client.namespaced(namespace)
     }
 
     /// Creates a claim for this node. Its pods, which may already exist, wait until a restore succeeds.
@@ -120,11 +117,10 @@ impl Restorer {
     pub async fn create_claim(&self, mut claim: PersistentVolumeClaim) -> Result<PersistentVolumeClaim, VolumeError> {
         let records = self.inventory.live.clone();
         let _lock = blocking(move || VolumeLock::take(&records, NEW_CLAIM, File::try_lock)).await?;
-        claim
-            .annotations_mut()
-            .insert(SELECTED_NODE.into(), self.node_name.clone());
-        let claims = self.claims(&claim.namespace().unwrap_or_default());
-        let claim = with_timeout(claims.create(&PostParams::default(), &claim)).await?;
+        let annotations = claim.metadata.annotations.get_or_insert_default();
+        annotations.insert(SELECTED_NODE.into(), self.node_name.clone());
+        let claims = self.claims(claim.metadata.namespace.as_deref().unwrap_or_default());
+        let claim = with_timeout(claims.create(&claim)).await?;
         let (records, name) = (self.inventory.live.clone(), new_volume_name(&claim));
         blocking(move || records.hold(&name)).await?;
         Ok(claim)
@@ -145,7 +141,7 @@ impl Restorer {
             let class = class
                 .filter(|class| !class.is_empty())
                 .ok_or_else(|| refused("has no StorageClass"))?;
-            let class = with_timeout(Api::<StorageClass>::all(self.client.clone()).get(&class)).await?;
+            let class = with_timeout(self.client.all::<StorageClass>().get(&class)).await?;
             if !PROVISIONERS.contains(&class.provisioner.as_str()) {
                 return Err(refused("does not have a local-path StorageClass"));
             }
@@ -191,9 +187,11 @@ impl Restorer {
         if is_on(volume, &with_timeout(self.nodes().get(&self.node_name)).await?) {
             return Ok(Placement::Here);
         }
-        let nodes = with_timeout(self.nodes().list(&ListParams::default())).await?;
-        let owner = nodes.items.iter().find(|node| is_on(volume, node));
-        Ok(owner.map_or(Placement::NodeGone, |node| Placement::Elsewhere(node.name_any())))
+        let nodes = with_timeout(self.nodes().list(&Selector::all())).await?;
+        let owner = nodes.into_iter().find(|node| is_on(volume, node));
+        Ok(owner.map_or(Placement::NodeGone, |node| {
+            Placement::Elsewhere(node.metadata.name.unwrap_or_default())
+        }))
     }
 
     /// Locks a claim's volume and creates its staging directory. An unbound claim is first bound to a volume on this
@@ -231,7 +229,7 @@ impl Restorer {
         let claims = &self.claims(namespace);
         let select = json!({"metadata": {"uid": target.claim.metadata.uid,
             "annotations": {SELECTED_NODE: self.node_name}}});
-        with_timeout(claims.patch(claim, &PatchParams::default(), &Patch::Merge(select))).await?;
+        with_timeout(claims.patch(claim, Patch::Merge(&select))).await?;
         let wait = Wait::new(format!("claim {namespace}/{claim} to be bound"), PROVISIONING_TIMEOUT);
         let bound = wait
             .every(Duration::from_millis(200))
@@ -245,7 +243,7 @@ impl Restorer {
 
 /// Returns the name that the provisioner gives a claim's volume.
 fn new_volume_name(claim: &PersistentVolumeClaim) -> String {
-    format!("pvc-{}", claim.uid().unwrap_or_default())
+    format!("pvc-{}", claim.metadata.uid.as_deref().unwrap_or_default())
 }
 
 fn volume_name(claim: &PersistentVolumeClaim) -> Option<String> {
@@ -287,11 +285,8 @@ impl Restore {
             claim,
             staging,
         } = self;
-        let (name, api, records) = (
-            staging.name.clone(),
-            restorer.volumes(),
-            restorer.inventory.live.clone(),
-        );
+        let name = staging.name.clone();
+        let records = restorer.inventory.live.clone();
         let target = Box::pin(restorer.locate(&namespace, &claim)).await?;
         let is_here = target.placement == Placement::Here;
         let (mut volume, path) = target.restorable(&name)?;
@@ -308,7 +303,7 @@ impl Restore {
         .await?;
         if is_here {
             let mark = json!({"metadata": {"annotations": {DIRECTORY: CREATED}}});
-            with_timeout(api.patch(&name, &PatchParams::default(), &Patch::Merge(mark))).await?;
+            with_timeout(restorer.volumes().patch(&name, Patch::Merge(&mark))).await?;
         } else {
             let labels = with_timeout(restorer.nodes().get(&restorer.node_name))
                 .await?
@@ -317,8 +312,14 @@ impl Restore {
             let hostname = labels.unwrap_or_default().remove(HOSTNAME);
             let hostname =
                 hostname.ok_or_else(|| VolumeError::Invalid(format!("this Node has no label {HOSTNAME}")))?;
-            let new = Box::new(successor(&volume, &hostname)?);
-            Box::pin(replace_volume(&api, &volume, &new, records.journal_file(&name))).await?;
+            let new = Box::new(successor(&volume, &hostname));
+            Box::pin(recreate_volume(
+                &restorer.client,
+                &volume,
+                &new,
+                records.journal_file(&name),
+            ))
+            .await?;
             volume = new;
         }
         blocking(move || {

@@ -16,7 +16,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use engenho_apimachinery::quantity::Quantity;
-use engenho_mounts::{VolumeEvent, Volumes, VolumesOptions};
+use engenho_mounts::{VolumeEvent, Volumes, VolumesSetup};
 use foundation::Wait;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
@@ -91,14 +91,9 @@ impl Fixture {
 
     fn at(api: FakeApi, dir: TempDir) -> Self {
         let (send, events) = mpsc::channel(64);
-        let volumes = Volumes::new(VolumesOptions {
-            dir: dir.path().join("agent"),
-            client: api.client(),
-            node_name: "n1".into(),
-            allocatable: [("memory".to_owned(), Quantity::parse("64Mi").unwrap())].into(),
-            events: send,
-        })
-        .unwrap();
+        let allocatable = [("memory".to_owned(), Quantity::parse("64Mi").unwrap())].into();
+        let setup = VolumesSetup::new(dir.path().join("agent"), api.client(), "n1".into(), allocatable, send);
+        let volumes = Volumes::new(setup).unwrap();
         let stop = CancellationToken::new();
         let (running, ended, client) = (volumes.clone(), stop.clone(), api.client());
         let agent = dir.path().join("agent");

@@ -1,15 +1,16 @@
 //! Checks a pod against the features that this node declares (KEP-5328).
 
 use engenho_features::{Feature, Features, declared};
+use engenho_typed::Kind;
 use k8s_openapi::api::core::v1::Pod;
-use serde_json::json;
+use serde_json::Value;
 
 use super::AdmissionError;
 use crate::context::WarningEvent;
 
 /// Rejects a pod that needs a feature that the node lacks.
 pub(super) fn check(pod: &Pod, features: Features) -> Result<(), AdmissionError> {
-    match missing(features, || declared::required_for_scheduling(&json!(pod.spec))) {
+    match missing(features, || declared::required_for_scheduling(&spec(pod))) {
         Some(message) => Err(AdmissionError::new("PodFeatureUnsupported", message)),
         None => Ok(()),
     }
@@ -17,13 +18,21 @@ pub(super) fn check(pod: &Pod, features: Features) -> Result<(), AdmissionError>
 
 /// Returns the Event for a pod update that needs a feature that the node lacks.
 pub fn check_update_features(old: &Pod, new: &Pod, features: Features) -> Option<WarningEvent> {
-    let message = missing(features, || {
-        declared::required_for_update(&json!(old.spec), &json!(new.spec))
-    })?;
+    let message = missing(features, || declared::required_for_update(&spec(old), &spec(new)))?;
     Some(WarningEvent {
         reason: "FailedNodeDeclaredFeaturesCheck",
         message,
     })
+}
+
+/// Returns a pod's spec as JSON, the form in which the API server applies the same rules.
+fn spec(pod: &Pod) -> Value {
+    let pod = pod
+        .to_json()
+        .and_then(|json| serde_json::from_slice::<Value>(json.as_bytes()));
+    pod.ok()
+        .and_then(|mut pod| pod.get_mut("spec").map(Value::take))
+        .unwrap_or_default()
 }
 
 fn missing(features: Features, required: impl FnOnce() -> Vec<&'static str>) -> Option<String> {
@@ -37,6 +46,7 @@ fn missing(features: Features, required: impl FnOnce() -> Vec<&'static str>) -> 
 #[cfg(test)]
 mod tests {
     use engenho_features::KubernetesVersion;
+    use serde_json::json;
 
     use super::*;
 
@@ -44,7 +54,7 @@ mod tests {
     fn pod_that_needs_an_undeclared_feature_is_rejected() {
         let pod = json!({"spec": {"containers": [], "hostNetwork": true, "hostUsers": false}});
         let pod: Pod = serde_json::from_value(pod).unwrap();
-        assert_eq!(check(&pod, Features::default()), Ok(()));
+        assert_eq!(check(&pod, Features::V1_34), Ok(()));
         let features = Features::for_version(KubernetesVersion::V1_36);
         assert_eq!(check(&Pod::default(), features), Ok(()));
         assert_eq!(

@@ -39,7 +39,7 @@ impl World {
         let pod = json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}, "spec": spec});
         let mut world = Self {
             pod: serde_json::from_value(pod).unwrap(),
-            features: Features::default(),
+            features: Features::V1_34,
             is_restarting_all: false,
             runtime: RuntimeStatus::default(),
             is_mounted: true,

@@ -1,0 +1,55 @@
+//! Deprecated items that take kube's types.
+
+#![allow(deprecated)]
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use engenho_apimachinery::quantity::amounts::Amounts;
+use k8s_openapi::api::core::v1::{PersistentVolume, Secret};
+use tokio::sync::mpsc;
+
+use crate::{VolumeError, VolumeEvent, VolumesSetup, local_path, secret_references};
+
+/// The fields of [`VolumesSetup`], with kube's client.
+#[deprecated(since = "0.3.0", note = "use `VolumesSetup`")]
+#[allow(missing_docs)]
+pub struct VolumesOptions {
+    pub dir: PathBuf,
+    pub client: kube::Client,
+    pub node_name: String,
+    pub allocatable: Amounts,
+    pub events: mpsc::Sender<VolumeEvent>,
+}
+
+impl From<VolumesOptions> for VolumesSetup {
+    fn from(old: VolumesOptions) -> Self {
+        Self::new(old.dir, old.client, old.node_name, old.allocatable, old.events)
+    }
+}
+
+impl From<kube::Error> for VolumeError {
+    fn from(error: kube::Error) -> Self {
+        match error {
+            kube::Error::Api(status) if !status.message.is_empty() => Self::Api(status.message),
+            other => Self::Api(other.to_string()),
+        }
+    }
+}
+
+#[deprecated(since = "0.3.0", note = "use `resolve_values`")]
+#[allow(missing_docs, clippy::missing_errors_doc)]
+pub async fn resolve(client: &kube::Client, secret: Arc<Secret>) -> Result<Arc<Secret>, VolumeError> {
+    secret_references::resolve_values(&client.clone().into(), secret).await
+}
+
+#[deprecated(since = "0.3.0", note = "use `recreate_volume`")]
+#[allow(missing_docs, clippy::missing_errors_doc)]
+pub async fn replace_volume(
+    api: &kube::Api<PersistentVolume>,
+    old: &PersistentVolume,
+    new: &PersistentVolume,
+    journal: PathBuf,
+) -> Result<(), VolumeError> {
+    local_path::recreate_volume(&api.clone().into_client().into(), old, new, journal).await
+}
