@@ -168,6 +168,24 @@ async fn requests_have_the_path_and_content_type_of_their_verb() {
 }
 
 #[tokio::test]
+async fn pages_follow_their_continue_tokens() {
+    let client = Client::new(|request: Request<Bytes>| async move {
+        let body = match request.uri().query().unwrap() {
+            "limit=1&continue=" => page(&[object("a", 1)], 2, "x+"),
+            "limit=1&continue=x%2B" => page(&[undecodable("b", 2)], 2, ""),
+            other => panic!("unexpected query {other}"),
+        };
+        status(200).body(Full::new(Bytes::from(body.to_string())))
+    });
+    let maps = client.all::<ConfigMap>();
+    let (first, token) = maps.page(1, "").await.unwrap();
+    assert_eq!((&*describe(&first[0]), token.as_deref()), ("a1", Some("x+")));
+    assert!(matches!(maps.page(1, "x+").await, Err(Error::Decode(_))));
+    let (last, token) = maps.metadata_page(1, "x+").await.unwrap();
+    assert_eq!((last[0].name.as_deref(), token), (Some("b"), None));
+}
+
+#[tokio::test]
 async fn list_fails_unless_it_is_complete() {
     let answering = |body: Value| {
         let response = move |_| {

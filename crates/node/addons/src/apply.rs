@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Result;
+use engenho_client::{Api, Client};
 use k8s_openapi::api::core::v1::Secret;
-use kube::{Api, Client};
 
 use crate::manifest;
 use crate::objects::{self, Discovered};

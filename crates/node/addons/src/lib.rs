@@ -2,6 +2,7 @@
 //! replicas, applied by the leader, and pruned some time after they are removed.
 
 mod apply;
+mod compat;
 mod folder;
 pub mod manifest;
 mod objects;
@@ -14,23 +15,22 @@ mod sync;
 #[cfg(test)]
 mod tests;
 
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_apiserver::{Identity, body, send_as};
+use engenho_apiserver::Identity;
+use engenho_client::{Api, Selector, Subscription, Watch, WatchEvent, WatchGroup};
 use engenho_host::warnings::Warnings;
 use engenho_member::api::ApiRouter;
 use foundation::Backoff;
-use futures_util::StreamExt;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, OptionFuture};
 use k8s_openapi::api::core::v1::Secret;
-use kube::Api;
-use kube::runtime::{WatchStreamExt, watcher};
 use revoada::Member;
 use tokio::time::Instant;
 
+#[allow(deprecated)]
+pub use self::compat::run;
 use self::folder::Folder;
 use self::prune::{Now, Pruner};
 use self::sync::Syncer;
@@ -43,20 +43,30 @@ const HELD_RECHECK: Duration = Duration::from_secs(5);
 const RECONCILE_DEADLINE: Duration = Duration::from_secs(600);
 
 /// Returns the task that synchronises and applies the add-ons in `dir`. The task never ends.
-pub fn run(member: Member, router: Arc<ApiRouter>, dir: PathBuf, warnings: Arc<Warnings>) -> BoxFuture<'static, ()> {
+pub fn manage(
+    member: Member,
+    router: Arc<ApiRouter>,
+    watches: WatchGroup,
+    dir: PathBuf,
+    warnings: Arc<Warnings>,
+) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         // Create the directory only so that users find it. A missing directory is downloaded again.
         let _ = std::fs::create_dir(&dir);
-        let (client, folder) = (client(Arc::clone(&router)), Folder(dir));
-        let secrets: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
-        // The watch is only a trigger: each reconcile reads the current state.
-        let watch = || {
-            let config = watcher::Config::default().labels(secret::LABEL);
-            watcher(secrets.clone(), config).default_backoff().boxed()
+        let folder = Folder(dir);
+        let user = Identity {
+            user: "system:engenho:addons".into(),
+            groups: vec!["system:masters".into()],
+            ..Identity::default()
         };
-        let mut changes = watch();
+        let client = Arc::clone(&router).client(user).in_group(&watches);
+        let secrets: Api<Secret> = client.namespaced("kube-system");
+        // The watch is only a trigger: each reconcile reads the current state. It runs while add-ons are in use.
+        let watch = || secrets.watch(Watch::new(Selector::labels(secret::LABEL)).paged().uncached());
+        let mut changes: Option<Subscription<Secret>> = None;
         let mut tick = Box::pin(member.tick(Duration::ZERO));
-        let (mut seen, mut due, mut is_used) = (None, None, false);
+        let mut seen = None;
+        let mut due = None;
         let mut backoff = Backoff::new(INTERVAL, RETRY_MAX);
         let (mut syncer, mut pruner, mut pruner_term) = (Syncer::default(), Pruner::default(), None);
         let started = Instant::now();
@@ -72,8 +82,8 @@ pub fn run(member: Member, router: Arc<ApiRouter>, dir: PathBuf, warnings: Arc<W
         loop {
             tokio::select! {
                 () = &mut tick => tick.set(member.tick(INTERVAL)),
-                change = changes.next(), if is_used => {
-                    if matches!(change, Some(Ok(_))) {
+                Some(change) = OptionFuture::from(changes.as_mut().map(Subscription::next)) => {
+                    if !matches!(change, WatchEvent::Failed(_)) {
                         due = Some(Instant::now());
                     }
                     continue;
@@ -89,8 +99,8 @@ pub fn run(member: Member, router: Arc<ApiRouter>, dir: PathBuf, warnings: Arc<W
                 };
                 warnings.set("add-ons", has_files.then(warning).into_iter().collect());
                 warnings.set("add-on sync", Vec::new());
-                // An open watch that is no longer polled would keep the closed replica's store in memory.
-                (seen, is_used, changes) = (None, false, watch());
+                // An open watch would keep the closed replica's store in memory.
+                (seen, changes) = (None, None);
                 continue;
             }
             let listing = folder
@@ -100,7 +110,9 @@ pub fn run(member: Member, router: Arc<ApiRouter>, dir: PathBuf, warnings: Arc<W
             let is_replica = view.chain().member(&member.id()).is_some_and(|me| me.role.is_replica());
             let origin = current_origin();
             let term = *member.watch_leadership().borrow();
-            is_used |= is_replica || listing.as_ref().is_ok_and(|listing| !listing.is_empty());
+            if is_replica || listing.as_ref().is_ok_and(|listing| !listing.is_empty()) {
+                changes.get_or_insert_with(watch);
+            }
             let state = Some((listing.clone(), is_replica, term, origin.clone()));
             if state != seen {
                 let was_unreadable = matches!(seen, Some((Err(_), ..)));
@@ -114,7 +126,7 @@ pub fn run(member: Member, router: Arc<ApiRouter>, dir: PathBuf, warnings: Arc<W
                 backoff.reset();
                 continue;
             }
-            if !is_used || !router.is_open() || due.take_if(|due| *due <= Instant::now()).is_none() {
+            if changes.is_none() || !router.is_open() || due.take_if(|due| *due <= Instant::now()).is_none() {
                 continue;
             }
             // Returns whether to retry, and the time until pruning needs the next pass.
@@ -179,17 +191,4 @@ pub fn run(member: Member, router: Arc<ApiRouter>, dir: PathBuf, warnings: Arc<W
             }
         }
     })
-}
-
-fn client(router: Arc<ApiRouter>) -> kube::Client {
-    let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
-        let router = Arc::clone(&router);
-        let identity = Identity {
-            user: "system:engenho:addons".into(),
-            groups: vec!["system:masters".into()],
-            ..Identity::default()
-        };
-        async move { Ok::<_, Infallible>(Box::pin(send_as(&*router, request.map(body::boxed), identity)).await) }
-    });
-    kube::Client::new(service, "default")
 }

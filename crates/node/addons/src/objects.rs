@@ -1,97 +1,78 @@
-//! Requests about the objects of add-ons. Responses can quote values, so they are read here and not by kube, which
-//! logs them.
+//! Requests about the objects of add-ons. The API server's refusals can quote values, so errors only describe them.
 
 use std::collections::{BTreeSet, HashMap};
 
 use anyhow::{Context, Result, anyhow};
 use engenho_apimachinery::json::{items, text};
+use engenho_client::{Api, Client, DeleteOptions, Error, Payload, Preconditions};
+use http::Method;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use kube::api::{ApiResource, DeleteParams, DynamicObject, GetParams, ListParams, Patch, PatchParams, Preconditions};
-use kube::core::{GroupVersionKind, Request, Status};
-use kube::discovery::{Scope, pinned_kind};
-use kube::{Api, Client, Resource};
-use serde::Deserialize;
-use serde::de::{DeserializeOwned, IgnoredAny};
-use serde_json::Value;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::APIResourceList;
+use kube::core::{ApiResource, DynamicObject, GroupVersionKind, Resource, Status};
+use serde_json::{Value, json};
 
 use crate::manifest::Object;
 use crate::plan::Entry;
 use crate::refusal;
 
 pub const FIELD_MANAGER: &str = "engenho-addons";
+const PAGE_OBJECTS: u32 = 100;
 
-/// The resource and scope of each kind that was looked up.
-pub type Discovered = HashMap<GroupVersionKind, Option<(ApiResource, Scope)>>;
+/// The resource of each kind that was looked up, and whether it is namespaced.
+pub type Discovered = HashMap<GroupVersionKind, Option<(ApiResource, bool)>>;
 
-fn collection(resource: &ApiResource, namespace: Option<&str>) -> Request {
-    Request::new(DynamicObject::url_path(resource, namespace))
+fn collection(client: &Client, entry: &Entry) -> Api<Value> {
+    client.dynamic(&DynamicObject::url_path(&entry.resource, entry.namespace.as_deref()))
 }
 
-/// Returns the response, or `None` for one of the status codes in `tolerated`.
-async fn send<T: DeserializeOwned>(
-    client: &Client,
-    request: http::Request<Vec<u8>>,
-    tolerated: &[u16],
-) -> Result<Option<T>> {
-    let (head, body) = client.send(request.map(Into::into)).await?.into_parts();
-    let (code, body) = (head.status.as_u16(), body.collect_bytes().await?);
-    if head.status.is_success() {
-        return Ok(Some(
-            serde_json::from_slice(&body).ok().context("the response is invalid")?,
-        ));
-    }
-    if tolerated.contains(&code) {
-        return Ok(None);
-    }
-    let status = Status {
-        code,
-        ..serde_json::from_slice(&body).unwrap_or_default()
+fn without_values(error: Error) -> anyhow::Error {
+    let Error::Api(status) = error else {
+        return error.into();
     };
-    Err(anyhow!(refusal::describe(&status)))
+    anyhow!(refusal::describe(&Status {
+        code: status.code,
+        details: serde_json::from_value(json!(status.details)).unwrap_or_default(),
+        message: status.message,
+        ..Status::default()
+    }))
+}
+
+async fn discover(client: &Client, kind: &GroupVersionKind) -> Option<(ApiResource, bool)> {
+    let root = if kind.group.is_empty() { "api" } else { "apis" };
+    let path = format!("/{root}/{}", kind.api_version());
+    let list: APIResourceList = serde_json::from_slice(&client.request(Method::GET, &path, None).await.ok()?).ok()?;
+    let mut served = list.resources.into_iter();
+    let found = served.find(|resource| resource.kind == kind.kind && !resource.name.contains('/'))?;
+    Some((ApiResource::from_gvk_with_plural(kind, &found.name), found.namespaced))
 }
 
 pub async fn apply(client: &Client, discovered: &mut Discovered, object: &Object) -> Result<Entry> {
-    #[derive(Deserialize)]
-    struct Applied {
-        metadata: Metadata,
-    }
-    #[derive(Deserialize)]
-    struct Metadata {
-        #[serde(default)]
-        uid: String,
-    }
-
     if !discovered.contains_key(&object.kind) {
-        let found = pinned_kind(client, &object.kind).await.ok();
-        discovered.insert(
-            object.kind.clone(),
-            found.map(|(resource, capabilities)| (resource, capabilities.scope)),
-        );
+        discovered.insert(object.kind.clone(), discover(client, &object.kind).await);
     }
     let found = discovered.get(&object.kind).cloned().flatten();
-    let (resource, scope) = found.with_context(|| format!("{} does not serve this kind", object.kind.api_version()))?;
-    let namespace = (scope == Scope::Namespaced).then(|| object.namespace.clone());
-    let options = PatchParams::apply(FIELD_MANAGER).force();
-    let request =
-        collection(&resource, namespace.as_deref()).patch(&object.name, &options, &Patch::Apply(&object.json))?;
-    let applied: Option<Applied> = send(client, request, &[]).await?;
-    let (name, uid) = (
-        object.name.clone(),
-        applied.map(|applied| applied.metadata.uid).unwrap_or_default(),
-    );
-    Ok(Entry {
+    let (resource, is_namespaced) =
+        found.with_context(|| format!("{} does not serve this kind", object.kind.api_version()))?;
+    let mut entry = Entry {
         resource,
-        namespace,
-        name,
-        uid,
-    })
+        namespace: is_namespaced.then(|| object.namespace.clone()),
+        name: object.name.clone(),
+        uid: String::new(),
+    };
+    // The object is sent as text, because its decoded value can be a hundred times larger.
+    let payload = Payload::Apply(object.json.get().to_owned());
+    let path = collection(client, &entry).path(&entry.name)? + "?force=true&fieldManager=" + FIELD_MANAGER;
+    let applied = client.request(Method::PATCH, &path, Some(payload)).await;
+    let metadata = engenho_typed::metadata(&applied.map_err(without_values)?).ok();
+    entry.uid = metadata.context("the response is invalid")?.uid.unwrap_or_default();
+    Ok(entry)
 }
 
 /// Returns the live object, unless it is gone or was replaced by another of the same name.
 pub async fn get(client: &Client, entry: &Entry) -> Result<Option<Value>> {
-    let request = collection(&entry.resource, entry.namespace.as_deref()).get(&entry.name, &GetParams::default())?;
-    let live: Option<Value> = send(client, request, &[404]).await?;
-    Ok(live.filter(|live| live["metadata"]["uid"] == *entry.uid))
+    let live = collection(client, entry).get_opt(&entry.name).await;
+    let live = live.map_err(without_values)?;
+    Ok(live.filter(|live| engenho_apiserver::object::uid(live) == entry.uid))
 }
 
 /// Returns whether a custom resource of this CRD has finalizers. More resources than one page holds count as having some.
@@ -109,9 +90,14 @@ pub async fn has_finalized_resources(client: &Client, definition: &Value) -> Res
         text(&version["name"]),
         text(&spec["names"]["plural"])
     );
-    let request = Request::new(path).list_metadata(&ListParams::default().limit(100))?;
-    let page: Value = send(client, request, &[404]).await?.unwrap_or_default();
-    Ok(!text(&page["metadata"]["continue"]).is_empty() || items(&page["items"]).iter().any(has_finalizers))
+    match client.dynamic(&path).metadata_page(PAGE_OBJECTS, "").await {
+        Ok((page, next)) => {
+            let mut finalizers = page.iter().flat_map(|metadata| metadata.finalizers.iter().flatten());
+            Ok(next.is_some() || finalizers.next().is_some())
+        }
+        Err(error) if error.is_not_found() => Ok(false),
+        Err(error) => Err(without_values(error)),
+    }
 }
 
 pub fn has_finalizers(object: &Value) -> bool {
@@ -120,29 +106,31 @@ pub fn has_finalizers(object: &Value) -> bool {
 
 /// Deletes an object. Returns false if it is protected (like kube-system), already deleted, or was replaced.
 pub async fn delete(client: &Client, entry: &Entry) -> Result<bool> {
-    let same = Preconditions {
-        uid: Some(entry.uid.clone()),
-        resource_version: None,
+    let options = DeleteOptions {
+        propagation_policy: Some("Background".to_owned()),
+        preconditions: Some(Preconditions {
+            uid: Some(entry.uid.clone()),
+            resource_version: None,
+        }),
+        ..DeleteOptions::default()
     };
-    let options = DeleteParams::background().preconditions(same);
-    let request = collection(&entry.resource, entry.namespace.as_deref()).delete(&entry.name, &options)?;
-    Ok(send::<IgnoredAny>(client, request, &[403, 404, 409]).await?.is_some())
+    match collection(client, entry).delete(&entry.name, &options).await {
+        Ok(()) => Ok(true),
+        Err(error) if matches!(error.code(), Some(403 | 404 | 409)) => Ok(false),
+        Err(error) => Err(without_values(error)),
+    }
 }
 
 /// Returns the UIDs of the owners of all PersistentVolumeClaims.
 pub async fn claim_owners(client: &Client) -> Result<BTreeSet<String>> {
-    let claims: Api<PersistentVolumeClaim> = Api::all(client.clone());
-    let (mut owners, mut options) = (BTreeSet::new(), ListParams::default().limit(100));
-    loop {
-        let page = claims.list_metadata(&options).await?;
-        let references = page
-            .items
-            .into_iter()
-            .filter_map(|claim| claim.metadata.owner_references);
+    let claims: Api<PersistentVolumeClaim> = client.all();
+    let mut owners = BTreeSet::new();
+    let mut next = Some(String::new());
+    while let Some(token) = next {
+        let page;
+        (page, next) = claims.metadata_page(PAGE_OBJECTS, &token).await?;
+        let references = page.into_iter().filter_map(|metadata| metadata.owner_references);
         owners.extend(references.flatten().map(|owner| owner.uid));
-        options.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
-        if options.continue_token.is_none() {
-            return Ok(owners);
-        }
     }
+    Ok(owners)
 }

@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use engenho_apimachinery::time;
+use engenho_client::{Api, Client, Kind};
 use k8s_openapi::api::core::v1::{Event, Secret};
-use kube::api::PostParams;
-use kube::{Api, Client};
 use serde_json::{Value, json};
 
 use crate::objects::{self, FIELD_MANAGER};
@@ -188,7 +187,7 @@ async fn delete_unless_kept(client: &Client, entry: &Entry) -> Result<bool> {
 
 async fn record_event(client: &Client, pending: &Pending, now: Now) -> Result<()> {
     let (entry, time) = (&pending.entry, time::seconds(now.unix_s * 1000));
-    let event: Event = serde_json::from_value(json!({
+    let event = json!({
         "metadata": {"generateName": "addon-prune-"},
         "involvedObject": {
             "apiVersion": entry.resource.api_version, "kind": entry.resource.kind,
@@ -196,8 +195,10 @@ async fn record_event(client: &Client, pending: &Pending, now: Now) -> Result<()
         },
         "type": "Warning", "reason": "PruneScheduled", "message": pending.announcement(),
         "source": {"component": FIELD_MANAGER}, "firstTimestamp": time, "lastTimestamp": time, "count": 1,
-    }))?;
-    let events = Api::namespaced(client.clone(), entry.namespace.as_deref().unwrap_or("default"));
-    events.create(&PostParams::default(), &event).await?;
+    });
+    let events = client.namespaced(entry.namespace.as_deref().unwrap_or("default"));
+    events
+        .create(&Event::from_exact_json(event.to_string().as_bytes())?)
+        .await?;
     Ok(())
 }

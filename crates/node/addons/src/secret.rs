@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use std::io::{Read, Write};
 
 use anyhow::{Result, ensure};
+use engenho_client::{Api, DeleteOptions, Kind, Patch, Selector};
+use engenho_typed::ObjectMeta;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
-use kube::api::{ListParams, ObjectMeta, Patch, PatchParams, PostParams};
-use kube::{Api, ResourceExt};
+use kube::ResourceExt;
 use serde_json::{Value, json};
 
 use crate::manifest::FILE_BYTES_MAX;
@@ -53,12 +54,7 @@ pub struct Stored {
 
 pub async fn list(secrets: &Api<Secret>) -> Result<Stored> {
     let (mut addons, mut queue) = (BTreeMap::new(), PruneQueue::default());
-    for addon in secrets
-        .list(&ListParams::default().labels(LABEL))
-        .await?
-        .into_iter()
-        .map(Addon)
-    {
+    for addon in secrets.list(&Selector::labels(LABEL)).await?.into_iter().map(Addon) {
         if addon.0.name_any() == PRUNE_QUEUE {
             // A damaged queue is replaced. Its objects stay.
             let stored = addon
@@ -106,8 +102,8 @@ impl PruneQueue {
         secret.metadata.name = Some(PRUNE_QUEUE.to_owned());
         secret.labels_mut().insert(LABEL.to_owned(), "true".to_owned());
         let written = match self.metadata.resource_version {
-            Some(_) => secrets.replace(PRUNE_QUEUE, &PostParams::default(), &secret).await?,
-            None => secrets.create(&PostParams::default(), &secret).await?,
+            Some(_) => secrets.replace(PRUNE_QUEUE, &secret).await?,
+            None => secrets.create(&secret).await?,
         };
         *self = Self {
             pending,
@@ -166,10 +162,7 @@ impl Upload {
         change["metadata"]["labels"] = json!({LABEL: "true"});
         change["metadata"]["finalizers"] = json!([LABEL]);
         secrets
-            .create(
-                &PostParams::default(),
-                &serde_json::from_slice(&serde_json::to_vec(&change)?)?,
-            )
+            .create(&Secret::from_exact_json(&serde_json::to_vec(&change)?)?)
             .await?;
         Ok(())
     }
@@ -250,23 +243,19 @@ impl Addon {
         if self.is_removed() && error.is_none() {
             change["metadata"]["finalizers"] = Value::Null;
         }
-        secrets
-            .patch(&self.0.name_any(), &PatchParams::default(), &Patch::Merge(change))
-            .await?;
+        secrets.patch(&self.0.name_any(), Patch::Merge(&change)).await?;
         Ok(())
     }
 
     /// Marks the add-on as removed. The leader then queues its objects for pruning.
     pub async fn remove(&self, secrets: &Api<Secret>) -> Result<()> {
-        secrets.delete(&self.0.name_any(), &Default::default()).await?;
+        secrets.delete(&self.0.name_any(), &DeleteOptions::default()).await?;
         Ok(())
     }
 
     async fn patch(&self, secrets: &Api<Secret>, mut change: Value) -> Result<()> {
         change["metadata"]["resourceVersion"] = json!(self.0.resource_version());
-        secrets
-            .patch(&self.0.name_any(), &PatchParams::default(), &Patch::Merge(change))
-            .await?;
+        secrets.patch(&self.0.name_any(), Patch::Merge(&change)).await?;
         Ok(())
     }
 }

@@ -1,8 +1,11 @@
 //! Tests of the synchronisation and the leader against an in-process API server, with a clock that the test moves.
 
+use std::convert::Infallible;
 use std::fs;
 use std::io::Write;
 
+use engenho_apiserver::body;
+use engenho_client::Client;
 use engenho_controller_runtime::testing::{World, until};
 use serde_json::{Value, json};
 
@@ -19,7 +22,7 @@ fn map(name: &str) -> String {
 /// A member that leads.
 struct Rig {
     world: World,
-    client: kube::Client,
+    client: Client,
     dir: tempfile::TempDir,
     syncer: Syncer,
     pruner: Pruner,
@@ -36,8 +39,8 @@ impl Rig {
                 .await;
         }
         let api = world.api.clone();
-        let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
-            let (api, mut request) = (api.clone(), request.map(body::boxed));
+        let client = Client::new(move |request: http::Request<bytes::Bytes>| {
+            let (api, mut request) = (api.clone(), request.map(body::full));
             let groups = vec!["system:masters".into()];
             request.extensions_mut().insert(Identity {
                 user: "test".into(),
@@ -48,7 +51,7 @@ impl Rig {
         });
         Self {
             world,
-            client: kube::Client::new(service, "default"),
+            client,
             dir: tempfile::tempdir().unwrap(),
             syncer: Syncer::default(),
             pruner: Pruner::default(),
@@ -80,10 +83,7 @@ impl Rig {
             unix_s: self.now.unix_s + seconds,
             uptime_s: self.now.uptime_s + seconds,
         };
-        let (secrets, folder) = (
-            Api::namespaced(self.client.clone(), "kube-system"),
-            Folder(self.path("")),
-        );
+        let (secrets, folder) = (self.client.namespaced("kube-system"), Folder(self.path("")));
         let (now, origin, mut warnings) = (self.now, self.origin, Vec::new());
         for _ in 0..2 {
             let listing = &folder.list().unwrap();

@@ -5,6 +5,7 @@ mod components;
 mod encryption;
 mod forwarded;
 mod heartbeats;
+mod router;
 mod streaming;
 mod uploads;
 
@@ -20,8 +21,8 @@ use engenho_apiserver::outbound::Outbound;
 use engenho_apiserver::retry::take_unclear;
 use engenho_apiserver::stale_read::{allow_stale, take_behind};
 use engenho_apiserver::{
-    ApiServer, Attempt, Body, Deps, Observers, Options, RemoteApi, RemoteError, Router, Status, StoreQuota, Target,
-    TokenAuthenticator, VersionInfo, passes_through,
+    ApiServer, Attempt, Body, Deps, Observers, Options, RemoteApi, RemoteError, Status, StoreQuota, TokenAuthenticator,
+    VersionInfo, passes_through,
 };
 use engenho_catalog::discovery::ServerAddress;
 use engenho_control::{ControllerHealth, Controllers};
@@ -43,6 +44,7 @@ use self::components::ClusterLiveness;
 pub use self::components::METHOD_CONTROLLERS;
 pub use self::forwarded::{NodeServices, ResponseEncoder, serve_forwarded};
 pub use self::heartbeats::GossipHeartbeats;
+pub use self::router::ApiRouter;
 pub use self::streaming::session;
 use super::keys::{KeyStore, LoadedKeys};
 use super::proxy_certificates::ProxyCertificates;
@@ -378,7 +380,11 @@ fn deps(
         store: StoreClient::new(Arc::clone(&store), member.consensus()),
         clock: member.clock(),
         entropy: member.entropy(),
-        authorizer: Arc::new(StoreAuthorizer::with_chain(store, config.authorizers).with_features(cluster.features)),
+        authorizer: Arc::new(StoreAuthorizer::for_cluster(
+            store,
+            config.authorizers,
+            cluster.features,
+        )),
         heartbeats: Arc::new(ClusterLiveness {
             gossip: GossipHeartbeats(member.clone()),
             local: Arc::downgrade(local),
@@ -427,53 +433,6 @@ pub fn member_name(member: &Member, id: &MemberId) -> String {
         .chain()
         .member(id)
         .map_or_else(|| id.short(), |admitted| admitted.name.clone())
-}
-
-/// Router of API requests: prefers the local API server and falls back to another replica.
-pub struct ApiRouter {
-    local: Arc<LocalApi>,
-    remote: Arc<MeshApi>,
-}
-
-impl ApiRouter {
-    /// Creates a router over the local API server and the other replicas.
-    pub fn new(local: Arc<LocalApi>, remote: Arc<MeshApi>) -> Self {
-        Self { local, remote }
-    }
-
-    /// Returns true if a local or remote API server is available.
-    pub fn is_open(&self) -> bool {
-        self.local.server().is_some() || !self.remote.candidates().is_empty()
-    }
-
-    /// Returns true if the local replica has an import that holds the controllers back.
-    pub fn is_held(&self) -> bool {
-        self.local.server().is_some_and(|server| crate::hold::is_held(&server))
-    }
-
-    /// Returns true if requests go to a local API server that lacks the bootstrap objects, such as the default roles.
-    /// Another member announces its API server only once it has them.
-    pub fn is_bootstrapping(&self) -> bool {
-        self.local.server().is_some_and(|server| !is_bootstrapped(&server))
-    }
-}
-
-impl Router for ApiRouter {
-    fn target(&self) -> Target {
-        if let Some(server) = self.local.server() {
-            return Target::Local(server);
-        }
-        if self.remote.candidates().is_empty() {
-            let (reason, missing) = self.remote.unavailable_reason();
-            return Target::Unavailable { reason, missing };
-        }
-        Target::Remote(Arc::clone(&self.remote) as Arc<dyn RemoteApi>)
-    }
-
-    fn others(&self) -> Option<Arc<dyn RemoteApi>> {
-        let any = !self.remote.candidates().is_empty();
-        any.then(|| Arc::clone(&self.remote) as Arc<dyn RemoteApi>)
-    }
 }
 
 /// Client that forwards API requests to other replicas over the mesh.

@@ -93,7 +93,7 @@ fn serves(printed: &[u8], minor: u32) -> bool {
     let printed: serde_json::Value = serde_json::from_slice(printed).unwrap_or_default();
     match printed["kubernetesVersions"].as_array() {
         Some(versions) => versions.contains(&format!("1.{minor}").into()),
-        None => minor == Features::default().version().minor(),
+        None => minor == Features::UNRECORDED.version().minor(),
     }
 }
 

@@ -178,9 +178,11 @@ mod tests {
             ("batch", "cronjobs", &cron),
             ("batch", "jobs", &spec),
         ] {
-            let resource = Catalog::builtin().resource(group, "v1", plural).unwrap();
+            let resource = Catalog::for_version(KubernetesVersion::V1_34)
+                .resource(group, "v1", plural)
+                .unwrap();
             let object = json!({"metadata": {"name": "a"}, "spec": spec});
-            let found = on_object(Features::default(), new, resource, &object);
+            let found = on_object(Features::V1_34, new, resource, &object);
             for field in ["resizePolicy", "hostAliases", "nameservers"] {
                 let is_listed = found
                     .iter()
@@ -192,7 +194,7 @@ mod tests {
 
     #[test]
     fn role_is_listed_only_if_it_loses_exec() {
-        let roles = Catalog::builtin()
+        let roles = Catalog::for_version(KubernetesVersion::V1_34)
             .resource("rbac.authorization.k8s.io", "v1", "clusterroles")
             .unwrap();
         let new = Features::for_version(KubernetesVersion::V1_36);
@@ -204,7 +206,7 @@ mod tests {
         ] {
             let rule = json!({"apiGroups": [""], "resources": [resource], "verbs": [verb]});
             let role = json!({"metadata": {"name": "a"}, "rules": [rule]});
-            assert_eq!(on_object(Features::default(), new, roles, &role).len(), count, "{role}");
+            assert_eq!(on_object(Features::V1_34, new, roles, &role).len(), count, "{role}");
             assert!(on_object(new, new, roles, &role).is_empty());
         }
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::{Context, Result, anyhow};
 use engenho_admin::kubernetes::{KubernetesRequest, KubernetesStatus, KubernetesUpgrade, ObjectChange};
 use engenho_apimachinery::json::text;
+use engenho_apimachinery::storage_key;
 use engenho_apiserver::{ApiServer, Status};
 use engenho_catalog::Catalog;
 use engenho_features::Features;
@@ -42,13 +43,15 @@ pub fn status(member: &Member) -> Option<KubernetesStatus> {
 /// Like [`status`], but a live member is also pending while its Node in the local replica shows another version.
 pub fn status_with_nodes(member: &Member, local: &LocalApi) -> Option<KubernetesStatus> {
     let mut status = status(member)?;
-    let (Some(server), Some(nodes)) = (local.server(), Catalog::builtin().resource("", "v1", "nodes")) else {
+    let Some(server) = local.server() else {
         return Some(status);
     };
     let (view, peers) = (member.membership_view(), member.watch_peer_states().borrow().clone());
     for (id, admitted) in view.chain().admitted() {
         if peers.get(id).is_some_and(|peer| peer.liveness.is_alive())
-            && let Ok(Some(node)) = server.loopback().get(&nodes.storage_key("", &admitted.name))
+            && let Ok(Some(node)) = server
+                .loopback()
+                .get(&storage_key::cluster_scoped(storage_key::NODES, &admitted.name))
             && shows_other_version(&node, &status.version)
         {
             status.pending.push(admitted.name.clone());

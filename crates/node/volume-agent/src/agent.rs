@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::Result;
+use engenho_client::Key;
 use engenho_datapath::{Client, Device, Info, Statistics, Status};
 use engenho_host::warnings::Warnings;
 use engenho_sync::KeyedMutex;
@@ -35,11 +36,12 @@ pub trait Host: Send + Sync {
 }
 
 /// The agent's dependencies.
-pub struct Options {
+#[non_exhaustive]
+pub struct AgentSetup {
     /// Name of the Node.
     pub node: String,
     /// A client with the node's identity.
-    pub client: kube::Client,
+    pub client: engenho_client::Client,
     /// The client of the data path.
     pub data_path: Client,
     /// The data path's directories.
@@ -54,11 +56,33 @@ pub struct Options {
     pub warnings: Arc<Warnings>,
 }
 
+impl AgentSetup {
+    /// Returns a setup with the usual data path and port, whose warnings nobody reads.
+    pub fn new(
+        client: impl Into<engenho_client::Client>,
+        node: String,
+        directories: Directories,
+        kubelet_dir: PathBuf,
+        host: Arc<dyn Host>,
+    ) -> Self {
+        Self {
+            node,
+            client: client.into(),
+            data_path: directories.client(),
+            directories,
+            port: crate::PORT,
+            kubelet_dir,
+            host,
+            warnings: Arc::default(),
+        }
+    }
+}
+
 /// Runs the volumes of one node.
 pub struct Agent {
-    pub(crate) options: Options,
-    /// All Volumes by name; `None` until they are first listed.
-    pub(crate) volumes: watch::Sender<Option<BTreeMap<String, Arc<Volume>>>>,
+    pub(crate) options: AgentSetup,
+    /// All Volumes; `None` until they are first listed.
+    pub(crate) volumes: watch::Sender<Option<BTreeMap<Key, Arc<Volume>>>>,
     /// The data path's status; `None` while it does not answer.
     pub(crate) status: watch::Sender<Option<Status>>,
     /// The identity of the last data path that answered.
@@ -106,7 +130,8 @@ pub struct VolumeMetrics {
 impl Agent {
     /// Creates an agent that serves nothing until it [runs](Self::run). Call it before the kubelet starts, because it
     /// removes a killed agent's socket.
-    pub fn new(options: Options) -> Arc<Self> {
+    pub fn new(setup: impl Into<AgentSetup>) -> Arc<Self> {
+        let options = setup.into();
         csi::remove_stale_socket(&options);
         let closing = closing::load(&options.directories.run);
         Arc::new(Self {

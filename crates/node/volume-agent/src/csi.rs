@@ -22,7 +22,7 @@ use tonic::{Request, Response, Status};
 
 use crate::staging::{self, Access};
 use crate::superblock::Kind;
-use crate::{Agent, Options, mount};
+use crate::{Agent, AgentSetup, mount};
 
 const PLUGINS: &str = "plugins_registry";
 const SOCKET: &str = "volume.engenho.io.sock";
@@ -52,7 +52,7 @@ pub(crate) async fn serve(agent: &Arc<Agent>) {
 }
 
 /// Removes the socket that a killed member left, which the kubelet would keep trying to register.
-pub(crate) fn remove_stale_socket(options: &Options) {
+pub(crate) fn remove_stale_socket(options: &AgentSetup) {
     let socket = ControlSocket::new(&options.kubelet_dir.join(PLUGINS), SOCKET);
     // With --standard-paths, it can belong to another member on this host.
     if socket

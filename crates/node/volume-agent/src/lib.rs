@@ -17,6 +17,7 @@
 
 mod agent;
 mod closing;
+mod compat;
 mod csi;
 mod directories;
 mod filesystem;
@@ -32,7 +33,9 @@ mod superblock;
 mod supervisor;
 mod worker;
 
-pub use agent::{Agent, Host, Metrics, Options, VolumeMetrics};
+pub use agent::{Agent, AgentSetup, Host, Metrics, VolumeMetrics};
+#[allow(deprecated)]
+pub use compat::Options;
 pub use directories::Directories;
 pub use engenho_datapath as datapath;
 pub use engenho_volume_api::{DRIVER, FORMAT_LEVEL};

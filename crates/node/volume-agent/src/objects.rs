@@ -1,16 +1,11 @@
 //! The informer of Volumes, and writes of this node's status in them.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use engenho_client::{Api, Error, Watch, WatchEvent};
 use engenho_volume_api::{NodeStatus, Volume};
 use foundation::Backoff;
-use futures_util::StreamExt;
-use kube::Api;
-use kube::api::PostParams;
-use kube::runtime::watcher::{self, Event};
 
 use crate::Agent;
 
@@ -24,51 +19,38 @@ pub(crate) const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Durat
 pub(crate) const FAILURES_UNTIL_WARNING: u32 = 20;
 
 fn api(agent: &Agent) -> Api<Volume> {
-    Api::all(agent.options.client.clone())
+    agent.options.client.custom("")
 }
 
 /// Awaits an API request with a timeout.
-pub(crate) async fn request<T>(request: impl Future<Output = kube::Result<T>>) -> Result<T> {
+pub(crate) async fn request<T>(request: impl Future<Output = Result<T, Error>>) -> Result<T> {
     let answer = tokio::time::timeout(REQUEST_MAX, Box::pin(request)).await;
     Ok(answer.context("the API server did not answer")??)
 }
 
 /// Keeps the agent's Volumes current. Never returns.
 pub(crate) async fn watch(agent: &Agent) {
-    let mut events = watcher::watcher(api(agent), watcher::Config::default()).boxed();
-    let (mut listed, mut retry) = (BTreeMap::new(), RETRY);
-    let insert = |all: &mut BTreeMap<_, _>, mut volume: Volume| {
-        volume.metadata.managed_fields = None;
-        all.insert(volume.name().to_owned(), Arc::new(volume));
-    };
-    while let Some(event) = events.next().await {
-        match event {
-            Ok(Event::Init) => listed.clear(),
-            Ok(Event::InitApply(volume)) => insert(&mut listed, volume),
-            Ok(Event::InitDone) => agent
-                .volumes
-                .send_modify(|all| *all = Some(std::mem::take(&mut listed))),
-            Ok(Event::Apply(volume)) => {
-                retry.reset();
+    let mut events = api(agent).watch(Watch::all().paged().uncached().retrying(RETRY));
+    let mut failures = 0_u32;
+    loop {
+        match events.next().await {
+            WatchEvent::Failed(error) => {
+                failures = failures.saturating_add(1);
+                if failures == FAILURES_UNTIL_WARNING {
+                    tracing::warn!(%error, "failed to watch Volumes; retrying");
+                }
+            }
+            change => {
+                failures = 0;
                 agent
                     .volumes
-                    .send_modify(|all| insert(all.get_or_insert_default(), volume));
-            }
-            Ok(Event::Delete(volume)) => agent
-                .volumes
-                .send_modify(|all| drop(all.get_or_insert_default().remove(volume.name()))),
-            Err(error) => {
-                match retry.failures() {
-                    FAILURES_UNTIL_WARNING => tracing::warn!(%error, "failed to watch Volumes; retrying"),
-                    _ => tracing::debug!(%error, "failed to watch Volumes; retrying"),
-                }
-                tokio::time::sleep(retry.next_delay()).await;
+                    .send_modify(|all| _ = change.apply_to(all.get_or_insert_default()));
             }
         }
     }
 }
 
-/// Reads the latest version of a Volume, past the informer.
+/// Reads the latest version of a Volume, past the informer. One that cannot be decoded is an error, and not absent.
 pub(crate) async fn get(agent: &Agent, name: &str) -> Result<Option<Volume>> {
     request(api(agent).get_opt(name)).await
 }
@@ -80,8 +62,7 @@ pub(crate) async fn update(
     change: &(dyn Fn(&Volume, &mut NodeStatus) -> Result<()> + Sync),
 ) -> Result<Volume> {
     let (node, mut tries) = (&agent.options.node, 0);
-    let is_conflict =
-        |error: &anyhow::Error| matches!(error.downcast_ref(), Some(kube::Error::Api(status)) if status.code == 409);
+    let is_conflict = |error: &anyhow::Error| error.downcast_ref().is_some_and(Error::is_conflict);
     loop {
         tries += 1;
         let mut volume = get(agent, name)
@@ -94,7 +75,7 @@ pub(crate) async fn update(
             return Ok(volume);
         }
         volume.status.nodes.insert(node.clone(), own);
-        match request(api(agent).replace_status(name, &PostParams::default(), &volume)).await {
+        match request(api(agent).replace_status(name, &volume)).await {
             Err(error) if is_conflict(&error) && tries < TRIES_MAX => {}
             written => return written.with_context(|| format!("failed to update the status of the Volume {name}")),
         }

@@ -5,11 +5,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use engenho_client::Patch;
 use engenho_replica_store::Store;
 use engenho_volume_api::NodeStorage;
 use k8s_openapi::api::core::v1::Node;
-use kube::Api;
-use kube::api::{Patch, PatchParams};
 use serde_json::json;
 
 use crate::{Agent, missing_programs, objects};
@@ -108,8 +107,8 @@ async fn publish(agent: &Agent, problem: Option<String>) -> Result<()> {
     };
     if published.is_none_or(|published| offer.supersedes(&published)) {
         let patch = json!({"metadata": {"annotations": {NodeStorage::ANNOTATION: serde_json::to_string(&offer)?}}});
-        let nodes: Api<Node> = Api::all(options.client.clone());
-        objects::request(nodes.patch(&options.node, &PatchParams::default(), &Patch::Merge(patch))).await?;
+        let nodes = options.client.all::<Node>();
+        objects::request(nodes.patch(&options.node, Patch::Merge(&patch))).await?;
     }
     Ok(())
 }

@@ -8,11 +8,10 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use engenho_client::Selector;
 use engenho_versioned::{Error, Format};
 use foundation::file;
 use k8s_openapi::api::core::v1::{Pod, Service};
-use kube::Api;
-use kube::api::ListParams;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -76,10 +75,10 @@ pub(crate) fn release(agent: &Agent) {
 
 async fn choose(agent: &Agent, preferred: SocketAddr) -> Result<u16> {
     let options = &agent.options;
-    let here = ListParams::default().fields(&format!("spec.nodeName={}", options.node));
-    let pods = objects::request(Api::<Pod>::all(options.client.clone()).list(&here)).await?;
-    let services = objects::request(Api::<Service>::all(options.client.clone()).list(&ListParams::default())).await?;
-    let port = first_free(preferred, &forwarded(&pods.items, &services.items));
+    let here = Selector::fields(&format!("spec.nodeName={}", options.node));
+    let pods = objects::request(options.client.all::<Pod>().list(&here)).await?;
+    let services = objects::request(options.client.all::<Service>().list(&Selector::all())).await?;
+    let port = first_free(preferred, &forwarded(&pods, &services));
     let (state, path) = (options.directories.state.clone(), path(agent));
     let save = move || {
         DirBuilder::new().recursive(true).mode(0o700).create(state)?;

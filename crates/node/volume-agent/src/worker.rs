@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use engenho_client::Key;
 use engenho_datapath::Device;
 use engenho_replica_store::{Label, Store};
 use engenho_replication::{Record, Report, SnapshotState};
@@ -78,9 +79,11 @@ fn views(agent: &Agent) -> BTreeMap<String, View> {
     let (Some(volumes), Some(status)) = (&*volumes, &*status) else {
         return BTreeMap::new();
     };
-    let names: BTreeSet<&String> = volumes.keys().chain(status.volumes.keys()).collect();
-    let view = |name: &String| {
-        let (volume, local) = (volumes.get(name), status.volumes.get(name));
+    let mut names = BTreeSet::new();
+    names.extend(volumes.keys().map(|key| &*key.name));
+    names.extend(status.volumes.keys().map(String::as_str));
+    let view = |name: &str| {
+        let (volume, local) = (volumes.get(&Key::new("", name)), status.volumes.get(name));
         let view = View {
             volume: volume.cloned(),
             is_own: volume.is_some_and(|volume| volume.concerns(&agent.options.node)),
@@ -89,7 +92,7 @@ fn views(agent: &Agent) -> BTreeMap<String, View> {
             device: local.and_then(|local| local.device.clone()),
             is_closing: agent.closing.borrow().contains(name),
         };
-        (view.is_own || view.is_assigned).then(|| (name.clone(), view))
+        (view.is_own || view.is_assigned).then(|| (name.to_owned(), view))
     };
     names.into_iter().filter_map(view).collect()
 }

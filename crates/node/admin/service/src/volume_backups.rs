@@ -4,7 +4,6 @@ use engenho_admin::volumes::{NODE_ANNOTATION, VolumeBackup};
 use engenho_apimachinery::storage_key;
 use engenho_member::api::Stores;
 use revoada::Member;
-use serde_json::Value;
 
 /// Returns the records that the members have published; none without a replica.
 pub(super) fn published(member: &Member, stores: &Stores) -> Vec<VolumeBackup> {
@@ -16,9 +15,8 @@ pub(super) fn published(member: &Member, stores: &Stores) -> Vec<VolumeBackup> {
         let text = str::from_utf8(&stored.value)
             .ok()
             .filter(|text| text.contains(NODE_ANNOTATION))?;
-        let node: Value = serde_json::from_str(text).ok()?;
-        let mut records: Vec<VolumeBackup> =
-            serde_json::from_str(node["metadata"]["annotations"][NODE_ANNOTATION].as_str()?).ok()?;
+        let annotations = engenho_typed::metadata(text.as_bytes()).ok()?.annotations?;
+        let mut records: Vec<VolumeBackup> = serde_json::from_str(annotations.get(NODE_ANNOTATION)?).ok()?;
         records.retain(|record| record.node == name);
         Some(records)
     };

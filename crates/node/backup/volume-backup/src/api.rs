@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use engenho_client::{Client, Kind};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::Event;
-use kube::Api;
-use kube::api::PostParams;
 use serde_json::json;
 
 use crate::ClaimName;
@@ -18,7 +17,7 @@ const MESSAGE_BYTES_MAX: usize = 400;
 /// Awaits a request for a limited time. `action` completes "failed to".
 pub(crate) fn call<'a, T: Send + 'a>(
     action: &'static str,
-    request: impl Future<Output = kube::Result<T>> + Send + 'a,
+    request: impl Future<Output = engenho_client::Result<T>> + Send + 'a,
 ) -> BoxFuture<'a, Result<T>> {
     let timed = tokio::time::timeout(REQUEST_DEADLINE, request);
     Box::pin(timed.map(move |result| {
@@ -34,7 +33,7 @@ pub(crate) fn shorten(text: &str) -> String {
 
 /// Recorder of the Events of one claim.
 pub(crate) struct ClaimEvents<'a> {
-    pub client: &'a kube::Client,
+    pub client: &'a Client,
     pub node: &'a str,
     pub claim: &'a ClaimName,
     pub uid: &'a str,
@@ -56,9 +55,8 @@ impl ClaimEvents<'_> {
             "count": 1, "firstTimestamp": now, "lastTimestamp": now,
         });
         let create = async {
-            let event: Event = serde_json::from_value(event)?;
-            let events = Api::<Event>::namespaced(self.client.clone(), namespace);
-            call("create an Event", events.create(&PostParams::default(), &event)).await
+            let event = Event::from_exact_json(&serde_json::to_vec(&event)?)?;
+            call("create an Event", self.client.namespaced(namespace).create(&event)).await
         };
         if let Err(error) = create.await {
             tracing::warn!(claim = %self.claim, reason, error = %format!("{error:#}"), "failed to record an Event");

@@ -7,6 +7,7 @@
 mod api;
 pub mod catalog;
 mod claim;
+mod compat;
 mod config;
 mod hooks;
 pub mod job;
@@ -17,8 +18,10 @@ mod service;
 pub mod transfer;
 
 pub use claim::ClaimName;
+#[allow(deprecated)]
+pub use compat::NodeAccess;
 pub use config::{BackupConfig, Keep, RepositoryConfig, Schedule};
-pub use service::{NodeAccess, VolumeBackups, saved_records};
+pub use service::{BackupSetup, VolumeBackups, saved_records};
 
 fn unix_ms(time: jiff::Timestamp) -> u64 {
     u64::try_from(time.as_millisecond()).unwrap_or(0)

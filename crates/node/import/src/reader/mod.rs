@@ -12,7 +12,6 @@ use engenho_admin::remote::KubeContext;
 use engenho_host::failure::refused;
 use foundation::Backoff;
 use http::{Response, header};
-use http_body_util::LengthLimitError;
 use serde_json::Value;
 
 pub use list::List;
@@ -120,8 +119,8 @@ impl Reader {
                     code: response.status().as_u16(),
                     status: serde_json::from_slice(response.body()).unwrap_or_default(),
                 },
-                Ok(Err(error)) if error.is::<LengthLimitError>() => ReadError::TooLarge,
-                Ok(Err(error)) => ReadError::Unreachable(describe(&*error)),
+                Ok(Err(engenho_client::Error::TooLarge { .. })) => ReadError::TooLarge,
+                Ok(Err(error)) => ReadError::Unreachable(describe(&error)),
                 Err(_) => ReadError::Unreachable(format!("no response within {} s", policy.timeout.as_secs())),
             };
             let delay = backoff.next_delay();

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use engenho_apimachinery::json::{fields, items, text, texts};
+use engenho_apimachinery::storage_key;
 use engenho_apiserver::extension::Loopback;
 use engenho_apiserver::import::{self, NODE_PORT_KEYS};
 use engenho_apiserver::{Status, object};
@@ -11,7 +12,7 @@ use engenho_catalog::{Resource, Verb};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::id::{Id, REGISTRY, group_version, service_key};
+use crate::id::{Id, group_version, service_key};
 use crate::marks::{self, Mark};
 use crate::state::{State, refusal};
 use crate::transaction::Transaction;
@@ -137,10 +138,9 @@ impl Batch<'_> {
         let (catalog, (group, version)) = (self.server.catalog(), group_version(&head.api_version));
         let (kind, Name { name, namespace }) = (&head.kind, &head.metadata);
         let resource = catalog.kind(group, version, kind);
-        let key = match (resource, group) {
-            (Some(resource), _) => resource.storage_key(namespace, name),
-            (None, "") => format!("{REGISTRY}core/{kind}/{namespace}/{name}"),
-            (None, group) => format!("{REGISTRY}{group}/{kind}/{namespace}/{name}"),
+        let key = match resource {
+            Some(resource) => resource.storage_key(namespace, name),
+            None => storage_key::object(group, kind, Some(namespace), name),
         };
         let mark_key = marks::key_of(&key);
         if self.txn.is_full() || self.txn.touches(&mark_key) {
@@ -228,7 +228,7 @@ impl Batch<'_> {
         if is_own || !resource.is_stored() || !resource.verbs.contains(Verb::Create) {
             return Err(Failure::Rejected("this cluster manages the object itself".to_owned()));
         }
-        let namespace = format!("{REGISTRY}core/namespaces/{}", id.namespace);
+        let namespace = storage_key::cluster_scoped(storage_key::NAMESPACES, id.namespace);
         if resource.namespaced && self.server.storage().revision_of(&namespace).is_none() {
             return Err(Failure::Rejected(format!(
                 "the namespace {:?} was not imported: run the import again if it is new",
@@ -282,7 +282,7 @@ fn allocations(service: &Value) -> Vec<(String, String)> {
     let ips = texts(&spec["clusterIPs"]).chain(spec["clusterIP"].as_str());
     let ips = ips.map(|ip| {
         (
-            format!("{REGISTRY}networking.k8s.io/ipaddresses/{ip}"),
+            storage_key::object("networking.k8s.io", "ipaddresses", None, ip),
             format!("the cluster IP {ip}"),
         )
     });

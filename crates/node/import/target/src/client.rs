@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use engenho_client::read_body;
 use foundation::Backoff;
 use futures_util::future::BoxFuture;
 use http::{Method, Request, header};
-use http_body_util::{BodyExt, Limited};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
@@ -40,12 +40,12 @@ pub enum Error {
 
 /// A client of the cluster that receives an import. Every call is safe to repeat.
 #[derive(Clone)]
-pub struct Client(kube::Client);
+pub struct Client(engenho_client::Client);
 
 impl Client {
     /// Wraps a cluster administrator's client of any member.
-    pub fn new(client: kube::Client) -> Self {
-        Self(client)
+    pub fn new(client: impl Into<engenho_client::Client>) -> Self {
+        Self(client.into())
     }
 
     /// Returns the cluster's properties. An unreachable cluster is reported at once.
@@ -155,12 +155,8 @@ impl Client {
             .method(method)
             .uri(format!("{}{route}", wire::PATH))
             .header(header::CONTENT_TYPE, "application/json");
-        let (head, reply) = self.0.send(request.body(body.into())?).await?.into_parts();
-        let reply = Limited::new(reply, RESPONSE_BYTES_MAX).collect().await;
-        Ok((
-            head.status.as_u16(),
-            reply.map_err(anyhow::Error::from_boxed)?.to_bytes(),
-        ))
+        let (head, reply) = self.0.send(request.body(body)?).await?.into_parts();
+        Ok((head.status.as_u16(), read_body(reply, RESPONSE_BYTES_MAX).await?))
     }
 }
 

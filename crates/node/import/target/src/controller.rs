@@ -1,10 +1,12 @@
 //! The controller that runs in place of the held ones. It confirms that they have stopped, and releases them.
 
+use std::sync::Arc;
+
 use engenho_apimachinery::storage_key;
 use engenho_apiserver::Status;
 use engenho_apiserver::extension::Loopback;
-use engenho_controller_runtime::{ControlError, Controller, Manager, Requeue, times};
-use engenho_store::{KeyRange, Store};
+use engenho_controller_runtime::{ControlError, Key, Manager, Reconciler, Requeue, Watches, times};
+use engenho_store::Store;
 use serde_json::Value;
 
 use crate::id::Id;
@@ -17,7 +19,7 @@ use crate::{batch, orphans, webhooks};
 /// Adds the import's controller. Call it only for a manager that lacks the controllers that an import holds back.
 pub fn add_held_controller(manager: &mut Manager) {
     let deps = &manager.context().deps;
-    manager.add_controller(Import {
+    manager.add_reconciler(Import {
         server: deps.api.loopback(),
         term: deps.term,
     });
@@ -134,14 +136,14 @@ fn unmark(_: &Loopback, txn: &mut Transaction<'_>, key: &str, mark: &Mark) -> Re
     Ok(())
 }
 
-impl Controller for Import {
+impl Reconciler for Import {
     const NAME: &'static str = "import";
 
-    fn ranges(&self) -> Vec<KeyRange> {
-        vec![KeyRange::key(state::KEY)]
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.singleton().key(state::KEY);
     }
 
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
+    async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
         let what = "advance the import";
         self.advance()
             .await

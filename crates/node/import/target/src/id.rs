@@ -4,8 +4,6 @@ use std::fmt;
 
 use engenho_apimachinery::storage_key;
 
-/// The start of every storage key.
-pub const REGISTRY: &str = storage_key::ROOT;
 /// The namespaces that every cluster has.
 pub const SYSTEM_NAMESPACES: [&str; 4] = ["default", "kube-node-lease", "kube-public", "kube-system"];
 
@@ -20,7 +18,7 @@ pub struct Id<'a> {
 
 impl<'a> Id<'a> {
     pub fn of(key: &'a str) -> Self {
-        let mut parts = key.strip_prefix(REGISTRY).unwrap_or(key).splitn(3, '/');
+        let mut parts = key.strip_prefix(storage_key::ROOT).unwrap_or(key).splitn(3, '/');
         let [group, plural, rest] = [(); 3].map(|()| parts.next().unwrap_or_default());
         let (namespace, name) = rest.split_once('/').unwrap_or(("", rest));
         Self {
@@ -54,7 +52,7 @@ impl fmt::Display for Id<'_> {
 
 /// Returns the key of a Service that is given as `NAMESPACE/NAME`.
 pub fn service_key(service: &str) -> String {
-    format!("{REGISTRY}core/services/{service}")
+    [storage_key::SERVICES, service].concat()
 }
 
 /// Splits an `apiVersion` into its group and version.

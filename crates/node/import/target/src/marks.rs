@@ -8,8 +8,6 @@ use engenho_catalog::Resource;
 use engenho_store::{KeyRange, Op, RangeRequest};
 use serde::{Deserialize, Serialize};
 
-use crate::id::REGISTRY;
-
 pub const PREFIX: &str = storage_key::IMPORT_MARKS;
 /// The size of a typical mark with its key, plus that of the object's key.
 pub const OVERHEAD_BYTES: u64 = 300;
@@ -39,7 +37,7 @@ pub struct Mark {
 
 /// Returns the key of the mark of the object at `key`.
 pub fn key_of(key: &str) -> String {
-    format!("{PREFIX}{}", key.strip_prefix(REGISTRY).unwrap_or(key))
+    format!("{PREFIX}{}", key.strip_prefix(storage_key::ROOT).unwrap_or(key))
 }
 
 impl Mark {
@@ -56,7 +54,7 @@ impl Mark {
         let read = storage.client().store.range_page(&RangeRequest::new(range).limit(PAGE));
         let mut page = Vec::new();
         for kv in read.map_err(Status::internal)?.kvs {
-            let key = format!("{REGISTRY}{}", String::from_utf8_lossy(&kv.key[PREFIX.len()..]));
+            let key = storage_key::below_root(&String::from_utf8_lossy(&kv.key[PREFIX.len()..]));
             page.push((key, Self::decode(&storage.open(&kv)?)?));
         }
         Ok(page)

@@ -1,11 +1,12 @@
 //! Protection of objects whose owner or claim was not imported. Controllers would take it for deleted.
 
 use engenho_apimachinery::json::text;
+use engenho_apimachinery::storage_key;
 use engenho_apiserver::extension::Loopback;
 use engenho_apiserver::{Status, object};
 use serde_json::Value;
 
-use crate::id::{Id, REGISTRY, group_version};
+use crate::id::{Id, group_version};
 use crate::marks::Mark;
 
 /// Removes an object's references to missing owners, and retains a PersistentVolume whose claim is missing. Returns
@@ -47,7 +48,7 @@ pub fn protect(
     if id.is_core("persistentvolumes") && !text(&claim["uid"]).is_empty() {
         let (namespace, name) = (text(&claim["namespace"]), text(&claim["name"]));
         is_changed |= !exists(
-            &format!("{REGISTRY}core/persistentvolumeclaims/{namespace}/{name}"),
+            &storage_key::namespaced(storage_key::PERSISTENT_VOLUME_CLAIMS, namespace, name),
             claim,
         )? && retain(dependent);
     }

@@ -1,9 +1,10 @@
 //! The end of a pass: counts its objects, and removes the imported ones that it did not send.
 
+use engenho_apimachinery::storage_key;
 use engenho_apiserver::Status;
 use engenho_apiserver::extension::Loopback;
 
-use crate::id::{Id, REGISTRY, SYSTEM_NAMESPACES};
+use crate::id::{Id, SYSTEM_NAMESPACES};
 use crate::marks::{self, Mark};
 use crate::orphans;
 use crate::state::State;
@@ -82,7 +83,7 @@ impl Sweep<'_> {
                     .name
                     .split_once('.')
                     .filter(|(_, group)| group.contains('.') && *group != id.group);
-                Vec::from_iter(defined.map(|(plural, group)| format!("{REGISTRY}{group}/{plural}/")))
+                Vec::from_iter(defined.map(|(plural, group)| storage_key::resource(group, plural)))
             }
             _ => Vec::new(),
         };

@@ -33,6 +33,7 @@ impl Server {
         );
         let script = Arc::new(Mutex::new(script));
         let service = hyper::service::service_fn(move |request: Request<Incoming>| {
+            assert_eq!(request.method(), "GET", "a reader must not write");
             let (status, body) = match request.headers().get("authorization") {
                 Some(token) if token == "Bearer s3cret" => {
                     script.lock()(&request.uri().to_string()).unwrap_or_else(|| (200, usual(request.uri().path())))

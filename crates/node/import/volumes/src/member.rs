@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use engenho_client::{Client, Kind, Payload};
 use engenho_mounts::local_path::{Inventory, MOVED_TO};
 use futures_util::future::BoxFuture;
-use http::{Request, header};
+use http::Method;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use serde_json::{Value, json};
 
@@ -61,7 +62,9 @@ impl Imported {
     }
 
     pub fn typed(&self) -> Result<Box<PersistentVolume>> {
-        Ok(serde_json::from_value(self.object.clone())?)
+        Ok(Box::new(PersistentVolume::from_exact_json(&serde_json::to_vec(
+            &self.object,
+        )?)?))
     }
 }
 
@@ -82,11 +85,11 @@ impl Member {
 
     /// Applies a merge patch to an object of the target, if it exists.
     pub async fn patch(&self, path: &str, patch: &Value) -> Result<()> {
-        let request = Request::patch(path).header(header::CONTENT_TYPE, "application/merge-patch+json");
-        let sent = Box::pin(self.client.request_text(request.body(patch.to_string().into_bytes())?));
+        let client = Client::from(&self.client);
+        let sent = client.request(Method::PATCH, path, Some(Payload::Merge(patch.to_string())));
         let failed = || format!("failed to update {path} in the engenho cluster");
         match tokio::time::timeout(PATCH_TIMEOUT, sent).await.with_context(failed)? {
-            Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
+            Err(error) if error.is_not_found() => Ok(()),
             result => result.map(drop).with_context(failed),
         }
     }

@@ -7,9 +7,10 @@ use super::{Context, Endpoint};
 /// Starts the add-on manager.
 pub fn start(cx: &Context<'_>, endpoint: &Endpoint) {
     let (router, warnings) = (Arc::clone(&endpoint.router), Arc::clone(&cx.warnings));
-    let task = engenho_addons::run(
+    let task = engenho_addons::manage(
         cx.member.clone(),
         router,
+        cx.kubelet.watches().clone(),
         cx.data_dir.join(engenho_host::paths::ADDONS_DIR),
         warnings,
     );

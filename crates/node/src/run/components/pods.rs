@@ -6,7 +6,7 @@ use engenho_engine::peers::Socket;
 use engenho_host::runtime::Runtime;
 use engenho_images::{ImageService, ImageServiceOptions};
 use engenho_pods::{KubeletDeps, PortDeps};
-use engenho_volume_backup::{NodeAccess, VolumeBackups};
+use engenho_volume_backup::{BackupSetup, VolumeBackups};
 use revoada_mesh::QuicMesh;
 use rustls::server::ResolvesServerCert;
 use tokio::runtime::Handle;
@@ -108,15 +108,11 @@ impl Pods {
     }
 
     fn start_volume_backups(&self, cx: &Context<'_>, deps: &KubeletDeps) -> anyhow::Result<()> {
-        let (client, reader) = engenho_pods::node_clients(deps)?;
-        let node = NodeAccess {
-            cluster: cx.member.cluster().to_string(),
-            name: cx.name.to_owned(),
-            client,
-            reader,
-            inventory: engenho_pods::volume_inventory(&cx.paths),
-            warnings: Arc::clone(&cx.warnings),
-        };
+        let (client, reader) = engenho_pods::clients(deps)?;
+        let cluster = cx.member.cluster().to_string();
+        let inventory = engenho_pods::volume_inventory(&cx.paths);
+        let mut node = BackupSetup::new(client, reader, cluster, cx.name.to_owned(), inventory);
+        node.warnings = Arc::clone(&cx.warnings);
         let kubelet = Arc::clone(&cx.kubelet);
         let runtime = move || kubelet.get().map(|parts| parts.runtime);
         let running = Arc::clone(&self.volume_backups).run(node, runtime, cx.ending.clone());

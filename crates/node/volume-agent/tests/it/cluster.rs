@@ -5,6 +5,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use bytes::Bytes;
+use engenho_client::Client;
 use engenho_replication::{NodeFacts, Peer, Wish, plan};
 use engenho_volume_agent::Host;
 use engenho_volume_api::{NodeStorage, Volume};
@@ -71,20 +73,19 @@ impl Cluster {
         });
     }
 
-    pub fn client(self: Arc<Self>) -> kube::Client {
-        let serve = move |request: Request<kube::client::Body>| {
+    pub fn client(self: Arc<Self>) -> Client {
+        Client::new(move |request: Request<Bytes>| {
             let cluster = self.clone();
             async move {
                 let (head, body) = request.into_parts();
-                let (code, values) = cluster.answer(&head, &body.collect_bytes().await.unwrap());
-                let frames = values
-                    .map(|value| Ok::<_, Infallible>(http_body::Frame::data(bytes::Bytes::from(format!("{value}\n")))));
+                let (code, values) = cluster.answer(&head, &body);
+                let frames =
+                    values.map(|value| Ok::<_, Infallible>(http_body::Frame::data(Bytes::from(format!("{value}\n")))));
                 Response::builder()
                     .status(code)
                     .body(http_body_util::StreamBody::new(frames))
             }
-        };
-        kube::Client::new(tower::service_fn(serve), "default")
+        })
     }
 
     fn answer(&self, head: &http::request::Parts, body: &[u8]) -> (u16, BoxStream<'static, Value>) {

@@ -18,7 +18,7 @@ use cluster::{Cluster, NODE};
 use engenho_mounts::csi::v1::node_client::NodeClient;
 use engenho_mounts::csi::v1::volume_capability::{AccessType, BlockVolume, MountVolume};
 use engenho_mounts::csi::v1::*;
-use engenho_volume_agent::{Agent, Directories, Options, Reset};
+use engenho_volume_agent::{Agent, AgentSetup, Directories, Reset};
 use engenho_volume_api::{SnapshotState, Volume, VolumeSpec};
 use futures_util::FutureExt;
 use tokio::task::JoinSet;
@@ -75,16 +75,11 @@ fn directories(dir: &Path) -> Directories {
 
 fn new_agent(dir: &Path, cluster: &Arc<Cluster>) -> Arc<Agent> {
     let helper = Path::new(env!("CARGO_BIN_EXE_volume-agent-test-helper"));
-    Agent::new(Options {
-        node: NODE.into(),
-        client: cluster.clone().client(),
-        data_path: directories(dir).client().with_program(helper),
-        directories: directories(dir),
-        port: 0,
-        kubelet_dir: dir.into(),
-        host: cluster.clone(),
-        warnings: Arc::default(),
-    })
+    let client = cluster.clone().client();
+    let mut setup = AgentSetup::new(client, NODE.into(), directories(dir), dir.into(), cluster.clone());
+    setup.data_path = directories(dir).client().with_program(helper);
+    setup.port = 0;
+    Agent::new(setup)
 }
 
 async fn with_volume(access: AccessType, test: impl AsyncFnOnce(&mut Fixture)) {

@@ -9,15 +9,15 @@ use std::time::Duration;
 use engenho_admin::api::{Failure, FailureKind};
 use engenho_admin::replicas::{Removal, VolumeRequest, VolumeRow};
 use engenho_apimachinery::storage_key;
-use engenho_apiserver::{Identity, body, send_as};
+use engenho_apiserver::Identity;
+use engenho_client::{Api, Patch, Selector};
 use engenho_member::api::{ApiRouter, MeshApi, Stores, member_name};
 use engenho_store::{KeyRange, RangeRequest};
-use engenho_volume_api::{FORMAT_LEVEL, PATH, Volume};
-use http::{Method, Request, header};
+use engenho_volume_api::{FORMAT_LEVEL, Volume};
 use revoada::Member;
 use revoada_core::Class;
 use revoada_core::consensus::ProposeError;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) use self::plan::warnings;
@@ -26,7 +26,6 @@ use crate::{AdminService, failed};
 /// Timeout of a request to the API server, and the time for which a list is retried, as during an election.
 const API_DEADLINE: Duration = Duration::from_secs(4);
 const RETRY: Duration = Duration::from_millis(200);
-const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
 /// Returns the Volumes of the local replica, which needs no quorum; `None` if they cannot be read there.
 fn stored(stores: &Stores) -> Option<Vec<Volume>> {
@@ -59,32 +58,25 @@ pub fn restart_obstacle(member: &Member, stores: &Stores, name: &str) -> Option<
     plan::check_restart(&volumes, name, &alive(member)).err()
 }
 
+/// Awaits an API request with a timeout.
+async fn call<T>(request: impl Future<Output = engenho_client::Result<T>>) -> Result<T, Failure> {
+    match timeout(API_DEADLINE, request).await {
+        Ok(Err(engenho_client::Error::Api(status))) => Err(failed(status.message)),
+        Ok(result) => result.map_err(failed),
+        Err(_) => Err(failed("the API server did not answer")),
+    }
+}
+
 impl AdminService {
-    /// Sends a request to any replica's API server, which limits a member of the class node to its kubelet's rights.
-    async fn call_api(&self, method: Method, path: &str, sent: String) -> Result<Value, Failure> {
+    /// Returns a client of any replica's API server, which limits a member of the class node to its kubelet's rights.
+    fn volume_api(&self) -> Api<Volume> {
         let router = ApiRouter::new(Arc::clone(&self.local), Arc::new(MeshApi::new(self.member.clone())));
         let user = Identity {
             user: "system:engenho:volume-commands".into(),
             groups: vec!["system:masters".into()],
             ..Identity::default()
         };
-        let request = Request::builder()
-            .method(method)
-            .uri(path)
-            .header(header::CONTENT_TYPE, "application/merge-patch+json");
-        let request = request.body(body::full(sent)).map_err(failed)?;
-        let exchange = async {
-            let (head, received) = send_as(&router, request, user).await.into_parts();
-            let received = body::read(received, RESPONSE_BYTES_MAX).await.map_err(failed)?;
-            let value: Value = serde_json::from_slice(&received).map_err(failed)?;
-            match head.status.is_success() {
-                true => Ok(value),
-                false => Err(failed(value["message"].as_str().unwrap_or(head.status.as_str()))),
-            }
-        };
-        timeout(API_DEADLINE, exchange)
-            .await
-            .map_err(|_| failed("the API server did not answer"))?
+        Arc::new(router).client(user).custom("")
     }
 
     /// Returns the Volumes by a linearizable read.
@@ -94,8 +86,8 @@ impl AdminService {
         }
         let deadline = Instant::now() + API_DEADLINE;
         let error = loop {
-            match self.call_api(Method::GET, PATH, String::new()).await {
-                Ok(mut list) => return serde_json::from_value(list["items"].take()).map_err(failed),
+            match call(self.volume_api().list(&Selector::all())).await {
+                Ok(volumes) => return Ok(volumes),
                 Err(error) if Instant::now() >= deadline => break error,
                 Err(_) => sleep(RETRY).await,
             }
@@ -186,11 +178,8 @@ impl AdminService {
             if matches!(request, VolumeRequest::Recover { .. }) {
                 patch["metadata"] = json!({"resourceVersion": volume.metadata.resource_version});
             }
-            let written = self
-                .call_api(Method::PATCH, &format!("{PATH}/{}", volume.name()), patch.to_string())
-                .await?;
+            changed.push(call(self.volume_api().patch(volume.name(), Patch::Merge(&patch))).await?);
             tracing::info!(volume = volume.name(), caller = %engenho_admin::caller(), ?request, "recorded a request for a volume");
-            changed.push(serde_json::from_value(written).map_err(failed)?);
         }
         Ok(self.rows(&changed))
     }

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use engenho_apimachinery::quantity::Quantity;
+use engenho_client::Selector;
 use engenho_volume_api::{ClaimRef, NodeStorage, Parameters, Volume, VolumeSpec, handle_of, persistent_volume};
 use foundation::Wait;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
-use kube::api::{ListParams, PostParams};
-use kube::{Api, ResourceExt};
+use kube::ResourceExt;
 
 use super::{Binding, Condition, HAS_DATA, Recovery, in_use, refusal};
 use crate::catalog::Backup;
@@ -60,11 +60,7 @@ impl Recovery {
             // No provisioner serves a claim that names its volume, so its pods cannot start with an empty one.
             binding.claim.spec.get_or_insert_default().volume_name = Some(name.clone());
             let claims = self.claims(&binding.name);
-            *binding.claim = api::call(
-                "create the claim",
-                claims.create(&PostParams::default(), &binding.claim),
-            )
-            .await?;
+            *binding.claim = api::call("create the claim", claims.create(&binding.claim)).await?;
         }
         let old = self.check_image(binding, may_replace).await?;
         let new = Box::new(Volume::new(
@@ -101,7 +97,7 @@ impl Recovery {
             volume.name_any(),
             binding.name
         );
-        self.get(handle_of(volume).unwrap_or_default()).await
+        self.volume(handle_of(volume).unwrap_or_default()).await
     }
 
     /// Returns whether a volume had data, and no node of the cluster has a replica of it, not even a stale one.
@@ -146,8 +142,8 @@ impl Recovery {
         if let Some(old) = &old
             && !self.is_lost(old).await?
         {
-            let pods = Api::<Pod>::namespaced(self.client.clone(), &claim.namespace);
-            let pods = api::call("list the claim's pods", pods.list(&ListParams::default())).await?;
+            let pods = self.client.namespaced::<Pod>(&claim.namespace);
+            let pods = api::call("list the claim's pods", pods.list(&Selector::all())).await?;
             if let Some(pod) = pods.iter().find(|pod| hooks::uses(pod, &claim.name) && !has_ended(pod)) {
                 return Err(refusal(claim, &in_use(&format!("pod {}", pod.name_any()))));
             }
@@ -162,7 +158,7 @@ impl Recovery {
     async fn retire(&self, name: &str, may_replace: bool) -> Result<()> {
         let wait = Wait::new("its release", RELEASE_DEADLINE).every(Duration::from_millis(500));
         let released = wait.until(async || -> Result<()> {
-            if let Some(old) = self.get::<Volume>(name).await?
+            if let Some(old) = self.volume(name).await?
                 && !self.is_lost(&old).await?
             {
                 ensure!(may_replace, "a replica has returned");

@@ -7,12 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use engenho_client::{DeleteOptions, Selector};
 use engenho_restic::Repository;
 use engenho_versioned::Format;
 use engenho_volume_api::{Source, Volume, VolumeSpec, handle_of};
 use foundation::{Wait, file};
-use kube::Api;
-use kube::api::{DeleteParams, PostParams};
 use serde::{Deserialize, Serialize};
 
 use super::{Recovery, unchanged};
@@ -75,8 +74,8 @@ impl Recovery {
         });
         let import = move || anyhow::Ok(store.import_snapshot(&snapshot, &build(&repository, &id, &spec, &work)?)?);
         tokio::task::spawn_blocking(import).await??;
-        let volumes = Api::<Volume>::all(self.client.clone());
-        api::call("create the Volume", volumes.create(&PostParams::default(), &volume)).await?;
+        let volumes = self.client.custom::<Volume>("");
+        api::call("create the Volume", volumes.create(&volume)).await?;
         let deadline = Duration::from_secs(SEED_SECONDS + backup.bytes / BYTES_PER_SECOND_MIN);
         let wait = Wait::new("the first replica", deadline).every(Duration::from_millis(500));
         let populated = wait.until(async || {
@@ -100,14 +99,14 @@ impl Recovery {
 
     /// Deletes a Volume, unless an administrator has given it another PersistentVolume. Its snapshots stay.
     pub(super) async fn delete_volume(&self, name: &str) -> Result<()> {
-        let all = Api::all(self.client.clone());
-        let all = api::call("list the PersistentVolumes", all.list(&Default::default())).await?;
+        let all = self.client.all();
+        let all = api::call("list the PersistentVolumes", all.list(&Selector::all())).await?;
         let is_used = all.iter().any(|volume| handle_of(volume) == Some(name));
-        if !is_used && self.get::<Volume>(name).await?.is_some() {
-            let volumes = Api::<Volume>::all(self.client.clone());
+        if !is_used && self.volume(name).await?.is_some() {
+            let volumes = self.client.custom::<Volume>("");
             api::call(
                 "delete an unused Volume",
-                volumes.delete(name, &DeleteParams::default()),
+                volumes.delete(name, &DeleteOptions::default()),
             )
             .await?;
         }

@@ -10,16 +10,15 @@ use std::sync::Arc;
 
 use anyhow::{Result, bail, ensure};
 use engenho_admin::remote::KubeContext;
+use engenho_client::{Api, Client, Kind as _, Selector};
 use engenho_mounts::local_path::{Inventory, PROVISIONERS, Restorer, directory_of};
 use engenho_replica_store::Store;
 use engenho_restic::Repository;
 use engenho_volume_agent::Directories;
-use engenho_volume_api::{handle_of, is_ours};
+use engenho_volume_api::{Volume, handle_of, is_ours};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
-use kube::api::ListParams;
-use kube::{Api, Resource, ResourceExt};
-use serde::de::DeserializeOwned;
+use kube::ResourceExt;
 use serde_json::json;
 
 use crate::ClaimName;
@@ -86,7 +85,7 @@ impl Binding {
 
 /// Restores backups onto one node.
 pub struct Recovery {
-    client: kube::Client,
+    client: Client,
     node: String,
     inventory: Inventory,
     restorer: Restorer,
@@ -103,7 +102,7 @@ impl Recovery {
         inventory: Inventory,
         repository: Arc<Repository>,
     ) -> Result<Self> {
-        let client = kube::Client::try_from(kubeconfig.load().await?)?;
+        let client = Client::from(kube::Client::try_from(kubeconfig.load().await?)?);
         let recovery = Self {
             restorer: Restorer::new(inventory.clone(), client.clone(), node),
             client,
@@ -126,10 +125,10 @@ impl Recovery {
             from_node.is_none_or(|node| backups.iter().any(|backup| backup.source.node == node)),
             "the repository has no backup from that node: run `engenho volume backups` to list them"
         );
-        let claims = Api::<PersistentVolumeClaim>::all(self.client.clone());
-        let claims = api::call("list the claims", claims.list(&ListParams::default())).await?;
+        let claims = self.client.all::<PersistentVolumeClaim>();
+        let claims = api::call("list the claims", claims.list(&Selector::all())).await?;
         let mut lost = LostClaims::default();
-        for object in claims.items.into_iter().map(Box::new) {
+        for object in claims.into_iter().map(Box::new) {
             let claim = ClaimName {
                 namespace: object.namespace().unwrap_or_default(),
                 name: object.name_any(),
@@ -211,22 +210,26 @@ impl Recovery {
     }
 
     fn claims(&self, claim: &ClaimName) -> Api<PersistentVolumeClaim> {
-        Api::namespaced(self.client.clone(), &claim.namespace)
+        self.client.namespaced(&claim.namespace)
     }
 
-    /// Reads a cluster-scoped object. `name` can be any text from a claim.
-    async fn get<K>(&self, name: &str) -> Result<Option<Box<K>>>
-    where
-        K: Resource<DynamicType = ()> + Clone + DeserializeOwned + std::fmt::Debug + Send + Sync,
-    {
-        if !crate::claim::is_subdomain(name) {
-            return Ok(None);
-        }
-        let objects = Api::<K>::all(self.client.clone());
-        Ok(api::call("read from the API", objects.get_opt(name))
-            .await?
-            .map(Box::new))
+    async fn get<K: engenho_client::Kind>(&self, name: &str) -> Result<Option<Box<K>>> {
+        read(self.client.all(), name).await
     }
+
+    async fn volume(&self, name: &str) -> Result<Option<Box<Volume>>> {
+        read(self.client.custom(""), name).await
+    }
+}
+
+/// Reads a cluster-scoped object. `name` can be any text from a claim.
+async fn read<K: Send>(objects: Api<K>, name: &str) -> Result<Option<Box<K>>> {
+    if !crate::claim::is_subdomain(name) {
+        return Ok(None);
+    }
+    Ok(api::call("read from the API", objects.get_opt(name))
+        .await?
+        .map(Box::new))
 }
 
 /// The reason to refuse a restore without `--yes`.
@@ -250,7 +253,7 @@ fn volume_mode(source: &Source) -> &'static str {
 }
 
 fn new_claim(claim: &ClaimName, source: &Source) -> Result<Box<PersistentVolumeClaim>> {
-    Ok(serde_json::from_value(json!({
+    let claim = json!({
         "metadata": {"namespace": claim.namespace, "name": claim.name},
         "spec": {
             "accessModes": [source.access_mode],
@@ -258,5 +261,8 @@ fn new_claim(claim: &ClaimName, source: &Source) -> Result<Box<PersistentVolumeC
             "volumeMode": volume_mode(source),
             "resources": {"requests": {"storage": source.capacity}},
         },
-    }))?)
+    });
+    Ok(Box::new(PersistentVolumeClaim::from_exact_json(&serde_json::to_vec(
+        &claim,
+    )?)?))
 }

@@ -3,11 +3,10 @@
 use std::path::PathBuf;
 
 use anyhow::Result;
-use engenho_mounts::local_path::{replace_volume, saved_volume};
+use engenho_mounts::local_path::{recreate_volume, saved_volume};
 use engenho_volume_api::handle_of;
 use k8s_openapi::api::core::v1::PersistentVolume;
-use kube::api::PostParams;
-use kube::{Api, ResourceExt};
+use kube::ResourceExt;
 
 use super::{Binding, Recovery};
 use crate::api;
@@ -20,14 +19,13 @@ impl Recovery {
 
     /// Creates or replaces the claim's PersistentVolume.
     pub(super) async fn bind(&self, binding: &Binding, new: Box<PersistentVolume>) -> Result<()> {
-        let volumes = Api::<PersistentVolume>::all(self.client.clone());
         let Some(old) = &binding.volume else {
-            let params = PostParams::default();
-            return api::call("create the PersistentVolume", volumes.create(&params, &new))
+            let volumes = self.client.all::<PersistentVolume>();
+            return api::call("create the PersistentVolume", volumes.create(&new))
                 .await
                 .map(drop);
         };
-        Ok(Box::pin(replace_volume(&volumes, old, &new, self.journal(binding)?)).await?)
+        Ok(Box::pin(recreate_volume(&self.client, old, &new, self.journal(binding)?)).await?)
     }
 
     /// Gives a binding the PersistentVolume that an interrupted [`Self::bind`] has changed or deleted.
@@ -88,7 +86,8 @@ mod tests {
                 .body(Body::from(body.to_string().into_bytes()));
             std::future::ready(Ok::<_, Infallible>(response.unwrap()))
         });
-        let (client, inventory) = (kube::Client::new(service, "default"), Inventory::new(home, home));
+        let client = engenho_client::Client::from(kube::Client::new(service, "default"));
+        let inventory = Inventory::new(home, home);
         let repository = Repository::open_or_create(Location::Directory(home.join("repository")), "secret");
         let recovery = Recovery {
             restorer: Restorer::new(inventory.clone(), client.clone(), "n1"),

@@ -16,13 +16,12 @@ use std::time::Duration;
 
 use anyhow::Result;
 use engenho_admin::volumes::{LastBackup, NODE_ANNOTATION, VolumeBackup};
+use engenho_client::{Client, Patch};
 use engenho_cri::Runtime;
 use engenho_host::warnings::Warnings;
 use engenho_mounts::local_path::Inventory;
 use futures_util::future::{BoxFuture, join3};
 use k8s_openapi::api::core::v1::Node;
-use kube::Api;
-use kube::api::{Patch, PatchParams};
 use parking_lot::Mutex;
 use serde_json::json;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
@@ -40,19 +39,40 @@ const PERIOD: Duration = Duration::from_secs(30);
 const REPUBLISH: Duration = Duration::from_secs(600);
 
 /// The parts of a running member that backups use.
-pub struct NodeAccess {
+#[non_exhaustive]
+pub struct BackupSetup {
     /// The cluster id.
     pub cluster: String,
     /// Name of the Node.
     pub name: String,
     /// A client with the kubelet's identity.
-    pub client: kube::Client,
+    pub client: Client,
     /// A client that may list PersistentVolumes and pods.
-    pub reader: kube::Client,
+    pub reader: Client,
     /// The volumes on this machine.
     pub inventory: Inventory,
     /// Sink for failures.
     pub warnings: Arc<Warnings>,
+}
+
+impl BackupSetup {
+    /// Returns a setup whose warnings nobody reads.
+    pub fn new(
+        client: impl Into<Client>,
+        reader: impl Into<Client>,
+        cluster: String,
+        name: String,
+        inventory: Inventory,
+    ) -> Self {
+        Self {
+            cluster,
+            name,
+            client: client.into(),
+            reader: reader.into(),
+            inventory,
+            warnings: Arc::default(),
+        }
+    }
 }
 
 /// The backup state of a member's volumes.
@@ -96,17 +116,17 @@ impl VolumeBackups {
     /// Serves backup sessions and runs the schedule until `stop`. `runtime` returns `None` while the kubelet is down.
     pub fn run(
         self: Arc<Self>,
-        node: NodeAccess,
+        node: impl Into<BackupSetup>,
         runtime: impl Fn() -> Option<Arc<dyn Runtime>> + Send + Sync + 'static,
         stop: CancellationToken,
     ) -> BoxFuture<'static, ()> {
-        Service::new(self, node, exec::through(runtime), stop).run()
+        Service::new(self, node.into(), exec::through(runtime), stop).run()
     }
 }
 
 struct Service {
     backups: Arc<VolumeBackups>,
-    node: NodeAccess,
+    node: BackupSetup,
     exec: exec::Exec,
     stop: CancellationToken,
     /// The content of the state file.
@@ -116,7 +136,7 @@ struct Service {
 }
 
 impl Service {
-    fn new(backups: Arc<VolumeBackups>, node: NodeAccess, exec: exec::Exec, stop: CancellationToken) -> Arc<Self> {
+    fn new(backups: Arc<VolumeBackups>, node: BackupSetup, exec: exec::Exec, stop: CancellationToken) -> Arc<Self> {
         let saved = AsyncMutex::new(backups.state.lock().clone());
         Arc::new(Self {
             backups,
@@ -227,7 +247,7 @@ impl Service {
 
     /// Keeps the Node's annotation current. Each period's [`Self::update`] retries a failure.
     async fn publish(&self) {
-        let nodes = Api::<Node>::all(self.node.client.clone());
+        let nodes = self.node.client.all::<Node>();
         let mut published = self.with_state(|state| state.annotation());
         let mut stale_at = Instant::now();
         loop {
@@ -236,13 +256,8 @@ impl Service {
             if value == published && (value.is_none() || Instant::now() < stale_at) {
                 continue;
             }
-            let patch = Patch::Merge(json!({"metadata": {"annotations": {NODE_ANNOTATION: value}}}));
-            match api::call(
-                "annotate the Node",
-                nodes.patch_metadata(&self.node.name, &PatchParams::default(), &patch),
-            )
-            .await
-            {
+            let patch = json!({"metadata": {"annotations": {NODE_ANNOTATION: value}}});
+            match api::call("annotate the Node", nodes.patch(&self.node.name, Patch::Merge(&patch))).await {
                 Ok(_) => (published, stale_at) = (value, Instant::now() + REPUBLISH),
                 Err(error) => {
                     tracing::warn!(error = %format!("{error:#}"), "failed to publish the state of volume backups")

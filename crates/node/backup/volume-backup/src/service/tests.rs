@@ -45,14 +45,8 @@ fn service_with(dir: &Path, pre: &str, commands: &Commands, annotations: &serde_
         std::future::ready(Ok::<_, Infallible>(http::Response::new(body)))
     });
     let client = kube::Client::new(server, "default");
-    let node = NodeAccess {
-        cluster: "c".into(),
-        name: "n1".into(),
-        reader: client.clone(),
-        client,
-        inventory: Inventory::new(&dir.join("kubelet"), &records),
-        warnings: Arc::default(),
-    };
+    let inventory = Inventory::new(&dir.join("kubelet"), &records);
+    let node = BackupSetup::new(client.clone(), client, "c".into(), "n1".into(), inventory);
     let commands = Arc::clone(commands);
     let exec: exec::Exec = Box::new(move |_, command: Vec<String>, _| {
         let exit_code = i32::from(command == ["false"]);

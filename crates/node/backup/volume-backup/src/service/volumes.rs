@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use anyhow::{Result, bail};
+use engenho_client::Selector;
 use engenho_mounts::local_path::{VolumeState, is_on};
 use engenho_volume_api::{Volume, handle_of};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
-use kube::api::ListParams;
-use kube::{Api, ResourceExt};
+use kube::ResourceExt;
 
 use super::Service;
 use crate::catalog::Source;
@@ -79,8 +79,8 @@ impl Service {
         if !tokio::task::spawn_blocking(move || engenho_datapath::has_assignments(&state)).await? {
             return Ok(held);
         }
-        let volumes = Api::<Volume>::all(self.node.client.clone());
-        for volume in api::call("list the Volumes", volumes.list(&ListParams::default())).await? {
+        let volumes = self.node.client.custom::<Volume>("");
+        for volume in api::call("list the Volumes", volumes.list(&Selector::all())).await? {
             if let Some(claim) = &volume.spec.claim
                 && let Ok(claim) = format!("{}/{}", claim.namespace, claim.name).parse()
                 && volume.replica_nodes().contains(&self.node.name.as_str())
@@ -105,14 +105,14 @@ impl Service {
 
     /// Returns a volume's PersistentVolume, if it is bound to the claim and still refers to the data here.
     pub(super) async fn bound(&self, held: &Held) -> Result<Option<Bound>> {
-        let volumes = Api::<PersistentVolume>::all(self.node.reader.clone());
+        let volumes = self.node.reader.all::<PersistentVolume>();
         let Some(volume) = api::call("read the PersistentVolume", volumes.get_opt(&held.volume))
             .await?
             .map(Box::new)
         else {
             return Ok(None);
         };
-        let nodes = Api::<Node>::all(self.node.reader.clone());
+        let nodes = self.node.reader.all::<Node>();
         // A node that returns after its volume was restored elsewhere has a stale copy.
         let is_current = match &held.storage {
             Storage::Directory(_) => {
@@ -190,7 +190,7 @@ impl Service {
 
     /// Returns whether a claim has opted out. A node can tell only while one of its pods refers to the claim.
     pub(super) async fn claim_opts_out(&self, claim: &ClaimName) -> Option<bool> {
-        let claims = Api::<PersistentVolumeClaim>::namespaced(self.node.client.clone(), &claim.namespace);
+        let claims = self.node.client.namespaced::<PersistentVolumeClaim>(&claim.namespace);
         Some(opts_out(
             &api::call("read the claim", claims.get(&claim.name)).await.ok()?,
         ))
@@ -198,9 +198,9 @@ impl Service {
 
     /// Returns a namespace's pods on a node.
     pub(super) async fn pods(&self, namespace: &str, node: &str) -> Result<Vec<Pod>> {
-        let pods = Api::<Pod>::namespaced(self.node.reader.clone(), namespace);
-        let params = ListParams::default().fields(&format!("spec.nodeName={node}"));
-        Ok(api::call("list the claim's pods", pods.list(&params)).await?.items)
+        let pods = self.node.reader.namespaced::<Pod>(namespace);
+        let on_node = Selector::fields(&format!("spec.nodeName={node}"));
+        api::call("list the claim's pods", pods.list(&on_node)).await
     }
 }
 

@@ -13,6 +13,7 @@ mod report;
 use std::collections::BTreeMap;
 
 use engenho_catalog::Catalog;
+use engenho_features::KubernetesVersion;
 use engenho_import_plan::{Decision, Finding, Plan, Report, Resource, Source, Survey, Target};
 use serde_json::{Value, json};
 
@@ -30,7 +31,7 @@ fn resource(text: &str) -> Resource {
     } else {
         kind
     };
-    let known = Catalog::builtin()
+    let known = Catalog::for_version(KubernetesVersion::V1_34)
         .resources()
         .find(|known| known.kind == kind && group.is_empty());
     Resource {

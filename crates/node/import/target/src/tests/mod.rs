@@ -26,16 +26,16 @@ struct Target {
 
 fn client_as(world: &World, group: &'static str) -> Client {
     let api = world.api.clone();
-    let service = tower::service_fn(move |mut request: http::Request<kube::client::Body>| {
+    let client = engenho_client::Client::new(move |mut request: http::Request<bytes::Bytes>| {
         let api = api.clone();
         request.extensions_mut().insert(Identity {
             user: "ana".into(),
             groups: vec![group.into()],
             ..Identity::default()
         });
-        async move { Ok::<_, Infallible>(api.handle(request.map(body::boxed)).await) }
+        async move { Ok::<_, Infallible>(api.handle(request.map(body::full)).await) }
     });
-    Client::new(kube::Client::new(service, "default"))
+    Client::new(client)
 }
 
 fn source(uid: &str) -> Begin {

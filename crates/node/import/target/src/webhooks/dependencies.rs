@@ -5,13 +5,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use engenho_apimachinery::json::{at, fields, int, is_empty, items, text};
-use engenho_apimachinery::time;
+use engenho_apimachinery::{storage_key, time};
 use engenho_apiserver::extension::Loopback;
 use engenho_apiserver::{Status, object};
 use serde_json::{Value, json};
 
 use super::plan::selects;
-use crate::id::{REGISTRY, service_key};
+use crate::id::service_key;
 
 /// Time for which a webhook's pod runs without being ready, before the Services that its settings name start.
 pub const NAMED_DELAY_MS: u64 = 30_000;
@@ -64,14 +64,14 @@ pub fn stalled_on<'a>(
         Some(owner) if workload["spec"]["template"].is_null() => {
             let (kind, name) = (text(&owner["kind"]).to_lowercase(), text(&owner["name"]));
             &server
-                .get(&format!("{REGISTRY}apps/{kind}s/{namespace}/{name}"))?
+                .get(&storage_key::object("apps", &format!("{kind}s"), Some(namespace), name))?
                 .unwrap_or_default()
         }
         _ => workload,
     };
     let mut stalled = Vec::new();
     for (webhook, delay_ms) in dependencies.get(&fingerprint(workload)).into_iter().flatten() {
-        let since_ms = selected(server, webhook, "core/pods")?
+        let since_ms = selected(server, webhook, storage_key::PODS)?
             .iter()
             .filter_map(running_since_ms)
             .min();
@@ -110,7 +110,7 @@ fn namespace_of(service: &str) -> &str {
 
 /// Returns the objects below the key prefix `resource` that a Service selects.
 fn selected(server: &Loopback, service: &str, resource: &str) -> Result<Vec<Value>, Status> {
-    let prefix = format!("{REGISTRY}{resource}/{}/", namespace_of(service));
+    let prefix = storage_key::in_namespace(resource, namespace_of(service));
     let service = server.get(&service_key(service))?.unwrap_or_default();
     if is_empty(&service["spec"]["selector"]) {
         return Ok(Vec::new());
@@ -129,13 +129,8 @@ fn reachable(server: &Loopback, mut services: Vec<String>) -> Result<Vec<String>
             break;
         };
         let mut named = BTreeSet::new();
-        for resource in [
-            "apps/deployments",
-            "apps/replicasets",
-            "apps/statefulsets",
-            "apps/daemonsets",
-        ] {
-            for workload in selected(server, &service, resource)? {
+        for plural in ["deployments", "replicasets", "statefulsets", "daemonsets"] {
+            for workload in selected(server, &service, &storage_key::resource("apps", plural))? {
                 found.push(fingerprint(&workload));
                 if workload["spec"]["replicas"] != 0 {
                     named.extend(named_services(server, &workload)?);
@@ -169,7 +164,7 @@ fn named_services(server: &Loopback, workload: &Value) -> Result<BTreeSet<String
     }
     for (plural, name) in sources {
         let source = server
-            .get(&format!("{REGISTRY}core/{plural}/{namespace}/{name}"))?
+            .get(&storage_key::object("", plural, Some(namespace), name))?
             .unwrap_or_default();
         for (_, value) in fields(&source["data"]) {
             if plural == "configmaps" {

@@ -7,6 +7,7 @@ pub mod dependencies;
 pub mod plan;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_apimachinery::json::{is_empty, items, text};
@@ -14,13 +15,12 @@ use engenho_apimachinery::storage_key;
 use engenho_apiserver::Status;
 use engenho_apiserver::extension::{Admitter, FailedCall, Loopback, Write};
 use engenho_apiserver::storage::TxnExtras;
-use engenho_controller_runtime::{ControlError, Controller, Manager, Requeue};
-use engenho_store::KeyRange;
+use engenho_controller_runtime::{ControlError, Key, Manager, Reconciler, Requeue, Watches};
 use parking_lot::Mutex;
 use serde_json::Value;
 
 use self::plan::{Need, Waits};
-use crate::id::{REGISTRY, service_key};
+use crate::id::service_key;
 use crate::state::State;
 use crate::transaction::Transaction;
 use crate::wire::Phase;
@@ -90,7 +90,7 @@ impl Waiver {
             return Ok(false);
         };
         let pod = |name: &str| {
-            let key = format!("{REGISTRY}core/pods/{}/{name}", info.namespace);
+            let key = storage_key::namespaced(storage_key::PODS, &info.namespace, name);
             server.get(&key).map(Option::unwrap_or_default)
         };
         let need = plan::need(write.user(), info, false);
@@ -142,7 +142,7 @@ pub fn add_webhook_controller(manager: &mut Manager) {
     if let Ok(Some(state)) = State::read(&deps.store.store)
         && state.progress.phase == Phase::Starting
     {
-        manager.add_controller(Startup {
+        manager.add_reconciler(Startup {
             server: deps.api.loopback(),
             term: deps.term,
             slices: state
@@ -158,7 +158,7 @@ pub fn add_webhook_controller(manager: &mut Manager) {
 /// Returns the key prefix of the EndpointSlices in a Service's namespace.
 fn slices_prefix(service: &str) -> String {
     let namespace = service.split('/').next().unwrap_or_default();
-    format!("{REGISTRY}discovery.k8s.io/endpointslices/{namespace}/")
+    storage_key::in_namespace(storage_key::ENDPOINT_SLICES, namespace)
 }
 
 struct Startup {
@@ -213,19 +213,17 @@ impl Startup {
     }
 }
 
-impl Controller for Startup {
+impl Reconciler for Startup {
     const NAME: &'static str = "import-webhooks";
 
-    fn ranges(&self) -> Vec<KeyRange> {
-        let prefixes = self
-            .slices
+    fn watch(self: Arc<Self>, on: &Watches) {
+        let configurations = on.singleton().prefix(storage_key::ADMISSION_GROUP);
+        self.slices
             .iter()
-            .cloned()
-            .chain([storage_key::ADMISSION_GROUP.to_owned()]);
-        prefixes.map(KeyRange::prefix).collect()
+            .fold(configurations, |watched, slices| watched.prefix(slices));
     }
 
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
+    async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
         let what = "check the imported admission webhooks";
         self.advance()
             .await
