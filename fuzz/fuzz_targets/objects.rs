@@ -4,6 +4,7 @@
 use std::cell::OnceCell;
 
 use bytes::Bytes;
+use engenho_features::KubernetesVersion;
 use engenho_fuzz::{Server, ignore_parser_panics, manifests, seed_corpus};
 use libfuzzer_sys::fuzz_target;
 
@@ -21,7 +22,9 @@ fn seeds() -> impl Iterator<Item = Vec<u8>> {
         let bodies = [
             Some(manifest.object.to_string().into_bytes()),
             Some(manifest.yaml.into_bytes()),
-            engenho_protobuf::encode(&manifest.object).ok(),
+            engenho_protobuf::Codec::for_version(KubernetesVersion::V1_34)
+                .encode(&manifest.object)
+                .ok(),
         ];
         let seed = move |(form, body): (usize, Option<Vec<u8>>)| {
             let mut seed = vec![kind as u8, form as u8 | ((kind as u8 & 3) << 4)];

@@ -2,7 +2,9 @@
 #![no_main]
 
 use engenho_crd::{Definition, instance, table};
+use engenho_features::{Features, KubernetesVersion};
 use engenho_fuzz::{ignore_parser_panics, seed_corpus};
+use engenho_validation::Validator;
 use libfuzzer_sys::fuzz_target;
 use serde_json::{Value, json};
 
@@ -41,10 +43,11 @@ fuzz_target!(
         let Ok([spec, new, old]) = serde_json::from_slice::<[Value; 3]>(bytes) else { return };
         let crd = definition(&spec);
         let (group, plural) = ("apiextensions.k8s.io", "customresourcedefinitions");
-        if !engenho_validation::create(group, "v1", plural, &crd).is_empty() {
+        let features = Features::for_version(KubernetesVersion::DEFAULT);
+        if !Validator::new(features).create(group, "v1", plural, &crd).is_empty() {
             return;
         }
-        let compiled = Definition::compile(&crd).expect("failed to compile a CRD with accepted names");
+        let compiled = Definition::compile_for_version(&crd, features.version()).expect("failed to compile a CRD with accepted names");
         assert_eq!(compiled.resources().len(), 1);
         let version = compiled.version("v1").expect("the CRD has no version v1");
         let object = |spec| json!({"apiVersion": "g.example/v1", "kind": "A", "metadata": {"name": "a"}, "spec": spec});

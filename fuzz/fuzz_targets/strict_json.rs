@@ -1,7 +1,7 @@
 //! Fuzzes the strict JSON decoder of request bodies, with and without a schema. A decoded value must round-trip.
 #![no_main]
 
-use engenho_catalog::Catalog;
+use engenho_catalog::{Catalog, KubernetesVersion};
 use engenho_fuzz::{manifests, seed_corpus};
 use engenho_patch::decode::{json, json_typed, json_untyped};
 use libfuzzer_sys::fuzz_target;
@@ -18,7 +18,7 @@ fuzz_target!(
         let text = |key: &str| read.value[key].as_str().unwrap_or_default();
         let api_version = text("apiVersion");
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-        if let Some(schema) = Catalog::builtin().schema(group, version, text("kind")) {
+        if let Some(schema) = Catalog::for_version(KubernetesVersion::DEFAULT).schema(group, version, text("kind")) {
             let typed = json_typed(bytes, &schema).expect("typed decoding rejected valid JSON");
             assert!(engenho_patch::prune::unknown_fields(&typed.value, &schema).is_empty());
         }

@@ -1,6 +1,6 @@
 //! One sample object of every creatable built-in kind, from the manifests of the kubectl tests.
 
-use engenho_catalog::Catalog;
+use engenho_catalog::{Catalog, KubernetesVersion};
 use serde_json::Value;
 
 const KINDS: &str = include_str!("../../crates/node/tests/it/kinds.yaml");
@@ -44,7 +44,7 @@ pub fn manifests() -> Vec<Manifest> {
             if group.ends_with(".engenho.io") {
                 return None;
             }
-            let resource = Catalog::builtin()
+            let resource = Catalog::for_version(KubernetesVersion::DEFAULT)
                 .kind(group, version, &kind)
                 .expect("the manifest's kind is not served");
             let base = resource.api_path();

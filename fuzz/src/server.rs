@@ -92,7 +92,11 @@ impl Server {
             ..Options::default()
         };
         let api = ApiServer::new(Deps {
-            authorizer: Arc::new(StoreAuthorizer::new(store.clone())),
+            authorizer: Arc::new(StoreAuthorizer::for_cluster(
+                store.clone(),
+                Arc::default(),
+                options.features,
+            )),
             store: StoreClient::new(store, consensus),
             clock: Arc::new(FixedClock),
             entropy: Arc::new(CountingEntropy::default()),

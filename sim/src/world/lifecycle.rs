@@ -77,7 +77,7 @@ impl State {
     pub fn announcement(&self) -> NodeAnnouncement {
         let has_versions = self.upgrades_kubernetes && !self.has_old_binary.load(Ordering::Relaxed);
         NodeAnnouncement {
-            kubernetes: has_versions.then(|| kubernetes::report(Features::default().version().minor())),
+            kubernetes: has_versions.then(|| kubernetes::report(Features::UNRECORDED.version().minor())),
             ..NodeAnnouncement::default()
         }
     }

@@ -67,7 +67,8 @@ fn codecs(criterion: &mut Criterion) {
     });
     let text = stored.to_string();
     let yaml = engenho_yaml::encode(&stored);
-    let wire = engenho_protobuf::encode(&stored).expect("a pod");
+    let codec = engenho_protobuf::Codec::for_version(engenho_features::KubernetesVersion::V1_34);
+    let wire = codec.encode(&stored).expect("a pod");
     let mut group = criterion.benchmark_group("codecs");
     group.throughput(Throughput::Bytes(text.len() as u64));
     group.bench_function("json read, strictly", |b| {
@@ -85,10 +86,10 @@ fn codecs(criterion: &mut Criterion) {
     });
     group.throughput(Throughput::Bytes(wire.len() as u64));
     group.bench_function("protobuf read", |b| {
-        b.iter(|| engenho_protobuf::decode(black_box(&wire), None).expect("a pod"));
+        b.iter(|| codec.decode(black_box(&wire), None).expect("a pod"));
     });
     group.bench_function("protobuf written", |b| {
-        b.iter(|| engenho_protobuf::encode(black_box(&stored)).expect("a pod"));
+        b.iter(|| codec.encode(black_box(&stored)).expect("a pod"));
     });
     group.finish();
 }

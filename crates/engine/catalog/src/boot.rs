@@ -3,14 +3,11 @@
 use engenho_features::KubernetesVersion;
 use serde_json::Value;
 
-use crate::embedded::{IMPLIED, PerVersion, slot};
+#[allow(deprecated)]
+pub use crate::compat::{objects, objects_of};
+use crate::embedded::{PerVersion, slot};
 
 static TABLES: PerVersion<&str> = crate::include_tables!("../data", "boot.txt");
-
-/// Returns [`objects_for_version`] of Kubernetes 1.34.
-pub fn objects() -> impl Iterator<Item = Value> {
-    objects_for_version(IMPLIED)
-}
 
 /// Parses and returns all bootstrap objects: namespaces first, then sorted by kind, namespace and name.
 ///
@@ -20,15 +17,6 @@ pub fn objects() -> impl Iterator<Item = Value> {
 pub fn objects_for_version(kubernetes: KubernetesVersion) -> impl Iterator<Item = Value> {
     // The table is embedded, and a test checks that every line parses.
     lines(kubernetes).filter_map(|line| serde_json::from_str(line).ok())
-}
-
-/// Returns the bootstrap objects of one kind, such as `("rbac.authorization.k8s.io/v1", "ClusterRole")`, without
-/// parsing the others. They are those of Kubernetes 1.34.
-pub fn objects_of(api_version: &str, kind: &str) -> impl Iterator<Item = Value> {
-    let head = format!(r#"{{"apiVersion":"{api_version}","kind":"{kind}","#);
-    lines(IMPLIED)
-        .filter(move |line| line.starts_with(&head))
-        .filter_map(|line| serde_json::from_str(line).ok())
 }
 
 fn lines(kubernetes: KubernetesVersion) -> impl Iterator<Item = &'static str> {
@@ -59,6 +47,7 @@ mod tests {
     }
 
     #[test]
+    #[allow(deprecated)]
     fn objects_of_filters_by_api_version_and_kind() {
         let names = |version, kind| -> Vec<String> {
             objects_of(version, kind)

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use engenho_features::KubernetesVersion;
 
-use crate::embedded::{IMPLIED, PerVersion, VERSIONS, slot};
+use crate::embedded::{PerVersion, VERSIONS, slot};
 use crate::resource::Resource;
 use crate::schema::Schema;
 use crate::schema::definitions::{self, Definitions};
@@ -41,7 +41,7 @@ pub struct Catalog {
 
 impl Default for Catalog {
     fn default() -> Self {
-        Self::empty(IMPLIED)
+        Self::empty(KubernetesVersion::V1_34)
     }
 }
 
@@ -53,11 +53,6 @@ impl Catalog {
             builtin_groups: 0,
             versions: BTreeMap::new(),
         }
-    }
-
-    /// Returns the catalog of a Kubernetes 1.34 API server without custom resources.
-    pub fn builtin() -> &'static Catalog {
-        Self::for_version(IMPLIED)
     }
 
     /// Returns the catalog of a Kubernetes version, without custom resources.
@@ -249,7 +244,7 @@ mod tests {
 
     #[test]
     fn resources_are_found_by_path_and_by_kind() {
-        let catalog = Catalog::builtin();
+        let catalog = Catalog::for_version(KubernetesVersion::V1_34);
         let deployments = catalog.resource("apps", "v1", "deployments").expect("served");
         assert_eq!(
             (deployments.kind.as_ref(), deployments.short_names[0].as_ref()),
@@ -274,7 +269,7 @@ mod tests {
     #[test]
     fn kinds_and_nested_fields_are_those_of_the_kubernetes_version() {
         for (catalog, is_new) in [
-            (Catalog::builtin(), false),
+            (Catalog::for_version(KubernetesVersion::V1_34), false),
             (Catalog::for_version(KubernetesVersion::V1_36), true),
         ] {
             let policy = catalog.kind("admissionregistration.k8s.io", "v1", "MutatingAdmissionPolicy");
@@ -292,7 +287,7 @@ mod tests {
 
     #[test]
     fn custom_groups_follow_builtin_ones_by_name() {
-        let mut catalog = Catalog::builtin().clone();
+        let mut catalog = Catalog::for_version(KubernetesVersion::V1_34).clone();
         let builtin = catalog.groups().len();
         for group in ["test.com", "bar.com", "m.com"] {
             let mut resource = Resource::clone(catalog.resource("", "v1", "pods").expect("served"));
@@ -305,7 +300,7 @@ mod tests {
 
     #[test]
     fn versions_share_their_storage() {
-        let catalog = Catalog::builtin();
+        let catalog = Catalog::for_version(KubernetesVersion::V1_34);
         let of = |group, version, plural| catalog.resource(group, version, plural).expect("served");
         let (old, new) = (
             "horizontalpodautoscalers",

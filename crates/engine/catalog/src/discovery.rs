@@ -410,6 +410,7 @@ struct AggregatedSubresource<'a> {
 
 #[cfg(test)]
 mod tests {
+    use engenho_features::KubernetesVersion;
     use serde_json::Value;
 
     use super::*;
@@ -424,7 +425,7 @@ mod tests {
 
     #[test]
     fn legacy_documents_match_upstream() {
-        let catalog = Catalog::builtin();
+        let catalog = Catalog::for_version(KubernetesVersion::V1_34);
         let address = ServerAddress {
             client_cidr: "0.0.0.0/0".to_owned(),
             server_address: "127.0.0.1:26443".to_owned(),
@@ -454,7 +455,7 @@ mod tests {
 
     #[test]
     fn aggregated_documents_match_upstream() {
-        let catalog = Catalog::builtin();
+        let catalog = Catalog::for_version(KubernetesVersion::V1_34);
         let (core, groups) = (AggregatedRoot::Core, AggregatedRoot::Groups);
         same(
             "discovery/aggregated_api.json",

@@ -5,7 +5,7 @@
 //! [`Resource`] and [`schema::Node`] at run time and is added to a [`Catalog`] with [`Catalog::insert`].
 //!
 //! [`Catalog::for_version`] selects a Kubernetes version. Resources, schemas and documents that are reached from a
-//! catalog are of its version. Accessors that take neither a version nor a catalog describe 1.34.
+//! catalog are of its version.
 
 pub mod boot;
 pub mod catalog;
@@ -23,9 +23,14 @@ pub mod schema;
 pub mod table;
 pub mod version;
 
+#[cfg(test)]
+#[path = "../tests/it/main.rs"]
+mod it;
+
 pub use catalog::{Catalog, Group, GroupVersion};
 #[allow(deprecated)]
 pub use compat::GroupKind;
+pub use engenho_features::KubernetesVersion;
 pub use resource::{GroupVersionKind, Resource, Subresource, Verb, VerbSet};
 pub use schema::{ListKind, MapKind, Node, PatchStrategy, Schema, SchemaType};
 

@@ -3,7 +3,9 @@
 use engenho_features::KubernetesVersion;
 
 use crate::Str;
-use crate::embedded::{IMPLIED, PerVersion, slot};
+#[allow(deprecated)]
+pub use crate::compat::{columns, fields};
+use crate::embedded::{PerVersion, slot};
 
 static TABLES: PerVersion<&str> = crate::include_tables!("../data", "columns.txt");
 
@@ -26,11 +28,6 @@ pub struct Column {
 pub const FIELD_PREFIX: &str = "io.k8s.";
 /// Placeholder in the table for a column without a field.
 const NO_FIELD: &str = "-";
-
-/// Returns [`columns_for_version`] of Kubernetes 1.34.
-pub fn columns(group: &str, version: &str, plural: &str) -> Vec<Column> {
-    columns_for_version(IMPLIED, group, version, plural)
-}
 
 /// Returns the columns of a resource, or [`default_columns`] if it has none.
 pub fn columns_for_version(kubernetes: KubernetesVersion, group: &str, version: &str, plural: &str) -> Vec<Column> {
@@ -62,11 +59,6 @@ pub fn default_columns() -> Vec<Column> {
         field: about(field),
     })
     .into()
-}
-
-/// Returns [`fields_for_version`] of Kubernetes 1.34.
-pub fn fields() -> impl Iterator<Item = &'static str> {
-    fields_for_version(IMPLIED)
 }
 
 /// Iterates over the fields of all columns, with duplicates.
@@ -124,13 +116,16 @@ mod tests {
 
     #[test]
     fn pods_have_wide_columns_and_unknown_resources_the_defaults() {
-        let pods = columns("", "v1", "pods");
+        let pods = columns_for_version(KubernetesVersion::V1_34, "", "v1", "pods");
         let wide: Vec<_> = pods
             .iter()
             .filter(|column| column.priority == 1)
             .map(|column| &*column.name)
             .collect();
         assert_eq!(wide, ["IP", "Node", "Nominated Node", "Readiness Gates"]);
-        assert_eq!(columns("example.com", "v1", "widgets"), default_columns());
+        assert_eq!(
+            columns_for_version(KubernetesVersion::V1_34, "example.com", "v1", "widgets"),
+            default_columns()
+        );
     }
 }

@@ -4,6 +4,7 @@
 //! `controls.yaml` lists the controls. `checks` decides the automated ones, and `objects` collects evidence for them.
 
 mod checks;
+mod compat;
 mod facts;
 mod objects;
 mod oscal;

@@ -5,14 +5,15 @@ use std::sync::Arc;
 
 use engenho_apimachinery::json::{items, text, texts};
 use engenho_apimachinery::storage_key;
-use engenho_podsecurity::{Level, LevelVersion, evaluate};
+use engenho_features::KubernetesVersion;
+use engenho_podsecurity::{Level, LevelVersion, Version, evaluate_at};
 use serde::Deserialize;
 use serde_json::Value;
 
 /// The namespace of system add-ons, which need privileges. Checks of pods leave it out.
 pub const SYSTEM: &str = "kube-system";
 
-/// The store prefixes of the objects that [`Findings::add`] takes, in the order in which it needs them.
+/// The store prefixes of the objects that [`Findings::observe`] takes, in the order in which it needs them.
 pub const PREFIXES: [&str; 9] = [
     storage_key::NAMESPACES,
     storage_key::PODS,
@@ -84,8 +85,8 @@ pub struct Findings {
 }
 
 impl Findings {
-    /// Takes note of an object.
-    pub fn add(&mut self, object: &Value) {
+    /// Takes note of an object. Pods are judged by the Pod Security Standards of the cluster's version.
+    pub fn observe(&mut self, cluster: KubernetesVersion, object: &Value) {
         let metadata = &object["metadata"];
         let (namespace, name) = (text(&metadata["namespace"]), text(&metadata["name"]));
         match text(&object["kind"]) {
@@ -102,7 +103,7 @@ impl Findings {
                     .remove(namespace)
             }
             "Pod" if namespace != SYSTEM && !matches!(text(&object["status"]["phase"]), "Succeeded" | "Failed") => {
-                self.add_pod(&format!("pod {namespace}/{name}"), metadata, &object["spec"]);
+                self.add_pod(cluster, &format!("pod {namespace}/{name}"), metadata, &object["spec"]);
             }
             "ServiceAccount" if name == "default" && object["automountServiceAccountToken"] != false => {
                 self.note(Topic::DefaultAccounts, format!("{namespace}/default mounts its token"));
@@ -125,20 +126,14 @@ impl Findings {
         self.topics.entry(topic).or_default().insert(line);
     }
 
-    fn add_pod(&mut self, pod: &str, metadata: &Value, spec: &Value) {
+    fn add_pod(&mut self, cluster: KubernetesVersion, pod: &str, metadata: &Value, spec: &Value) {
         self.pods += 1;
         for (topic, level) in [
             (Topic::BelowBaseline, Level::Baseline),
             (Topic::BelowRestricted, Level::Restricted),
         ] {
-            let violations = evaluate(
-                LevelVersion {
-                    level,
-                    version: Default::default(),
-                },
-                metadata,
-                spec,
-            );
+            let version = Version::Latest;
+            let violations = evaluate_at(cluster, LevelVersion { level, version }, metadata, spec);
             if !violations.is_empty() {
                 self.note(topic, format!("{pod}: {}", violations.reasons()));
             }

@@ -1,9 +1,12 @@
 use std::collections::BTreeSet;
 
+use engenho_features::KubernetesVersion;
 use serde_json::json;
 
 use crate::report::{Method, catalogue};
 use crate::*;
+
+const V1_34: KubernetesVersion = KubernetesVersion::V1_34;
 
 fn compliant() -> Facts {
     use FileRole::*;
@@ -53,7 +56,7 @@ fn compliant() -> Facts {
     };
     facts
         .findings
-        .add(&json!({"kind": "Namespace", "metadata": {"name": "shop"}}));
+        .observe(V1_34, &json!({"kind": "Namespace", "metadata": {"name": "shop"}}));
     facts
 }
 
@@ -134,10 +137,11 @@ fn every_automated_control_fails_for_its_own_fault() {
         (POD_SECURITY, |f| api(f).other_exemptions.push("user ana".into())),
         ("pss.restricted", |f| {
             f.findings
-                .add(&json!({"kind": "Pod", "spec": {"containers": [{"name": "a"}]}}))
+                .observe(V1_34, &json!({"kind": "Pod", "spec": {"containers": [{"name": "a"}]}}))
         }),
         ("pss.baseline pss.restricted", |f| {
-            f.findings.add(&json!({"kind": "Pod", "spec": {"hostPID": true}}))
+            f.findings
+                .observe(V1_34, &json!({"kind": "Pod", "spec": {"hostPID": true}}))
         }),
     ];
     let automated = catalogue()
@@ -196,8 +200,8 @@ fn a_silent_member_fails_the_checks_of_members() {
 #[test]
 fn a_user_who_was_added_to_a_default_binding_is_listed() {
     let mut facts = compliant();
-    facts.findings.add(&json!({"kind": "ClusterRole", "metadata": {"name": "r"}, "rules": [{"verbs": ["get"], "apiGroups": [""], "resources": ["*/proxy"]}]}));
-    facts.findings.add(&json!({
+    facts.findings.observe(V1_34, &json!({"kind": "ClusterRole", "metadata": {"name": "r"}, "rules": [{"verbs": ["get"], "apiGroups": [""], "resources": ["*/proxy"]}]}));
+    facts.findings.observe(V1_34, &json!({
         "kind": "ClusterRoleBinding", "metadata": {"name": "b", "labels": {"kubernetes.io/bootstrapping": "rbac-defaults"}},
         "roleRef": {"kind": "ClusterRole", "name": "r"}, "subjects": [{"kind": "Group", "name": "system:masters"}, {"kind": "User", "name": "ana"}],
     }));
@@ -225,13 +229,31 @@ fn rights_of_everyone_fail_without_a_review() {
         ("Group", "system:unauthenticated", &health, ""),
     ] {
         let mut facts = compliant();
-        facts
-            .findings
-            .add(&json!({"kind": "ClusterRole", "metadata": {"name": "r"}, "rules": [rule]}));
-        facts.findings.add(&json!({
+        facts.findings.observe(
+            V1_34,
+            &json!({"kind": "ClusterRole", "metadata": {"name": "r"}, "rules": [rule]}),
+        );
+        facts.findings.observe(V1_34, &json!({
             "kind": "ClusterRoleBinding", "metadata": {"name": "b", "labels": {"kubernetes.io/bootstrapping": "rbac-defaults"}},
             "roleRef": {"kind": "ClusterRole", "name": "r"}, "subjects": [{"kind": kind, "name": name, "namespace": "kube-system"}],
         }));
         assert_eq!(with_status(&facts, Outcome::Fail).join(" "), expected, "{name} {rule}");
     }
+}
+
+#[test]
+fn pods_are_judged_by_the_standards_of_the_clusters_version() {
+    // From 1.35, the baseline allows any `procMount` in a user namespace.
+    let container = json!({"name": "c", "securityContext": {"procMount": "Unmasked"}});
+    let pod = json!({
+        "kind": "Pod", "metadata": {"namespace": "a", "name": "p"},
+        "spec": {"hostUsers": false, "containers": [container]},
+    });
+    let below_baseline = |cluster| {
+        let mut findings = Findings::default();
+        findings.observe(cluster, &pod);
+        findings.topics.remove(&objects::Topic::BelowBaseline)
+    };
+    assert_eq!(below_baseline(V1_34), Some(["pod a/p: procMount".to_owned()].into()));
+    assert_eq!(below_baseline(KubernetesVersion::V1_36), None);
 }

@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn empty_reference_name_is_not_defaulted() {
-        let schema = engenho_catalog::Catalog::builtin()
+        let schema = engenho_catalog::Catalog::for_version(engenho_catalog::KubernetesVersion::V1_34)
             .schema("", "v1", "ServiceAccount")
             .unwrap();
         let mut account = json!({"imagePullSecrets": [{}]});
@@ -198,7 +198,11 @@ mod tests {
 
     #[test]
     fn zero_object_has_only_always_encoded_fields() {
-        let slice = engenho_catalog::Catalog::builtin().schema("discovery.k8s.io", "v1", "EndpointSlice");
+        let slice = engenho_catalog::Catalog::for_version(engenho_catalog::KubernetesVersion::V1_34).schema(
+            "discovery.k8s.io",
+            "v1",
+            "EndpointSlice",
+        );
         let zero = json!({"metadata": {}, "addressType": "", "endpoints": null, "ports": null});
         assert_eq!(slice.map(|schema| zero_object(&schema)), Some(zero));
     }

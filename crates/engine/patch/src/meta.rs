@@ -2,7 +2,20 @@
 
 use engenho_apimachinery::quote::push_html_safe;
 use serde_json::{Map, Value};
+use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
+
+/// The identity and labels of an object, for code that decodes only a part of it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Metadata {
+    pub name: String,
+    /// Empty for a cluster-scoped object.
+    pub namespace: String,
+    pub uid: String,
+    pub labels: Option<BTreeMap<String, String>>,
+}
 
 /// Annotation in which client-side `kubectl apply` stores the last applied configuration.
 pub const LAST_APPLIED_ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";

@@ -225,12 +225,15 @@ pub fn zero_value<S: SchemaNode>(schema: &S) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use engenho_catalog::KubernetesVersion;
     use engenho_catalog::{Catalog, Schema};
     use proptest::prelude::*;
     use serde_json::json;
 
     fn schema(group: &str, version: &str, kind: &str) -> Schema<'static> {
-        Catalog::builtin().schema(group, version, kind).unwrap()
+        Catalog::for_version(KubernetesVersion::V1_34)
+            .schema(group, version, kind)
+            .unwrap()
     }
 
     fn read(group: &str, version: &str, kind: &str, mut value: Value) -> Value {

@@ -295,7 +295,7 @@ mod tests {
 
     #[test]
     fn nested_schemas_and_byte_lists_are_checked() {
-        let catalog = engenho_catalog::Catalog::builtin();
+        let catalog = engenho_catalog::Catalog::for_version(engenho_catalog::KubernetesVersion::V1_34);
         let crd = catalog
             .schema("apiextensions.k8s.io", "v1", "CustomResourceDefinition")
             .unwrap();

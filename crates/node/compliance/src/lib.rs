@@ -37,9 +37,10 @@ pub async fn scan<F: Future<Output = anyhow::Result<MemberFacts>>>(
 
 async fn observe(server: &Loopback) -> Result<Facts, Status> {
     let mut facts = Facts::default();
+    let cluster = server.options().features.version();
     for prefix in PREFIXES {
         for object in server.list(prefix)? {
-            facts.findings.add(&object?);
+            facts.findings.observe(cluster, &object?);
             tokio::task::consume_budget().await;
         }
     }

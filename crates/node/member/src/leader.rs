@@ -347,7 +347,7 @@ fn report(peer_state: &PeerState) -> Option<NodeReport> {
     let extra = NodeAnnouncement::of(announcement);
     let of_kubelet = extra.agent.as_ref().and_then(|agent| agent.kubernetes);
     let minor = of_kubelet.or(extra.kubernetes.map(|report| report.running));
-    let kubernetes = minor.and_then(served).unwrap_or(Features::default().version());
+    let kubernetes = minor.and_then(served).unwrap_or(Features::UNRECORDED.version());
     Some(NodeReport {
         internal_addresses: extra.ips,
         api: announcement

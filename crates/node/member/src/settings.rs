@@ -54,7 +54,7 @@ pub fn served(minor: u32) -> Option<KubernetesVersion> {
 pub fn minor_version(view: &MembershipView) -> u32 {
     view.state()
         .application()
-        .map_or(Features::default().version().minor(), |config| config.version)
+        .map_or(Features::UNRECORDED.version().minor(), |config| config.version)
 }
 
 /// Returns whether a cluster was created at format level 5 or higher, given the first settings in its chain.
@@ -79,7 +79,7 @@ pub struct ClusterSettings {
 impl Default for ClusterSettings {
     fn default() -> Self {
         Self {
-            features: Features::default(),
+            features: Features::UNRECORDED,
             gates: GateOverrides::default(),
             domain: DEFAULT_DOMAIN.to_owned(),
             issuer: ISSUER.to_owned(),
@@ -227,7 +227,7 @@ impl RequestedSettings {
             .filter_map(|config| Some(ClusterSettings::decode(config).ok()?.features))
             .collect();
         if !is_from_creation(history.first().copied()) {
-            held.push(Features::default());
+            held.push(Features::UNRECORDED);
         }
         if let Some(version) = self.version {
             ensure!(

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use clap::Args;
 use engenho_engine::apimachinery::quantity::Quantity;
+use engenho_engine::catalog::{Catalog, KubernetesVersion};
 use engenho_engine::content::{Registries, read_registries};
 use engenho_engine::etcd::EtcdOptions;
 use engenho_images::{ContentConfig, Sharing};
@@ -33,7 +34,9 @@ fn encrypted_resource(text: &str) -> Result<String, String> {
     let is_custom = name.split_once('.').is_some_and(|(_, group)| {
         group.contains('.')
             && values::is_subdomain(name)
-            && engenho_engine::catalog::Catalog::builtin().group(group).is_none()
+            && KubernetesVersion::SERVED
+                .iter()
+                .all(|version| Catalog::for_version(*version).group(group).is_none())
     });
     match is_custom || ["secrets", "configmaps"].contains(&name) {
         true => Ok(name.to_owned()),

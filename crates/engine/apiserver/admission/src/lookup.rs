@@ -47,6 +47,7 @@ pub trait Lookup {
 #[cfg(test)]
 pub(crate) mod tests {
     use engenho_apimachinery::json::text;
+    use engenho_features::Features;
 
     use super::*;
     use crate::{AdmissionError, FeatureGates, Operation, Request};
@@ -96,7 +97,7 @@ pub(crate) mod tests {
             user: "someone",
             groups: &[],
             dry_run: false,
-            gates: FeatureGates::default(),
+            gates: FeatureGates::from(Features::V1_34),
         }
     }
 

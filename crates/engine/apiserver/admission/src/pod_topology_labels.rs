@@ -41,6 +41,7 @@ mod tests {
     use super::*;
     use crate::FeatureGates;
     use crate::lookup::tests::{FakeStore, pods};
+    use engenho_features::Features;
     use serde_json::json;
 
     #[test]
@@ -51,7 +52,7 @@ mod tests {
             let mut request = pods(Operation::Create, subresource);
             request.gates = FeatureGates {
                 pod_topology_labels: is_on,
-                ..FeatureGates::default()
+                ..FeatureGates::from(Features::V1_34)
             };
             mutate(&request, &mut object, &stored).unwrap();
             object["metadata"]["labels"].take()

@@ -116,7 +116,7 @@ let _ = validate_last(&request, &object, old.as_ref(), &stored);
         let _ = authorization(&request, &object, old.as_ref());
         let _ = token_authorization(&request, &object, &stored);
         let _ = quota::plan(&request, &object, old.as_ref(), &stored);
-        let _ = quota::used(&other, group, plural, [&object].into_iter());
+        let _ = quota::used_with(&other, group, plural, [&object].into_iter(), &quota::ExtendedResources::new(Features::V1_34));
         let _ = request.shown_name(&object);
     }
 }
@@ -129,7 +129,7 @@ proptest! {
     ) {
         let request = Request {
             operation: Operation::Create, group: "", version: "v1", resource: "pods", subresource: "", namespace: "n",
-            name: "p", user: "jane", groups: &[], dry_run: false, gates: FeatureGates::default(),
+            name: "p", user: "jane", groups: &[], dry_run: false, gates: FeatureGates::from(Features::V1_34),
         };
         let hard = json!({"pods": pods_max.to_string(), "cpu": format!("{milli_max}m")});
         let mut limit = named(json!({"status": {"hard": hard, "used": {"pods": "0", "cpu": "0"}}}), "q", "n");

@@ -26,7 +26,7 @@ impl Operation {
     }
 }
 
-/// Feature gates of admission plugins. The default is that of Kubernetes 1.34.
+/// Feature gates of admission plugins.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FeatureGates {
     /// `PodTopologyLabelsAdmission`: pods get the zone and region labels of their node.

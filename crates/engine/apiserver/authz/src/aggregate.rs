@@ -131,6 +131,7 @@ fn matches(selector: &LabelSelector, labels: &BTreeMap<String, String>, role: &s
 #[cfg(test)]
 mod tests {
     use engenho_catalog::boot;
+    use engenho_features::KubernetesVersion;
     use serde_json::json;
 
     use super::*;
@@ -240,7 +241,9 @@ mod tests {
 
     #[test]
     fn built_in_roles_aggregate_to_a_fixed_point() {
-        let mut roles: Vec<Value> = boot::objects().filter(|o| o["kind"] == "ClusterRole").collect();
+        let mut roles: Vec<Value> = boot::objects_for_version(KubernetesVersion::V1_34)
+            .filter(|o| o["kind"] == "ClusterRole")
+            .collect();
         let aggregated = aggregate(&roles).expect("valid");
         let names: Vec<&str> = aggregated.iter().map(|a| a.name.as_str()).collect();
         assert_eq!(names, ["admin", "edit", "view"]);

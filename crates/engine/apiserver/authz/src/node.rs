@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 use engenho_apimachinery::quote::go_quoted;
 use engenho_apimachinery::selector::FieldSelector;
 use engenho_catalog::boot;
-use engenho_catalog::embedded::{IMPLIED, PerVersion, VERSIONS, slot};
+use engenho_catalog::embedded::{PerVersion, VERSIONS, slot};
 use engenho_features::KubernetesVersion;
 
 use crate::attributes::{Attributes, Decision, Identity};
@@ -55,11 +55,6 @@ fn no(reason: impl Into<String>) -> Decision {
 
 /// Authorizes a node's request. Returns no opinion for other users. `related` queries the graph for the requesting
 /// node.
-pub fn authorize_node(attributes: &Attributes, related: Related<'_>) -> Decision {
-    authorize_node_for_version(IMPLIED, attributes, related)
-}
-
-/// Like [`authorize_node`], with the rules of the given Kubernetes version instead of 1.34's.
 pub fn authorize_node_for_version(
     kubernetes: KubernetesVersion,
     attributes: &Attributes,
@@ -277,7 +272,7 @@ mod tests {
 
     /// Authorizes a request from a node that has no pods.
     fn authorize_without_pods(attributes: &Attributes) -> Decision {
-        authorize_node(attributes, &|_, _, _| false)
+        authorize_node_for_version(KubernetesVersion::V1_34, attributes, &|_, _, _| false)
     }
 
     #[test]
@@ -316,7 +311,11 @@ mod tests {
         ] {
             let asked = ask("system:node:n1", verb, group, resource, namespace, name);
             let knows = |v: Vertex, ns: &str, n: &str| (v, ns, n) == (vertex, namespace, name);
-            assert_eq!(authorize_node(&asked, &knows), Decision::allow(""), "{verb} {resource}");
+            assert_eq!(
+                authorize_node_for_version(KubernetesVersion::V1_34, &asked, &knows),
+                Decision::allow(""),
+                "{verb} {resource}"
+            );
             let reason = "no relationship found between node 'n1' and this object";
             assert_eq!(
                 authorize_without_pods(&asked),
@@ -326,7 +325,7 @@ mod tests {
         }
         let nameless = ask("system:node:n1", "list", "", "secrets", "ns", "");
         assert_eq!(
-            authorize_node(&nameless, &|_, _, _| true).reason,
+            authorize_node_for_version(KubernetesVersion::V1_34, &nameless, &|_, _, _| true).reason,
             "No Object name found"
         );
     }
@@ -427,6 +426,6 @@ mod tests {
 
     #[test]
     fn system_node_rules_are_loaded() {
-        assert!(node_rules(IMPLIED).len() > 10);
+        assert!(node_rules(KubernetesVersion::V1_34).len() > 10);
     }
 }

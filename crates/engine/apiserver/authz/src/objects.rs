@@ -2,27 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use engenho_patch::meta::Metadata;
 use serde::Deserialize;
 use serde_json::Value;
 
 use crate::rule::{PolicyRule, list};
 
-/// The relevant fields of `metadata`.
-#[derive(Debug, Clone, Default, Deserialize)]
-pub(crate) struct Meta {
-    #[serde(default)]
-    pub(crate) name: String,
-    #[serde(default)]
-    pub(crate) namespace: String,
-    #[serde(default)]
-    pub(crate) labels: Option<BTreeMap<String, String>>,
-}
-
 /// A Role or ClusterRole.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct RoleObject {
-    pub(crate) metadata: Meta,
+    pub(crate) metadata: Metadata,
     #[serde(default, deserialize_with = "list")]
     pub(crate) rules: Vec<PolicyRule>,
     #[serde(default)]
@@ -71,7 +61,7 @@ pub(crate) struct LabelRequirement {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct BindingObject {
-    pub(crate) metadata: Meta,
+    pub(crate) metadata: Metadata,
     pub(crate) role_ref: RoleRef,
     #[serde(default, deserialize_with = "list")]
     pub(crate) subjects: Vec<SubjectRef>,

@@ -136,6 +136,7 @@ fn same_subject(a: &Value, b: &Value) -> bool {
 #[cfg(test)]
 mod tests {
     use engenho_catalog::boot;
+    use engenho_features::KubernetesVersion;
     use serde_json::json;
 
     use super::*;
@@ -161,7 +162,9 @@ mod tests {
 
     #[test]
     fn unmodified_bootstrap_objects_need_no_change() {
-        for object in boot::objects().filter(|o| o["apiVersion"] == "rbac.authorization.k8s.io/v1") {
+        for object in boot::objects_for_version(KubernetesVersion::V1_34)
+            .filter(|o| o["apiVersion"] == "rbac.authorization.k8s.io/v1")
+        {
             assert_eq!(reconcile(&object, &object), None, "{object}");
         }
     }

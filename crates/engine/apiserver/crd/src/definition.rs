@@ -6,7 +6,7 @@ use engenho_apimachinery::json::{flag, items, text, texts};
 use engenho_catalog::catalog::version_order;
 use engenho_catalog::resource::{CustomSchema, Published, SchemaSource};
 use engenho_catalog::schema::Dialect;
-use engenho_catalog::{GroupVersionKind, Node, Resource, Str, Subresource, Verb, VerbSet, schema};
+use engenho_catalog::{GroupVersionKind, Resource, Str, Subresource, Verb, VerbSet, schema};
 use engenho_features::KubernetesVersion;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -124,14 +124,6 @@ pub struct Version {
 
 impl Definition {
     /// Compiles a CRD. Its names must be accepted (`NamesAccepted` or `Established`).
-    ///
-    /// # Errors
-    /// Fails if the CRD cannot be served yet.
-    pub fn compile(crd: &Value) -> Result<Definition, CompileError> {
-        Self::compile_for_version(crd, KubernetesVersion::V1_34)
-    }
-
-    /// Like [`Definition::compile`], with the validation of the given Kubernetes version instead of 1.34's.
     ///
     /// # Errors
     /// Fails if the CRD cannot be served yet.
@@ -340,7 +332,7 @@ impl Version {
             scale: Scale::read(&version["subresources"]["scale"]),
             columns: table::columns(version),
             selectable: selectable.collect(),
-            published: published(crd, version),
+            published: published(crd, version, kubernetes),
         }
     }
 
@@ -423,9 +415,11 @@ impl Version {
     }
 }
 
-fn published(crd: &Value, version: &Value) -> Option<Arc<CustomSchema>> {
+fn published(crd: &Value, version: &Value, kubernetes: KubernetesVersion) -> Option<Arc<CustomSchema>> {
     let shown = Publication::new(&crd["spec"], version);
-    let node = Node::from_openapi(&shown.render(Dialect::V3), schema::UnknownKeywords::Skip).ok()?;
+    let node = schema::definitions::for_version(kubernetes)
+        .parse_schema(&shown.render(Dialect::V3), schema::UnknownKeywords::Skip)
+        .ok()?;
     let list_kind = text(&crd["status"]["acceptedNames"]["listKind"]).to_owned();
     Some(Arc::new(CustomSchema {
         node,
@@ -497,7 +491,9 @@ mod tests {
             version["served"] = false.into();
         }
         let reached = |crd: &Value| {
-            let resources = Definition::compile(crd).unwrap().resources();
+            let resources = Definition::compile_for_version(crd, KubernetesVersion::V1_34)
+                .unwrap()
+                .resources();
             let versions = resources.iter().map(|resource| resource.version.to_string());
             versions.collect::<Vec<_>>()
         };
@@ -506,7 +502,7 @@ mod tests {
         let conditions = going["status"]["conditions"].as_array_mut().expect("a list");
         conditions.push(json!({"type": "Terminating", "status": "True"}));
         assert_eq!(reached(&going), ["v1"]);
-        let definition = Definition::compile(&going).unwrap();
+        let definition = Definition::compile_for_version(&going, KubernetesVersion::V1_34).unwrap();
         assert_eq!(definition.deleted_in().map(|version| version.name.as_str()), Some("v1"));
     }
 
@@ -516,13 +512,20 @@ mod tests {
         crd["spec"]["versions"].as_array_mut().unwrap().reverse();
         for (is_served, expected) in [(true, "v1"), (false, "v1beta1")] {
             crd["spec"]["versions"][2]["served"] = is_served.into();
-            assert_eq!(Definition::compile(&crd).unwrap().deleted_in().unwrap().name, expected);
+            assert_eq!(
+                Definition::compile_for_version(&crd, KubernetesVersion::V1_34)
+                    .unwrap()
+                    .deleted_in()
+                    .unwrap()
+                    .name,
+                expected
+            );
         }
     }
 
     #[test]
     fn served_versions_become_resources() {
-        let definition = Definition::compile(&gadgets()).unwrap();
+        let definition = Definition::compile_for_version(&gadgets(), KubernetesVersion::V1_34).unwrap();
         let resources = definition.resources();
         let named: Vec<&str> = resources.iter().map(|resource| resource.version.as_ref()).collect();
         assert_eq!(named, ["v1", "v1beta1"]);
@@ -541,19 +544,19 @@ mod tests {
         let mut ending = gadgets();
         ending["status"]["conditions"] =
             json!([{"type": "Established", "status": "True"}, {"type": "Terminating", "status": "True"}]);
-        let ending = Definition::compile(&ending).unwrap();
+        let ending = Definition::compile_for_version(&ending, KubernetesVersion::V1_34).unwrap();
         assert!(!ending.resources()[0].verbs.contains(Verb::Create));
         let mut pending = gadgets();
         pending["status"]["acceptedNames"] = json!({"plural": "", "kind": ""});
         assert!(matches!(
-            Definition::compile(&pending),
+            Definition::compile_for_version(&pending, KubernetesVersion::V1_34),
             Err(CompileError::NotAccepted { .. })
         ));
     }
 
     #[test]
     fn deprecation_warning_names_replacement_version() {
-        let definition = Definition::compile(&gadgets()).unwrap();
+        let definition = Definition::compile_for_version(&gadgets(), KubernetesVersion::V1_34).unwrap();
         assert_eq!(definition.versions[0].deprecation, None);
         assert_eq!(
             definition.versions[1].deprecation.as_deref(),
@@ -563,7 +566,7 @@ mod tests {
 
     #[test]
     fn none_strategy_changes_api_version_and_prunes() {
-        let definition = Definition::compile(&gadgets()).unwrap();
+        let definition = Definition::compile_for_version(&gadgets(), KubernetesVersion::V1_34).unwrap();
         let mut object = json!({"apiVersion": "shop.example.org/v1", "kind": "Gadget", "metadata": {"name": "g"},
             "spec": {"gone": 1, "n": 2.0}});
         let (first, second) = (&definition.versions[0], &definition.versions[1]);
@@ -580,7 +583,7 @@ mod tests {
 
     #[test]
     fn decode_reports_unknown_fields_and_rejects_bad_metadata() {
-        let definition = Definition::compile(&gadgets()).unwrap();
+        let definition = Definition::compile_for_version(&gadgets(), KubernetesVersion::V1_34).unwrap();
         let version = &definition.versions[0];
         let mut object = json!({"apiVersion": "shop.example.org/v1", "kind": "Gadget",
             "metadata": {"name": "g", "nam": 1}, "spec": {"a": null, "z": 1}, "extra": {}});
@@ -594,7 +597,7 @@ mod tests {
 
     #[test]
     fn selectable_fields_return_their_values() {
-        let definition = Definition::compile(&gadgets()).unwrap();
+        let definition = Definition::compile_for_version(&gadgets(), KubernetesVersion::V1_34).unwrap();
         let version = &definition.versions[0];
         assert_eq!(
             version.selected("spec.a", &json!({"spec": {"a": "v"}})),

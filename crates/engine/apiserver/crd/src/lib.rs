@@ -1,6 +1,6 @@
 //! CustomResourceDefinitions (CRDs, `apiextensions.k8s.io/v1`) and custom resources, as pure functions over JSON.
 //!
-//! A CRD is compiled once ([`Definition::compile`]) and then used for each request:
+//! A CRD is compiled once ([`Definition::compile_for_version`]) and then used for each request:
 //!
 //! | task | entry point | upstream |
 //! |---|---|---|

@@ -2,6 +2,7 @@
 
 use engenho_catalog::resource::Published;
 use engenho_catalog::schema::Dialect;
+use engenho_features::KubernetesVersion;
 use proptest::prelude::*;
 use serde_json::{Map, Value, json};
 
@@ -95,7 +96,7 @@ proptest! {
     #[test]
     fn arbitrary_schema_and_object_never_panic(schema in anything(), spec in anything(), other in anything()) {
         let crd = definition(&schema);
-        let compiled = Definition::compile(&crd).unwrap();
+        let compiled = Definition::compile_for_version(&crd, KubernetesVersion::V1_34).unwrap();
         let _ = compiled.resources();
         let version = compiled.version("v1").unwrap();
         let mut new = json!({"apiVersion": "g/v1", "kind": "A", "metadata": {"name": "x"}, "spec": spec.clone(), "status": other.clone()});
@@ -131,7 +132,7 @@ proptest! {
         let _ = conditions::mark_deleted(&crd, "now");
         let _ = conditions::finalize(&crd, &Deletion::Completed, "now");
         conditions::keep_storage_version(&mut crd);
-        let compiled = Definition::compile(&definition(&crd)).unwrap();
+        let compiled = Definition::compile_for_version(&definition(&crd), KubernetesVersion::V1_34).unwrap();
         let version = compiled.version("v1").unwrap();
         let mut read = object.clone();
         let _ = version.decode(&mut read, true);
@@ -139,14 +140,14 @@ proptest! {
         let _ = instance::create(&compiled, version, &object);
         let _ = instance::update(&compiled, version, &object, &crd);
         let _ = table::cells(&version.columns, &object, &|_| None);
-        for version in Definition::compile(&crd).iter().flat_map(|compiled| &compiled.versions) {
+        for version in Definition::compile_for_version(&crd, KubernetesVersion::V1_34).iter().flat_map(|compiled| &compiled.versions) {
             version.schema();
         }
     }
 
     #[test]
     fn decoding_is_idempotent(schema in anything(), spec in anything()) {
-        let compiled = Definition::compile(&definition(&schema)).unwrap();
+        let compiled = Definition::compile_for_version(&definition(&schema), KubernetesVersion::V1_34).unwrap();
         let version = compiled.version("v1").unwrap();
         let mut once = json!({"apiVersion": "g/v1", "kind": "A", "metadata": {"name": "x"}, "spec": spec});
         if version.decode(&mut once, false).is_ok() {

@@ -70,6 +70,7 @@ fn same_but_metadata(new: &Map<String, Value>, old: &Value) -> bool {
 mod tests {
     use super::*;
     use crate::Definition;
+    use engenho_features::KubernetesVersion;
     use serde_json::json;
 
     fn version(status: bool) -> Version {
@@ -79,7 +80,10 @@ mod tests {
             version["subresources"] = json!({"status": {}});
         }
         let crd = json!({"spec": {"versions": [version]}, "status": {"acceptedNames": names}});
-        Definition::compile(&crd).unwrap().versions.remove(0)
+        Definition::compile_for_version(&crd, KubernetesVersion::V1_34)
+            .unwrap()
+            .versions
+            .remove(0)
     }
 
     #[test]

@@ -122,6 +122,7 @@ fn cell(ty: &str, value: &Value, age: &dyn Fn(&str) -> Option<String>) -> Value 
 mod tests {
     use super::*;
     use crate::Definition;
+    use engenho_features::KubernetesVersion;
 
     #[test]
     fn cells_are_converted_to_column_type() {
@@ -136,7 +137,10 @@ mod tests {
         let crd = |columns: Value| {
             let version = json!({"name": "v1", "served": true, "storage": true, "additionalPrinterColumns": columns});
             let crd = json!({"spec": {"versions": [version]}, "status": {"acceptedNames": names}});
-            Definition::compile(&crd).unwrap().versions.remove(0)
+            Definition::compile_for_version(&crd, KubernetesVersion::V1_34)
+                .unwrap()
+                .versions
+                .remove(0)
         };
         let version = crd(columns);
         let of = |spec: Value| {

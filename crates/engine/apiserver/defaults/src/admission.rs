@@ -70,11 +70,11 @@ fn match_resources(spec: &mut Fields, field: &str) {
 
 #[cfg(test)]
 mod tests {
-    use crate::apply;
+    use crate::V1_34;
     use serde_json::{Value, json};
 
     fn applied(plural: &str, mut object: Value) -> Value {
-        apply("admissionregistration.k8s.io", "v1", plural, &mut object);
+        V1_34.apply("admissionregistration.k8s.io", "v1", plural, &mut object);
         object
     }
 

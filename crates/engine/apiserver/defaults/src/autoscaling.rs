@@ -62,11 +62,11 @@ fn policy(kind: &str, value: i64) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use crate::apply;
+    use crate::V1_34;
     use serde_json::{Value, json};
 
     fn applied(version: &str, mut object: Value) -> Value {
-        apply("autoscaling", version, "horizontalpodautoscalers", &mut object);
+        V1_34.apply("autoscaling", version, "horizontalpodautoscalers", &mut object);
         object
     }
 

@@ -65,12 +65,12 @@ fn job_spec(spec: &mut Fields) {
 
 #[cfg(test)]
 mod tests {
-    use crate::apply;
+    use crate::V1_34;
     use serde_json::{Value, json};
 
     fn job(spec: Value) -> Value {
         let mut object = json!({"spec": spec});
-        apply("batch", "v1", "jobs", &mut object);
+        V1_34.apply("batch", "v1", "jobs", &mut object);
         object["spec"].take()
     }
 
@@ -103,14 +103,14 @@ mod tests {
     #[test]
     fn job_labels_default_to_template_labels() {
         let mut object = json!({"spec": {"template": {"metadata": {"labels": {"a": "b"}}}}});
-        apply("batch", "v1", "jobs", &mut object);
+        V1_34.apply("batch", "v1", "jobs", &mut object);
         assert_eq!(object["metadata"]["labels"], json!({"a": "b"}));
     }
 
     #[test]
     fn cron_job_template_gets_no_job_defaults() {
         let mut object = json!({"spec": {"jobTemplate": {"spec": {"template": {"spec": {}}}}}});
-        apply("batch", "v1", "cronjobs", &mut object);
+        V1_34.apply("batch", "v1", "cronjobs", &mut object);
         let spec = &object["spec"];
         assert_eq!(
             (&spec["concurrencyPolicy"], &spec["suspend"]),

@@ -122,11 +122,11 @@ pub fn token_request(request: &mut Fields) {
 
 #[cfg(test)]
 mod tests {
-    use crate::apply;
+    use crate::V1_34;
     use serde_json::{Value, json};
 
     fn applied(plural: &str, mut object: Value) -> Value {
-        apply("", "v1", plural, &mut object);
+        V1_34.apply("", "v1", plural, &mut object);
         object
     }
 

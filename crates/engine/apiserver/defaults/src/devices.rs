@@ -47,7 +47,7 @@ fn tolerations(owner: &mut Fields) {
 
 #[cfg(test)]
 mod tests {
-    use crate::apply;
+    use crate::V1_34;
     use serde_json::json;
 
     #[test]
@@ -63,9 +63,9 @@ mod tests {
         ]);
         let mut claim = json!({"spec": {"devices": {"requests": requests}}});
         let mut template = json!({"spec": claim.clone()});
-        apply("resource.k8s.io", "v1", "resourceclaims", &mut claim);
+        V1_34.apply("resource.k8s.io", "v1", "resourceclaims", &mut claim);
         assert_eq!(claim["spec"]["devices"]["requests"], expected);
-        apply("resource.k8s.io", "v1", "resourceclaimtemplates", &mut template);
+        V1_34.apply("resource.k8s.io", "v1", "resourceclaimtemplates", &mut template);
         assert_eq!(template["spec"]["spec"]["devices"]["requests"], expected);
     }
 }

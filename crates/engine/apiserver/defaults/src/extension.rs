@@ -52,14 +52,14 @@ fn stored_version(spec: &Fields) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
-    use crate::apply;
+    use crate::V1_34;
     use serde_json::json;
 
     #[test]
     fn crd_names_are_derived_from_kind() {
         let versions = json!([{"name": "v1"}, {"name": "v2", "storage": true}]);
         let mut object = json!({"spec": {"names": {"kind": "FooBar"}, "versions": versions}});
-        apply("apiextensions.k8s.io", "v1", "customresourcedefinitions", &mut object);
+        V1_34.apply("apiextensions.k8s.io", "v1", "customresourcedefinitions", &mut object);
         let names = json!({"kind": "FooBar", "singular": "foobar", "listKind": "FooBarList"});
         let expected = json!({
             "spec": {"names": names, "versions": versions, "conversion": {"strategy": "None"}},
@@ -72,17 +72,17 @@ mod tests {
     fn service_reference_port_defaults_to_443() {
         let service = json!({"webhook": {"clientConfig": {"service": {"name": "s"}}}});
         let mut object = json!({"spec": {"conversion": service}});
-        apply("apiextensions.k8s.io", "v1", "customresourcedefinitions", &mut object);
+        V1_34.apply("apiextensions.k8s.io", "v1", "customresourcedefinitions", &mut object);
         assert_eq!(
             object["spec"]["conversion"]["webhook"]["clientConfig"]["service"]["port"],
             443
         );
         let mut object = json!({"spec": {"service": {"name": "s"}}});
-        apply("apiregistration.k8s.io", "v1", "apiservices", &mut object);
+        V1_34.apply("apiregistration.k8s.io", "v1", "apiservices", &mut object);
         assert_eq!(object["spec"]["service"]["port"], 443);
         let local = json!({"spec": {}});
         let mut object = local.clone();
-        apply("apiregistration.k8s.io", "v1", "apiservices", &mut object);
+        V1_34.apply("apiregistration.k8s.io", "v1", "apiservices", &mut object);
         assert_eq!(object, local);
     }
 }

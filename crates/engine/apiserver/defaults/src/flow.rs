@@ -38,19 +38,19 @@ pub fn priority_level(level: &mut Fields) {
 
 #[cfg(test)]
 mod tests {
-    use crate::apply;
+    use crate::V1_34;
     use serde_json::json;
 
     #[test]
     fn flow_schema_and_priority_level_defaults_are_applied() {
         let mut schema = json!({"spec": {"matchingPrecedence": 0}});
-        apply("flowcontrol.apiserver.k8s.io", "v1", "flowschemas", &mut schema);
+        V1_34.apply("flowcontrol.apiserver.k8s.io", "v1", "flowschemas", &mut schema);
         assert_eq!(schema["spec"]["matchingPrecedence"], 1000);
 
         let mut level = json!({"spec": {
             "limited": {"nominalConcurrencyShares": 0, "limitResponse": {"queuing": {"queues": 1}}}, "exempt": {},
         }});
-        apply(
+        V1_34.apply(
             "flowcontrol.apiserver.k8s.io",
             "v1",
             "prioritylevelconfigurations",

@@ -1,13 +1,14 @@
 //! Defaulting of built-in kinds, for the defaults that a schema cannot express. Pure functions over
 //! JSON, with one module per group of kinds.
 //!
-//! [`apply`] runs after schema defaulting and is idempotent. It keeps the values that a client set, and leaves a field
+//! [`Defaulter::apply`] runs after schema defaulting and is idempotent. It keeps the values that a client set, and leaves a field
 //! of the wrong type for decoding or validation to reject. Server-generated values (names, IP addresses, timestamps)
 //! are not set here.
 
 mod admission;
 mod autoscaling;
 mod batch;
+mod compat;
 mod core;
 mod devices;
 mod extension;
@@ -26,6 +27,8 @@ mod workloads;
 #[cfg(test)]
 mod properties;
 
+#[allow(deprecated)]
+pub use compat::{apply, finish};
 use engenho_catalog::declarations::{self, Declared};
 use engenho_catalog::declared;
 use engenho_features::Features;
@@ -40,6 +43,11 @@ const DEFAULTS: Declared<Option<fn(&mut Fields)>> = declared!(defaults);
 pub struct Defaulter {
     features: Features,
 }
+
+#[cfg(test)]
+const V1_34: Defaulter = Defaulter {
+    features: Features::V1_34,
+};
 
 impl Defaulter {
     /// Returns the defaults of a cluster with these feature gates.
@@ -67,16 +75,6 @@ impl Defaulter {
             storage::data_sources(map);
         }
     }
-}
-
-/// Calls [`Defaulter::apply`] for Kubernetes 1.34.
-pub fn apply(group: &str, version: &str, plural: &str, object: &mut Value) {
-    Defaulter::default().apply(group, version, plural, object);
-}
-
-/// Calls [`Defaulter::finish`] for Kubernetes 1.34.
-pub fn finish(group: &str, plural: &str, object: &mut Value) {
-    Defaulter::default().finish(group, plural, object);
 }
 
 /// Returns the defaulting function of a kind.

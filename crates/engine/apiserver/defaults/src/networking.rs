@@ -40,12 +40,12 @@ pub fn endpoint_slice(slice: &mut Fields) {
 
 #[cfg(test)]
 mod tests {
-    use crate::apply;
+    use crate::V1_34;
     use serde_json::{Value, json};
 
     fn policy(spec: Value) -> Value {
         let mut object = json!({"spec": spec});
-        apply("networking.k8s.io", "v1", "networkpolicies", &mut object);
+        V1_34.apply("networking.k8s.io", "v1", "networkpolicies", &mut object);
         object["spec"].take()
     }
 
@@ -65,10 +65,10 @@ mod tests {
     #[test]
     fn ingress_class_and_endpoint_slice_defaults_are_applied() {
         let mut class = json!({"spec": {"parameters": {"kind": "K"}}});
-        apply("networking.k8s.io", "v1", "ingressclasses", &mut class);
+        V1_34.apply("networking.k8s.io", "v1", "ingressclasses", &mut class);
         assert_eq!(class["spec"]["parameters"]["scope"], "Cluster");
         let mut slice = json!({"ports": [{"port": 80}]});
-        apply("discovery.k8s.io", "v1", "endpointslices", &mut slice);
+        V1_34.apply("discovery.k8s.io", "v1", "endpointslices", &mut slice);
         assert_eq!(slice["ports"], json!([{"port": 80, "name": "", "protocol": "TCP"}]));
     }
 }

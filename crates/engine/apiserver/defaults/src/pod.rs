@@ -202,12 +202,12 @@ fn http_get(handler: &mut Fields) {
 
 #[cfg(test)]
 mod tests {
-    use crate::apply;
+    use crate::V1_34;
     use serde_json::{Value, json};
 
     fn pod(spec: Value) -> Value {
         let mut object = json!({"spec": spec});
-        apply("", "v1", "pods", &mut object);
+        V1_34.apply("", "v1", "pods", &mut object);
         object["spec"].take()
     }
 
@@ -252,7 +252,7 @@ mod tests {
         assert_eq!(container["ports"], json!([port]));
 
         let mut template = json!({"template": {"spec": spec}});
-        apply("", "v1", "podtemplates", &mut template);
+        V1_34.apply("", "v1", "podtemplates", &mut template);
         let spec = &template["template"]["spec"];
         assert_eq!(spec["containers"][0]["resources"], json!({"limits": {"cpu": "2"}}));
         assert_eq!(
@@ -291,7 +291,7 @@ mod tests {
     fn status_ips_are_synced_and_quantities_rounded() {
         let container = json!({"allocatedResources": {"cpu": "1000m"}, "resources": {"requests": {"cpu": "1000m"}}});
         let mut object = json!({"status": {"podIP": "192.0.2.1", "containerStatuses": [container]}});
-        apply("", "v1", "pods", &mut object);
+        V1_34.apply("", "v1", "pods", &mut object);
         let container = json!({"allocatedResources": {"cpu": "1"}, "resources": {"requests": {"cpu": "1"}}});
         let expected = json!({
             "podIP": "192.0.2.1", "podIPs": [{"ip": "192.0.2.1"}], "containerStatuses": [container],

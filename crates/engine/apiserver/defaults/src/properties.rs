@@ -4,7 +4,7 @@ use engenho_catalog::declarations::{self, Key};
 use proptest::prelude::*;
 use serde_json::{Map, Value, json};
 
-use crate::apply;
+use crate::V1_34;
 
 /// Kinds that are known to have defaults.
 const KINDS: [(&str, &str, &str); 41] = [
@@ -162,9 +162,9 @@ proptest! {
     #[test]
     fn defaulting_is_idempotent(kind in prop::sample::select(kinds_with_defaults()), mut once in any_json()) {
         let (group, version, plural) = kind;
-        apply(group, version, plural, &mut once);
+        V1_34.apply(group, version, plural, &mut once);
         let mut twice = once.clone();
-        apply(group, version, plural, &mut twice);
+        V1_34.apply(group, version, plural, &mut twice);
         prop_assert_eq!(once, twice);
     }
 
@@ -174,9 +174,9 @@ proptest! {
         let mut once = json!({"spec": {
             "containers": containers, "initContainers": [container], "volumes": [volume], "resources": resources,
         }});
-        apply("", "v1", "pods", &mut once);
+        V1_34.apply("", "v1", "pods", &mut once);
         let mut twice = once.clone();
-        apply("", "v1", "pods", &mut twice);
+        V1_34.apply("", "v1", "pods", &mut twice);
         prop_assert_eq!(once, twice);
     }
 }
@@ -195,7 +195,7 @@ fn only_listed_kinds_have_defaults() {
         ("x", "v1", "pods"),
     ] {
         let mut object = json!({"spec": {}});
-        apply(group, version, plural, &mut object);
+        V1_34.apply(group, version, plural, &mut object);
         assert_eq!(object, json!({"spec": {}}));
     }
 }

@@ -18,14 +18,14 @@ pub fn binding(binding: &mut Fields) {
 
 #[cfg(test)]
 mod tests {
-    use crate::apply;
+    use crate::V1_34;
     use serde_json::json;
 
     #[test]
     fn role_ref_and_user_default_to_rbac_group() {
         let subjects = json!([{"kind": "User"}, {"kind": "ServiceAccount"}, {"kind": "Group", "apiGroup": "g"}]);
         let mut object = json!({"roleRef": {"kind": "Role", "apiGroup": ""}, "subjects": subjects});
-        apply("rbac.authorization.k8s.io", "v1", "rolebindings", &mut object);
+        V1_34.apply("rbac.authorization.k8s.io", "v1", "rolebindings", &mut object);
         let group = "rbac.authorization.k8s.io";
         let subjects = json!([
             {"kind": "User", "apiGroup": group}, {"kind": "ServiceAccount"}, {"kind": "Group", "apiGroup": "g"},

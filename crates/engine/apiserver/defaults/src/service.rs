@@ -91,12 +91,12 @@ pub fn endpoints(endpoints: &mut Fields) {
 
 #[cfg(test)]
 mod tests {
-    use crate::apply;
+    use crate::V1_34;
     use serde_json::{Value, json};
 
     fn service(spec: Value) -> Value {
         let mut object = json!({"spec": spec});
-        apply("", "v1", "services", &mut object);
+        V1_34.apply("", "v1", "services", &mut object);
         object["spec"].take()
     }
 
@@ -153,7 +153,7 @@ mod tests {
             "spec": {"type": "LoadBalancer"},
             "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}, {"hostname": "h"}]}},
         });
-        apply("", "v1", "services", &mut object);
+        V1_34.apply("", "v1", "services", &mut object);
         let expected = json!([{"ip": "192.0.2.1", "ipMode": "VIP"}, {"hostname": "h"}]);
         assert_eq!(object["status"]["loadBalancer"]["ingress"], expected);
     }
@@ -161,7 +161,7 @@ mod tests {
     #[test]
     fn endpoint_protocol_defaults_to_tcp() {
         let mut object = json!({"subsets": [{"ports": [{"port": 1}, {"port": 2, "protocol": "UDP"}]}, 3]});
-        apply("", "v1", "endpoints", &mut object);
+        V1_34.apply("", "v1", "endpoints", &mut object);
         let ports = json!([{"port": 1, "protocol": "TCP"}, {"port": 2, "protocol": "UDP"}]);
         assert_eq!(object["subsets"][0]["ports"], ports);
     }

@@ -95,11 +95,11 @@ pub fn volume_attachment(attachment: &mut Fields) {
 
 #[cfg(test)]
 mod tests {
-    use crate::apply;
+    use crate::V1_34;
     use serde_json::{Value, json};
 
     fn applied(group: &str, plural: &str, mut object: Value) -> Value {
-        apply(group, "v1", plural, &mut object);
+        V1_34.apply(group, "v1", plural, &mut object);
         object
     }
 
@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn data_source_and_data_source_ref_are_synced() {
         let finished = |mut object: Value| {
-            crate::finish("", "persistentvolumeclaims", &mut object);
+            V1_34.finish("", "persistentvolumeclaims", &mut object);
             object
         };
         let source = json!({"apiGroup": "g", "kind": "K", "name": "n"});

@@ -126,12 +126,12 @@ pub fn claim_spec(spec: &mut Fields) {
 
 #[cfg(test)]
 mod tests {
-    use crate::apply;
+    use crate::V1_34;
     use serde_json::{Value, json};
 
     fn volume(volume: Value) -> Value {
         let mut pod = json!({"spec": {"volumes": [volume]}});
-        apply("", "v1", "pods", &mut pod);
+        V1_34.apply("", "v1", "pods", &mut pod);
         pod["spec"]["volumes"][0].take()
     }
 

@@ -128,11 +128,11 @@ pub fn stateful_set(set: &mut Fields) {
 
 #[cfg(test)]
 mod tests {
-    use crate::apply;
+    use crate::V1_34;
     use serde_json::{Value, json};
 
     fn applied(group: &str, plural: &str, mut object: Value) -> Value {
-        apply(group, "v1", plural, &mut object);
+        V1_34.apply(group, "v1", plural, &mut object);
         object
     }
 

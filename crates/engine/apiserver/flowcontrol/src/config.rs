@@ -1,5 +1,6 @@
 //! Parsed FlowSchemas and PriorityLevelConfigurations.
 
+use engenho_patch::meta::Metadata;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -18,13 +19,6 @@ pub trait NamedObject: Sized {
     fn name(&self) -> &str;
     /// Returns the UID, which is empty for a synthesized mandatory object.
     fn uid(&self) -> &str;
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
-#[serde(default)]
-struct Metadata {
-    name: String,
-    uid: String,
 }
 
 /// A FlowSchema.

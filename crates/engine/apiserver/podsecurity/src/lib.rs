@@ -7,6 +7,7 @@
 //! admission and object validation.
 
 mod checks;
+mod compat;
 mod config;
 mod level;
 mod namespaces;
@@ -16,15 +17,15 @@ mod pods;
 #[cfg(test)]
 mod properties;
 
-pub use checks::{NEWEST_MINOR, Violation, Violations, evaluate, evaluate_at};
+pub use checks::{NEWEST_MINOR, Violation, Violations, evaluate_at};
+#[allow(deprecated)]
+pub use compat::{check_pods, evaluate, evaluate_pod, evaluate_template};
 pub use config::{Config, Exemptions};
 pub use engenho_validation::FieldError;
 pub use level::{Level, LevelVersion, Policy, Version};
 pub use namespaces::{
-    NAMESPACE_MAX_PODS_TO_CHECK, NAMESPACE_POD_CHECK_TIMEOUT_MS, NamespaceUpdate, PODS_NOT_LISTED, check_pods,
-    check_pods_at, create_namespace, update_namespace,
+    NAMESPACE_MAX_PODS_TO_CHECK, NAMESPACE_POD_CHECK_TIMEOUT_MS, NamespaceUpdate, PODS_NOT_LISTED, check_pods_at,
+    create_namespace, update_namespace,
 };
 pub use outcome::{Outcome, audit};
-pub use pods::{
-    Request, Target, evaluate_pod, evaluate_pod_at, evaluate_template, evaluate_template_at, is_significant_update,
-};
+pub use pods::{Request, Target, evaluate_pod_at, evaluate_template_at, is_significant_update};

@@ -27,7 +27,7 @@ pub const PODS_NOT_LISTED: &str = "failed to list pods while checking new PodSec
 pub struct NamespaceUpdate {
     /// Warnings for the client.
     pub warnings: Vec<String>,
-    /// The level to check the existing pods against with [`check_pods`], if any.
+    /// The level to check the existing pods against with [`check_pods_at`], if any.
     pub check: Option<LevelVersion>,
 }
 
@@ -95,17 +95,6 @@ fn exempt_warnings(config: &Config, name: &str, policy: &Policy, labels: &Value)
 struct ViolationGroup<'a> {
     name: &'a str,
     count: usize,
-}
-
-/// Calls [`check_pods_at`] for Kubernetes 1.34.
-pub fn check_pods<'a>(
-    config: &Config,
-    namespace: &str,
-    enforce: LevelVersion,
-    pods: impl IntoIterator<Item = &'a Value>,
-    in_time: impl FnMut() -> bool,
-) -> Vec<String> {
-    check_pods_at(KubernetesVersion::V1_34, config, namespace, enforce, pods, in_time)
 }
 
 /// Returns the warnings about existing pods that violate the new `enforce` level. `in_time` is called after each pod,

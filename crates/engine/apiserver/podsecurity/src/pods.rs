@@ -65,11 +65,6 @@ impl Request<'_> {
     }
 }
 
-/// Calls [`evaluate_pod_at`] for Kubernetes 1.34.
-pub fn evaluate_pod(config: &Config, request: &Request<'_>, pod: &Value, old: Option<&Value>) -> Outcome {
-    evaluate_pod_at(KubernetesVersion::V1_34, config, request, pod, old)
-}
-
 /// Evaluates a pod on create, or on update if `old` is set.
 pub fn evaluate_pod_at(
     cluster: KubernetesVersion,
@@ -89,11 +84,6 @@ pub fn evaluate_pod_at(
         return Outcome::default();
     }
     evaluate_modes(cluster, config, &policy, &errors, pod, true)
-}
-
-/// Calls [`evaluate_template_at`] for Kubernetes 1.34.
-pub fn evaluate_template(config: &Config, request: &Request<'_>, template: &Value) -> Outcome {
-    evaluate_template_at(KubernetesVersion::V1_34, config, request, template)
 }
 
 /// Evaluates the pod template of a workload. Violations cause warnings and audit annotations, never a denial.

@@ -13,7 +13,7 @@ use crate::{envelope, watch};
 /// Room for the envelope and the frame header.
 const OVERHEAD_BYTES: usize = 128;
 
-/// Returns the object whose message is the result of [`transcode`](crate::transcode).
+/// Returns the object whose message is the result of [`transcode`](crate::Codec::transcode).
 pub fn frame_object(api_version: &str, kind: &str, message: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(message.len() + OVERHEAD_BYTES);
     put_object(&mut out, api_version, kind, message);

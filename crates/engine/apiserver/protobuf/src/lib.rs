@@ -23,11 +23,15 @@ mod transcode;
 mod watch;
 mod wire;
 
-pub use codec::{
-    Codec, decode, decode_watch_event, decode_with, encode, encode_watch_event, frame_list, supports, transcode,
-};
+#[cfg(test)]
+#[path = "../tests/it/main.rs"]
+mod it;
+
+pub use codec::Codec;
 #[allow(deprecated)]
-pub use compat::knows;
+pub use compat::{
+    decode, decode_watch_event, decode_with, encode, encode_watch_event, frame_list, knows, supports, transcode,
+};
 pub use decode::Limits;
 pub use envelope::MAGIC;
 pub use error::{DecodeError, EncodeError};

@@ -1,7 +1,7 @@
 //! Conversion of JSON text to protobuf in one pass, without building a tree of values.
 //!
 //! Fields are encoded in the order of the JSON. At the end of each message they are put in the order of their numbers,
-//! and the zero values of absent fields are added. The result equals that of [`encode`](crate::encode).
+//! and the zero values of absent fields are added. The result equals that of [`encode`](crate::Codec::encode).
 
 use std::borrow::Cow;
 use std::fmt;

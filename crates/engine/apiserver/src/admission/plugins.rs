@@ -526,7 +526,14 @@ impl<'a> Admission<'a> {
         };
         let mut new = live.clone();
         new["status"] = update.new_status.clone();
-        let new = fields::update(&**resource, "status", Some(&live), new, MANAGER, &context.now());
+        let new = fields::update(
+            (&**resource, context.features()),
+            "status",
+            Some(&live),
+            new,
+            MANAGER,
+            &context.now(),
+        );
         let revision = update.resource_version.parse().unwrap_or_default();
         let key = resource.storage_key(namespace, &update.name);
         let encoded = object::encode(&new, &resource.kind, &resource.api_version());

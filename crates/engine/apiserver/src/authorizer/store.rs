@@ -52,23 +52,34 @@ enum Step {
 }
 
 impl StoreAuthorizer {
-    /// Creates an authorizer with the default chain (Node, RBAC).
+    #[deprecated(
+        since = "0.3.0",
+        note = "assumes Kubernetes 1.34; use `StoreAuthorizer::for_cluster`"
+    )]
     pub fn new(store: Arc<Store>) -> Self {
-        Self::with_chain(store, Arc::default())
+        Self::for_cluster(store, Arc::default(), Features::V1_34)
     }
 
-    /// Creates an authorizer with the given chain.
+    #[deprecated(
+        since = "0.3.0",
+        note = "assumes Kubernetes 1.34; use `StoreAuthorizer::for_cluster`"
+    )]
     pub fn with_chain(store: Arc<Store>, chain: Arc<AuthorizerChain>) -> Self {
+        Self::for_cluster(store, chain, Features::V1_34)
+    }
+
+    /// Creates an authorizer. The default chain is Node, RBAC, and `features` selects the Node authorizer's rules.
+    pub fn for_cluster(store: Arc<Store>, chain: Arc<AuthorizerChain>, features: Features) -> Self {
         Self {
             store,
             state: Mutex::default(),
             nodes: NodeGraphCache::default(),
             chain,
-            features: Features::default(),
+            features,
         }
     }
 
-    /// Sets the Kubernetes version of the Node authorizer's rules. The default is 1.34.
+    /// Sets the Kubernetes version of the Node authorizer's rules.
     #[must_use]
     pub fn with_features(self, features: Features) -> Self {
         Self { features, ..self }

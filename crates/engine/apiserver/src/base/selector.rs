@@ -71,15 +71,21 @@ impl Selector {
 mod tests {
     use engenho_apimachinery::selector::FieldSelectorError;
     use engenho_catalog::Catalog;
+    use engenho_features::Features;
+    use engenho_features::KubernetesVersion;
     use engenho_strategy::Strategy;
     use serde_json::json;
 
     use super::*;
 
     fn parse(text: &str, group: &str, plural: &str) -> Result<FieldSelector, FieldSelectorError> {
-        let resource = Catalog::builtin().resource(group, "v1", plural).expect("a resource");
+        let resource = Catalog::for_version(KubernetesVersion::V1_34)
+            .resource(group, "v1", plural)
+            .expect("a resource");
         FieldSelector::parse(text, |label| {
-            Strategy::of(resource, "").field_label(label).map(str::to_owned)
+            Strategy::new(resource, "", Features::V1_34)
+                .field_label(label)
+                .map(str::to_owned)
         })
     }
 

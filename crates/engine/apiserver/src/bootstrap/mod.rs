@@ -170,7 +170,14 @@ async fn try_restore(
         None => return Ok(Some(false)),
         Some(Reconciled::Update(object)) => {
             let now = times::seconds(api.inner.deps.clock.unix_ms());
-            let object = fields::update(resource, "", Some(&existing), object, MANAGER, &now);
+            let object = fields::update(
+                (resource, api.inner.features()),
+                "",
+                Some(&existing),
+                object,
+                MANAGER,
+                &now,
+            );
             let encoded = encode(resource, object);
             extras.replace(storage.put(resource, key, &encoded)?, key.to_owned(), stored.revision);
             storage.txn(extras.into_txn(), fence).await?
@@ -214,7 +221,7 @@ fn with_managed_fields(api: &ApiServer, resource: &Resource, object: Value) -> V
     let mut bare = object;
     object::remove_meta(&mut bare, "uid");
     let now = times::seconds(api.inner.deps.clock.unix_ms());
-    let mut managed = fields::update(resource, "", None, bare, MANAGER, &now);
+    let mut managed = fields::update((resource, api.inner.features()), "", None, bare, MANAGER, &now);
     if let Some(uid) = uid {
         object::set_meta(&mut managed, "uid", uid);
     }

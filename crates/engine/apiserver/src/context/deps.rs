@@ -54,7 +54,7 @@ pub struct Options {
 impl Default for Options {
     fn default() -> Self {
         Self {
-            features: Features::default(),
+            features: Features::UNRECORDED,
             cluster_domain: "cluster.local".into(),
             service_cidr: "10.96.0.0/16".into(),
             advertised_port: 6443,

@@ -98,7 +98,7 @@ impl Context {
 
     /// Returns the strategy of the requested resource, or of one of its subresources.
     pub fn strategy(&self, subresource: &str) -> Strategy<'_> {
-        Strategy::of(&self.resource, subresource).with_features(self.features())
+        Strategy::new(&self.resource, subresource, self.features())
     }
 
     /// Returns the current time as an RFC 3339 timestamp in whole seconds.

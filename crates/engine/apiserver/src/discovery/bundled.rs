@@ -3,6 +3,7 @@
 
 use engenho_catalog::{Resource, Verb};
 use engenho_crd::Definition;
+use engenho_features::KubernetesVersion;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -82,13 +83,13 @@ pub(super) struct Bundled {
 }
 
 /// Compiles a YAML list of kinds that is part of the binary.
-pub(super) fn compile(yaml: &str) -> impl Iterator<Item = Bundled> {
+pub(super) fn compile(yaml: &str, kubernetes: KubernetesVersion) -> impl Iterator<Item = Bundled> {
     let list = engenho_yaml::decode(yaml.as_bytes())
         .expect("bundled kinds are valid YAML")
         .value;
     let kinds: Vec<Kind> = serde_json::from_value(list).expect("bundled kinds have the expected fields");
-    kinds.into_iter().map(|kind| Bundled {
-        definition: Definition::compile(&crd(&kind)).expect("the names are accepted"),
+    kinds.into_iter().map(move |kind| Bundled {
+        definition: Definition::compile_for_version(&crd(&kind), kubernetes).expect("the names are accepted"),
         access: kind.access,
         is_replaceable: kind.replaceable,
     })

@@ -275,8 +275,7 @@ impl CustomResources {
     pub fn new(kubernetes: KubernetesVersion, has_usage: bool, kinds: &[&str]) -> Self {
         let bundled = kinds
             .iter()
-            .copied()
-            .flat_map(bundled::compile)
+            .flat_map(|yaml| bundled::compile(yaml, kubernetes))
             .map(Compiled::bundled)
             .collect();
         Self {

@@ -141,10 +141,11 @@ fn document(bytes: Bytes) -> Document {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use engenho_features::KubernetesVersion;
 
     #[test]
     fn unchanged_documents_stay_cached() {
-        let catalog = Catalog::builtin();
+        let catalog = Catalog::for_version(KubernetesVersion::V1_34);
         let documents = Documents::default();
         let first = documents.v3(catalog, "apis/apps/v1").expect("a document");
         let index = documents.index(catalog);

@@ -3,6 +3,7 @@
 use engenho_apimachinery::json;
 use engenho_features::{Feature, Features};
 use engenho_strategy::binding;
+use engenho_validation::Validator;
 use http::Response;
 use serde_json::Value;
 
@@ -27,7 +28,7 @@ pub(super) async fn create_binding(context: &Context) -> Result<Response<Body>, 
 /// Assigns the pod that an admitted Binding names to a node.
 pub(super) async fn bind(context: &Context, binding: &Value, options: &WriteOptions) -> Result<Response<Body>, Status> {
     let name = object::name(binding);
-    let errors = binding::validate(binding);
+    let errors = Validator::new(context.features()).create("", "v1", "bindings", binding);
     if !errors.is_empty() {
         // Upstream returns these as a plain error, which becomes a 500.
         let texts: Vec<String> = errors

@@ -1,6 +1,7 @@
 //! Encoding of responses as JSON, YAML, protobuf or plain text, and `Warning` headers.
 
 use bytes::Bytes;
+use engenho_features::KubernetesVersion;
 use engenho_protobuf::Codec;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use serde_json::Value;
@@ -102,7 +103,7 @@ pub(crate) fn error(status: &Status, media: Media) -> Response<Body> {
             status.response_with(text.into(), Media::Yaml.content_type())
         }
         // An error has the same encoding in all Kubernetes versions.
-        Media::Protobuf => match engenho_protobuf::encode(&status.to_value()) {
+        Media::Protobuf => match Codec::for_version(KubernetesVersion::DEFAULT).encode(&status.to_value()) {
             Ok(bytes) => status.response_with(bytes.into(), media.content_type()),
             Err(_) => status.clone().into_response(),
         },

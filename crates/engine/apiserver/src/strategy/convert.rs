@@ -101,12 +101,13 @@ fn event_from_core(object: &mut Value) {
 #[cfg(test)]
 mod tests {
     use engenho_catalog::Catalog;
+    use engenho_features::KubernetesVersion;
 
     use super::*;
 
     #[test]
     fn hpa_v1_round_trips_through_the_storage_version() {
-        let catalog = Catalog::builtin();
+        let catalog = Catalog::for_version(KubernetesVersion::V1_34);
         let resource = catalog
             .resource("autoscaling", "v1", "horizontalpodautoscalers")
             .expect("in the catalog");
@@ -123,7 +124,7 @@ mod tests {
 
     #[test]
     fn event_fields_are_renamed_between_groups() {
-        let catalog = Catalog::builtin();
+        let catalog = Catalog::for_version(KubernetesVersion::V1_34);
         let resource = catalog
             .resource("events.k8s.io", "v1", "events")
             .expect("in the catalog");

@@ -40,13 +40,13 @@ impl<'a> From<&'a Context> for Kind<'a> {
     }
 }
 
-/// For the server's own writes. No feature gate changes the reset fields of the kinds that it writes.
-impl<'a> From<&'a Resource> for Kind<'a> {
-    fn from(resource: &'a Resource) -> Self {
+/// For the server's own writes.
+impl<'a> From<(&'a Resource, Features)> for Kind<'a> {
+    fn from((resource, features): (&'a Resource, Features)) -> Self {
         Self {
             resource,
             versions: None,
-            features: Features::default(),
+            features,
         }
     }
 }
@@ -64,9 +64,7 @@ pub(super) fn with_manager<T>(
     let schema = IndexedSchema::of(resource)?;
     let (api_version, reset) = (
         resource.api_version(),
-        Strategy::of(resource, subresource)
-            .with_features(features)
-            .reset_fields(),
+        Strategy::new(resource, subresource, features).reset_fields(),
     );
     let mut manager = FieldManager::new(schema, &api_version, &resource.kind)
         .subresource(subresource)

@@ -126,9 +126,7 @@ impl<'a> Conversion<IndexedSchema<'a>> for Versions<'a> {
         let to = self.builtin(to)?;
         // Upstream converts typed objects, which have their defaults and no nulls.
         let mut object = object.clone();
-        Strategy::of(from, "")
-            .with_features(self.context.features())
-            .default(&mut object);
+        Strategy::new(from, "", self.context.features()).default(&mut object);
         let converted = convert::from_storage(to, convert::to_storage(from, object));
         Some((converted, IndexedSchema::of(to)?))
     }

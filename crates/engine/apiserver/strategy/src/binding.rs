@@ -2,15 +2,11 @@
 
 use engenho_apimachinery::json::{entries, items, text};
 use engenho_patch::meta;
-use engenho_validation::FieldError;
 use serde_json::{Value, json};
 
+#[allow(deprecated)]
+pub use crate::compat::validate;
 use crate::json;
-
-/// Validates a Binding.
-pub fn validate(binding: &Value) -> Vec<FieldError> {
-    engenho_validation::create("", "v1", "bindings", binding)
-}
 
 /// Assigns a pod to the Binding's node, copies the Binding's annotations and sets `PodScheduled`.
 ///
@@ -88,6 +84,8 @@ mod tests {
         );
         assert!(refusal(json!({}), json!({"uid": "v"})).starts_with("Precondition failed: UID"));
         assert!(refusal(json!({}), json!({"resourceVersion": "6"})).starts_with("Precondition failed: Resource"));
-        assert_eq!(validate(&json!({"target": {"kind": "Pod"}})).len(), 2);
+        #[allow(deprecated)]
+        let errors = validate(&json!({"target": {"kind": "Pod"}}));
+        assert_eq!(errors.len(), 2);
     }
 }

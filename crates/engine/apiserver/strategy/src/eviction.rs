@@ -9,6 +9,9 @@ use serde_json::{Value, json};
 pub use crate::compat::Refusal;
 use crate::json;
 
+#[allow(deprecated)]
+pub use crate::compat::charge;
+
 /// Maximum number of evictions that the disruption controller has not yet confirmed. Above it, evictions are rejected.
 const DISRUPTED_PODS_MAX: usize = 2000;
 
@@ -45,14 +48,6 @@ pub fn ignores_budgets(pod: &Value) -> bool {
     ) || meta::deletion_timestamp(pod).is_some()
 }
 
-/// Charges an eviction to the budgets that select the pod. Returns the updated budget, if one has to be stored.
-///
-/// # Errors
-/// If the budgets do not allow the eviction.
-pub fn charge(pod: &Value, budgets: &[&Value], now: &str) -> Result<Option<Value>, EvictionError> {
-    charge_for_version(KubernetesVersion::V1_34, pod, budgets, now)
-}
-
 /// Explains why a budget allows no disruption.
 fn cause(kubernetes: KubernetesVersion, budget: &Value) -> String {
     let (name, status) = (meta::name(budget), &budget["status"]);
@@ -73,7 +68,7 @@ fn cause(kubernetes: KubernetesVersion, budget: &Value) -> String {
     }
 }
 
-/// Like [`charge`], with the messages of the given Kubernetes version instead of 1.34's.
+/// Charges an eviction to the budgets that select the pod. Returns the updated budget, if one has to be stored.
 ///
 /// # Errors
 /// If the budgets do not allow the eviction.
@@ -173,11 +168,13 @@ mod tests {
 
     #[test]
     fn last_disruption_exhausts_the_budget() {
-        let charged = charge(&pod("True"), &[&budget(1, 3)], "t").unwrap().unwrap();
+        let charged = charge_for_version(KubernetesVersion::V1_34, &pod("True"), &[&budget(1, 3)], "t")
+            .unwrap()
+            .unwrap();
         assert_eq!(charged["status"]["disruptionsAllowed"], 0);
         assert_eq!(charged["status"]["disruptedPods"], json!({"a.b": "t"}));
         assert_eq!(charged["status"]["conditions"][0]["reason"], "InsufficientPods");
-        let again = charge(&pod("True"), &[&charged], "t");
+        let again = charge_for_version(KubernetesVersion::V1_34, &pod("True"), &[&charged], "t");
         assert!(matches!(
             again,
             Err(EvictionError::TooManyRequests { retry_after_s: 0, .. })
@@ -186,15 +183,19 @@ mod tests {
 
     #[test]
     fn unready_pod_is_not_charged_while_budget_is_met() {
-        assert_eq!(charge(&pod("False"), &[&budget(0, 2)], "t"), Ok(None));
-        assert!(charge(&pod("False"), &[&budget(0, 1)], "t").is_err());
+        assert_eq!(
+            charge_for_version(KubernetesVersion::V1_34, &pod("False"), &[&budget(0, 2)], "t"),
+            Ok(None)
+        );
+        assert!(charge_for_version(KubernetesVersion::V1_34, &pod("False"), &[&budget(0, 1)], "t").is_err());
     }
 
     #[test]
     fn stale_negative_or_multiple_budgets_reject_eviction() {
         let (ready, mut stale) = (pod("True"), budget(1, 3));
         stale["metadata"]["generation"] = 2.into();
-        let refusal = |budgets: &[&Value]| charge(&ready, budgets, "t").unwrap_err();
+        let refusal =
+            |budgets: &[&Value]| charge_for_version(KubernetesVersion::V1_34, &ready, budgets, "t").unwrap_err();
         assert!(matches!(
             refusal(&[&stale]),
             EvictionError::TooManyRequests { retry_after_s: 10, .. }

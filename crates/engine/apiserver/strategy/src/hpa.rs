@@ -4,7 +4,8 @@
 //! using v1-specific types. As upstream, an annotation that does not decode is ignored.
 
 use engenho_apimachinery::quote::html_safe;
-use engenho_catalog::schema::definitions::builtin;
+use engenho_catalog::schema::definitions;
+use engenho_features::KubernetesVersion;
 use engenho_patch::{meta, prune, round_trip, typecheck};
 use serde_json::{Map, Value, json};
 
@@ -230,7 +231,9 @@ fn set_target_type(source: &str, target: &mut Map<String, Value>) {
 
 /// Converts a value to the stored form of an `autoscaling/v2` type. Returns `None` if it does not decode.
 fn decode(mut value: Value, definition: &str) -> Option<Value> {
-    let schema = builtin().get(&format!("io.k8s.api.autoscaling.v2.{definition}"))?;
+    // These types are the same in all Kubernetes versions.
+    let schema =
+        definitions::for_version(KubernetesVersion::DEFAULT).get(&format!("io.k8s.api.autoscaling.v2.{definition}"))?;
     typecheck::check(&value, &schema).ok().filter(|()| value.is_object())?;
     prune::prune(&mut value, &schema);
     round_trip::decoded(&mut value, &schema);

@@ -59,7 +59,7 @@ pub(crate) struct Kind {
     /// Runs last on an update of the main resource.
     pub on_update: Option<OnUpdate>,
     /// Runs last on every write.
-    pub canonicalize: Option<fn(&mut Value)>,
+    pub canonicalize: Option<fn(&mut Value, Features)>,
     /// Converts an object to the version that validation understands.
     pub for_validation: Option<fn(&mut Value)>,
     /// Returns the label that the object's namespace needs for this write, and the error if it lacks it.

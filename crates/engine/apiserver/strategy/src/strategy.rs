@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use engenho_catalog::Resource;
 use engenho_defaults::Defaulter;
-use engenho_features::{Features, KubernetesVersion};
+use engenho_features::Features;
 use engenho_patch::managed::{FieldSet, PathElement};
 use engenho_patch::{IndexedSchema, defaults, meta, round_trip};
 use engenho_validation::FieldError;
@@ -53,9 +53,7 @@ pub struct Strategy<'a> {
 
 impl<'a> Strategy<'a> {
     /// Looks up the strategy of a built-in or custom resource. An empty `subresource` is the main resource.
-    ///
-    /// It has the feature gates of Kubernetes 1.34, unless [`Strategy::with_features`] sets others.
-    pub fn of(resource: &'a Resource, subresource: &str) -> Self {
+    pub fn new(resource: &'a Resource, subresource: &str, features: Features) -> Self {
         let kind = kinds::of(resource);
         let endpoint = match subresource {
             "" => Endpoint::Main,
@@ -67,8 +65,9 @@ impl<'a> Strategy<'a> {
             declared: kind,
             kind,
             endpoint,
-            features: Features::for_version(KubernetesVersion::V1_34),
+            features,
         }
+        .with_features(features)
     }
 
     /// Returns the strategy for a cluster with these feature gates.
@@ -143,7 +142,7 @@ impl<'a> Strategy<'a> {
             return;
         };
         if let Some(canonicalize) = self.kind.canonicalize {
-            canonicalize(object);
+            canonicalize(object, self.features);
         }
         // Upstream stores these two groups as JSON, and the others as protobuf, which has no empty lists.
         if matches!(&*resource.group, "apiextensions.k8s.io" | "apiregistration.k8s.io") {
@@ -193,7 +192,7 @@ impl<'a> Strategy<'a> {
         }
         let warnings = kind.on_create.map(|on_create| on_create(object, request));
         if let Some(canonicalize) = kind.canonicalize {
-            canonicalize(object);
+            canonicalize(object, self.features);
         }
         warnings.unwrap_or_default()
     }
@@ -235,7 +234,7 @@ impl<'a> Strategy<'a> {
             Endpoint::Other => {}
         }
         if let Some(canonicalize) = kind.canonicalize {
-            canonicalize(new);
+            canonicalize(new, self.features);
         }
     }
 

@@ -20,8 +20,10 @@ fn request() -> Request<'static> {
 /// Looks up `group/version/resource[/subresource]`; the core group is empty.
 fn strategy(endpoint: &str) -> Strategy<'static> {
     let parts: Vec<&str> = endpoint.split('/').collect();
-    let resource = Catalog::builtin().resource(parts[0], parts[1], parts[2]).unwrap();
-    Strategy::of(resource, parts.get(3).copied().unwrap_or_default())
+    let resource = Catalog::for_version(KubernetesVersion::V1_34)
+        .resource(parts[0], parts[1], parts[2])
+        .unwrap();
+    Strategy::new(resource, parts.get(3).copied().unwrap_or_default(), Features::V1_34)
 }
 
 fn created(endpoint: &str, mut object: Value) -> Value {
@@ -56,14 +58,14 @@ fn every_status_subresource_ignores_spec_and_generation() {
     let old = json!({"metadata": {"name": "a", "generation": 3}, "spec": {"x": 1}, "status": {"y": 1}});
     let sent = with(&old, &[("spec.x", json!(2)), ("status.y", json!(2))]);
     let mut seen = 0;
-    for resource in Catalog::builtin().resources() {
+    for resource in Catalog::for_version(KubernetesVersion::V1_34).resources() {
         if resource.subresource("status").is_none() {
             continue;
         }
         seen += 1;
         let (mut status, mut main) = (sent.clone(), sent.clone());
-        Strategy::of(resource, "status").prepare_for_update(&mut status, &old, &request());
-        Strategy::of(resource, "").prepare_for_update(&mut main, &old, &request());
+        Strategy::new(resource, "status", Features::V1_34).prepare_for_update(&mut status, &old, &request());
+        Strategy::new(resource, "", Features::V1_34).prepare_for_update(&mut main, &old, &request());
         let actual = [
             &status["spec"]["x"],
             &status["status"]["y"],
@@ -303,12 +305,16 @@ fn generation_rule_depends_on_kind_and_subresource() {
 fn custom_resource_status_is_separate_only_with_the_subresource() {
     let custom = |plural: &str| Resource {
         schema: SchemaSource::None,
-        ..Resource::clone(Catalog::builtin().resource("", "v1", plural).unwrap())
+        ..Resource::clone(
+            Catalog::for_version(KubernetesVersion::V1_34)
+                .resource("", "v1", plural)
+                .unwrap(),
+        )
     };
     let (plain, split) = (custom("configmaps"), custom("services"));
     let old = json!({"metadata": {"name": "a", "generation": 4}, "spec": 1, "status": 1});
     let update = |resource: &Resource, subresource: &str, mut new: Value| {
-        Strategy::of(resource, subresource).prepare_for_update(&mut new, &old, &request());
+        Strategy::new(resource, subresource, Features::V1_34).prepare_for_update(&mut new, &old, &request());
         new
     };
     let sent = with(&old, &[("status", json!(2))]);

@@ -9,6 +9,7 @@ use engenho_apiserver::{
     ApiServer, AuthorizerChain, ConfigurationFiles, Deps, Endpoint, Identity, Options, StoreAuthorizer, WebhookDeps,
     bootstrap,
 };
+use engenho_features::Features;
 use engenho_store::StoreClient;
 use http::{Response, StatusCode};
 use http_body_util::BodyExt as _;
@@ -120,7 +121,11 @@ fn chain(text: &str, files: &OneHook) -> Arc<AuthorizerChain> {
 fn server(world: &World, chain: &Arc<AuthorizerChain>) -> ApiServer {
     let client = StoreClient::new(world.store.clone(), world.consensus.clone());
     ApiServer::new(Deps {
-        authorizer: Arc::new(StoreAuthorizer::with_chain(world.store.clone(), chain.clone())),
+        authorizer: Arc::new(StoreAuthorizer::for_cluster(
+            world.store.clone(),
+            chain.clone(),
+            Features::V1_34,
+        )),
         ..deps(client, Options::default())
     })
 }
@@ -319,7 +324,7 @@ async fn configuration_is_reloaded_unless_it_is_invalid() {
     assert_eq!(chain.reload(&configuration(never, &["RBAC"]), &files), Ok(true));
     assert_eq!(send_request(&api, jane(), "GET", PODS, None).await.0, 403);
     use engenho_apiserver::Authorizer as _;
-    let metrics = StoreAuthorizer::with_chain(world.store.clone(), chain).metrics();
+    let metrics = StoreAuthorizer::for_cluster(world.store.clone(), chain, Features::V1_34).metrics();
     let metrics = prometheus::TextEncoder::new().encode_to_string(&metrics).expect("text");
     for (status, count) in [("success", 2), ("failure", 1)] {
         let end = format!("status=\"{status}\"}} {count}");

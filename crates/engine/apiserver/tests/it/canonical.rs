@@ -3,9 +3,11 @@
 use engenho_apiserver::object;
 use engenho_apiserver::storage::TxnExtras;
 use engenho_catalog::Catalog;
+use engenho_features::KubernetesVersion;
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
+use crate::harness::codec;
 use crate::harness::{World, request};
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
@@ -61,7 +63,9 @@ async fn an_immutable_secret_with_wrapped_base64_is_served_and_updated() {
     sent["immutable"] = true.into();
     let (_, mut old) = world.call("POST", SECRETS, Some(sent.clone())).await;
     old["data"]["k"] = WRAPPED.into();
-    let resource = Catalog::builtin().resource("", "v1", "secrets").unwrap();
+    let resource = Catalog::for_version(KubernetesVersion::V1_34)
+        .resource("", "v1", "secrets")
+        .unwrap();
     let (key, revision) = (
         resource.storage_key("default", "s"),
         object::resource_version(&old).parse().unwrap(),
@@ -79,7 +83,7 @@ async fn an_immutable_secret_with_wrapped_base64_is_served_and_updated() {
     get.headers_mut()
         .insert("accept", engenho_protobuf::MEDIA_TYPE.parse().unwrap());
     let body = world.send(get).await.into_body().collect().await.unwrap().to_bytes();
-    assert_eq!(engenho_protobuf::decode(&body, None).unwrap()["data"]["k"], CANONICAL);
+    assert_eq!(codec().decode(&body, None).unwrap()["data"]["k"], CANONICAL);
 
     sent["metadata"]["labels"] = json!({"a": "b"});
     let (code, updated) = world.call("PUT", &path, Some(sent)).await;

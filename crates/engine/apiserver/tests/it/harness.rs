@@ -179,7 +179,11 @@ pub fn deps(store: StoreClient, options: Options) -> Deps {
     Deps {
         clock: Arc::new(Fixed),
         entropy: Arc::new(Counting::default()),
-        authorizer: Arc::new(StoreAuthorizer::new(store.store.clone()).with_features(options.features)),
+        authorizer: Arc::new(StoreAuthorizer::for_cluster(
+            store.store.clone(),
+            Arc::default(),
+            options.features,
+        )),
         store,
         heartbeats: Arc::new(OneNode),
         encryption: EncryptionPolicy::secrets(Arc::new(Flip)),
@@ -218,4 +222,9 @@ pub fn request(method: &str, path: &str, kind: &str, body: Option<Value>) -> Req
 
 pub fn config_map(name: &str) -> Value {
     serde_json::json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"k": "v"}})
+}
+
+/// Returns the protobuf codec of the tests' default version.
+pub fn codec() -> engenho_protobuf::Codec {
+    engenho_protobuf::Codec::for_version(engenho_features::KubernetesVersion::V1_34)
 }

@@ -9,6 +9,7 @@ use http_body_util::BodyExt;
 use revoada_core::env::Clock;
 use serde_json::{Value, json};
 
+use crate::harness::codec;
 use crate::harness::{Fixed, World, deps, request};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
@@ -46,7 +47,7 @@ async fn get(api: &ApiServer, path: &str, accept: &str) -> Value {
     let bytes = response.into_body().collect().await.unwrap().to_bytes();
     match accept.starts_with(JSON) {
         true => serde_json::from_slice(&bytes).unwrap(),
-        false => engenho_protobuf::decode(&bytes, None).unwrap(),
+        false => codec().decode(&bytes, None).unwrap(),
     }
 }
 
@@ -168,9 +169,11 @@ async fn cached_encodings_follow_writes_and_the_clock() {
                 );
             }
             for shape in ["", METADATA] {
-                let expected = engenho_protobuf::encode(&get(&api, path, &format!("{JSON}{shape}")).await).unwrap();
+                let expected = codec()
+                    .encode(&get(&api, path, &format!("{JSON}{shape}")).await)
+                    .unwrap();
                 let actual = get(&api, path, &format!("{}{shape}", engenho_protobuf::MEDIA_TYPE)).await;
-                assert_eq!(actual, engenho_protobuf::decode(&expected, None).unwrap());
+                assert_eq!(actual, codec().decode(&expected, None).unwrap());
             }
         }
         let (table, age) = (get(&api, PODS, TABLE).await, format!("{}s", 7 * (round + 1)));

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use engenho_protobuf::{MEDIA_TYPE, WATCH_MEDIA_TYPE, decode, decode_watch_event, encode};
+use engenho_protobuf::{MEDIA_TYPE, WATCH_MEDIA_TYPE};
 use http::Request;
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
+use crate::harness::codec;
 use crate::harness::{World, admin, config_map};
 
 const CMS: &str = "/api/v1/namespaces/default/configmaps";
@@ -22,7 +23,7 @@ struct Reply {
 impl Reply {
     fn object(&self) -> Value {
         assert_eq!(self.content_type, MEDIA_TYPE);
-        decode(&self.body, None).expect("an object")
+        codec().decode(&self.body, None).expect("an object")
     }
 }
 
@@ -56,7 +57,9 @@ async fn send(w: &World, method: &str, path: &str, accept: &str, body: Vec<u8>) 
 }
 
 async fn call(w: &World, method: &str, path: &str, body: Option<Value>) -> Reply {
-    let body = body.map(|value| encode(&value).expect("a message")).unwrap_or_default();
+    let body = body
+        .map(|value| codec().encode(&value).expect("a message"))
+        .unwrap_or_default();
     send(w, method, path, ACCEPT, body).await
 }
 
@@ -221,7 +224,9 @@ async fn invalid_protobuf_body_gets_400() {
         (b"{}".to_vec(), "expected prefix [107 56 115 0] (7b7d)"),
         (b"k8s\0\x12\x05\x0a".to_vec(), "unexpected EOF"),
         (
-            encode(&json!({"apiVersion": "v1", "kind": "Secret"})).expect("a message"),
+            codec()
+                .encode(&json!({"apiVersion": "v1", "kind": "Secret"}))
+                .expect("a message"),
             "Secret in version",
         ),
     ] {
@@ -245,7 +250,7 @@ async fn watch_sends_protobuf_frames() {
     let mut buffer = Vec::new();
     let mut seen = Vec::new();
     while seen.len() < 2 {
-        if let Some((kind, object, used)) = decode_watch_event(&buffer).expect("an event") {
+        if let Some((kind, object, used)) = codec().decode_watch_event(&buffer).expect("an event") {
             seen.push((kind, object["metadata"]["name"].clone(), object["kind"].clone()));
             buffer.drain(..used);
             continue;
@@ -269,7 +274,7 @@ async fn responses_to_writes_equal_a_later_get() {
         let (path, mut object) = (format!("{CMS}/{name}"), config_map(name));
         for (method, target, code) in [("POST", CMS, 201), ("PUT", path.as_str(), 200)] {
             object["data"] = json!({"method": method});
-            let written = send(&w, method, target, accept, encode(&object).unwrap()).await;
+            let written = send(&w, method, target, accept, codec().encode(&object).unwrap()).await;
             let read = send(&w, "GET", &path, accept, Vec::new()).await;
             assert_eq!((written.code, written.content_type), (code, read.content_type));
             assert_eq!(

@@ -100,8 +100,8 @@ mod tests {
 
     #[test]
     fn name_must_be_version_dot_group() {
-        assert!(create(&service("v1.a.b", json!({})), Features::default()).is_empty());
-        let errors = create(&service("x", json!({})), Features::default());
+        assert!(create(&service("v1.a.b", json!({})), Features::V1_34).is_empty());
+        let errors = create(&service("x", json!({})), Features::V1_34);
         assert!(
             errors[0]
                 .message
@@ -113,12 +113,12 @@ mod tests {
     fn local_api_service_rejects_tls_settings() {
         let local = create(
             &service("v1.a.b", json!({"caBundle": "eA==", "insecureSkipTLSVerify": true})),
-            Features::default(),
+            Features::V1_34,
         );
         assert!(local[0].message.starts_with("Invalid value: \"1 bytes\""));
         assert_eq!(local.len(), 2);
         assert_eq!(
-            create(&service("v1.a.b", json!({"service": {}})), Features::default()).len(),
+            create(&service("v1.a.b", json!({"service": {}})), Features::V1_34).len(),
             3
         );
     }

@@ -174,12 +174,12 @@ mod tests {
     fn resource_and_non_resource_attributes_are_mutually_exclusive() {
         let both = json!({"spec": {"resourceAttributes": {}, "nonResourceAttributes": {"path": "/", "verb": "get"}}});
         assert_eq!(
-            messages(&create_self_access(&both, Features::default())),
+            messages(&create_self_access(&both, Features::V1_34)),
             [
                 r#"spec.nonResourceAttributes: Invalid value: {"Path":"/","Verb":"get"}: cannot be specified in combination with resourceAttributes"#
             ]
         );
-        assert_eq!(create_access(&json!({}), Features::default()).len(), 2);
+        assert_eq!(create_access(&json!({}), Features::V1_34).len(), 2);
     }
 
     #[test]
@@ -188,8 +188,8 @@ mod tests {
             "metadata": {"namespace": "a", "creationTimestamp": null},
             "spec": {"user": "u", "resourceAttributes": {"namespace": "b"}},
         });
-        assert_eq!(create_local_access(&review, Features::default()).len(), 1);
-        assert_eq!(create_access(&review, Features::default())[0].field, "metadata");
+        assert_eq!(create_local_access(&review, Features::V1_34).len(), 1);
+        assert_eq!(create_access(&review, Features::V1_34)[0].field, "metadata");
     }
 
     #[test]
@@ -197,7 +197,7 @@ mod tests {
         let attributes =
             json!({"fieldSelector": {}, "labelSelector": {"requirements": [{"key": "", "operator": "New"}]}});
         let review = json!({"spec": {"resourceAttributes": attributes}});
-        let fields: Vec<String> = create_self_access(&review, Features::default())
+        let fields: Vec<String> = create_self_access(&review, Features::V1_34)
             .into_iter()
             .map(|e| e.field)
             .collect();

@@ -125,7 +125,7 @@ fn spec(object: &Value, options: Options, features: Features) -> Errors {
     let metrics = metrics(spec);
     let metrics_path = path.child("metrics");
     for (i, one) in metrics.iter().enumerate() {
-        errors.extend(metric(one, options.objects, &metrics_path.index(i)));
+        errors.extend(metric(one, options.objects, &metrics_path.index(i), features));
     }
     let scales_alone = |m: &Value| matches!(text(&m["type"]), "Object" | "External");
     if min == Some(0) && !metrics.iter().any(scales_alone) {
@@ -162,7 +162,7 @@ fn api_version_error(reference: &Value, rules: ReferenceOptions) -> Option<Strin
     }
 }
 
-fn metric(metric: &Value, rules: ReferenceOptions, path: &Path<'_>) -> Errors {
+fn metric(metric: &Value, rules: ReferenceOptions, path: &Path<'_>, features: Features) -> Errors {
     let mut errors = Errors::new();
     let kind = text(&metric["type"]);
     if kind.is_empty() {
@@ -178,7 +178,7 @@ fn metric(metric: &Value, rules: ReferenceOptions, path: &Path<'_>) -> Errors {
     }
     let present: Vec<&str> = METRIC_FIELDS.into_iter().filter(|key| given(&metric[*key])).collect();
     if let Some(first) = present.first() {
-        errors.extend(source(first, &metric[*first], rules, &path.child(first)));
+        errors.extend(source(first, &metric[*first], rules, &path.child(first), features));
     }
     match expected {
         None => errors.push(FieldError::not_supported(path.child("type"), kind, &types)),
@@ -197,7 +197,7 @@ fn metric(metric: &Value, rules: ReferenceOptions, path: &Path<'_>) -> Errors {
     errors
 }
 
-fn source(field: &str, source: &Value, rules: ReferenceOptions, path: &Path<'_>) -> Errors {
+fn source(field: &str, source: &Value, rules: ReferenceOptions, path: &Path<'_>, features: Features) -> Errors {
     let target = &source["target"];
     let target_path = path.child("target");
     let mut errors = Errors::new();
@@ -210,7 +210,7 @@ fn source(field: &str, source: &Value, rules: ReferenceOptions, path: &Path<'_>)
         "resource" | "containerResource" if text(&source["name"]).is_empty() => {
             errors.push(FieldError::required(path.child("name"), "must specify a resource name"));
         }
-        "containerResource" => errors.extend(crate::errors::Errors::of(|errors| {
+        "containerResource" => errors.extend(crate::errors::Errors::with(features, |errors| {
             container_name(text(&source["name"]), &path.child("name"), errors);
         })),
         _ => {}
@@ -381,10 +381,7 @@ mod tests {
     }
 
     fn fields(object: &Value) -> Vec<String> {
-        create(object, Features::default())
-            .into_iter()
-            .map(|e| e.field)
-            .collect()
+        create(object, Features::V1_34).into_iter().map(|e| e.field).collect()
     }
 
     #[test]
@@ -393,7 +390,7 @@ mod tests {
         assert_eq!(fields(&autoscaler(json!({"maxReplicas": 0}))), ["spec.maxReplicas"; 2]);
         let zero = autoscaler(json!({"minReplicas": 0}));
         assert_eq!(fields(&zero), ["spec.minReplicas", "spec.metrics"]);
-        assert_eq!(update(&zero, &zero, Features::default()).len(), 1);
+        assert_eq!(update(&zero, &zero, Features::V1_34).len(), 1);
     }
 
     #[test]

@@ -329,8 +329,8 @@ mod tests {
     #[test]
     fn request_usages_and_signer_are_required() {
         let plain = request(json!([]));
-        assert_eq!(create(&plain, Features::default()), []);
-        let fields: Vec<String> = create(&json!({}), Features::default())
+        assert_eq!(create(&plain, Features::V1_34), []);
+        let fields: Vec<String> = create(&json!({}), Features::V1_34)
             .into_iter()
             .map(|e| e.field)
             .collect();
@@ -341,12 +341,12 @@ mod tests {
     fn decision_is_set_only_through_approval_and_cannot_be_removed() {
         let approved = request(json!([{"type": "Approved", "status": "True"}]));
         let plain = request(json!([]));
-        assert!(update_approval(&approved, &plain, Features::default()).is_empty());
-        assert_eq!(update_status(&approved, &plain, Features::default()).len(), 1);
-        assert_eq!(update_approval(&plain, &approved, Features::default()).len(), 1);
+        assert!(update_approval(&approved, &plain, Features::V1_34).is_empty());
+        assert_eq!(update_status(&approved, &plain, Features::V1_34).len(), 1);
+        assert_eq!(update_approval(&plain, &approved, Features::V1_34).len(), 1);
         let both = json!([{"type": "Approved", "status": "True"}, {"type": "Denied", "status": "True"}]);
         assert_eq!(
-            update_approval(&request(both), &approved, Features::default())[0].field,
+            update_approval(&request(both), &approved, Features::V1_34)[0].field,
             "status.conditions"
         );
     }
@@ -365,10 +365,10 @@ mod tests {
         let mut new = request(json!([]));
         new["status"]["certificate"] = json!("eA==");
         assert_eq!(
-            update_status(&new, &request(json!([])), Features::default())[0].message,
+            update_status(&new, &request(json!([])), Features::V1_34)[0].message,
             "Invalid value: \"<certificate data>\": must contain at least one CERTIFICATE PEM block"
         );
-        assert_eq!(update(&new, &request(json!([])), Features::default()).len(), 2);
-        assert_eq!(update_status(&request(json!([])), &new, Features::default()).len(), 1);
+        assert_eq!(update(&new, &request(json!([])), Features::V1_34).len(), 2);
+        assert_eq!(update_status(&request(json!([])), &new, Features::V1_34).len(), 1);
     }
 }

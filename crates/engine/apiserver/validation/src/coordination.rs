@@ -65,14 +65,14 @@ mod tests {
         assert!(
             create(
                 &json!({"spec": {"leaseDurationSeconds": 1, "leaseTransitions": 0}}),
-                Features::default()
+                Features::V1_34
             )
             .is_empty()
         );
         let bad = json!({"spec": {"leaseDurationSeconds": 0, "leaseTransitions": -1, "preferredHolder": "x"}});
-        assert_eq!(update(&bad, &json!({}), Features::default()).len(), 3);
+        assert_eq!(update(&bad, &json!({}), Features::V1_34).len(), 3);
         assert_eq!(
-            create(&json!({"spec": {"strategy": "X"}}), Features::default())[0].field,
+            create(&json!({"spec": {"strategy": "X"}}), Features::V1_34)[0].field,
             "spec.strategy.strategy"
         );
     }

@@ -231,10 +231,10 @@ mod tests {
 
     #[test]
     fn addresses_must_match_address_type() {
-        assert!(create(&slice("IPv4", "10.0.0.1"), Features::default()).is_empty());
-        assert!(create(&slice("FQDN", "a.b."), Features::default()).is_empty());
+        assert!(create(&slice("IPv4", "10.0.0.1"), Features::V1_34).is_empty());
+        assert!(create(&slice("FQDN", "a.b."), Features::V1_34).is_empty());
         assert_eq!(
-            create(&slice("IPv4", "fd00::1"), Features::default())[0].field,
+            create(&slice("IPv4", "fd00::1"), Features::V1_34)[0].field,
             "endpoints[0].addresses"
         );
         for (kind, address) in [
@@ -244,14 +244,14 @@ mod tests {
             ("IPv6", "x"),
             ("FQDN", "a"),
         ] {
-            assert_eq!(create(&slice(kind, address), Features::default()).len(), 1, "{address}");
+            assert_eq!(create(&slice(kind, address), Features::V1_34).len(), 1, "{address}");
         }
     }
 
     #[test]
     fn address_type_is_immutable() {
         assert_eq!(
-            update(&slice("FQDN", "a.b"), &slice("IPv4", "10.0.0.1"), Features::default()).len(),
+            update(&slice("FQDN", "a.b"), &slice("IPv4", "10.0.0.1"), Features::V1_34).len(),
             1
         );
     }
@@ -260,7 +260,7 @@ mod tests {
     fn duplicate_port_name_and_unknown_protocol_are_rejected() {
         let ports = json!([{"name": "a", "protocol": "TCP"}, {"name": "a", "protocol": "X"}]);
         assert_eq!(
-            create(&json!({"addressType": "IPv4", "ports": ports}), Features::default()).len(),
+            create(&json!({"addressType": "IPv4", "ports": ports}), Features::V1_34).len(),
             2
         );
     }

@@ -18,18 +18,8 @@ pub struct Errors {
 }
 
 impl Errors {
-    /// Creates an empty list.
-    pub fn new() -> Self {
-        Self::default()
-    }
-
-    /// Runs `rule` and returns the errors it reports.
-    pub fn of(rule: impl FnOnce(&mut Self)) -> Vec<FieldError> {
-        Self::with(Features::default(), rule)
-    }
-
     /// Runs `rule` under these feature gates and returns the errors it reports.
-    pub(crate) fn with(features: Features, rule: impl FnOnce(&mut Self)) -> Vec<FieldError> {
+    pub fn with(features: Features, rule: impl FnOnce(&mut Self)) -> Vec<FieldError> {
         let mut errors = Self {
             list: Vec::new(),
             features,

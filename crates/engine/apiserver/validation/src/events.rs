@@ -160,12 +160,9 @@ mod tests {
 
     #[test]
     fn event_time_type_and_namespace_are_required() {
-        assert!(create(&event(), Features::default()).is_empty());
+        assert!(create(&event(), Features::V1_34).is_empty());
         let empty = json!({"metadata": {"namespace": "n"}});
-        let fields: Vec<String> = create(&empty, Features::default())
-            .into_iter()
-            .map(|e| e.field)
-            .collect();
+        let fields: Vec<String> = create(&empty, Features::V1_34).into_iter().map(|e| e.field).collect();
         assert_eq!(fields, ["involvedObject.namespace", "eventTime", "type"]);
     }
 
@@ -173,8 +170,8 @@ mod tests {
     fn only_series_is_mutable() {
         let mut new = event();
         new["series"] = json!({"count": 2, "lastObservedTime": "2020-01-01T00:00:00.000000Z"});
-        assert!(update(&new, &event(), Features::default()).is_empty());
+        assert!(update(&new, &event(), Features::V1_34).is_empty());
         new["note"] = json!("x");
-        assert_eq!(update(&new, &event(), Features::default())[0].field, "message");
+        assert_eq!(update(&new, &event(), Features::V1_34)[0].field, "message");
     }
 }

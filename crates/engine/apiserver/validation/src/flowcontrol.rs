@@ -570,10 +570,10 @@ mod tests {
     fn mandatory_flow_schemas_must_equal_fixed_spec() {
         for name in ["exempt", "catch-all"] {
             let mut schema = json!({"metadata": {"name": name}, "spec": mandatory_schema(name).unwrap()});
-            assert!(create_schema(&schema, Features::default()).is_empty(), "{name}");
+            assert!(create_schema(&schema, Features::V1_34).is_empty(), "{name}");
             schema["spec"]["rules"] = json!([]);
             assert!(
-                create_schema(&schema, Features::default())[0]
+                create_schema(&schema, Features::V1_34)[0]
                     .message
                     .contains("must equal the fixed value")
             );
@@ -583,7 +583,7 @@ mod tests {
     #[test]
     fn flow_schema_requires_priority_level_and_known_distinguisher() {
         let schema = json!({"spec": {"matchingPrecedence": 1, "distinguisherMethod": {"type": "X"}}});
-        let errors = create_schema(&schema, Features::default());
+        let errors = create_schema(&schema, Features::V1_34);
         assert_eq!(
             errors[1].message,
             r#"Unsupported value: {"Type":"X"}: supported values: "ByNamespace", "ByUser""#
@@ -604,9 +604,8 @@ mod tests {
 
     #[test]
     fn priority_level_spec_is_validated() {
-        let level = |name: &str, spec: Value| {
-            create_level(&json!({"metadata": {"name": name}, "spec": spec}), Features::default())
-        };
+        let level =
+            |name: &str, spec: Value| create_level(&json!({"metadata": {"name": name}, "spec": spec}), Features::V1_34);
         assert!(level("catch-all", mandatory_level()).is_empty());
         assert!(level("exempt", json!({"type": "Exempt", "exempt": {"lendablePercent": 5}})).is_empty());
         assert_eq!(level("a", json!({"type": "Exempt"})).len(), 1);

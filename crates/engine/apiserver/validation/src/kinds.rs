@@ -123,7 +123,7 @@ mod tests {
             "selfsubjectrulesreviews",
             "tokenreviews",
         ];
-        for resource in Catalog::builtin().resources() {
+        for resource in Catalog::for_version(KubernetesVersion::V1_34).resources() {
             let plural = &*resource.plural;
             let validation = of(&resource.group, &resource.version, plural);
             assert_eq!(
@@ -143,7 +143,7 @@ mod tests {
     #[test]
     fn updatable_subresources_have_validation() {
         let mut without = Vec::new();
-        for resource in Catalog::builtin().resources() {
+        for resource in Catalog::for_version(KubernetesVersion::V1_34).resources() {
             let validated = of(&resource.group, &resource.version, &resource.plural).subresources;
             for subresource in &resource.subresources {
                 let name = &*subresource.name;

@@ -45,7 +45,7 @@ mod tests;
 mod version_tests;
 
 #[allow(deprecated)]
-pub use compat::{get, go_quoted, html_safe};
+pub use compat::{create, get, go_quoted, html_safe, service_addresses, update, update_subresource};
 pub use engenho_cel::pattern_states;
 use engenho_features::{Feature, Features};
 pub use field::{FieldError, Path};
@@ -56,6 +56,11 @@ use serde_json::Value;
 pub struct Validator {
     features: Features,
 }
+
+#[cfg(test)]
+const V1_34: Validator = Validator {
+    features: Features::V1_34,
+};
 
 impl Validator {
     /// Returns the validation of a cluster with these feature gates.
@@ -112,31 +117,4 @@ impl Validator {
         let found = subresources.find(|(name, _)| *name == subresource);
         found.map_or_else(Vec::new, |(_, rules)| self.reworded(rules(new, old, self.features)))
     }
-}
-
-/// Calls [`Validator::service_addresses`] for Kubernetes 1.34.
-pub fn service_addresses(service: &Value) -> Vec<FieldError> {
-    Validator::default().service_addresses(service, None)
-}
-
-/// Calls [`Validator::create`] for Kubernetes 1.34.
-pub fn create(group: &str, version: &str, plural: &str, object: &Value) -> Vec<FieldError> {
-    Validator::default().create(group, version, plural, object)
-}
-
-/// Calls [`Validator::update`] for Kubernetes 1.34.
-pub fn update(group: &str, version: &str, plural: &str, new: &Value, old: &Value) -> Vec<FieldError> {
-    Validator::default().update(group, version, plural, new, old)
-}
-
-/// Calls [`Validator::update_subresource`] for Kubernetes 1.34.
-pub fn update_subresource(
-    group: &str,
-    version: &str,
-    plural: &str,
-    subresource: &str,
-    new: &Value,
-    old: &Value,
-) -> Vec<FieldError> {
-    Validator::default().update_subresource(group, version, plural, subresource, new, old)
 }

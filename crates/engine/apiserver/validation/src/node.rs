@@ -33,7 +33,7 @@ pub(crate) fn create(object: &Value, features: Features) -> Errors {
     if given(&object["overhead"]) {
         let limits = json!({"limits": object["overhead"]["podFixed"]});
         let path = root.child("overhead");
-        errors.extend(crate::errors::Errors::of(|errors| {
+        errors.extend(crate::errors::Errors::with(features, |errors| {
             resources::container(&limits, &[], Options::default(), &path, errors);
         }));
     }
@@ -88,10 +88,10 @@ mod tests {
 
     #[test]
     fn handler_is_required_and_immutable() {
-        assert!(create(&json!({"handler": "runc"}), Features::default()).is_empty());
-        assert_eq!(create(&json!({}), Features::default()).len(), 1);
+        assert!(create(&json!({"handler": "runc"}), Features::V1_34).is_empty());
+        assert_eq!(create(&json!({}), Features::V1_34).len(), 1);
         assert_eq!(
-            update(&json!({"handler": "a"}), &json!({"handler": "b"}), Features::default()).len(),
+            update(&json!({"handler": "a"}), &json!({"handler": "b"}), Features::V1_34).len(),
             1
         );
     }
@@ -104,10 +104,7 @@ mod tests {
             "overhead": {"podFixed": {"cpu": "-1"}},
             "scheduling": {"tolerations": [toleration, toleration, {"operator": "X"}]},
         });
-        let fields: Vec<String> = create(&class, Features::default())
-            .into_iter()
-            .map(|e| e.field)
-            .collect();
+        let fields: Vec<String> = create(&class, Features::V1_34).into_iter().map(|e| e.field).collect();
         assert_eq!(
             fields,
             [

@@ -66,23 +66,18 @@ mod tests {
     #[test]
     fn min_available_and_max_unavailable_are_mutually_exclusive() {
         let budget = json!({"spec": {"minAvailable": 1, "maxUnavailable": "200%"}});
-        let errors = create(&budget, Features::default());
+        let errors = create(&budget, Features::V1_34);
         assert!(errors[0].message.starts_with(
             r#"Invalid value: {"MinAvailable":1,"Selector":null,"MaxUnavailable":"200%","UnhealthyPodEvictionPolicy":null}"#
         ));
         assert_eq!(errors[1].field, "spec.maxUnavailable");
-        assert!(create(&json!({"spec": {"minAvailable": "50%"}}), Features::default()).is_empty());
+        assert!(create(&json!({"spec": {"minAvailable": "50%"}}), Features::V1_34).is_empty());
     }
 
     #[test]
     fn negative_status_counts_are_rejected() {
         assert_eq!(
-            update_status(
-                &json!({"status": {"currentHealthy": -1}}),
-                &json!({}),
-                Features::default()
-            )
-            .len(),
+            update_status(&json!({"status": {"currentHealthy": -1}}), &json!({}), Features::V1_34).len(),
             1
         );
     }

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use crate::{create, update, update_subresource};
+use crate::V1_34;
 
 const KINDS: [(&str, &str); 22] = [
     ("", "configmaps"),
@@ -33,14 +33,15 @@ const SUBRESOURCES: [&str; 5] = ["status", "binding", "resize", "ephemeralcontai
 
 fn every_rule(new: &Value, old: &Value) {
     for (group, plural) in KINDS {
-        for error in create(group, "v1", plural, new)
+        for error in V1_34
+            .create(group, "v1", plural, new)
             .into_iter()
-            .chain(update(group, "v1", plural, new, old))
+            .chain(V1_34.update(group, "v1", plural, new, old))
         {
             assert!(!error.field.is_empty() && !error.message.is_empty());
         }
         for subresource in SUBRESOURCES {
-            update_subresource(group, "v1", plural, subresource, new, old);
+            V1_34.update_subresource(group, "v1", plural, subresource, new, old);
         }
     }
 }

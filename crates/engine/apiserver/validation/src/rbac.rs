@@ -197,12 +197,12 @@ mod tests {
     #[test]
     fn role_ref_is_immutable() {
         let binding = |name: &str| json!({"roleRef": {"apiGroup": GROUP, "kind": "Role", "name": name}});
-        let errors = update("rolebindings", &binding("b"), &binding("a"), Features::default());
+        let errors = update("rolebindings", &binding("b"), &binding("a"), Features::V1_34);
         assert_eq!(
             errors[0].message,
             r#"Invalid value: {"APIGroup":"rbac.authorization.k8s.io","Kind":"Role","Name":"b"}: cannot change roleRef"#
         );
-        assert!(update("rolebindings", &binding("a"), &binding("a"), Features::default()).is_empty());
+        assert!(update("rolebindings", &binding("a"), &binding("a"), Features::V1_34).is_empty());
     }
 
     #[test]

@@ -70,21 +70,21 @@ mod tests {
     #[test]
     fn system_names_and_values_are_reserved() {
         let class = |name: &str, value: i64| json!({"metadata": {"name": name}, "value": value});
-        assert!(create(&class("a", USER_PRIORITY_MAX), Features::default()).is_empty());
-        assert!(create(&class("system-node-critical", 2_000_001_000), Features::default()).is_empty());
+        assert!(create(&class("a", USER_PRIORITY_MAX), Features::V1_34).is_empty());
+        assert!(create(&class("system-node-critical", 2_000_001_000), Features::V1_34).is_empty());
         for (name, value) in [
             ("a", USER_PRIORITY_MAX + 1),
             ("system-x", 1),
             ("system-node-critical", 1),
         ] {
-            assert_eq!(create(&class(name, value), Features::default()).len(), 1, "{name}");
+            assert_eq!(create(&class(name, value), Features::V1_34).len(), 1, "{name}");
         }
     }
 
     #[test]
     fn value_is_immutable() {
         assert_eq!(
-            update(&json!({"value": 2}), &json!({"value": 1}), Features::default()).len(),
+            update(&json!({"value": 2}), &json!({"value": 1}), Features::V1_34).len(),
             1
         );
     }

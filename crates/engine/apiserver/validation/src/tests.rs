@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::{FieldError, create, update, update_subresource};
+use crate::{FieldError, V1_34};
 
 pub(crate) fn fields(errors: Vec<FieldError>) -> Vec<String> {
     errors.into_iter().map(|error| error.field).collect()
@@ -21,7 +21,7 @@ pub(crate) fn pod(spec: Value, container: Value) -> Value {
 }
 
 fn refused(pod: &Value) -> Vec<String> {
-    fields(create("", "v1", "pods", pod))
+    fields(V1_34.create("", "v1", "pods", pod))
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn user_namespaces_exclude_block_devices() {
     let pod = pod(spec, json!({"volumeDevices": [{"name": "v", "devicePath": "/d"}]}));
     assert_eq!(refused(&pod), ["spec.containers[0].volumeDevices"]);
     assert!(
-        update("", "v1", "pods", &pod, &pod).is_empty(),
+        V1_34.update("", "v1", "pods", &pod, &pod).is_empty(),
         "a stored pod stays valid"
     );
 }
@@ -59,7 +59,8 @@ fn mirror_pods_have_no_resource_claims() {
 #[test]
 fn pod_subresources_report_their_own_paths() {
     let old = pod(json!({}), json!({}));
-    let through = |subresource: &str, new: &Value| fields(update_subresource("", "v1", "pods", subresource, new, &old));
+    let through =
+        |subresource: &str, new: &Value| fields(V1_34.update_subresource("", "v1", "pods", subresource, new, &old));
     assert_eq!(
         through("resize", &pod(json!({}), json!({"name": "d"}))),
         ["spec.containers[0].name"]
@@ -78,10 +79,10 @@ fn attributes_class_can_be_withdrawn_until_it_is_applied() {
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1"}}}});
     let mut old = new.clone();
     old["spec"]["volumeAttributesClassName"] = "a".into();
-    assert!(update("", "v1", "persistentvolumeclaims", &new, &old).is_empty());
+    assert!(V1_34.update("", "v1", "persistentvolumeclaims", &new, &old).is_empty());
     old["status"]["currentVolumeAttributesClassName"] = "a".into();
     assert_eq!(
-        fields(update("", "v1", "persistentvolumeclaims", &new, &old)),
+        fields(V1_34.update("", "v1", "persistentvolumeclaims", &new, &old)),
         ["spec.volumeAttributesClassName"]
     );
 }
@@ -93,7 +94,7 @@ fn finished_job_cannot_regain_active_pods() {
     let mut new = old.clone();
     new["status"]["active"] = 1.into();
     assert_eq!(
-        fields(update_subresource("batch", "v1", "jobs", "status", &new, &old)),
+        fields(V1_34.update_subresource("batch", "v1", "jobs", "status", &new, &old)),
         ["status.active"]
     );
 }
@@ -102,17 +103,21 @@ fn finished_job_cannot_regain_active_pods() {
 fn ipv6_endpoints_must_be_canonical_unless_unchanged() {
     let slice = json!({"addressType": "IPv6", "endpoints": [{"addresses": ["2001:DB8::1"]}]});
     assert_eq!(
-        fields(create("discovery.k8s.io", "v1", "endpointslices", &slice)),
+        fields(V1_34.create("discovery.k8s.io", "v1", "endpointslices", &slice)),
         ["endpoints[0].addresses[0]"]
     );
-    assert!(update("discovery.k8s.io", "v1", "endpointslices", &slice, &slice).is_empty());
+    assert!(
+        V1_34
+            .update("discovery.k8s.io", "v1", "endpointslices", &slice, &slice)
+            .is_empty()
+    );
 }
 
 #[test]
 fn claim_template_metadata_has_only_labels_and_annotations() {
     let template = json!({"spec": {"metadata": {"name": "a", "labels": {"a": "b"}}, "spec": {}}});
     assert_eq!(
-        fields(create("resource.k8s.io", "v1", "resourceclaimtemplates", &template)),
+        fields(V1_34.create("resource.k8s.io", "v1", "resourceclaimtemplates", &template)),
         ["spec.metadata.name"]
     );
 }

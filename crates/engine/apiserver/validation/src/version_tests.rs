@@ -4,7 +4,7 @@ use engenho_features::{Features, KubernetesVersion};
 use serde_json::{Value, json};
 
 use crate::tests::{fields, pod};
-use crate::{Validator, create, update, update_subresource};
+use crate::{V1_34, Validator};
 
 const DRA: &str = "resource.k8s.io";
 
@@ -30,7 +30,7 @@ fn pod_with_rule(action: &str) -> Value {
 
 #[test]
 fn restart_rules_need_their_gate_and_a_known_action() {
-    assert_eq!(create("", "v1", "pods", &pod_with_rule("Restart")).len(), 1);
+    assert_eq!(V1_34.create("", "v1", "pods", &pod_with_rule("Restart")).len(), 1);
     assert!(refused("", "pods", &pod_with_rule("RestartAllContainers")).is_empty());
     assert_eq!(
         refused("", "pods", &pod_with_rule("Stop")),
@@ -79,7 +79,7 @@ fn pod_level_and_init_container_resources_can_be_resized() {
         ]
     };
     for (new, old) in sized("2").iter().zip(&sized("1")) {
-        assert_eq!(update_subresource("", "v1", "pods", "resize", new, old).len(), 1);
+        assert_eq!(V1_34.update_subresource("", "v1", "pods", "resize", new, old).len(), 1);
         assert!(refused_through("resize", new, old).is_empty());
     }
     let removed = pod(json!({}), json!({}));
@@ -94,7 +94,11 @@ fn pod_status_checks_nomination_and_extended_claim() {
     let old = pod(json!({"nodeName": "a"}), json!({}));
     let mut new = old.clone();
     new["status"] = json!({"nominatedNodeName": "b"});
-    assert!(update_subresource("", "v1", "pods", "status", &new, &old).is_empty());
+    assert!(
+        V1_34
+            .update_subresource("", "v1", "pods", "status", &new, &old)
+            .is_empty()
+    );
     assert_eq!(refused_through("status", &new, &old), ["status.nominatedNodeName"]);
     let mapping = json!({"containerName": "c", "resourceName": "example.com/gpu", "requestName": "r"});
     new["status"] = json!({"extendedResourceClaimStatus": {"resourceClaimName": "a", "requestMappings": [mapping]}});
@@ -119,7 +123,7 @@ fn ambiguous_addresses_are_refused_unless_stored() {
         ),
         ("networking.k8s.io", "networkpolicies", json!({"spec": policy})),
     ] {
-        assert_eq!(create(group, "v1", plural, &object), []);
+        assert_eq!(V1_34.create(group, "v1", plural, &object), []);
         assert_eq!(refused(group, plural, &object).len(), 1, "{plural}");
         assert_eq!(v1_36().update(group, "v1", plural, &object, &object), []);
     }
@@ -127,7 +131,7 @@ fn ambiguous_addresses_are_refused_unless_stored() {
 
 #[test]
 fn service_name_may_start_with_a_digit() {
-    assert_eq!(Validator::default().name_check("", "services")("1a").len(), 1);
+    assert_eq!(V1_34.name_check("", "services")("1a").len(), 1);
     assert!(v1_36().name_check("", "services")("1a").is_empty());
 }
 
@@ -154,7 +158,10 @@ fn suspended_job_without_pods_can_change_resources_and_placement() {
         json!({"spec": spec, "status": {"startTime": "2030-01-01T00:00:00Z", "conditions": conditions}})
     };
     let (new, mut old) = (job("2"), job("1"));
-    assert_eq!(fields(update("batch", "v1", "jobs", &new, &old)), ["spec.template"]);
+    assert_eq!(
+        fields(V1_34.update("batch", "v1", "jobs", &new, &old)),
+        ["spec.template"]
+    );
     assert_eq!(v1_36().update("batch", "v1", "jobs", &new, &old), []);
     old["status"]["active"] = 1.into();
     assert_eq!(
@@ -167,7 +174,7 @@ fn suspended_job_without_pods_can_change_resources_and_placement() {
 fn csi_node_volume_limit_is_mutable() {
     let [new, old] = [2, 1]
         .map(|count| json!({"spec": {"drivers": [{"name": "d", "nodeID": "n", "allocatable": {"count": count}}]}}));
-    assert_eq!(update("storage.k8s.io", "v1", "csinodes", &new, &old).len(), 1);
+    assert_eq!(V1_34.update("storage.k8s.io", "v1", "csinodes", &new, &old).len(), 1);
     assert_eq!(v1_36().update("storage.k8s.io", "v1", "csinodes", &new, &old), []);
 }
 

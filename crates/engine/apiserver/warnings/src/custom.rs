@@ -141,17 +141,17 @@ mod tests {
             "a": {"type": "string", "format": "date-time"}, "b": {"type": "integer", "format": "int32"},
             "c": {"type": "string", "format": "ipv4"}, "d": {"format": "anything"}, "e": {"type": "string"},
         }));
-        assert!(create_definition(&plain, Features::default()).is_empty());
+        assert!(create_definition(&plain, Features::V1_34).is_empty());
         let odd = definition(json!({
             "a": {"type": "array", "items": {"type": "string", "format": "ip"}},
             "b": {"type": "string", "format": "k8s-short-name"},
         }));
         assert_eq!(
-            create_definition(&odd, Features::default()),
+            create_definition(&odd, Features::V1_34),
             ["unrecognized format \"ip\"", "unrecognized format \"k8s-short-name\""]
         );
-        assert!(update_definition(&odd, &odd, Features::default()).is_empty());
-        assert_eq!(update_definition(&odd, &plain, Features::default()).len(), 2);
+        assert!(update_definition(&odd, &odd, Features::V1_34).is_empty());
+        assert_eq!(update_definition(&odd, &plain, Features::V1_34).len(), 2);
     }
 
     #[test]

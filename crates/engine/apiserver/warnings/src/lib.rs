@@ -6,6 +6,7 @@ mod addresses;
 mod admission;
 mod amounts;
 mod cluster;
+mod compat;
 mod custom;
 mod keys;
 mod labels;
@@ -21,6 +22,8 @@ mod properties;
 
 use std::collections::BTreeSet;
 
+#[allow(deprecated)]
+pub use compat::{create, update, update_subresource};
 use engenho_catalog::declarations::{self, Declared};
 use engenho_catalog::declared;
 use engenho_features::Features;
@@ -66,6 +69,11 @@ pub struct Warner {
     features: Features,
 }
 
+#[cfg(test)]
+const V1_34: Warner = Warner {
+    features: Features::V1_34,
+};
+
 impl Warner {
     /// Returns the warnings of a cluster with these feature gates.
     pub fn new(features: Features) -> Self {
@@ -100,28 +108,6 @@ impl Warner {
     }
 }
 
-/// Calls [`Warner::create`] for Kubernetes 1.34.
-pub fn create(group: &str, version: &str, plural: &str, object: &Value) -> Vec<String> {
-    Warner::default().create(group, version, plural, object)
-}
-
-/// Calls [`Warner::update`] for Kubernetes 1.34.
-pub fn update(group: &str, version: &str, plural: &str, new: &Value, old: &Value) -> Vec<String> {
-    Warner::default().update(group, version, plural, new, old)
-}
-
-/// Calls [`Warner::update_subresource`] for Kubernetes 1.34.
-pub fn update_subresource(
-    group: &str,
-    version: &str,
-    plural: &str,
-    subresource: &str,
-    new: &Value,
-    old: &Value,
-) -> Vec<String> {
-    Warner::default().update_subresource(group, version, plural, subresource, new, old)
-}
-
 /// Returns the warnings for a create or update of a custom resource.
 pub fn custom_resource(new: &Value, old: Option<&Value>) -> Vec<String> {
     unique(custom::resource(new, old.unwrap_or(&Value::Null)))
@@ -145,7 +131,7 @@ mod tests {
     use engenho_features::{Features, KubernetesVersion};
     use serde_json::json;
 
-    use super::{Warner, create};
+    use super::{V1_34, Warner};
 
     #[test]
     fn warnings_of_1_36_are_absent_in_1_34() {
@@ -183,7 +169,7 @@ mod tests {
             ),
         ] {
             let object = json!({"spec": spec});
-            assert!(create(group, "v1", plural, &object).is_empty(), "{start}");
+            assert!(V1_34.create(group, "v1", plural, &object).is_empty(), "{start}");
             let warnings = warner.create(group, "v1", plural, &object);
             assert!(warnings.len() == 1 && warnings[0].starts_with(start), "{warnings:?}");
         }

@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn service_warns_about_ignored_and_deprecated_fields() {
-        let of = |spec: Value| service(&json!({"spec": spec}), Features::default());
+        let of = |spec: Value| service(&json!({"spec": spec}), Features::V1_34);
         assert!(of(json!({"type": "ClusterIP", "clusterIP": "None", "sessionAffinity": "None"})).is_empty());
         assert!(of(json!({"type": "ExternalName", "externalName": "a.example"})).is_empty());
         assert_eq!(
@@ -190,7 +190,7 @@ mod tests {
         );
         let hinted = json!({"metadata": {"annotations": {HINTS: "Auto"}}, "spec": {"type": "ExternalName", "externalIPs": ["192.0.2.1"]}});
         assert_eq!(
-            service(&hinted, Features::default()),
+            service(&hinted, Features::V1_34),
             [
                 "annotation service.kubernetes.io/topology-aware-hints is deprecated, please use service.kubernetes.io/topology-mode instead",
                 "spec.externalIPs is ignored when spec.type is \"ExternalName\"",

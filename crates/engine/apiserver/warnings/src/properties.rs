@@ -4,15 +4,15 @@ use engenho_catalog::declarations;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use crate::{WARNINGS, create, custom_resource, dedup_owner_references, update, update_subresource};
+use crate::{V1_34, WARNINGS, custom_resource, dedup_owner_references};
 
 fn every_rule(new: &Value, old: &Value) {
     let builtin = declarations::iter(WARNINGS).map(|(key, _)| *key);
     for (group, version, plural) in builtin.chain([("example.com", "v1", "widgets")]) {
         let all = [
-            create(group, version, plural, new),
-            update(group, version, plural, new, old),
-            update_subresource(group, version, plural, "status", new, old),
+            V1_34.create(group, version, plural, new),
+            V1_34.update(group, version, plural, new, old),
+            V1_34.update_subresource(group, version, plural, "status", new, old),
             custom_resource(new, Some(old)),
         ];
         assert!(all.iter().flatten().all(|warning| !warning.is_empty()));

@@ -93,13 +93,17 @@ pub struct Features {
 }
 
 impl Default for Features {
-    /// Returns the defaults of 1.34, the version of a cluster that records none.
     fn default() -> Features {
-        Features::for_version(KubernetesVersion::V1_34)
+        Features::UNRECORDED
     }
 }
 
 impl Features {
+    /// The defaults of Kubernetes 1.34.
+    pub const V1_34: Features = Features::for_version(KubernetesVersion::V1_34);
+    /// The features of a cluster or a release that records no Kubernetes version.
+    pub const UNRECORDED: Features = Features::V1_34;
+
     /// Returns upstream's defaults for a version.
     pub const fn for_version(version: KubernetesVersion) -> Features {
         Features {
@@ -157,7 +161,7 @@ mod tests {
 
     #[test]
     fn override_changes_only_its_gate() {
-        let defaults = Features::default();
+        let defaults = Features::V1_34;
         for &feature in Feature::ALL {
             let changed = defaults.with(feature, !defaults.enabled(feature));
             let differs = |other: &&Feature| changed.enabled(**other) != defaults.enabled(**other);

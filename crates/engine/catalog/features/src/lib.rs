@@ -6,11 +6,16 @@
 //! The table has upstream's defaults. `verdicts.toml`, next to this crate's manifest, records which gates engenho
 //! implements. Only the tests read it.
 
+mod compat;
 pub mod declared;
 mod gate;
 mod overrides;
 mod table;
 mod version;
+
+#[cfg(test)]
+#[path = "../tests/it/main.rs"]
+mod it;
 
 pub use gate::{FeatureSpec, Features, Stage};
 pub use overrides::{GateError, GateOverrides};

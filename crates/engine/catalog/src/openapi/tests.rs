@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 use super::*;
 use crate::reference;
 use crate::resource::{CustomSchema, Published, Resource, SchemaSource, VerbSet};
-use crate::schema::{Dialect, Node, UnknownKeywords};
+use crate::schema::{Dialect, UnknownKeywords};
 
 /// Removes all descriptions except those of responses, which OpenAPI requires, and properties named `description`.
 fn bare(value: &Value, in_properties: bool, in_responses: bool) -> Value {
@@ -62,7 +62,7 @@ fn difference(got: &Value, want: &Value, path: &str) -> Option<String> {
 
 #[test]
 fn every_version_3_document_equals_upstream_without_descriptions() {
-    let catalog = Catalog::builtin();
+    let catalog = Catalog::for_version(KubernetesVersion::V1_34);
     for path in paths(catalog) {
         let file = path.trim_start_matches('.').replace('/', "_");
         let got = parsed(&document(catalog, &path, &Descriptions::new()).expect("a document"));
@@ -77,7 +77,7 @@ fn every_version_3_document_equals_upstream_without_descriptions() {
 
 #[test]
 fn index_lists_the_same_paths_as_upstream() {
-    let catalog = Catalog::builtin();
+    let catalog = Catalog::for_version(KubernetesVersion::V1_34);
     let hashes = paths(catalog).into_iter().map(|path| {
         let hash = hash_of(catalog, &path);
         (path, hash)
@@ -131,7 +131,12 @@ fn paths_that_are_not_served_have_no_document() {
         "../api/v1",
     ] {
         assert!(
-            document(Catalog::builtin(), path, &Descriptions::new()).is_none(),
+            document(
+                Catalog::for_version(KubernetesVersion::V1_34),
+                path,
+                &Descriptions::new()
+            )
+            .is_none(),
             "{path}"
         );
     }
@@ -140,7 +145,10 @@ fn paths_that_are_not_served_have_no_document() {
 /// Upstream shares parameters through references, so they are resolved before comparing.
 #[test]
 fn version_2_equals_upstream_without_descriptions() {
-    let got = parsed(&swagger(Catalog::builtin(), &Descriptions::new()));
+    let got = parsed(&swagger(
+        Catalog::for_version(KubernetesVersion::V1_34),
+        &Descriptions::new(),
+    ));
     let Some(want) = reference::json("openapi/v2.json") else {
         return;
     };
@@ -192,8 +200,11 @@ fn a_custom_resource_gets_paths_and_definitions() {
             } },
         },
     });
-    let node = Node::from_openapi(&schema, UnknownKeywords::Skip).expect("a schema");
-    let mut catalog = Catalog::builtin().clone();
+    let node = Catalog::for_version(KubernetesVersion::V1_34)
+        .definitions()
+        .parse_schema(&schema, UnknownKeywords::Skip)
+        .expect("a schema");
+    let mut catalog = Catalog::for_version(KubernetesVersion::V1_34).clone();
     catalog.insert(Arc::new(Resource {
         group: "stable.example.com".into(),
         version: "v1".into(),
@@ -237,22 +248,29 @@ fn a_custom_resource_gets_paths_and_definitions() {
         .collect();
     assert_eq!(added, ["apis/stable.example.com/v1"]);
     assert!(catalog.remove("stable.example.com", "v1", "widgets").is_some());
-    assert_eq!(paths(&catalog), paths(Catalog::builtin()));
+    assert_eq!(paths(&catalog), paths(Catalog::for_version(KubernetesVersion::V1_34)));
 }
 
 #[test]
 fn a_custom_resource_does_not_replace_a_builtin_definition() {
-    let mut catalog = Catalog::builtin().clone();
+    let mut catalog = Catalog::for_version(KubernetesVersion::V1_34).clone();
     let before = parsed(&swagger(&catalog, &Descriptions::new()));
     let schema = serde_json::json!({"type": "object"});
     catalog.insert(Arc::new(Resource {
         group: "core.api.k8s.io".into(),
         schema: SchemaSource::Owned(Arc::new(CustomSchema {
-            node: Node::from_openapi(&schema, UnknownKeywords::Skip).expect("a schema"),
+            node: Catalog::for_version(KubernetesVersion::V1_34)
+                .definitions()
+                .parse_schema(&schema, UnknownKeywords::Skip)
+                .expect("a schema"),
             list_kind: "SecretList".into(),
             published: Box::new(Shown(schema)),
         })),
-        ..Resource::clone(Catalog::builtin().resource("", "v1", "secrets").expect("a resource"))
+        ..Resource::clone(
+            Catalog::for_version(KubernetesVersion::V1_34)
+                .resource("", "v1", "secrets")
+                .expect("a resource"),
+        )
     }));
     let after = parsed(&swagger(&catalog, &Descriptions::new()));
     let definitions = &after["definitions"];

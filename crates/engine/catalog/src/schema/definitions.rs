@@ -11,7 +11,9 @@ use super::handle::Schema;
 use super::node::Node;
 use super::text;
 use super::zeros;
-use crate::embedded::{IMPLIED, PerVersion, VERSIONS, slot};
+#[allow(deprecated)]
+pub use crate::compat::builtin;
+use crate::embedded::{PerVersion, VERSIONS, slot};
 
 static TABLES: PerVersion<&str> = crate::include_tables!("../../data", "schemas.txt");
 static INDEXED: PerVersion<OnceLock<Definitions>> = [const { OnceLock::new() }; VERSIONS];
@@ -35,11 +37,6 @@ pub struct Definitions {
     entries: Vec<Entry>,
     /// Sorted group, version and kind of the definitions that declare them, with the definition's index.
     kinds: Vec<(&'static str, &'static str, &'static str, u16)>,
-}
-
-/// Returns the definitions of Kubernetes 1.34.
-pub fn builtin() -> &'static Definitions {
-    for_version(IMPLIED)
 }
 
 /// Returns the definitions of a Kubernetes version.
@@ -197,7 +194,11 @@ mod tests {
                 (entry.text, entry.zeros)
             };
             for known in KubernetesVersion::KNOWN {
-                assert_eq!(source(for_version(*known)), source(builtin()), "{known}");
+                assert_eq!(
+                    source(for_version(*known)),
+                    source(for_version(KubernetesVersion::V1_34)),
+                    "{known}"
+                );
             }
         }
     }

@@ -188,6 +188,7 @@ impl<'a> Schema<'a> {
 
 #[cfg(test)]
 mod tests {
+    use engenho_features::KubernetesVersion;
     use serde_json::json;
 
     use super::*;
@@ -206,7 +207,12 @@ mod tests {
     }
 
     fn at(group: &str, version: &str, kind: &str, path: &str) -> Schema<'static> {
-        walk(Catalog::builtin().schema(group, version, kind).expect("a kind"), path)
+        walk(
+            Catalog::for_version(KubernetesVersion::V1_34)
+                .schema(group, version, kind)
+                .expect("a kind"),
+            path,
+        )
     }
 
     #[test]
@@ -284,10 +290,23 @@ mod tests {
             ("", "v1", "PodList"),
             ("", "v1", "Status"),
         ] {
-            assert!(Catalog::builtin().schema(group, version, kind).is_some(), "{kind}");
+            assert!(
+                Catalog::for_version(KubernetesVersion::V1_34)
+                    .schema(group, version, kind)
+                    .is_some(),
+                "{kind}"
+            );
         }
-        assert!(Catalog::builtin().schema("batch", "v1", "DeleteOptions").is_some());
-        assert!(Catalog::builtin().schema("", "v1", "Nothing").is_none());
+        assert!(
+            Catalog::for_version(KubernetesVersion::V1_34)
+                .schema("batch", "v1", "DeleteOptions")
+                .is_some()
+        );
+        assert!(
+            Catalog::for_version(KubernetesVersion::V1_34)
+                .schema("", "v1", "Nothing")
+                .is_none()
+        );
     }
 
     #[test]
@@ -298,7 +317,10 @@ mod tests {
             "size": { "x-kubernetes-int-or-string": true, "pattern": "^[0-9]+$" },
             "note": { "type": "string", "nullable": true, "default": "none" },
         } });
-        let node = Node::from_openapi(&schema, UnknownKeywords::Skip).expect("a schema");
+        let node = Catalog::for_version(KubernetesVersion::V1_34)
+            .definitions()
+            .parse_schema(&schema, UnknownKeywords::Skip)
+            .expect("a schema");
         let schema = Schema::new(&node);
         assert!(!walk(schema, "empty").preserves_unknown() && walk(schema, "free").preserves_unknown());
         assert!(walk(schema, "size").is_int_or_string() && walk(schema, "note").is_nullable());

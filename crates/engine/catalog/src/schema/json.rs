@@ -40,19 +40,21 @@ pub enum UnknownKeywords {
     Skip,
 }
 
-impl Node {
-    /// Parses an OpenAPI v3 schema, resolving references in the built-in table of Kubernetes 1.34.
+impl definitions::Definitions {
+    /// Parses an OpenAPI v3 schema, resolving references in these definitions.
     ///
     /// # Errors
     /// Fails with the path and keyword of the first invalid or unsupported part.
-    pub fn from_openapi(schema: &Value, unknown: UnknownKeywords) -> Result<Node, SchemaError> {
-        Node::from_openapi_with(schema, unknown, &|name| definitions::builtin().find(name))
+    pub fn parse_schema(&self, schema: &Value, unknown: UnknownKeywords) -> Result<Node, SchemaError> {
+        Node::from_openapi_with(schema, unknown, &|name| self.find(name))
     }
+}
 
-    /// Like [`Node::from_openapi`], with references resolved by the caller.
+impl Node {
+    /// Parses an OpenAPI v3 schema, with references resolved by the caller.
     ///
     /// # Errors
-    /// As [`Node::from_openapi`].
+    /// As [`definitions::Definitions::parse_schema`].
     pub fn from_openapi_with(
         schema: &Value,
         unknown: UnknownKeywords,
@@ -248,6 +250,7 @@ fn kinds(value: &Value) -> Option<Vec<GroupVersionKind>> {
 
 #[cfg(test)]
 mod tests {
+    use engenho_features::KubernetesVersion;
     use proptest::prelude::*;
     use serde_json::json;
 
@@ -256,7 +259,8 @@ mod tests {
     #[test]
     fn errors_name_path_and_keyword() {
         let read = |schema: Value| {
-            Node::from_openapi(&schema, UnknownKeywords::Refuse)
+            definitions::for_version(KubernetesVersion::V1_34)
+                .parse_schema(&schema, UnknownKeywords::Refuse)
                 .expect_err("refused")
                 .to_string()
         };
@@ -311,8 +315,8 @@ mod tests {
     proptest! {
         #[test]
         fn parsed_schemas_render_and_parse_again(schema in any_json()) {
-            if let Ok(node) = Node::from_openapi(&schema, UnknownKeywords::Skip) {
-                let again = Node::from_openapi(&node.to_openapi(), UnknownKeywords::Refuse);
+            if let Ok(node) = definitions::for_version(KubernetesVersion::V1_34).parse_schema(&schema, UnknownKeywords::Skip) {
+                let again = definitions::for_version(KubernetesVersion::V1_34).parse_schema(&node.to_openapi(), UnknownKeywords::Refuse);
                 prop_assert!(again.is_ok(), "{:?}", again);
             }
         }

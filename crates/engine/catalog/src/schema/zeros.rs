@@ -50,11 +50,13 @@ pub(super) fn apply(field_lists: &str, node: &mut Node) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::definitions::{builtin, for_version};
+    use super::super::definitions::for_version;
     use super::*;
 
     fn zero(definition: &str, field: &str) -> Zero {
-        let schema = builtin().get(definition).expect("a definition");
+        let schema = for_version(KubernetesVersion::V1_34)
+            .get(definition)
+            .expect("a definition");
         schema.property(field).expect("a property").zero()
     }
 

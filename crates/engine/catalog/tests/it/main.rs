@@ -8,11 +8,11 @@ use engenho_features::KubernetesVersion;
 /// Must be the only test, so that nothing else in the process parses definitions meanwhile.
 #[test]
 fn definitions_are_parsed_lazily() {
-    let catalog = Catalog::builtin();
+    let catalog = Catalog::for_version(KubernetesVersion::V1_34);
     for version in [AggregatedVersion::V2, AggregatedVersion::V2Beta1] {
         discovery::aggregated(catalog, AggregatedRoot::Groups, version);
     }
-    let parsed = || definitions::builtin().parsed();
+    let parsed = || definitions::for_version(KubernetesVersion::V1_34).parsed();
     assert_eq!(parsed(), 0, "discovery parses no schema");
 
     let containers = catalog
@@ -27,7 +27,7 @@ fn definitions_are_parsed_lazily() {
     });
     let index = openapi::index(hashes);
     let swagger = openapi::swagger(catalog, &Descriptions::new());
-    assert_eq!(parsed(), definitions::builtin().len());
+    assert_eq!(parsed(), definitions::for_version(KubernetesVersion::V1_34).len());
     assert!(
         index.len() < 16 << 10 && swagger.len() < 4 << 20,
         "{} and {} bytes",

@@ -197,7 +197,7 @@ impl World {
             store: client.clone(),
             clock: clock.clone(),
             entropy: Arc::new(Counter(AtomicU64::new(1))),
-            authorizer: Arc::new(StoreAuthorizer::new(store).with_features(options.features)),
+            authorizer: Arc::new(StoreAuthorizer::for_cluster(store, Arc::default(), options.features)),
             heartbeats: Arc::new(NoHeartbeats),
             encryption: EncryptionPolicy::secrets(Arc::new(Flip)),
             tokens: None,

@@ -92,7 +92,7 @@ impl Approval {
             secret = json!({"metadata": metadata, "type": "helm.engenho.io/approval"});
         }
         secret["data"] = json!({VERSION: STANDARD.encode(json!(self).to_string())});
-        let secrets = Catalog::builtin()
+        let secrets = Catalog::for_version(server.options().features.version())
             .resource("", "v1", "secrets")
             .ok_or_else(Status::no_such_resource)?;
         let put = server

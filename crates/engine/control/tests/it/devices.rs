@@ -24,7 +24,7 @@ fn start(world: &World, term: u64) -> Term {
 
 /// Nodes `n1` and `n2`, the namespace `dra` and the class `gpu`.
 async fn cluster() -> (World, Term) {
-    cluster_with(Features::default()).await
+    cluster_with(Features::V1_34).await
 }
 
 async fn cluster_with(features: Features) -> (World, Term) {

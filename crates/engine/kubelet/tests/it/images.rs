@@ -4,7 +4,7 @@ use engenho_features::{Features, KubernetesVersion};
 use k8s_openapi::ByteString;
 use serde_json::json;
 
-use crate::{Fixture, pod, until};
+use crate::it::{Fixture, pod, until};
 
 fn create(fixture: &Fixture, name: &str, image: &str, policy: &str, secret: &str) {
     let container = json!({"name": "main", "image": image, "imagePullPolicy": policy});

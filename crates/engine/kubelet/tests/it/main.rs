@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods)]
 
+#[allow(clippy::duplicate_mod)]
 mod api;
 mod deletion;
 mod devices;

@@ -277,7 +277,8 @@ mod tests {
 
     #[test]
     fn every_definition_answers_like_the_catalog() {
-        let definitions = engenho_catalog::Catalog::builtin().definitions();
+        let definitions =
+            engenho_catalog::Catalog::for_version(engenho_catalog::KubernetesVersion::V1_34).definitions();
         for name in definitions.names() {
             let schema = definitions.get(name).unwrap();
             assert_eq!(

@@ -1,5 +1,6 @@
 //! Tests of server-side apply and of ownership tracking for other writes, against explicit expected results.
 
+use engenho_catalog::KubernetesVersion;
 use engenho_catalog::{Catalog, Schema};
 use engenho_patch::managed::{ApplyError, Conversion, FieldManager, FieldSet};
 use engenho_patch::schema::TreeSchema;
@@ -10,12 +11,16 @@ const DAY1: &str = "2025-01-01T00:00:00Z";
 const DAY2: &str = "2025-01-02T00:00:00Z";
 
 fn config_maps() -> FieldManager<'static, Schema<'static>> {
-    let schema = Catalog::builtin().schema("", "v1", "ConfigMap").unwrap();
+    let schema = Catalog::for_version(KubernetesVersion::V1_34)
+        .schema("", "v1", "ConfigMap")
+        .unwrap();
     FieldManager::new(schema, "v1", "ConfigMap")
 }
 
 fn services() -> FieldManager<'static, Schema<'static>> {
-    let schema = Catalog::builtin().schema("", "v1", "Service").unwrap();
+    let schema = Catalog::for_version(KubernetesVersion::V1_34)
+        .schema("", "v1", "Service")
+        .unwrap();
     FieldManager::new(schema, "v1", "Service")
 }
 
@@ -370,7 +375,9 @@ fn custom_resource_create_is_compared_with_empty_object() {
 
 #[test]
 fn typed_decoding_reports_in_document_order() {
-    let schema = Catalog::builtin().schema("", "v1", "ConfigMap").unwrap();
+    let schema = Catalog::for_version(KubernetesVersion::V1_34)
+        .schema("", "v1", "ConfigMap")
+        .unwrap();
     let text = br#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"x","bogus":1},"Data":{},"data":{"k":"1","k":"2"},"data":{"z":"1"}}"#;
     let decoded = decode::json_typed(text, &schema).unwrap();
     let expected = [

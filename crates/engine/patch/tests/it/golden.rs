@@ -3,6 +3,7 @@
 //!
 //! The recordings are in a directory next to the workspace. If it is missing, these tests print a notice and pass.
 
+use engenho_catalog::KubernetesVersion;
 use engenho_catalog::{Catalog, Schema};
 use engenho_patch::managed::{
     ApplyError, Entry, FieldManager, FieldSet, Managers, Path as FieldPath, PathElement, ScaleFields, reset_fields,
@@ -172,7 +173,7 @@ fn missing(small: &Value, large: &Value, path: &str) -> Option<String> {
 fn schema_of(object: &Value) -> Option<Schema<'static>> {
     let api_version = meta::api_version(object);
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-    Catalog::builtin().schema(group, version, meta::kind(object))
+    Catalog::for_version(KubernetesVersion::V1_34).schema(group, version, meta::kind(object))
 }
 
 struct Replay {

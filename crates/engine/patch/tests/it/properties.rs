@@ -1,5 +1,6 @@
 //! Property tests of server-side apply on generated Deployments.
 
+use engenho_catalog::KubernetesVersion;
 use engenho_catalog::{Catalog, Schema};
 use engenho_patch::managed::{FieldManager, Managers};
 use engenho_patch::meta;
@@ -9,7 +10,9 @@ use serde_json::{Map, Value, json};
 const NOW: &str = "2025-01-01T00:00:00Z";
 
 fn manager() -> FieldManager<'static, Schema<'static>> {
-    let schema = Catalog::builtin().schema("apps", "v1", "Deployment").unwrap();
+    let schema = Catalog::for_version(KubernetesVersion::V1_34)
+        .schema("apps", "v1", "Deployment")
+        .unwrap();
     FieldManager::new(schema, "apps/v1", "Deployment")
 }
 

@@ -25,7 +25,7 @@ const IMPLICIT: &str = "deviceclass.resource.kubernetes.io/";
 const GENERATED: &str = "resource.kubernetes.io/extended-resource-claim";
 const GROUP: &str = "resource.k8s.io";
 
-/// The state that the usage of extended resources in one namespace depends on. The default is that of Kubernetes 1.34.
+/// The state that the usage of extended resources in one namespace depends on.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct ExtendedResources {
     features: Features,
@@ -37,10 +37,10 @@ pub struct ExtendedResources {
 
 impl ExtendedResources {
     /// Returns a state that is sufficient for every kind but ResourceClaims.
-    pub(super) fn new(features: Features) -> Self {
+    pub fn new(features: Features) -> Self {
         Self {
             features,
-            ..Self::default()
+            ..Default::default()
         }
     }
 

@@ -15,6 +15,9 @@ use engenho_apimachinery::quantity::amounts::{Amounts, add, read, written};
 pub use extended::ExtendedResources;
 use usage::Evaluator;
 
+#[allow(deprecated)]
+pub use crate::compat::used;
+
 /// Resources that no quota counts: Events, and those that are not stored.
 const UNCOUNTED: [(&str, &str); 8] = [
     ("", "bindings"),
@@ -108,16 +111,6 @@ pub fn plan<L: Lookup>(
 
 /// Returns the usage of the objects of one resource, limited to the resource names in a quota's `spec.hard`. The
 /// quota's total usage is the sum over all resources in its namespace.
-pub fn used<'a>(
-    quota: &Value,
-    group: &str,
-    plural: &str,
-    objects: impl Iterator<Item = &'a Value>,
-) -> Map<String, Value> {
-    used_with(quota, group, plural, objects, &ExtendedResources::default())
-}
-
-/// Like [`used`], and also counts the extended resources that DRA devices provide.
 pub fn used_with<'a>(
     quota: &Value,
     group: &str,

@@ -1,5 +1,6 @@
 //! Tests of quota admission for each kind of object.
 
+use engenho_features::Features;
 use serde_json::json;
 
 use super::*;
@@ -258,11 +259,23 @@ fn used_sums_objects_in_scope() {
     ending["spec"]["activeDeadlineSeconds"] = json!(1);
     let all = [running.clone(), done, ending, running];
     assert_eq!(
-        Value::Object(used(&quota, "", "pods", all.iter())),
+        Value::Object(used_with(
+            &quota,
+            "",
+            "pods",
+            all.iter(),
+            &ExtendedResources::new(Features::V1_34)
+        )),
         json!({"pods": "2", "cpu": "2"})
     );
     assert_eq!(
-        Value::Object(used(&quota, "", "pods", [].iter())),
+        Value::Object(used_with(
+            &quota,
+            "",
+            "pods",
+            [].iter(),
+            &ExtendedResources::new(Features::V1_34)
+        )),
         json!({"pods": "0", "cpu": "0"})
     );
 }

@@ -1,6 +1,7 @@
 //! Tests of the compiled policy against upstream's responses and against direct rule evaluation.
 
 use engenho_catalog::boot;
+use engenho_features::KubernetesVersion;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
@@ -56,7 +57,8 @@ fn ask_path(identity: &Identity, verb: &str, path: &str) -> Attributes {
 /// Returns the bootstrap policy with aggregation applied.
 pub(crate) fn boot_policy(extra_bindings: &[Value]) -> Policy {
     let of = |kind: &str| {
-        let ours = boot::objects().filter(|o| o["apiVersion"] == V1 && o["kind"] == kind);
+        let ours =
+            boot::objects_for_version(KubernetesVersion::V1_34).filter(|o| o["apiVersion"] == V1 && o["kind"] == kind);
         ours.collect::<Vec<_>>()
     };
     let mut cluster_roles = of("ClusterRole");

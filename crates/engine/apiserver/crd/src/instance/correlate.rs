@@ -109,15 +109,19 @@ impl<'a> KeyedList<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use engenho_features::KubernetesVersion;
     use serde_json::json;
 
     #[test]
     fn unchanged_respects_list_types_and_unknown_fields() {
-        let schema = Schema::compile(&json!({"type": "object", "properties": {
-            "m": {"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["k"],
-                "items": {"type": "object", "properties": {"k": {"type": "string"}, "v": {"type": "integer"}}}},
-            "a": {"type": "array", "items": {"type": "integer"}},
-        }}));
+        let schema = Schema::compile_for_version(
+            &json!({"type": "object", "properties": {
+                "m": {"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["k"],
+                    "items": {"type": "object", "properties": {"k": {"type": "string"}, "v": {"type": "integer"}}}},
+                "a": {"type": "array", "items": {"type": "integer"}},
+            }}),
+            KubernetesVersion::V1_34,
+        );
         let same = |new: Value, old: Value| {
             Correlated {
                 new: &new,

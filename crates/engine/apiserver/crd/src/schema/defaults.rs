@@ -84,6 +84,7 @@ fn prune_metadata_defaults(schema: &mut Schema) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use engenho_features::KubernetesVersion;
 
     #[test]
     fn defaults_of_embedded_metadata_keep_the_fields_of_object_meta() {
@@ -97,10 +98,13 @@ mod tests {
                 json!({"type": "object", "default": {}, "properties": fields}),
             ),
         ] {
-            let schema = Schema::compile(&json!({"type": "object", "properties": {"pod": {
-                "type": "object", "x-kubernetes-embedded-resource": true,
-                "default": default, "properties": {"metadata": metadata},
-            }}}));
+            let schema = Schema::compile_for_version(
+                &json!({"type": "object", "properties": {"pod": {
+                    "type": "object", "x-kubernetes-embedded-resource": true,
+                    "default": default, "properties": {"metadata": metadata},
+                }}}),
+                KubernetesVersion::V1_34,
+            );
             let mut object = json!({});
             apply(&mut object, &schema);
             assert_eq!(object["pod"]["metadata"], json!({"labels": {"a": "b"}}));
@@ -109,16 +113,19 @@ mod tests {
 
     #[test]
     fn defaults_apply_to_missing_and_null_fields() {
-        let schema = Schema::compile(&json!({"type": "object", "properties": {
-            "spec": {"type": "object", "properties": {
-                "size": {"type": "integer", "default": 3},
-                "z": {"type": "string", "nullable": true, "default": "d"},
-                "deep": {"type": "object", "default": {"a": 1, "unknown": 2},
-                    "properties": {"a": {"type": "integer"}, "b": {"type": "integer", "default": 2}}},
-                "list": {"type": "array", "items": {"type": "string", "default": "i"}},
-                "map": {"type": "object", "additionalProperties": {"type": "integer", "default": 5}},
-            }},
-        }}));
+        let schema = Schema::compile_for_version(
+            &json!({"type": "object", "properties": {
+                "spec": {"type": "object", "properties": {
+                    "size": {"type": "integer", "default": 3},
+                    "z": {"type": "string", "nullable": true, "default": "d"},
+                    "deep": {"type": "object", "default": {"a": 1, "unknown": 2},
+                        "properties": {"a": {"type": "integer"}, "b": {"type": "integer", "default": 2}}},
+                    "list": {"type": "array", "items": {"type": "string", "default": "i"}},
+                    "map": {"type": "object", "additionalProperties": {"type": "integer", "default": 5}},
+                }},
+            }}),
+            KubernetesVersion::V1_34,
+        );
         let mut object = json!({"spec": {"z": null, "list": [null, "x"], "map": {"k": null}}});
         apply(&mut object, &schema);
         assert_eq!(

@@ -3,6 +3,7 @@
 use std::sync::LazyLock;
 
 use engenho_catalog::Catalog;
+use engenho_features::KubernetesVersion;
 use engenho_patch::{IndexedSchema, prune, round_trip, typecheck};
 use engenho_validation::Path;
 use serde_json::{Map, Value};
@@ -13,7 +14,7 @@ use crate::go;
 /// Returns the built-in ObjectMeta schema. A test of the catalog checks that all Kubernetes versions have the same.
 fn object_meta() -> Option<IndexedSchema<'static>> {
     static SCHEMA: LazyLock<Option<IndexedSchema<'static>>> = LazyLock::new(|| {
-        let pod = Catalog::builtin().schema("", "v1", "Pod")?;
+        let pod = Catalog::for_version(KubernetesVersion::DEFAULT).schema("", "v1", "Pod")?;
         pod.property("metadata").map(IndexedSchema::builtin)
     });
     *SCHEMA
@@ -161,9 +162,12 @@ mod tests {
 
     #[test]
     fn embedded_resource_metadata_is_coerced() {
-        let schema = Schema::compile(&json!({"type": "object", "properties": {
-            "e": {"type": "object", "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true},
-        }}));
+        let schema = Schema::compile_for_version(
+            &json!({"type": "object", "properties": {
+                "e": {"type": "object", "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true},
+            }}),
+            KubernetesVersion::V1_34,
+        );
         let mut object = json!({"e": {"apiVersion": "v1", "kind": "P", "metadata": {"name": "n", "zz": 1}, "x": 1}});
         assert_eq!(
             coerce(&mut object, &schema, false),

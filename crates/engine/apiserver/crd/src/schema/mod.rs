@@ -167,11 +167,6 @@ pub struct Schema {
 
 impl Schema {
     /// Compiles `openAPIV3Schema`. Malformed parts are ignored, because the CRD was validated on write.
-    pub fn compile(schema: &Value) -> Schema {
-        Self::compile_for_version(schema, KubernetesVersion::V1_34)
-    }
-
-    /// Like [`Schema::compile`], with the formats of the given Kubernetes version instead of 1.34's.
     pub fn compile_for_version(schema: &Value, kubernetes: KubernetesVersion) -> Schema {
         let mut compiled = Compiler {
             kubernetes,
@@ -403,7 +398,7 @@ mod tests {
             "anyOf": [{"properties": {"n/m": {"x-kubernetes-validations": [{"rule": "d"}]}}}],
             "properties": {"n/m": {"type": "integer", "x-kubernetes-validations": [{"rule": "c"}]}},
         });
-        let compiled = Schema::compile(&schema);
+        let compiled = Schema::compile_for_version(&schema, KubernetesVersion::V1_34);
         assert!(compiled.has_rules && !compiled.any_of[0].has_rules);
         let rules = |of: &Schema| of.rules.clone().unwrap();
         assert!(rules(&compiled).resource);

@@ -169,22 +169,26 @@ fn drop_nulls(map: &mut Map<String, Value>, schema: Option<&Schema>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use engenho_features::KubernetesVersion;
     use serde_json::json;
 
     fn schema() -> Schema {
-        Schema::compile(&json!({"type": "object", "properties": {
-            "spec": {"type": "object", "properties": {
-                "n": {"type": "string"},
-                "d": {"type": "string", "default": "x"},
-                "z": {"type": "string", "nullable": true},
-                "list": {"type": "array", "items": {"type": "object", "properties": {"k": {"type": "string"}}}},
-                "free": {"type": "object", "x-kubernetes-preserve-unknown-fields": true,
-                    "properties": {"tidy": {"type": "object", "properties": {"a": {"type": "string"}}}}},
-                "map": {"type": "object", "additionalProperties": {"type": "object", "properties": {"q": {"type": "integer"}}}},
-                "any": {"type": "object", "additionalProperties": true},
-                "emb": {"type": "object", "x-kubernetes-embedded-resource": true, "properties": {"spec": {"type": "object"}}},
-            }},
-        }}))
+        Schema::compile_for_version(
+            &json!({"type": "object", "properties": {
+                "spec": {"type": "object", "properties": {
+                    "n": {"type": "string"},
+                    "d": {"type": "string", "default": "x"},
+                    "z": {"type": "string", "nullable": true},
+                    "list": {"type": "array", "items": {"type": "object", "properties": {"k": {"type": "string"}}}},
+                    "free": {"type": "object", "x-kubernetes-preserve-unknown-fields": true,
+                        "properties": {"tidy": {"type": "object", "properties": {"a": {"type": "string"}}}}},
+                    "map": {"type": "object", "additionalProperties": {"type": "object", "properties": {"q": {"type": "integer"}}}},
+                    "any": {"type": "object", "additionalProperties": true},
+                    "emb": {"type": "object", "x-kubernetes-embedded-resource": true, "properties": {"spec": {"type": "object"}}},
+                }},
+            }}),
+            KubernetesVersion::V1_34,
+        )
     }
 
     #[test]

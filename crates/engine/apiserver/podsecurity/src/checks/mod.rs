@@ -180,11 +180,6 @@ impl Check {
     }
 }
 
-/// Calls [`evaluate_at`] for Kubernetes 1.34.
-pub fn evaluate(policy: LevelVersion, metadata: &Value, spec: &Value) -> Violations {
-    evaluate_at(KubernetesVersion::V1_34, policy, metadata, spec)
-}
-
 /// Evaluates a pod or pod template against a level and returns the violations. `latest`, and versions that are newer
 /// than the cluster's, mean the cluster's version.
 pub fn evaluate_at(cluster: KubernetesVersion, policy: LevelVersion, metadata: &Value, spec: &Value) -> Violations {

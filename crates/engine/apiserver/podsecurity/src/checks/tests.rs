@@ -5,7 +5,13 @@ use serde_json::{Value, json};
 use super::*;
 
 fn violations_of(level: Level, version: Version, metadata: &Value, spec: &Value) -> String {
-    evaluate(LevelVersion { level, version }, metadata, spec).details()
+    evaluate_at(
+        KubernetesVersion::V1_34,
+        LevelVersion { level, version },
+        metadata,
+        spec,
+    )
+    .details()
 }
 
 fn baseline(spec: &Value) -> String {
@@ -392,7 +398,7 @@ fn windows_pods_skip_linux_only_checks_from_1_25() {
             level: Level::Restricted,
             version: Version::Minor(minor),
         };
-        evaluate(policy, &Value::Null, &spec).reasons()
+        evaluate_at(KubernetesVersion::V1_34, policy, &Value::Null, &spec).reasons()
     };
     assert_eq!(
         reasons(24),
@@ -412,7 +418,7 @@ fn user_namespace_does_not_relax_checks() {
         level: Level::Restricted,
         version: Version::Latest,
     };
-    let reasons = evaluate(policy, &Value::Null, &spec).reasons();
+    let reasons = evaluate_at(KubernetesVersion::V1_34, policy, &Value::Null, &spec).reasons();
     for reason in ["procMount", "runAsNonRoot != true", "runAsUser=0"] {
         assert!(reasons.contains(reason), "{reasons}");
     }
@@ -425,7 +431,13 @@ fn restricted_allows_only_listed_volume_types() {
             level: Level::Restricted,
             version: Version::Minor(0),
         };
-        evaluate(policy, &Value::Null, &json!({"volumes": volumes})).details()
+        evaluate_at(
+            KubernetesVersion::V1_34,
+            policy,
+            &Value::Null,
+            &json!({"volumes": volumes}),
+        )
+        .details()
     };
     for kind in [
         "configMap",

@@ -25,7 +25,7 @@ fn replica(name: &str, uid: &str, spec: Value) -> Value {
 }
 
 fn check(config: &Config, pods: &[Value]) -> Vec<String> {
-    check_pods(config, "team", BASELINE, pods, || true)
+    check_pods_at(KubernetesVersion::V1_34, config, "team", BASELINE, pods, || true)
 }
 
 #[test]
@@ -190,7 +190,14 @@ fn check_stops_when_time_runs_out() {
         left > 0
     };
     assert_eq!(
-        check_pods(&Config::default(), "team", BASELINE, &pods, in_time),
+        check_pods_at(
+            KubernetesVersion::V1_34,
+            &Config::default(),
+            "team",
+            BASELINE,
+            &pods,
+            in_time
+        ),
         [
             "new PodSecurity enforce level only checked against the first 2 of 3 existing pods",
             "existing pods in namespace \"team\" violate the new PodSecurity enforce level \"baseline:latest\"",
@@ -198,7 +205,15 @@ fn check_stops_when_time_runs_out() {
         ]
     );
     assert_eq!(
-        check_pods(&Config::default(), "team", BASELINE, &pods[..1], || false).len(),
+        check_pods_at(
+            KubernetesVersion::V1_34,
+            &Config::default(),
+            "team",
+            BASELINE,
+            &pods[..1],
+            || false
+        )
+        .len(),
         2
     );
 }

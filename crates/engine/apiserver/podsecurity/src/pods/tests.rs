@@ -10,7 +10,13 @@ const AUDIT: &str = "pod-security.kubernetes.io/audit";
 const WARN: &str = "pod-security.kubernetes.io/warn";
 
 fn evaluate_labelled(labels: &Value, pod: &Value, old: Option<&Value>) -> Outcome {
-    evaluate_pod(&Config::default(), &request_with(labels), pod, old)
+    evaluate_pod_at(
+        KubernetesVersion::V1_34,
+        &Config::default(),
+        &request_with(labels),
+        pod,
+        old,
+    )
 }
 
 fn request_with(labels: &Value) -> Request<'_> {
@@ -107,7 +113,12 @@ fn warn_and_audit_violations_are_allowed() {
 #[test]
 fn workload_violation_causes_only_warning() {
     let labels = json!({ENFORCE: "baseline"});
-    let outcome = evaluate_template(&Config::default(), &request_with(&labels), &host_pod());
+    let outcome = evaluate_template_at(
+        KubernetesVersion::V1_34,
+        &Config::default(),
+        &request_with(&labels),
+        &host_pod(),
+    );
     assert_eq!(
         outcome,
         Outcome {
@@ -116,10 +127,20 @@ fn workload_violation_causes_only_warning() {
         }
     );
     for labels in [json!({ENFORCE: "baseline", WARN: "privileged"}), Value::Null] {
-        let outcome = evaluate_template(&Config::default(), &request_with(&labels), &host_pod());
+        let outcome = evaluate_template_at(
+            KubernetesVersion::V1_34,
+            &Config::default(),
+            &request_with(&labels),
+            &host_pod(),
+        );
         assert_eq!(outcome, Outcome::default());
     }
-    let none = evaluate_template(&Config::default(), &request_with(&labels), &Value::Null);
+    let none = evaluate_template_at(
+        KubernetesVersion::V1_34,
+        &Config::default(),
+        &request_with(&labels),
+        &Value::Null,
+    );
     assert_eq!(none, Outcome::default());
 }
 
@@ -143,7 +164,12 @@ fn invalid_labels_enforce_restricted_and_are_audited() {
         )
     );
     let one = json!({AUDIT: "x"});
-    let outcome = evaluate_template(&Config::default(), &request_with(&one), &host_pod());
+    let outcome = evaluate_template_at(
+        KubernetesVersion::V1_34,
+        &Config::default(),
+        &request_with(&one),
+        &host_pod(),
+    );
     assert_eq!(
         outcome.audit,
         [(
@@ -240,8 +266,14 @@ fn exempt_user_namespace_and_runtime_class_are_allowed() {
     ] {
         let config = exempt(exemptions);
         let annotated = Outcome::annotated(audit::EXEMPT, by);
-        assert_eq!(evaluate_pod(&config, &request_with(&labels), &pod, None), annotated);
-        assert_eq!(evaluate_template(&config, &request_with(&labels), &pod), annotated);
+        assert_eq!(
+            evaluate_pod_at(KubernetesVersion::V1_34, &config, &request_with(&labels), &pod, None),
+            annotated
+        );
+        assert_eq!(
+            evaluate_template_at(KubernetesVersion::V1_34, &config, &request_with(&labels), &pod),
+            annotated
+        );
     }
     let empty = exempt(Exemptions {
         usernames: names(""),
@@ -253,5 +285,5 @@ fn exempt_user_namespace_and_runtime_class_are_allowed() {
         username: "",
         labels: &labels,
     };
-    assert!(!evaluate_pod(&empty, &nobody, &host_pod(), None).allowed());
+    assert!(!evaluate_pod_at(KubernetesVersion::V1_34, &empty, &nobody, &host_pod(), None).allowed());
 }

@@ -1,8 +1,10 @@
 //! Arbitrary input must cause errors instead of panics, and must stay within the memory and depth limits.
 
-use engenho_protobuf::{DecodeError, Limits, MAGIC, decode, decode_with, encode};
+use engenho_protobuf::{DecodeError, Limits, MAGIC};
 use proptest::prelude::*;
 use serde_json::{Value, json};
+
+use crate::it::v1_34;
 
 fn enveloped(kind: (&str, &str), raw: &[u8]) -> Vec<u8> {
     let mut out = MAGIC.to_vec();
@@ -54,10 +56,10 @@ fn message_like() -> impl Strategy<Value = Vec<u8>> {
 proptest! {
     #[test]
     fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-        let _ = decode(&bytes, None);
-        let _ = decode(&[&MAGIC, bytes.as_slice()].concat(), Some(("v1", "Pod")));
-        let _ = decode(&enveloped(("v1", "Pod"), &bytes), None);
-        let _ = engenho_protobuf::decode_watch_event(&bytes);
+        let _ = v1_34().decode(&bytes, None);
+        let _ = v1_34().decode(&[&MAGIC, bytes.as_slice()].concat(), Some(("v1", "Pod")));
+        let _ = v1_34().decode(&enveloped(("v1", "Pod"), &bytes), None);
+        let _ = v1_34().decode_watch_event(&bytes);
     }
 
     #[test]
@@ -71,10 +73,10 @@ proptest! {
             ("v1", "Service"),
         ] {
             // Every value that decodes must also encode.
-            if let Ok(value) = decode(&enveloped(kind, &raw), None) {
-                let encoded = encode(&value).map_err(|e| TestCaseError::fail(format!("{value}: {e}")))?;
-                prop_assert_eq!(decode(&encoded, None).map(|v| v["kind"].clone()), Ok(value["kind"].clone()));
-                let message = engenho_protobuf::transcode(kind.0, kind.1, value.to_string().as_bytes());
+            if let Ok(value) = v1_34().decode(&enveloped(kind, &raw), None) {
+                let encoded = v1_34().encode(&value).map_err(|e| TestCaseError::fail(format!("{value}: {e}")))?;
+                prop_assert_eq!(v1_34().decode(&encoded, None).map(|v| v["kind"].clone()), Ok(value["kind"].clone()));
+                let message = v1_34().transcode(kind.0, kind.1, value.to_string().as_bytes());
                 let framed = message.map(|message| engenho_protobuf::frame_object(kind.0, kind.1, &message));
                 prop_assert_eq!(framed, Some(encoded));
             }
@@ -88,8 +90,8 @@ proptest! {
             "metadata": {"name": "a", "labels": {"b": "c"}, "creationTimestamp": "2026-01-01T00:00:00Z"},
             "spec": {"containers": [{"name": "x", "image": "y", "ports": [{"containerPort": 80}]}]}
         });
-        let bytes = encode(&pod).unwrap();
-        let _ = decode(&bytes[..cut.min(bytes.len())], None);
+        let bytes = v1_34().encode(&pod).unwrap();
+        let _ = v1_34().decode(&bytes[..cut.min(bytes.len())], None);
     }
 }
 
@@ -107,14 +109,14 @@ fn nesting_is_bounded() {
         raw = length_delimited(tag, &raw);
     }
     let bytes = enveloped(("apiextensions.k8s.io/v1", "CustomResourceDefinition"), &raw);
-    assert!(matches!(decode(&bytes, None), Err(DecodeError::TooDeep { .. })));
+    assert!(matches!(v1_34().decode(&bytes, None), Err(DecodeError::TooDeep { .. })));
     // Nested Lists, each in its own envelope.
     let mut list = enveloped(("v1", "List"), &[]);
     for _ in 0..1000 {
         let item = length_delimited(0x12, &length_delimited(0x0a, &list));
         list = enveloped(("v1", "List"), &item);
     }
-    assert!(matches!(decode(&list, None), Err(DecodeError::TooDeep { .. })));
+    assert!(matches!(v1_34().decode(&list, None), Err(DecodeError::TooDeep { .. })));
 }
 
 #[test]
@@ -124,7 +126,7 @@ fn memory_of_embedded_json_is_bounded() {
         // metadata.managedFields[0].fieldsV1.Raw; the tag of field 17 takes two bytes.
         let entry = length_delimited(0x3a, &length_delimited(0x0a, fields.as_bytes()));
         let metadata = [vec![0x8a], length_delimited(0x01, &entry)].concat();
-        decode(
+        v1_34().decode(
             &enveloped(("v1", "ConfigMap"), &length_delimited(0x0a, &metadata)),
             None,
         )
@@ -146,6 +148,6 @@ fn memory_is_bounded() {
         memory_bytes_max: 16 * 1024 * 1024,
         ..Limits::default()
     };
-    let decoded: Result<Value, _> = decode_with(&enveloped(("v1", "Pod"), &raw), None, limits);
+    let decoded: Result<Value, _> = v1_34().decode_with(&enveloped(("v1", "Pod"), &raw), None, limits);
     assert!(matches!(decoded, Err(DecodeError::TooLarge { .. })));
 }

@@ -1,10 +1,12 @@
 //! Cases that the test vectors do not cover: zero values, CRDs, lists and watch frames.
 
-use engenho_protobuf::{DecodeError, EncodeError, decode, decode_watch_event, encode, encode_watch_event, supports};
+use engenho_protobuf::{DecodeError, EncodeError};
 use serde_json::{Value, json};
 
+use crate::it::v1_34;
+
 fn round(value: &Value) -> Value {
-    decode(&encode(value).unwrap(), None).unwrap()
+    v1_34().decode(&v1_34().encode(value).unwrap(), None).unwrap()
 }
 
 #[test]
@@ -23,7 +25,7 @@ fn zeros_are_written_as_upstream_writes_them() {
         b"\x1a\0\x22\0",
     ]
     .concat();
-    assert_eq!(encode(&map).unwrap(), want);
+    assert_eq!(v1_34().encode(&map).unwrap(), want);
     assert_eq!(round(&map), map);
 }
 
@@ -120,31 +122,31 @@ fn lists_statuses_options_and_metadata_round_trip() {
 #[test]
 fn objects_in_a_raw_extension_are_read_from_their_envelope() {
     let pod = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "n"}, "spec": {}, "status": {}});
-    let frame = encode_watch_event("ADDED", &pod).unwrap();
-    assert_eq!(decode_watch_event(&frame[..frame.len() - 1]), Ok(None));
+    let frame = v1_34().encode_watch_event("ADDED", &pod).unwrap();
+    assert_eq!(v1_34().decode_watch_event(&frame[..frame.len() - 1]), Ok(None));
     let twice = [frame.clone(), frame.clone()].concat();
     assert_eq!(
-        decode_watch_event(&twice),
+        v1_34().decode_watch_event(&twice),
         Ok(Some(("ADDED".to_owned(), pod, frame.len())))
     );
 }
 
 #[test]
 fn unknown_kinds_and_wrong_types_are_rejected() {
-    let refused = |value: Value| encode(&value).unwrap_err().to_string();
-    assert!(!supports("example.com/v1", "Widget"));
+    let refused = |value: Value| v1_34().encode(&value).unwrap_err().to_string();
+    assert!(!v1_34().supports("example.com/v1", "Widget"));
     assert!(refused(json!({"apiVersion": "example.com/v1", "kind": "Widget"})).contains("Widget"));
-    assert_eq!(encode(&json!({})), Err(EncodeError::NoKind));
+    assert_eq!(v1_34().encode(&json!({})), Err(EncodeError::NoKind));
     let pod = |containers: Value| json!({"apiVersion": "v1", "kind": "Pod", "spec": {"containers": containers}});
     assert_eq!(refused(pod(json!(7))), "spec.containers: expected a list, found 7");
     assert_eq!(
         refused(pod(json!([{"name": {}}]))),
         "spec.containers.0.name: expected a string, found {}"
     );
-    assert_eq!(decode(b"{}", None), Err(DecodeError::NoMagic));
-    assert_eq!(decode(b"k8s\0", None), Err(DecodeError::NoKind));
+    assert_eq!(v1_34().decode(b"{}", None), Err(DecodeError::NoMagic));
+    assert_eq!(v1_34().decode(b"k8s\0", None), Err(DecodeError::NoKind));
     assert_eq!(
-        decode(b"k8s\0", Some(("v1", "Namespace"))),
+        v1_34().decode(b"k8s\0", Some(("v1", "Namespace"))),
         Ok(json!({"apiVersion": "v1", "kind": "Namespace"}))
     );
 }

@@ -5,3 +5,7 @@ mod forms;
 mod transcoding;
 mod vectors;
 mod versions;
+
+fn v1_34() -> engenho_protobuf::Codec {
+    engenho_protobuf::Codec::for_version(engenho_features::KubernetesVersion::V1_34)
+}

@@ -1,7 +1,9 @@
 //! Transcoding of JSON text and framing of its result must equal the encoding of a decoded value.
 
-use engenho_protobuf::{ListPart, encode, encode_watch_event, frame_list, frame_object, frame_watch_event, transcode};
+use engenho_protobuf::{ListPart, frame_object, frame_watch_event};
 use serde_json::{Value, json};
+
+use crate::it::v1_34;
 
 const PODS: [&str; 4] = [
     r#"{"kind":"Pod","apiVersion":"v1"}"#,
@@ -15,16 +17,20 @@ const PODS: [&str; 4] = [
 ];
 
 fn message(json: &str) -> Vec<u8> {
-    transcode("v1", "Pod", json.as_bytes()).unwrap()
+    v1_34().transcode("v1", "Pod", json.as_bytes()).unwrap()
 }
 
 #[test]
 fn objects_and_events_equal_the_encoding_of_their_value() {
     for json in PODS {
         let value: Value = serde_json::from_str(json).unwrap();
-        assert_eq!(Ok(frame_object("v1", "Pod", &message(json))), encode(&value), "{json}");
+        assert_eq!(
+            Ok(frame_object("v1", "Pod", &message(json))),
+            v1_34().encode(&value),
+            "{json}"
+        );
         let event = frame_watch_event("ADDED", "v1", "Pod", &message(json));
-        assert_eq!(Ok(event), encode_watch_event("ADDED", &value), "{json}");
+        assert_eq!(Ok(event), v1_34().encode_watch_event("ADDED", &value), "{json}");
     }
 }
 
@@ -35,18 +41,18 @@ fn lists_equal_the_encoding_of_their_value() {
         let items: Vec<Value> = pods.iter().map(|json| serde_json::from_str(json).unwrap()).collect();
         let list = json!({"kind": "PodList", "apiVersion": "v1", "metadata": metadata, "items": items});
         let (messages, mut out) = (pods.iter().map(|json| message(json)).collect(), Vec::new());
-        let framed = frame_list("v1", "PodList", &metadata, messages, |part| match part {
+        let framed = v1_34().frame_list("v1", "PodList", &metadata, messages, |part| match part {
             ListPart::Framing(bytes) => out.extend_from_slice(bytes),
             ListPart::Item(item) => out.extend(item),
         });
-        assert_eq!(framed.map(|()| out), encode(&list));
+        assert_eq!(framed.map(|()| out), v1_34().encode(&list));
     }
 }
 
 #[test]
 fn text_that_is_not_an_object_of_the_kind_is_rejected() {
     for json in ["", "[]", r#"{"spec":{"containers":{}}}"#, r#"{"metadata":{"name":1}}"#] {
-        assert_eq!(transcode("v1", "Pod", json.as_bytes()), None, "{json}");
+        assert_eq!(v1_34().transcode("v1", "Pod", json.as_bytes()), None, "{json}");
     }
-    assert_eq!(transcode("example.com/v1", "Widget", b"{}"), None);
+    assert_eq!(v1_34().transcode("example.com/v1", "Widget", b"{}"), None);
 }

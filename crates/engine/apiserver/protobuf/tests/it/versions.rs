@@ -5,6 +5,8 @@ use engenho_features::KubernetesVersion;
 use engenho_protobuf::Codec;
 use serde_json::json;
 
+use crate::it::v1_34;
+
 #[test]
 fn codec_supports_the_kinds_of_its_version_and_no_others() {
     let catalogs = KubernetesVersion::KNOWN.iter().copied().map(Catalog::for_version);
@@ -25,12 +27,12 @@ fn newer_field_is_kept_only_by_the_newer_codec() {
     let message = new.transcode("v1", "Node", node.to_string().as_bytes()).unwrap();
     assert_eq!(engenho_protobuf::frame_object("v1", "Node", &message), bytes);
     let event = new.encode_watch_event("ADDED", &node).unwrap();
-    let old_bytes = engenho_protobuf::encode(&node).unwrap();
+    let old_bytes = v1_34().encode(&node).unwrap();
     for (decoded, expected) in [
         (new.decode(&bytes, None).unwrap(), json!(["A"])),
         (new.decode_watch_event(&event).unwrap().unwrap().1, json!(["A"])),
         (new.decode(&old_bytes, None).unwrap(), json!(null)),
-        (engenho_protobuf::decode(&bytes, None).unwrap(), json!(null)),
+        (v1_34().decode(&bytes, None).unwrap(), json!(null)),
     ] {
         assert_eq!(decoded["status"]["declaredFeatures"], expected);
     }

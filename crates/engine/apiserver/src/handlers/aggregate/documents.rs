@@ -276,6 +276,7 @@ async fn schema_paths(
 
 #[cfg(test)]
 mod tests {
+    use engenho_features::KubernetesVersion;
     use std::sync::Arc;
 
     use super::*;
@@ -307,9 +308,15 @@ mod tests {
         let remotes = RemoteApiServices::new(all.into_iter().collect());
         let own = json!({"groups": [{"name": "apps"}, {"name": "b.example"}, {"name": "m.example",
             "versions": [{"groupVersion": "m.example/v1", "version": "v1"}]}]});
-        let list: Value =
-            serde_json::from_slice(&groups(Catalog::builtin(), &remotes, &own.to_string().into()).expect("a list"))
-                .expect("JSON");
+        let list: Value = serde_json::from_slice(
+            &groups(
+                Catalog::for_version(KubernetesVersion::V1_34),
+                &remotes,
+                &own.to_string().into(),
+            )
+            .expect("a list"),
+        )
+        .expect("JSON");
         let names: Vec<&str> = items(&list["groups"])
             .iter()
             .map(|group| text(&group["name"]))

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use engenho_catalog::Resource;
 use engenho_metrics::{self as metrics, Sample};
+use engenho_patch::meta::Metadata;
 use http::{Response, StatusCode};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -33,13 +34,6 @@ struct Stored {
     metadata: Metadata,
     #[serde(default)]
     spec: Spec,
-}
-
-#[derive(Deserialize)]
-struct Metadata {
-    name: String,
-    namespace: Option<String>,
-    labels: Option<Value>,
 }
 
 #[derive(Deserialize, Default)]
@@ -163,7 +157,10 @@ impl Target {
             name,
             namespace,
             labels,
+            ..
         } = read.metadata;
+        let namespace = Some(namespace).filter(|namespace| !namespace.is_empty());
+        let labels = labels.map(Value::from_iter);
         let now = times::seconds(context.server.deps.clock.unix_ms());
         let mut metadata = json!({"name": name, "creationTimestamp": now});
         for (key, value) in [("namespace", namespace.clone().map(Value::from)), ("labels", labels)] {

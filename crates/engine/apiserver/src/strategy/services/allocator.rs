@@ -244,7 +244,8 @@ impl<'a> Allocator<'a> {
             },
             "spec": {"parentRef": {"resource": "services", "namespace": namespace, "name": name}},
         });
-        let mut object = fields::update(resource, "", None, bare, MANAGER, &self.now);
+        let features = engenho_features::Features::for_version(self.catalog.kubernetes_version());
+        let mut object = fields::update((resource, features), "", None, bare, MANAGER, &self.now);
         object::set_meta(&mut object, "uid", random::uuid(self.entropy));
         object::set_meta(&mut object, "creationTimestamp", self.now.as_str());
         let encoded = object::encode(&object, &resource.kind, &resource.api_version());

@@ -160,7 +160,7 @@ mod tests {
 
     fn completed(spec: Value, cluster: &[&'static str]) -> Result<Value, Vec<String>> {
         let mut service = json!({ "spec": spec });
-        complete(Features::default(), &mut service, None, cluster).map_err(|errors| {
+        complete(Features::V1_34, &mut service, None, cluster).map_err(|errors| {
             errors
                 .iter()
                 .map(|e| format!("{}: {}", e.field, e.message))
@@ -211,13 +211,13 @@ mod tests {
             "clusterIP": "10.0.0.1", "clusterIPs": ["10.0.0.1", "fd00::1"]}});
         let mut new = old.clone();
         new["spec"]["ipFamilyPolicy"] = SINGLE.into();
-        complete(Features::default(), &mut new, Some(&old), &["IPv4", "IPv6"]).unwrap();
+        complete(Features::V1_34, &mut new, Some(&old), &["IPv4", "IPv6"]).unwrap();
         assert_eq!(new["spec"]["clusterIPs"], json!(["10.0.0.1"]));
         assert_eq!(new["spec"]["ipFamilies"], json!(["IPv4"]));
         let mut new = old.clone();
         new["spec"]["ipFamilyPolicy"] = REQUIRE.into();
         new["spec"]["ipFamilies"] = json!(["IPv4"]);
-        let errors = complete(Features::default(), &mut new, Some(&old), &["IPv4", "IPv6"]).unwrap_err();
+        let errors = complete(Features::V1_34, &mut new, Some(&old), &["IPv4", "IPv6"]).unwrap_err();
         assert!(errors[0].message.contains("to release the secondary IP family"));
     }
 }

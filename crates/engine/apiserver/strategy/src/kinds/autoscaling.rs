@@ -1,6 +1,7 @@
 //! Strategies of HorizontalPodAutoscalers. `autoscaling/v1` carries parts of spec and status in annotations.
 
-use engenho_features::Feature;
+use engenho_defaults::Defaulter;
+use engenho_features::{Feature, Features};
 use engenho_patch::meta;
 use serde_json::{Value, json};
 
@@ -23,7 +24,7 @@ pub(super) const V2: Kind = Kind {
         Feature::HPAConfigurableTolerance,
         &["spec.behavior.scaleUp|scaleDown.tolerance"],
     )],
-    canonicalize: Some(hpa::drop_annotations),
+    canonicalize: Some(|autoscaler, _| hpa::drop_annotations(autoscaler)),
     ..Kind::WITH_STATUS
 };
 
@@ -44,11 +45,11 @@ pub(super) const V1: Kind = Kind {
 };
 
 /// Converts a v1 object to the form in which it is read back from storage.
-fn round_trip(autoscaler: &mut Value) {
+fn round_trip(autoscaler: &mut Value, features: Features) {
     hpa::v1_to_v2(autoscaler);
     hpa::v2_to_v1(autoscaler);
     // The CPU default depends on whether the annotation with other metrics decodes.
-    engenho_defaults::apply("autoscaling", "v1", "horizontalpodautoscalers", autoscaler);
+    Defaulter::new(features).apply("autoscaling", "v1", "horizontalpodautoscalers", autoscaler);
 }
 
 fn restore_annotations(new: &mut Value, old: &Value, keys: &[&str]) {

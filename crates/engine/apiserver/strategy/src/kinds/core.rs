@@ -27,7 +27,7 @@ pub(super) const NAMESPACE: Kind = Kind {
         Vec::new()
     }),
     on_update: Some(|new, old, _| json::restore(new, old, "spec.finalizers")),
-    canonicalize: Some(label_namespace),
+    canonicalize: Some(|namespace, _| label_namespace(namespace)),
     subresources: &[
         Subresource::STATUS,
         Subresource {

@@ -1,6 +1,7 @@
 //! Strategies of PersistentVolumes, PersistentVolumeClaims and the kinds in `storage.k8s.io`.
 
 use engenho_apimachinery::json::{given, text};
+use engenho_defaults::Defaulter;
 use engenho_features::{Feature, Features};
 use serde_json::{Value, json};
 
@@ -59,7 +60,7 @@ fn prepare_data_sources(claim: &mut Value, old: &Value, features: Features) {
     if !is_known && !had_source && !had_reference && !given(&claim["spec"]["dataSourceRef"]) {
         json::remove(claim, "spec.dataSource");
     }
-    engenho_defaults::finish("", "persistentvolumeclaims", claim);
+    Defaulter::new(features).finish("", "persistentvolumeclaims", claim);
 }
 
 pub(super) const CSI_DRIVER: Kind = Kind {

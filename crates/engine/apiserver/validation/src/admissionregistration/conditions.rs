@@ -51,9 +51,9 @@ mod tests {
     fn match_conditions_require_unique_names() {
         let path = Path::Root.child("c");
         let one = json!({"name": "a", "expression": "true"});
-        assert!(match_conditions(&json!([one]), false, &path, Features::default()).is_empty());
+        assert!(match_conditions(&json!([one]), false, &path, Features::V1_34).is_empty());
         assert_eq!(
-            match_conditions(&json!([one, one, {}]), false, &path, Features::default()).len(),
+            match_conditions(&json!([one, one, {}]), false, &path, Features::V1_34).len(),
             3
         );
     }
@@ -67,16 +67,9 @@ mod tests {
             "authorizer.group('').resource('pods').check('get').allowed()",
             "namespaceObject == null || request.operation == 'CREATE'",
         ] {
-            assert_eq!(
-                match_conditions(&of(fine), false, &path, Features::default()),
-                [],
-                "{fine}"
-            );
+            assert_eq!(match_conditions(&of(fine), false, &path, Features::V1_34), [], "{fine}");
         }
-        assert_eq!(
-            match_conditions(&of("params.a == 1"), true, &path, Features::default()),
-            []
-        );
+        assert_eq!(match_conditions(&of("params.a == 1"), true, &path, Features::V1_34), []);
         for (bad, message) in [
             (
                 "params.a == 1",
@@ -85,7 +78,7 @@ mod tests {
             ("object.a", "must evaluate to bool but got dyn"),
             (" 'a' ", "must evaluate to bool but got string"),
         ] {
-            let errors = match_conditions(&of(bad), false, &path, Features::default());
+            let errors = match_conditions(&of(bad), false, &path, Features::V1_34);
             let [error] = errors.as_slice() else {
                 panic!("{bad}: {errors:?}")
             };

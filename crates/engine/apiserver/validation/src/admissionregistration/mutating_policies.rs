@@ -132,7 +132,7 @@ mod tests {
             "failurePolicy": "Fail", "reinvocationPolicy": "Never", "matchConstraints": constraints,
             "variables": [{"name": "v", "expression": "1"}], "mutations": [mutation],
         }});
-        let errors = create(&policy, Features::default()).into_iter();
+        let errors = create(&policy, Features::V1_34).into_iter();
         errors
             .map(|error| format!("{}: {}", error.field, error.message))
             .collect()
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn mutating_policy_has_required_fields() {
-        let errors = create(&json!({}), Features::default());
+        let errors = create(&json!({}), Features::V1_34);
         let fields: Vec<String> = errors.into_iter().map(|error| error.field).collect();
         let expected = ["failurePolicy", "matchConstraints", "mutations", "reinvocationPolicy"];
         assert_eq!(fields, expected.map(|field| format!("spec.{field}")));

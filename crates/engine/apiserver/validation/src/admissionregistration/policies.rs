@@ -360,8 +360,8 @@ mod tests {
 
     #[test]
     fn policy_requires_failure_policy_constraints_and_validations() {
-        assert_eq!(create(&plain(), Features::default()), []);
-        let fields: Vec<String> = create(&json!({}), Features::default())
+        assert_eq!(create(&plain(), Features::V1_34), []);
+        let fields: Vec<String> = create(&json!({}), Features::V1_34)
             .into_iter()
             .map(|e| e.field)
             .collect();
@@ -388,7 +388,7 @@ mod tests {
             {"key": "k", "valueExpression": "variables.d ? 'a' : 'b'"},
             {"key": "l", "valueExpression": " 1 "},
         ]);
-        let errors = create(&policy, Features::default());
+        let errors = create(&policy, Features::V1_34);
         let found: Vec<(&str, &str)> = errors
             .iter()
             .map(|error| (&*error.field, error.message.lines().next().unwrap()))
@@ -436,16 +436,16 @@ mod tests {
     #[test]
     fn binding_actions_and_param_ref_are_validated() {
         let binding = json!({"spec": {"policyName": "p", "validationActions": ["Deny"]}});
-        assert_eq!(create_binding(&binding, Features::default()), []);
+        assert_eq!(create_binding(&binding, Features::V1_34), []);
         let bad = json!({"spec": {"policyName": "p", "validationActions": ["Deny", "Warn", "X"], "paramRef": {}}});
-        assert_eq!(create_binding(&bad, Features::default()).len(), 4);
+        assert_eq!(create_binding(&bad, Features::V1_34).len(), 4);
     }
 
     #[test]
     fn list_extension_is_available_from_1_36() {
         let mut policy = plain();
         policy["spec"]["validations"][0]["expression"] = json!("[2, 1].sort() == [1, 2]");
-        assert_eq!(create(&policy, Features::default()).len(), 1);
+        assert_eq!(create(&policy, Features::V1_34).len(), 1);
         let features = Features::for_version(engenho_features::KubernetesVersion::V1_36);
         assert_eq!(create(&policy, features), []);
     }

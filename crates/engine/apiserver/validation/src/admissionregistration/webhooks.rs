@@ -170,8 +170,8 @@ mod tests {
 
     #[test]
     fn minimal_webhook_is_valid_and_empty_one_is_not() {
-        assert_eq!(create(&configuration(json!({})), Features::default()), []);
-        let fields: Vec<String> = create(&json!({"webhooks": [{}]}), Features::default())
+        assert_eq!(create(&configuration(json!({})), Features::V1_34), []);
+        let fields: Vec<String> = create(&json!({"webhooks": [{}]}), Features::V1_34)
             .into_iter()
             .map(|e| e.field)
             .collect();
@@ -188,8 +188,7 @@ mod tests {
         ] {
             let object = configuration(bad);
             assert!(
-                !create(&object, Features::default()).is_empty()
-                    && update(&object, &object, Features::default()).is_empty()
+                !create(&object, Features::V1_34).is_empty() && update(&object, &object, Features::V1_34).is_empty()
             );
         }
     }

@@ -25,7 +25,7 @@ fn with_property(property: Value) -> Value {
 }
 
 fn messages(object: &Value) -> Vec<String> {
-    create(object, Features::default())
+    create(object, Features::V1_34)
         .iter()
         .map(|e| format!("{}: {}", e.field, e.message))
         .collect()
@@ -34,8 +34,8 @@ fn messages(object: &Value) -> Vec<String> {
 #[test]
 fn minimal_crd_is_valid() {
     let object = definition(json!({"type": "object"}));
-    assert_eq!(create(&object, Features::default()), []);
-    assert_eq!(update(&object, &object, Features::default()), []);
+    assert_eq!(create(&object, Features::V1_34), []);
+    assert_eq!(update(&object, &object, Features::V1_34), []);
 }
 
 #[test]
@@ -104,13 +104,13 @@ fn protected_group_requires_approval_annotation() {
     object["metadata"]["name"] = json!("widgets.x.k8s.io");
     object["spec"]["group"] = json!("x.k8s.io");
     assert_eq!(
-        create(&object, Features::default())[0].field,
+        create(&object, Features::V1_34)[0].field,
         format!("metadata.annotations[{APPROVAL}]")
     );
     object["metadata"]["annotations"] = json!({APPROVAL: "https://example.com/1"});
-    assert_eq!(create(&object, Features::default()), []);
+    assert_eq!(create(&object, Features::V1_34), []);
     object["metadata"]["annotations"] = json!({APPROVAL: "x"});
-    assert_eq!(create(&object, Features::default()).len(), 1);
+    assert_eq!(create(&object, Features::V1_34).len(), 1);
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn stored_version_cannot_be_removed() {
     let mut new = object.clone();
     new["status"] = json!({"storedVersions": ["v0", "v1"]});
     assert_eq!(
-        update(&new, &object, Features::default())[0].field,
+        update(&new, &object, Features::V1_34)[0].field,
         "status.storedVersions[0]"
     );
 }
@@ -131,7 +131,7 @@ fn scope_of_established_crd_is_immutable() {
     let mut new = old.clone();
     new["spec"]["scope"] = json!("Cluster");
     assert_eq!(
-        update(&new, &old, Features::default())[0].message,
+        update(&new, &old, Features::V1_34)[0].message,
         "Invalid value: \"Cluster\": field is immutable"
     );
 }
@@ -151,8 +151,8 @@ fn deeply_nested_schema_does_not_overflow_stack() {
     }
     let object = definition(schema);
     let _ = (
-        create(&object, Features::default()).len(),
-        update(&object, &object, Features::default()).len(),
+        create(&object, Features::V1_34).len(),
+        update(&object, &object, Features::V1_34).len(),
     );
 }
 
@@ -260,7 +260,7 @@ fn cel_rules_must_stay_within_cost_limits() {
         "x-kubernetes-validations": [{"rule": "self.all(a, a + a + a != 'x')"}]}}}),
     );
     assert!(messages(&linear)[0].contains("estimated rule cost exceeds budget by factor of"));
-    let renewed: Vec<String> = update(&linear, &linear, Features::default())
+    let renewed: Vec<String> = update(&linear, &linear, Features::V1_34)
         .into_iter()
         .map(|e| e.message)
         .collect();
@@ -305,19 +305,19 @@ fn established_crd_rejects_invalid_ca_bundle() {
         object
     };
     let (empty, placeholder) = (with_bundle(""), with_bundle("Cg=="));
-    assert_eq!(create(&placeholder, Features::default()), []);
-    assert_eq!(update(&placeholder, &placeholder, Features::default()), []);
-    let errors = update(&placeholder, &empty, Features::default());
+    assert_eq!(create(&placeholder, Features::V1_34), []);
+    assert_eq!(update(&placeholder, &placeholder, Features::V1_34), []);
+    let errors = update(&placeholder, &empty, Features::V1_34);
     assert_eq!(errors[0].field, "spec.conversion.webhookClientConfig.caBundle");
 }
 
 #[test]
 fn unchanged_schema_is_not_validated_again() {
     let stored = with_property(json!({"type": "string", "pattern": "^a$", "default": "b"}));
-    assert_eq!(create(&stored, Features::default()).len(), 1);
-    assert_eq!(update(&stored, &stored, Features::default()), []);
+    assert_eq!(create(&stored, Features::V1_34).len(), 1);
+    assert_eq!(update(&stored, &stored, Features::V1_34), []);
     assert_eq!(
-        update(&stored, &with_property(json!({"type": "string"})), Features::default()).len(),
+        update(&stored, &with_property(json!({"type": "string"})), Features::V1_34).len(),
         1
     );
 }

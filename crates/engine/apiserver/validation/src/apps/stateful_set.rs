@@ -231,15 +231,15 @@ mod tests {
 
     #[test]
     fn claim_template_can_be_mounted_as_volume() {
-        assert!(create(&set(), Features::default()).is_empty());
+        assert!(create(&set(), Features::V1_34).is_empty());
     }
 
     #[test]
     fn replicas_are_mutable_and_service_name_is_not() {
         let (old, mut new) = (set(), set());
         new["spec"]["replicas"] = json!(3);
-        assert!(update(&new, &old, Features::default()).is_empty());
+        assert!(update(&new, &old, Features::V1_34).is_empty());
         new["spec"]["serviceName"] = json!("z");
-        assert_eq!(update(&new, &old, Features::default())[0].field, "spec");
+        assert_eq!(update(&new, &old, Features::V1_34)[0].field, "spec");
     }
 }

@@ -382,24 +382,21 @@ mod tests {
 
     #[test]
     fn indexed_job_requires_completions_and_max_failed_indexes() {
-        assert!(create(&job(json!({})), Features::default()).is_empty());
+        assert!(create(&job(json!({})), Features::V1_34).is_empty());
         assert_eq!(
-            fields(create(&job(json!({"completionMode": "Indexed"})), Features::default())),
+            fields(create(&job(json!({"completionMode": "Indexed"})), Features::V1_34)),
             ["spec.completions"]
         );
         let many = json!({"completionMode": "Indexed", "completions": 200_000, "backoffLimitPerIndex": 1});
-        assert_eq!(
-            fields(create(&job(many), Features::default())),
-            ["spec.maxFailedIndexes"]
-        );
+        assert_eq!(fields(create(&job(many), Features::V1_34)), ["spec.maxFailedIndexes"]);
     }
 
     #[test]
     fn suspended_job_may_change_scheduling_directives() {
         let (old, mut new) = (job(json!({"suspend": true})), job(json!({"suspend": true})));
         new["spec"]["template"]["spec"]["nodeSelector"] = json!({"a": "b"});
-        assert!(update(&new, &old, Features::default()).is_empty());
+        assert!(update(&new, &old, Features::V1_34).is_empty());
         let running = job(json!({"suspend": false}));
-        assert_eq!(fields(update(&new, &running, Features::default())), ["spec.template"]);
+        assert_eq!(fields(update(&new, &running, Features::V1_34)), ["spec.template"]);
     }
 }

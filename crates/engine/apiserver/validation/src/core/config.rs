@@ -163,7 +163,7 @@ mod tests {
     #[test]
     fn secret_type_determines_required_keys() {
         let fields = |secret: Value| -> Vec<String> {
-            create_secret(&secret, Features::default())
+            create_secret(&secret, Features::V1_34)
                 .into_iter()
                 .map(|e| e.field)
                 .collect()
@@ -175,7 +175,7 @@ mod tests {
         assert!(fields(json!({"type": "kubernetes.io/basic-auth", "data": {"password": ""}})).is_empty());
         let bad = json!({"type": "kubernetes.io/dockercfg", "data": {".dockercfg": "eHg="}});
         assert!(
-            create_secret(&bad, Features::default())[0]
+            create_secret(&bad, Features::V1_34)[0]
                 .message
                 .ends_with("invalid character 'x' looking for beginning of value")
         );
@@ -185,6 +185,6 @@ mod tests {
     fn immutable_config_map_cannot_change() {
         let old = json!({"immutable": true, "data": {"a": "b"}});
         let new = json!({"data": {"a": "c"}});
-        assert_eq!(update_config_map(&new, &old, Features::default()).len(), 2);
+        assert_eq!(update_config_map(&new, &old, Features::V1_34).len(), 2);
     }
 }

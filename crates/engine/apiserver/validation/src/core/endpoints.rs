@@ -123,8 +123,12 @@ mod tests {
             "ff02::1",
             "x",
         ] {
-            assert_eq!(Errors::of(|e| not_special(ip, &path, e)).len(), 1, "{ip}");
+            assert_eq!(
+                Errors::with(Features::V1_34, |e| not_special(ip, &path, e)).len(),
+                1,
+                "{ip}"
+            );
         }
-        assert!(Errors::of(|e| not_special("10.0.0.1", &path, e)).is_empty());
+        assert!(Errors::with(Features::V1_34, |e| not_special("10.0.0.1", &path, e)).is_empty());
     }
 }

@@ -312,7 +312,7 @@ mod tests {
     use serde_json::json;
 
     fn messages(limit: Value) -> Vec<String> {
-        create_range(&json!({"spec": {"limits": [limit]}}), Features::default())
+        create_range(&json!({"spec": {"limits": [limit]}}), Features::V1_34)
             .into_iter()
             .map(|e| format!("{}: {}", e.field, e.message))
             .collect()

@@ -117,15 +117,25 @@ pub(crate) fn quantity(name: &str, value: &Value, path: &Path, errors: &mut Erro
 #[cfg(test)]
 mod tests {
     use super::*;
+    use engenho_features::Features;
     use serde_json::json;
 
     #[test]
     fn resource_names_and_quantities_are_validated() {
         let path = Path::Root.child("r");
-        assert_eq!(Errors::of(|e| container_name("gpus", &path, e)).len(), 2);
-        assert_eq!(Errors::of(|e| container_name("storage", &path, e)).len(), 1);
-        assert!(Errors::of(|e| container_name("example.com/g", &path, e)).is_empty());
-        assert_eq!(Errors::of(|e| quantity("pods", &json!("1500m"), &path, e)).len(), 1);
-        assert_eq!(Errors::of(|e| quota_name("foo", &path, e)).len(), 2);
+        assert_eq!(
+            Errors::with(Features::V1_34, |e| container_name("gpus", &path, e)).len(),
+            2
+        );
+        assert_eq!(
+            Errors::with(Features::V1_34, |e| container_name("storage", &path, e)).len(),
+            1
+        );
+        assert!(Errors::with(Features::V1_34, |e| container_name("example.com/g", &path, e)).is_empty());
+        assert_eq!(
+            Errors::with(Features::V1_34, |e| quantity("pods", &json!("1500m"), &path, e)).len(),
+            1
+        );
+        assert_eq!(Errors::with(Features::V1_34, |e| quota_name("foo", &path, e)).len(), 2);
     }
 }

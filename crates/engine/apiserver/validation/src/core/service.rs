@@ -356,24 +356,21 @@ mod tests {
 
     #[test]
     fn service_type_restricts_fields() {
-        assert!(create(&service(json!({})), Features::default()).is_empty());
+        assert!(create(&service(json!({})), Features::V1_34).is_empty());
         let external = service(json!({"type": "ExternalName", "externalName": "a.b."}));
-        assert_eq!(fields(create(&external, Features::default())), ["spec.clusterIPs"]);
+        assert_eq!(fields(create(&external, Features::V1_34)), ["spec.clusterIPs"]);
         let node_port =
             service(json!({"ports": [{"port": 80, "protocol": "TCP", "targetPort": 80, "nodePort": 30000}]}));
-        assert_eq!(
-            fields(create(&node_port, Features::default())),
-            ["spec.ports[0].nodePort"]
-        );
+        assert_eq!(fields(create(&node_port, Features::V1_34)), ["spec.ports[0].nodePort"]);
         let range = service(json!({"loadBalancerSourceRanges": ["x"]}));
         let expected = ["spec.LoadBalancerSourceRanges", "spec.LoadBalancerSourceRanges[0]"];
-        assert_eq!(fields(create(&range, Features::default())), expected);
+        assert_eq!(fields(create(&range, Features::V1_34)), expected);
     }
 
     #[test]
     fn cluster_ip_is_immutable() {
         let moved = service(json!({"clusterIP": "10.0.0.2", "clusterIPs": ["10.0.0.2"]}));
-        let errors = update(&moved, &service(json!({})), Features::default());
+        let errors = update(&moved, &service(json!({})), Features::V1_34);
         assert_eq!(fields(errors), ["spec.clusterIPs[0]"]);
     }
 }

@@ -113,12 +113,12 @@ mod tests {
 
     #[test]
     fn service_cidr_allows_one_cidr_per_family() {
-        assert!(create_service_cidr(&cidrs(&["10.0.0.0/16", "fd00::/64"]), Features::default()).is_empty());
+        assert!(create_service_cidr(&cidrs(&["10.0.0.0/16", "fd00::/64"]), Features::V1_34).is_empty());
         assert_eq!(
-            create_service_cidr(&cidrs(&["10.0.0.0/16", "10.1.0.0/16"]), Features::default()).len(),
+            create_service_cidr(&cidrs(&["10.0.0.0/16", "10.1.0.0/16"]), Features::V1_34).len(),
             1
         );
-        let three = create_service_cidr(&cidrs(&["10.0.0.0/16", "fd00::/64", "fd01::/64"]), Features::default());
+        let three = create_service_cidr(&cidrs(&["10.0.0.0/16", "fd00::/64", "fd01::/64"]), Features::V1_34);
         assert!(
             three[0]
                 .message
@@ -129,19 +129,19 @@ mod tests {
     #[test]
     fn service_cidr_update_may_only_add_second_family() {
         let one = cidrs(&["10.0.0.0/16"]);
-        assert!(update_service_cidr(&cidrs(&["10.0.0.0/16", "fd00::/64"]), &one, Features::default()).is_empty());
+        assert!(update_service_cidr(&cidrs(&["10.0.0.0/16", "fd00::/64"]), &one, Features::V1_34).is_empty());
         assert_eq!(
-            update_service_cidr(&cidrs(&["10.1.0.0/16"]), &one, Features::default())[0].field,
+            update_service_cidr(&cidrs(&["10.1.0.0/16"]), &one, Features::V1_34)[0].field,
             "spec.cidrs[0]"
         );
-        assert_eq!(update_service_cidr(&json!({}), &one, Features::default()).len(), 1);
+        assert_eq!(update_service_cidr(&json!({}), &one, Features::V1_34).len(), 1);
     }
 
     #[test]
     fn ip_address_parent_ref_is_immutable() {
         let address = |name: &str| json!({"spec": {"parentRef": {"resource": "services", "name": name}}});
-        assert!(create_ip_address(&address("a"), Features::default()).is_empty());
-        let errors = update_ip_address(&address("b"), &address("a"), Features::default());
+        assert!(create_ip_address(&address("a"), Features::V1_34).is_empty());
+        let errors = update_ip_address(&address("b"), &address("a"), Features::V1_34);
         assert!(
             errors[0]
                 .message

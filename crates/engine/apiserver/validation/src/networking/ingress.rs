@@ -282,11 +282,11 @@ mod tests {
 
     #[test]
     fn minimal_ingress_is_valid() {
-        assert!(create(&ingress("a.example.com", "/x", "Prefix", "s"), Features::default()).is_empty());
+        assert!(create(&ingress("a.example.com", "/x", "Prefix", "s"), Features::V1_34).is_empty());
         assert!(
             create(
                 &ingress("*.example.com", "", "ImplementationSpecific", "s"),
-                Features::default()
+                Features::V1_34
             )
             .is_empty()
         );
@@ -294,7 +294,7 @@ mod tests {
 
     #[test]
     fn paths_and_hosts_are_checked() {
-        let errors = create(&ingress("10.0.0.1", "a/../b/.", "Exact", "S"), Features::default());
+        let errors = create(&ingress("10.0.0.1", "a/../b/.", "Exact", "S"), Features::V1_34);
         let fields: Vec<&str> = errors.iter().map(|e| e.field.as_str()).collect();
         let path = "spec.rules[0].http.paths[0].path";
         let service = "spec.rules[0].http.paths[0].backend.service.name";
@@ -304,7 +304,7 @@ mod tests {
     #[test]
     fn update_tolerates_existing_relaxed_service_name() {
         let old = ingress("a.b", "/", "Prefix", "1a");
-        assert!(update(&old, &old, Features::default()).is_empty());
-        assert_eq!(create(&old, Features::default()).len(), 1);
+        assert!(update(&old, &old, Features::V1_34).is_empty());
+        assert_eq!(create(&old, Features::V1_34).len(), 1);
     }
 }

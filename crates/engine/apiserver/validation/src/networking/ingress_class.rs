@@ -80,9 +80,9 @@ mod tests {
     #[test]
     fn controller_is_domain_prefixed_and_immutable() {
         let class = |controller: &str| json!({"spec": {"controller": controller}});
-        assert!(create(&class("example.com/ingress"), Features::default()).is_empty());
-        assert_eq!(create(&class("plain"), Features::default()).len(), 1);
-        assert_eq!(update(&class("a.b/c"), &class("a.b/d"), Features::default()).len(), 1);
+        assert!(create(&class("example.com/ingress"), Features::V1_34).is_empty());
+        assert_eq!(create(&class("plain"), Features::V1_34).len(), 1);
+        assert_eq!(update(&class("a.b/c"), &class("a.b/d"), Features::V1_34).len(), 1);
     }
 
     #[test]
@@ -95,7 +95,7 @@ mod tests {
                 .extend(extra.as_object().unwrap().clone());
             create(
                 &json!({"spec": {"controller": "a.b/c", "parameters": parameters}}),
-                Features::default(),
+                Features::V1_34,
             )
         };
         assert!(parameters(json!({"scope": "Cluster"})).is_empty());

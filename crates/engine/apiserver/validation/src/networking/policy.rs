@@ -200,10 +200,10 @@ mod tests {
 
     #[test]
     fn except_must_be_strict_subset_of_cidr() {
-        assert!(create(&with_block("10.0.0.0/8", "10.1.0.0/16"), Features::default()).is_empty());
+        assert!(create(&with_block("10.0.0.0/8", "10.1.0.0/16"), Features::V1_34).is_empty());
         for except in ["10.0.0.0/8", "11.0.0.0/16", "fd00::/64"] {
             assert_eq!(
-                create(&with_block("10.0.0.0/8", except), Features::default()).len(),
+                create(&with_block("10.0.0.0/8", except), Features::V1_34).len(),
                 1,
                 "{except}"
             );
@@ -213,13 +213,13 @@ mod tests {
     #[test]
     fn update_reports_new_invalid_cidr_twice_and_old_one_once() {
         let bad = with_block("10.0.0.0/99", "10.0.0.0/16");
-        assert_eq!(update(&bad, &json!({}), Features::default()).len(), 2);
-        assert_eq!(update(&bad, &bad, Features::default()).len(), 1);
+        assert_eq!(update(&bad, &json!({}), Features::V1_34).len(), 2);
+        assert_eq!(update(&bad, &bad, Features::V1_34).len(), 1);
     }
 
     #[test]
     fn end_port_requires_lower_numeric_port() {
-        let ports = |port: Value| create(&json!({"spec": {"egress": [{"ports": [port]}]}}), Features::default()).len();
+        let ports = |port: Value| create(&json!({"spec": {"egress": [{"ports": [port]}]}}), Features::V1_34).len();
         assert_eq!(ports(json!({"port": 80, "endPort": 90})), 0);
         assert_eq!(ports(json!({"port": 80, "endPort": 70})), 1);
         assert_eq!(ports(json!({"port": "web", "endPort": 70})), 1);

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use engenho_apimachinery::json::{given, items, optional_text};
 use engenho_apimachinery::quantity::Quantity;
 use engenho_apimachinery::quote::go_quoted;
+use engenho_features::Features;
 use serde_json::Value;
 
 use crate::errors::Errors;
@@ -16,7 +17,7 @@ const TWO_POLICIES: &str =
 const NOT_NORMALIZED: &str = "uid must be in RFC 4122 normalized form, `xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx` with lowercase hexadecimal characters";
 
 /// Validates the `requestPolicy` of a capacity. `is_shared` is the device's `allowMultipleAllocations`.
-pub(super) fn request_policy(capacity: &Value, is_shared: bool, path: &Path) -> Vec<FieldError> {
+pub(super) fn request_policy(capacity: &Value, is_shared: bool, path: &Path, features: Features) -> Vec<FieldError> {
     let policy = &capacity["requestPolicy"];
     if given(policy) && !is_shared {
         return vec![FieldError::forbidden(path, "allowMultipleAllocations must be true")];
@@ -28,7 +29,7 @@ pub(super) fn request_policy(capacity: &Value, is_shared: bool, path: &Path) -> 
         (true, true) => "validRange",
     };
     let total = Quantity::of(&capacity["value"]);
-    Errors::of(|errors| match optional(&policy["default"]) {
+    Errors::with(features, |errors| match optional(&policy["default"]) {
         None => errors.required(path.child("default"), &format!("required when {key} is defined")),
         Some(default) if key == "validRange" => range(&policy[key], default, total, &path.child(key), errors),
         Some(default) => values(&policy[key], default, total, &path.child(key), errors),

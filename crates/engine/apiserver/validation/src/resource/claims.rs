@@ -70,7 +70,9 @@ fn immutable_spec(new: &Value, old: &Value, shape: &Shape) -> Errors {
 fn template(template: &Value, stored: bool, features: Features) -> Errors {
     let path = Path::Root.child("spec");
     let metadata = path.child("metadata");
-    let mut errors = crate::errors::Errors::of(|errors| template_metadata(&template["metadata"], &metadata, errors));
+    let mut errors = crate::errors::Errors::with(features, |errors| {
+        template_metadata(&template["metadata"], &metadata, errors)
+    });
     errors.extend(spec(&template["spec"], stored, &path.child("spec"), features));
     errors
 }
@@ -230,7 +232,7 @@ mod tests {
 
     #[test]
     fn device_request_fields_are_validated() {
-        assert_eq!(create(&exactly(json!({})), Features::default()), []);
+        assert_eq!(create(&exactly(json!({})), Features::V1_34), []);
         for bad in [
             json!({"deviceClassName": ""}),
             json!({"allocationMode": "X"}),
@@ -240,16 +242,16 @@ mod tests {
             json!({"selectors": [{"cel": {"expression": "device.nope"}}]}),
             json!({"tolerations": [{"operator": "Exists", "value": "x"}]}),
         ] {
-            assert_eq!(create(&exactly(bad.clone()), Features::default()).len(), 1, "{bad}");
+            assert_eq!(create(&exactly(bad.clone()), Features::V1_34).len(), 1, "{bad}");
         }
-        assert_eq!(create(&claim(json!({"name": "r"})), Features::default()).len(), 1);
+        assert_eq!(create(&claim(json!({"name": "r"})), Features::V1_34).len(), 1);
     }
 
     #[test]
     fn spec_is_immutable() {
         let (old, new) = (exactly(json!({})), exactly(json!({"count": 2})));
-        assert!(update(&old, &old, Features::default()).is_empty());
-        let message = &update(&new, &old, Features::default())[0].message;
+        assert!(update(&old, &old, Features::V1_34).is_empty());
+        let message = &update(&new, &old, Features::V1_34)[0].message;
         assert!(
             message.starts_with(r#"Invalid value: {"Devices":{"Requests":[{"Name":"r","Exactly":{"DeviceClassName":"dc","Selectors":null,"#),
             "{message}"
@@ -260,7 +262,7 @@ mod tests {
     fn template_labels_are_validated() {
         let template = json!({"spec": {"metadata": {"labels": {"a": "b c"}}, "spec": exactly(json!({}))["spec"]}});
         assert_eq!(
-            create_template(&template, Features::default())[0].field,
+            create_template(&template, Features::V1_34)[0].field,
             "spec.metadata.labels"
         );
     }

@@ -62,30 +62,30 @@ mod tests {
     fn opaque_config_and_extended_resource_name_are_validated() {
         let config = json!([{"opaque": {"driver": "d.example.com", "parameters": {}}}]);
         let class = json!({"spec": {"config": config, "extendedResourceName": "example.com/gpu"}});
-        assert_eq!(create(&class, Features::default()), []);
+        assert_eq!(create(&class, Features::V1_34), []);
         let bad = json!({"spec": {"config": [{}, {"opaque": {"parameters": 5}}], "extendedResourceName": "cpu"}});
-        assert_eq!(create(&bad, Features::default()).len(), 5);
-        assert!(update(&class, &class, Features::default()).is_empty());
+        assert_eq!(create(&bad, Features::V1_34).len(), 5);
+        assert!(update(&class, &class, Features::V1_34).is_empty());
     }
 
     #[test]
     fn new_selectors_must_compile_within_the_cost_limit() {
         let class = |expression: &str| json!({"spec": {"selectors": [{"cel": {"expression": expression}}]}});
         let good = class("device.attributes['dra.example.com'].model == 'a100'");
-        assert_eq!(create(&good, Features::default()), []);
+        assert_eq!(create(&good, Features::V1_34), []);
         let bad = class("device.driver");
-        let errors = create(&bad, Features::default());
+        let errors = create(&bad, Features::V1_34);
         assert_eq!(errors[0].field, "spec.selectors[0].cel.expression");
         assert!(
             errors[0]
                 .message
                 .ends_with("must evaluate to bool or the unknown type, not string")
         );
-        assert!(!update(&bad, &good, Features::default()).is_empty());
-        assert_eq!(update(&bad, &bad, Features::default()), []);
+        assert!(!update(&bad, &good, Features::V1_34).is_empty());
+        assert_eq!(update(&bad, &bad, Features::V1_34), []);
         let nested = format!("{}true{}", "device.attributes.all(x, ".repeat(4), ")".repeat(4));
         assert_eq!(
-            create(&class(&nested), Features::default())[0].message,
+            create(&class(&nested), Features::V1_34)[0].message,
             "Forbidden: too complex, exceeds cost limit"
         );
     }

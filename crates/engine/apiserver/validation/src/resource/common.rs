@@ -332,26 +332,26 @@ mod tests {
     #[test]
     fn attribute_names_are_validated() {
         let path = Path::Root.child("a");
-        assert!(full_attribute_name("a.b/model", &path, Features::default()).is_empty());
+        assert!(full_attribute_name("a.b/model", &path, Features::V1_34).is_empty());
         assert_eq!(
-            full_attribute_name("x", &path, Features::default())[0].message,
+            full_attribute_name("x", &path, Features::V1_34)[0].message,
             "Invalid value: \"x\": must include a domain"
         );
         assert_eq!(
-            attribute_name("1-", &path, Features::default())[0].reason,
+            attribute_name("1-", &path, Features::V1_34)[0].reason,
             "FieldValueInvalid"
         );
-        assert_eq!(attribute_name("/", &path, Features::default()).len(), 2);
+        assert_eq!(attribute_name("/", &path, Features::V1_34).len(), 2);
     }
 
     #[test]
     fn binding_conditions_require_distinct_failure_conditions() {
         let path = Path::Root.child("d");
         assert_eq!(
-            binding_conditions(&json!({"bindingConditions": ["a"]}), &path, Features::default()).len(),
+            binding_conditions(&json!({"bindingConditions": ["a"]}), &path, Features::V1_34).len(),
             1
         );
         let both = json!({"bindingConditions": ["a", "a"], "bindingFailureConditions": ["a"]});
-        assert_eq!(binding_conditions(&both, &path, Features::default()).len(), 2);
+        assert_eq!(binding_conditions(&both, &path, Features::V1_34).len(), 2);
     }
 }

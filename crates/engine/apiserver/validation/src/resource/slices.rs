@@ -78,7 +78,7 @@ fn spec(spec: &Value, old: Option<&Value>, features: Features) -> Errors {
             errors.extend(immutable(&spec[key], &old[key], &path.child(key)));
         }
     }
-    errors.extend(nodes(spec, &path));
+    errors.extend(nodes(spec, &path, features));
     if given(&spec["sharedCounters"]) && given(&spec["devices"]) {
         let detail = "only one of `sharedCounters` or `devices` is allowed";
         errors.push(FieldError::invalid(path, "", detail));
@@ -110,7 +110,7 @@ fn spec(spec: &Value, old: Option<&Value>, features: Features) -> Errors {
 }
 
 /// Checks that exactly one of the node selection fields is set.
-fn nodes(spec: &Value, path: &Path<'_>) -> Errors {
+fn nodes(spec: &Value, path: &Path<'_>, features: Features) -> Errors {
     let mut errors = Errors::new();
     let mut set = Vec::new();
     match optional_text(&spec["nodeName"]) {
@@ -128,7 +128,7 @@ fn nodes(spec: &Value, path: &Path<'_>) -> Errors {
     if given(selector) {
         set.push("`nodeSelector`");
         let at = path.child("nodeSelector");
-        errors.extend(crate::errors::Errors::of(|errors| {
+        errors.extend(crate::errors::Errors::with(features, |errors| {
             node_selector(selector, false, &at, errors)
         }));
         if items(&selector["nodeSelectorTerms"]).len() != 1 {
@@ -192,7 +192,7 @@ fn device(device: &Value, per_device: bool, path: &Path<'_>, features: Features)
             errors.extend(attribute_name(key, &key_path, features));
             errors.extend(match field {
                 "attributes" => attribute(value, &at, features),
-                _ => request_policy(value, is_shared, &at.child("requestPolicy")),
+                _ => request_policy(value, is_shared, &at.child("requestPolicy"), features),
             });
         }
     }
@@ -209,12 +209,12 @@ fn device(device: &Value, per_device: bool, path: &Path<'_>, features: Features)
         &at,
         |one, at| counters(one, "counterSet", at),
     ));
-    errors.extend(device_nodes(device, per_device, path));
+    errors.extend(device_nodes(device, per_device, path, features));
     errors.extend(binding_conditions(device, path, features));
     errors
 }
 
-fn device_nodes(device: &Value, per_device: bool, path: &Path<'_>) -> Errors {
+fn device_nodes(device: &Value, per_device: bool, path: &Path<'_>, features: Features) -> Errors {
     let mut errors = Errors::new();
     if !per_device {
         if ["nodeName", "nodeSelector", "allNodes"]
@@ -239,7 +239,7 @@ fn device_nodes(device: &Value, per_device: bool, path: &Path<'_>) -> Errors {
     if given(selector) {
         set.push("`nodeSelector`");
         let at = path.child("nodeSelector");
-        errors.extend(crate::errors::Errors::of(|errors| {
+        errors.extend(crate::errors::Errors::with(features, |errors| {
             node_selector(selector, false, &at, errors)
         }));
     }
@@ -343,21 +343,21 @@ mod tests {
     #[test]
     fn attribute_requires_exactly_one_valid_value() {
         let device = |attribute: Value| slice(json!({"devices": [{"name": "a", "attributes": {"x": attribute}}]}));
-        assert_eq!(create(&device(json!({"int": 1})), Features::default()), []);
+        assert_eq!(create(&device(json!({"int": 1})), Features::V1_34), []);
         for bad in [json!({}), json!({"int": 1, "bool": true}), json!({"version": "1.02.3"})] {
-            assert_eq!(create(&device(bad.clone()), Features::default()).len(), 1, "{bad}");
+            assert_eq!(create(&device(bad.clone()), Features::V1_34).len(), 1, "{bad}");
         }
     }
 
     #[test]
     fn exactly_one_node_selection_is_required_and_driver_is_immutable() {
-        assert_eq!(create(&slice(json!({"nodeName": "n"})), Features::default()).len(), 1);
-        assert_eq!(create(&slice(json!({"allNodes": false})), Features::default()).len(), 2);
+        assert_eq!(create(&slice(json!({"nodeName": "n"})), Features::V1_34).len(), 1);
+        assert_eq!(create(&slice(json!({"allNodes": false})), Features::V1_34).len(), 2);
         assert_eq!(
             update(
                 &slice(json!({"driver": "e.example.com"})),
                 &slice(json!({})),
-                Features::default()
+                Features::V1_34
             )
             .len(),
             1

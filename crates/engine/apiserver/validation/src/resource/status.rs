@@ -129,7 +129,7 @@ fn allocated(allocation: &Value, names: &Names<'_>, path: &Path<'_>, features: F
     if given(&allocation["nodeSelector"]) {
         let at = path.child("nodeSelector");
         let rule = |errors: &mut _| node_selector(&allocation["nodeSelector"], false, &at, errors);
-        errors.extend(crate::errors::Errors::of(rule));
+        errors.extend(crate::errors::Errors::with(features, rule));
     }
     errors
 }
@@ -244,14 +244,9 @@ mod tests {
     fn allocation_is_immutable() {
         let none = claim(json!({}));
         let one = claim(json!({"allocation": allocation("a")}));
-        assert_eq!(update(&one, &none, Features::default()), []);
+        assert_eq!(update(&one, &none, Features::V1_34), []);
         assert_eq!(
-            update(
-                &claim(json!({"allocation": allocation("b")})),
-                &one,
-                Features::default()
-            )
-            .len(),
+            update(&claim(json!({"allocation": allocation("b")})), &one, Features::V1_34).len(),
             1
         );
     }
@@ -260,16 +255,11 @@ mod tests {
     fn reservation_and_device_status_require_allocation() {
         let consumer = json!({"resource": "pods", "name": "n", "uid": "u"});
         assert_eq!(
-            update(
-                &claim(json!({"reservedFor": [consumer]})),
-                &json!({}),
-                Features::default()
-            )
-            .len(),
+            update(&claim(json!({"reservedFor": [consumer]})), &json!({}), Features::V1_34).len(),
             1
         );
         let device = json!({"driver": "d.example.com", "pool": "p", "device": "z"});
         let reported = claim(json!({"allocation": allocation("a"), "devices": [device]}));
-        assert_eq!(update(&reported, &reported, Features::default()).len(), 1);
+        assert_eq!(update(&reported, &reported, Features::V1_34).len(), 1);
     }
 }

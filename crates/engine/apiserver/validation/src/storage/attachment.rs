@@ -135,9 +135,9 @@ mod tests {
 
     #[test]
     fn spec_is_immutable() {
-        assert!(create(&attachment("n"), Features::default()).is_empty());
+        assert!(create(&attachment("n"), Features::V1_34).is_empty());
         assert_eq!(
-            update(&attachment("z"), &attachment("n"), Features::default())[0].message,
+            update(&attachment("z"), &attachment("n"), Features::V1_34)[0].message,
             r#"Invalid value: {"Attacher":"a.example.com","Source":{"PersistentVolumeName":"pv","InlineVolumeSpec":null},"NodeName":"z"}: field is immutable"#
         );
     }
@@ -146,11 +146,11 @@ mod tests {
     fn exactly_one_valid_source_is_required() {
         let mut both = attachment("n");
         both["spec"]["source"]["inlineVolumeSpec"] = json!({});
-        assert_eq!(create(&both, Features::default()).len(), 1);
+        assert_eq!(create(&both, Features::V1_34).len(), 1);
         let inline = json!({"spec": {"source": {"inlineVolumeSpec": {"capacity": {"a": "1"}}}}});
         let field = "spec.source.inlineVolumeSpec.capacity";
         assert!(
-            create(&inline, Features::default())
+            create(&inline, Features::V1_34)
                 .iter()
                 .any(|error| error.field == field)
         );

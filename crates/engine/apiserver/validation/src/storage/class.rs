@@ -154,11 +154,11 @@ mod tests {
 
     #[test]
     fn provisioner_and_binding_mode_are_immutable() {
-        assert!(create(&class(), Features::default()).is_empty());
+        assert!(create(&class(), Features::V1_34).is_empty());
         let mut new = class();
         new["provisioner"] = json!("b");
         new["volumeBindingMode"] = json!("WaitForFirstConsumer");
-        let errors = update(&new, &class(), Features::default());
+        let errors = update(&new, &class(), Features::V1_34);
         assert_eq!(errors[0].message, "Forbidden: updates to provisioner are forbidden.");
         assert_eq!(
             errors[1].message,

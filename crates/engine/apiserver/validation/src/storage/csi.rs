@@ -225,22 +225,22 @@ mod tests {
         let spec =
             json!({"attachRequired": true, "podInfoOnMount": false, "storageCapacity": false, "seLinuxMount": false});
         let driver = json!({"spec": spec});
-        assert!(create_driver(&driver, Features::default()).is_empty());
+        assert!(create_driver(&driver, Features::V1_34).is_empty());
         let mut new = driver.clone();
         new["spec"]["attachRequired"] = json!(false);
         assert_eq!(
-            update_driver(&new, &driver, Features::default())[0].field,
+            update_driver(&new, &driver, Features::V1_34)[0].field,
             "spec.attachedRequired"
         );
-        assert_eq!(create_driver(&json!({}), Features::default()).len(), 4);
+        assert_eq!(create_driver(&json!({}), Features::V1_34).len(), 4);
     }
 
     #[test]
     fn csi_node_driver_entry_is_immutable() {
         let node = |id: &str| json!({"spec": {"drivers": [{"name": "d", "nodeID": id}]}});
-        assert!(update_node(&node("a"), &node("a"), Features::default()).is_empty());
+        assert!(update_node(&node("a"), &node("a"), Features::V1_34).is_empty());
         assert_eq!(
-            update_node(&node("b"), &node("a"), Features::default())[0].message,
+            update_node(&node("b"), &node("a"), Features::V1_34)[0].message,
             r#"Invalid value: {"Name":"d","NodeID":"b","TopologyKeys":null,"Allocatable":null}: field is immutable"#
         );
     }
@@ -248,6 +248,6 @@ mod tests {
     #[test]
     fn negative_capacity_is_rejected() {
         let capacity = json!({"storageClassName": "a", "capacity": "-1"});
-        assert_eq!(create_capacity(&capacity, Features::default()).len(), 1);
+        assert_eq!(create_capacity(&capacity, Features::V1_34).len(), 1);
     }
 }

@@ -44,7 +44,7 @@ fn look(metrics: Value, current: i32, samples: Vec<Result<Sample, String>>) -> D
         current,
         existing: current,
         pods: &pods,
-        features: Features::default(),
+        features: Features::V1_34,
         now: NOW,
     };
     decide(view, Input::Samples(samples), &mut History::default())

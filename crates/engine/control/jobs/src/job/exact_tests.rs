@@ -151,7 +151,7 @@ impl World {
             deleted_failures: &[],
             now: self.now,
         });
-        let (step, status_plan) = (plan::step(&tally), settle(&tally, Features::default()));
+        let (step, status_plan) = (plan::step(&tally), settle(&tally, Features::V1_34));
         if let Some(event) = meanwhile {
             self.happen(event);
         }

@@ -43,7 +43,7 @@ fn pod(text: &str) -> Arc<Pod> {
 }
 
 fn look(spec: Value, status: Value, pods: &[&str]) -> (Step, StatusPlan) {
-    look_with(Features::default(), spec, status, pods)
+    look_with(Features::V1_34, spec, status, pods)
 }
 
 fn look_with(features: Features, spec: Value, status: Value, pods: &[&str]) -> (Step, StatusPlan) {

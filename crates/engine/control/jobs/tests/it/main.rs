@@ -17,7 +17,7 @@ const JOBS: &str = "/apis/batch/v1/namespaces/ns/jobs";
 
 /// Bootstraps a cluster with the namespace `ns`, and starts the controllers.
 async fn world() -> (World, Term) {
-    world_with(Features::default()).await
+    world_with(Features::V1_34).await
 }
 
 /// Like [`world`], with these features.

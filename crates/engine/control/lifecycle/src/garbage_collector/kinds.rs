@@ -82,6 +82,7 @@ impl OwnerResolver for Kinds {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use engenho_features::KubernetesVersion;
 
     fn reference(api_version: &str, kind: &str) -> OwnerReference {
         OwnerReference {
@@ -94,7 +95,7 @@ mod tests {
 
     #[test]
     fn owner_references_resolve_to_storage_keys() {
-        let kinds = Kinds::new(Arc::new(Catalog::builtin().clone()));
+        let kinds = Kinds::new(Arc::new(Catalog::for_version(KubernetesVersion::V1_34).clone()));
         let at = |id: &str| OwnerLocation::At(id.into());
         let cases = [
             ("apps/v1", "ReplicaSet", "ns", at("apps/replicasets/ns/a")),

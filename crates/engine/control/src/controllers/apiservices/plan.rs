@@ -178,6 +178,7 @@ pub(super) fn with_condition(api_service: &Value, availability: &Availability, n
 #[cfg(test)]
 mod tests {
     use super::*;
+    use engenho_features::KubernetesVersion;
 
     fn definition(group: &str, versions: &[(&str, bool)]) -> Value {
         let versions = versions
@@ -188,7 +189,7 @@ mod tests {
 
     #[test]
     fn custom_groups_are_registered() {
-        let builtin = Catalog::builtin();
+        let builtin = Catalog::for_version(KubernetesVersion::V1_34);
         let definitions = [
             definition("e.org", &[("v1", true), ("v0", false)]),
             definition("apps", &[("v1", true)]),

@@ -170,10 +170,11 @@ pub(super) fn needs_deletion(object: &Value) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use engenho_features::KubernetesVersion;
 
     #[test]
     fn each_storage_prefix_is_listed_once() {
-        let resources = resources(Catalog::builtin());
+        let resources = resources(Catalog::for_version(KubernetesVersion::V1_34));
         let count = |plural: &str| resources.iter().filter(|r| r.plural == plural).count();
         assert_eq!(
             (count("pods"), count("events"), count("deployments"), count("secrets")),

@@ -62,7 +62,7 @@ fn decide(deployment: &Deployment, sets: Vec<Arc<ReplicaSet>>, now_s: u64) -> Pl
         deployment,
         sets,
         has_pods: &|set| set.status.as_ref().unwrap().replicas > 0,
-        features: Features::default(),
+        features: Features::V1_34,
         now_unix_ms: now_s * 1000,
     })
 }

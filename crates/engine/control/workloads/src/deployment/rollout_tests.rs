@@ -104,7 +104,7 @@ impl World {
             deployment: &self.deployment,
             sets: self.sets.values().cloned().map(Arc::new).collect(),
             has_pods: &|_| false,
-            features: Features::default(),
+            features: Features::V1_34,
             now_unix_ms: self.now_s * 1000,
         });
         for write in plan.writes {

@@ -19,7 +19,7 @@ const NOW: &str = "2023-11-14T22:13:20Z";
 
 /// Bootstraps a cluster with the namespace `ns`, and starts the controllers.
 async fn world() -> (World, Term) {
-    world_with(Features::default()).await
+    world_with(Features::V1_34).await
 }
 
 /// Like [`world`], with these features.

@@ -266,11 +266,12 @@ fn dns_subdomain_prefix(name: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use engenho_features::Features;
     use serde_json::json;
 
     fn found(reference: Value) -> Vec<String> {
         let path = Path::Root.child("fieldRef");
-        Errors::of(|e| field_reference(&reference, &ENV_FIELDS, &path, e))
+        Errors::with(Features::V1_34, |e| field_reference(&reference, &ENV_FIELDS, &path, e))
             .into_iter()
             .map(|e| format!("{}: {}", e.field, e.message))
             .collect()
@@ -293,8 +294,11 @@ mod tests {
     fn divisor_must_suit_resource() {
         let path = Path::Root.child("r");
         let wrong = json!({"resource": "limits.cpu", "divisor": "2"});
-        assert_eq!(Errors::of(|e| resource_reference(&wrong, false, &path, e)).len(), 1);
+        assert_eq!(
+            Errors::with(Features::V1_34, |e| resource_reference(&wrong, false, &path, e)).len(),
+            1
+        );
         let right = json!({"resource": "limits.memory", "divisor": "1Mi"});
-        assert!(Errors::of(|e| resource_reference(&right, false, &path, e)).is_empty());
+        assert!(Errors::with(Features::V1_34, |e| resource_reference(&right, false, &path, e)).is_empty());
     }
 }

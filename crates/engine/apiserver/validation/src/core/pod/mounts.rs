@@ -142,6 +142,7 @@ pub(super) fn devices(container: &Value, volumes: &Volumes, path: &Path, errors:
 #[cfg(test)]
 mod tests {
     use super::*;
+    use engenho_features::Features;
     use serde_json::json;
 
     #[test]
@@ -153,7 +154,7 @@ mod tests {
         let volume = json!({"emptyDir": {}});
         let volumes = Volumes::from([("v", &volume)]);
         let path = Path::Root.child("m");
-        let fields: Vec<String> = Errors::of(|e| mounts(&container, &volumes, &path, e))
+        let fields: Vec<String> = Errors::with(Features::V1_34, |e| mounts(&container, &volumes, &path, e))
             .into_iter()
             .map(|e| e.field)
             .collect();

@@ -116,13 +116,14 @@ fn sleep(action: &Value, grace: Option<i64>, path: &Path, errors: &mut Errors) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use engenho_features::Features;
     use serde_json::json;
 
     #[test]
     fn probe_requires_exactly_one_handler() {
         let path = Path::Root.child("c");
         let container = json!({"livenessProbe": {"successThreshold": 2, "exec": {}, "grpc": {"port": 1}}});
-        let fields: Vec<String> = Errors::of(|e| all(&container, None, &path, e))
+        let fields: Vec<String> = Errors::with(Features::V1_34, |e| all(&container, None, &path, e))
             .into_iter()
             .map(|e| e.field)
             .collect();

@@ -259,9 +259,8 @@ mod tests {
 
     #[test]
     fn qos_class_follows_requests_and_limits() {
-        let of = |resources: Value| {
-            quality_of_service(&json!({"containers": [{"resources": resources}]}), Features::default())
-        };
+        let of =
+            |resources: Value| quality_of_service(&json!({"containers": [{"resources": resources}]}), Features::V1_34);
         assert_eq!(of(json!({})), "BestEffort");
         assert_eq!(of(json!({"requests": {"cpu": "1"}})), "Burstable");
         let both = json!({"cpu": "1", "memory": "1Gi"});

@@ -200,14 +200,17 @@ fn aggregate(spec: &Value, list: &str) -> Amounts {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use engenho_features::Features;
     use serde_json::json;
 
     fn messages(resources: Value) -> Vec<String> {
         let path = Path::Root.child("r");
-        Errors::of(|e| container(&resources, &[], Options::default(), &path, e))
-            .into_iter()
-            .map(|e| format!("{}: {}", e.field, e.message))
-            .collect()
+        Errors::with(Features::V1_34, |e| {
+            container(&resources, &[], Options::default(), &path, e)
+        })
+        .into_iter()
+        .map(|e| format!("{}: {}", e.field, e.message))
+        .collect()
     }
 
     #[test]

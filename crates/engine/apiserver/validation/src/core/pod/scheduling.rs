@@ -296,10 +296,14 @@ fn spread_keys(constraint: &Value, path: &Path, errors: &mut Errors) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use engenho_features::Features;
     use serde_json::json;
 
     fn found(check: impl FnOnce(&mut Errors)) -> Vec<String> {
-        Errors::of(check).into_iter().map(|e| e.field).collect()
+        Errors::with(Features::V1_34, check)
+            .into_iter()
+            .map(|e| e.field)
+            .collect()
     }
 
     #[test]

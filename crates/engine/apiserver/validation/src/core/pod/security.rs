@@ -211,6 +211,7 @@ pub(super) fn host_sysctl(name: &str, network: bool, ipc: bool) -> Option<&'stat
 #[cfg(test)]
 mod tests {
     use super::*;
+    use engenho_features::Features;
     use serde_json::json;
 
     #[test]
@@ -225,7 +226,7 @@ mod tests {
     fn privilege_escalation_conflict_prints_whole_context() {
         let context = json!({"privileged": true, "allowPrivilegeEscalation": false});
         let path = Path::Root.child("sc");
-        let errors = Errors::of(|e| container(&context, true, &path, e));
+        let errors = Errors::with(Features::V1_34, |e| container(&context, true, &path, e));
         assert!(
             errors[0]
                 .message

@@ -277,8 +277,8 @@ mod tests {
         let old = pod(json!({"activeDeadlineSeconds": 9}));
         let mut new = pod(json!({"activeDeadlineSeconds": 3, "tolerations": [{"key": "k", "operator": "Exists"}]}));
         new["spec"]["containers"][0]["image"] = json!("other");
-        assert!(update(&new, &old, Features::default()).is_empty());
-        let later = update(&pod(json!({"activeDeadlineSeconds": 10})), &old, Features::default());
+        assert!(update(&new, &old, Features::V1_34).is_empty());
+        let later = update(&pod(json!({"activeDeadlineSeconds": 10})), &old, Features::V1_34);
         assert_eq!(later[0].field, "spec.activeDeadlineSeconds");
     }
 
@@ -287,7 +287,7 @@ mod tests {
         let errors = update(
             &pod(json!({"restartPolicy": "Never"})),
             &pod(json!({})),
-            Features::default(),
+            Features::V1_34,
         );
         assert_eq!(errors.len(), 1);
         assert!(
@@ -301,8 +301,8 @@ mod tests {
     fn gated_pod_may_only_add_to_node_selector() {
         let old = pod(json!({"schedulingGates": [{"name": "g"}], "nodeSelector": {"a": "b"}}));
         let narrowed = pod(json!({"schedulingGates": [{"name": "g"}], "nodeSelector": {"a": "b", "c": "d"}}));
-        assert!(update(&narrowed, &old, Features::default()).is_empty());
+        assert!(update(&narrowed, &old, Features::V1_34).is_empty());
         let moved = pod(json!({"schedulingGates": [{"name": "g"}], "nodeSelector": {"a": "x"}}));
-        assert_eq!(update(&moved, &old, Features::default())[0].field, "spec.nodeSelector");
+        assert_eq!(update(&moved, &old, Features::V1_34)[0].field, "spec.nodeSelector");
     }
 }
