@@ -1,10 +1,13 @@
 //! `cargo xtask tidy`: repository rules that rustc and clippy do not enforce.
 //!
 //! [`source`] checks source files, [`manifest`] checks manifests and dependencies, [`names`] checks crate names,
-//! [`cycles`] checks imports between modules, and [`spawns`] checks clippy's configuration. Each violation is printed
-//! as `file:line`, so that an editor can jump to it.
+//! [`cycles`] checks imports between modules, [`fields`] checks JSON field names, [`layers`] checks the use of the
+//! shared layers, and [`spawns`] checks clippy's configuration. Each violation is printed as
+//! `file:line`, so that an editor can jump to it.
 
 mod cycles;
+mod fields;
+mod layers;
 mod manifest;
 mod names;
 mod source;
@@ -57,6 +60,8 @@ pub fn run(_args: Args) -> anyhow::Result<()> {
     violations.extend(names::check(&files));
     violations.extend(cycles::check(&files));
     violations.extend(spawns::check(&files));
+    violations.extend(layers::check(&files));
+    violations.extend(fields::check(&files)?);
     violations.sort();
     for violation in &violations {
         println!("{violation}");
@@ -70,7 +75,7 @@ pub fn run(_args: Args) -> anyhow::Result<()> {
     }
 }
 
-/// Reads every source file, manifest and clippy configuration under `folder`.
+/// Reads every source file, manifest, clippy configuration and definition of kinds under `folder`.
 fn collect(root: &Path, folder: &Path, files: &mut Vec<File>) -> anyhow::Result<()> {
     let listed = fs::read_dir(root.join(folder)).with_context(|| format!("failed to list {}", folder.display()))?;
     for entry in listed {
@@ -82,7 +87,11 @@ fn collect(root: &Path, folder: &Path, files: &mut Vec<File>) -> anyhow::Result<
             if name != "target" && name != "node_modules" && !name.starts_with('.') {
                 collect(root, &path, files)?;
             }
-        } else if name == "Cargo.toml" || name == spawns::CONFIG || name.ends_with(".rs") {
+        } else if name == "Cargo.toml"
+            || name == spawns::CONFIG
+            || fields::DEFINITIONS.contains(&&*name)
+            || name.ends_with(".rs")
+        {
             collect_file(root, &path, files)?;
         }
     }

@@ -96,15 +96,22 @@ pub(super) fn check(files: &[File]) -> Vec<Violation> {
             .iter()
             .filter(|file| file.path.extension().is_some_and(|of| of == "rs"))
     };
-    let test_modules: BTreeSet<PathBuf> = sources().flat_map(test_modules).collect();
+    let is_test = test_code(files);
     let mut found = Vec::new();
     for file in sources() {
-        let test = is_test(&file.path)
-            || test_modules.iter().any(|module| file.path.starts_with(module))
-            || test_modules.contains(&file.path.with_extension(""));
-        check_file(file, test, &mut found);
+        check_file(file, is_test(&file.path), &mut found);
     }
     found
+}
+
+/// Returns a predicate for the paths of test code, including out-of-line `#[cfg(test)]` modules.
+pub(super) fn test_code(files: &[File]) -> impl Fn(&Path) -> bool {
+    let modules: BTreeSet<PathBuf> = files.iter().flat_map(test_modules).collect();
+    move |path| {
+        is_test(path)
+            || modules.iter().any(|module| path.starts_with(module))
+            || modules.contains(&path.with_extension(""))
+    }
 }
 
 fn check_file(file: &File, test: bool, found: &mut Vec<Violation>) {
@@ -123,17 +130,7 @@ fn check_file(file: &File, test: bool, found: &mut Vec<Violation>) {
             "missing module doc: the file must start with a `//!` line".to_owned(),
         );
     }
-    let tests_at = file.text.lines().position(|line| line.trim() == "#[cfg(test)]");
-    // `#[cfg(test)]` on an item in the middle of a file does not start the test module.
-    let tests_at = tests_at.filter(|at| {
-        let next = file
-            .text
-            .lines()
-            .skip(at + 1)
-            .find(|line| !line.trim_start().starts_with("#["));
-        next.is_some_and(|line| line.starts_with("mod ") && line.ends_with('{'))
-    });
-    let length = tests_at.unwrap_or_else(|| file.text.lines().count());
+    let length = product_lines(file);
     if length > LINES_MAX && !test {
         report(
             LINES_MAX,
@@ -170,6 +167,21 @@ fn check_file(file: &File, test: bool, found: &mut Vec<Violation>) {
     }
 }
 
+/// Returns the number of lines before the trailing test module.
+pub(super) fn product_lines(file: &File) -> usize {
+    let tests_at = file.text.lines().position(|line| line.trim() == "#[cfg(test)]");
+    // `#[cfg(test)]` on an item in the middle of a file does not start the test module.
+    let tests_at = tests_at.filter(|at| {
+        let next = file
+            .text
+            .lines()
+            .skip(at + 1)
+            .find(|line| !line.trim_start().starts_with("#["));
+        next.is_some_and(|line| line.starts_with("mod ") && line.ends_with('{'))
+    });
+    tests_at.unwrap_or_else(|| file.text.lines().count())
+}
+
 /// Returns true if `path` is test code.
 fn is_test(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -192,7 +204,7 @@ fn test_modules(file: &File) -> Vec<PathBuf> {
 }
 
 /// Returns true if `line` contains `word` as a whole word, followed by `then`.
-fn has_word(line: &str, word: &str, then: &str) -> bool {
+pub(super) fn has_word(line: &str, word: &str, then: &str) -> bool {
     let in_word = |letter: char| letter.is_alphanumeric() || letter == '_';
     line.match_indices(word).any(|(at, _)| {
         let after = &line[at + word.len()..];
