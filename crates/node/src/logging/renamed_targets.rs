@@ -49,9 +49,17 @@ const RENAMED: &[(&str, &str)] = &[
         "engenho_control::scheduler::failure",
     ),
     ("engenho_control_frame", "engenho_controller_runtime"),
+    (
+        "engenho_control_frame::controller",
+        "engenho_controller_runtime::singleton",
+    ),
     ("engenho_control_frame::frame", "engenho_controller_runtime::manager"),
     ("engenho_control_frame::keyed", "engenho_controller_runtime::reconciler"),
     ("engenho_control_frame::table", "engenho_controller_runtime::informer"),
+    (
+        "engenho_controller_runtime::controller",
+        "engenho_controller_runtime::singleton",
+    ),
     ("engenho_dns::memory", "engenho_dns::snapshot"),
     ("engenho_kubelet::mirror_pods", "engenho_kubelet::mirror_client"),
     ("engenho_lifecycle::garbage", "engenho_lifecycle::garbage_collector"),

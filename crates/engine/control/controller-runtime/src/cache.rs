@@ -19,6 +19,7 @@ use tokio::sync::watch;
 use crate::error::ControlError;
 use crate::informer::{AnyInformer, Change, Informer};
 use crate::kinds::{Key, Kind, storage_prefix};
+use crate::panics;
 
 /// Timeout for the cache to reach the store's revision.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
@@ -152,6 +153,23 @@ impl Cache {
         self.informer::<T>().by_index(value)
     }
 
+    /// Returns the keys of a kind's objects whose stored version cannot be decoded. These objects exist, but the other
+    /// methods return their last readable version, or omit them if there was none.
+    pub fn unreadable<T: Kind>(&self) -> Vec<Key> {
+        self.informer::<T>().unreadable().keys()
+    }
+
+    /// Fails if the stored version of this object cannot be decoded. Call it before acting on an object's absence.
+    pub fn check_readable<T: Kind>(&self, key: &Key) -> Result<(), ControlError> {
+        match self.informer::<T>().unreadable().reason(key) {
+            None => Ok(()),
+            Some(reason) => Err(ControlError::Unreadable {
+                key: format!("{}{key}", storage_prefix::<T>()),
+                source: serde::de::Error::custom(reason),
+            }),
+        }
+    }
+
     /// Returns the store revision that the cache reflects.
     pub fn revision(&self) -> u64 {
         *self.revision.borrow()
@@ -235,7 +253,7 @@ impl Cache {
             if !(is_new || is_new_for_raw) {
                 continue;
             }
-            let Some(opened) = self.open(&kv.key, &kv.value, kv.mod_revision) else {
+            let Some(opened) = self.open(key, &kv.value, kv.mod_revision) else {
                 continue;
             };
             if let Some((_, informer, name)) = target.filter(|_| is_new) {
@@ -248,7 +266,8 @@ impl Cache {
         for (prefix, informer) in &informers {
             let none = BTreeSet::new();
             let listed = listed.get(prefix.as_str()).unwrap_or(&none);
-            let deleted = informer.keys().into_iter().filter(|key| !listed.contains(key));
+            let known = informer.keys().into_iter().chain(informer.unreadable().keys());
+            let deleted = known.filter(|key| !listed.contains(key));
             changes.extend(deleted.filter_map(|key| informer.remove(&key)));
         }
         let gone: Vec<&Bytes> = before.keys().filter(|key| !known.contains_key(*key)).collect();
@@ -268,7 +287,7 @@ impl Cache {
     fn notify_raw(&self, raw: &[RawSubscriber], key: &Bytes, value: Option<&Bytes>) {
         let Ok(key) = std::str::from_utf8(key) else { return };
         for subscriber in raw {
-            subscriber(&RawChange { key, value }, self);
+            panics::in_event_handler("any", &key, &mut || subscriber(&RawChange { key, value }, self));
         }
     }
 
@@ -284,7 +303,7 @@ impl Cache {
         drop(informers);
         let raw = self.raw.read();
         let opened = match value {
-            Some(value) if informer.is_some() || !raw.is_empty() => match self.open(key, value, revision) {
+            Some(value) if informer.is_some() || !raw.is_empty() => match self.open(text, value, revision) {
                 Some(opened) => Some(opened),
                 None => return,
             },
@@ -311,12 +330,17 @@ impl Cache {
         }
     }
 
-    fn open(&self, key: &[u8], value: &Bytes, revision: u64) -> Option<Bytes> {
-        match self.storage.open_value(key, value, revision) {
+    /// Decrypts a stored value. On failure, marks the object as unreadable in its informer.
+    fn open(&self, key: &str, value: &Bytes, revision: u64) -> Option<Bytes> {
+        match self.storage.open_value(key.as_bytes(), value, revision) {
             Ok(opened) => Some(opened),
             Err(status) => {
-                let key = String::from_utf8_lossy(key);
                 tracing::warn!(%key, reason = %status, "failed to decrypt or read a stored object; controllers will not see it");
+                if let Some((prefix, informer)) = informer_for(&self.informers.read(), key)
+                    && let Some(name) = key_in(prefix, key)
+                {
+                    informer.unreadable().insert(name, status.to_string());
+                }
                 None
             }
         }

@@ -1,15 +1,17 @@
 //! Untyped (dynamic) API client for controllers: in-process, JSON, fenced by the leader term.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
 use engenho_apiserver::identity::authenticated;
 use engenho_apiserver::{ApiServer, Fence, Identity, body};
 use engenho_authz::{GROUP_MASTERS, service_account_identity};
+use engenho_client::{Error, Payload};
 use engenho_features::Features;
-use engenho_store::KeyValue;
 use futures_util::future::BoxFuture;
 use http::{HeaderValue, Method, Request, header};
+use http_body_util::Limited;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
@@ -20,24 +22,34 @@ use crate::typed_client::{Delete, Propagation};
 const TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum size of a response body.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
+/// Maximum length of the message of a failure without a reason. An aggregated API server may answer with any text.
+const TEXT_BYTES_MAX: usize = 4096;
 /// User of the controllers that upstream runs inside kube-apiserver with its loopback client.
 pub(crate) const CONTROL_USER: &str = "system:engenho:control";
-/// Content types of request bodies.
-pub(crate) const JSON: &str = "application/json";
-pub(crate) const MERGE_PATCH: &str = "application/merge-patch+json";
-/// The body is JSON, which is valid YAML.
-const APPLY_PATCH: &str = "application/apply-patch+yaml";
-pub(crate) const STRATEGIC_PATCH: &str = "application/strategic-merge-patch+json";
 const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// An untyped API client. Cheap to clone.
 #[derive(Clone)]
 pub struct Client {
     api: ApiServer,
-    identity: Identity,
-    fence: Fence,
-    /// The user agent, and therefore the default field manager.
-    agent: &'static str,
+    inner: engenho_client::Client,
+}
+
+/// Returns a client that calls the API server in this process. `agent` is also the default field manager.
+fn in_process(api: ApiServer, identity: Identity, fence: Fence, agent: &'static str) -> engenho_client::Client {
+    engenho_client::Client::new(move |request: Request<Bytes>| {
+        let mut request = request.map(body::full);
+        let headers = request.headers_mut();
+        headers.insert(header::USER_AGENT, HeaderValue::from_static(agent));
+        headers.insert(header::ACCEPT, HeaderValue::from_static("application/json"));
+        request.extensions_mut().insert(identity.clone());
+        request.extensions_mut().insert(fence);
+        let api = api.clone();
+        async move {
+            let response = api.handle(request).await;
+            Ok::<_, Infallible>(response.map(|body| Limited::new(body, RESPONSE_BYTES_MAX)))
+        }
+    })
 }
 
 impl Client {
@@ -64,10 +76,8 @@ impl Client {
             service_account_identity("kube-system", account, "")
         };
         Self {
+            inner: in_process(api.clone(), authenticated(identity), Fence(term), agent),
             api,
-            identity: authenticated(identity),
-            fence: Fence(term),
-            agent,
         }
     }
 
@@ -83,21 +93,21 @@ impl Client {
 
     /// Creates an object in the collection at `path`.
     pub async fn create(&self, path: &str, object: &Value) -> Result<Value, ControlError> {
-        self.send(Method::POST, path, Some(object)).await
+        self.send(Method::POST, path, Some(Payload::Json(object.to_string())))
+            .await
     }
 
     /// Replaces the object at `path`.
     pub async fn replace(&self, path: &str, object: &Value) -> Result<Value, ControlError> {
-        self.send(Method::PUT, path, Some(object)).await
+        self.send(Method::PUT, path, Some(Payload::Json(object.to_string())))
+            .await
     }
 
     /// Applies `wanted` to the object at `path` with server-side apply as field manager `manager`, forcing conflicts.
     pub async fn apply(&self, path: &str, manager: &str, wanted: &Value) -> Result<Value, ControlError> {
         let path = format!("{path}?fieldManager={manager}&force=true");
-        let response = self
-            .exchange(Method::PATCH, &path, APPLY_PATCH, Some(wanted.to_string()))
-            .await?;
-        read(&path, &response)
+        self.send(Method::PATCH, &path, Some(Payload::Apply(wanted.to_string())))
+            .await
     }
 
     /// Deletes the object at `path` with a UID precondition and background propagation. NotFound is not an error.
@@ -112,18 +122,14 @@ impl Client {
 
     /// Patches the object at `path` with a JSON merge patch (RFC 7396).
     pub async fn merge(&self, path: &str, patch: &Value) -> Result<Value, ControlError> {
-        let response = self
-            .exchange(Method::PATCH, path, MERGE_PATCH, Some(patch.to_string()))
-            .await?;
-        read(path, &response)
+        self.send(Method::PATCH, path, Some(Payload::Merge(patch.to_string())))
+            .await
     }
 
     /// Deletes the object at `path` with the given options. NotFound is not an error.
     pub async fn delete_how(&self, path: &str, how: &Delete<'_>) -> Result<(), ControlError> {
-        match self
-            .exchange(Method::DELETE, path, JSON, Some(how.options().to_string()))
-            .await
-        {
+        let options = Payload::Json(how.options().to_string());
+        match self.exchange(Method::DELETE, path, Some(options)).await {
             Err(error) if !error.is_not_found() => Err(error),
             _ => Ok(()),
         }
@@ -134,9 +140,9 @@ impl Client {
         self.send(Method::GET, path, None).await
     }
 
-    async fn send(&self, method: Method, path: &str, payload: Option<&Value>) -> Result<Value, ControlError> {
-        let response = self.exchange(method, path, JSON, payload.map(Value::to_string)).await?;
-        read(path, &response)
+    async fn send(&self, method: Method, path: &str, payload: Option<Payload>) -> Result<Value, ControlError> {
+        let response = self.exchange(method, path, payload).await?;
+        serde_json::from_slice(&response).map_err(unreadable(path))
     }
 
     /// Sends one request and returns the body of a successful response.
@@ -146,19 +152,8 @@ impl Client {
         &'a self,
         method: Method,
         path: &'a str,
-        content_type: &'static str,
-        payload: Option<String>,
+        payload: Option<Payload>,
     ) -> BoxFuture<'a, Result<Bytes, ControlError>> {
-        Box::pin(self.round_trip(method, path, content_type, payload))
-    }
-
-    async fn round_trip(
-        &self,
-        method: Method,
-        path: &str,
-        content_type: &'static str,
-        payload: Option<String>,
-    ) -> Result<Bytes, ControlError> {
         let name = match method {
             Method::POST => "POST",
             Method::PUT => "PUT",
@@ -166,110 +161,46 @@ impl Client {
             Method::DELETE => "DELETE",
             _ => "GET",
         };
-        let protocol = |reason: String| ControlError::Protocol {
-            method: name,
-            path: path.to_owned(),
-            reason,
-        };
-        let mut request = Request::builder()
-            .method(method)
-            .uri(path)
-            .header(header::USER_AGENT, HeaderValue::from_static(self.agent))
-            .header(header::ACCEPT, HeaderValue::from_static(JSON))
-            .header(header::CONTENT_TYPE, HeaderValue::from_static(content_type))
-            .body(payload.map_or_else(body::empty, body::full))
-            .map_err(|error| protocol(error.to_string()))?;
-        request.extensions_mut().insert(self.identity.clone());
-        request.extensions_mut().insert(self.fence);
-        // Boxed because the future of the handler chain is large.
-        let response = Box::pin(async {
-            let (head, incoming) = self.api.handle(request).await.into_parts();
-            let bytes = body::read(incoming, RESPONSE_BYTES_MAX).await;
-            (head.status, bytes)
-        });
-        let Ok((code, bytes)) = tokio::time::timeout(TIMEOUT, response).await else {
-            return Err(ControlError::Timeout {
-                method: name,
-                path: path.to_owned(),
-                waited_ms: u64::try_from(TIMEOUT.as_millis()).unwrap_or(u64::MAX),
-            });
-        };
-        let bytes = bytes.map_err(|error| protocol(error.to_string()))?;
-        if code.is_success() {
-            return Ok(bytes);
-        }
-        // An error from an aggregated API server, or from the proxy to it, may not be a Status.
-        let response: Value = serde_json::from_slice(&bytes).unwrap_or_default();
-        let text = |field: &str| response[field].as_str().unwrap_or_default().to_owned();
-        Err(ControlError::Api {
-            method: name,
-            path: path.to_owned(),
-            code: code.as_u16(),
-            reason: text("reason"),
-            message: text("message"),
-            causes: causes(&response),
-        })
-    }
-
-    /// Lists the objects under a storage key prefix from the local replica, bypassing the API.
-    pub fn stored(&self, prefix: &str) -> Result<Vec<Value>, ControlError> {
-        self.stored_where(prefix, |_| true)
-    }
-
-    /// Like [`stored`](Self::stored), but decodes only the entries for which `filter` returns `true`.
-    pub fn stored_where(
-        &self,
-        prefix: &str,
-        mut filter: impl FnMut(&KeyValue) -> bool,
-    ) -> Result<Vec<Value>, ControlError> {
-        let storage = self.api.storage();
-        let read = storage.list(prefix).map_err(|source| ControlError::Storage {
-            what: "list stored objects",
-            source,
-        })?;
-        read.kvs
-            .iter()
-            .filter(|kv| filter(kv))
-            .map(|kv| self.open(kv))
-            .collect()
-    }
-
-    /// Reads the object with this storage key from the local replica, with its modification revision.
-    pub fn stored_at(&self, key: &[u8]) -> Result<Option<(u64, Value)>, ControlError> {
-        let found = self.api.storage().client().store.get(key);
-        let opened = found.map(|kv| self.open(&kv).map(|object| (kv.mod_revision, object)));
-        opened.transpose()
-    }
-
-    /// Returns the modification revision of a storage key on the local replica.
-    pub fn revision_of(&self, key: &str) -> Option<u64> {
-        self.api.storage().revision_of(key)
-    }
-
-    fn open(&self, kv: &KeyValue) -> Result<Value, ControlError> {
-        let stored = self.api.storage().open(kv).map_err(|source| ControlError::Storage {
-            what: "decrypt or read a stored object",
-            source,
-        })?;
-        serde_json::from_slice(&stored.bytes).map_err(|source| ControlError::Unreadable {
-            key: String::from_utf8_lossy(&kv.key).into_owned(),
-            source,
+        Box::pin(async move {
+            match tokio::time::timeout(TIMEOUT, self.inner.request(method, path, payload)).await {
+                Ok(response) => response.map_err(|error| failure(name, path, error)),
+                Err(_) => Err(ControlError::Timeout {
+                    method: name,
+                    path: path.to_owned(),
+                    waited_ms: u64::try_from(TIMEOUT.as_millis()).unwrap_or(u64::MAX),
+                }),
+            }
         })
     }
 }
 
-/// Decodes a response body.
-fn read(path: &str, response: &[u8]) -> Result<Value, ControlError> {
-    serde_json::from_slice(response).map_err(|source| ControlError::Unreadable {
+/// Returns the conversion of a decoding error of the response from `path`.
+pub(crate) fn unreadable(path: &str) -> impl FnOnce(serde_json::Error) -> ControlError {
+    move |source| ControlError::Unreadable {
         key: path.to_owned(),
         source,
-    })
+    }
 }
 
-fn causes(status: &Value) -> Vec<String> {
-    let causes = status["details"]["causes"].as_array().into_iter().flatten();
-    let reasons = causes.filter_map(|cause| cause["reason"].as_str());
-    reasons.map(str::to_owned).collect()
+fn failure(method: &'static str, path: &str, error: Error) -> ControlError {
+    let path = path.to_owned();
+    let Error::Api(mut status) = error else {
+        let reason = error.to_string();
+        return ControlError::Protocol { method, path, reason };
+    };
+    if status.reason.is_empty() {
+        let end = status.message.floor_char_boundary(TEXT_BYTES_MAX);
+        status.message.truncate(end);
+    }
+    let causes = status.details.and_then(|details| details.causes).unwrap_or_default();
+    ControlError::Api {
+        method,
+        path,
+        code: status.code,
+        reason: status.reason,
+        message: status.message,
+        causes: causes.into_iter().filter_map(|cause| cause.reason).collect(),
+    }
 }
 
 /// Percent-encodes one path segment.

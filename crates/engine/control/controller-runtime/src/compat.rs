@@ -1,4 +1,70 @@
-//! Deprecated aliases of renamed public items.
+//! Deprecated aliases of renamed public items, and the former trait of singletons.
+
+#![allow(deprecated)]
+
+use std::sync::Arc;
+
+use engenho_store::KeyRange;
+use tokio::sync::{Mutex, watch};
+
+use crate::{ControlError, Followed, Key, Manager, Reconciler, Requeue, Watches};
+
+/// A singleton controller. Level-triggered: a reconcile acts on the current state of all its objects, never on events.
+#[deprecated(since = "0.3.0", note = "implement `Reconciler` with `Watches::singleton`")]
+pub trait Controller: Send + 'static {
+    /// Name in logs and status.
+    const NAME: &'static str;
+
+    /// Returns the storage key ranges whose changes trigger a reconcile. Called after each reconcile.
+    fn ranges(&self) -> Vec<KeyRange> {
+        Vec::new()
+    }
+
+    /// Returns a counter whose changes trigger a reconcile.
+    fn signal(&self) -> Option<watch::Receiver<u64>> {
+        None
+    }
+
+    /// Reconciles all objects of this controller.
+    fn reconcile(&mut self) -> impl Future<Output = Result<Requeue, ControlError>> + Send;
+}
+
+impl Manager {
+    /// Adds a singleton controller, which reconciles all its objects at once.
+    #[deprecated(since = "0.3.0", note = "use `add_reconciler`")]
+    pub fn add_controller<C: Controller>(&mut self, controller: C) {
+        self.add_reconciler(Adapter {
+            signal: controller.signal(),
+            controller: Mutex::new(controller),
+            ranges: Followed::default(),
+        });
+    }
+}
+
+/// A [`Controller`] as a singleton reconciler.
+struct Adapter<C> {
+    controller: Mutex<C>,
+    ranges: Followed,
+    signal: Option<watch::Receiver<u64>>,
+}
+
+impl<C: Controller> Reconciler for Adapter<C> {
+    const NAME: &'static str = C::NAME;
+
+    fn watch(self: Arc<Self>, on: &Watches) {
+        let singleton = on.singleton().follows(&self.ranges);
+        if let Some(signal) = &self.signal {
+            singleton.signal(signal.clone());
+        }
+    }
+
+    async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
+        let mut controller = self.controller.lock().await;
+        let result = controller.reconcile().await;
+        self.ranges.set(controller.ranges());
+        result
+    }
+}
 
 /// Former name of [`KubeletHealth`](crate::KubeletHealth).
 #[deprecated(since = "0.2.0", note = "renamed to `KubeletHealth`")]

@@ -4,6 +4,7 @@
 //! once instead of once for each kind in each crate.
 
 use std::any::Any;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,6 +13,8 @@ use parking_lot::RwLock;
 use crate::cache::Cache;
 use crate::indexer::{Indexer, Indexes, Object};
 use crate::kinds::{Key, Kind, controller_of};
+use crate::panics;
+use crate::work_queue::WorkQueue;
 
 /// Numbers of decoded objects that are kept for each kind: those that controllers read, and others that changed
 /// recently. A decoded Pod takes about 14 kB.
@@ -49,6 +52,40 @@ pub(crate) type Notification = Box<dyn FnOnce(&Cache) + Send>;
 pub struct Informer<T> {
     indexer: Indexer,
     handlers: RwLock<Vec<EventHandler<T>>>,
+    unreadable: Unreadable,
+}
+
+/// The objects of one kind whose stored version cannot be decoded.
+#[derive(Default)]
+pub(crate) struct Unreadable {
+    reasons: RwLock<BTreeMap<Key, String>>,
+    /// The work queues of the kind's reconcilers, which report these keys as failures.
+    queues: RwLock<Vec<Arc<WorkQueue>>>,
+}
+
+impl Unreadable {
+    pub fn insert(&self, key: Key, reason: String) {
+        self.reasons.write().insert(key.clone(), reason);
+        self.enqueue(&key);
+    }
+
+    fn remove(&self, key: &Key) {
+        if self.reasons.write().remove(key).is_some() {
+            self.enqueue(key);
+        }
+    }
+
+    fn enqueue(&self, key: &Key) {
+        self.queues.read().iter().for_each(|queue| queue.add(key.clone()));
+    }
+
+    pub fn keys(&self) -> Vec<Key> {
+        self.reasons.read().keys().cloned().collect()
+    }
+
+    pub fn reason(&self, key: &Key) -> Option<String> {
+        self.reasons.read().get(key).cloned()
+    }
 }
 
 impl<T: Kind> Default for Informer<T> {
@@ -56,6 +93,7 @@ impl<T: Kind> Default for Informer<T> {
         Self {
             indexer: Indexer::new(decode::<T>, READ_MAX, CHANGED_MAX),
             handlers: RwLock::default(),
+            unreadable: Unreadable::default(),
         }
     }
 }
@@ -63,6 +101,11 @@ impl<T: Kind> Default for Informer<T> {
 impl<T: Kind> Informer<T> {
     pub(crate) fn subscribe(&self, handler: EventHandler<T>) {
         self.handlers.write().push(handler);
+    }
+
+    /// Makes a work queue receive the keys of objects that become unreadable, or stop being so.
+    pub(crate) fn report_unreadable_to(&self, queue: Arc<WorkQueue>) {
+        self.unreadable.queues.write().push(queue);
     }
 
     /// Returns the object with this key.
@@ -117,7 +160,7 @@ impl<T: Kind> Informer<T> {
         }
         Some(Box::new(move |cache| {
             for handler in handlers.iter() {
-                handler(&change, cache);
+                panics::in_event_handler(T::KIND, &change.key, &mut || handler(&change, cache));
             }
         }))
     }
@@ -133,6 +176,8 @@ pub(crate) trait AnyInformer: Any + Send + Sync {
     fn remove(&self, key: &Key) -> Option<Notification>;
     /// Returns the keys of all cached objects, in order.
     fn keys(&self) -> Vec<Key>;
+    /// Returns the objects that could not be decoded.
+    fn unreadable(&self) -> &Unreadable;
 }
 
 impl<T: Kind> AnyInformer for Informer<T> {
@@ -146,11 +191,13 @@ impl<T: Kind> AnyInformer for Informer<T> {
             .indexer
             .peek(&key)
             .map(|(json, object)| (json, downcast::<T>(object)));
-        let object = match T::from_update(value, before.as_ref().map(|(json, object)| (&**json, &**object))) {
+        let previous = before.as_ref().map(|(json, object)| (&**json, &**object));
+        let object = match panics::in_decoder(|| T::from_update(value, previous)) {
             Ok(object) => Arc::new(object),
             Err(error) => {
                 // Dropping the object would look like a deletion, and controllers would clean up after it.
                 log_decode_error(T::KIND, &key, &error);
+                self.unreadable.insert(key, error.to_string());
                 return None;
             }
         };
@@ -160,6 +207,7 @@ impl<T: Kind> AnyInformer for Informer<T> {
         };
         self.indexer
             .insert(&key, value, revision, indexes, Arc::<T>::clone(&object));
+        self.unreadable.remove(&key);
         self.notification(Change {
             key,
             before: before.map(|(_, object)| object),
@@ -168,16 +216,21 @@ impl<T: Kind> AnyInformer for Informer<T> {
     }
 
     fn remove(&self, key: &Key) -> Option<Notification> {
-        let before = self.indexer.remove(key)?;
+        let before = self.indexer.remove(key);
+        self.unreadable.remove(key);
         self.notification(Change {
             key: key.clone(),
-            before: Some(downcast::<T>(before)),
+            before: Some(downcast::<T>(before?)),
             after: None,
         })
     }
 
     fn keys(&self) -> Vec<Key> {
         self.indexer.keys()
+    }
+
+    fn unreadable(&self) -> &Unreadable {
+        &self.unreadable
     }
 }
 

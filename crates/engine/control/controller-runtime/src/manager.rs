@@ -11,12 +11,11 @@ use tokio_util::task::TaskTracker;
 
 use crate::cache::Cache;
 use crate::client::Client;
-use crate::controller::{Controller, DynController, SingletonRunner};
 use crate::health::{ControllerHealth, HealthRegistry};
 use crate::members::Members;
 use crate::panics::stopping_all;
 use crate::quarantine::Quarantine;
-use crate::reconciler::{DynReconciler, Reconciler, Runner};
+use crate::reconciler::{CATCH_UP, DynReconciler, Reconciler, Runner};
 use crate::recorder::{EventRecorder, Sink};
 use crate::typed_client::TypedClient;
 
@@ -133,28 +132,14 @@ impl Manager {
         &self.context
     }
 
-    /// Adds a singleton controller, which reconciles all its objects at once.
-    pub fn add_controller<C: Controller>(&mut self, controller: C) {
-        self.add_dyn_controller(C::NAME, Box::new(controller));
-    }
-
-    fn add_dyn_controller(&mut self, name: &'static str, controller: Box<dyn DynController>) {
-        self.context.health.register(name);
-        let runner = SingletonRunner {
-            name,
-            context: self.context.clone(),
-        };
-        let task = runner.run(controller, self.stop.clone());
-        self.runnables.push(stopping_all(&self.stop, name, task));
-    }
-
-    /// Adds a keyed reconciler with its own work queue and workers.
+    /// Adds a reconciler with its own work queue and workers.
     pub fn add_reconciler<R: Reconciler>(&mut self, reconciler: R) {
         self.add_dyn_reconciler(R::NAME, R::WORKERS, Arc::new(reconciler));
     }
 
     fn add_dyn_reconciler(&mut self, name: &'static str, workers: usize, reconciler: Arc<dyn DynReconciler>) {
         let runner = Arc::new(Runner::new(name, reconciler, &self.context));
+        let workers = if runner.is_singleton() { 1 } else { workers };
         for _ in 0..workers {
             let task = Arc::clone(&runner).work(self.stop.clone());
             self.runnables.push(stopping_all(&self.stop, name, task));
@@ -176,14 +161,15 @@ impl Manager {
         self.runnables.push(stopping_all(&self.stop, name, task));
     }
 
-    /// Starts the cache, the event sink and all controllers. A panic outside a reconcile cancels the stop token.
+    /// Starts the cache, the event sink and all controllers. A panic outside a reconcile or an event handler
+    /// cancels the stop token.
     pub fn run(self) -> ManagerHandle {
         let ControllerContext { cache, deps, sink, .. } = self.context.clone();
         let stop = self.stop.clone();
         let informers = async move {
             let work = async {
                 // This replica must apply the writes of earlier leaders before the cache is filled.
-                while let Err(error) = deps.store.linearizable(crate::controller::CATCH_UP).await {
+                while let Err(error) = deps.store.linearizable(CATCH_UP).await {
                     tracing::debug!(%error, "waiting for this replica to catch up before starting the informers");
                     tokio::time::sleep(std::time::Duration::from_millis(50)).await;
                 }

@@ -1,6 +1,8 @@
-//! Panic recovery. A panic in a reconcile fails that reconcile; a panic anywhere else stops all controllers.
+//! Panic recovery. A panic in a reconcile, a decoder or an event handler affects only its object; a panic anywhere else
+//! stops all controllers.
 
-use std::panic::AssertUnwindSafe;
+use std::fmt::Display;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use foundation::task::{self, Task};
@@ -15,6 +17,18 @@ pub(crate) async fn as_error<T>(reconcile: impl Future<Output = Result<T, Contro
         .catch_unwind()
         .await
         .unwrap_or(Err(ControlError::Panicked))
+}
+
+/// Turns a panic of `decode` into a decoding error.
+pub(crate) fn in_decoder<T>(decode: impl FnOnce() -> serde_json::Result<T>) -> serde_json::Result<T> {
+    catch_unwind(AssertUnwindSafe(decode)).unwrap_or_else(|_| Err(serde::de::Error::custom("the decoder panicked")))
+}
+
+/// Runs one event handler for one object, and logs its panic. The other handlers and objects are not affected.
+pub(crate) fn in_event_handler(kind: &str, key: &dyn Display, handler: &mut dyn FnMut()) {
+    if catch_unwind(AssertUnwindSafe(handler)).is_err() {
+        tracing::error!(kind, %key, "informer event handler panicked; its controller misses this change");
+    }
 }
 
 /// Returns a critical task whose panic cancels `stop`, which notifies the owner of the controllers.

@@ -9,11 +9,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 pub use engenho_apimachinery::events::EventKind;
 use engenho_apimachinery::events::{Action, Correlator, Occurrence};
+use engenho_client::Payload;
 use k8s_openapi::api::core::v1::ObjectReference;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use crate::client::{Client, JSON, MERGE_PATCH, segment};
+use crate::client::{Client, segment};
 use crate::error::ControlError;
 use crate::kinds::Kind;
 use crate::manager::ControlDeps;
@@ -169,7 +170,7 @@ async fn write(
         Action::Update { name, count, message } => {
             let patch = json!({"count": count, "lastTimestamp": times::text(now), "message": message});
             let path = format!("{collection}/{}", segment(&name));
-            let sent = client.exchange(http::Method::PATCH, &path, MERGE_PATCH, Some(patch.to_string()));
+            let sent = client.exchange(http::Method::PATCH, &path, Some(Payload::Merge(patch.to_string())));
             match sent.await {
                 // The Event expired or was deleted.
                 Err(error) if error.is_not_found() => {
@@ -187,7 +188,7 @@ async fn write(
 }
 
 async fn create(client: &Client, collection: &str, event: &Value) -> Result<(), ControlError> {
-    let sent = client.exchange(http::Method::POST, collection, JSON, Some(event.to_string()));
+    let sent = client.exchange(http::Method::POST, collection, Some(Payload::Json(event.to_string())));
     sent.await.map(drop)
 }
 

@@ -2,9 +2,9 @@
 
 use tracing::{Instrument as _, Span, field};
 
-use crate::controller::Requeue;
 use crate::error::ControlError;
 use crate::kinds::Key;
+use crate::reconciler::Requeue;
 
 /// Opens the span of one reconcile. `key` is `None` for a singleton controller. The caller records `outcome`, and
 /// `error` on failure.

@@ -1,12 +1,12 @@
 //! Typed API client. It acts as one of upstream's controllers and is fenced by the leader term.
 
-use engenho_apiserver::object;
+use engenho_client::Payload;
 use engenho_features::Features;
 use http::Method;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Value, json};
 
-use crate::client::{Client, JSON, MERGE_PATCH, STRATEGIC_PATCH, segment};
+use crate::client::{Client, segment, unreadable};
 use crate::error::ControlError;
 use crate::kinds::{Key, Kind};
 
@@ -78,7 +78,7 @@ impl TypedClient {
     /// Creates an object in the namespace given by its metadata.
     pub async fn create<T: Kind>(&self, object: &T) -> Result<T, ControlError> {
         let path = collection::<T>(object.metadata());
-        self.exchange(Method::POST, &path, JSON, text(object)?).await
+        self.exchange(Method::POST, &path, json_of(object)?).await
     }
 
     /// Like [`create`](Self::create), but decodes only the metadata of the response.
@@ -86,28 +86,28 @@ impl TypedClient {
         let path = collection::<T>(object.metadata());
         let response = self
             .client
-            .exchange(Method::POST, &path, JSON, Some(text(object)?))
+            .exchange(Method::POST, &path, Some(json_of(object)?))
             .await?;
-        read_metadata(&response).map_err(|source| ControlError::Unreadable { key: path, source })
+        engenho_typed::metadata(&response).map_err(unreadable(&path))
     }
 
     /// Replaces an object. Its resourceVersion, if set, is a precondition.
     pub async fn replace<T: Kind>(&self, object: &T) -> Result<T, ControlError> {
         let path = path_of::<T>(&Key::of(object), "");
-        self.exchange(Method::PUT, &path, JSON, text(object)?).await
+        self.exchange(Method::PUT, &path, json_of(object)?).await
     }
 
     /// Replaces the status of an object.
     pub async fn replace_status<T: Kind>(&self, object: &T) -> Result<T, ControlError> {
         let path = path_of::<T>(&Key::of(object), "/status");
-        self.exchange(Method::PUT, &path, JSON, text(object)?).await
+        self.exchange(Method::PUT, &path, json_of(object)?).await
     }
 
     /// Like [`replace_status`](Self::replace_status), but does not decode the response.
     pub async fn set_status<T: Kind>(&self, object: &T) -> Result<(), ControlError> {
         let path = path_of::<T>(&Key::of(object), "/status");
         self.client
-            .exchange(Method::PUT, &path, JSON, Some(text(object)?))
+            .exchange(Method::PUT, &path, Some(json_of(object)?))
             .await
             .map(drop)
     }
@@ -115,14 +115,14 @@ impl TypedClient {
     /// Applies a JSON merge patch (RFC 7396) to `subresource`, or to the object itself if `subresource` is empty.
     pub async fn merge<T: Kind>(&self, key: &Key, subresource: &str, patch: &Value) -> Result<T, ControlError> {
         let path = path_below::<T>(key, subresource);
-        self.exchange(Method::PATCH, &path, MERGE_PATCH, patch.to_string())
+        self.exchange(Method::PATCH, &path, Payload::Merge(patch.to_string()))
             .await
     }
 
     /// Applies a strategic merge patch to an object or its subresource. Lists with a merge key are merged by that key.
     pub async fn strategic<T: Kind>(&self, key: &Key, subresource: &str, patch: &Value) -> Result<T, ControlError> {
         let path = path_below::<T>(key, subresource);
-        self.exchange(Method::PATCH, &path, STRATEGIC_PATCH, patch.to_string())
+        self.exchange(Method::PATCH, &path, Payload::Strategic(patch.to_string()))
             .await
     }
 
@@ -135,8 +135,8 @@ impl TypedClient {
     /// Gets an object from the API server, bypassing the cache.
     pub async fn get<T: Kind>(&self, key: &Key) -> Result<Option<T>, ControlError> {
         let path = path_of::<T>(key, "");
-        match self.client.exchange(Method::GET, &path, JSON, None).await {
-            Ok(found) => read(&path, &found).map(Some),
+        match self.client.exchange(Method::GET, &path, None).await {
+            Ok(found) => T::from_json(&found).map(Some).map_err(unreadable(&path)),
             Err(error) if error.is_not_found() => Ok(None),
             Err(error) => Err(error),
         }
@@ -147,34 +147,19 @@ impl TypedClient {
         self.client.delete_how(&path_of::<T>(key, ""), how).await
     }
 
-    async fn exchange<T: Kind>(
-        &self,
-        method: Method,
-        path: &str,
-        content_type: &'static str,
-        payload: String,
-    ) -> Result<T, ControlError> {
-        let response = self.client.exchange(method, path, content_type, Some(payload)).await?;
-        read(path, &response)
+    async fn exchange<T: Kind>(&self, method: Method, path: &str, payload: Payload) -> Result<T, ControlError> {
+        let response = self.client.exchange(method, path, Some(payload)).await?;
+        T::from_json(&response).map_err(unreadable(path))
     }
 }
 
-fn read<T: Kind>(path: &str, response: &[u8]) -> Result<T, ControlError> {
-    T::from_json(response).map_err(|source| ControlError::Unreadable {
-        key: path.to_owned(),
-        source,
-    })
-}
-
-fn read_metadata(response: &[u8]) -> serde_json::Result<ObjectMeta> {
-    let json = object::without_managed_fields(response);
-    serde_json::from_slice(&json[object::metadata_range(&json)?])
-}
-
-fn text<T: Kind>(object: &T) -> Result<String, ControlError> {
-    object.to_json().map_err(|error| ControlError::Other {
-        what: format!("failed to encode {} {} as JSON: {error}", T::KIND, Key::of(object)),
-    })
+fn json_of<T: Kind>(object: &T) -> Result<Payload, ControlError> {
+    object
+        .to_json()
+        .map(Payload::Json)
+        .map_err(|error| ControlError::Other {
+            what: format!("failed to encode {} {} as JSON: {error}", T::KIND, Key::of(object)),
+        })
 }
 
 fn base<T: Kind>(namespace: &str) -> String {

@@ -195,15 +195,32 @@ impl WorkQueue {
 
     /// Requeues a key with exponential backoff (`AddRateLimited`). Returns the number of consecutive failures.
     pub fn retry(&self, key: &Key) -> u32 {
-        let failures = {
-            let mut state = self.state.lock();
-            state.retried += 1;
-            let failures = state.failures.entry(key.clone()).or_default();
-            *failures = failures.saturating_add(1);
-            *failures
-        };
+        let failures = self.count_failure(key);
         self.add_after(key.clone(), backoff(failures - 1));
         failures
+    }
+
+    /// Counts a failure of a key without requeueing it. Returns the number of consecutive failures.
+    pub(crate) fn count_failure(&self, key: &Key) -> u32 {
+        let mut state = self.state.lock();
+        state.retried += 1;
+        let failures = state.failures.entry(key.clone()).or_default();
+        *failures = failures.saturating_add(1);
+        *failures
+    }
+
+    /// Returns the number of consecutive failures of a key.
+    pub(crate) fn failures(&self, key: &Key) -> u32 {
+        self.state.lock().failures.get(key).copied().unwrap_or(0)
+    }
+
+    /// Drops the pending adds, delayed or not, of a key that the caller has taken.
+    pub(crate) fn cancel(&self, key: &Key) {
+        let mut state = self.state.lock();
+        state.dirty.remove(key);
+        if let Some(due) = state.due.remove(key) {
+            state.later.remove(&(due, key.clone()));
+        }
     }
 
     /// Returns the queue's depth and counters.
