@@ -11,6 +11,10 @@ mod scales;
 mod selector;
 mod ttl;
 
+#[cfg(test)]
+#[path = "../tests/it/main.rs"]
+mod it;
+
 use engenho_controller_runtime::Manager;
 
 /// Adds all controllers of this crate.

@@ -1,38 +1,36 @@
 //! Cluster authentication trust controller: publishes the ConfigMap `extension-apiserver-authentication`, with which
 //! aggregated API servers authenticate requests.
 
-use engenho_apimachinery::storage_key;
-use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use engenho_store::KeyRange;
-use serde_json::{Map, Value, json};
+use engenho_apimachinery::storage_key;
+use engenho_controller_runtime::{ControlError, ControllerContext, Key, Reconciler, Requeue, TypedClient, Watches};
+use k8s_openapi::api::core::v1::ConfigMap;
 
-const PATH: &str = "/api/v1/namespaces/kube-system/configmaps";
+const NAMESPACE: &str = "kube-system";
 const NAME: &str = "extension-apiserver-authentication";
 
 /// Publishes the client CA and the front-proxy CA.
 pub(crate) struct ClusterAuthenticationTrust {
-    client: Client,
-    root_ca_pem: Arc<str>,
-    front_proxy_ca_pem: Option<Arc<str>>,
+    client: TypedClient,
+    entries: BTreeMap<String, String>,
 }
 
 impl ClusterAuthenticationTrust {
-    pub fn new(deps: &ControlDeps) -> Self {
+    pub fn new(context: &ControllerContext) -> Self {
         Self {
-            client: Client::control(deps.api.clone(), deps.term, "kube-apiserver"),
-            root_ca_pem: deps.root_ca_pem.clone(),
-            front_proxy_ca_pem: deps.front_proxy_ca_pem.clone(),
+            client: context.privileged_client("kube-apiserver"),
+            entries: entries(&context.deps.root_ca_pem, context.deps.front_proxy_ca_pem.as_deref()),
         }
     }
 }
 
 /// Returns the entries to publish. Other entries of the ConfigMap are left alone.
-fn entries(root_ca_pem: &str, front_proxy_ca_pem: Option<&str>) -> Map<String, Value> {
-    let mut entries = Map::new();
+fn entries(root_ca_pem: &str, front_proxy_ca_pem: Option<&str>) -> BTreeMap<String, String> {
+    let mut entries = BTreeMap::new();
     let mut put = |key: &str, text: &str| {
-        entries.insert(key.to_owned(), text.into());
+        entries.insert(key.to_owned(), text.to_owned());
     };
     put("client-ca-file", root_ca_pem);
     if let Some(pem) = front_proxy_ca_pem {
@@ -47,45 +45,37 @@ fn entries(root_ca_pem: &str, front_proxy_ca_pem: Option<&str>) -> Map<String, V
 }
 
 /// Returns the ConfigMap with `entries` merged in, or `None` if it is up to date.
-fn completed(existing: &Value, entries: &Map<String, Value>) -> Option<Value> {
-    if entries.iter().all(|(key, text)| existing["data"][key] == *text) {
-        return None;
-    }
+fn completed(existing: &ConfigMap, entries: &BTreeMap<String, String>) -> Option<ConfigMap> {
     let mut completed = existing.clone();
-    match completed["data"].as_object_mut() {
-        Some(data) => data.extend(entries.clone()),
-        None => completed["data"] = Value::Object(entries.clone()),
-    }
-    Some(completed)
+    completed.data.get_or_insert_default().extend(entries.clone());
+    (completed != *existing).then_some(completed)
 }
 
-impl Controller for ClusterAuthenticationTrust {
+impl Reconciler for ClusterAuthenticationTrust {
     const NAME: &'static str = "cluster-authentication-trust-controller";
 
-    fn ranges(&self) -> Vec<KeyRange> {
-        vec![
-            KeyRange::key(storage_key::EXTENSION_AUTHENTICATION),
-            KeyRange::key(storage_key::KUBE_SYSTEM),
-        ]
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.singleton()
+            .key(storage_key::EXTENSION_AUTHENTICATION)
+            .key(storage_key::KUBE_SYSTEM);
     }
 
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
-        let entries = entries(&self.root_ca_pem, self.front_proxy_ca_pem.as_deref());
-        let written = match self
-            .client
-            .stored_at(storage_key::EXTENSION_AUTHENTICATION.as_bytes())?
-        {
+    async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
+        let written = match self.client.stored::<ConfigMap>(&Key::new(NAMESPACE, NAME))? {
             // A new cluster has no kube-system namespace yet.
-            None if self.client.stored_at(storage_key::KUBE_SYSTEM.as_bytes())?.is_none() => {
+            None if self.client.client().revision_of(storage_key::KUBE_SYSTEM).is_none() => {
                 return Ok(Requeue::OnChange);
             }
             None => {
-                let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": NAME}, "data": entries});
-                self.client.create(PATH, &map).await
+                let mut map = ConfigMap::default();
+                map.metadata.namespace = Some(NAMESPACE.to_owned());
+                map.metadata.name = Some(NAME.to_owned());
+                map.data = Some(self.entries.clone());
+                self.client.create(&map).await
             }
-            Some((_, existing)) => match completed(&existing, &entries) {
+            Some(existing) => match completed(&existing, &self.entries) {
                 None => return Ok(Requeue::OnChange),
-                Some(map) => self.client.replace(&format!("{PATH}/{NAME}"), &map).await,
+                Some(map) => self.client.replace(&map).await,
             },
         };
         match written {
@@ -104,11 +94,14 @@ mod tests {
         let wanted = entries("A", Some("B"));
         assert_eq!(wanted.len(), 7);
         assert_eq!(entries("A", None).len(), 1);
-        let map = completed(&json!({"data": {"other": "x", "client-ca-file": "old"}}), &wanted).expect("a change");
-        assert_eq!(
-            (&map["data"]["other"], &map["data"]["client-ca-file"]),
-            (&json!("x"), &json!("A"))
-        );
+        let data = [("other", "x"), ("client-ca-file", "old")].map(|(key, text)| (key.to_owned(), text.to_owned()));
+        let existing = ConfigMap {
+            data: Some(data.into()),
+            ..ConfigMap::default()
+        };
+        let map = completed(&existing, &wanted).expect("a change");
+        let data = map.data.as_ref().expect("data");
+        assert_eq!((&*data["other"], &*data["client-ca-file"]), ("x", "A"));
         assert_eq!(completed(&map, &wanted), None);
     }
 }

@@ -1,7 +1,9 @@
 //! Bootstrap controller: creates the cluster's default objects, once per leader term.
 
+use std::sync::Arc;
+
 use engenho_apiserver::{ApiServer, bootstrap};
-use engenho_controller_runtime::{ControlDeps, ControlError, Controller, Requeue};
+use engenho_controller_runtime::{ControlDeps, ControlError, Key, Reconciler, Requeue, Watches};
 
 /// Creates missing system namespaces, RBAC roles, PriorityClasses and other default objects.
 pub(crate) struct Bootstrap {
@@ -18,10 +20,14 @@ impl Bootstrap {
     }
 }
 
-impl Controller for Bootstrap {
+impl Reconciler for Bootstrap {
     const NAME: &'static str = "bootstrap";
 
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.singleton();
+    }
+
+    async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
         let created = Box::pin(bootstrap(&self.api, Some(self.term))).await;
         let created = created.map_err(|source| ControlError::Storage {
             what: "create the bootstrap objects",

@@ -2,10 +2,13 @@
 //!
 //! [`engenho_authz::aggregate`] computes the rules.
 
+use std::sync::Arc;
+
+use engenho_apimachinery::json::items;
 use engenho_apimachinery::storage_key;
-use engenho_authz::aggregate;
-use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment};
-use engenho_store::KeyRange;
+use engenho_apiserver::object::name;
+use engenho_authz::{AggregateError, aggregate};
+use engenho_controller_runtime::{Client, ControlDeps, ControlError, Key, Reconciler, Requeue, Watches, segment};
 
 const PATH: &str = "/apis/rbac.authorization.k8s.io/v1/clusterroles";
 
@@ -22,26 +25,42 @@ impl ClusterRoles {
     }
 }
 
-impl Controller for ClusterRoles {
+impl Reconciler for ClusterRoles {
     const NAME: &'static str = "clusterrole-aggregation-controller";
 
-    fn ranges(&self) -> Vec<KeyRange> {
-        vec![KeyRange::prefix(storage_key::CLUSTER_ROLES)]
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.singleton().prefix(storage_key::CLUSTER_ROLES);
     }
 
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
-        let roles = self.client.stored(storage_key::CLUSTER_ROLES)?;
-        let changes = aggregate(&roles)?;
-        let (of, mut errors) = (changes.len(), Vec::new());
+    async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
+        let listing = self.client.listing(storage_key::CLUSTER_ROLES, |_| true)?;
+        let mut roles = listing.objects;
+        let mut errors = listing.errors;
+        let changes = loop {
+            let error = match aggregate(&roles) {
+                Ok(changes) => break changes,
+                Err(error) => error,
+            };
+            let (AggregateError::Object { name: invalid, .. } | AggregateError::Operator { name: invalid, .. }) =
+                &error;
+            let Some(at) = roles.iter().position(|role| name(role) == invalid) else {
+                return Err(error.into());
+            };
+            roles.remove(at);
+            errors.push(error.into());
+        };
+        let is_incomplete = !errors.is_empty();
+        let of = changes.len() + errors.len();
         for change in changes {
-            let Some(role) = roles
-                .iter()
-                .find(|role| role["metadata"]["name"] == change.name.as_str())
-            else {
+            let Some(mut role) = roles.iter().find(|role| name(role) == change.name).cloned() else {
                 continue;
             };
-            let mut role = role.clone();
-            role["rules"] = change.rules_value();
+            let rules = change.rules_value();
+            // A rule that would be removed may come from a role that was skipped.
+            if is_incomplete && items(&role["rules"]).iter().any(|rule| !items(&rules).contains(rule)) {
+                continue;
+            }
+            role["rules"] = rules;
             let path = format!("{PATH}/{}", segment(&change.name));
             match self.client.replace(&path, &role).await {
                 Ok(_) => tracing::debug!(role = change.name, "updated aggregated ClusterRole"),

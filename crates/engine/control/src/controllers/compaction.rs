@@ -1,10 +1,12 @@
 //! Periodic store compaction. Keeps five minutes of history unless configured otherwise, and writes nothing to an idle
 //! store.
 
-use engenho_controller_runtime::{ControlDeps, ControlError, Controller, Requeue};
+use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_controller_runtime::{ControlDeps, ControlError, Key, Reconciler, Requeue, Watches};
 use engenho_store::{COMPACTION_WINDOW, RevisionSamples, StoreClient, StoreError, WriteError};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Deadline of one proposal.
@@ -16,7 +18,7 @@ pub(crate) struct Compaction {
     term: u64,
     window: Duration,
     begun: Instant,
-    samples: RevisionSamples,
+    samples: Mutex<RevisionSamples>,
 }
 
 impl Compaction {
@@ -30,18 +32,26 @@ impl Compaction {
             term,
             window,
             begun: Instant::now(),
-            samples: RevisionSamples::default(),
+            samples: Mutex::default(),
         }
     }
 }
 
-impl Controller for Compaction {
+impl Reconciler for Compaction {
     const NAME: &'static str = "compaction";
 
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.singleton();
+    }
+
+    async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
         let (revision, compacted) = (self.store.store.revision(), self.store.store.compacted());
         let now = self.begun.elapsed();
-        if let Some(at) = self.samples.observe_within(now, self.window, revision, compacted) {
+        let due = self
+            .samples
+            .lock()
+            .observe_within(now, self.window, revision, compacted);
+        if let Some(at) = due {
             match self.store.compact(at, Some(self.term), DEADLINE).await {
                 Ok(_) => tracing::debug!(revision = at, "compacted the store"),
                 // A client of the etcd API compacted first.
@@ -63,7 +73,7 @@ mod tests {
     async fn a_busy_store_is_compacted_and_an_idle_one_is_not() {
         let dir = tempfile::tempdir().unwrap();
         let store = testing::client_with(StoreOptions::with_history(dir.path()));
-        let mut compaction = Compaction::within(store.clone(), 1, Duration::from_millis(200));
+        let compaction = Compaction::within(store.clone(), 1, Duration::from_millis(200));
         let deadline = Instant::now() + Duration::from_secs(8);
         let mut writes = 0;
         while store.store.compacted() < 2 {
@@ -74,7 +84,7 @@ mod tests {
             };
             store.txn(txn, None, DEADLINE).await.unwrap();
             writes += 1;
-            let Requeue::After(wait) = compaction.reconcile().await.unwrap() else {
+            let Requeue::After(wait) = compaction.reconcile(&Key::new("", "")).await.unwrap() else {
                 panic!()
             };
             tokio::time::sleep(wait).await;
@@ -82,11 +92,11 @@ mod tests {
         assert!(store.store.compacted() < store.store.revision());
 
         // The read index equals the log's length, so this checks that idle reconciles append nothing.
-        let mut compaction = Compaction::within(store.clone(), 1, Duration::from_millis(20));
+        let compaction = Compaction::within(store.clone(), 1, Duration::from_millis(20));
         store.compact(store.store.revision(), None, DEADLINE).await.unwrap();
         let before = store.linearizable(DEADLINE).await.unwrap();
         for _ in 0..50 {
-            compaction.reconcile().await.unwrap();
+            compaction.reconcile(&Key::new("", "")).await.unwrap();
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         assert_eq!(store.linearizable(DEADLINE).await.unwrap(), before);

@@ -3,7 +3,9 @@
 //! [`engenho_crd::conditions`] computes the status.
 
 use engenho_apimachinery::storage_key;
-use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment, times};
+use engenho_controller_runtime::{
+    Client, ControlDeps, ControlError, Followed, Key, Reconciler, Requeue, Watches, segment, times,
+};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +13,7 @@ use std::time::Duration;
 use engenho_crd::conditions::{self, Deletion, UsedNames};
 use engenho_crd::{CLEANUP_FINALIZER, Definition};
 use engenho_store::KeyRange;
+use parking_lot::Mutex;
 use revoada_core::env::Clock;
 use serde_json::{Value, json};
 
@@ -23,9 +26,9 @@ pub(crate) struct Crds {
     client: Client,
     clock: Arc<dyn Clock>,
     /// Key ranges in which custom resources remained after the last reconcile.
-    remaining: Vec<KeyRange>,
+    remaining: Followed,
     /// The revisions of each API group's CRDs at the last reconcile that left nothing to do.
-    settled: BTreeMap<Vec<u8>, Vec<u64>>,
+    settled: Mutex<BTreeMap<Vec<u8>, Vec<u64>>>,
 }
 
 impl Crds {
@@ -33,8 +36,8 @@ impl Crds {
         Self {
             client: Client::control(deps.api.clone(), deps.term, Self::NAME),
             clock: deps.clock.clone(),
-            remaining: Vec::new(),
-            settled: BTreeMap::new(),
+            remaining: Followed::default(),
+            settled: Mutex::default(),
         }
     }
 
@@ -69,14 +72,14 @@ impl Crds {
         )
     }
 
-    /// Deletes a CRD's custom resources and removes its finalizer once none are left. Returns whether any remain.
-    async fn finish(&mut self, crd: &Value) -> Result<bool, ControlError> {
+    /// Deletes a CRD's custom resources and removes its finalizer once none are left. Adds the range of any that remain.
+    async fn finish(&self, crd: &Value, remaining: &mut Vec<KeyRange>) -> Result<(), ControlError> {
         let now = times::text(self.clock.unix_ms());
         let mut deletion = Deletion::NeverEstablished;
         if self.is_reserved(crd) {
             deletion = Deletion::Overlapping;
         } else if conditions::is_true(crd, "Established")
-            && let Ok(definition) = Definition::compile(crd)
+            && let Ok(definition) = Definition::compile_for_version(crd, self.client.features().version())
         {
             let prefix = storage_key::resource(&definition.group, &definition.accepted.plural);
             let instances = self.client.stored(&prefix)?;
@@ -87,7 +90,7 @@ impl Crds {
             }
             deletion = Deletion::Completed;
             if !instances.is_empty() && !self.client.stored(&prefix)?.is_empty() {
-                self.remaining.push(KeyRange::prefix(prefix));
+                remaining.push(KeyRange::prefix(prefix));
                 deletion = Deletion::InProgress;
             }
         }
@@ -97,7 +100,7 @@ impl Crds {
             current = self.put_status(&updated).await?;
         }
         if !deletion.is_over() {
-            return Ok(true);
+            return Ok(());
         }
         if let Some(mut current) = current {
             if let Some(list) = current["metadata"]["finalizers"].as_array_mut() {
@@ -112,7 +115,7 @@ impl Crds {
                 ),
             }
         }
-        Ok(false)
+        Ok(())
     }
 }
 
@@ -141,16 +144,14 @@ fn path_of(definition: &Definition, instance: &Value) -> String {
     format!("/apis/{group}/{version}/{within}{plural}/{}", segment(name(instance)))
 }
 
-impl Controller for Crds {
+impl Reconciler for Crds {
     const NAME: &'static str = "customresourcedefinition-controller";
 
-    fn ranges(&self) -> Vec<KeyRange> {
-        let own = std::iter::once(KeyRange::prefix(storage_key::CRDS));
-        own.chain(self.remaining.iter().cloned()).collect()
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.singleton().prefix(storage_key::CRDS).follows(&self.remaining);
     }
 
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
-        self.remaining.clear();
+    async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
         let mut revisions: BTreeMap<Vec<u8>, Vec<u64>> = BTreeMap::new();
         self.client.stored_where(storage_key::CRDS, |kv| {
             revisions
@@ -160,11 +161,19 @@ impl Controller for Crds {
             false
         })?;
         // CRDs are large, and their names conflict only within a group, so only changed groups are decoded.
-        let is_changed = |group: &[u8]| revisions.get(group) != self.settled.get(group);
-        let mut crds = self
+        let is_changed = |group: &[u8]| revisions.get(group) != self.settled.lock().get(group);
+        let listing = self
             .client
-            .stored_where(storage_key::CRDS, |kv| is_changed(group_of(&kv.key)))?;
-        let (of, mut errors, mut remain) = (crds.len(), Vec::new(), false);
+            .listing(storage_key::CRDS, |kv| is_changed(group_of(&kv.key)))?;
+        let mut crds = listing.objects;
+        let mut errors = listing.errors;
+        let of = crds.len() + errors.len();
+        // An unreadable CRD may hold any name of its group.
+        for unreadable in &listing.unreadable {
+            let group = unreadable.name.split_once('.').map(|(_, group)| group);
+            crds.retain(|crd| crd["spec"]["group"].as_str() != group);
+        }
+        let mut remaining = Vec::new();
         for at in 0..crds.len() {
             let crd = crds[at].clone();
             let claimed = self.used_names(&crd, &crds);
@@ -177,10 +186,7 @@ impl Controller for Crds {
             match current {
                 Ok(Some(current)) => {
                     if conditions::wants_cleanup(&current) {
-                        match self.finish(&current).await {
-                            Ok(some) => remain |= some,
-                            Err(error) => errors.push(error),
-                        }
+                        errors.extend(self.finish(&current, &mut remaining).await.err());
                     }
                     crds[at] = current;
                 }
@@ -188,11 +194,13 @@ impl Controller for Crds {
                 Err(error) => errors.push(error),
             }
         }
+        let remain = !remaining.is_empty();
+        self.remaining.set(remaining);
         match ControlError::partial("CustomResourceDefinitions", of, errors) {
             Some(error) => Err(error),
             None if remain => Ok(Requeue::After(REMAINING)),
             None => {
-                self.settled = revisions;
+                *self.settled.lock() = revisions;
                 Ok(Requeue::OnChange)
             }
         }

@@ -1,10 +1,12 @@
 //! Expiry of store (etcd) leases: a lease that is not kept alive is revoked and its keys are deleted.
 
-use engenho_controller_runtime::{ControlDeps, ControlError, Controller, Requeue};
+use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_controller_runtime::{ControlDeps, ControlError, Key, Reconciler, Requeue, Watches};
 use engenho_store::{LeaseClock, StoreClient, StoreError, WriteError};
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Deadline of one proposal.
@@ -25,8 +27,8 @@ pub(crate) struct Leases {
     term: u64,
     begun: Instant,
     /// Measured from `begun`.
-    next_checkpoint: Duration,
-    clock: LeaseClock,
+    next_checkpoint: Mutex<Duration>,
+    clock: Mutex<LeaseClock>,
 }
 
 impl Leases {
@@ -34,23 +36,24 @@ impl Leases {
         Self {
             store: deps.store.clone(),
             term: deps.term,
-            next_checkpoint: Duration::ZERO,
+            next_checkpoint: Mutex::default(),
             begun: Instant::now(),
-            clock: LeaseClock::default(),
+            clock: Mutex::default(),
         }
     }
 }
 
-impl Controller for Leases {
+impl Reconciler for Leases {
     const NAME: &'static str = "leases";
 
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.singleton();
+    }
+
+    async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
         let leases = self.store.store.leases();
-        for some in self
-            .clock
-            .expired(self.begun.elapsed(), &leases)
-            .chunks(EXPIRY_CONCURRENCY)
-        {
+        let expired = self.clock.lock().expired(self.begun.elapsed(), &leases);
+        for some in expired.chunks(EXPIRY_CONCURRENCY) {
             let ending = some
                 .iter()
                 .map(|lease| self.store.lease_expire(lease, Some(self.term), DEADLINE));
@@ -62,7 +65,7 @@ impl Controller for Leases {
                 }
             }
         }
-        if self.begun.elapsed() >= self.next_checkpoint {
+        if self.begun.elapsed() >= *self.next_checkpoint.lock() {
             let old: Vec<_> = leases
                 .iter()
                 .copied()
@@ -70,7 +73,7 @@ impl Controller for Leases {
                 .collect();
             for some in old.chunks(CHECKPOINT_LEASES) {
                 self.store.lease_checkpoint(some, Some(self.term), DEADLINE).await?;
-                self.next_checkpoint = self.begun.elapsed() + CHECKPOINT_INTERVAL;
+                *self.next_checkpoint.lock() = self.begun.elapsed() + CHECKPOINT_INTERVAL;
             }
         }
         Ok(Requeue::After(if leases.is_empty() { IDLE_TICK } else { TICK }))
@@ -89,8 +92,8 @@ mod tests {
             store: store.clone(),
             term: 1,
             begun: Instant::now(),
-            next_checkpoint: Duration::ZERO,
-            clock: LeaseClock::default(),
+            next_checkpoint: Mutex::default(),
+            clock: Mutex::default(),
         }
     }
 
@@ -98,7 +101,8 @@ mod tests {
     async fn checkpoint_restores_lease_age_on_a_new_replica() {
         use revoada_core::consensus::Application;
         let store = testing::client();
-        let mut leases = of(&store);
+        let leases = of(&store);
+        let key = Key::new("", "");
         let id = store.lease_grant(0, 3600, DEADLINE).await.unwrap();
         let left_s = || {
             let (later, mut image) = (testing::client().store, Vec::new());
@@ -107,7 +111,7 @@ mod tests {
             later.lease(id).unwrap().remaining().as_secs()
         };
         tokio::time::advance(Duration::from_secs(400)).await;
-        leases.reconcile().await.unwrap();
+        leases.reconcile(&key).await.unwrap();
         assert_eq!(left_s(), 3200);
 
         let before = store.store.leases();
@@ -120,7 +124,8 @@ mod tests {
     async fn expired_lease_deletes_its_keys() {
         let store = testing::client();
         let mut leases = of(&store);
-        assert_eq!(leases.reconcile().await.unwrap(), Requeue::After(IDLE_TICK));
+        let key = Key::new("", "");
+        assert_eq!(leases.reconcile(&key).await.unwrap(), Requeue::After(IDLE_TICK));
         let id = store.lease_grant(0, 60, DEADLINE).await.unwrap();
         let put = Op::Put {
             key: Bytes::from_static(b"k"),
@@ -134,16 +139,16 @@ mod tests {
             ..Txn::default()
         };
         store.txn(txn, None, DEADLINE).await.unwrap();
-        assert_eq!(leases.reconcile().await.unwrap(), Requeue::After(TICK));
+        assert_eq!(leases.reconcile(&key).await.unwrap(), Requeue::After(TICK));
         leases.begun = leases.begun.checked_sub(Duration::from_secs(50)).unwrap();
-        leases.reconcile().await.unwrap();
+        leases.reconcile(&key).await.unwrap();
         assert!(store.store.get(b"k").is_some());
 
         leases.begun = leases.begun.checked_sub(Duration::from_secs(20)).unwrap();
         leases.term = 2;
-        assert!(leases.reconcile().await.is_err(), "another term's write is refused");
+        assert!(leases.reconcile(&key).await.is_err(), "another term's write is refused");
         leases.term = 1;
-        leases.reconcile().await.unwrap();
+        leases.reconcile(&key).await.unwrap();
         assert_eq!((store.store.get(b"k"), store.store.leases()), (None, vec![]));
     }
 }

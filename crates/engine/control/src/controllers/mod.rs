@@ -1,6 +1,5 @@
 //! The core controllers, and the list of all controllers to start.
 
-mod active;
 mod admission_policies;
 mod apiservices;
 mod authentication;
@@ -139,14 +138,14 @@ impl Controllers {
     /// Adds the controllers that members and the API server need, and that change no workload or data.
     pub fn add_held(manager: &mut Manager, settings: &Settings) {
         let deps = &manager.context().deps.clone();
-        manager.add_controller(Bootstrap::new(deps));
+        manager.add_reconciler(Bootstrap::new(deps));
         if !settings.without_core_controllers {
-            manager.add_controller(Nodes::new(deps));
+            manager.add_reconciler(Nodes::new(deps));
         }
-        manager.add_controller(Compaction::new(deps, settings.retention));
-        manager.add_controller(ApiServices::new(deps));
-        manager.add_controller(Leases::new(deps));
-        manager.add_controller(EventTtl::new(deps));
+        manager.add_reconciler(Compaction::new(deps, settings.retention));
+        manager.add_reconciler(ApiServices::new(deps));
+        manager.add_reconciler(Leases::new(deps));
+        manager.add_reconciler(EventTtl::new(deps));
         if !settings.without_controllers {
             engenho_endpoints::add_cluster_addresses(manager);
         }
@@ -186,26 +185,27 @@ impl Controllers {
 
     /// Adds all enabled controllers to the manager.
     pub fn add(manager: &mut Manager, settings: &Settings) -> Option<Arc<Scheduler>> {
-        let deps = &manager.context().deps.clone();
-        manager.add_controller(Bootstrap::new(deps));
+        let context = &manager.context().clone();
+        let deps = &context.deps;
+        manager.add_reconciler(Bootstrap::new(deps));
         if !settings.without_core_controllers {
-            manager.add_controller(Nodes::new(deps));
-            manager.add_controller(Namespaces::new(deps));
-            manager.add_controller(ServiceAccounts::new(deps));
-            manager.add_controller(Tokens::new(deps));
-            manager.add_controller(RootCa::new(deps));
-            manager.add_controller(Quotas::new(deps));
-            manager.add_controller(Protection::new(deps));
-            manager.add_controller(ClusterRoles::new(deps));
-            manager.add_controller(Policies::new(deps));
+            manager.add_reconciler(Nodes::new(deps));
+            manager.add_reconciler(Namespaces::new(context));
+            manager.add_reconciler(ServiceAccounts::new(context));
+            manager.add_reconciler(Tokens::new(deps));
+            manager.add_reconciler(RootCa::new(context));
+            manager.add_reconciler(Quotas::new(deps));
+            manager.add_reconciler(Protection::new(context));
+            manager.add_reconciler(ClusterRoles::new(deps));
+            manager.add_reconciler(Policies::new(deps));
         }
-        manager.add_controller(Compaction::new(deps, settings.retention));
-        manager.add_controller(Crds::new(deps));
-        manager.add_controller(ApiServices::new(deps));
-        manager.add_controller(ClusterAuthenticationTrust::new(deps));
-        manager.add_controller(FlowControl::new(deps));
-        manager.add_controller(Leases::new(deps));
-        manager.add_controller(EventTtl::new(deps));
+        manager.add_reconciler(Compaction::new(deps, settings.retention));
+        manager.add_reconciler(Crds::new(deps));
+        manager.add_reconciler(ApiServices::new(deps));
+        manager.add_reconciler(ClusterAuthenticationTrust::new(context));
+        manager.add_reconciler(FlowControl::new(deps));
+        manager.add_reconciler(Leases::new(deps));
+        manager.add_reconciler(EventTtl::new(deps));
         if !settings.without_controllers {
             engenho_workloads::add(manager);
             engenho_jobs::add(manager);

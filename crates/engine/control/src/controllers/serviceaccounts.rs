@@ -1,56 +1,57 @@
 //! ServiceAccount controller: creates the ServiceAccount `default` in every Namespace.
 
-use engenho_apimachinery::storage_key;
-use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment};
-use engenho_store::KeyRange;
-use serde_json::json;
+use std::sync::Arc;
 
-use super::active;
+use engenho_controller_runtime::{
+    Cache, ControlError, ControllerContext, Key, Reconciler, Requeue, TypedClient, Watches,
+};
+use k8s_openapi::api::core::v1::{Namespace, ServiceAccount};
 
-const PREFIX: &str = storage_key::SERVICE_ACCOUNTS;
+use super::namespaces::{AFTER_RACE, is_active, namespace_if_named};
+
 /// The ServiceAccount of Pods that specify none.
 const DEFAULT: &str = "default";
 
-/// Creates the ServiceAccounts that are missing.
+/// Creates the ServiceAccounts that are missing. A key is a Namespace.
 pub(crate) struct ServiceAccounts {
-    client: Client,
+    cache: Arc<Cache>,
+    client: TypedClient,
 }
 
 impl ServiceAccounts {
-    pub fn new(deps: &ControlDeps) -> Self {
+    pub fn new(context: &ControllerContext) -> Self {
         Self {
-            client: Client::service_account(deps.api.clone(), deps.term, Self::NAME),
+            cache: context.cache.clone(),
+            client: context.client(Self::NAME),
         }
     }
 }
 
-impl Controller for ServiceAccounts {
+impl Reconciler for ServiceAccounts {
     const NAME: &'static str = "service-account-controller";
 
-    fn ranges(&self) -> Vec<KeyRange> {
-        vec![KeyRange::prefix(active::PREFIX), KeyRange::prefix(PREFIX)]
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.for_kind::<Namespace>()
+            .watches::<ServiceAccount>(|change, _| namespace_if_named(&change.key, DEFAULT));
     }
 
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
-        let mut lacking = active::active(&self.client)?;
-        lacking.retain(|namespace| {
-            let key = format!("{PREFIX}{namespace}/{DEFAULT}");
-            self.client.revision_of(&key).is_none()
-        });
-        let (of, mut errors) = (lacking.len(), Vec::new());
-        let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": DEFAULT}});
-        for namespace in lacking {
-            let path = format!("/api/v1/namespaces/{}/serviceaccounts", segment(&namespace));
-            match self.client.create(&path, &account).await {
-                Ok(_) => tracing::debug!(namespace, "created default ServiceAccount"),
-                // It already exists, or the Namespace is terminating. The watch triggers another reconcile.
-                Err(error) if error.is_conflict() || error.is_namespace_terminating() => {}
-                Err(error) => errors.push(error),
-            }
+    async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
+        let namespace = &*key.name;
+        let account = Key::new(namespace, DEFAULT);
+        self.cache.check_readable::<ServiceAccount>(&account)?;
+        let is_wanted = self.cache.get::<Namespace>(key).is_some_and(|found| is_active(&found));
+        if !is_wanted || self.cache.get::<ServiceAccount>(&account).is_some() {
+            return Ok(Requeue::OnChange);
         }
-        match ControlError::partial("default ServiceAccounts", of, errors) {
-            Some(error) => Err(error),
-            None => Ok(Requeue::OnChange),
+        let mut account = ServiceAccount::default();
+        account.metadata.namespace = Some(namespace.to_owned());
+        account.metadata.name = Some(DEFAULT.to_owned());
+        match self.client.create_for_metadata(&account).await {
+            Ok(_) => tracing::debug!(namespace, "created default ServiceAccount"),
+            // It already exists, or the Namespace is terminating.
+            Err(error) if error.is_conflict() || error.is_namespace_terminating() => return Ok(AFTER_RACE),
+            Err(error) => return Err(error),
         }
+        Ok(Requeue::OnChange)
     }
 }

@@ -3,6 +3,7 @@
 mod api_services;
 mod devices;
 mod flow_control;
+mod framework;
 mod namespaces;
 mod nodes;
 mod policies;
@@ -13,4 +14,5 @@ mod root_ca;
 mod service_accounts;
 mod terms;
 mod tokens;
+mod unreadable;
 mod world;

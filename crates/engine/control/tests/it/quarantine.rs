@@ -7,9 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use engenho_control::runtime::{
-    ControlError, Controller, ControllerContext, Key, Reconciler, Requeue, Watches, quarantine,
-};
+use engenho_control::runtime::{ControlError, ControllerContext, Key, Reconciler, Requeue, Watches, quarantine};
 use k8s_openapi::api::core::v1::ConfigMap;
 use serde_json::{Value, json};
 
@@ -82,10 +80,14 @@ impl Reconciler for Keyed {
 /// Crashes on another thread, where routing does its work too.
 struct Singleton;
 
-impl Controller for Singleton {
+impl Reconciler for Singleton {
     const NAME: &'static str = "singleton";
 
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.singleton();
+    }
+
+    async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
         tokio::task::spawn_blocking(crash).await.unwrap();
         Ok(Requeue::Done)
     }
@@ -101,7 +103,7 @@ async fn start(is_singleton: bool) -> (World, Term) {
         .await;
     world.create(MAPS, json!({"metadata": {"name": "good"}})).await;
     let term = world.run(1, |manager| match is_singleton {
-        true => manager.add_controller(Singleton),
+        true => manager.add_reconciler(Singleton),
         false => manager.add_reconciler(Keyed(manager.context().clone())),
     });
     (world, term)

@@ -2,6 +2,17 @@
 
 pub use engenho_control::runtime::testing::{ROOT_CA, Term, World, condition, member, until};
 use engenho_control::{Controllers, Settings};
+use engenho_store::{Op, Txn};
+
+/// Stores a value, bypassing the API server.
+pub async fn put(world: &World, key: &str, value: &str) {
+    let txn = Txn {
+        success: vec![Op::put(key.to_owned(), value.to_owned())],
+        ..Txn::default()
+    };
+    let deadline = std::time::Duration::from_secs(5);
+    world.store.txn(txn, None, deadline).await.unwrap();
+}
 
 /// Starts the controllers.
 pub trait Start {

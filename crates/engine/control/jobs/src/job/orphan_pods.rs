@@ -85,6 +85,10 @@ impl Reconciler for OrphanPods {
 
     async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
         if let Some(pod) = self.cache.get::<Pod>(key).filter(|pod| is_orphan(pod, &self.cache)) {
+            if let Some(owner) = controller_of(&pod.metadata) {
+                self.cache
+                    .check_readable::<Job>(&Key::new(&key.namespace, &owner.name))?;
+            }
             adoption::release(&self.objects, &pod).await?;
         }
         Ok(Requeue::OnChange)

@@ -74,7 +74,9 @@ impl PodCollector {
     }
 
     async fn node(&self, name: &Arc<str>) -> Result<Requeue, ControlError> {
-        let node = self.context.cache.get::<Node>(&Key::new("", name));
+        let key = Key::new("", name);
+        self.context.cache.check_readable::<Node>(&key)?;
+        let node = self.context.cache.get::<Node>(&key);
         let on_it = self.context.cache.by_index::<Pod>(name);
         let mut is_missed = false;
         if node.is_some() || on_it.is_empty() {

@@ -67,7 +67,7 @@ fn partitions_share_the_counters_of_a_complete_pool() {
     let status = json!({"allocation": {"devices": {"results": [far]}}});
     store(&mut world, claim("other", 1, one_device(), status));
     assert_eq!(try_claim(&mut world, one_device()), "r=left");
-    world.cluster = world.cluster.with_features(Features::default());
+    world.cluster = world.cluster.with_features(Features::V1_34);
     assert_eq!(try_claim(&mut world, one_device()), NONE);
 }
 
@@ -121,7 +121,7 @@ fn tainted_device_needs_a_toleration() {
     let allocation = json!(placed(&mut world, &user).claims[0].allocation);
     assert_eq!(allocation["devices"]["results"][0]["device"], "bad");
     assert_eq!(allocation["devices"]["results"][0]["tolerations"], tolerations);
-    world.cluster = world.cluster.with_features(Features::default());
+    world.cluster = world.cluster.with_features(Features::V1_34);
     assert_eq!(try_claim(&mut world, one_device()), "r=bad");
 }
 
@@ -206,7 +206,7 @@ fn extended_resources_come_from_dra_unless_a_device_plugin_has_them() {
 
 #[test]
 fn device_class_change_requeues_a_pod_that_lacks_an_extended_resource() {
-    for (features, expected) in [(Features::default(), 0), (V1_36, 1)] {
+    for (features, expected) in [(Features::V1_34, 0), (V1_36, 1)] {
         let mut queue = SchedulingQueue::new(&Config::default()).with_features(features);
         let containers = requesting(json!({"a.test/gpu": "1"}));
         queue.upsert(pod("p", json!({"containers": containers})).into(), 0);

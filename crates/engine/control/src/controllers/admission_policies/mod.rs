@@ -4,9 +4,10 @@
 mod plan;
 mod types;
 
+use std::sync::Arc;
+
 use engenho_apimachinery::storage_key;
-use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment};
-use engenho_store::KeyRange;
+use engenho_controller_runtime::{Client, ControlDeps, ControlError, Key, Reconciler, Requeue, Watches, segment};
 
 const PATH: &str = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies";
 /// Field manager of the status. It differs from the controller's name.
@@ -25,18 +26,19 @@ impl Policies {
     }
 }
 
-impl Controller for Policies {
+impl Reconciler for Policies {
     const NAME: &'static str = "validatingadmissionpolicy-status-controller";
 
-    fn ranges(&self) -> Vec<KeyRange> {
-        vec![KeyRange::prefix(storage_key::VALIDATING_POLICIES)]
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.singleton().prefix(storage_key::VALIDATING_POLICIES);
     }
 
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
-        let policies = self.client.stored(storage_key::VALIDATING_POLICIES)?;
-        let waiting: Vec<_> = policies.iter().filter(|policy| plan::is_unobserved(policy)).collect();
-        let (of, mut errors) = (waiting.len(), Vec::new());
-        for policy in waiting {
+    async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
+        let mut policies = self.client.listing(storage_key::VALIDATING_POLICIES, |_| true)?;
+        policies.objects.retain(plan::is_unobserved);
+        let mut errors = policies.errors;
+        let of = policies.objects.len() + errors.len();
+        for policy in &policies.objects {
             let updated = plan::status(policy, &self.client.api().catalog());
             let name = policy["metadata"]["name"].as_str().unwrap_or_default();
             let path = format!("{PATH}/{}/status", segment(name));

@@ -127,6 +127,7 @@ fn kinds(constraints: &Value, catalog: &Catalog) -> BTreeSet<Kind> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use engenho_features::KubernetesVersion;
 
     fn policy(rules: Value, validations: Value) -> Value {
         json!({"metadata": {"name": "p", "generation": 2}, "spec": {
@@ -139,7 +140,7 @@ mod tests {
     }
 
     fn found(policy: &Value) -> Vec<(String, String)> {
-        let updated = status(policy, Catalog::builtin());
+        let updated = status(policy, Catalog::for_version(KubernetesVersion::V1_34));
         let warnings = items(&updated["status"]["typeChecking"]["expressionWarnings"]);
         let pair = |one: &Value| (text(&one["fieldRef"]).to_owned(), text(&one["warning"]).to_owned());
         warnings.iter().map(pair).collect()
@@ -152,7 +153,7 @@ mod tests {
             json!([{"expression": "object.spec.replicas > 1"}]),
         );
         assert!(is_unobserved(&policy));
-        let updated = status(&policy, Catalog::builtin());
+        let updated = status(&policy, Catalog::for_version(KubernetesVersion::V1_34));
         assert_eq!(updated["status"], json!({"observedGeneration": 2, "typeChecking": {}}));
         policy["status"] = updated["status"].clone();
         assert!(!is_unobserved(&policy));

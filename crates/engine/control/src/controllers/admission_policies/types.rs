@@ -83,6 +83,7 @@ fn by_type<'a>(schema: Schema<'a>, name: &str, within: &mut Vec<&'a str>) -> Opt
 #[cfg(test)]
 mod tests {
     use super::*;
+    use engenho_features::KubernetesVersion;
 
     fn field(of: &Type, path: &str) -> Option<Type> {
         path.split('.').try_fold(of.clone(), |of, step| match of {
@@ -94,7 +95,7 @@ mod tests {
 
     #[test]
     fn built_in_kinds_have_types() {
-        let catalog = Catalog::builtin();
+        let catalog = Catalog::for_version(KubernetesVersion::V1_34);
         let pod = of_kind(catalog, "", "v1", "Pod").expect("a type");
         let of = |path| field(&pod, path).map(|of| of.to_string());
         assert_eq!(of("metadata.creationTimestamp").as_deref(), Some("timestamp"));
@@ -117,7 +118,13 @@ mod tests {
     #[test]
     fn recursive_schemas_terminate() {
         let kind = "CustomResourceDefinition";
-        let of = of_kind(Catalog::builtin(), "apiextensions.k8s.io", "v1", kind).expect("a type");
+        let of = of_kind(
+            Catalog::for_version(KubernetesVersion::V1_34),
+            "apiextensions.k8s.io",
+            "v1",
+            kind,
+        )
+        .expect("a type");
         let schema = "spec.versions.[].schema.openAPIV3Schema";
         assert_eq!(field(&of, &format!("{schema}.type")), Some(Type::String));
         assert_eq!(field(&of, &format!("{schema}.not.type")), None);

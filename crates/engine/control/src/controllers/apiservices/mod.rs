@@ -3,13 +3,16 @@
 mod plan;
 
 use engenho_apimachinery::storage_key;
-use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment, times};
+use engenho_controller_runtime::{
+    Client, ControlDeps, ControlError, Followed, Key, Reconciler, Requeue, Watches, segment, times,
+};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_catalog::Catalog;
 use engenho_store::KeyRange;
+use parking_lot::Mutex;
 use revoada_core::env::Clock;
 use serde_json::Value;
 
@@ -27,9 +30,9 @@ pub(crate) struct ApiServices {
     client: Client,
     clock: Arc<dyn Clock>,
     /// Key ranges of the Services and EndpointSlices behind aggregated APIs.
-    followed: Vec<KeyRange>,
+    followed: Followed,
     /// The [outline](plan::outline) of each CRD, by storage key and revision.
-    outlines: BTreeMap<(Vec<u8>, u64), Value>,
+    outlines: Mutex<BTreeMap<(Vec<u8>, u64), Value>>,
 }
 
 impl ApiServices {
@@ -37,30 +40,31 @@ impl ApiServices {
         Self {
             client: Client::control(deps.api.clone(), deps.term, "kube-apiserver"),
             clock: deps.clock.clone(),
-            followed: Vec::new(),
-            outlines: BTreeMap::new(),
+            followed: Followed::default(),
+            outlines: Mutex::default(),
         }
     }
 
-    /// Returns the outlines of all CRDs, and decodes only those that have changed.
-    fn definitions(&mut self) -> Result<Vec<Value>, ControlError> {
-        let (mut current, mut changed) = (BTreeMap::new(), Vec::new());
-        let decoded = self.client.stored_where(storage_key::CRDS, |kv| {
+    /// Returns the outlines of all readable CRDs, and decodes only those that have changed.
+    fn definitions(&self, errors: &mut Vec<ControlError>) -> Result<Vec<Value>, ControlError> {
+        let mut outlines = self.outlines.lock();
+        let mut before = std::mem::take(&mut *outlines);
+        for kv in self.client.api().storage().list(storage_key::CRDS)?.kvs {
             let id = (kv.key.to_vec(), kv.mod_revision);
-            let Some(outline) = self.outlines.remove(&id) else {
-                changed.push(id);
-                return true;
-            };
-            current.insert(id, outline);
-            false
-        })?;
-        current.extend(changed.into_iter().zip(decoded.iter().map(plan::outline)));
-        self.outlines = current;
-        Ok(self.outlines.values().cloned().collect())
+            let outline = before.remove(&id).or_else(|| {
+                let stored = self.client.stored_at(&kv.key).map_err(|error| errors.push(error));
+                stored.ok()?.map(|(_, definition)| plan::outline(&definition))
+            });
+            outlines.extend(outline.map(|outline| (id, outline)));
+        }
+        Ok(outlines.values().cloned().collect())
     }
 
-    async fn register(&mut self, services: &[Value]) -> Result<(), ControlError> {
-        let definitions = self.definitions()?;
+    /// Registers the served versions of CRDs. Returns the failures.
+    async fn register(&self, services: &[Value]) -> Result<Vec<ControlError>, ControlError> {
+        let mut errors = Vec::new();
+        let definitions = self.definitions(&mut errors)?;
+        let is_incomplete = !errors.is_empty();
         let builtin = Catalog::for_version(self.client.features().version());
         for write in plan::registrations(builtin, &definitions, services) {
             let written = match write {
@@ -69,18 +73,24 @@ impl ApiServices {
                     let path = format!("{PATH}/{}", segment(name(&object)));
                     self.client.replace(&path, &object).await.map(drop)
                 }
+                // It may belong to a CRD that could not be read.
+                Write::Delete { .. } if is_incomplete => continue,
                 Write::Delete { name, uid } => self.client.delete(&format!("{PATH}/{}", segment(&name)), &uid).await,
             };
             match written {
                 // A concurrent write won. The watch triggers another reconcile.
-                Err(error) if !error.is_conflict() && !error.is_not_found() => return Err(error),
+                Err(error) if !error.is_conflict() && !error.is_not_found() => errors.push(error),
                 _ => {}
             }
         }
-        Ok(())
+        Ok(errors)
     }
 
-    async fn check_availability(&mut self, api_service: &Value) -> Result<Availability, ControlError> {
+    async fn check_availability(
+        &self,
+        api_service: &Value,
+        followed: &mut Vec<KeyRange>,
+    ) -> Result<Availability, ControlError> {
         let reference = &api_service["spec"]["service"];
         if !reference.is_object() {
             return Ok(Availability::local());
@@ -91,8 +101,8 @@ impl ApiServices {
         let slices_prefix = storage_key::in_namespace(storage_key::ENDPOINT_SLICES, namespace);
         let found = self.client.stored_at(key.as_bytes())?.map(|(_, service)| service);
         let slices = self.client.stored(&slices_prefix)?;
-        self.followed.push(KeyRange::key(key));
-        self.followed.push(KeyRange::prefix(slices_prefix));
+        followed.push(KeyRange::key(key));
+        followed.push(KeyRange::prefix(slices_prefix));
         let slices = slices
             .iter()
             .filter(|slice| slice["metadata"]["labels"][SERVICE_NAME] == service);
@@ -108,24 +118,31 @@ fn name(object: &Value) -> &str {
     object["metadata"]["name"].as_str().unwrap_or_default()
 }
 
-impl Controller for ApiServices {
+impl Reconciler for ApiServices {
     const NAME: &'static str = "apiservice-controller";
 
-    fn ranges(&self) -> Vec<KeyRange> {
-        let own = [
-            KeyRange::prefix(storage_key::API_SERVICES),
-            KeyRange::prefix(storage_key::CRDS),
-        ];
-        own.into_iter().chain(self.followed.iter().cloned()).collect()
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.singleton()
+            .prefix(storage_key::API_SERVICES)
+            .prefix(storage_key::CRDS)
+            .follows(&self.followed);
     }
 
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
-        self.followed.clear();
-        let services = self.client.stored(storage_key::API_SERVICES)?;
-        self.register(&services).await?;
-        let (of, mut errors, mut retry) = (services.len(), Vec::new(), false);
-        for service in &services {
-            let availability = self.check_availability(service).await?;
+    async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
+        let services = self.client.listing(storage_key::API_SERVICES, |_| true)?;
+        let mut errors = services.errors;
+        let of = services.objects.len() + errors.len();
+        errors.extend(self.register(&services.objects).await?);
+        let mut followed = Vec::new();
+        let mut retry = false;
+        for service in &services.objects {
+            let availability = match self.check_availability(service, &mut followed).await {
+                Ok(availability) => availability,
+                Err(error) => {
+                    errors.push(error);
+                    continue;
+                }
+            };
             retry |= availability.reason == "FailedDiscoveryCheck";
             let now = times::text(self.clock.unix_ms());
             let Some(updated) = plan::with_condition(service, &availability, &now) else {
@@ -137,10 +154,12 @@ impl Controller for ApiServices {
                 _ => {}
             }
         }
+        let has_aggregated = !followed.is_empty();
+        self.followed.set(followed);
         match ControlError::partial("APIServices", of, errors) {
             Some(error) => Err(error),
             None if retry => Ok(Requeue::After(RETRY_INTERVAL)),
-            None if !self.followed.is_empty() => Ok(Requeue::After(PROBE_INTERVAL)),
+            None if has_aggregated => Ok(Requeue::After(PROBE_INTERVAL)),
             None => Ok(Requeue::OnChange),
         }
     }

@@ -6,13 +6,14 @@
 mod plan;
 
 use engenho_apimachinery::storage_key;
-use engenho_controller_runtime::{ControlDeps, ControlError, Controller, Requeue};
+use engenho_controller_runtime::{ControlDeps, ControlError, Key, Reconciler, Requeue, Watches};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use engenho_store::{Compare, KeyRange, Op, RangeRequest, StoreClient, Txn};
+use parking_lot::Mutex;
 use revoada_core::env::Clock;
 
 /// Interval between sweeps.
@@ -27,9 +28,8 @@ pub(crate) struct EventTtl {
     store: StoreClient,
     clock: Arc<dyn Clock>,
     term: u64,
-    prefix: String,
     /// Expiry of each Event, cached with the revision that it was computed from.
-    known: BTreeMap<Bytes, Expiry>,
+    known: Mutex<BTreeMap<Bytes, Expiry>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,30 +40,27 @@ struct Expiry {
 
 impl EventTtl {
     pub fn new(deps: &ControlDeps) -> Self {
-        let catalog = deps.api.catalog();
-        let events = catalog.resource("", "v1", "events");
         Self {
             store: deps.store.clone(),
             clock: deps.clock.clone(),
             term: deps.term,
-            prefix: events.map_or_else(|| storage_key::EVENTS.to_owned(), |events| events.storage_prefix()),
-            known: BTreeMap::new(),
+            known: Mutex::default(),
         }
     }
 
-    /// Refreshes `known` from the store. Returns whether any Event exists.
-    fn refresh(&mut self) -> Result<bool, ControlError> {
+    /// Refreshes `known` from the store. Returns the keys and revisions of the expired Events.
+    fn expired(&self) -> Result<Vec<(Bytes, u64)>, ControlError> {
+        let mut known = self.known.lock();
+        let mut before = std::mem::take(&mut *known);
         let store = &self.store.store;
-        let mut request = RangeRequest::new(KeyRange::prefix(self.prefix.clone()));
+        let mut request = RangeRequest::new(KeyRange::prefix(storage_key::EVENTS));
         request.keys_only = true;
         if store.range_page(&request.clone().limit(1))?.kvs.is_empty() {
-            self.known.clear();
-            return Ok(false);
+            return Ok(Vec::new());
         }
-        let mut before = std::mem::take(&mut self.known);
         for kv in store.range(&request)?.kvs {
-            let known = match before.remove(&kv.key) {
-                Some(known) if known.revision == kv.mod_revision => known,
+            let expiry = match before.remove(&kv.key) {
+                Some(expiry) if expiry.revision == kv.mod_revision => expiry,
                 _ => {
                     let Some(event) = store.get(&kv.key) else { continue };
                     Expiry {
@@ -72,29 +69,31 @@ impl EventTtl {
                     }
                 }
             };
-            self.known.insert(kv.key, known);
+            known.insert(kv.key, expiry);
         }
-        Ok(true)
+        let now = self.clock.unix_ms();
+        let over = known.iter().filter(|(_, expiry)| expiry.expires_unix_ms <= now);
+        Ok(over.map(|(key, expiry)| (key.clone(), expiry.revision)).collect())
     }
 }
 
-impl Controller for EventTtl {
+impl Reconciler for EventTtl {
     const NAME: &'static str = "events";
 
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
-        if !self.refresh()? {
-            return Ok(Requeue::After(SWEEP_INTERVAL));
-        }
-        let now = self.clock.unix_ms();
-        let over: Vec<(&Bytes, &Expiry)> = self.known.iter().filter(|(_, k)| k.expires_unix_ms <= now).collect();
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.singleton();
+    }
+
+    async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
+        let over = self.expired()?;
         for batch in over.chunks(BATCH) {
             let txn = Txn {
                 // If an Event changed meanwhile, its whole batch is skipped until the next sweep.
                 compares: batch
                     .iter()
-                    .map(|(key, k)| Compare::mod_revision((*key).clone(), k.revision))
+                    .map(|(key, revision)| Compare::mod_revision(key.clone(), *revision))
                     .collect(),
-                success: batch.iter().map(|(key, _)| delete((*key).clone())).collect(),
+                success: batch.iter().map(|(key, _)| delete(key.clone())).collect(),
                 failure: Vec::new(),
             };
             self.store.txn(txn, Some(self.term), DEADLINE).await?;
@@ -138,10 +137,10 @@ mod tests {
             store: store.clone(),
             clock: clock.clone(),
             term: 1,
-            prefix: "/registry/core/events/".into(),
-            known: BTreeMap::new(),
+            known: Mutex::default(),
         };
-        events.reconcile().await.unwrap();
+        let all = Key::new("", "");
+        events.reconcile(&all).await.unwrap();
         assert_eq!(store.store.revision(), 1);
 
         let put = |key: String, at: u64| {
@@ -159,13 +158,13 @@ mod tests {
         put("/registry/core/events/a/young".into(), 12_000_000).await;
         put("/registry/core/eventsource/a/x".into(), 0).await;
         let revision = store.store.revision();
-        events.reconcile().await.unwrap();
-        assert_eq!((store.store.revision(), events.known.len()), (revision, 251));
+        events.reconcile(&all).await.unwrap();
+        assert_eq!((store.store.revision(), events.known.lock().len()), (revision, 251));
 
         // An update restarts the Event's TTL.
         put("/registry/core/events/a/7".into(), 13_000_000).await;
         clock.0.store(14_000_000, Ordering::SeqCst);
-        events.reconcile().await.unwrap();
+        events.reconcile(&all).await.unwrap();
         assert_eq!(store.store.revision(), revision + 1 + 3);
         let left = store
             .store
@@ -181,10 +180,10 @@ mod tests {
 
         clock.0.store(90_000_000, Ordering::SeqCst);
         events.term = 2;
-        assert!(events.reconcile().await.is_err(), "another term's write is refused");
+        assert!(events.reconcile(&all).await.is_err(), "another term's write is refused");
         events.term = 1;
-        events.reconcile().await.unwrap();
-        events.reconcile().await.unwrap();
-        assert!(events.known.is_empty());
+        events.reconcile(&all).await.unwrap();
+        events.reconcile(&all).await.unwrap();
+        assert!(events.known.lock().is_empty());
     }
 }

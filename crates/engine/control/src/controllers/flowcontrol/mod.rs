@@ -7,12 +7,14 @@
 mod plan;
 
 use engenho_apimachinery::storage_key;
-use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment, times};
+use engenho_controller_runtime::{
+    Client, ControlDeps, ControlError, Key, Reconciler, Requeue, Watches, segment, times,
+};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use engenho_flowcontrol::dangling;
-use engenho_store::KeyRange;
 use revoada_core::env::Clock;
 use serde_json::{Value, json};
 
@@ -28,7 +30,7 @@ pub(crate) struct FlowControl {
     producer: Client,
     clock: Arc<dyn Clock>,
     /// Time of the last restoration. The bootstrap controller creates the objects initially.
-    ensured_ms: u64,
+    ensured_ms: AtomicU64,
 }
 
 impl FlowControl {
@@ -38,7 +40,7 @@ impl FlowControl {
             consumer: client("api-priority-and-fairness-config-consumer-v1"),
             producer: client("api-priority-and-fairness-config-producer-v1"),
             clock: deps.clock.clone(),
-            ensured_ms: deps.clock.unix_ms(),
+            ensured_ms: deps.clock.unix_ms().into(),
         }
     }
 
@@ -70,34 +72,39 @@ impl FlowControl {
     }
 }
 
-impl Controller for FlowControl {
+impl Reconciler for FlowControl {
     const NAME: &'static str = "priority-and-fairness-config";
 
-    fn ranges(&self) -> Vec<KeyRange> {
-        vec![KeyRange::prefix(PREFIX)]
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.singleton().prefix(PREFIX);
     }
 
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
-        let schemas = self.consumer.stored(&format!("{PREFIX}flowschemas/"))?;
-        let levels = self.consumer.stored(&format!("{PREFIX}prioritylevelconfigurations/"))?;
+    async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
+        let list = |plural: &str| self.consumer.listing(&format!("{PREFIX}{plural}/"), |_| true);
+        let schemas = list(plan::SCHEMAS)?;
+        let levels = list(plan::LEVELS)?;
         let now_ms = self.clock.unix_ms();
         let now = times::text(now_ms);
-        let (mut of, mut errors) = (0, Vec::new());
-        for schema in &schemas {
+        let mut errors = schemas.errors;
+        errors.extend(levels.errors);
+        let mut of = errors.len();
+        for schema in &schemas.objects {
             let wanted = &schema["spec"]["priorityLevelConfiguration"]["name"];
-            let exists = levels.iter().any(|level| level["metadata"]["name"] == *wanted);
+            let exists = levels.objects.iter().any(|level| level["metadata"]["name"] == *wanted)
+                || levels.unreadable.iter().any(|level| *wanted == *level.name);
             if let Some(condition) = dangling(schema, exists, &now) {
                 of += 1;
                 errors.extend(self.update_status(schema, condition).await.err());
             }
         }
         let kubernetes = self.producer.features().version();
-        let changes = plan::ensure(kubernetes, &json!({ plan::SCHEMAS: schemas, plan::LEVELS: levels }));
+        let stored = json!({ plan::SCHEMAS: schemas.objects, plan::LEVELS: levels.objects });
+        let changes = plan::ensure(kubernetes, &stored);
         let mut next = Requeue::OnChange;
         if !changes.is_empty() {
-            let due_ms = self.ensured_ms.saturating_add(ENSURE_EVERY_MS);
+            let due_ms = self.ensured_ms.load(Ordering::Relaxed).saturating_add(ENSURE_EVERY_MS);
             if now_ms >= due_ms {
-                self.ensured_ms = now_ms;
+                self.ensured_ms.store(now_ms, Ordering::Relaxed);
                 of += changes.len();
                 for change in &changes {
                     errors.extend(self.ensure(change).await.err());

@@ -4,93 +4,103 @@ mod aggregated;
 mod content;
 mod plan;
 
-use engenho_apimachinery::storage_key;
-use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment};
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_apimachinery::storage_key;
+use engenho_controller_runtime::{
+    ControlError, ControllerContext, Followed, Key, Reconciler, Requeue, TypedClient, Watches, path_of,
+};
 use engenho_store::KeyRange;
+use k8s_openapi::api::core::v1::Namespace;
 use revoada_core::env::Clock;
-use serde_json::Value;
+use serde_json::json;
 
-const PATH: &str = "/api/v1/namespaces";
+pub(super) use self::plan::is_active;
+
 /// Resync interval while content remains. The content is also watched.
 const REMAINING: Duration = Duration::from_secs(15);
 /// Maximum number of key ranges watched for remaining content.
 const RANGES_MAX: usize = 64;
 
+/// Delay after a write to a Namespace's default object lost a race, in case no watch event follows.
+pub(super) const AFTER_RACE: Requeue = Requeue::After(Duration::from_secs(1));
+
+/// Returns the key of an object's Namespace, if the object has this name.
+pub(super) fn namespace_if_named(object: &Key, name: &str) -> Vec<Key> {
+    Vec::from_iter((&*object.name == name).then(|| Key::new("", &object.namespace)))
+}
+
 /// Finalizes terminating Namespaces.
 pub(crate) struct Namespaces {
-    client: Client,
+    client: TypedClient,
     clock: Arc<dyn Clock>,
     /// Key ranges in which content remained after the last reconcile.
-    remaining: Vec<KeyRange>,
+    remaining: Followed,
 }
 
 impl Namespaces {
-    pub fn new(deps: &ControlDeps) -> Self {
+    pub fn new(context: &ControllerContext) -> Self {
         Self {
-            client: Client::service_account(deps.api.clone(), deps.term, Self::NAME),
-            clock: deps.clock.clone(),
-            remaining: Vec::new(),
+            client: context.client(Self::NAME),
+            clock: context.deps.clock.clone(),
+            remaining: Followed::default(),
         }
     }
 
     /// Deletes a Namespace's content and finalizes the Namespace if it is empty. Returns whether content remains.
-    async fn finish(&mut self, namespace: &Value) -> Result<bool, ControlError> {
-        let name = namespace["metadata"]["name"].as_str().unwrap_or_default();
-        let content = content::delete(&self.client, name).await?;
+    async fn finish(&self, namespace: &Namespace, remaining: &mut Vec<KeyRange>) -> Result<bool, ControlError> {
+        let key = Key::of(namespace);
+        let content = content::delete(self.client.client(), &key.name).await?;
         if content.remains.is_empty() && content.errors.is_empty() {
-            let path = format!("{PATH}/{}/finalize", segment(name));
-            return match self.client.replace(&path, &plan::finalized(namespace)).await {
+            let path = path_of::<Namespace>(&key, "/finalize");
+            let finalized = json!(plan::finalized(namespace));
+            return match self.client.client().replace(&path, &finalized).await {
                 Err(error) if !error.is_not_found() => Err(error),
                 _ => {
-                    tracing::debug!(namespace = name, "deleted all content and finalized the Namespace");
+                    tracing::debug!(
+                        namespace = &*key.name,
+                        "deleted all content and finalized the Namespace"
+                    );
                     Ok(false)
                 }
             };
         }
         let failures: Vec<String> = content.errors.iter().map(ToString::to_string).collect();
         if let Some(updated) = plan::with_conditions(namespace, &content.remains, &failures, self.clock.unix_ms()) {
-            let path = format!("{PATH}/{}/status", segment(name));
-            match self.client.replace(&path, &updated).await {
+            match self.client.set_status(&updated).await {
                 Err(error) if !error.is_not_found() => return Err(error),
                 _ => {}
             }
         }
-        let room = RANGES_MAX.saturating_sub(self.remaining.len());
-        self.remaining.extend(content.ranges.into_iter().take(room));
-        match ControlError::partial("deletions in a namespace", content.deletions, content.errors) {
-            Some(error) => Err(error),
-            None => Ok(true),
-        }
+        let room = RANGES_MAX.saturating_sub(remaining.len());
+        remaining.extend(content.ranges.into_iter().take(room));
+        ControlError::partial("deletions in a namespace", content.deletions, content.errors).map_or(Ok(true), Err)
     }
 }
 
-impl Controller for Namespaces {
+impl Reconciler for Namespaces {
     const NAME: &'static str = "namespace-controller";
 
-    fn ranges(&self) -> Vec<KeyRange> {
-        let mut ranges = vec![KeyRange::prefix(storage_key::NAMESPACES)];
-        ranges.extend(self.remaining.iter().cloned());
-        ranges
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.singleton().prefix(storage_key::NAMESPACES).follows(&self.remaining);
     }
 
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
-        self.remaining.clear();
-        let mut namespaces = self.client.stored(storage_key::NAMESPACES)?;
-        namespaces.retain(plan::needs_finalization);
-        let (of, mut waiting, mut errors) = (namespaces.len(), false, Vec::new());
-        for namespace in &namespaces {
-            match self.finish(namespace).await {
-                Ok(remains) => waiting |= remains,
+    async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
+        let mut namespaces = self.client.listing::<Namespace>()?;
+        namespaces.objects.retain(plan::needs_finalization);
+        let mut errors = namespaces.errors;
+        let of = namespaces.objects.len() + errors.len();
+        let mut remaining = Vec::new();
+        let mut next = Requeue::OnChange;
+        for namespace in &namespaces.objects {
+            match self.finish(namespace, &mut remaining).await {
+                Ok(true) => next = Requeue::After(REMAINING),
+                Ok(false) => {}
                 Err(error) => errors.push(error),
             }
         }
-        match ControlError::partial("terminating namespaces", of, errors) {
-            Some(error) => Err(error),
-            None if waiting => Ok(Requeue::After(REMAINING)),
-            None => Ok(Requeue::OnChange),
-        }
+        self.remaining.set(remaining);
+        ControlError::partial("terminating namespaces", of, errors).map_or(Ok(next), Err)
     }
 }

@@ -1,9 +1,10 @@
 //! Status conditions and finalization of a terminating Namespace.
 
-use engenho_controller_runtime::times;
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
+use engenho_controller_runtime::times;
+use k8s_openapi::api::core::v1::{Namespace, NamespaceCondition};
+use serde_json::Value;
 
 /// The finalizer in `spec.finalizers` that blocks deletion until the Namespace is empty.
 const FINALIZER: &str = "kubernetes";
@@ -35,17 +36,22 @@ impl Remaining {
     }
 }
 
+/// Returns whether a Namespace is not terminating.
+pub(crate) fn is_active(namespace: &Namespace) -> bool {
+    let phase = namespace.status.as_ref().and_then(|status| status.phase.as_deref());
+    namespace.metadata.deletion_timestamp.is_none() && phase != Some("Terminating")
+}
+
 /// Returns whether a Namespace is terminating and still has the `kubernetes` finalizer.
-pub(super) fn needs_finalization(namespace: &Value) -> bool {
-    let finalizers = namespace["spec"]["finalizers"].as_array();
-    namespace["metadata"]["deletionTimestamp"].is_string()
-        && finalizers.is_some_and(|finalizers| finalizers.iter().any(|f| f == FINALIZER))
+pub(super) fn needs_finalization(namespace: &Namespace) -> bool {
+    let mut finalizers = namespace.spec.iter().flat_map(|spec| &spec.finalizers).flatten();
+    namespace.metadata.deletion_timestamp.is_some() && finalizers.any(|f| f == FINALIZER)
 }
 
 /// Returns the Namespace without the `kubernetes` finalizer.
-pub(super) fn finalized(namespace: &Value) -> Value {
+pub(super) fn finalized(namespace: &Namespace) -> Namespace {
     let mut finalized = namespace.clone();
-    if let Some(finalizers) = finalized["spec"]["finalizers"].as_array_mut() {
+    if let Some(finalizers) = finalized.spec.as_mut().and_then(|spec| spec.finalizers.as_mut()) {
         finalizers.retain(|f| f != FINALIZER);
     }
     finalized
@@ -53,11 +59,11 @@ pub(super) fn finalized(namespace: &Value) -> Value {
 
 /// Returns the Namespace with upstream's deletion conditions, or `None` if they are unchanged.
 pub(super) fn with_conditions(
-    namespace: &Value,
+    namespace: &Namespace,
     remains: &Remaining,
     failures: &[String],
     now_unix_ms: u64,
-) -> Option<Value> {
+) -> Option<Namespace> {
     let listed = |counts: &BTreeMap<String, usize>, word: &str| {
         let texts = counts
             .iter()
@@ -121,42 +127,57 @@ pub(super) fn with_conditions(
         ),
     ];
     let mut new = namespace.clone();
-    let mut conditions = new["status"]["conditions"].as_array().cloned().unwrap_or_default();
+    let conditions = new.status.get_or_insert_default().conditions.get_or_insert_default();
     for (name, bad, good_reason, good_message) in updated {
         let status = if bad.is_some() { "True" } else { "False" };
         let (reason, message) = bad.unwrap_or_else(|| (good_reason, good_message.to_owned()));
-        let at = conditions.iter().position(|c| c["type"] == name);
-        let since = at.and_then(|at| {
-            let same = conditions[at]["status"] == status;
-            same.then(|| conditions[at]["lastTransitionTime"].clone())
-                .filter(Value::is_string)
-        });
-        let condition = json!({
-            "type": name,
-            "status": status,
-            "lastTransitionTime": since.unwrap_or_else(|| times::text(now_unix_ms).into()),
-            "reason": reason,
-            "message": message,
-        });
+        let at = conditions.iter().position(|c| c.type_ == name);
+        let same = at.map(|at| &conditions[at]).filter(|before| before.status == status);
+        let since = same.and_then(|before| before.last_transition_time.clone());
+        let condition = NamespaceCondition {
+            type_: name.to_owned(),
+            status: status.to_owned(),
+            last_transition_time: since.or_else(|| Some(times::typed(now_unix_ms))),
+            reason: Some(reason.to_owned()),
+            message: Some(message),
+        };
         match at {
             Some(at) => conditions[at] = condition,
             None => conditions.push(condition),
         }
     }
-    new["status"]["conditions"] = conditions.into();
     (new != *namespace).then_some(new)
 }
 
 #[cfg(test)]
 mod tests {
+    use engenho_controller_runtime::Kind;
+    use serde_json::json;
+
     use super::*;
 
-    fn namespace() -> Value {
-        json!({
+    fn typed(json: Value) -> Namespace {
+        Namespace::from_json(json.to_string().as_bytes()).unwrap()
+    }
+
+    #[test]
+    fn terminating_namespace_is_not_active() {
+        let is_active = |json| is_active(&typed(json));
+        assert!(is_active(
+            json!({"metadata": {"name": "a"}, "status": {"phase": "Active"}})
+        ));
+        assert!(!is_active(
+            json!({"metadata": {"deletionTimestamp": "2023-11-14T22:13:20Z"}})
+        ));
+        assert!(!is_active(json!({"metadata": {}, "status": {"phase": "Terminating"}})));
+    }
+
+    fn namespace() -> Namespace {
+        typed(json!({
             "metadata": {"name": "a", "deletionTimestamp": "2023-11-14T22:13:20Z"},
             "spec": {"finalizers": ["kubernetes", "example.com/mine"]},
             "status": {"phase": "Terminating"},
-        })
+        }))
     }
 
     #[test]
@@ -164,11 +185,11 @@ mod tests {
         let namespace = namespace();
         assert!(needs_finalization(&namespace));
         let finalized = finalized(&namespace);
-        assert_eq!(finalized["spec"]["finalizers"], json!(["example.com/mine"]));
+        assert_eq!(json!(finalized.spec), json!({"finalizers": ["example.com/mine"]}));
         assert!(!needs_finalization(&finalized));
-        assert!(!needs_finalization(
-            &json!({"metadata": {}, "spec": {"finalizers": ["kubernetes"]}})
-        ));
+        assert!(!needs_finalization(&typed(
+            json!({"metadata": {}, "spec": {"finalizers": ["kubernetes"]}})
+        )));
     }
 
     #[test]
@@ -179,13 +200,10 @@ mod tests {
         remains.note("configmaps.", &kept);
         remains.note("deployments.apps", &json!({"metadata": {}}));
         let updated = with_conditions(&namespace(), &remains, &[], 1_700_000_000_000).unwrap();
-        let message = |namespace: &Value, name: &str| {
-            let conditions = namespace["status"]["conditions"].as_array().unwrap();
-            let found = conditions.iter().find(|c| c["type"] == name).unwrap().clone();
-            (
-                found["status"].as_str().unwrap().to_owned(),
-                found["message"].as_str().unwrap().to_owned(),
-            )
+        let conditions = |namespace: &Namespace| namespace.status.clone().unwrap().conditions.unwrap();
+        let message = |namespace: &Namespace, name: &str| {
+            let found = conditions(namespace).into_iter().find(|c| c.type_ == name).unwrap();
+            (found.status, found.message.unwrap())
         };
         assert_eq!(
             message(&updated, "NamespaceContentRemaining"),
@@ -209,8 +227,7 @@ mod tests {
             message(&failed, "NamespaceDeletionContentFailure"),
             ("True".into(), text.into())
         );
-        let conditions = failed["status"]["conditions"].as_array().unwrap();
-        let times = conditions.iter().map(|c| c["lastTransitionTime"].as_str().unwrap());
-        assert_eq!(times.filter(|at| at.starts_with("2027")).count(), 1);
+        let changed = conditions(&failed).into_iter().filter_map(|c| c.last_transition_time);
+        assert_eq!(changed.filter(|at| *at == times::typed(1_800_000_000_000)).count(), 1);
     }
 }

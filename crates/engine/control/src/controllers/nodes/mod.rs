@@ -9,16 +9,15 @@ mod taints;
 
 use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::{
-    Client, ControlDeps, ControlError, Controller, MemberInfo, Members, Requeue, segment,
+    Client, ControlDeps, ControlError, Key, Listing, MemberInfo, Members, Reconciler, Requeue, Watches, segment,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use engenho_apiserver::{bootstrap_node_controller, roles};
-use engenho_store::KeyRange;
 use revoada_core::env::Clock;
 use serde_json::Value;
-use tokio::sync::watch;
+use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use self::plan::Write;
@@ -36,6 +35,11 @@ pub(crate) struct Nodes {
     members: Arc<dyn Members>,
     clock: Arc<dyn Clock>,
     term: u64,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
     /// Set once the controller's RBAC role has been created or restored in this term.
     has_role: bool,
     /// The revision up to which Nodes were searched for a member id, and the revisions of those that have one.
@@ -51,28 +55,25 @@ impl Nodes {
             members: deps.members.clone(),
             clock: deps.clock.clone(),
             term: deps.term,
-            has_role: false,
-            searched: 0,
-            marked: BTreeSet::new(),
-            startup_grace: StartupGrace::default(),
+            state: Mutex::default(),
         }
     }
 
     /// Returns the Nodes that are or were a member's. There may be thousands of other Nodes, and every change to one
     /// triggers a reconcile, so each of their versions is searched only once.
-    fn member_nodes(&mut self, members: &[MemberInfo]) -> Result<Vec<Value>, ControlError> {
+    fn member_nodes(&self, state: &mut State, members: &[MemberInfo]) -> Result<Listing<Value>, ControlError> {
         let names: BTreeSet<&[u8]> = members.iter().map(|member| member.name.as_bytes()).collect();
-        let (mut newest, mut marked) = (self.searched, BTreeSet::new());
-        let nodes = self.client.stored_where(storage_key::NODES, |kv| {
+        let (mut newest, mut marked) = (state.searched, BTreeSet::new());
+        let nodes = self.client.listing(storage_key::NODES, |kv| {
             newest = newest.max(kv.mod_revision);
-            let is_marked = match kv.mod_revision > self.searched {
+            let is_marked = match kv.mod_revision > state.searched {
                 true => str::from_utf8(&kv.value).is_ok_and(|json| json.contains(metadata::MEMBER)),
-                false => self.marked.contains(&kv.mod_revision),
+                false => state.marked.contains(&kv.mod_revision),
             };
             marked.extend(is_marked.then_some(kv.mod_revision));
             is_marked || names.contains(&kv.key[storage_key::NODES.len()..])
         })?;
-        (self.searched, self.marked) = (newest, marked);
+        (state.searched, state.marked) = (newest, marked);
         Ok(nodes)
     }
 
@@ -114,44 +115,48 @@ impl Nodes {
     }
 }
 
-impl Controller for Nodes {
+impl Reconciler for Nodes {
     const NAME: &'static str = "nodes";
 
-    fn ranges(&self) -> Vec<KeyRange> {
-        vec![KeyRange::prefix(storage_key::NODES)]
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.singleton().prefix(storage_key::NODES).signal(self.members.watch());
     }
 
-    fn signal(&self) -> Option<watch::Receiver<u64>> {
-        Some(self.members.watch())
-    }
-
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
-        if !self.has_role {
+    async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
+        let state = &mut *self.state.lock().await;
+        if !state.has_role {
             let created = bootstrap_node_controller(self.client.api(), Some(self.term)).await;
             created.map_err(|source| ControlError::Storage {
                 what: "create the node controller's RBAC role",
                 source,
             })?;
-            self.has_role = true;
+            state.has_role = true;
         }
         let mut members = self.members.nodes();
-        let grace_left = self.startup_grace.expire(&mut members, Instant::now());
-        let existing = self.member_nodes(&members)?;
+        let grace_left = state.startup_grace.expire(&mut members, Instant::now());
+        let existing = self.member_nodes(state, &members)?;
         let (wanted, duplicates) = plan::wanted(&members);
         for duplicate in duplicates {
             tracing::warn!(node = duplicate.name, member = %duplicate.member_id, "node name is already used by another member; not registering a Node");
         }
-        let (of, mut errors) = (wanted.len(), Vec::new());
+        let of = wanted.len();
+        let mut errors = existing.errors;
         // Unreachable members first, because failover of their pods waits for this.
         for is_alive in [false, true] {
             for member_info in wanted.iter().filter(|member_info| member_info.is_alive == is_alive) {
-                let node = existing.iter().find(|node| plan::name(node) == member_info.name);
+                if existing.unreadable.iter().any(|key| *key.name == member_info.name) {
+                    continue;
+                }
+                let node = existing
+                    .objects
+                    .iter()
+                    .find(|node| plan::name(node) == member_info.name);
                 if let Err(error) = self.sync_node(member_info, node).await {
                     errors.push(error);
                 }
             }
         }
-        for node in plan::departed(&existing, &members) {
+        for node in plan::departed(&existing.objects, &members) {
             let (name, uid) = (plan::name(node), node["metadata"]["uid"].as_str().unwrap_or_default());
             tracing::info!(node = name, "deleting Node of a removed member");
             if let Err(error) = self.client.delete(&format!("{PATH}/{}", segment(name)), uid).await {

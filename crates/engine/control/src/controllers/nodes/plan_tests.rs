@@ -58,7 +58,7 @@ fn member_info() -> MemberInfo {
 fn settled(existing: Option<Value>, member_info: &MemberInfo, now: u64) -> Value {
     let mut node = existing;
     for _ in 0..3 {
-        node = match next_write(node.as_ref(), member_info, Features::default(), now) {
+        node = match next_write(node.as_ref(), member_info, Features::V1_34, now) {
             None => return node.unwrap(),
             Some(Write::Create(new) | Write::Replace(new) | Write::Status(new)) => Some(new),
         };
@@ -87,7 +87,7 @@ const NO_RUNTIME: &str = "engenho.io/no-runtime=member-runs-no-pods:NoSchedule";
 
 #[test]
 fn new_node_is_created_in_one_write() {
-    let Some(Write::Create(node)) = next_write(None, &member_info(), Features::default(), NOW) else {
+    let Some(Write::Create(node)) = next_write(None, &member_info(), Features::V1_34, NOW) else {
         panic!()
     };
     let expected = json!({
@@ -118,7 +118,7 @@ fn new_node_is_created_in_one_write() {
     assert_eq!(condition(&node, "Ready")["status"], "True");
     assert_eq!(condition(&node, "Ready")["lastTransitionTime"], "2023-11-14T22:13:15Z");
     assert_eq!(
-        next_write(Some(&node), &member_info(), Features::default(), NOW + 1_000_000),
+        next_write(Some(&node), &member_info(), Features::V1_34, NOW + 1_000_000),
         None
     );
 }
@@ -131,7 +131,7 @@ fn unreachable_member_updates_status_before_taints() {
         liveness_since_unix_ms: NOW + 9_000,
         ..member_info()
     };
-    let Some(Write::Status(unknown)) = next_write(Some(&alive), &dead, Features::default(), NOW + 10_000) else {
+    let Some(Write::Status(unknown)) = next_write(Some(&alive), &dead, Features::V1_34, NOW + 10_000) else {
         panic!()
     };
     for name in ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"] {
@@ -140,7 +140,7 @@ fn unreachable_member_updates_status_before_taints() {
         assert_eq!(condition(&unknown, name)["lastTransitionTime"], "2023-11-14T22:13:29Z");
     }
     assert_eq!(unknown["spec"], alive["spec"]);
-    let Some(Write::Replace(tainted)) = next_write(Some(&unknown), &dead, Features::default(), NOW + 10_000) else {
+    let Some(Write::Replace(tainted)) = next_write(Some(&unknown), &dead, Features::V1_34, NOW + 10_000) else {
         panic!()
     };
     let unreachable = [
@@ -152,10 +152,7 @@ fn unreachable_member_updates_status_before_taints() {
         [NO_RUNTIME, "gpu=yes:NoSchedule", unreachable[0], unreachable[1]]
     );
     assert_eq!(tainted["spec"]["taints"][3]["timeAdded"], "2023-11-14T22:13:30Z");
-    assert_eq!(
-        next_write(Some(&tainted), &dead, Features::default(), NOW + 99_000),
-        None
-    );
+    assert_eq!(next_write(Some(&tainted), &dead, Features::V1_34, NOW + 99_000), None);
 
     let back = settled(Some(tainted), &member_info(), NOW + 99_000);
     assert_eq!(back["spec"], alive["spec"]);
@@ -191,10 +188,7 @@ fn kubelet_health_sets_conditions_and_taints() {
         report: None,
         ..member_info.clone()
     };
-    assert_eq!(
-        next_write(Some(&down), &unheard, Features::default(), NOW + 1_000),
-        None
-    );
+    assert_eq!(next_write(Some(&down), &unheard, Features::V1_34, NOW + 1_000), None);
 
     member_info.report.as_mut().unwrap().agent = Some(KubeletHealth {
         memory_pressure: true,
@@ -227,10 +221,7 @@ fn starting_kubelet_keeps_only_a_ready_node_of_the_same_boot_ready() {
     let starting = with_kubelet("a", true);
     let ready = settled(None, &with_kubelet("a", false), NOW);
     assert!(is_ready(&ready));
-    assert_eq!(
-        next_write(Some(&ready), &starting, Features::default(), NOW + 1_000),
-        None
-    );
+    assert_eq!(next_write(Some(&ready), &starting, Features::V1_34, NOW + 1_000), None);
 
     let dead = MemberInfo {
         is_alive: false,
@@ -421,7 +412,7 @@ fn writes_keep_fields_of_every_known_version() {
 
 #[test]
 fn node_declares_features_once_the_version_is_raised() {
-    let Some(Write::Create(old)) = next_write(None, &member_info(), Features::default(), NOW) else {
+    let Some(Write::Create(old)) = next_write(None, &member_info(), Features::V1_34, NOW) else {
         panic!("expected a create");
     };
     assert!(old["status"].get("declaredFeatures").is_none());

@@ -7,7 +7,9 @@ mod lookup;
 mod plan;
 
 use engenho_apimachinery::storage_key;
-use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment};
+use engenho_controller_runtime::{
+    Client, ControlDeps, ControlError, Followed, Key, Reconciler, Requeue, Watches, segment,
+};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +19,7 @@ use engenho_admission::quota::ExtendedResources;
 use engenho_store::{KeyRange, RangeRequest};
 use revoada_core::env::Clock;
 use serde_json::Value;
+use tokio::sync::Mutex;
 
 use self::lookup::StoreLookup;
 use self::plan::{Amounts, CountedResource};
@@ -30,10 +33,9 @@ const RANGES_MAX: usize = 64;
 pub(crate) struct Quotas {
     client: Client,
     clock: Arc<dyn Clock>,
-    /// Keyed by the quota's namespace and name.
-    tallies: BTreeMap<(String, String), QuotaUsage>,
+    tallies: Mutex<BTreeMap<Key, QuotaUsage>>,
     /// Key ranges of the counted objects.
-    ranges: Vec<KeyRange>,
+    ranges: Followed,
 }
 
 /// Usage of one quota by object, cached so that only changed objects are decoded again.
@@ -64,8 +66,8 @@ impl Quotas {
         Self {
             client: Client::service_account(deps.api.clone(), deps.term, Self::NAME),
             clock: deps.clock.clone(),
-            tallies: BTreeMap::new(),
-            ranges: Vec::new(),
+            tallies: Mutex::default(),
+            ranges: Followed::default(),
         }
     }
 
@@ -146,8 +148,8 @@ impl Quotas {
     }
 
     /// Requeues at the next resync, or earlier if a terminating Pod's grace period expires first.
-    fn next(&self, now_unix_ms: u64) -> Requeue {
-        let shares = self.tallies.values().flat_map(|tally| tally.objects.values());
+    fn next(tallies: &BTreeMap<Key, QuotaUsage>, now_unix_ms: u64) -> Requeue {
+        let shares = tallies.values().flat_map(|tally| tally.objects.values());
         let due = shares
             .filter(|share| !share.is_overdue)
             .filter_map(|share| share.overdue_unix_ms);
@@ -158,31 +160,34 @@ impl Quotas {
     }
 }
 
-impl Controller for Quotas {
+impl Reconciler for Quotas {
     const NAME: &'static str = "resourcequota-controller";
 
-    fn ranges(&self) -> Vec<KeyRange> {
-        let mut ranges = vec![KeyRange::prefix(storage_key::RESOURCE_QUOTAS)];
-        ranges.extend(self.ranges.iter().cloned());
-        ranges
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.singleton()
+            .prefix(storage_key::RESOURCE_QUOTAS)
+            .follows(&self.ranges);
     }
 
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
+    async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
         // Read quotas before the objects. An object created in between updates its quota, so a status calculated
         // without the object fails with a conflict.
-        let quotas = self.client.stored(storage_key::RESOURCE_QUOTAS)?;
-        let mut before = std::mem::take(&mut self.tallies);
-        self.ranges.clear();
-        if quotas.is_empty() {
+        let listing = self.client.listing(storage_key::RESOURCE_QUOTAS, |_| true)?;
+        let mut errors = listing.errors;
+        let of = listing.objects.len() + errors.len();
+        let tallies = &mut *self.tallies.lock().await;
+        let mut before = std::mem::take(tallies);
+        if of == 0 {
+            self.ranges.set(Vec::new());
             return Ok(Requeue::OnChange);
         }
         let countable = plan::countable(&self.client.api().catalog());
         let now = self.clock.unix_ms();
-        let (mut homes, mut errors) = (Vec::new(), Vec::new());
-        for quota in &quotas {
+        let mut homes = Vec::new();
+        for quota in &listing.objects {
             let field = |name: &str| quota["metadata"][name].as_str().unwrap_or_default().to_owned();
             let (namespace, name) = (field("namespace"), field("name"));
-            let mut tally = before.remove(&(namespace.clone(), name.clone())).unwrap_or_default();
+            let mut tally = before.remove(&Key::new(&namespace, &name)).unwrap_or_default();
             if let Err(error) = self.load_extended(quota, &mut tally) {
                 errors.push(error);
                 continue;
@@ -194,18 +199,19 @@ impl Controller for Quotas {
                 Err(error) => Err(error),
             };
             errors.extend(result.err());
-            self.tallies.insert((namespace, name), tally);
+            tallies.insert(Key::new(&namespace, &name), tally);
         }
-        self.ranges = plan::prefixes(&homes, RANGES_MAX)
+        let mut ranges: Vec<_> = plan::prefixes(&homes, RANGES_MAX)
             .into_iter()
             .map(KeyRange::prefix)
             .collect();
-        if self.tallies.values().any(|tally| tally.extended.depends_on_classes()) {
-            self.ranges.push(KeyRange::prefix(storage_key::DEVICE_CLASSES));
+        if tallies.values().any(|tally| tally.extended.depends_on_classes()) {
+            ranges.push(KeyRange::prefix(storage_key::DEVICE_CLASSES));
         }
-        match ControlError::partial("ResourceQuotas", quotas.len(), errors) {
+        self.ranges.set(ranges);
+        match ControlError::partial("ResourceQuotas", of, errors) {
             Some(error) => Err(error),
-            None => Ok(self.next(now)),
+            None => Ok(Self::next(tallies, now)),
         }
     }
 }

@@ -1,17 +1,19 @@
 //! Tests of ResourceQuota usage and status.
 
-use engenho_admission::quota::used;
+use engenho_admission::quota::used_with;
+use engenho_features::Features;
+use engenho_features::KubernetesVersion;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
 
 fn usage(quota: &Value, of: &CountedResource, object: &Value, is_overdue: bool) -> Amounts {
-    super::usage(quota, of, object, is_overdue, &ExtendedResources::default())
+    super::usage(quota, of, object, is_overdue, &ExtendedResources::new(Features::V1_34))
 }
 
 fn zero_usage(quota: &Value, of: &CountedResource) -> Amounts {
-    super::zero_usage(quota, of, &ExtendedResources::default())
+    super::zero_usage(quota, of, &ExtendedResources::new(Features::V1_34))
 }
 
 fn of(group: &str, plural: &str) -> CountedResource {
@@ -40,11 +42,11 @@ fn text(amounts: &Amounts) -> Value {
 
 #[test]
 fn quota_counts_only_the_resources_it_limits() {
-    let countable = countable(Catalog::builtin());
+    let countable = countable(Catalog::for_version(KubernetesVersion::V1_34));
     let named = |hard: &[&str]| {
         let hard: Map<String, Value> = hard.iter().map(|name| ((*name).to_owned(), json!("1"))).collect();
         let quota = json!({"spec": {"hard": hard}});
-        let counted = counted_by(&quota, &countable, &ExtendedResources::default());
+        let counted = counted_by(&quota, &countable, &ExtendedResources::new(Features::V1_34));
         let names = counted.iter().map(|of| format!("{}.{}", of.plural, of.group));
         names.collect::<Vec<_>>()
     };
@@ -175,7 +177,7 @@ proptest! {
         for pod in &pods {
             add(&mut total, &usage(&quota, &of, pod, false));
         }
-        prop_assert_eq!(text(&total), Value::Object(used(&quota, "", "pods", pods.iter())));
+        prop_assert_eq!(text(&total), Value::Object(used_with(&quota, "", "pods", pods.iter(), &ExtendedResources::new(Features::V1_34))));
     }
 
     /// For any quota, a second calculation changes nothing.

@@ -100,6 +100,14 @@ impl Reconciler for ClaimRelease {
         if plan == plan::Release::default() {
             return Ok(Requeue::OnChange);
         }
+        let consumers = claim.status.iter().flat_map(|status| &status.reserved_for).flatten();
+        let owners = claim.metadata.owner_references.iter().flatten();
+        for pod in consumers
+            .map(|consumer| &consumer.name)
+            .chain(owners.map(|owner| &owner.name))
+        {
+            cache.check_readable::<Pod>(&Key::new(&key.namespace, pod))?;
+        }
         match self.apply(key, ResourceClaim::clone(&claim), plan).await {
             Err(error) if !error.is_not_found() => Err(error),
             _ => Ok(Requeue::OnChange),

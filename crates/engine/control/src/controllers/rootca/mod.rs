@@ -2,84 +2,57 @@
 
 mod plan;
 
-use engenho_apimachinery::storage_key;
-use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use engenho_store::KeyRange;
+use engenho_controller_runtime::{ControlError, ControllerContext, Key, Reconciler, Requeue, TypedClient, Watches};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
 
 use self::plan::Write;
-use super::active;
+use super::namespaces::{AFTER_RACE, is_active, namespace_if_named};
 
-const PREFIX: &str = storage_key::CONFIG_MAPS;
-
-/// Maintains the ConfigMap `kube-root-ca.crt` in each Namespace.
+/// Maintains the ConfigMap `kube-root-ca.crt` in each Namespace. A key is a Namespace.
 pub(crate) struct RootCa {
-    client: Client,
-    root_ca_pem: Arc<str>,
-    /// Revision at which each Namespace's ConfigMap was last verified. Saves decoding it whenever another ConfigMap
-    /// changes.
-    verified: BTreeMap<String, u64>,
-    namespaces: active::Cached,
+    context: ControllerContext,
+    client: TypedClient,
 }
 
 impl RootCa {
-    pub fn new(deps: &ControlDeps) -> Self {
+    pub fn new(context: &ControllerContext) -> Self {
         Self {
-            client: Client::service_account(deps.api.clone(), deps.term, Self::NAME),
-            root_ca_pem: deps.root_ca_pem.clone(),
-            verified: BTreeMap::new(),
-            namespaces: active::Cached::default(),
+            context: context.clone(),
+            client: context.client(Self::NAME),
         }
-    }
-
-    /// Reconciles the ConfigMap of one Namespace. Returns its revision if it was already up to date.
-    async fn sync_namespace(&self, namespace: &str, before: Option<u64>) -> Result<Option<u64>, ControlError> {
-        let key = format!("{PREFIX}{namespace}/{}", plan::NAME);
-        if before.is_some() && self.client.revision_of(&key) == before {
-            return Ok(before);
-        }
-        let (revision, existing) = self.client.stored_at(key.as_bytes())?.unzip();
-        let path = format!("/api/v1/namespaces/{}/configmaps", segment(namespace));
-        let written = match plan::next_write(existing.as_ref(), &self.root_ca_pem) {
-            None => return Ok(revision),
-            Some(Write::Create(map)) => self.client.create(&path, &map).await,
-            Some(Write::Replace(map)) => self.client.replace(&format!("{path}/{}", plan::NAME), &map).await,
-        };
-        match written {
-            Ok(_) => tracing::debug!(namespace, "published root CA ConfigMap"),
-            // A concurrent write won, or the Namespace is terminating. The watch triggers another reconcile.
-            Err(error) if error.is_conflict() || error.is_namespace_terminating() => {}
-            Err(error) => return Err(error),
-        }
-        Ok(None)
     }
 }
 
-impl Controller for RootCa {
+impl Reconciler for RootCa {
     const NAME: &'static str = "root-ca-cert-publisher";
 
-    fn ranges(&self) -> Vec<KeyRange> {
-        vec![KeyRange::prefix(active::PREFIX), KeyRange::prefix(PREFIX)]
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.for_kind::<Namespace>()
+            .watches::<ConfigMap>(|change, _| namespace_if_named(&change.key, plan::NAME));
     }
 
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
-        let namespaces = self.namespaces.get(&self.client)?;
-        let before = std::mem::take(&mut self.verified);
-        let (of, mut errors) = (namespaces.len(), Vec::new());
-        for namespace in namespaces {
-            match self.sync_namespace(&namespace, before.get(&namespace).copied()).await {
-                Ok(Some(revision)) => {
-                    self.verified.insert(namespace, revision);
-                }
-                Ok(None) => {}
-                Err(error) => errors.push(error),
-            }
+    async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
+        let cache = &self.context.cache;
+        if !cache.get::<Namespace>(key).is_some_and(|found| is_active(&found)) {
+            return Ok(Requeue::OnChange);
         }
-        match ControlError::partial("root CA ConfigMaps", of, errors) {
-            Some(error) => Err(error),
-            None => Ok(Requeue::OnChange),
+        let namespace = &*key.name;
+        let map_key = Key::new(namespace, plan::NAME);
+        cache.check_readable::<ConfigMap>(&map_key)?;
+        let existing = cache.get::<ConfigMap>(&map_key);
+        let written = match plan::next_write(namespace, existing.as_deref(), &self.context.deps.root_ca_pem) {
+            None => return Ok(Requeue::OnChange),
+            Some(Write::Create(map)) => self.client.create(&map).await,
+            Some(Write::Replace(map)) => self.client.replace(&map).await,
+        };
+        match written {
+            Ok(_) => tracing::debug!(namespace, "published root CA ConfigMap"),
+            // A concurrent write won, or the Namespace is terminating.
+            Err(error) if error.is_conflict() || error.is_namespace_terminating() => return Ok(AFTER_RACE),
+            Err(error) => return Err(error),
         }
+        Ok(Requeue::OnChange)
     }
 }

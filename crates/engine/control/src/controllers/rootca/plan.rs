@@ -1,6 +1,8 @@
 //! Desired state of the ConfigMap `kube-root-ca.crt`.
 
-use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::ConfigMap;
 
 /// Name of the ConfigMap.
 pub(super) const NAME: &str = "kube-root-ca.crt";
@@ -13,45 +15,40 @@ const DESCRIPTION: &str = "Contains a CA bundle that can be used to verify the k
                            guaranteed across distributions of Kubernetes clusters.";
 
 /// A write to the ConfigMap.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub(super) enum Write {
-    Create(Value),
-    Replace(Value),
+    Create(ConfigMap),
+    Replace(ConfigMap),
 }
 
 /// Returns the write that the ConfigMap needs, or `None` if it is up to date. Any non-empty description is accepted.
-pub(super) fn next_write(existing: Option<&Value>, root_ca_pem: &str) -> Option<Write> {
-    let data = json!({FILE: root_ca_pem});
-    let Some(existing) = existing else {
-        return Some(Write::Create(json!({
-            "apiVersion": "v1",
-            "kind": "ConfigMap",
-            "metadata": {"name": NAME, "annotations": {ANNOTATION: DESCRIPTION}},
-            "data": data,
-        })));
-    };
-    let description = existing["metadata"]["annotations"][ANNOTATION].as_str();
-    if existing["data"] == data && description.is_some_and(|text| !text.is_empty()) {
+pub(super) fn next_write(namespace: &str, existing: Option<&ConfigMap>, root_ca_pem: &str) -> Option<Write> {
+    let data = Some(BTreeMap::from([(FILE.to_owned(), root_ca_pem.to_owned())]));
+    let mut map = existing.cloned().unwrap_or_default();
+    let annotations = map.metadata.annotations.get_or_insert_default();
+    if map.data == data && annotations.get(ANNOTATION).is_some_and(|text| !text.is_empty()) {
         return None;
     }
-    let mut wanted = existing.clone();
-    wanted["data"] = data;
-    let annotations = &mut wanted["metadata"]["annotations"];
-    match annotations.as_object_mut() {
-        Some(annotations) => {
-            annotations.insert(ANNOTATION.to_owned(), DESCRIPTION.into());
-        }
-        None => *annotations = json!({ANNOTATION: DESCRIPTION}),
+    annotations.insert(ANNOTATION.to_owned(), DESCRIPTION.to_owned());
+    map.data = data;
+    if existing.is_some() {
+        return Some(Write::Replace(map));
     }
-    Some(Write::Replace(wanted))
+    map.metadata.namespace = Some(namespace.to_owned());
+    map.metadata.name = Some(NAME.to_owned());
+    Some(Write::Create(map))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn created() -> Value {
-        match next_write(None, "PEM") {
+    fn entries(pairs: &[(&str, &str)]) -> Option<BTreeMap<String, String>> {
+        Some(pairs.iter().map(|&(key, value)| (key.into(), value.into())).collect())
+    }
+
+    fn created() -> ConfigMap {
+        match next_write("n", None, "PEM") {
             Some(Write::Create(map)) => map,
             other => panic!("{other:?}"),
         }
@@ -60,37 +57,32 @@ mod tests {
     #[test]
     fn up_to_date_config_map_is_not_rewritten() {
         let mut map = created();
-        assert_eq!(map["data"], json!({"ca.crt": "PEM"}));
-        assert_eq!(next_write(Some(&map), "PEM"), None);
-        map["metadata"]["annotations"][ANNOTATION] = json!("somebody's own words");
-        map["metadata"]["labels"] = json!({"a": "b"});
-        assert_eq!(next_write(Some(&map), "PEM"), None);
+        assert_eq!(map.data, entries(&[("ca.crt", "PEM")]));
+        assert_eq!(next_write("n", Some(&map), "PEM"), None);
+        map.metadata.annotations = entries(&[(ANNOTATION, "somebody's own words")]);
+        map.metadata.labels = entries(&[("a", "b")]);
+        assert_eq!(next_write("n", Some(&map), "PEM"), None);
     }
 
     #[test]
     fn modified_data_is_restored_and_other_fields_are_kept() {
-        let right = created();
-        let mut other = right.clone();
-        other["metadata"]["labels"] = json!({"a": "b"});
-        let expected = Some(Write::Replace(other.clone()));
-        let changes = [
-            ("/data", Value::Null),
-            ("/data", json!({"ca.crt": "other"})),
-            ("/data", json!({"ca.crt": "PEM", "more": "x"})),
-            ("/metadata/annotations", json!({ANNOTATION: ""})),
-            ("/metadata/annotations", Value::Null),
+        let mut right = created();
+        right.metadata.labels = entries(&[("a", "b")]);
+        let expected = Some(Write::Replace(right.clone()));
+        let changes: [fn(&mut ConfigMap); 5] = [
+            |map| map.data = None,
+            |map| map.data = entries(&[("ca.crt", "other")]),
+            |map| map.data = entries(&[("ca.crt", "PEM"), ("more", "x")]),
+            |map| map.metadata.annotations = entries(&[(ANNOTATION, "")]),
+            |map| map.metadata.annotations = None,
         ];
-        for (at, value) in changes {
-            let mut changed = other.clone();
-            *changed.pointer_mut(at).unwrap() = value;
-            assert_eq!(next_write(Some(&changed), "PEM"), expected, "{changed}");
+        for change in changes {
+            let mut changed = right.clone();
+            change(&mut changed);
+            assert_eq!(next_write("n", Some(&changed), "PEM"), expected, "{changed:?}");
         }
-        other["data"] = json!({"ca.crt": "NEW"});
-        assert_eq!(
-            next_write(Some(&right), "NEW").map(|write| match write {
-                Write::Create(map) | Write::Replace(map) => map["data"].clone(),
-            }),
-            Some(other["data"].clone())
-        );
+        let renewed = next_write("n", Some(&right), "NEW");
+        right.data = entries(&[("ca.crt", "NEW")]);
+        assert_eq!(renewed, Some(Write::Replace(right)));
     }
 }

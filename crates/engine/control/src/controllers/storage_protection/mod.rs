@@ -2,10 +2,15 @@
 
 mod plan;
 
+use std::sync::Arc;
+
 use engenho_apimachinery::storage_key;
-use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment};
+use engenho_controller_runtime::{
+    ControlError, ControllerContext, Followed, Key, Kind, Reconciler, Requeue, TypedClient, Watches, path_of,
+};
 use engenho_store::KeyRange;
-use serde_json::Value;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::storage::v1::VolumeAttributesClass;
 
 const ACCOUNTS: [&str; 3] = [
     "pvc-protection-controller",
@@ -16,88 +21,77 @@ const ACCOUNTS: [&str; 3] = [
 /// Removes the protection finalizer from terminating storage objects that are no longer in use.
 pub(crate) struct Protection {
     /// Clients for PVCs, PVs and VolumeAttributesClasses, each with the permissions of upstream's controller.
-    clients: [Client; 3],
+    clients: [TypedClient; 3],
     /// Pods are numerous, so they are watched only while a PVC is terminating.
-    watches_pods: bool,
+    pods: Followed,
 }
 
 impl Protection {
-    pub fn new(deps: &ControlDeps) -> Self {
+    pub fn new(context: &ControllerContext) -> Self {
         Self {
-            clients: ACCOUNTS.map(|account| Client::account(deps.api.clone(), deps.term, Self::NAME, account)),
-            watches_pods: false,
+            clients: ACCOUNTS.map(|account| context.client_as(Self::NAME, account)),
+            pods: Followed::default(),
         }
     }
 }
 
-fn is_terminating(object: &Value) -> bool {
-    !object["metadata"]["deletionTimestamp"].is_null()
-}
-
-fn path_of(collection: &str, object: &Value) -> String {
-    let meta = |field: &str| segment(object["metadata"][field].as_str().unwrap_or_default()).to_string();
-    match collection {
-        storage_key::PERSISTENT_VOLUME_CLAIMS => format!(
-            "/api/v1/namespaces/{}/persistentvolumeclaims/{}",
-            meta("namespace"),
-            meta("name")
-        ),
-        storage_key::PERSISTENT_VOLUMES => format!("/api/v1/persistentvolumes/{}", meta("name")),
-        _ => format!("/apis/storage.k8s.io/v1/volumeattributesclasses/{}", meta("name")),
+/// Writes objects whose finalizer has been removed.
+async fn release<T: Kind>(client: &TypedClient, objects: &[T], errors: &mut Vec<ControlError>) {
+    for object in objects {
+        let path = path_of::<T>(&Key::of(object), "");
+        match client.replace(object).await {
+            Ok(_) => tracing::debug!(path, "removed protection finalizer from unused object"),
+            // A concurrent write won. The watch triggers another reconcile.
+            Err(error) if error.is_not_found() || error.is_conflict() => {}
+            Err(error) => errors.push(error),
+        }
     }
 }
 
-impl Controller for Protection {
+impl Reconciler for Protection {
     const NAME: &'static str = "storage-protection-controller";
 
-    fn ranges(&self) -> Vec<KeyRange> {
-        [
-            storage_key::PERSISTENT_VOLUME_CLAIMS,
-            storage_key::PERSISTENT_VOLUMES,
-            storage_key::VOLUME_ATTRIBUTES_CLASSES,
-        ]
-        .into_iter()
-        .chain(self.watches_pods.then_some(storage_key::PODS))
-        .map(KeyRange::prefix)
-        .collect()
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.singleton()
+            .prefix(storage_key::PERSISTENT_VOLUME_CLAIMS)
+            .prefix(storage_key::PERSISTENT_VOLUMES)
+            .prefix(storage_key::VOLUME_ATTRIBUTES_CLASSES)
+            .follows(&self.pods);
     }
 
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
-        let [reader, ..] = &self.clients;
-        let [claims, volumes, classes] = [
-            reader.stored(storage_key::PERSISTENT_VOLUME_CLAIMS)?,
-            reader.stored(storage_key::PERSISTENT_VOLUMES)?,
-            reader.stored(storage_key::VOLUME_ATTRIBUTES_CLASSES)?,
-        ];
-        self.watches_pods = claims.iter().any(is_terminating);
-        let pods = if self.watches_pods {
-            reader.stored(storage_key::PODS)?
-        } else {
-            Vec::new()
-        };
-        let free = [
-            (storage_key::PERSISTENT_VOLUME_CLAIMS, plan::claims(&claims, &pods)),
-            (storage_key::PERSISTENT_VOLUMES, plan::volumes(&volumes)),
-            (
-                storage_key::VOLUME_ATTRIBUTES_CLASSES,
-                plan::classes(&classes, &volumes, &claims),
-            ),
-        ];
-        let (of, mut errors) = (free.iter().map(|(_, objects)| objects.len()).sum(), Vec::new());
-        for ((collection, objects), client) in free.into_iter().zip(&self.clients) {
-            for object in objects {
-                let path = path_of(collection, &object);
-                match client.replace(&path, &object).await {
-                    Ok(_) => tracing::debug!(path, "removed protection finalizer from unused object"),
-                    // A concurrent write won. The watch triggers another reconcile.
-                    Err(error) if error.is_not_found() || error.is_conflict() => {}
-                    Err(error) => errors.push(error),
-                }
+    async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
+        let [of_claims, of_volumes, of_classes] = &self.clients;
+        let claims = of_claims.listing::<PersistentVolumeClaim>()?;
+        let volumes = of_volumes.listing::<PersistentVolume>()?;
+        let classes = of_classes.listing::<VolumeAttributesClass>()?;
+        let mut errors = claims.errors;
+        errors.extend(volumes.errors);
+        // An unreadable PVC or PV may use any class, and an unreadable Pod any PVC of its namespace.
+        let mut free_classes = Vec::new();
+        if errors.is_empty() {
+            free_classes = plan::classes(&classes.objects, &volumes.objects, &claims.objects);
+        }
+        errors.extend(classes.errors);
+        let needs_pods = claims
+            .objects
+            .iter()
+            .any(|claim| claim.metadata.deletion_timestamp.is_some());
+        self.pods
+            .set(Vec::from_iter(needs_pods.then(|| KeyRange::prefix(storage_key::PODS))));
+        let mut free_claims = Vec::new();
+        if needs_pods {
+            let pods = of_claims.listing::<Pod>()?;
+            free_claims = plan::claims(&claims.objects, &pods.objects);
+            for pod in &pods.unreadable {
+                free_claims.retain(|claim| claim.metadata.namespace.as_deref() != Some(&*pod.namespace));
             }
+            errors.extend(pods.errors);
         }
-        match ControlError::partial("terminating storage objects", of, errors) {
-            Some(error) => Err(error),
-            None => Ok(Requeue::OnChange),
-        }
+        let free_volumes = plan::volumes(&volumes.objects);
+        let of = errors.len() + free_claims.len() + free_volumes.len() + free_classes.len();
+        release(of_claims, &free_claims, &mut errors).await;
+        release(of_volumes, &free_volumes, &mut errors).await;
+        release(of_classes, &free_classes, &mut errors).await;
+        ControlError::partial("terminating storage objects", of, errors).map_or(Ok(Requeue::OnChange), Err)
     }
 }

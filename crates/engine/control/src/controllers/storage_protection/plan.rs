@@ -1,86 +1,87 @@
 //! Selection of the terminating PVCs, PVs and VolumeAttributesClasses that are no longer in use.
 
-use serde_json::Value;
+use engenho_controller_runtime::{Kind, controller_of};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::storage::v1::VolumeAttributesClass;
 
 pub(super) const CLAIM: &str = "kubernetes.io/pvc-protection";
 pub(super) const VOLUME: &str = "kubernetes.io/pv-protection";
 pub(super) const CLASS: &str = "kubernetes.io/vac-protection";
 
-fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
-    value.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
-}
-
-/// Returns whether an object is terminating and has this finalizer.
-fn is_blocked_by(object: &Value, finalizer: &str) -> bool {
-    let mut finalizers = object["metadata"]["finalizers"].as_array().into_iter().flatten();
-    !object["metadata"]["deletionTimestamp"].is_null() && finalizers.any(|given| given == finalizer)
-}
-
-/// Returns the object without this finalizer.
-fn without_finalizer(object: &Value, finalizer: &str) -> Value {
-    let mut object = object.clone();
-    if let Some(finalizers) = object["metadata"]["finalizers"].as_array_mut() {
-        finalizers.retain(|given| given != finalizer);
+/// Returns the terminating objects that have this finalizer and are not in use, with the finalizer removed.
+fn released<T: Kind>(objects: &[T], finalizer: &str, is_used: impl Fn(&T) -> bool) -> Vec<T> {
+    let mut released = Vec::new();
+    for object in objects {
+        let meta = object.metadata();
+        let is_blocked = meta.finalizers.iter().flatten().any(|given| given == finalizer);
+        if meta.deletion_timestamp.is_some() && is_blocked && !is_used(object) {
+            let mut object = object.clone();
+            let finalizers = object.metadata_mut().finalizers.get_or_insert_default();
+            finalizers.retain(|given| given != finalizer);
+            released.push(object);
+        }
     }
-    object
+    released
 }
 
 /// Returns the terminating PVCs that no scheduled Pod uses, with the finalizer removed.
-pub(super) fn claims(claims: &[Value], pods: &[Value]) -> Vec<Value> {
-    let kept = claims.iter().filter(|claim| is_blocked_by(claim, CLAIM));
-    let free = kept.filter(|claim| !pods.iter().any(|pod| uses(pod, claim)));
-    free.map(|claim| without_finalizer(claim, CLAIM)).collect()
+pub(super) fn claims(claims: &[PersistentVolumeClaim], pods: &[Pod]) -> Vec<PersistentVolumeClaim> {
+    released(claims, CLAIM, |claim| pods.iter().any(|pod| uses(pod, claim)))
 }
 
 /// Returns whether a Pod uses a PVC. An unscheduled Pod does not count, because it cannot start with a terminating PVC.
-fn uses(pod: &Value, claim: &Value) -> bool {
-    let name = text(claim, "/metadata/name");
-    let volumes = pod["spec"]["volumes"].as_array();
-    let is_over = !pod["metadata"]["deletionTimestamp"].is_null() && pod["metadata"]["deletionGracePeriodSeconds"] == 0;
-    text(pod, "/metadata/namespace") == text(claim, "/metadata/namespace")
-        && !text(pod, "/spec/nodeName").is_empty()
-        && volumes.into_iter().flatten().any(|volume| {
-            let named = text(volume, "/persistentVolumeClaim/claimName") == name;
-            let own = || format!("{}-{}", text(pod, "/metadata/name"), text(volume, "/name")) == name;
-            named || !is_over && volume["ephemeral"].is_object() && own() && is_owned(claim, pod)
+fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
+    let Some(spec) = &pod.spec else { return false };
+    let meta = &pod.metadata;
+    let name = claim.metadata.name.as_deref().unwrap_or_default();
+    let is_over = meta.deletion_timestamp.is_some() && meta.deletion_grace_period_seconds == Some(0);
+    let is_owner = controller_of(&claim.metadata).is_some_and(|owner| Some(&owner.uid) == meta.uid.as_ref());
+    meta.namespace == claim.metadata.namespace
+        && spec.node_name.as_ref().is_some_and(|node| !node.is_empty())
+        && spec.volumes.iter().flatten().any(|volume| {
+            let named = volume.persistent_volume_claim.as_ref();
+            let is_own = || format!("{}-{}", meta.name.as_deref().unwrap_or_default(), volume.name) == name;
+            named.is_some_and(|named| named.claim_name == name)
+                || !is_over && volume.ephemeral.is_some() && is_owner && is_own()
         })
 }
 
-fn is_owned(claim: &Value, pod: &Value) -> bool {
-    let mut owners = claim["metadata"]["ownerReferences"].as_array().into_iter().flatten();
-    owners.any(|owner| owner["uid"] == pod["metadata"]["uid"] && owner["controller"] == true)
-}
-
 /// Returns the terminating PVs that are not bound, with the finalizer removed.
-pub(super) fn volumes(volumes: &[Value]) -> Vec<Value> {
-    let kept = volumes.iter().filter(|volume| is_blocked_by(volume, VOLUME));
-    let free = kept.filter(|volume| text(volume, "/status/phase") != "Bound");
-    free.map(|volume| without_finalizer(volume, VOLUME)).collect()
+pub(super) fn volumes(volumes: &[PersistentVolume]) -> Vec<PersistentVolume> {
+    released(volumes, VOLUME, |volume| {
+        volume.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Bound")
+    })
 }
 
 /// Returns the terminating VolumeAttributesClasses that no PV or PVC refers to, with the finalizer removed.
-pub(super) fn classes(classes: &[Value], volumes: &[Value], claims: &[Value]) -> Vec<Value> {
-    const FIELDS: [&str; 3] = [
-        "/spec/volumeAttributesClassName",
-        "/status/currentVolumeAttributesClassName",
-        "/status/modifyVolumeStatus/targetVolumeAttributesClassName",
-    ];
-    let is_named = |class: &Value| {
-        let name = text(class, "/metadata/name");
-        let mut users = volumes.iter().chain(claims);
-        users.any(|user| FIELDS.iter().any(|field| text(user, field) == name))
-    };
-    let kept = classes.iter().filter(|class| is_blocked_by(class, CLASS));
-    kept.filter(|class| !is_named(class))
-        .map(|class| without_finalizer(class, CLASS))
-        .collect()
+pub(super) fn classes(
+    classes: &[VolumeAttributesClass],
+    volumes: &[PersistentVolume],
+    claims: &[PersistentVolumeClaim],
+) -> Vec<VolumeAttributesClass> {
+    released(classes, CLASS, |class| {
+        let name = &class.metadata.name;
+        let mut of_volumes = volumes.iter().flat_map(|volume| &volume.spec);
+        let mut of_claims = claims.iter().flat_map(|claim| &claim.spec);
+        of_volumes.any(|spec| spec.volume_attributes_class_name == *name)
+            || of_claims.any(|spec| spec.volume_attributes_class_name == *name)
+            || claims.iter().flat_map(|claim| &claim.status).any(|status| {
+                let modified = status.modify_volume_status.as_ref();
+                status.current_volume_attributes_class_name == *name
+                    || modified.is_some_and(|modified| modified.target_volume_attributes_class_name == *name)
+            })
+    })
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
+
+    fn typed<T: Kind>(json: &Value) -> [T; 1] {
+        [T::from_json(json.to_string().as_bytes()).unwrap()]
+    }
 
     fn deleted(name: &str, finalizer: &str) -> Value {
         json!({"metadata": {"name": name, "namespace": "n", "uid": name, "deletionTimestamp": "2023-11-14T22:13:20Z",
@@ -96,16 +97,16 @@ mod tests {
     fn pvc_is_protected_while_a_scheduled_pod_uses_it() {
         let claim = deleted("c", CLAIM);
         let volume = json!({"name": "v", "persistentVolumeClaim": {"claimName": "c"}});
-        let all = std::slice::from_ref(&claim);
-        assert!(claims(all, &[pod("node", volume.clone())]).is_empty());
-        let free = claims(all, &[pod("", volume.clone())]);
-        assert_eq!(free[0]["metadata"]["finalizers"], json!(["example.com/other"]));
+        let all = typed(&claim);
+        assert!(claims(&all, &typed(&pod("node", volume.clone()))).is_empty());
+        let free = claims(&all, &typed(&pod("", volume.clone())));
+        assert_eq!(free[0].metadata.finalizers, Some(vec!["example.com/other".to_owned()]));
         let mut elsewhere = pod("node", volume);
         elsewhere["metadata"]["namespace"] = "m".into();
-        assert_eq!(claims(all, &[elsewhere]).len(), 1);
+        assert_eq!(claims(&all, &typed(&elsewhere)).len(), 1);
         let mut live = claim;
         live["metadata"]["deletionTimestamp"] = Value::Null;
-        assert!(claims(&[live], &[]).is_empty());
+        assert!(claims(&typed(&live), &[]).is_empty());
     }
 
     #[test]
@@ -113,24 +114,30 @@ mod tests {
         let mut claim = deleted("p-v", CLAIM);
         claim["metadata"]["ownerReferences"] = json!([{"uid": "p-uid", "controller": true}]);
         let mut pod = pod("node", json!({"name": "v", "ephemeral": {}}));
-        let all = [claim];
-        assert!(claims(&all, std::slice::from_ref(&pod)).is_empty());
+        let all = typed(&claim);
+        assert!(claims(&all, &typed(&pod)).is_empty());
         pod["metadata"]["deletionTimestamp"] = "2023-11-14T22:13:20Z".into();
         pod["metadata"]["deletionGracePeriodSeconds"] = 0.into();
-        assert_eq!(claims(&all, &[pod]).len(), 1);
+        assert_eq!(claims(&all, &typed(&pod)).len(), 1);
     }
 
     #[test]
     fn volumes_and_classes_in_use_are_protected() {
         let mut volume = deleted("v", VOLUME);
         volume["status"] = json!({"phase": "Bound"});
-        assert!(volumes(std::slice::from_ref(&volume)).is_empty());
+        assert!(volumes(&typed(&volume)).is_empty());
         volume["status"]["phase"] = "Released".into();
         volume["spec"] = json!({"volumeAttributesClassName": "gold"});
-        assert_eq!(volumes(std::slice::from_ref(&volume)).len(), 1);
-        let class = [deleted("gold", CLASS)];
-        assert!(classes(&class, std::slice::from_ref(&volume), &[]).is_empty());
-        assert!(classes(&class, &[], &[volume]).is_empty());
+        assert_eq!(volumes(&typed(&volume)).len(), 1);
+        let class = typed(&deleted("gold", CLASS));
+        assert!(classes(&class, &typed(&volume), &[]).is_empty());
+        for claim in [
+            json!({"spec": {"volumeAttributesClassName": "gold"}}),
+            json!({"status": {"currentVolumeAttributesClassName": "gold"}}),
+            json!({"status": {"modifyVolumeStatus": {"status": "Pending", "targetVolumeAttributesClassName": "gold"}}}),
+        ] {
+            assert!(classes(&class, &[], &typed(&claim)).is_empty(), "{claim}");
+        }
         assert_eq!(classes(&class, &[], &[]).len(), 1);
     }
 }

@@ -3,12 +3,12 @@
 mod plan;
 
 use engenho_apimachinery::storage_key;
-use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment};
+use engenho_controller_runtime::{Client, ControlDeps, ControlError, Key, Reconciler, Requeue, Watches, segment};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use engenho_authn::{Issuer, Reference, data, legacy};
-use engenho_store::KeyRange;
+use tokio::sync::Mutex;
 
 use self::plan::Step;
 
@@ -21,7 +21,7 @@ pub(crate) struct Tokens {
     root_ca_pem: Arc<str>,
     /// Cache by storage key. Secrets are encrypted at rest and most hold no token, so unchanged ones are not decrypted
     /// again.
-    seen: BTreeMap<Vec<u8>, CachedSecret>,
+    seen: Mutex<BTreeMap<Vec<u8>, CachedSecret>>,
 }
 
 /// Last observed state of a Secret.
@@ -58,7 +58,7 @@ impl Tokens {
             ),
             issuer: deps.api.issuer().cloned(),
             root_ca_pem: deps.root_ca_pem.clone(),
-            seen: BTreeMap::new(),
+            seen: Mutex::default(),
         }
     }
 
@@ -175,29 +175,30 @@ impl Tokens {
     }
 }
 
-impl Controller for Tokens {
+impl Reconciler for Tokens {
     const NAME: &'static str = "tokens-controller";
 
-    fn ranges(&self) -> Vec<KeyRange> {
-        vec![KeyRange::prefix(storage_key::SECRETS), KeyRange::prefix(ACCOUNTS)]
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.singleton().prefix(storage_key::SECRETS).prefix(ACCOUNTS);
     }
 
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
+    async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
         if self.issuer.is_none() {
             return Ok(Requeue::Done);
         }
-        let mut before = std::mem::take(&mut self.seen);
+        let cached = &mut *self.seen.lock().await;
+        let mut before = std::mem::take(cached);
         let (mut of, mut errors) = (0, Vec::new());
         for (key, revision) in self.listed()? {
             of += 1;
             let last = before.remove(&key);
             match self.sync_secret(&key, last.as_ref(), revision).await {
-                Ok(Some(seen)) => drop(self.seen.insert(key, seen)),
+                Ok(Some(seen)) => drop(cached.insert(key, seen)),
                 Ok(None) => drop(last.map(|last| before.insert(key, last))),
                 Err(error) => {
                     errors.push(error);
                     if let Some(last) = last {
-                        self.seen.insert(key, CachedSecret { revision: 0, ..last });
+                        cached.insert(key, CachedSecret { revision: 0, ..last });
                     }
                 }
             }
@@ -207,7 +208,7 @@ impl Controller for Tokens {
             of += 1;
             if let Err(error) = self.forget(holder).await {
                 errors.push(error);
-                self.seen.insert(key, seen);
+                cached.insert(key, seen);
             }
         }
         match ControlError::partial("ServiceAccount token Secrets", of, errors) {

@@ -168,6 +168,24 @@ impl AttachDetach {
         wanted
     }
 
+    /// Fails if a Node, or a claim or volume of one of its Pods, cannot be decoded. Its volumes would seem unwanted.
+    fn check_readable(&self, node: &Key) -> Result<(), ControlError> {
+        let cache = &self.context.cache;
+        for key in cache.unreadable::<PersistentVolumeClaim>() {
+            if nodes_using(&self.users, &key, cache).contains(node) {
+                cache.check_readable::<PersistentVolumeClaim>(&key)?;
+            }
+        }
+        for key in cache.unreadable::<PersistentVolume>() {
+            let attachments = self.attachments.by_volume.at(&key.name.to_string());
+            let mut attachments = attachments.iter().filter_map(|key| cache.get::<VolumeAttachment>(key));
+            if attachments.any(|attachment| attachment.spec.node_name == *node.name) {
+                cache.check_readable::<PersistentVolume>(&key)?;
+            }
+        }
+        cache.check_readable::<Node>(node)
+    }
+
     fn plan(&self, key: &Key, now: u64) -> Plan {
         let cache = &self.context.cache;
         let node = cache.get::<Node>(key);
@@ -323,6 +341,7 @@ impl Reconciler for AttachDetach {
         if node.is_some_and(|node| annotation(&node.metadata, MANAGED) == Some("false")) {
             return Ok(Requeue::OnChange);
         }
+        self.check_readable(key)?;
         let now = self.context.now_unix_ms();
         let plan = self.plan(key, now);
         if let Some(attached) = &plan.attached {

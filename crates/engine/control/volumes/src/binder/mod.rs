@@ -62,6 +62,7 @@ impl Binder {
         let class = class.and_then(|name| cache.get::<StorageClass>(&Key::new("", name)));
         let is_delayed = class.as_deref().is_some_and(waits_for_consumer);
         let chosen = volume_name(&claim);
+        cache.check_readable::<PersistentVolume>(&Key::new("", chosen))?;
         let named = (!chosen.is_empty()).then(|| cache.get::<PersistentVolume>(&Key::new("", chosen)));
         let reserved = if chosen.is_empty() {
             let best = |volumes: &[_]| matching::best(&claim, volumes, is_delayed).cloned();
@@ -101,6 +102,9 @@ impl Binder {
         let Some(volume) = cache.get::<PersistentVolume>(key) else {
             return Ok(());
         };
+        if let Some(reference) = claim_ref(&volume) {
+            cache.check_readable::<PersistentVolumeClaim>(&referred(reference))?;
+        }
         let claim = claim_ref(&volume).and_then(|reference| {
             let claim = cache.get::<PersistentVolumeClaim>(&referred(reference))?;
             (reference.uid.as_deref() == Some(uid(&claim.metadata))).then_some(claim)
