@@ -375,3 +375,16 @@ async fn uncached_watch_relists_when_it_needs_a_list() {
     maps.next().await.apply_to(&mut known).unwrap();
     assert_eq!(Vec::from_iter(known.values().map(|map| describe(map))), ["a1"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn deletion_right_after_the_first_list_keeps_its_final_state() {
+    for watch in [Watch::all(), Watch::all().uncached()] {
+        let (client, mut server) = connect();
+        let mut maps = client.all().watch(watch);
+        let stream = server.list(&[object("a", 1)], 1).await;
+        stream.send("DELETED", &object("a", 2));
+        settle().await;
+        assert_eq!(next(&mut maps).await, "[a1]");
+        assert_eq!(next(&mut maps).await, "-a2");
+    }
+}

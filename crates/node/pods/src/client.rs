@@ -4,10 +4,11 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
+use engenho_client::Client;
 use engenho_engine::apiserver::{Identity, body, send_as};
-use engenho_engine::typed::response::{Framing, repair};
 use engenho_images::watch_encoding;
 use http::{HeaderValue, Request, header};
+use hyper::body::Bytes;
 
 use super::KubeletDeps;
 use super::metrics::ClientMetrics;
@@ -15,12 +16,11 @@ use super::metrics::ClientMetrics;
 /// The `User-Kubelet`, from which the API server derives the field manager.
 const KUBELET_USER_AGENT: HeaderValue = HeaderValue::from_static("kubelet");
 
-/// Returns a client with the identity `who`. Responses are repaired, so that no malformed stored object fails a typed
-/// list or watch.
-pub fn client(deps: &KubeletDeps, who: Identity, metrics: &ClientMetrics) -> kube::Client {
+/// Returns a client with the identity `who`, whose watches belong to the member's group.
+pub fn client(deps: &KubeletDeps, who: Identity, metrics: &ClientMetrics) -> Client {
     let metrics = metrics.clone();
     let (router, content) = (Arc::clone(&deps.router), Arc::clone(&deps.content));
-    let service = tower::service_fn(move |mut request: Request<kube::client::Body>| {
+    let client = Client::new(move |mut request: Request<Bytes>| {
         request
             .headers_mut()
             .entry(header::USER_AGENT)
@@ -30,24 +30,23 @@ pub fn client(deps: &KubeletDeps, who: Identity, metrics: &ClientMetrics) -> kub
         if let Some(exchange) = &exchange {
             watch_encoding::ask(exchange, &mut request);
         }
-        let framing = Framing::of(request.uri());
         let record = metrics.begin(request.method().clone());
         async move {
             // Boxed because the request pipeline's futures are large.
-            let answered = Box::pin(send_as(&*router, request.map(body::boxed), who)).await;
+            let answered = Box::pin(send_as(&*router, request.map(body::full), who)).await;
             record(answered.status());
             let answered = match exchange {
                 Some(exchange) => watch_encoding::decode(exchange, answered),
                 None => answered,
             };
-            Ok::<_, Infallible>(repair(framing, answered))
+            Ok::<_, Infallible>(answered)
         }
     });
-    kube::Client::new(service, "default")
+    client.in_group(deps.slot.watches())
 }
 
 /// Returns a client with the kubelet's identity, and one with the read-only identity of the network components.
-pub fn node_clients(deps: &KubeletDeps) -> anyhow::Result<(kube::Client, kube::Client)> {
+pub fn clients(deps: &KubeletDeps) -> anyhow::Result<(Client, Client)> {
     let metrics = ClientMetrics::new()?;
     Ok((
         client(deps, node(&deps.name), &metrics),

@@ -4,12 +4,13 @@
 use std::ffi::OsString;
 use std::io;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use engenho_engine::dns::{Dns, DnsOptions, StandIn};
+use engenho_client::Client;
+use engenho_engine::dns::{Dns, DnsSetup, StandIn};
 use engenho_member::settings::DEFAULT_DOMAIN;
 use foundation::helper::Starts;
 use foundation::task;
@@ -29,22 +30,12 @@ const RESTART_INTERVAL: Duration = Duration::from_secs(1);
 /// The task that keeps a stand-in waiting. At the stop it returns the stand-in, which takes over once it is dropped.
 pub(super) type StandInTask = JoinHandle<StandIn>;
 
-fn options(
-    dir: &Path,
-    address: IpAddr,
-    domain: &str,
-    client: Option<kube::Client>,
-    stop: CancellationToken,
-) -> DnsOptions {
-    DnsOptions {
-        client,
-        memory: Some(StandIn::memory(dir)),
-        domain: domain.to_owned(),
-        listen: vec![(address, PORT).into()],
-        upstreams: Vec::new(),
-        resolv_conf: PathBuf::from(node_settings::RESOLV_CONF),
-        stop,
-    }
+fn options(dir: &Path, address: IpAddr, domain: &str, client: Option<Client>, stop: CancellationToken) -> DnsSetup {
+    let mut setup = DnsSetup::new(domain, vec![(address, PORT).into()], stop);
+    setup.client = client;
+    setup.memory = Some(StandIn::memory(dir));
+    setup.resolv_conf = node_settings::RESOLV_CONF.into();
+    setup
 }
 
 /// Stops the previous stand-in, starts the DNS server, and spawns a new stand-in.
@@ -52,7 +43,7 @@ pub(super) async fn start(
     dir: &Path,
     address: IpAddr,
     domain: &str,
-    client: kube::Client,
+    client: Client,
     stop: &CancellationToken,
 ) -> Result<(Dns, StandInTask)> {
     StandIn::dismiss(dir)

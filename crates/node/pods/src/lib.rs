@@ -5,6 +5,7 @@
 
 mod api_wait;
 mod client;
+mod compat;
 mod condition;
 mod config;
 pub mod cri_socket;
@@ -53,7 +54,9 @@ use rustls::server::ResolvesServerCert;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-pub use self::client::node_clients;
+pub use self::client::clients;
+#[allow(deprecated)]
+pub use self::compat::node_clients;
 pub use self::config::NetworkConfig;
 pub use self::dialer::EgressDialer;
 pub use self::encryption::pod_key;
@@ -175,7 +178,7 @@ struct RunningKubelet {
     port: u16,
     kubelet: Kubelet,
     /// The kubelet's client.
-    client: kube::Client,
+    client: engenho_client::Client,
     network: Network,
     /// Host problems that only a reboot fixes.
     lasting_problems: Vec<String>,

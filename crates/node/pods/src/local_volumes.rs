@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use engenho_client::Client;
 use engenho_engine::volumes::local_path::{DEFAULT_ROOT, Inventory};
 use engenho_engine::volumes::{self, Protected};
 use engenho_host::paths::Paths;
@@ -33,7 +34,7 @@ pub fn protected_paths(paths: &Paths) -> Result<Protected> {
 }
 
 /// Starts the task that removes the data of deleted volumes, and warns of orphaned and missing data.
-pub(super) fn start(deps: &KubeletDeps, client: kube::Client, stop: CancellationToken) -> Result<()> {
+pub(super) fn start(deps: &KubeletDeps, client: Client, stop: CancellationToken) -> Result<()> {
     let restored = volume_inventory(&deps.paths).restore();
     restored.context("failed to restore the records of local-path volumes")?;
     let guard = guard_uninstallers(

@@ -3,14 +3,13 @@
 
 use std::time::Duration;
 
+use engenho_client::Patch;
 use engenho_engine::apimachinery::quantity::Quantity;
 use engenho_engine::apimachinery::quantity::amounts::{self, Amounts};
 use engenho_engine::kubelet::{KubeletHandle, NodeStatusReport};
 use engenho_engine::podspec::{NodeSettings, allocatable_changes};
 use engenho_member::announce::{KubeletReport, StaticPodReferences};
 use k8s_openapi::api::core::v1::Node;
-use kube::Api;
-use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
 
 use super::{KubeletDeps, RunningKubelet, condition, node_settings};
@@ -31,7 +30,7 @@ pub fn announce(deps: &KubeletDeps, report: KubeletReport) {
 pub(super) async fn report_status(deps: &KubeletDeps, running: &RunningKubelet) {
     let (kubelet, port) = (&running.handle, running.port);
     let (mut facts, mut node) = (kubelet.node_status(), kubelet.node());
-    let nodes: Api<Node> = Api::all(running.client.clone());
+    let nodes = running.client.all::<Node>().managed_by(MANAGER);
     let (mut written, mut written_to) = (Value::Null, None);
     let mut is_starting = true;
     loop {
@@ -45,10 +44,8 @@ pub(super) async fn report_status(deps: &KubeletDeps, running: &RunningKubelet) 
         let changes = allocatable_changes(&seen, &own);
         kubelet.set_host_dns(node_settings::host_dns());
         let problems = condition::problems(deps, running);
-        if let Some(patch) = condition::patch(&seen, &problems).map(Patch::Strategic)
-            && let Err(error) = nodes
-                .patch_status(&deps.name, &PatchParams::apply(MANAGER), &patch)
-                .await
+        if let Some(patch) = condition::patch(&seen, &problems)
+            && let Err(error) = nodes.patch_status(&deps.name, Patch::Strategic(&patch)).await
         {
             tracing::debug!(%error, "failed to write the Node's HostProblem condition");
         }
@@ -58,11 +55,7 @@ pub(super) async fn report_status(deps: &KubeletDeps, running: &RunningKubelet) 
             for (resource, amount) in changes {
                 patch["status"]["allocatable"][resource] = amount.map(|amount| amount.to_string()).into();
             }
-            let patch = Patch::Merge(patch);
-            match nodes
-                .patch_status(&deps.name, &PatchParams::apply(MANAGER), &patch)
-                .await
-            {
+            match nodes.patch_status(&deps.name, Patch::Merge(&patch)).await {
                 Ok(node) => {
                     kubelet.reported_in_use(&now.volumes_in_use);
                     (written, written_to) = (status, node.metadata.uid);

@@ -1,17 +1,16 @@
 //! The Node labels and RuntimeClasses of runtime handlers, with which the scheduler places their pods.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use engenho_apimachinery::storage_key;
 use engenho_engine::apimachinery::guest::HANDLER_LABEL;
-use engenho_engine::control::runtime::{ControlError, Controller, ControllerContext, Requeue};
+use engenho_engine::control::runtime::{ControlError, ControllerContext, Key, Reconciler, Requeue, Watches};
 use engenho_engine::runtime::{guest, nvidia};
-use engenho_engine::store::KeyRange;
 use engenho_host::runtime::Runtime;
 use serde_json::json;
-use tokio::sync::watch;
 
-const PREFIX: &str = storage_key::RUNTIME_CLASSES;
+pub(crate) const PREFIX: &str = storage_key::RUNTIME_CLASSES;
 /// The leader may be built without the handlers, so it has its own list.
 const HANDLERS: [&str; 3] = ["wasi", "tlisp", nvidia::HANDLER];
 
@@ -27,18 +26,14 @@ pub fn labels(runtime: &Runtime) -> Vec<(String, String)> {
 /// Creates the RuntimeClass of each handler that a member has. It never changes an existing one.
 pub struct Installer(pub ControllerContext);
 
-impl Controller for Installer {
+impl Reconciler for Installer {
     const NAME: &'static str = "runtime-classes";
 
-    fn ranges(&self) -> Vec<KeyRange> {
-        vec![KeyRange::prefix(PREFIX)]
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.singleton().prefix(PREFIX).signal(self.0.deps.members.watch());
     }
 
-    fn signal(&self) -> Option<watch::Receiver<u64>> {
-        Some(self.0.deps.members.watch())
-    }
-
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
+    async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
         let reports = self
             .0
             .deps

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::os::unix::net::UnixDatagram;
 use std::sync::{Arc, Weak};
 
+use engenho_client::WatchGroup;
 use engenho_engine::cri::Runtime as PodRuntime;
 use engenho_engine::dns::Counters;
 use engenho_engine::kubelet::{KubeletHandle, Server};
@@ -47,6 +48,7 @@ pub struct KubeletSlot {
     reserved: watch::Sender<Arc<Reserved>>,
     volume_agent: Mutex<Weak<Agent>>,
     is_separated: Mutex<Option<bool>>,
+    watches: WatchGroup,
 }
 
 impl KubeletSlot {
@@ -57,6 +59,11 @@ impl KubeletSlot {
 
     pub(super) fn set(&self, handles: Option<KubeletHandles>) {
         *self.handles.write() = handles;
+    }
+
+    /// Returns the group of this member's API watches.
+    pub fn watches(&self) -> &WatchGroup {
+        &self.watches
     }
 
     /// Returns the volume agent, while it is running.

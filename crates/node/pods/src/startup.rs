@@ -8,18 +8,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
+use engenho_client::Client;
 use engenho_engine::cri::v1::CgroupDriver;
 use engenho_engine::cri::{Client as CriClient, Runtime as PodRuntime};
 use engenho_engine::dns::{Dns, StandIn};
-use engenho_engine::kubelet::{Kubelet, KubeletOptions, Server, ServerOptions};
+use engenho_engine::kubelet::{Kubelet, KubeletSetup, Server, ServerOptions};
 use engenho_engine::network::{Encryption, Network};
-use engenho_engine::proxy::{NodePorts, Proxy, ProxyOptions};
+use engenho_engine::proxy::{Proxy, ProxySetup};
 use engenho_engine::runtime::{Embedded, EmbeddedOptions};
 use engenho_host::paths::Paths;
 use engenho_host::runtime::{KUBELET_PORT, Runtime};
 use engenho_member::settings::ClusterSettings;
 use engenho_member::tls;
 use foundation::task;
+use k8s_openapi::api::core::v1::{Node, Service};
 use revoada::Member;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
@@ -49,6 +51,10 @@ pub(super) async fn start(deps: &KubeletDeps, stop: &CancellationToken) -> Resul
     let requests = metrics::ClientMetrics::new()?;
     let reader = client::client(deps, client::network(&deps.member), &requests);
     let client = client::client(deps, client::node(&deps.name), &requests);
+    // The kubelet shares the proxy's watches of all Services and of this Node.
+    let client = client
+        .watching_through::<Service>(&reader)
+        .watching_through::<Node>(&reader);
     follow_cluster(deps, &network, &reader, stop);
     local_volumes::start(deps, reader.clone(), stop.clone())?;
     network
@@ -78,19 +84,14 @@ pub(super) async fn start(deps: &KubeletDeps, stop: &CancellationToken) -> Resul
             (Arc::new(embedded.clone()), Some(embedded))
         }
     };
-    let options = KubeletOptions {
-        client: client.clone(),
-        runtime: Arc::clone(&runtime),
-        settings,
-        dir: deps.paths.kubelet.clone(),
-        static_pods: Some(deps.paths.manifests.clone()),
-        log_links: deps.paths.log_links.clone(),
-        tuning: deps.kubelet.tuning.clone(),
-        stop: stop.clone(),
-    };
+    let dir = deps.paths.kubelet.clone();
+    let mut setup = KubeletSetup::new(client.clone(), Arc::clone(&runtime), settings, dir, stop.clone());
+    setup.static_pods = Some(deps.paths.manifests.clone());
+    setup.log_links = deps.paths.log_links.clone();
+    setup.tuning = deps.kubelet.tuning.clone();
     let content = Arc::downgrade(&deps.content);
-    let image_store = Arc::new(move || Some(content.upgrade()?.opened()?.images.clone()));
-    let kubelet = Kubelet::start_with_image_store(options, image_store)?;
+    setup.image_store = Arc::new(move || Some(content.upgrade()?.opened()?.images.clone()));
+    let kubelet = Kubelet::start(setup)?;
     metrics::register(kubelet.handle().metrics(), &requests, &deps.renewals)?;
     let server = Server::new(ServerOptions {
         kubelet: kubelet.handle(),
@@ -159,7 +160,7 @@ fn open_network(
 }
 
 /// Starts the tasks that keep the overlay in step with the Nodes, and with the members' addresses and keys.
-fn follow_cluster(deps: &KubeletDeps, network: &Network, reader: &kube::Client, stop: &CancellationToken) {
+fn follow_cluster(deps: &KubeletDeps, network: &Network, reader: &Client, stop: &CancellationToken) {
     let (reader, ending) = (reader.clone(), stop.clone());
     let follow_nodes = move |_: Member, network: Network| {
         let (reader, ending) = (reader.clone(), ending.clone());
@@ -190,7 +191,7 @@ async fn start_dns(
     deps: &KubeletDeps,
     domain: &str,
     served_dns: Option<IpAddr>,
-    reader: &kube::Client,
+    reader: &Client,
     stop: &CancellationToken,
 ) -> Result<Option<(Dns, dns::StandInTask)>> {
     let dir = deps.paths.dns();
@@ -204,22 +205,19 @@ async fn start_dns(
 fn start_proxy(
     deps: &KubeletDeps,
     served_dns: Option<IpAddr>,
-    reader: kube::Client,
-    client: kube::Client,
+    reader: Client,
+    client: Client,
     stop: &CancellationToken,
 ) -> Result<Proxy> {
-    let options = ProxyOptions {
-        client: reader,
-        node_name: deps.name.clone(),
-        node_addresses: deps.announcer.extra().ips,
-        pod_cidrs: ranges(&deps.info.pod_cidr),
-        local_addresses: Vec::from_iter(served_dns),
-        without_services: deps.network.without_proxy,
-        without_policies: deps.network.without_policies,
-        node_ports: NodePorts::All,
-        stop: stop.clone(),
-    };
-    Proxy::start_with(options, deps.slot.reserved(), Some(client)).context("failed to start the Service proxy")
+    let mut setup = ProxySetup::new(reader, deps.name.clone(), stop.clone());
+    setup.node_addresses = deps.announcer.extra().ips;
+    setup.pod_cidrs = ranges(&deps.info.pod_cidr);
+    setup.local_addresses = Vec::from_iter(served_dns);
+    setup.without_services = deps.network.without_proxy;
+    setup.without_policies = deps.network.without_policies;
+    setup.reserved = deps.slot.reserved();
+    setup.events = Some(client);
+    Proxy::start(setup).context("failed to start the Service proxy")
 }
 
 /// Waits until the external runtime reports its cgroup driver. DNS and the Service proxy are already running meanwhile.

@@ -8,11 +8,11 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use engenho_engine::network::WIREGUARD_INTERFACE;
 use engenho_host::addresses;
-use engenho_volume_agent::{Agent, DRIVER, Directories, FORMAT_LEVEL, Host, Options, PORT};
+use engenho_volume_agent::{Agent, AgentSetup, DRIVER, Directories, FORMAT_LEVEL, Host};
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::Node;
 
-use crate::{KubeletDeps, RETRY, node_clients, ranges};
+use crate::{KubeletDeps, RETRY, clients, ranges};
 
 /// Interval at which the first start checks for the kubelet.
 const POLL: Duration = Duration::from_secs(1);
@@ -58,16 +58,11 @@ impl Host for KubeletDeps {
 pub fn run_volume_agent(deps: KubeletDeps, is_enabled: bool) -> Result<BoxFuture<'static, ()>> {
     let directories = Directories::of(&deps.paths);
     let has_volumes = directories.has_assignments();
-    let agent = Agent::new(Options {
-        node: deps.name.clone(),
-        client: node_clients(&deps)?.0,
-        data_path: directories.client(),
-        directories,
-        port: PORT,
-        kubelet_dir: deps.paths.kubelet.clone(),
-        host: Arc::new(deps.clone()),
-        warnings: Arc::clone(&deps.warnings),
-    });
+    let (client, _) = clients(&deps)?;
+    let host = Arc::new(deps.clone());
+    let mut setup = AgentSetup::new(client, deps.name.clone(), directories, deps.paths.kubelet.clone(), host);
+    setup.warnings = Arc::clone(&deps.warnings);
+    let agent = Agent::new(setup);
     Ok(Box::pin(async move {
         if !has_volumes {
             let mut views = deps.member.watch_membership_view();
