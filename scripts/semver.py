@@ -42,7 +42,7 @@ def extract(commit: str, folder: Path) -> None:
 def findings(report: str) -> list[str]:
     """Returns `LINT: ITEM` for each failure in the tool's report, without the item's file and line."""
     found = []
-    for lint, items in re.findall(r"^--- failure (\w+):.*?^Failed in:\n((?:  [^\n]*\n)+)", report, re.M | re.S):
+    for lint, items in re.findall(r"^--- failure (\w+):.*?^Failed in:\n((?:  [^\n]*\n)+)", report, re.MULTILINE | re.DOTALL):
         for item in items.splitlines():
             found.append(f"{lint}: {re.sub(r',? (previously )?(in|at) (file )?[^ ]+[.]rs:[0-9]+', '', item.strip())}")
     return found
