@@ -17,7 +17,7 @@ use crate::redirect::REDIRECTS_MAX;
 use crate::{Error, Identity, Proxies, Trust, tls_config};
 
 /// Timeout for DNS, TCP and TLS together. It allows for lost packets on a busy home connection.
-pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The unit in which an upload's progress is noticed.
 const UPLOAD_PIECE_BYTES: usize = 16 << 10;

@@ -12,12 +12,11 @@ use tokio::net::TcpStream;
 use tower::ServiceExt;
 
 use crate::Error;
-use crate::client::CONNECT_TIMEOUT;
 
 /// In the order of precedence.
 const VARIABLES: [&str; 3] = ["HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY"];
-/// Timeout for reaching the proxy of a tunnel. It leaves the caller time for a direct connection.
-const TUNNEL_DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for opening a tunnel. It leaves time for a direct connection within the 4 s of a request to Vault.
+const TUNNEL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The proxies of a client. The default is none.
 #[derive(Clone, Default)]
@@ -113,13 +112,12 @@ impl Proxies {
 
 pub(crate) async fn connect(proxy: &Intercept, to: &Uri) -> Result<TcpStream, Error> {
     let mut connector = HttpConnector::new();
-    connector.set_connect_timeout(Some(TUNNEL_DIAL_TIMEOUT));
     connector.set_nodelay(true);
     let mut tunnel = Tunnel::new(proxy.uri().clone(), connector);
     if let Some(credentials) = proxy.basic_auth() {
         tunnel = tunnel.with_auth(credentials.clone());
     }
-    match tokio::time::timeout(CONNECT_TIMEOUT, tunnel.oneshot(to.clone())).await {
+    match tokio::time::timeout(TUNNEL_TIMEOUT, tunnel.oneshot(to.clone())).await {
         Ok(Ok(stream)) => Ok(stream.into_inner()),
         Ok(Err(error)) => Err(Error::Tunnel(Box::new(error))),
         Err(_) => Err(Error::TimedOut),

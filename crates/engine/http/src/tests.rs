@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
@@ -146,6 +147,16 @@ async fn tunnel_sends_the_proxys_credentials_and_skips_private_servers() {
         assert!(head.starts_with("CONNECT vault.test:8200 ") && head.contains("Basic YTpi"));
         assert_eq!(stream.is_ok(), is_open);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn silent_proxy_leaves_time_for_a_direct_connection() {
+    let (_listener, address) = listen().await;
+    let to = "https://vault.test:8200".parse().unwrap();
+    let proxies = Proxies::only(format!("http://{address}")).unwrap();
+    let through = proxies.tunnel_proxy(&to).unwrap();
+    let opened = tokio::time::timeout(Duration::from_secs(3), proxy::connect(&through, &to)).await;
+    assert!(matches!(opened, Ok(Err(Error::TimedOut))), "{opened:?}");
 }
 
 #[test]

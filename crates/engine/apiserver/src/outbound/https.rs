@@ -180,20 +180,30 @@ impl tower_service::Service<Uri> for Connector {
             let Some(secured) = secured else {
                 return Ok(Stream(TokioIo::new(Box::new(dial(host, port).await?))));
             };
-            if let Some(tunnel) = proxies.tunnel(&to).await.transpose() {
-                let stream = match tunnel {
-                    Ok(tunnel) => handshake(&secured, tunnel).await.map_err(|error| error.to_string()),
-                    Err(error) => Err(error.to_string()),
-                };
-                match stream {
-                    Ok(stream) => return Ok(stream),
-                    // The proxy may be meant only for registries.
-                    Err(error) => tracing::warn!(host, %error, "failed to use the HTTPS proxy; connecting directly"),
-                }
-            }
-            handshake(&secured, dial(host, port).await?).await
+            secure(&secured, proxies.tunnel(&to).await, host, port).await
         })
     }
+}
+
+/// Makes a TLS connection through the tunnel, or directly if there is none or it fails.
+async fn secure(
+    secured: &(Arc<ClientConfig>, ServerName<'static>),
+    tunnel: Result<Option<TcpStream>, engenho_http::Error>,
+    host: &str,
+    port: u16,
+) -> Result<Stream, OutboundError> {
+    if let Some(tunnel) = tunnel.transpose() {
+        let stream = match tunnel {
+            Ok(tunnel) => handshake(secured, tunnel).await.map_err(|error| error.to_string()),
+            Err(error) => Err(error.to_string()),
+        };
+        match stream {
+            Ok(stream) => return Ok(stream),
+            // The proxy may be meant only for registries.
+            Err(error) => tracing::warn!(host, %error, "failed to use the HTTPS proxy; connecting directly"),
+        }
+    }
+    handshake(secured, dial(host, port).await?).await
 }
 
 async fn handshake(
@@ -274,5 +284,37 @@ impl hyper::rt::Write for Stream {
 
     fn is_write_vectored(&self) -> bool {
         self.0.is_write_vectored()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::pki_types::PrivateKeyDer;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn failed_tunnel_falls_back_to_a_direct_connection() {
+        let own = rcgen::generate_simple_self_signed(["vault.test".to_owned()]).unwrap();
+        let key = PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into());
+        let config = rustls::ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(vec![own.cert.der().clone()], key)
+            .unwrap();
+        let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
+        let config = engenho_http::tls_config(&Trust::Only(vec![own.cert.der().clone()]), None).unwrap();
+        let secured = (Arc::new(config), ServerName::try_from("vault.test").unwrap());
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let closed = TcpStream::connect(address).await.unwrap();
+        drop(listener.accept().await.unwrap());
+        for tunnel in [Err(engenho_http::Error::TimedOut), Ok(Some(closed))] {
+            let server = Box::pin(async { Ok(acceptor.accept(listener.accept().await.unwrap().0).await.unwrap()) });
+            let client = Box::pin(secure(&secured, tunnel, "127.0.0.1", address.port()));
+            assert_eq!(tokio::try_join!(server, client).err(), None::<OutboundError>);
+        }
     }
 }
