@@ -83,7 +83,7 @@ impl Attestation {
             }
         });
         members::add_controller(manager, member.clone(), client.clone(), height.clone());
-        manager.add_controller(witnesses::Publisher::new(member, client, height));
+        manager.add_reconciler(witnesses::Publisher::new(member, client, height));
         receipts::add_controllers(manager, self.batches(context.deps.api.loopback(), context.deps.term));
         engenho_cofre::add(manager);
     }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use engenho_controller_runtime::{ControlError, Controller, ControllerContext, Requeue};
+use engenho_controller_runtime::{ControlError, ControllerContext, Key, Reconciler, Requeue, Watches};
 use engenho_gateway_config::Entries;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -31,18 +31,18 @@ pub struct Publisher {
     pub context: ControllerContext,
     pub nodes: watch::Receiver<Vec<NodeTraffic>>,
     pub pending: Arc<Pending>,
-    pub entries: BTreeMap<String, Entries>,
-    pub publish: Box<dyn Fn(&Entries) + Send>,
+    pub entries: Mutex<BTreeMap<String, Entries>>,
+    pub publish: Mutex<Box<dyn Fn(&Entries) + Send>>,
 }
 
-impl Controller for Publisher {
+impl Reconciler for Publisher {
     const NAME: &'static str = "caixa-contracts";
 
-    fn signal(&self) -> Option<watch::Receiver<u64>> {
-        Some(self.pending.signal.subscribe())
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.singleton().signal(self.pending.signal.subscribe());
     }
 
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
+    async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
         // The first result must have every namespace, because members drop the entries that it lacks.
         self.context.cache.wait_for_sync().await?;
         let (changed, mut result) = (
@@ -63,7 +63,7 @@ impl Controller for Publisher {
                     for application in namespace.caixas.iter().filter(|caixa| caixa.kind == Kind::Aplicacao) {
                         routes::add(&mut entries, application, &namespace, &self.nodes.borrow());
                     }
-                    self.entries.insert(name, entries);
+                    self.entries.lock().insert(name, entries);
                 }
                 Err(error) => {
                     self.pending.add(&name);
@@ -71,8 +71,9 @@ impl Controller for Publisher {
                 }
             }
         }
-        self.entries.retain(|_, entries| !entries.is_empty());
-        (self.publish)(&self.entries.values().flat_map(Entries::clone).collect());
+        let mut all = self.entries.lock();
+        all.retain(|_, entries| !entries.is_empty());
+        (self.publish.lock())(&all.values().flat_map(Entries::clone).collect());
         result
     }
 }

@@ -45,12 +45,12 @@ pub fn add(manager: &mut Manager, mut nodes: watch::Receiver<Vec<NodeTraffic>>, 
         triggers: Arc::clone(&triggers),
         in_sync: Mutex::default(),
     });
-    manager.add_controller(Publisher {
+    manager.add_reconciler(Publisher {
         context,
         nodes: nodes.clone(),
         pending: Arc::clone(&triggers.contracts),
-        entries: BTreeMap::new(),
-        publish,
+        entries: Mutex::default(),
+        publish: Mutex::new(publish),
     });
     manager.add_named_task("caixa node watch", |stop| async move {
         while let Some(Ok(())) = stop.run_until_cancelled(nodes.changed()).await {

@@ -107,19 +107,28 @@ impl Reconciler for Cofre {
         }
         for source in server.list(&format!("{PREFIX}{namespace}/"))? {
             tokio::task::consume_budget().await;
-            results.push(
-                self.sync_source(&source?, &used, &mut resolver)
-                    .await
-                    .map(|wait| waits.extend(wait)),
-            );
+            let synced = match source {
+                Ok(source) => self.sync_source(&source, &used, &mut resolver).await,
+                Err(error) => Err(error.into()),
+            };
+            results.push(synced.map(|wait| waits.extend(wait)));
         }
         for secret in self.context.cache.in_namespace::<Secret>(namespace) {
             results.push(self.sync_secret(&secret, &mut resolver).await);
         }
         let mut revisions = BTreeMap::new();
-        results.push(self.roll_out::<Deployment>(namespace, &mut revisions).await);
-        results.push(self.roll_out::<StatefulSet>(namespace, &mut revisions).await);
-        results.push(self.roll_out::<DaemonSet>(namespace, &mut revisions).await);
+        let rollout = self.roll_out::<Deployment>(namespace, &mut revisions, |workload| {
+            workload.spec.as_ref()?.template.spec.as_ref()
+        });
+        results.push(rollout.await);
+        let rollout = self.roll_out::<StatefulSet>(namespace, &mut revisions, |workload| {
+            workload.spec.as_ref()?.template.spec.as_ref()
+        });
+        results.push(rollout.await);
+        let rollout = self.roll_out::<DaemonSet>(namespace, &mut revisions, |workload| {
+            workload.spec.as_ref()?.template.spec.as_ref()
+        });
+        results.push(rollout.await);
         results.into_iter().collect::<Result<(), _>>()?;
         Ok(waits.into_iter().min().map_or(Requeue::OnChange, Requeue::After))
     }

@@ -2,11 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engenho_apimachinery::json::items;
 use engenho_apimachinery::time;
 use engenho_controller_runtime::{ControlError, Key, Kind};
-use k8s_openapi::api::core::v1::Secret;
-use serde_json::{Value, json};
+use k8s_openapi::api::core::v1::{PodSpec, Secret};
+use serde_json::json;
 
 use super::{Cofre, REVISION};
 use crate::reference::{self, annotation};
@@ -23,29 +22,25 @@ pub fn is_enabled<T: Kind>(workload: &T) -> bool {
 }
 
 /// Returns the Secrets in the environment and volumes of a pod spec.
-fn secret_names(spec: &Value) -> BTreeSet<&str> {
-    let mut names = Vec::new();
-    for container in items(&spec["initContainers"]).iter().chain(items(&spec["containers"])) {
+fn secret_names(spec: &PodSpec) -> BTreeSet<&String> {
+    let mut names = BTreeSet::new();
+    for container in spec.init_containers.iter().flatten().chain(&spec.containers) {
+        let variables = container.env.iter().flatten();
         names.extend(
-            items(&container["env"])
-                .iter()
-                .map(|variable| &variable["valueFrom"]["secretKeyRef"]["name"]),
+            variables.filter_map(|variable| Some(&variable.value_from.as_ref()?.secret_key_ref.as_ref()?.name)),
         );
-        names.extend(
-            items(&container["envFrom"])
-                .iter()
-                .map(|source| &source["secretRef"]["name"]),
-        );
+        let sources = container.env_from.iter().flatten();
+        names.extend(sources.filter_map(|source| Some(&source.secret_ref.as_ref()?.name)));
     }
-    for volume in items(&spec["volumes"]) {
-        names.push(&volume["secret"]["secretName"]);
-        names.extend(
-            items(&volume["projected"]["sources"])
-                .iter()
-                .map(|source| &source["secret"]["name"]),
-        );
+    for volume in spec.volumes.iter().flatten() {
+        names.extend(volume.secret.iter().flat_map(|secret| &secret.secret_name));
+        let sources = volume
+            .projected
+            .iter()
+            .flat_map(|projected| projected.sources.iter().flatten());
+        names.extend(sources.filter_map(|source| Some(&source.secret.as_ref()?.name)));
     }
-    names.into_iter().filter_map(Value::as_str).collect()
+    names
 }
 
 impl Cofre {
@@ -54,19 +49,16 @@ impl Cofre {
         &self,
         namespace: &str,
         revisions: &mut BTreeMap<String, Option<String>>,
+        pod_spec: fn(&T) -> Option<&PodSpec>,
     ) -> Result<(), ControlError> {
         for workload in self.context.cache.in_namespace::<T>(namespace) {
             if !is_enabled(&*workload) {
                 continue;
             }
-            let object: Value = workload
-                .to_json()
-                .and_then(|json| serde_json::from_str(&json))
-                .unwrap_or_default();
             let before: BTreeMap<String, String> =
                 serde_json::from_str(annotation(workload.metadata(), OBSERVED)).unwrap_or_default();
             let mut now = BTreeMap::new();
-            for name in secret_names(&object["spec"]["template"]["spec"]) {
+            for name in pod_spec(&workload).map(secret_names).unwrap_or_default() {
                 if !revisions.contains_key(name) {
                     revisions.insert(name.to_owned(), self.revision(namespace, name).await?);
                 }

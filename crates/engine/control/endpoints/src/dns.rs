@@ -6,9 +6,8 @@ use std::sync::Arc;
 
 use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::{
-    Cache, ControlError, Controller, ControllerContext, Delete, Key, Requeue, TypedClient,
+    Cache, ControlError, ControllerContext, Delete, Key, Reconciler, Requeue, TypedClient, Watches,
 };
-use engenho_store::KeyRange;
 use k8s_openapi::api::core::v1::{Namespace, Service, ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::json;
@@ -30,8 +29,6 @@ pub(crate) struct DnsService {
 
 impl DnsService {
     pub fn new(context: &ControllerContext, is_wanted: bool) -> Self {
-        context.cache.register::<Service>();
-        context.cache.register::<Namespace>();
         Self {
             cache: context.cache.clone(),
             objects: context.client_as("engenho-dns", engenho_controller_runtime::roles::DNS_CONTROLLER),
@@ -73,18 +70,17 @@ fn service(address: &str) -> Service {
     }
 }
 
-impl Controller for DnsService {
+impl Reconciler for DnsService {
     const NAME: &'static str = "dns-service";
 
-    fn ranges(&self) -> Vec<KeyRange> {
-        vec![
-            KeyRange::prefix(storage_key::in_namespace(storage_key::SERVICES, NAMESPACE)),
-            KeyRange::key(storage_key::cluster_scoped(storage_key::NAMESPACES, NAMESPACE)),
-        ]
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.reads::<Service>().reads::<Namespace>();
+        on.singleton()
+            .prefix(storage_key::in_namespace(storage_key::SERVICES, NAMESPACE))
+            .key(storage_key::cluster_scoped(storage_key::NAMESPACES, NAMESPACE));
     }
 
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
-        self.cache.wait_for_sync().await?;
+    async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
         let key = Key::new(NAMESPACE, NAME);
         let Some(existing) = self.cache.get::<Service>(&key) else {
             let has_address = |service: &Arc<Service>| {

@@ -53,7 +53,7 @@ pub fn add_load_balancer(manager: &mut Manager) {
 /// Adds the controller of the Service `kube-dns`. If `is_wanted` is false, the controller deletes the Service that it
 /// created.
 pub fn add_dns_service(manager: &mut Manager, is_wanted: bool) {
-    manager.add_controller(dns::DnsService::new(&manager.context().clone(), is_wanted));
+    manager.add_reconciler(dns::DnsService::new(&manager.context().clone(), is_wanted));
 }
 
 /// Adds the controllers that no add-on replaces.
@@ -73,7 +73,7 @@ pub fn add_endpoints(manager: &mut Manager) {
 pub fn add_cluster_addresses(manager: &mut Manager) {
     let context = manager.context().clone();
     manager.add_reconciler(service_cidr::ServiceCidrController::new(&context));
-    manager.add_controller(kubernetes_service::KubernetesService::new(&context));
+    manager.add_reconciler(kubernetes_service::KubernetesService::new(&context));
     match ipam::NodeIpam::new(&context) {
         Ok(ipam) => manager.add_reconciler(ipam),
         Err(error) => tracing::error!(%error, "failed to start the node IPAM controller; nodes will get no pod CIDRs"),

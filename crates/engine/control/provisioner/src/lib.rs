@@ -33,7 +33,7 @@ pub use cached::CachedVolume;
 /// known. The planner distrusts a record of another incarnation.
 pub fn add(manager: &mut Manager, incarnation: impl Fn() -> Option<String> + Send + Sync + 'static) {
     let cluster = Arc::new(cluster::Cluster::new(manager.context()));
-    manager.add_controller(liveness::Tracker(cluster.liveness.clone()));
+    manager.add_reconciler(liveness::Tracker(cluster.liveness.clone()));
     manager.add_reconciler(install::Install(cluster.clone()));
     manager.add_reconciler(capacity::Capacity(cluster.clone()));
     manager.add_reconciler(claims::Claims(cluster.clone()));

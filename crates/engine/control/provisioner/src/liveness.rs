@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_controller_runtime::{ControlError, Controller, Members, Requeue};
+use engenho_controller_runtime::{ControlError, Key, Members, Reconciler, Requeue, Watches};
 use parking_lot::Mutex;
-use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// Time at the start of a term that does not count as downtime of a member that was already down. After a lost quorum,
@@ -84,14 +83,14 @@ impl Liveness {
 /// Keeps a [`Liveness`] up to date.
 pub(crate) struct Tracker(pub Arc<Liveness>);
 
-impl Controller for Tracker {
+impl Reconciler for Tracker {
     const NAME: &'static str = "volume-liveness";
 
-    fn signal(&self) -> Option<watch::Receiver<u64>> {
-        Some(self.0.members.watch())
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.singleton().signal(self.0.members.watch());
     }
 
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
+    async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
         if self.0.refresh() {
             self.0.subscribers.lock().iter().for_each(|notify| notify());
         }

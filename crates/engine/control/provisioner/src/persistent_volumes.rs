@@ -11,7 +11,7 @@ use engenho_controller_runtime::{ControlError, Key, Reconciler, Requeue, Watches
 use engenho_scheduler::REPLICA_LABEL_PREFIX;
 use engenho_volume_api::{FINALIZER, Parameters, Volume, handle_of, quantity};
 use engenho_volumes::storage::{
-    STORAGE, amount, capacity, claim_phase, claim_ref, is_terminating, requested, volume_name, volume_phase,
+    STORAGE, amount, capacity, claim_phase, claim_ref, is_terminating, referred, requested, volume_name, volume_phase,
 };
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use serde_json::json;
@@ -178,6 +178,12 @@ impl Reconciler for PersistentVolumes {
         let Some(handle) = handle_of(&stored) else {
             return Ok(Requeue::OnChange);
         };
+        cluster.cache.check_readable::<CachedVolume>(&named(handle))?;
+        if let Some(claim) = claim_ref(&stored) {
+            cluster
+                .cache
+                .check_readable::<PersistentVolumeClaim>(&referred(claim))?;
+        }
         let (volume, claim) = (cluster.volume(handle), claim_of_volume(&cluster.cache, &stored));
         let policy = stored
             .spec

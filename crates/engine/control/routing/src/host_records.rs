@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_controller_runtime::{
-    Cache, ControlError, Controller, ControllerContext, Delete, Key, Requeue, TypedClient,
+    Cache, ControlError, ControllerContext, Delete, Key, Reconciler, Requeue, TypedClient, Watches,
 };
 use k8s_openapi::api::core::v1::ConfigMap;
 use tokio::sync::watch;
@@ -92,14 +92,14 @@ impl Recorder {
     }
 }
 
-impl Controller for Recorder {
+impl Reconciler for Recorder {
     const NAME: &'static str = "gateway-hosts";
 
-    fn signal(&self) -> Option<watch::Receiver<u64>> {
-        Some(self.trigger.0.subscribe())
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.singleton().signal(self.trigger.0.subscribe());
     }
 
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
+    async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
         self.cache.wait_for_sync().await?;
         let Some(records) = self.wanted.borrow().clone() else {
             return Ok(Requeue::OnChange);

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use engenho_controller_runtime::{Cache, ControlError, Controller, ControllerContext, Key, Kind, Requeue};
+use engenho_controller_runtime::{Cache, ControlError, ControllerContext, Key, Kind, Reconciler, Requeue, Watches};
 use engenho_gateway_config::outside::CLUSTER_ADDRESSES;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Pod, Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -251,14 +251,14 @@ impl Planner {
     }
 }
 
-impl Controller for Planner {
+impl Reconciler for Planner {
     const NAME: &'static str = "gateway";
 
-    fn signal(&self) -> Option<watch::Receiver<u64>> {
-        Some(self.shared.trigger.0.subscribe())
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.singleton().signal(self.shared.trigger.0.subscribe());
     }
 
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
+    async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
         self.cache.wait_for_sync().await?;
         let (shared, cache) = (Arc::clone(&self.shared), Arc::clone(&self.cache));
         // Translating thousands of routes would hold up the runtime's other tasks.

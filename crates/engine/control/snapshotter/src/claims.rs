@@ -60,7 +60,12 @@ impl Reconciler for SourceProtection {
         if !has_our_driver || cache.by_index(&key.name).iter().any(needs_claim) {
             return Ok(Requeue::OnChange);
         }
-        if external::has_controller(&self.context, self.client.client())? {
+        for unreadable in cache.unreadable::<Snapshot>() {
+            if unreadable.namespace == key.namespace {
+                cache.check_readable::<Snapshot>(&unreadable)?;
+            }
+        }
+        if external::has_controller(&self.context, &self.client)? {
             return Ok(external::RECHECK);
         }
         release(&self.client, &*claim, &[CLAIM_FINALIZER]).await?;

@@ -173,6 +173,7 @@ impl Reconciler for Contents {
             // Before the request, so that no snapshot is left without a content.
             content = Arc::new(protect(&self.client, &*content, CONTENT_FINALIZER).await?);
         } else if self.is_released(&content) {
+            self.context.cache.check_readable::<Snapshot>(&content.snapshot_key())?;
             return Box::pin(self.finalize(&content)).await;
         }
         Box::pin(self.sync(&content)).await

@@ -2,13 +2,14 @@
 //!
 //! The class is deleted with a user's CRD of its kind, and is then created again.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_apimachinery::storage_key;
-use engenho_controller_runtime::{ControlError, Controller, ControllerContext, Requeue, TypedClient};
-use engenho_store::KeyRange;
+use engenho_controller_runtime::{ControlError, ControllerContext, Key, Reconciler, Requeue, TypedClient, Watches};
 use engenho_volume_api::{DRIVER, FORMAT_LEVEL, is_ours};
 use engenho_volumes::storage::annotate;
+use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::api::{BUILT_IN_CLASS, Class, GROUP, IS_DEFAULT, VOLUMES, text};
@@ -23,7 +24,7 @@ pub struct Defaults {
     context: ControllerContext,
     client: TypedClient,
     /// Whether the classes had a CRD at the last reconcile. `None` until the objects have been created.
-    had_crd: Option<bool>,
+    had_crd: Mutex<Option<bool>>,
 }
 
 impl Defaults {
@@ -31,7 +32,7 @@ impl Defaults {
         Self {
             context: context.clone(),
             client: context.privileged_client(Self::NAME),
-            had_crd: None,
+            had_crd: Mutex::default(),
         }
     }
 
@@ -76,26 +77,27 @@ impl Defaults {
     }
 }
 
-impl Controller for Defaults {
+impl Reconciler for Defaults {
     const NAME: &'static str = "snapshot-defaults";
 
-    fn ranges(&self) -> Vec<KeyRange> {
-        vec![KeyRange::key(external::crd_key(CLASSES))]
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.singleton().key(external::crd_key(CLASSES));
     }
 
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
+    async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
         let client = self.client.client();
         let has_crd = client.revision_of(&external::crd_key(CLASSES)).is_some();
-        if let Some(had_crd) = self.had_crd {
+        let had_crd = *self.had_crd.lock();
+        if let Some(had_crd) = had_crd {
             if had_crd && !has_crd {
                 self.create_class().await?;
             }
-            self.had_crd = Some(has_crd);
+            *self.had_crd.lock() = Some(has_crd);
             return Ok(Requeue::OnChange);
         }
         // A cluster with its own snapshot setup gets the class with its first Volume.
         if self.context.deps.members.format_level() < FORMAT_LEVEL
-            || (external::has_crds(client) && client.stored(VOLUMES)?.is_empty())
+            || (external::has_crds(client) && client.api().storage().list(VOLUMES)?.kvs.is_empty())
         {
             return Ok(Requeue::After(POLL));
         }
@@ -110,7 +112,7 @@ impl Controller for Defaults {
             self.create_role("edit", &["create", "delete", "deletecollection", "patch", "update"])
                 .await?;
         }
-        self.had_crd = Some(has_crd);
+        *self.had_crd.lock() = Some(has_crd);
         Ok(Requeue::OnChange)
     }
 }

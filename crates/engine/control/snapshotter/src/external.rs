@@ -7,11 +7,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use engenho_apimachinery::storage_key;
-use engenho_controller_runtime::{Cache, Client, ControlError, ControllerContext, Key, Requeue, Watches};
-use k8s_openapi::api::coordination::v1::LeaseSpec;
+use engenho_controller_runtime::{Cache, Client, ControlError, ControllerContext, Key, Requeue, TypedClient, Watches};
+use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, PolicyRule};
-use serde::Deserialize;
 
 use crate::api::GROUP;
 
@@ -35,11 +34,10 @@ pub fn has_crds(client: &Client) -> bool {
     client.revision_of(&crd_key("volumesnapshots")).is_some()
 }
 
-pub fn has_controller(context: &ControllerContext, client: &Client) -> Result<bool, ControlError> {
+pub fn has_controller(context: &ControllerContext, client: &TypedClient) -> Result<bool, ControlError> {
     for namespace in trusted_namespaces(&context.cache) {
-        let key = storage_key::namespaced(storage_key::LEASES, namespace, &format!("{PROGRAM}-leader"));
-        let lease = client.stored_at(key.as_bytes())?;
-        let renewed = lease.and_then(|(_, lease)| LeaseSpec::deserialize(&lease["spec"]).ok()?.renew_time);
+        let lease = client.stored::<Lease>(&Key::new(&namespace, &format!("{PROGRAM}-leader")))?;
+        let renewed = lease.and_then(|lease| lease.spec?.renew_time);
         let renewed_ms = renewed.and_then(|time| u64::try_from(time.0.as_millisecond()).ok());
         if renewed_ms.is_some_and(|at| at.abs_diff(context.now_unix_ms()) < LEASE_AGE_MS_MAX)
             || context

@@ -27,7 +27,7 @@ pub const KINDS: &str = include_str!("kinds.yaml");
 /// Adds the controllers.
 pub fn add(manager: &mut Manager) {
     let context = manager.context().clone();
-    manager.add_controller(defaults::Defaults::new(&context));
+    manager.add_reconciler(defaults::Defaults::new(&context));
     manager.add_reconciler(snapshots::Snapshots::new(&context));
     manager.add_reconciler(claims::SourceProtection::new(&context));
     manager.add_reconciler(contents::Contents::new(&context));

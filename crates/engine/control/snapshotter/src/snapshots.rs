@@ -227,6 +227,7 @@ impl Reconciler for Snapshots {
         let Some(snapshot) = cache.get::<Snapshot>(key) else {
             return Ok(Requeue::OnChange);
         };
+        cache.check_readable::<Content>(&snapshot.content_key())?;
         let content = cache.get::<Content>(&snapshot.content_key());
         let is_ours = match &content {
             Some(content) => content.is_ours(),
@@ -238,7 +239,9 @@ impl Reconciler for Snapshots {
             return Ok(Requeue::OnChange);
         }
         let is_deleted = is_terminating(&snapshot.metadata);
-        if self.context.deps.members.format_level() < FORMAT_LEVEL || external::has_controller(&self.context, client)? {
+        if self.context.deps.members.format_level() < FORMAT_LEVEL
+            || external::has_controller(&self.context, &self.client)?
+        {
             let is_settled = snapshot.status["readyToUse"] == true && !is_deleted;
             return Ok(if is_settled {
                 Requeue::OnChange

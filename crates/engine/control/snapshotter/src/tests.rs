@@ -2,7 +2,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use engenho_apiserver::extension::Extensions;
-use engenho_controller_runtime::testing::{Term, World};
+use engenho_controller_runtime::testing::{Term, World, until};
 use engenho_volume_api::DRIVER;
 use serde_json::{Value, json};
 
@@ -197,6 +197,36 @@ async fn snapshot_protects_its_claim_until_ready_and_is_deleted_with_its_data() 
     cluster.delete(SNAPSHOTS, "s").await;
     assert!(cluster.get(SNAPSHOTS, "s").await.is_null() && cluster.get(CONTENTS, &content).await.is_null());
     assert!(cluster.requests().await.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn snapshot_with_an_unreadable_content_keeps_its_finalizers() {
+    let cluster = Cluster::new().await;
+    let name = cluster.ready_snapshot("s").await;
+    let mut content = cluster.get(CONTENTS, &name).await;
+    let Cluster { world, term } = cluster;
+    term.stop().await;
+    content["metadata"]["labels"] = 1.into();
+    let encoded = engenho_apiserver::object::encode(&content, "VolumeSnapshotContent", API_VERSION);
+    let key = engenho_apimachinery::storage_key::object(GROUP, "volumesnapshotcontents", None, &name);
+    let catalog = engenho_catalog::Catalog::for_version(world.api.options().features.version());
+    let unencrypted = catalog.resource("", "v1", "pods").unwrap();
+    let storage = world.api.storage();
+    let revision = storage.revision_of(&key).unwrap();
+    storage
+        .write(unencrypted, &key, &encoded, revision, Default::default())
+        .await
+        .unwrap();
+    let path = format!("{SNAPSHOTS}/s");
+    assert!(world.send("DELETE", &path, json!({})).await.0 < 300);
+    let term = world.run(1, crate::add);
+    until("the content to be reported", || async {
+        let rows = term.controllers.health();
+        let row = rows.into_iter().find(|row| row.name == "snapshot-controller")?;
+        row.last_error.filter(|error| error.text.contains(&name))
+    })
+    .await;
+    assert!(world.get(&path).await.is_some());
 }
 
 #[tokio::test(start_paused = true)]

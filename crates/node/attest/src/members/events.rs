@@ -1,9 +1,12 @@
 //! The controller that records admissions, departures and role changes as Events about Members.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use engenho_apimachinery::storage_key;
 use engenho_apimachinery::time;
 use engenho_apiserver::extension::VERSION;
-use engenho_controller_runtime::{Client, ControlError, Controller, Requeue};
+use engenho_controller_runtime::{Client, ControlError, Key, Reconciler, Requeue, Watches};
 use engenho_host::chain_text::{ChainNames, describe_event};
 use revoada::Member;
 use revoada_core::chain::Event;
@@ -21,24 +24,25 @@ pub struct MemberEvents {
     pub client: Client,
     pub height: watch::Receiver<u64>,
     /// Number of blocks that were handled in this term.
-    pub done: usize,
+    pub done: AtomicUsize,
 }
 
-impl Controller for MemberEvents {
+impl Reconciler for MemberEvents {
     const NAME: &'static str = "member-events";
 
-    fn signal(&self) -> Option<watch::Receiver<u64>> {
-        Some(self.height.clone())
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.singleton().signal(self.height.clone());
     }
 
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
+    async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
         let (view, since_ms) = (
             self.member.membership_view(),
             self.member.clock().unix_ms().saturating_sub(CATCH_UP_MS),
         );
         let blocks = view.state().blocks();
         let names = ChainNames::of_blocks(view.chain().genesis_block(), blocks);
-        for block in blocks.iter().skip(self.done) {
+        let mut errors = Vec::new();
+        for block in blocks.iter().skip(self.done.load(Ordering::Relaxed)) {
             let (id, kind, reason) = match &block.event {
                 _ if block.proposed_ms < since_ms => continue,
                 Event::Admit { member, .. } | Event::AdmitNode { member, .. } => (member, "Normal", "Admitted"),
@@ -65,9 +69,17 @@ impl Controller for MemberEvents {
                 "type": kind, "reason": reason, "message": format!("{} ({})", describe_event(&block.event, &names), block.reason),
                 "source": {"component": "revoada"}, "count": 1, "firstTimestamp": at, "lastTimestamp": at,
             });
-            self.client.create("/api/v1/namespaces/default/events", &event).await?;
+            errors.extend(
+                self.client
+                    .create("/api/v1/namespaces/default/events", &event)
+                    .await
+                    .err(),
+            );
         }
-        self.done = blocks.len();
+        if let Some(error) = ControlError::partial("blocks", blocks.len(), errors) {
+            return Err(error);
+        }
+        self.done.store(blocks.len(), Ordering::Relaxed);
         Ok(Requeue::OnChange)
     }
 }

@@ -11,10 +11,10 @@ pub use self::objects::ClusterObjects;
 
 /// Adds the controller of Events about Members. `height` signals each new block.
 pub fn add_controller(manager: &mut Manager, member: Member, client: Client, height: watch::Receiver<u64>) {
-    manager.add_controller(events::MemberEvents {
+    manager.add_reconciler(events::MemberEvents {
         member,
         client,
         height,
-        done: 0,
+        done: Default::default(),
     });
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use engenho_apiserver::extension::Loopback;
 use engenho_apiserver::storage::TxnExtras;
-use engenho_controller_runtime::{ControlError, Controller, Requeue};
+use engenho_controller_runtime::{ControlError, Key, Reconciler, Requeue, Watches};
 use engenho_store::{KeyRange, RangeRequest};
 use engenho_tameshi::tree::Tree;
 use engenho_tameshi::{GROUP, Inclusion, PREFIX, Receipt, ReceiptProof};
@@ -28,6 +28,8 @@ const WRITES_PER_TXN: usize = 32;
 /// Size above which receipts are written one by one, to stay within the limit of a log entry.
 const TXN_BYTES_MAX: usize = 512 << 10;
 
+type Selection = (Vec<(Value, Receipt)>, Result<(), ControlError>);
+
 #[derive(Clone)]
 pub struct Batches {
     pub member: Member,
@@ -37,14 +39,14 @@ pub struct Batches {
     pub sealing: Arc<tokio::sync::Mutex<()>>,
 }
 
-impl Controller for Batches {
+impl Reconciler for Batches {
     const NAME: &'static str = "receipt-batches";
 
-    fn ranges(&self) -> Vec<KeyRange> {
-        vec![KeyRange::prefix(PREFIX)]
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.singleton().prefix(PREFIX);
     }
 
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
+    async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
         let first = RangeRequest::new(KeyRange::prefix(PREFIX)).limit(1);
         if self.server.storage().client().store.range_page(&first)?.kvs.is_empty() {
             return Ok(Requeue::OnChange);
@@ -72,11 +74,16 @@ impl Batches {
             .cloned()
     }
 
-    /// Returns the stored receipts that `keep` selects.
-    async fn select(&self, keep: impl Fn(&Value, &Receipt) -> bool) -> Result<Vec<(Value, Receipt)>, ControlError> {
+    /// Returns the stored receipts that `keep` selects, and an error for those that cannot be read.
+    async fn select(&self, keep: impl Fn(&Value, &Receipt) -> bool) -> Result<Selection, ControlError> {
         let mut selected = Vec::new();
+        let mut errors = Vec::new();
+        let mut total = 0;
         for object in self.server.list(PREFIX)? {
-            let object = object?;
+            total += 1;
+            let Ok(object) = object.map_err(|error| errors.push(error.into())) else {
+                continue;
+            };
             selected.extend(
                 Receipt::deserialize(&object["spec"])
                     .ok()
@@ -85,7 +92,10 @@ impl Batches {
             );
             tokio::task::consume_budget().await;
         }
-        Ok(selected)
+        Ok((
+            selected,
+            ControlError::partial("Receipts", total, errors).map_or(Ok(()), Err),
+        ))
     }
 
     /// Puts all receipts that have no proof yet into one block.
@@ -96,9 +106,9 @@ impl Batches {
             let key = format!("{PREFIX}{}", engenho_apiserver::object::name(object));
             object["status"].is_null() && self.size(&key) <= SEALED_BYTES_MAX
         };
-        let pending = self.select(is_pending).await?;
+        let (pending, skipped) = self.select(is_pending).await?;
         if pending.is_empty() {
-            return Ok(());
+            return skipped;
         }
         let tree = Tree::new(pending.iter().map(|(_, receipt)| receipt.root()));
         let change = AccessChange::Receipts {
@@ -129,7 +139,7 @@ impl Batches {
             let key = format!("{PREFIX}{}", engenho_apiserver::object::name(&object));
             writes.push((key, self.server.put(GROUP, "receipts", object)?));
         }
-        self.commit(writes).await
+        self.commit(writes).await.and(skipped)
     }
 
     /// Writes receipts, except those that were deleted meanwhile.
@@ -168,10 +178,12 @@ impl Batches {
                 || wanted.split_once('/') == Some((&receipt.workload.namespace, &receipt.workload.name))
                 || receipt.verdicts.iter().any(|verdict| verdict.image.ends_with(&digest))
         };
-        let mut selected = self.select(matches).await?;
+        let (mut selected, skipped) = self.select(matches).await?;
+        // An export must not lack a receipt.
+        skipped?;
         if selected.iter().any(|(object, _)| object["status"].is_null()) {
             self.seal().await?;
-            selected = self.select(matches).await?;
+            selected = self.select(matches).await?.0;
         }
         selected.sort_by(|(_, a), (_, b)| a.admitted_at.cmp(&b.admitted_at));
         Ok(selected

@@ -22,8 +22,8 @@ pub fn add_controllers(manager: &mut Manager, batches: Batches) {
         term: batches.term,
         namespaces: Default::default(),
     };
-    manager.add_controller(batches);
-    manager.add_controller(retention);
+    manager.add_reconciler(batches);
+    manager.add_reconciler(retention);
 }
 
 /// Waits until the blocks of `proofs` are sealed. Fails if there is none, naming the selector `wanted`.

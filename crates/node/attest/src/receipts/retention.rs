@@ -1,14 +1,16 @@
 //! The controller that deletes the receipts beyond the limits of their retention, whether they are sealed or not.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_apiserver::extension::Loopback;
-use engenho_controller_runtime::{ControlError, Controller, Requeue};
-use engenho_store::{KeyRange, Op, Txn};
+use engenho_controller_runtime::{ControlError, Key, Reconciler, Requeue, Watches};
+use engenho_store::{Op, Txn};
 use engenho_tameshi::retention::{self, Stored};
 use engenho_tameshi::{PREFIX, Workload};
 use serde::Deserialize;
+use tokio::sync::Mutex;
 
 /// Pause after a reconcile, so that a stream of receipts causes few scans.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -18,7 +20,7 @@ pub struct Retention {
     pub server: Loopback,
     pub term: u64,
     /// The namespace of each receipt, by the revision at which it was created and its key.
-    pub namespaces: BTreeMap<(u64, Vec<u8>), String>,
+    pub namespaces: Mutex<BTreeMap<(u64, Vec<u8>), String>>,
 }
 
 #[derive(Deserialize)]
@@ -31,16 +33,17 @@ struct Spec {
     workload: Workload,
 }
 
-impl Controller for Retention {
+impl Reconciler for Retention {
     const NAME: &'static str = "receipt-retention";
 
-    fn ranges(&self) -> Vec<KeyRange> {
-        vec![KeyRange::prefix(PREFIX)]
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.singleton().prefix(PREFIX);
     }
 
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
+    async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
         let storage = self.server.storage();
-        let (listed, mut known) = (storage.list(PREFIX)?.kvs, std::mem::take(&mut self.namespaces));
+        let listed = storage.list(PREFIX)?.kvs;
+        let mut known = self.namespaces.lock().await;
         let mut namespaces = Vec::with_capacity(listed.len());
         for kv in &listed {
             let id = (kv.create_revision, kv.key.to_vec());
@@ -60,7 +63,7 @@ impl Controller for Retention {
             bytes: (kv.key.len() + kv.value.len()) as u64,
         });
         let surplus = retention::surplus(&Vec::from_iter(stored), self.server.store_quota().get());
-        self.namespaces = namespaces.into_iter().collect();
+        *known = namespaces.into_iter().collect();
         for batch in surplus.chunks(DELETES_PER_TXN) {
             let txn = Txn {
                 success: batch.iter().map(|at| Op::delete(listed[*at].key.clone())).collect(),

@@ -2,13 +2,13 @@
 //!
 //! Checkpoints are signed with one key of the cluster, so that a witness needs no change when members come and go.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_apimachinery::json::text;
 use engenho_apiserver::extension::VERSION;
 use engenho_apiserver::object;
-use engenho_controller_runtime::{Client, ControlError, Controller, Readiness, Requeue};
-use engenho_store::KeyRange;
+use engenho_controller_runtime::{Client, ControlError, Key, Readiness, Reconciler, Requeue, Watches};
 use engenho_tameshi::cosigning;
 use foundation::Backoff;
 use futures_util::future::join_all;
@@ -16,7 +16,7 @@ use revoada::{Member, MembershipView};
 use revoada_core::chain::{Checkpoint, checkpoint};
 use revoada_core::key::SecretKey;
 use serde_json::{Value, json};
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 
 use super::{INCONSISTENT, PREFIX};
 use crate::GROUP;
@@ -29,7 +29,7 @@ pub struct Publisher {
     member: Member,
     client: Client,
     height: watch::Receiver<u64>,
-    backoff: Backoff,
+    backoff: Mutex<Backoff>,
 }
 
 fn failure(reason: &'static str, message: impl ToString) -> Readiness {
@@ -40,28 +40,32 @@ fn failure(reason: &'static str, message: impl ToString) -> Readiness {
     }
 }
 
-impl Controller for Publisher {
+impl Reconciler for Publisher {
     const NAME: &'static str = "chain-witnesses";
 
-    fn ranges(&self) -> Vec<KeyRange> {
-        vec![KeyRange::prefix(PREFIX)]
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.singleton().prefix(PREFIX).signal(self.height.clone());
     }
 
-    fn signal(&self) -> Option<watch::Receiver<u64>> {
-        Some(self.height.clone())
-    }
-
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
-        let (witnesses, view) = (self.client.stored(PREFIX)?, self.member.membership_view());
-        if witnesses.is_empty() {
+    async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
+        let listing = self.client.listing(PREFIX, |_| true)?;
+        let view = self.member.membership_view();
+        let total = listing.objects.len() + listing.errors.len();
+        if total == 0 {
             return Ok(Requeue::OnChange);
         }
         let key = SecretKey::from_bytes(&self.client.cluster_key("engenho-checkpoint-key").await?);
-        let results = join_all(witnesses.iter().map(|witness| self.sync(witness, &view, &key))).await;
-        if results.into_iter().collect::<Result<Vec<bool>, _>>()?.contains(&false) {
-            return Ok(Requeue::After(self.backoff.next_delay()));
+        let results = join_all(listing.objects.iter().map(|witness| self.sync(witness, &view, &key))).await;
+        let is_pending = results.iter().any(|result| matches!(result, Ok(false)));
+        let errors = results.into_iter().filter_map(Result::err).chain(listing.errors);
+        if let Some(error) = ControlError::partial("ChainWitnesses", total, errors.collect()) {
+            return Err(error);
         }
-        self.backoff.reset();
+        let mut backoff = self.backoff.lock().await;
+        if is_pending {
+            return Ok(Requeue::After(backoff.next_delay()));
+        }
+        backoff.reset();
         Ok(Requeue::OnChange)
     }
 }
@@ -73,7 +77,7 @@ impl Publisher {
             member,
             client,
             height,
-            backoff: Backoff::new(RETRY_MIN, RETRY_MAX),
+            backoff: Backoff::new(RETRY_MIN, RETRY_MAX).into(),
         }
     }
 

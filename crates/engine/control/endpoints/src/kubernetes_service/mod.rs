@@ -7,12 +7,10 @@ use std::sync::Arc;
 
 use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::{
-    Cache, ControlError, Controller, ControllerContext, Key, Members, Requeue, TypedClient,
+    Cache, ControlError, ControllerContext, Key, Members, Reconciler, Requeue, TypedClient, Watches,
 };
-use engenho_store::KeyRange;
 use k8s_openapi::api::core::v1::{Endpoints, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use tokio::sync::watch;
 
 use self::plan::{NAME, NAMESPACE};
 
@@ -26,9 +24,6 @@ pub(crate) struct KubernetesService {
 
 impl KubernetesService {
     pub fn new(context: &ControllerContext) -> Self {
-        context.cache.register::<Endpoints>();
-        context.cache.register::<EndpointSlice>();
-        context.cache.register::<Service>();
         let options = context.deps.api.options();
         Self {
             cache: context.cache.clone(),
@@ -43,28 +38,24 @@ impl KubernetesService {
     }
 }
 
-impl Controller for KubernetesService {
+impl Reconciler for KubernetesService {
     const NAME: &'static str = "kubernetes-endpoints";
 
-    fn ranges(&self) -> Vec<KeyRange> {
-        let key = |resource| KeyRange::key(storage_key::namespaced(resource, NAMESPACE, NAME));
-        vec![
-            key(storage_key::SERVICES),
-            key(storage_key::ENDPOINTS),
-            key(storage_key::ENDPOINT_SLICES),
-        ]
+    fn watch(self: Arc<Self>, on: &Watches) {
+        let key = |resource| storage_key::namespaced(resource, NAMESPACE, NAME);
+        on.reads::<Service>().reads::<Endpoints>().reads::<EndpointSlice>();
+        on.singleton()
+            .key(key(storage_key::SERVICES))
+            .key(key(storage_key::ENDPOINTS))
+            .key(key(storage_key::ENDPOINT_SLICES))
+            .signal(self.members.watch());
     }
 
-    fn signal(&self) -> Option<watch::Receiver<u64>> {
-        Some(self.members.watch())
-    }
-
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
+    async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
         let Some((port, addresses)) = plan::addresses(&self.members.nodes(), self.is_v6) else {
             // Stale addresses are better than none.
             return Ok(Requeue::OnChange);
         };
-        self.cache.wait_for_sync().await?;
         let key = Key::new(NAMESPACE, NAME);
         if self.cache.get::<Service>(&key).is_none() {
             // The Service does not exist yet in a new cluster.

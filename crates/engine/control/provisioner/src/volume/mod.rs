@@ -143,6 +143,17 @@ impl Volumes {
 
     async fn sync(&self, stored: &CachedVolume, incarnation: String) -> Result<Requeue, ControlError> {
         let (cluster, mut next) = (&*self.cluster, stored.clone());
+        // Such a volume is deleted once its claim or its PersistentVolume is absent.
+        if stored.spec.provisioning || is_terminating(&stored.metadata) {
+            cluster
+                .cache
+                .check_readable::<PersistentVolume>(&named(&stored.spec.persistent_volume))?;
+            if let Some(claim) = &stored.spec.claim {
+                cluster
+                    .cache
+                    .check_readable::<PersistentVolumeClaim>(&Key::new(&claim.namespace, &claim.name))?;
+            }
+        }
         self.follow(&mut next, &incarnation);
         if !is_terminating(&stored.metadata) && self.is_abandoned(&next) {
             cluster.delete(stored).await?;

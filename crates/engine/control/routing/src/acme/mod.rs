@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_controller_runtime::{
-    ControlError, Controller, ControllerContext, EventKind, EventRecorder, Key, Requeue, times,
+    ControlError, ControllerContext, EventKind, EventRecorder, Key, Reconciler, Requeue, Watches, times,
 };
 use foundation::task;
 use futures_util::future::BoxFuture;
@@ -60,7 +60,7 @@ struct Running {
     _task: AbortOnDropHandle<()>,
 }
 
-/// The controller. Its maps are keyed by the certificate's Secret.
+/// The controller's state. Its maps are keyed by the certificate's Secret.
 pub struct Issuer {
     orderer: Arc<Orderer>,
     recorder: EventRecorder,
@@ -96,7 +96,7 @@ impl Issuer {
         Self {
             orderer: Arc::new(Orderer {
                 context: context.clone(),
-                objects: context.privileged_client(Self::NAME),
+                objects: context.privileged_client(Certificates::NAME),
                 hosts,
                 feed,
                 account: tokio::sync::Mutex::default(),
@@ -302,14 +302,35 @@ impl Issuer {
     }
 }
 
-impl Controller for Issuer {
+/// Runs an [`Issuer`].
+pub struct Certificates {
+    trigger: Trigger,
+    issuer: tokio::sync::Mutex<Issuer>,
+}
+
+impl From<Issuer> for Certificates {
+    fn from(issuer: Issuer) -> Self {
+        Self {
+            trigger: issuer.trigger.clone(),
+            issuer: issuer.into(),
+        }
+    }
+}
+
+impl Reconciler for Certificates {
     const NAME: &'static str = "acme";
 
-    fn signal(&self) -> Option<watch::Receiver<u64>> {
-        Some(self.trigger.0.subscribe())
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.singleton().signal(self.trigger.0.subscribe());
     }
 
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
+    async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
+        self.issuer.lock().await.sync().await
+    }
+}
+
+impl Issuer {
+    async fn sync(&mut self) -> Result<Requeue, ControlError> {
         // First, so that the cache has the Secrets of every order that counts as finished.
         self.collect();
         let cache = Arc::clone(&self.orderer.context.cache);

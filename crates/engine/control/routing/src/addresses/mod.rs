@@ -13,12 +13,14 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use engenho_controller_runtime::{
-    Cache, ControlError, Controller, ControllerContext, Delete, EventRecorder, Key, Requeue, TypedClient, times,
+    Cache, ControlError, ControllerContext, Delete, EventRecorder, Key, Reconciler, Requeue, TypedClient, Watches,
+    times,
 };
 use engenho_endpoints::{ADDRESS_SETTINGS, POOL_KEY, uses_pool};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -51,7 +53,7 @@ pub struct Allocator {
     allocations: watch::Sender<Option<Allocations>>,
     trigger: Trigger,
     /// The current problems of each Service, which Events have reported.
-    reported: BTreeMap<Key, Vec<Warning>>,
+    reported: Mutex<BTreeMap<Key, Vec<Warning>>>,
 }
 
 fn lease_key(address: IpAddr) -> Key {
@@ -102,7 +104,7 @@ impl Allocator {
             feed: Arc::clone(feed),
             allocations: watch::Sender::new(None),
             trigger,
-            reported: BTreeMap::new(),
+            reported: Mutex::default(),
         }
     }
 
@@ -121,6 +123,7 @@ impl Allocator {
     /// no member has another.
     async fn settings(&self, hosts: &[Host]) -> Result<(Option<Pool>, Option<IpAddr>), ControlError> {
         let key = Key::new(SYSTEM, ADDRESS_SETTINGS);
+        self.context.cache.check_readable::<ConfigMap>(&key)?;
         let stored = self.context.cache.get::<ConfigMap>(&key);
         let before = stored
             .as_ref()
@@ -216,7 +219,7 @@ impl Allocator {
 
     /// Updates the Services that use the pool. One that another load balancer takes over loses its address from the pool.
     async fn update_services(
-        &mut self,
+        &self,
         users: &[(Arc<Service>, Vec<Warning>)],
         allocations: &Allocations,
         released: &[(IpAddr, String)],
@@ -229,7 +232,12 @@ impl Allocator {
                 warnings.push(services::sync_failed(&shortage.to_string()));
             }
             for warning in &warnings {
-                if self.reported.get(&key).is_none_or(|before| !before.contains(warning)) {
+                if self
+                    .reported
+                    .lock()
+                    .get(&key)
+                    .is_none_or(|before| !before.contains(warning))
+                {
                     self.recorder.warning(&**service, warning.0, warning.1.clone());
                 }
             }
@@ -237,7 +245,7 @@ impl Allocator {
             let addresses = allocated.and_then(|allocated| allocated.as_deref().ok());
             errors.extend(self.set_status(service, addresses.unwrap_or_default()).await.err());
         }
-        self.reported = reported;
+        *self.reported.lock() = reported;
         for (address, user) in released {
             let name = user.strip_prefix("Service/").and_then(|name| name.split_once('/'));
             let service =
@@ -272,7 +280,13 @@ fn member_addresses(context: &ControllerContext) -> BTreeSet<IpAddr> {
         .collect()
 }
 
-fn stored_assignments(cache: &Cache) -> BTreeMap<IpAddr, Assignment> {
+/// Fails if an address's Lease cannot be decoded, because the address would count as free.
+fn stored_assignments(cache: &Cache) -> Result<BTreeMap<IpAddr, Assignment>, ControlError> {
+    for key in cache.unreadable::<Lease>() {
+        if *key.namespace == *SYSTEM && key.name.starts_with(LEASE_PREFIX) {
+            cache.check_readable::<Lease>(&key)?;
+        }
+    }
     let assignment = |lease: &Arc<Lease>| {
         let annotations = lease.metadata.annotations.as_ref()?;
         let address = annotations
@@ -293,21 +307,18 @@ fn stored_assignments(cache: &Cache) -> BTreeMap<IpAddr, Assignment> {
         let sharers = sharers.map(str::to_owned).collect();
         Some((address, Assignment { owner, sharers, holder }))
     };
-    cache
-        .in_namespace::<Lease>(SYSTEM)
-        .iter()
-        .filter_map(assignment)
-        .collect()
+    let leases = cache.in_namespace::<Lease>(SYSTEM);
+    Ok(leases.iter().filter_map(assignment).collect())
 }
 
-impl Controller for Allocator {
+impl Reconciler for Allocator {
     const NAME: &'static str = "virtual-ips";
 
-    fn signal(&self) -> Option<watch::Receiver<u64>> {
-        Some(self.trigger.0.subscribe())
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.singleton().signal(self.trigger.0.subscribe());
     }
 
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
+    async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
         let cache = Arc::clone(&self.context.cache);
         cache.wait_for_sync().await?;
         let (hosts, requests) = (self.hosts.borrow().clone(), self.requests.borrow().clone());
@@ -315,7 +326,11 @@ impl Controller for Allocator {
             return Ok(Requeue::OnChange);
         };
         let (pool, api_vip) = self.settings(&hosts).await?;
-        let stored = stored_assignments(&cache);
+        let stored = stored_assignments(&cache)?;
+        let unreadable = cache.unreadable::<Service>();
+        let unknown = unreadable.iter().filter(|key| cache.get::<Service>(key).is_none());
+        let unknown = Vec::from_iter(unknown.map(|key| format!("Service/{key}")));
+        requests.extend(plan::reservations(&stored, &unknown));
         let mut users = Vec::new();
         if self.serves_services
             && let Some(pool) = &pool
@@ -361,6 +376,10 @@ impl Controller for Allocator {
             released.extend(gone.map(|user| (*address, user.clone())));
         }
         self.update_services(&users, &allocations, &released).await?;
-        Ok(Requeue::OnChange)
+        let errors = unreadable
+            .iter()
+            .filter_map(|key| cache.check_readable::<Service>(key).err());
+        let total = users.len() + unreadable.len();
+        ControlError::partial("Services", total, errors.collect()).map_or(Ok(Requeue::OnChange), Err)
     }
 }

@@ -131,6 +131,24 @@ pub fn plan(view: &View<'_>) -> (Allocations, BTreeMap<IpAddr, Assignment>) {
     (allocations, holders(&owners, view))
 }
 
+/// Returns requests that keep the addresses and holders of `unknown` users, whose objects exist but cannot be decoded.
+pub fn reservations(stored: &BTreeMap<IpAddr, Assignment>, unknown: &[String]) -> Vec<Request> {
+    let kept = stored
+        .iter()
+        .filter(|(_, old)| old.users().all(|user| unknown.contains(user)));
+    kept.map(|(address, old)| Request {
+        owner: old.owner.clone(),
+        created: i64::MIN,
+        addresses: vec![*address],
+        need: Need::Service {
+            families: vec![address.is_ipv6()],
+            nodes: old.holder.iter().cloned().collect(),
+            sharing: None,
+        },
+    })
+    .collect()
+}
+
 fn is_among(request: &Request, users: &[&Request]) -> bool {
     users.iter().any(|user| user.owner == request.owner)
 }
@@ -292,6 +310,28 @@ mod tests {
             addresses: addresses.to_vec(),
             need: Need::Gateway,
         }
+    }
+
+    #[test]
+    fn unreadable_service_keeps_its_address_and_holder() {
+        let assigned = |owner: &str| Assignment {
+            owner: owner.to_owned(),
+            sharers: Vec::new(),
+            holder: Some("n2".to_owned()),
+        };
+        let stored = [(ip(10), assigned("unreadable")), (ip(11), assigned("deleted"))].into();
+        let mut requests = reservations(&stored, &["unreadable".to_owned()]);
+        requests.push(gateway("new", 1, &[]));
+        let (allocations, assignments) = plan(&View {
+            pool: Some(&"192.0.2.10-192.0.2.11".parse().unwrap()),
+            api_vip: None,
+            requests: &requests,
+            stored: &stored,
+            hosts: &hosts(),
+            taken: &BTreeSet::new(),
+        });
+        assert_eq!(assignments[&ip(10)], assigned("unreadable"));
+        assert_eq!(allocations.by_owner["new"], Ok(vec![ip(11)]));
     }
 
     #[test]

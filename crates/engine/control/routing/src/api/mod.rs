@@ -138,18 +138,8 @@ impl<T> Object<T> {
     }
 }
 
-#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct Metadata {
-    uid: String,
-    generation: i64,
-    creation_timestamp: String,
-    annotations: BTreeMap<String, String>,
-}
-
 #[derive(Deserialize)]
 struct Stored<T> {
-    metadata: Metadata,
     spec: Option<T>,
 }
 
@@ -247,7 +237,10 @@ fn store<T: DeserializeOwned + Default + Clone + PartialEq>(
     id: &Id,
     json: Option<&[u8]>,
 ) -> bool {
-    let Stored { mut metadata, spec } = match json.map(serde_json::from_slice::<Stored<T>>) {
+    let decode = |json| {
+        serde_json::from_slice::<Stored<T>>(json).and_then(|stored| Ok((engenho_typed::metadata(json)?, stored.spec)))
+    };
+    let (metadata, spec) = match json.map(decode) {
         None => return table.remove(id).is_some(),
         Some(Ok(stored)) => stored,
         Some(Err(error)) => {
@@ -255,18 +248,18 @@ fn store<T: DeserializeOwned + Default + Clone + PartialEq>(
             return false;
         }
     };
-    metadata.annotations.retain(|key, value| {
+    let mut annotations = metadata.annotations.unwrap_or_default();
+    annotations.retain(|key, value| {
         ANNOTATIONS.iter().any(|prefix| key.starts_with(prefix))
             || guards::is_of_controller(key)
             || guards::restricts_access(key, value)
     });
-    let created = metadata.creation_timestamp.parse::<k8s_openapi::jiff::Timestamp>();
     let object = Object {
         id: id.clone(),
-        uid: metadata.uid.into(),
-        generation: metadata.generation,
-        created: created.map_or(0, |time| time.as_second()),
-        annotations: metadata.annotations,
+        uid: metadata.uid.unwrap_or_default().into(),
+        generation: metadata.generation.unwrap_or(0),
+        created: metadata.creation_timestamp.map_or(0, |time| time.0.as_second()),
+        annotations,
         spec: spec.unwrap_or_default(),
     };
     let differs = table.get(id).is_none_or(|known| **known != object);

@@ -2,8 +2,11 @@
 //!
 //! It runs once in each term. It creates what is missing, and upgrades only CRDs that nobody has replaced.
 
+use std::sync::Arc;
+
 use engenho_apimachinery::storage_key;
-use engenho_controller_runtime::{Client, ControlError, Controller, ControllerContext, Requeue};
+use engenho_controller_runtime::{Client, ControlError, ControllerContext, Key, Reconciler, Requeue, Watches};
+use engenho_typed::ObjectMeta;
 use serde_json::{Value, json};
 
 use crate::api::GROUP;
@@ -20,7 +23,6 @@ const REVISION: u32 = 1;
 const FIELD_MANAGER: &str = "kubectl";
 
 pub struct Installer {
-    context: ControllerContext,
     client: Client,
     has_legacy_defaults: bool,
 }
@@ -88,45 +90,39 @@ fn definition(kind: &Value) -> Value {
 
 /// Returns whether an installed CRD is an earlier revision of ours. A client-side apply keeps our annotation, but adds
 /// its own, and Helm adds a label.
-fn is_outdated(metadata: &Value) -> bool {
-    let annotations = &metadata["annotations"];
-    let own = annotations[OWN_ANNOTATION].as_str().and_then(|own| own.split_once(' '));
+fn is_outdated(metadata: &ObjectMeta) -> bool {
+    let annotation = |name: &str| metadata.annotations.as_ref()?.get(name).map(String::as_str);
+    let mut labels = metadata.labels.iter().flatten();
+    let own = annotation(OWN_ANNOTATION).and_then(|own| own.split_once(' '));
     own.is_some_and(|(revision, bundle)| {
-        revision.parse().is_ok_and(|revision: u32| revision < REVISION) && annotations[VERSION_ANNOTATION] == bundle
-    }) && annotations["gateway.networking.k8s.io/channel"] == "standard"
-        && annotations["kubectl.kubernetes.io/last-applied-configuration"].is_null()
-        && metadata["labels"]["app.kubernetes.io/managed-by"].is_null()
+        revision.parse().is_ok_and(|revision: u32| revision < REVISION)
+            && annotation(VERSION_ANNOTATION) == Some(bundle)
+    }) && annotation("gateway.networking.k8s.io/channel") == Some("standard")
+        && annotation("kubectl.kubernetes.io/last-applied-configuration").is_none()
+        && labels.all(|(name, _)| name != "app.kubernetes.io/managed-by")
 }
 
 impl Installer {
     pub fn new(context: &ControllerContext) -> Self {
         let client = context.privileged_client(Self::NAME).client().clone();
         Self {
-            context: context.clone(),
             client,
             has_legacy_defaults: context.deps.members.has_legacy_defaults(),
         }
     }
 
     /// Returns the metadata of a stored object.
-    fn metadata(&self, key: &str) -> Result<Option<Value>, ControlError> {
-        #[derive(serde::Deserialize)]
-        struct Partial {
-            metadata: Value,
-        }
-        let stored = self.context.deps.api.storage().get(key);
+    fn metadata(&self, key: &str) -> Result<Option<ObjectMeta>, ControlError> {
+        let stored = self.client.api().storage().get(key);
         let stored = stored.map_err(|source| ControlError::Storage {
             what: "read an object",
             source,
         })?;
-        let parsed = stored
-            .map(|stored| serde_json::from_slice::<Partial>(&stored.bytes))
-            .transpose();
-        let parsed = parsed.map_err(|source| ControlError::Unreadable {
+        let parsed = stored.map(|stored| engenho_typed::metadata(&stored.bytes)).transpose();
+        parsed.map_err(|source| ControlError::Unreadable {
             key: key.to_owned(),
             source,
-        })?;
-        Ok(parsed.map(|partial| partial.metadata))
+        })
     }
 
     async fn install_crds(&self) -> Result<(), ControlError> {
@@ -174,10 +170,14 @@ impl Installer {
     }
 }
 
-impl Controller for Installer {
+impl Reconciler for Installer {
     const NAME: &'static str = "gateway-install";
 
-    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.singleton();
+    }
+
+    async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
         self.create_class(
             "networking.k8s.io",
             "IngressClass",
@@ -225,7 +225,7 @@ mod tests {
                     has_legacy_defaults,
                     ..Installer::new(manager.context())
                 };
-                manager.add_controller(installer);
+                manager.add_reconciler(installer);
             });
             let path = "/apis/networking.k8s.io/v1/ingressclasses/engenho";
             let class = until("the class", || world.get(path)).await;
@@ -246,7 +246,7 @@ mod tests {
             for (key, value) in changes {
                 metadata["annotations"][*key] = value.clone();
             }
-            is_outdated(&metadata)
+            is_outdated(&engenho_typed::metadata(json!({"metadata": metadata}).to_string().as_bytes()).unwrap())
         };
         let older = (OWN_ANNOTATION, json!(format!("0 {BUNDLE_VERSION}")));
         assert!(with(std::slice::from_ref(&older)));
