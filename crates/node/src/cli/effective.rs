@@ -23,7 +23,7 @@ const LIVE: [&str; 10] = [
 ];
 
 /// Keys that must be equal on all members. Members gossip a digest of each, and `engenho status` warns about differences.
-const SHARED: [&str; 16] = [
+const SHARED: [&str; 17] = [
     "admission-control-config-file",
     "authentication-config",
     "authentication-token-webhook-config-file",
@@ -34,6 +34,7 @@ const SHARED: [&str; 16] = [
     "encrypt-resources",
     "etcd-quota",
     "etcd-registry-writes",
+    "helm-job-image",
     "node-monitor-grace-period",
     "pod-encryption",
     "profile",

@@ -11,6 +11,7 @@ use revoada_core::format;
 
 use super::OutputFlag;
 use super::cluster_flags::ClusterFlags;
+use super::component_flags::ComponentFlags;
 use super::values::Seconds;
 use super::volume_backup::VolumeBackupFlags;
 use crate::output::CommandError;
@@ -242,6 +243,9 @@ pub struct LifecycleFlags {
 
     #[command(flatten)]
     pub cluster: ClusterFlags,
+
+    #[command(flatten)]
+    pub(super) components: ComponentFlags,
 
     #[command(flatten)]
     volume_backup: VolumeBackupFlags,

@@ -8,6 +8,8 @@ mod access;
 mod caixa;
 mod chain;
 mod cluster_flags;
+mod command_line;
+pub(crate) mod component_flags;
 mod config_file;
 mod data_flags;
 mod effective;
@@ -34,8 +36,9 @@ use std::path::PathBuf;
 pub use access::{ClassArgs, CredentialCommand, KubeconfigArgs, NewClass, TicketArgs};
 pub use caixa::CaixaCommand;
 pub use chain::{BundleFlag, ChainCommand, ChainExportArgs, ChainLogArgs, ChainShowArgs, ChainVerifyArgs};
-use clap::{Arg, ArgAction, Args, Parser, Subcommand, ValueEnum};
+use clap::{Arg, ArgAction, Args, Subcommand, ValueEnum};
 use clap_complete::Shell;
+pub use command_line::Cli;
 pub use data_flags::registries;
 pub use effective::{ConfigKey, EffectiveConfig, Origin, member_keys};
 pub use host::{ConfigCommand, DevArgs, DoctorArgs, Init, InstallArgs, ResetArgs, SupportBundleArgs, UninstallArgs};
@@ -57,38 +60,6 @@ pub use volume_replicas::ReplicaCommand;
 
 #[allow(deprecated)]
 pub use crate::compat::{Effective, Key, Stop};
-
-/// The parsed command line.
-#[derive(Debug, Parser)]
-#[command(
-    name = "engenho",
-    version,
-    about = "Run a Kubernetes cluster on any set of machines, from one binary",
-    disable_help_subcommand = true,
-    after_help = "Examples:\n  \
-        engenho install           # create a cluster, running as a service\n  \
-        engenho up                # create a cluster, running in the foreground\n  \
-        engenho ticket            # print a ticket for another machine\n  \
-        engenho join engenho1...  # join the cluster from that machine\n  \
-        engenho status            # list the members and their roles\n  \
-        engenho dev               # try a three-member cluster on this machine\n\n\
-        A member is one engenho process, usually one per machine. Voters and standbys (Raft learners) hold a replica\n\
-        of the store. Workers hold none and forward API requests. The cluster assigns these roles automatically.\n\n\
-        Every flag can also be set as ENGENHO_FLAG_NAME in the environment, or as `flag-name = ...` in the --config file.\n\n\
-        Exit codes: 0 success, 1 failure, 2 usage error, 3 no quorum, 4 not allowed."
-)]
-pub struct Cli {
-    #[command(flatten)]
-    pub common: Common,
-    #[command(subcommand)]
-    pub command: Command,
-    /// The values of the command's flags, and their origins.
-    #[arg(skip)]
-    pub effective: EffectiveConfig,
-    /// The invoked command with its subcommands, such as `engenho chain show`.
-    #[arg(skip)]
-    pub invoked: String,
-}
 
 /// Global flags.
 #[derive(Debug, Clone, Args)]
@@ -394,7 +365,7 @@ pub enum Command {
         engenho dev --nodes 5 --base-port 26443\n  \
         engenho dev --dir ./cluster\n\n\
         Running pods requires root. Ctrl-C stops all members and removes their pods, network and temporary data.")]
-    #[command(arg = host::demo_flag())]
+    #[command(arg = host::demo_flag(), arg = component_flags::dev_flag())]
     Dev(DevArgs),
     /// Print a shell completion script
     #[command(

@@ -16,6 +16,7 @@ use engenho_host::runtime::Runtime;
 use engenho_pods::NetworkConfig;
 use ipnet::IpNet;
 
+use super::component_flags::components;
 use super::data_flags::{ImageFlags, StoreFlags};
 use super::lifecycle::LifecycleFlags;
 use super::otlp_flags::OtlpFlags;
@@ -28,7 +29,7 @@ use crate::run::config::{LiveConfig, Mode, RunConfig, Taint};
 const PODS: &str = "Pods";
 const NETWORK: &str = "Pod network";
 const SECURITY: &str = "Authentication, authorization and audit";
-const CONTROL_PLANE: &str = "Control plane";
+pub(super) const CONTROL_PLANE: &str = "Control plane";
 const LOGGING: &str = "Logs and metrics";
 const SIMULATION: &str = "Simulated nodes";
 
@@ -249,8 +250,8 @@ pub struct NodeFlags {
     #[arg(long, value_name = "FILE", help_heading = SECURITY)]
     pub admission_control_config_file: Option<PathBuf>,
 
-    /// Built-in component to disable, so that an add-on can replace it; repeatable [must match on all members]
-    #[arg(long, value_name = "COMPONENT", value_enum, value_delimiter = ',', help_heading = CONTROL_PLANE)]
+    /// The values of `--disable`, except for `helm`. Parsing a [`Cli`](super::Cli) fills it.
+    #[arg(skip)]
     pub disable: Vec<Component>,
 
     /// Time without a heartbeat after which a member's Node becomes NotReady [must match on all members]
@@ -315,6 +316,12 @@ pub struct NodeFlags {
 }
 
 impl NodeFlags {
+    /// Moves the parsed values of `--disable` to [`Self::disable`].
+    pub(super) fn collect_disabled(&mut self) {
+        let names = std::mem::take(&mut self.lifecycle.components.disable);
+        self.disable.extend(components(&names));
+    }
+
     /// Returns the settings that can change while the member runs.
     pub fn live(&self) -> LiveConfig {
         LiveConfig {
@@ -356,7 +363,8 @@ impl NodeFlags {
 
     /// Validates combinations of flags, reads the component configuration files, and returns the member's
     /// configuration.
-    pub fn into_config(self, mode: Mode, data_dir: &Path) -> Result<RunConfig, CommandError> {
+    pub fn into_config(mut self, mode: Mode, data_dir: &Path) -> Result<RunConfig, CommandError> {
+        self.collect_disabled();
         check_ranges(&self.pod_cidr, &self.service_cidr)?;
         self.lifecycle.cluster.check()?;
         let clash = match self.metrics.0 {

@@ -48,7 +48,8 @@ pub(super) async fn serve(
     let _guard = cx.ending.clone().drop_guard();
     Pods::reserve_ports(cx, &sockets.mesh);
     let pods = Pods::start(cx, sockets.images, sockets.image_threads);
-    let (control_plane, reloadable) = ControlPlane::start(cx, sockets.api.local_addr()?.port(), &pods, calls)?;
+    let helm = crate::cli::component_flags::helm_options(&source.effective);
+    let (control_plane, reloadable) = ControlPlane::start(cx, sockets.api.local_addr()?.port(), &pods, calls, helm)?;
     housekeeping::start(cx, sockets.mesh);
     attestation::start(cx, &control_plane, &reloadable, &source.effective);
     Reloader::start(cx, source, reloadable, &pods);

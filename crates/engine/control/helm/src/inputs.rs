@@ -46,7 +46,7 @@ impl<'a> Reference<'a> {
     }
 
     pub fn storage_key(&self, namespace: &str) -> String {
-        storage_key::object("", self.plural, Some(namespace), &self.name)
+        storage_key::object("", self.plural, Some(namespace), self.name)
     }
 
     pub fn select<'v>(&self, source: &'v Value) -> &'v Value {

@@ -59,11 +59,12 @@ pub fn belongs_to(derived: &Value, chart: &Key) -> bool {
         && object::label(derived, NAMESPACE_LABEL) == Some(&chart.namespace)
 }
 
-pub fn image(chart: Chart<'_>, settings: &Value) -> String {
+/// Returns the chart's image, else that of the cluster's settings, else `default`.
+pub fn image(chart: Chart<'_>, settings: &Value, default: Option<&str>) -> String {
     let configured = crate::inputs::decode(&settings["data"]["jobImage"]);
     let configured = String::from_utf8_lossy(&configured).into();
     let image = api::non_empty(&chart.spec()["jobImage"]).or(api::non_empty(&configured));
-    image.unwrap_or(DEFAULT_IMAGE).to_owned()
+    image.or(default).unwrap_or(DEFAULT_IMAGE).to_owned()
 }
 
 /// Returns a pod like those of a Job, with the path of its collection.

@@ -60,7 +60,7 @@
       backOffLimit: {type: integer, format: int32, minimum: 0, description: The number of retries. Defaults to 20.}
       driver: {type: string, enum: [secret, configmap], description: The kind in which Helm stores the release. It is immutable.}
       bootstrap: {type: boolean, description: Runs the Job without a pod network or a ready Node.}
-      jobImage: {type: string, description: An image with helm and sh. Defaults to the key jobImage of the Secret kube-system/engenho-helm.}
+      jobImage: {type: string, description: An image with helm and sh. Defaults to the key jobImage of the Secret kube-system/engenho-helm or else to --helm-job-image.}
       podSecurityContext: {type: object, x-kubernetes-preserve-unknown-fields: true, description: The security context of the Job's pod.}
       securityContext: {type: object, x-kubernetes-preserve-unknown-fields: true, description: The security context of the Job's container.}
       helmVersion: {type: string, description: Deprecated. It must be empty or v3.}

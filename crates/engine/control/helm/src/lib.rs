@@ -11,6 +11,7 @@
 mod admission;
 mod api;
 mod approval;
+mod compat;
 mod controller;
 mod inputs;
 mod job;
@@ -22,17 +23,36 @@ mod tests;
 mod triggers;
 
 pub use admission::Admission;
+#[allow(deprecated)]
+pub use compat::add;
 use engenho_controller_runtime::Manager;
 
 /// The kinds of `helm.cattle.io/v1`, as bundled kinds of the API server. A user's CRDs replace them.
 pub const KINDS: &str = include_str!("kinds.yaml");
 
-/// Adds the controller. Its Jobs get the proxy settings of this process.
-pub fn add(manager: &mut Manager) {
-    let read = |name: &'static str| {
-        let value = std::env::var(name).or_else(|_| std::env::var(name.to_lowercase()));
-        Some((name, value.ok()?))
-    };
-    let proxy_env = ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"].into_iter().filter_map(read);
-    manager.add_reconciler(controller::Charts::new(manager.context(), proxy_env.collect()));
+/// Settings of the controller.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Options {
+    /// Starts no Jobs. The controller still says so in each status, revokes the rights of Jobs that have ended, and lets
+    /// deleted charts go.
+    pub is_disabled: bool,
+    /// Replaces the built-in default of the Jobs' image.
+    pub job_image: Option<String>,
+}
+
+impl Options {
+    /// Adds the controller. Its Jobs get the proxy settings of this process.
+    pub fn add_controller(&self, manager: &mut Manager) {
+        let read = |name: &'static str| {
+            let value = std::env::var(name).or_else(|_| std::env::var(name.to_lowercase()));
+            Some((name, value.ok()?))
+        };
+        let proxy_env = ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"].into_iter().filter_map(read);
+        manager.add_reconciler(controller::Charts::new(
+            manager.context(),
+            self.clone(),
+            proxy_env.collect(),
+        ));
+    }
 }

@@ -24,7 +24,7 @@ const CONTROL: &str = "gateway-access-log key-provider snapshot-dir snapshot-int
 const SERVING: &str = "admission-control-config-file api-vip audit-policy authentication-config \
     authentication-token-webhook-config-file authentication-token-webhook-version authorization-config \
     certificate-lifetime content direct-routes disable encrypt-resources etcd etcd-insecure etcd-quota \
-    etcd-registry-writes fake-nodes fake-ready-after-ms \
+    etcd-registry-writes fake-nodes fake-ready-after-ms helm-job-image \
     image-credential-provider-bin-dir image-credential-provider-config kubelet-config \
     label lb-pool node-monitor-grace-period pod-encryption requestheader-allowed-names requestheader-client-ca-file \
     scheduler-config standard-paths store-quota store-retention taint tls-san token-auth-file";
@@ -231,7 +231,8 @@ impl<'a> Audit<'a> {
         }
         self.ignore_with("fake-nodes", "0", "fake-ready-after-ms");
         self.ignore_with("disable", "gateway", "gateway-access-log");
-        self.ignore_with("disable", "controllers", "gateway-access-log");
+        self.ignore_with("disable", "controllers", "gateway-access-log helm-job-image");
+        self.ignore_with("disable", "helm", "helm-job-image");
         self.ignore_with("disable", "scheduler", "scheduler-config");
         self.ignore(
             self.has("cni") && !self.is("cni", "chained"),

@@ -222,6 +222,7 @@ fn flag_is_reported_only_in_the_combination_that_ignores_it() {
         ("--pod-mtu=1400", "up --runtime none", "up --cni chained"),
         ("--audit-policy=p", "join t --witness", "join t"),
         ("--gateway-access-log", "up --disable dns,gateway", "up --disable dns"),
+        ("--helm-job-image=helm:4", "up --disable helm", "up --disable dns"),
         (
             "--volume-backup-keep-weekly=1",
             "up",

@@ -47,17 +47,22 @@ pub async fn dev(args: DevArgs, data_dir: &Path, flags: &EffectiveConfig) -> Res
     let demo = (flags.values("demo") == ["true"])
         .then(|| Demo::new(&args))
         .transpose()?;
-    run(&args, dir, demo).await.map_err(|error| CommandError {
+    run(&args, flags, dir, demo).await.map_err(|error| CommandError {
         hint: access::runnable(&error.hint),
         ..error
     })
 }
 
-async fn run(args: &DevArgs, dir: Option<&Path>, mut demo: Option<Demo>) -> Result<(), CommandError> {
+async fn run(
+    args: &DevArgs,
+    flags: &EffectiveConfig,
+    dir: Option<&Path>,
+    mut demo: Option<Demo>,
+) -> Result<(), CommandError> {
     let mut interrupted = Signals::listen()?;
     let disabled_reason = pods::disabled_reason(args)?;
     let ports = free_ports(usize::from(args.nodes), args.base_port)?;
-    let mut spawn = SpawnOptions::new(args)?;
+    let mut spawn = SpawnOptions::new(args, flags)?;
     let cluster_dir = ClusterDir::open(dir, args.keep, disabled_reason.is_none())?;
     let members: Vec<_> = (1..)
         .zip(&ports)

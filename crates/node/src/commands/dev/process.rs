@@ -17,7 +17,8 @@ use super::cluster_dir::{ClusterDir, Ports};
 use super::discovery::Announcement;
 use super::namespaces::MemberNamespaces;
 use super::pods::write_kubelet_config;
-use crate::cli::{Component, DevArgs, FakeFlags, LogFormat};
+use crate::cli::component_flags::{HELM, helm_options};
+use crate::cli::{DevArgs, EffectiveConfig, FakeFlags, LogFormat};
 use crate::output::{CommandError, clean};
 
 /// Time that a member gets to stop before it is killed.
@@ -33,7 +34,7 @@ pub struct SpawnOptions {
     log: &'static str,
     log_level: String,
     fake: FakeFlags,
-    disable: Vec<Component>,
+    disable: Vec<String>,
     inherited: Vec<OsString>,
     kubernetes_version: Option<String>,
     /// Ranges for `--lb-pool`, which depend on the bridge.
@@ -42,7 +43,7 @@ pub struct SpawnOptions {
 
 impl SpawnOptions {
     /// Builds the options from the flags of `dev`.
-    pub fn new(args: &DevArgs) -> Result<Self, CommandError> {
+    pub fn new(args: &DevArgs, flags: &EffectiveConfig) -> Result<Self, CommandError> {
         let executable = std::env::current_exe().map_err(|error| {
             CommandError::failed(
                 format!("failed to locate the engenho executable: {error}"),
@@ -53,6 +54,7 @@ impl SpawnOptions {
         let inherited = std::env::vars_os()
             .map(|(name, _)| name)
             .filter(|name| name.to_string_lossy().starts_with("ENGENHO_") || name == "NOTIFY_SOCKET");
+        let helm = helm_options(flags).is_disabled.then(|| HELM.to_owned());
         Ok(Self {
             executable,
             log: match args.log.log {
@@ -61,7 +63,7 @@ impl SpawnOptions {
             },
             log_level: args.log.log_level.clone(),
             fake: args.fake,
-            disable: args.disable.clone(),
+            disable: args.disable.iter().map(ToString::to_string).chain(helm).collect(),
             inherited: inherited.collect(),
             kubernetes_version: args.kubernetes_version.map(|version| version.to_string()),
             lb_pool: Vec::new(),

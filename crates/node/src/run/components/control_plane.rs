@@ -68,6 +68,7 @@ impl ControlPlane {
         api_port: u16,
         pods: &Pods,
         calls: &MeshCallHandler,
+        helm: engenho_helm::Options,
     ) -> Result<(Self, ReloadableConfig)> {
         let config = cx.config;
         let dialer = Arc::new(EgressDialer::new(cx.member.clone(), Arc::clone(&cx.kubelet)));
@@ -123,10 +124,10 @@ impl ControlPlane {
         controllers.extension = Extension(Some(Arc::new(move |manager| {
             traffic.0.iter().for_each(|add| add(manager));
             engenho_import_target::add_webhook_controller(manager);
-            manager.add_controller(engenho_pods::runtime_classes::Installer(manager.context().clone()));
+            manager.add_reconciler(engenho_pods::runtime_classes::Installer(manager.context().clone()));
             own.iter().for_each(|own| own.add_controllers(manager));
             if has_helm {
-                engenho_helm::add(manager);
+                helm.add_controller(manager);
             }
             if let Some(member) = volumes.clone() {
                 engenho_provisioner::add(manager, move || member.incarnation());

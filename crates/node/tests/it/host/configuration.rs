@@ -117,9 +117,10 @@ fn disabled_components_leave_their_objects_to_add_ons() {
         ];
         let mut without = Cluster::empty(binary())?;
         without
-            .add(&["--disable=dns,local-path,metrics-api,load-balancer,proxy,network-policy"])
+            .add(&["--disable=dns,local-path,metrics-api,load-balancer,proxy,network-policy,helm"])
             .await?;
-        let with = Cluster::found(binary()).await?;
+        let mut with = Cluster::empty(binary())?;
+        with.add(&["--helm-job-image=localhost/helm:4"]).await?;
         // The default ServiceAccount shows that this cluster's controllers are running.
         let api = without.running()?.api()?;
         until_status(&api, "/api/v1/namespaces/default/serviceaccounts/default", 200).await?;
@@ -131,6 +132,23 @@ fn disabled_components_leave_their_objects_to_add_ons() {
             with.running()?.api()?.get(KUBE_DNS).await?.json()?["spec"]["clusterIP"],
             "10.96.0.10"
         );
+        let charts = "/apis/helm.cattle.io/v1/namespaces/default/helmcharts";
+        let chart = json!({
+            "apiVersion": "helm.cattle.io/v1", "kind": "HelmChart",
+            "metadata": {"name": "web"}, "spec": {"chart": "web"},
+        });
+        api.post(charts, &chart).await?.want(201)?;
+        with.running()?.api()?.post(charts, &chart).await?.want(201)?;
+        eventually("only the cluster with Helm has a Job", SOON, async || {
+            let status = &api.get(&format!("{charts}/web")).await?.json()?["status"];
+            ensure!(status["conditions"][0]["reason"] == "Disabled", "{status}");
+            let jobs = with.running()?.api()?.get("/apis/batch/v1/jobs").await?.json()?;
+            let container = &jobs["items"][0]["spec"]["template"]["spec"]["containers"][0];
+            ensure!(container["image"] == "localhost/helm:4", "{jobs}");
+            Ok(())
+        })
+        .await?;
+        assert_eq!(api.get("/apis/batch/v1/jobs").await?.json()?["items"], json!([]));
         without.finish().await?;
         with.finish().await
     });

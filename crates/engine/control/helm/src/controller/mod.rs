@@ -13,6 +13,7 @@ use engenho_controller_runtime::{
 use k8s_openapi::api::core::v1::Pod;
 
 use self::objects::Objects;
+use crate::Options;
 use crate::api::{self, ALL_FINALIZERS, CHARTS, CONFIGS, CRDS, Chart, FINALIZER, NAME_LABEL, NAMESPACE_LABEL};
 use crate::approval::{self, Approval};
 use crate::triggers::Triggers;
@@ -22,17 +23,19 @@ pub struct Charts {
     client: Client,
     server: Loopback,
     recorder: EventRecorder,
+    options: Options,
     proxy_env: Vec<(&'static str, String)>,
     triggers: Arc<Triggers>,
 }
 
 impl Charts {
-    pub fn new(context: &ControllerContext, proxy_env: Vec<(&'static str, String)>) -> Self {
+    pub fn new(context: &ControllerContext, options: Options, proxy_env: Vec<(&'static str, String)>) -> Self {
         Self {
             context: context.clone(),
             client: context.privileged_client(Self::NAME).client().clone(),
             server: context.deps.api.loopback(),
             recorder: context.privileged_recorder(Self::NAME),
+            options,
             proxy_env,
             triggers: Arc::default(),
         }

@@ -33,19 +33,24 @@ struct Pass<'a> {
 }
 
 pub async fn release(objects: &Objects<'_>, chart: Chart<'_>, config: &Value, approval: &Approval) -> Outcome {
+    let options = &objects.charts.options;
     let pass = Pass {
         objects,
         chart,
-        image: job::image(chart, &objects.read(job::SETTINGS)?),
+        image: job::image(chart, &objects.read(job::SETTINGS)?, options.job_image.as_deref()),
         job: objects.job(chart.job_namespace())?,
         release: objects.release(chart)?,
     };
     if !pass.is_job_active() && !pass.is_helm_running() {
         objects.revoke(chart.job_namespace()).await?;
     }
-    match object::is_terminating(chart.0) {
-        true => pass.uninstall(approval).await,
-        false => pass.install(config, approval).await,
+    if object::is_terminating(chart.0) {
+        pass.uninstall(approval).await
+    } else if options.is_disabled {
+        let message = "the leader runs with `--disable helm`; remove that from every member to run Helm";
+        pass.report(State::Progressing, "Disabled", message.to_owned()).await
+    } else {
+        pass.install(config, approval).await
     }
 }
 
@@ -160,6 +165,8 @@ impl Pass<'_> {
         ]));
         let kept = if self.release.is_null() || !chart.claims_release() || self.has_completed(&digest) {
             None
+        } else if objects.charts.options.is_disabled {
+            Some("the leader runs with `--disable helm`; run `helm uninstall` to remove it")
         } else if !approval.covers_chart(chart) || chart.invalid_field().is_some() {
             Some("the HelmChart was not approved or not valid; run `helm uninstall` to remove it")
         } else if objects

@@ -3,6 +3,7 @@
 mod deletions;
 mod formats;
 mod lifecycle;
+mod options;
 mod rights;
 
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use engenho_controller_runtime::testing::{Term, World, condition};
 use engenho_controller_runtime::{Client, times};
 use serde_json::{Value, json};
 
-use crate::{Admission, api, job, release};
+use crate::{Admission, Options, api, job, release};
 
 const CHARTS: &str = "/apis/helm.cattle.io/v1/namespaces/shop/helmcharts";
 const CHART: &str = "/apis/helm.cattle.io/v1/namespaces/shop/helmcharts/web";
@@ -53,10 +54,10 @@ fn variable<'a>(job: &'a Value, name: &str) -> &'a str {
         .map_or("", |pair| text(&pair["value"]))
 }
 
-fn start(world: &World) -> Term {
+fn start(world: &World, options: Options) -> Term {
     let proxy_env = vec![("HTTPS_PROXY", "http://proxy.test".into())];
     world.run(1, |manager| {
-        manager.add_reconciler(crate::controller::Charts::new(manager.context(), proxy_env))
+        manager.add_reconciler(crate::controller::Charts::new(manager.context(), options, proxy_env))
     })
 }
 
@@ -79,7 +80,7 @@ impl Cluster {
         };
         let world = World::with_extensions(Vec::new(), extensions);
         let cluster = Self {
-            term: start(&world),
+            term: start(&world, Options::default()),
             world,
         };
         for name in ["kube-system", "shop"] {
@@ -97,9 +98,13 @@ impl Cluster {
     }
 
     async fn restarted(self) -> Self {
+        self.reconfigured(Options::default()).await
+    }
+
+    async fn reconfigured(self, options: Options) -> Self {
         self.term.stop().await;
         let cluster = Self {
-            term: start(&self.world),
+            term: start(&self.world, options),
             world: self.world,
         };
         cluster.settled().await;
@@ -152,7 +157,9 @@ impl Cluster {
         object::set_meta(&mut imported, "uid", "imported");
         object::set_meta(&mut imported, "generation", 1);
         let encoded = object::encode(&imported, text(&imported["kind"]), "helm.cattle.io/v1");
-        let plain = engenho_catalog::Catalog::builtin().resource("", "v1", "pods").unwrap();
+        let plain = engenho_catalog::Catalog::for_version(engenho_catalog::KubernetesVersion::V1_34)
+            .resource("", "v1", "pods")
+            .unwrap();
         let key = format!("{prefix}shop/web");
         self.world
             .api

@@ -1,0 +1,111 @@
+//! The root of the command tree, and its conversion from clap's matches.
+
+use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser};
+
+use super::{Command, Common, ConfigCommand, EffectiveConfig, NodeFlags, component_flags};
+
+/// The parsed command line.
+#[derive(Debug)]
+pub struct Cli {
+    pub common: Common,
+    pub command: Command,
+    /// The values of the command's flags, and their origins.
+    pub effective: EffectiveConfig,
+    /// The invoked command with its subcommands, such as `engenho chain show`.
+    pub invoked: String,
+}
+
+impl Parser for Cli {}
+
+impl CommandFactory for Cli {
+    fn command() -> clap::Command {
+        CommandLine::command()
+    }
+
+    fn command_for_update() -> clap::Command {
+        CommandLine::command_for_update()
+    }
+}
+
+impl Args for Cli {
+    fn augment_args(command: clap::Command) -> clap::Command {
+        CommandLine::augment_args(command)
+    }
+
+    fn augment_args_for_update(command: clap::Command) -> clap::Command {
+        CommandLine::augment_args_for_update(command)
+    }
+}
+
+impl FromArgMatches for Cli {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let CommandLine { common, mut command } = CommandLine::from_arg_matches(matches)?;
+        command.collect_disabled(matches);
+        Ok(Self {
+            common,
+            command,
+            effective: EffectiveConfig::default(),
+            invoked: String::new(),
+        })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        self.common.update_from_arg_matches(matches)?;
+        self.command.update_from_arg_matches(matches)?;
+        self.command.collect_disabled(matches);
+        Ok(())
+    }
+}
+
+/// The part of [`Cli`] that clap derives.
+#[derive(Parser)]
+#[command(
+    name = "engenho",
+    version,
+    about = "Run a Kubernetes cluster on any set of machines, from one binary",
+    disable_help_subcommand = true,
+    after_help = "Examples:\n  \
+        engenho install           # create a cluster, running as a service\n  \
+        engenho up                # create a cluster, running in the foreground\n  \
+        engenho ticket            # print a ticket for another machine\n  \
+        engenho join engenho1...  # join the cluster from that machine\n  \
+        engenho status            # list the members and their roles\n  \
+        engenho dev               # try a three-member cluster on this machine\n\n\
+        A member is one engenho process, usually one per machine. Voters and standbys (Raft learners) hold a replica\n\
+        of the store. Workers hold none and forward API requests. The cluster assigns these roles automatically.\n\n\
+        Every flag can also be set as ENGENHO_FLAG_NAME in the environment, or as `flag-name = ...` in the --config file.\n\n\
+        Exit codes: 0 success, 1 failure, 2 usage error, 3 no quorum, 4 not allowed."
+)]
+struct CommandLine {
+    #[command(flatten)]
+    common: Common,
+    #[command(subcommand)]
+    command: Command,
+}
+
+impl Command {
+    pub(super) fn node_flags(&mut self) -> Option<&mut NodeFlags> {
+        match self {
+            Self::Up(args) => Some(&mut args.node),
+            Self::Join(args) => Some(&mut args.node),
+            Self::Install(args) => Some(&mut args.node),
+            Self::Config {
+                command: ConfigCommand::Show { up, .. },
+            } => Some(&mut up.node),
+            _ => None,
+        }
+    }
+
+    /// Fills the fields `disable`, whose type cannot hold every value of the flag.
+    fn collect_disabled(&mut self, matches: &ArgMatches) {
+        if let Some(node) = self.node_flags() {
+            node.collect_disabled();
+        } else if let Self::Dev(args) = self
+            && let Some(names) = matches
+                .subcommand_matches("dev")
+                .and_then(|own| own.get_many::<String>("disable"))
+        {
+            args.disable = component_flags::components(names);
+        }
+    }
+}
