@@ -139,14 +139,14 @@ impl<T> Api<T> {
         read_all(&self.collection.list(selector, &[]).await?.items, self.decode)
     }
 
-    /// Like [`list`](Self::list), but fails on a stale read. Unlike etcd, a replica without a quorum answers from its
-    /// local copy.
-    pub async fn list_current(&self, selector: &Selector) -> Result<Vec<T>> {
+    /// Like [`list_metadata`](Self::list_metadata), but fails on a stale read, so that it can confirm an absence.
+    /// Unlike etcd, a replica without a quorum answers from its local copy.
+    pub async fn list_current(&self, selector: &Selector) -> Result<Vec<ObjectMeta>> {
         let page = self.collection.list(selector, &[]).await?;
         if page.is_stale {
             return Err(Error::Stale);
         }
-        read_all(&page.items, self.decode)
+        read_all(&page.items, engenho_typed::metadata)
     }
 
     /// Lists objects, and decodes only their metadata.

@@ -363,6 +363,31 @@ async fn undecodable_object_is_reported_and_not_taken_for_deleted() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn undecodable_successor_does_not_keep_a_deleted_object() {
+    let (client, mut server) = connect();
+    let mut maps = client.all::<ConfigMap>().watch(Watch::all());
+    let mut known = BTreeMap::new();
+    let stream = server.list(&[object("a", 1)], 1).await;
+    maps.next().await.apply_to(&mut known).unwrap();
+    assert_eq!(known.len(), 1);
+    stream.expire();
+    let mut successor = undecodable("a", 2);
+    successor["metadata"]["uid"] = json!("new");
+    let _stream = server.list(&[successor], 2).await;
+    settle().await;
+    maps.next().await.apply_to(&mut known).unwrap();
+    assert!(known.is_empty());
+}
+
+#[tokio::test]
+async fn current_list_has_undecodable_objects() {
+    let list = page(&[undecodable("a", 1)], 1, "").to_string();
+    let client = Client::new(move |_| std::future::ready(status(200).body(Full::new(Bytes::from(list.clone())))));
+    let found = client.all::<ConfigMap>().list_current(&Selector::all()).await.unwrap();
+    assert_eq!(found[0].name.as_deref(), Some("a"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn uncached_watch_relists_when_it_needs_a_list() {
     let (client, mut server) = connect();
     let mut maps = client.all::<ConfigMap>().watch(Watch::all().uncached());

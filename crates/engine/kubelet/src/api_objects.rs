@@ -237,18 +237,12 @@ async fn watch_services(client: &Client, services: watch::Sender<Services>) {
         service.status = None;
         (Key::of(&service), Arc::new(service))
     };
-    let mut events = client.all::<Service>().watch(Watch::all());
+    let mut events = client.all::<Service>().watch(Watch::all().paged());
     loop {
         match events.next().await {
             WatchEvent::Listed(list) => {
-                let mut all = BTreeMap::new();
-                all.extend(list.objects().map(entry));
-                // A Service that cannot be decoded keeps its last version.
-                let skipped = list.skipped().iter().map(Key::of_metadata);
-                all.extend(
-                    skipped.filter_map(|key| Some((key.clone(), services.borrow().as_ref()?.get(&key)?.clone()))),
-                );
-                services.send_replace(Some(all));
+                // The informer's cache supplies the last version of a Service that cannot be decoded.
+                services.send_replace(Some(list.objects().map(entry).collect()));
             }
             WatchEvent::Applied(service) => {
                 services.send_modify(|all| {

@@ -133,11 +133,13 @@ impl Cache {
         self.objects.is_none() && self.queues.values().any(|queue| queue.needs_list)
     }
 
-    /// Replaces all objects. One that was skipped keeps its earlier state.
+    /// Replaces all objects. One that was skipped keeps its earlier state, unless it was recreated.
     pub fn replace(&mut self, mut listed: BTreeMap<Key, Entry>) {
         for (key, earlier) in self.objects.take().into_iter().flatten() {
-            if let (Some(entry @ Entry::Skipped(_)), Entry::Json(_)) = (listed.get_mut(&key), &earlier) {
-                *entry = earlier;
+            if let (Some(Entry::Skipped(skipped)), Entry::Json(json)) = (listed.get(&key), &earlier)
+                && engenho_typed::metadata(json).is_ok_and(|known| known.uid == skipped.uid)
+            {
+                listed.insert(key, earlier);
             }
         }
         self.objects = Some(listed);

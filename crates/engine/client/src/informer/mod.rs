@@ -99,8 +99,8 @@ impl<T: Metadata<Ty = ObjectMeta>> WatchEvent<T> {
         let key = |object: &T| Key::of_metadata(object.metadata());
         match self {
             Self::Listed(list) => {
-                let skipped = Vec::from_iter(list.skipped().iter().map(Key::of_metadata));
-                known.retain(|key, _| skipped.contains(key));
+                let skipped = Vec::from_iter(list.skipped().iter().map(|one| (Key::of_metadata(one), &one.uid)));
+                known.retain(|key, object| skipped.contains(&(key.clone(), &object.metadata().uid)));
                 known.extend(list.objects().map(|object| (key(&object), Arc::new(object))));
             }
             Self::Applied(object) => drop(known.insert(key(&object), object)),

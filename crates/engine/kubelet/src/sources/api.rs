@@ -77,7 +77,7 @@ impl ApiSource {
             // Unlike etcd, a replica without a quorum responds from its local copy. That is an error here.
             match self.client.all::<Pod>().list_current(selector).await {
                 Ok(pods) => {
-                    listed.extend(pods.into_iter().filter_map(|pod| pod.metadata.uid));
+                    listed.extend(pods.into_iter().filter_map(|metadata| metadata.uid));
                     return;
                 }
                 Err(error) => tracing::debug!(%error, "failed to confirm the removal of pods; they keep running"),
