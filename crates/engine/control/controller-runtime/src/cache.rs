@@ -17,6 +17,7 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 
 use crate::error::ControlError;
+use crate::health::HealthRegistry;
 use crate::informer::{AnyInformer, Change, Informer};
 use crate::kinds::{Key, Kind, storage_prefix};
 use crate::panics;
@@ -29,6 +30,8 @@ const FIRST_SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 const RELIST_DELAY: Duration = Duration::from_millis(100);
 /// Number of watch events after which the cache yields to other tasks.
 const YIELD_AFTER_EVENTS: usize = 256;
+/// Length of an owner's name that a generated name always keeps, even with the index of a Job's Pod.
+const OWNER_NAME_KEPT: usize = 46;
 
 /// An undecoded change of a stored object of any kind, including custom resources.
 #[derive(Debug, Clone, Copy)]
@@ -44,6 +47,7 @@ type RawSubscriber = Box<dyn Fn(&RawChange<'_>, &Cache) + Send + Sync>;
 /// The shared informers of one leader term.
 pub struct Cache {
     storage: Storage,
+    pub(crate) health: HealthRegistry,
     /// Keyed by storage prefix.
     informers: RwLock<BTreeMap<String, Arc<dyn AnyInformer>>>,
     by_type: RwLock<BTreeMap<TypeId, Arc<dyn Any + Send + Sync>>>,
@@ -55,9 +59,10 @@ pub struct Cache {
 
 impl Cache {
     /// Creates an empty cache over `storage`.
-    pub(crate) fn new(storage: Storage) -> Self {
+    pub(crate) fn new(storage: Storage, health: HealthRegistry) -> Self {
         Self {
             storage,
+            health,
             informers: RwLock::default(),
             by_type: RwLock::default(),
             raw: RwLock::default(),
@@ -168,6 +173,18 @@ impl Cache {
                 source: serde::de::Error::custom(reason),
             }),
         }
+    }
+
+    /// Fails if an object that was never decoded has a name that may have been generated from `owner`'s. Such an object
+    /// is missing from [`owned`](Self::owned), so its owner would create a duplicate.
+    pub fn check_children_readable<T: Kind>(&self, owner: &Key) -> Result<(), ControlError> {
+        for key in self.unreadable::<T>() {
+            let prefix: String = owner.name.chars().chain(['-']).take(OWNER_NAME_KEPT).collect();
+            if key.namespace == owner.namespace && key.name.starts_with(&prefix) && self.get::<T>(&key).is_none() {
+                self.check_readable::<T>(&key)?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the store revision that the cache reflects.
@@ -287,7 +304,9 @@ impl Cache {
     fn notify_raw(&self, raw: &[RawSubscriber], key: &Bytes, value: Option<&Bytes>) {
         let Ok(key) = std::str::from_utf8(key) else { return };
         for subscriber in raw {
-            panics::in_event_handler("any", &key, &mut || subscriber(&RawChange { key, value }, self));
+            panics::in_event_handler(&self.health, "object", &key, &mut || {
+                subscriber(&RawChange { key, value }, self)
+            });
         }
     }
 

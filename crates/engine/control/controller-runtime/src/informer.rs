@@ -160,7 +160,7 @@ impl<T: Kind> Informer<T> {
         }
         Some(Box::new(move |cache| {
             for handler in handlers.iter() {
-                panics::in_event_handler(T::KIND, &change.key, &mut || handler(&change, cache));
+                panics::in_event_handler(&cache.health, T::KIND, &change.key, &mut || handler(&change, cache));
             }
         }))
     }

@@ -113,7 +113,7 @@ impl Manager {
         let health = HealthRegistry::new(deps.clock.clone());
         let sink = Arc::new(Sink::new(&deps));
         let context = ControllerContext {
-            cache: Arc::new(Cache::new(deps.api.storage().clone())),
+            cache: Arc::new(Cache::new(deps.api.storage().clone(), health.clone())),
             health,
             sink,
             quarantine: Arc::default(),

@@ -9,7 +9,7 @@ use foundation::task::{self, Task};
 use futures_util::FutureExt as _;
 use tokio_util::sync::CancellationToken;
 
-use crate::error::ControlError;
+use crate::{ControlError, HealthRegistry, Key};
 
 /// Turns a panic of `reconcile` into an error. The panic hook has logged its message.
 pub(crate) async fn as_error<T>(reconcile: impl Future<Output = Result<T, ControlError>>) -> Result<T, ControlError> {
@@ -24,10 +24,14 @@ pub(crate) fn in_decoder<T>(decode: impl FnOnce() -> serde_json::Result<T>) -> s
     catch_unwind(AssertUnwindSafe(decode)).unwrap_or_else(|_| Err(serde::de::Error::custom("the decoder panicked")))
 }
 
-/// Runs one event handler for one object, and logs its panic. The other handlers and objects are not affected.
-pub(crate) fn in_event_handler(kind: &str, key: &dyn Display, handler: &mut dyn FnMut()) {
+/// Runs one event handler for one object. Its panic affects no other handler or object, and stays in the status of
+/// `informer-cache` for the rest of the term.
+pub(crate) fn in_event_handler(health: &HealthRegistry, kind: &str, key: &dyn Display, handler: &mut dyn FnMut()) {
     if catch_unwind(AssertUnwindSafe(handler)).is_err() {
         tracing::error!(kind, %key, "informer event handler panicked; its controller misses this change");
+        let what = "an event handler panicked, so a controller missed a change; the log has the details".to_owned();
+        let key = Key::new("", &format!("{kind} {key}"));
+        health.failed_with("informer-cache", &key, &ControlError::Other { what }, Some(1));
     }
 }
 

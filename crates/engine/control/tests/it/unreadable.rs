@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use revoada_core::Role;
 use serde_json::{Value, json};
 
-use crate::world::{Start, Term, World, member, put, until};
+use crate::it::world::{Start, Term, World, member, put, until};
 
 const GARBAGE: &str = "{";
 const MAPS: &str = "/registry/core/configmaps/n";
@@ -61,10 +61,20 @@ async fn keyed_reconciler_reports_an_undecodable_object_and_survives_a_panicking
     let cache = &term.controllers.context().cache;
     let unreadable = [Key::new("n", "listed"), Key::new("n", "watched")];
     assert_eq!(cache.unreadable::<ConfigMap>(), unreadable);
+    assert_eq!(term.health("informer-cache").stuck[0].key, "ConfigMap n/panic");
 
     put(&world, &format!("{MAPS}/listed"), MAP).await;
     stuck(1).await;
     assert!(names.lock().contains("listed") && !term.stop.is_cancelled());
+
+    put(&world, &format!("{MAPS}/web-abcde"), GARBAGE).await;
+    stuck(2).await;
+    let is_free = |namespace, name| {
+        cache
+            .check_children_readable::<ConfigMap>(&Key::new(namespace, name))
+            .is_ok()
+    };
+    assert!(!is_free("n", "web") && is_free("n", "we") && is_free("m", "web"));
     term.stop().await;
 }
 

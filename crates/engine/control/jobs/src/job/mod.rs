@@ -160,6 +160,7 @@ impl JobController {
     /// Runs one round. After a failure to create or delete Pods, later rounds only update the status.
     async fn round(&self, job: &Job, failure: &mut Option<ControlError>) -> Result<Round, ControlError> {
         let cache = &self.context.cache;
+        cache.check_children_readable::<Pod>(&Key::of(job))?;
         let owned = cache.owned::<Pod>(job.metadata.uid.as_deref().unwrap_or_default());
         let (unwanted, owned): (Vec<_>, Vec<_>) = owned.into_iter().partition(|pod| adoption::is_unwanted(job, pod));
         let wanted = adoption::wanted(job, cache);

@@ -16,19 +16,30 @@ use k8s_openapi::api::core::v1::Namespace;
 use revoada_core::env::Clock;
 use serde_json::json;
 
-pub(super) use self::plan::is_active;
-
 /// Resync interval while content remains. The content is also watched.
 const REMAINING: Duration = Duration::from_secs(15);
 /// Maximum number of key ranges watched for remaining content.
 const RANGES_MAX: usize = 64;
 
-/// Delay after a write to a Namespace's default object lost a race, in case no watch event follows.
-pub(super) const AFTER_RACE: Requeue = Requeue::After(Duration::from_secs(1));
-
-/// Returns the key of an object's Namespace, if the object has this name.
-pub(super) fn namespace_if_named(object: &Key, name: &str) -> Vec<Key> {
-    Vec::from_iter((&*object.name == name).then(|| Key::new("", &object.namespace)))
+/// Returns the names of the Namespaces that are not terminating and for which `is_due` returns `true`. Decodes only
+/// those, and adds the failures to `errors`.
+pub(super) fn active(
+    client: &TypedClient,
+    errors: &mut Vec<ControlError>,
+    mut is_due: impl FnMut(&str) -> bool,
+) -> Result<Vec<String>, ControlError> {
+    let mut names = Vec::new();
+    for kv in client.client().api().storage().list(storage_key::NAMESPACES)?.kvs {
+        let name = String::from_utf8_lossy(&kv.key[storage_key::NAMESPACES.len()..]);
+        if is_due(&name) {
+            match client.stored::<Namespace>(&Key::new("", &name)) {
+                Ok(Some(namespace)) if plan::is_active(&namespace) => names.push(name.into_owned()),
+                Ok(_) => {}
+                Err(error) => errors.push(error),
+            }
+        }
+    }
+    Ok(names)
 }
 
 /// Finalizes terminating Namespaces.

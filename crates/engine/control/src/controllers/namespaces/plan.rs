@@ -37,7 +37,7 @@ impl Remaining {
 }
 
 /// Returns whether a Namespace is not terminating.
-pub(crate) fn is_active(namespace: &Namespace) -> bool {
+pub(super) fn is_active(namespace: &Namespace) -> bool {
     let phase = namespace.status.as_ref().and_then(|status| status.phase.as_deref());
     namespace.metadata.deletion_timestamp.is_none() && phase != Some("Terminating")
 }

@@ -106,6 +106,7 @@ impl Reconciler for DaemonSets {
         let Some(set) = cache.get::<DaemonSet>(key) else {
             return Ok(Requeue::OnChange);
         };
+        cache.check_children_readable::<Pod>(key)?;
         let Some(spec) = set.spec.as_ref().filter(|_| set.metadata.deletion_timestamp.is_none()) else {
             return Ok(Requeue::OnChange);
         };

@@ -155,6 +155,7 @@ impl<T: Replicated> Reconciler for Replicas<T> {
         let Some(owner) = self.context.cache.get::<T>(key) else {
             return Ok(Requeue::OnChange);
         };
+        self.context.cache.check_children_readable::<Pod>(key)?;
         let set = owner.as_set();
         let (mut active, mut pods) = match self.summaries(&set) {
             Some(active) => (active, Vec::new()),
