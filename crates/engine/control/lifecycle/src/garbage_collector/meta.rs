@@ -1,50 +1,62 @@
-//! The ownership and deletion state of a stored object.
-
-use std::collections::BTreeMap;
+//! Partial decoding of a stored object's metadata for the garbage collector.
+//!
+//! This runs for every write in the cluster, so it skips the labels and annotations that `engenho_typed::metadata` decodes.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use serde::de::IgnoredAny;
+use serde::{Deserialize, Deserializer};
 
 /// Finalizer that orphans an object's dependents before the object is removed.
 pub(super) const ORPHAN: &str = "orphan";
 /// Finalizer that deletes an object's blocking dependents before the object is removed.
 pub(super) const FOREGROUND: &str = "foregroundDeletion";
+/// The bytes that precede the metadata in a stored object.
+const BEFORE: &[u8] = br#""metadata":"#;
+/// Search limit. Only `kind` and `apiVersion` come before the metadata, and both are short.
+const BEFORE_BYTES_MAX: usize = 1024;
 
-/// The fields of `ObjectMeta` that garbage collection depends on.
-#[derive(Debug, Clone, Default, PartialEq)]
+/// Metadata of any object.
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
 pub(super) struct Meta {
+    #[serde(deserialize_with = "or_default")]
     pub name: String,
+    #[serde(deserialize_with = "or_default")]
     pub namespace: String,
+    #[serde(deserialize_with = "or_default")]
     pub uid: String,
+    #[serde(deserialize_with = "or_default")]
     pub resource_version: String,
+    #[serde(deserialize_with = "or_default")]
     pub owner_references: Vec<OwnerReference>,
+    #[serde(deserialize_with = "without_nulls")]
     pub finalizers: Vec<String>,
     pub deletion_timestamp: Option<String>,
 }
 
+fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(from: D) -> Result<T, D::Error> {
+    Ok(Option::<T>::deserialize(from)?.unwrap_or_default())
+}
+
+/// Earlier releases stored null items of lists.
+fn without_nulls<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
+    let items: Vec<Option<String>> = or_default(from)?;
+    Ok(items.into_iter().flatten().collect())
+}
+
 impl Meta {
-    /// Decodes only the metadata of a stored value. Some values are not API objects, and have none.
+    /// Decodes the metadata of a stored object, which begins with `kind`, `apiVersion` and `metadata`.
     pub fn read(object: &[u8]) -> Result<Self, serde_json::Error> {
-        let meta = engenho_typed::metadata(object).or_else(|error| {
-            let fields: BTreeMap<String, IgnoredAny> = serde_json::from_slice(object)?;
-            if fields.contains_key("metadata") {
-                Err(error)
-            } else {
-                Ok(Default::default())
-            }
-        })?;
-        let mut finalizers = meta.finalizers.unwrap_or_default();
-        // Earlier releases stored null items of lists.
-        finalizers.retain(|finalizer| !finalizer.is_empty());
-        Ok(Self {
-            name: meta.name.unwrap_or_default(),
-            namespace: meta.namespace.unwrap_or_default(),
-            uid: meta.uid.unwrap_or_default(),
-            resource_version: meta.resource_version.unwrap_or_default(),
-            owner_references: meta.owner_references.unwrap_or_default(),
-            finalizers,
-            deletion_timestamp: meta.deletion_timestamp.map(|at| at.0.to_string()),
-        })
+        let object = &*engenho_typed::without_managed_fields(object);
+        let head = &object[..object.len().min(BEFORE_BYTES_MAX)];
+        if let Some(at) = head.windows(BEFORE.len()).position(|part| part == BEFORE) {
+            return Self::deserialize(&mut serde_json::Deserializer::from_slice(&object[at + BEFORE.len()..]));
+        }
+        #[derive(Deserialize)]
+        struct Headed {
+            #[serde(default)]
+            metadata: Meta,
+        }
+        serde_json::from_slice::<Headed>(object).map(|headed| headed.metadata)
     }
 
     /// Returns whether the object has a deletion timestamp.
