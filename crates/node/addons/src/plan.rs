@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use engenho_apimachinery::json::{items, text};
 use engenho_apimachinery::time;
-use kube::api::ApiResource;
+use kube::core::ApiResource;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
