@@ -10,6 +10,8 @@ mod init;
 mod logging;
 pub mod output;
 pub mod run;
+#[cfg(test)]
+mod small_crates;
 
 use std::ffi::OsString;
 use std::process::ExitCode;

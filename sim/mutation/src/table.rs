@@ -1,6 +1,6 @@
 //! Table of all mutations.
 
-use crate::Mutation;
+use super::Mutation;
 
 /// All mutations, sorted by name.
 pub const MUTATIONS: &[Mutation] = &[

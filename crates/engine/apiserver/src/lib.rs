@@ -61,6 +61,10 @@ mod protocol;
 // Deprecated aliases of renamed items.
 mod compat;
 
+#[cfg(test)]
+#[path = "../tests/it/main.rs"]
+mod it;
+
 pub use audit::{AuditLog, AuditLogError, Rotation};
 pub use authorizer::{
     Attributes, Authorizer, AuthorizerChain, ConfigurationFiles, Decision, Endpoint, Identity, StoreAuthorizer,

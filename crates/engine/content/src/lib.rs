@@ -68,6 +68,10 @@ pub mod testing;
 mod unpack;
 mod window;
 
+#[cfg(test)]
+#[path = "../tests/it/main.rs"]
+mod it;
+
 #[allow(deprecated)]
 pub use compat::{CollectPolicy, Collected, NoDigest, NoReference};
 pub use digest::{Digest, Hasher, InvalidDigest};

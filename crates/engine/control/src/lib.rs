@@ -8,6 +8,10 @@ mod compat;
 mod controllers;
 mod scheduler;
 
+#[cfg(test)]
+#[path = "../tests/it/main.rs"]
+mod it;
+
 #[allow(deprecated)]
 pub use compat::{AgentHealth, NodeFacts, SchedulerFigures, frame};
 pub use controllers::{Controllers, Extension, FakeNodes, Settings};

@@ -73,6 +73,10 @@ mod status_manager;
 pub mod testing;
 mod user_namespaces;
 
+#[cfg(test)]
+#[path = "../tests/it/main.rs"]
+mod it;
+
 pub use cgroups::stop_slice;
 #[allow(deprecated)]
 pub use compat::{

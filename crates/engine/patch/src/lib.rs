@@ -41,6 +41,10 @@ pub mod strategic;
 mod testing;
 pub mod typecheck;
 
+#[cfg(test)]
+#[path = "../tests/it/main.rs"]
+mod it;
+
 #[allow(deprecated)]
 pub use compat::restore;
 pub use decode::{DecodeError, Decoded};

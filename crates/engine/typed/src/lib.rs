@@ -24,6 +24,10 @@ mod scan;
 #[cfg(feature = "testing")]
 pub mod testing;
 
+#[cfg(test)]
+#[path = "../tests/it/main.rs"]
+mod it;
+
 use std::borrow::Cow;
 
 use engenho_catalog::Schema;

@@ -7,7 +7,7 @@ use engenho_apiserver::pod_security::{Config, Exemptions, Level, LevelVersion, P
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::file;
+use super::file;
 
 const FLAG: &str = "--admission-control-config-file";
 const PLUGIN: &str = "PodSecurity";
@@ -81,7 +81,7 @@ pub fn read(path: Option<&Path>) -> Result<Admission> {
 pub fn read_for_profile(path: Option<&Path>, is_hardened: bool) -> Result<Admission> {
     match path {
         None if is_hardened => Ok(Admission {
-            pod_security: crate::hardened::pod_security(),
+            pod_security: super::hardened::pod_security(),
             included: None,
         }),
         path => read(path),

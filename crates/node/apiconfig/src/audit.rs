@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::Result;
 use engenho_apiserver::AuditPolicy;
 
-use crate::file;
+use super::file;
 
 /// Replaces an empty audit policy, which upstream rejects.
 const AUDIT_NOTHING: &str = "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: None}]}";

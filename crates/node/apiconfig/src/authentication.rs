@@ -20,7 +20,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use tokio::sync::watch;
 
-use crate::{file, kubeconfig};
+use super::{file, kubeconfig};
 
 /// Cache TTL of the webhook's responses, in milliseconds (upstream's default).
 const WEBHOOK_CACHE_TTL_MS: u64 = 2 * 60 * 1000;
@@ -175,7 +175,7 @@ impl Authentication {
         self.providers.replace(all.collect());
         *self.oidc.write() = oidc;
         self.anonymous.send_replace(match anonymous {
-            None if self.is_hardened => crate::hardened::anonymous(),
+            None if self.is_hardened => super::hardened::anonymous(),
             None => Anonymous::Everywhere,
             Some(settings) if !settings.enabled => Anonymous::Nowhere,
             Some(settings) if settings.conditions.is_empty() => Anonymous::Everywhere,

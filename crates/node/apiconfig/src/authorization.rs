@@ -8,7 +8,7 @@ use engenho_apiserver::outbound::Outbound;
 use engenho_apiserver::{AuthorizerChain, ConfigurationFiles, Endpoint, WebhookDeps};
 use engenho_member::os::{OsClock, OsEntropy};
 
-use crate::{file, kubeconfig};
+use super::{file, kubeconfig};
 
 /// Resolves the webhook kubeconfigs that the configuration refers to, on the local file system.
 struct LocalFiles;

@@ -8,7 +8,7 @@ use engenho_apiserver::Endpoint;
 use engenho_apiserver::outbound::ClientCertificate;
 use serde_json::Value;
 
-use crate::file::{read_file, read_text};
+use super::file::{read_file, read_text};
 
 /// Returns the endpoint and credentials of a kubeconfig's current context.
 pub fn endpoint(path: &Path) -> Result<Endpoint> {

@@ -14,6 +14,10 @@ mod meter;
 mod reader;
 mod stopped;
 
+#[cfg(test)]
+#[path = "../tests/it/main.rs"]
+mod it;
+
 pub use destination::{Destination, LocalMember};
 pub use engenho_import_plan::{Finding, Report};
 pub use engenho_import_volumes::{Outcome, Pass, PlacementFlags, Progress, Stage, TransferFlags};

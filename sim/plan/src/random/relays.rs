@@ -51,17 +51,3 @@ pub(super) fn add_losses(rng: &mut Rng, plan: &mut Plan) {
         plan.faults_end_ms += wait_ms;
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_relay_seeds_have_a_layout_and_their_plans_are_valid() {
-        assert_eq!(crate::random(RELAY_SEEDS.start - 1).layout(), None);
-        for plan in RELAY_SEEDS.take(1_000).map(crate::random) {
-            assert_eq!(crate::rules::check(&plan), Ok(()), "{plan}");
-            assert_eq!(plan.layout().unwrap().sites.len(), plan.machines.len());
-        }
-    }
-}

@@ -15,9 +15,9 @@ use http_body_util::{BodyExt as _, StreamBody};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::harness::{World, admin, request};
-use crate::tls_server::TlsServer;
-use crate::webhooks::base64;
+use crate::it::harness::{World, admin, request};
+use crate::it::tls_server::TlsServer;
+use crate::it::webhooks::base64;
 
 const SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 

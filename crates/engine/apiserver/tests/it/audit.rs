@@ -9,8 +9,8 @@ use engenho_apiserver::{
 use http::Request;
 use serde_json::{Value, json};
 
-use crate::harness::{World, config_map, request};
-use crate::listener::{NoReplica, observed_listener};
+use crate::it::harness::{World, config_map, request};
+use crate::it::listener::{NoReplica, observed_listener};
 
 const CMS: &str = "/api/v1/namespaces/default/configmaps";
 

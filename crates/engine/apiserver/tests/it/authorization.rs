@@ -16,8 +16,8 @@ use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use crate::harness::{Counting, Fixed, World, config_map, deps, request};
-use crate::tls_server::TlsServer;
+use crate::it::harness::{Counting, Fixed, World, config_map, deps, request};
+use crate::it::tls_server::TlsServer;
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const REVIEWS: &str = "/apis/authorization.k8s.io/v1/subjectaccessreviews";

@@ -7,8 +7,8 @@ use engenho_features::KubernetesVersion;
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
-use crate::harness::codec;
-use crate::harness::{World, request};
+use crate::it::harness::codec;
+use crate::it::harness::{World, request};
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const MERGE: &str = "application/merge-patch+json";

@@ -8,11 +8,11 @@ use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 
-use crate::harness::{World, request};
-use crate::mutating_policies::{bind, create, policy};
-use crate::tls_server::TlsServer;
-use crate::webhooks::base64;
-use crate::write_path::{MERGE, apply};
+use crate::it::harness::{World, request};
+use crate::it::mutating_policies::{bind, create, policy};
+use crate::it::tls_server::TlsServer;
+use crate::it::webhooks::base64;
+use crate::it::write_path::{MERGE, apply};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const V1: &str = "/apis/post.example.org/v1/namespaces/default/letters";

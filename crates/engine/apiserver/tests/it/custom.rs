@@ -5,9 +5,9 @@ use http::Response;
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 
-use crate::harness::{World, request};
-use crate::tls_server::TlsServer;
-use crate::webhooks::base64;
+use crate::it::harness::{World, request};
+use crate::it::tls_server::TlsServer;
+use crate::it::webhooks::base64;
 
 pub const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const LAMPS: &str = "/apis/light.example.org/v1/namespaces/default/lamps";

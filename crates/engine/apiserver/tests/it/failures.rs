@@ -6,7 +6,7 @@ use revoada_core::MemberId;
 use revoada_core::consensus::ProposeError;
 use serde_json::{Value, json};
 
-use crate::harness::{World, config_map, request};
+use crate::it::harness::{World, config_map, request};
 
 const CMS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -92,7 +92,7 @@ async fn oversized_body_gets_413() {
 async fn timed_out_request_gets_504() {
     let w = World::new().await;
     let mut slow = request("POST", &format!("{CMS}?timeout=200ms"), "application/json", None);
-    *slow.body_mut() = crate::flowcontrol::endless();
+    *slow.body_mut() = crate::it::flowcontrol::endless();
     let response = w.send(slow).await;
     assert_eq!(response.status(), 504);
     assert!(!response.headers().contains_key("retry-after"));

@@ -9,7 +9,7 @@ use http::Response;
 use http_body_util::{BodyExt, StreamBody};
 use serde_json::{Value, json};
 
-use crate::harness::{World, request};
+use crate::it::harness::{World, request};
 
 const CMS: &str = "/api/v1/namespaces/default/configmaps";
 const FLOW: &str = "/apis/flowcontrol.apiserver.k8s.io/v1";

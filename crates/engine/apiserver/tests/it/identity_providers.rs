@@ -16,9 +16,9 @@ use parking_lot::Mutex;
 use revoada_core::env::Clock;
 use serde_json::{Value, json};
 
-use crate::harness::{self, World};
-use crate::tls_server::TlsServer;
-use crate::versions::VERSIONS;
+use crate::it::harness::{self, World};
+use crate::it::tls_server::TlsServer;
+use crate::it::versions::VERSIONS;
 
 const NOW_S: u64 = 1_700_000_000;
 

@@ -9,8 +9,8 @@ use http_body_util::BodyExt;
 use revoada_core::env::Clock;
 use serde_json::{Value, json};
 
-use crate::harness::codec;
-use crate::harness::{Fixed, World, deps, request};
+use crate::it::harness::codec;
+use crate::it::harness::{Fixed, World, deps, request};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const JSON: &str = "application/json";

@@ -24,7 +24,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
 
-use crate::harness::{Fixed, World};
+use crate::it::harness::{Fixed, World};
 
 struct Local(ApiServer, Option<Arc<dyn RemoteApi>>);
 

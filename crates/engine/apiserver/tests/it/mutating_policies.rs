@@ -4,8 +4,8 @@ use engenho_authz::Identity;
 use engenho_features::KubernetesVersion;
 use serde_json::{Value, json};
 
-use crate::custom::settle_definition;
-use crate::harness::{World, config_map, request};
+use crate::it::custom::settle_definition;
+use crate::it::harness::{World, config_map, request};
 
 const POLICIES: &str = "/apis/admissionregistration.k8s.io/v1/mutatingadmissionpolicies";
 const BINDINGS: &str = "/apis/admissionregistration.k8s.io/v1/mutatingadmissionpolicybindings";

@@ -10,7 +10,7 @@ use revoada_core::command::RequestId;
 use revoada_core::consensus::{Applied, BoxFuture, Consensus, ConsensusStatus, ProposeError, ReadError};
 use serde_json::{Value, json};
 
-use crate::harness::{World, request};
+use crate::it::harness::{World, request};
 
 /// A replica that sees the `missed` writes only when it catches up.
 pub struct Lagging {

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::harness::{World, config_map};
+use crate::it::harness::{World, config_map};
 
 const CMS: &str = "/api/v1/namespaces/default/configmaps";
 

@@ -15,7 +15,7 @@ use rcgen::{CertificateParams, DnType, KeyPair};
 use rustls::pki_types::PrivateKeyDer;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::tls_server::{PresentedCertificate, TlsServer, authority};
+use crate::it::tls_server::{PresentedCertificate, TlsServer, authority};
 
 fn to(server: &TlsServer, roots: Roots, server_name: &str) -> Destination {
     Destination {
@@ -193,7 +193,7 @@ async fn self_signed_vault_or_witness_needs_its_ca_bundle() {
     let private = PrivateKeyDer::Pkcs8(key.serialize_der().into());
     let handler = |_| async { Response::new(body::empty()) };
     let server = TlsServer::serve(own.pem(), vec![own.der().clone()], private, handler).await;
-    let world = crate::harness::World::new().await;
+    let world = crate::it::harness::World::new().await;
     let fetch = async |ca_pem: &str| {
         let request = Request::get(format!("https://127.0.0.1:{}/", server.port));
         let request = request.body(Bytes::new()).expect("a request");

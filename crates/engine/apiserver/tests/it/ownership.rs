@@ -13,7 +13,7 @@ use proptest::strategy::ValueTree as _;
 use proptest::test_runner::TestRunner;
 use serde_json::{Value, json};
 
-use crate::harness::{World, request};
+use crate::it::harness::{World, request};
 
 const JSON: &str = "application/json";
 

@@ -6,9 +6,9 @@ use http::Request;
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 
-use crate::harness::{World, request};
-use crate::versions::VERSIONS;
-use crate::webhooks::base64;
+use crate::it::harness::{World, request};
+use crate::it::versions::VERSIONS;
+use crate::it::webhooks::base64;
 
 const AGENT: &str = "system:serviceaccount:default:agent";
 const AUTHN: &str = "authentication.k8s.io";
@@ -275,7 +275,7 @@ async fn validating_policy_needs_read_access_to_its_params() {
 async fn put_or_apply_of_a_missing_object_needs_the_verb_create() {
     for (method, verb, media) in [
         ("PUT", "update", "application/json"),
-        ("PATCH", "patch", crate::write_path::APPLY),
+        ("PATCH", "patch", crate::it::write_path::APPLY),
     ] {
         let w = World::new().await;
         let services = "/api/v1/namespaces/default/services";

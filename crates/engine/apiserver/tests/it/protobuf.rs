@@ -7,8 +7,8 @@ use http::Request;
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
-use crate::harness::codec;
-use crate::harness::{World, admin, config_map};
+use crate::it::harness::codec;
+use crate::it::harness::{World, admin, config_map};
 
 const CMS: &str = "/api/v1/namespaces/default/configmaps";
 const ACCEPT: &str = "application/vnd.kubernetes.protobuf,application/json";

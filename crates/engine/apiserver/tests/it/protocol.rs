@@ -6,7 +6,7 @@ use engenho_store::{Store, StoreClient, StoreOptions};
 use http::HeaderValue;
 use serde_json::{Value, json};
 
-use crate::harness::{World, deps, request};
+use crate::it::harness::{World, deps, request};
 
 #[tokio::test]
 async fn health_checks_have_upstream_names() {

@@ -24,10 +24,10 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use tokio_util::sync::CancellationToken;
 
-use crate::aggregation::AsAdmin;
-use crate::harness::{World, deps, request};
-use crate::tls_server::{PresentedCertificate, TlsServer, authority};
-use crate::webhooks::base64;
+use crate::it::aggregation::AsAdmin;
+use crate::it::harness::{World, deps, request};
+use crate::it::tls_server::{PresentedCertificate, TlsServer, authority};
+use crate::it::webhooks::base64;
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const SERVICES: &str = "/api/v1/namespaces/default/services";

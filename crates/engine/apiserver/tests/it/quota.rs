@@ -3,7 +3,7 @@
 use engenho_apiserver::{Identity, Options, StoreQuota};
 use serde_json::{Value, json};
 
-use crate::harness::{World, config_map, request};
+use crate::it::harness::{World, config_map, request};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 

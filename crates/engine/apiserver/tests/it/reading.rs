@@ -3,7 +3,7 @@
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
-use crate::harness::{World, config_map, request};
+use crate::it::harness::{World, config_map, request};
 
 const CMS: &str = "/api/v1/namespaces/default/configmaps";
 

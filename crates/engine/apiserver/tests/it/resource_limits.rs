@@ -10,8 +10,8 @@ use engenho_apiserver::body::full;
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 
-use crate::custom::{DEFINITIONS, settle_definition};
-use crate::harness::{World, request};
+use crate::it::custom::{DEFINITIONS, settle_definition};
+use crate::it::harness::{World, request};
 
 const BODY_BYTES: usize = (1 << 20) - 4096;
 const RESPONSE_BYTES_MAX: usize = 8 << 20;

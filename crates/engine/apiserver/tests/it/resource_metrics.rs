@@ -12,7 +12,7 @@ use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use crate::harness::{World, deps, request};
+use crate::it::harness::{World, deps, request};
 
 const METRICS: &str = "/apis/metrics.k8s.io/v1beta1";
 const TABLE: &str = "application/json;as=Table;g=meta.k8s.io;v=v1";

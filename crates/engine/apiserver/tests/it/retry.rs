@@ -15,7 +15,7 @@ use revoada_core::consensus::{Applied, BoxFuture, Consensus, ConsensusStatus, Pr
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
-use crate::harness::{World, admin, config_map, request};
+use crate::it::harness::{World, admin, config_map, request};
 
 const CMS: &str = "/api/v1/namespaces/default/configmaps";
 const UNCLEAR: &str = "x-engenho-unclear";

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use crate::harness::World;
+use crate::it::harness::World;
 
 const SERVICES: &str = "/api/v1/namespaces/default/services";
 

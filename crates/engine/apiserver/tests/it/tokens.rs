@@ -10,7 +10,7 @@ use http_body_util::BodyExt as _;
 use revoada_core::env::Clock;
 use serde_json::{Value, json};
 
-use crate::harness::{ISSUER, World, deps, issuer, request};
+use crate::it::harness::{ISSUER, World, deps, issuer, request};
 
 const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
 const REVIEWS: &str = "/apis/authentication.k8s.io/v1/tokenreviews";

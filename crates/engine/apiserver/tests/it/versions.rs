@@ -7,8 +7,8 @@ use engenho_store::StoreClient;
 use http_body_util::BodyExt as _;
 use serde_json::json;
 
-use crate::custom::settle_definition;
-use crate::harness::{World, deps, options_with, request};
+use crate::it::custom::settle_definition;
+use crate::it::harness::{World, deps, options_with, request};
 
 /// The versions, and whether each has the behaviour of 1.36.
 pub const VERSIONS: [(KubernetesVersion, bool); 2] =

@@ -9,7 +9,7 @@ use engenho_store::StoreClient;
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
-use crate::harness::{OneNode, World, config_map, deps, request};
+use crate::it::harness::{OneNode, World, config_map, deps, request};
 
 const CMS: &str = "/api/v1/namespaces/default/configmaps";
 const DEADLINE: Duration = Duration::from_secs(5);

@@ -11,9 +11,9 @@ use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use crate::harness::{World, request};
-use crate::mutating_policies::{bind, create, policy};
-use crate::tls_server::TlsServer;
+use crate::it::harness::{World, request};
+use crate::it::mutating_policies::{bind, create, policy};
+use crate::it::tls_server::TlsServer;
 
 pub fn base64(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)

@@ -6,9 +6,9 @@ use engenho_features::KubernetesVersion;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use crate::harness::{World, config_map, request};
-use crate::mutating_policies::{bind, create, policy};
-use crate::node_access::Lagging;
+use crate::it::harness::{World, config_map, request};
+use crate::it::mutating_policies::{bind, create, policy};
+use crate::it::node_access::Lagging;
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const MAP: &str = "/api/v1/namespaces/default/configmaps/a";

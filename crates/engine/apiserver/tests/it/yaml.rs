@@ -4,7 +4,7 @@ use http::Request;
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 
-use crate::harness::{World, admin};
+use crate::it::harness::{World, admin};
 
 const CMS: &str = "/api/v1/namespaces/default/configmaps";
 

@@ -10,7 +10,7 @@ use foundation::Wait;
 use reqwest::header::{CONTENT_TYPE, LOCATION};
 use reqwest::{Client, StatusCode};
 
-use crate::{is_root, store, two_layers};
+use crate::it::{is_root, store, two_layers};
 
 /// Installed by Debian's `docker-registry` package.
 const PROGRAM: &str = "/usr/bin/docker-registry";

@@ -6,7 +6,7 @@ use std::time::Duration;
 use engenho_content::testing::TestRegistry;
 use engenho_content::{GcPolicy, Images, ImagesOptions};
 
-use crate::{entries, is_root, options, two_layers};
+use crate::it::{entries, is_root, options, two_layers};
 
 #[tokio::test]
 async fn gc_keeps_pinned_held_and_used_images() {

@@ -5,7 +5,7 @@ use std::path::Path;
 use engenho_content::testing::{ImageBuilder, TestImage};
 use engenho_content::{ContentError, Images};
 
-use crate::{entries, is_root, store, two_layers};
+use crate::it::{entries, is_root, store, two_layers};
 
 async fn names(images: &Images, path: &Path) -> Vec<String> {
     let imported = images.import(path).await.unwrap();

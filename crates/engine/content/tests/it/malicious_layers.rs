@@ -7,7 +7,7 @@ use engenho_content::testing::{ImageBuilder, TestImage};
 use engenho_content::{Images, ImagesOptions};
 use tar::{Builder, EntryType, Header};
 
-use crate::{entries, is_root, options, store};
+use crate::it::{entries, is_root, options, store};
 
 fn member(kind: EntryType, path: &str) -> Header {
     let mut header = Header::new_gnu();

@@ -10,7 +10,7 @@ use engenho_content::testing::{ImageBuilder, TestImage};
 use proptest::prelude::*;
 use tar::{Builder, EntryType, Header};
 
-use crate::{is_root, options};
+use crate::it::{is_root, options};
 
 /// One entry of a layer.
 #[derive(Debug, Clone)]

@@ -8,7 +8,7 @@ use std::process::Command;
 use engenho_content::Images;
 use engenho_content::testing::ImageBuilder;
 
-use crate::{entries, is_root, options};
+use crate::it::{entries, is_root, options};
 
 const USER: u32 = 1234;
 
@@ -44,7 +44,11 @@ async fn root_gets_exact_layers_from_a_store_of_another_user() {
     let import_without_root = || {
         give_to(USER);
         let output = Command::new("/proc/self/exe")
-            .args(["--exact", "privileges::imports_into_the_current_directory", "--ignored"])
+            .args([
+                "--exact",
+                "it::privileges::imports_into_the_current_directory",
+                "--ignored",
+            ])
             .current_dir(dir.path())
             .uid(USER)
             .gid(USER)

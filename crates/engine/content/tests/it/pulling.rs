@@ -8,7 +8,7 @@ use engenho_content::{ContentError, Images, ImagesOptions, Progress};
 use foundation::Wait;
 use tokio::sync::watch;
 
-use crate::{entries, is_root, options, store, two_layers};
+use crate::it::{entries, is_root, options, store, two_layers};
 
 fn blobs_asked(registry: &TestRegistry) -> usize {
     registry
@@ -189,7 +189,7 @@ async fn download_resumes_after_sigkill() {
     });
     let dir = tempfile::tempdir().unwrap();
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "pulling::pulls_until_killed", "--ignored"])
+        .args(["--exact", "it::pulling::pulls_until_killed", "--ignored"])
         .env("ENGENHO_TEST_PULL", format!("{} {name}", dir.path().display()))
         .stdout(Stdio::null())
         .spawn()

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
-use crate::store;
+use crate::it::store;
 
 /// `someone:secret`
 const PASSWORD: &str = "c29tZW9uZTpzZWNyZXQ=";

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use engenho_content::testing::{Access, Faults, TestRegistry};
 use engenho_content::{ContentError, Credentials, Images, ImagesOptions, Registries, RegistryOptions};
 
-use crate::{options, store, two_layers};
+use crate::it::{options, store, two_layers};
 
 fn basic(password: &str) -> Option<Credentials> {
     Some(Credentials::Basic {

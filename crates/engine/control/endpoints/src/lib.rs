@@ -30,6 +30,10 @@ mod slice;
 mod trigger_time;
 mod watch;
 
+#[cfg(test)]
+#[path = "../tests/it/main.rs"]
+mod it;
+
 use engenho_controller_runtime::Manager;
 
 pub use self::load_balancer::{ADDRESS_SETTINGS, POOL_KEY, is_eligible_node, is_excluded_node, uses_pool};

@@ -10,6 +10,10 @@ mod podgc;
 mod pods;
 mod taint_eviction;
 
+#[cfg(test)]
+#[path = "../tests/it/main.rs"]
+mod it;
+
 use std::sync::Arc;
 
 use engenho_controller_runtime::Manager;

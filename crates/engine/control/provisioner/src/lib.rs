@@ -20,6 +20,10 @@ mod liveness;
 mod persistent_volumes;
 mod volume;
 
+#[cfg(test)]
+#[path = "../tests/it/main.rs"]
+mod it;
+
 use std::sync::Arc;
 
 use engenho_controller_runtime::Manager;

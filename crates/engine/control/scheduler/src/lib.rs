@@ -22,6 +22,10 @@ mod queueing_hints;
 mod resources;
 mod schedule_one;
 
+#[cfg(test)]
+#[path = "../tests/it/main.rs"]
+mod it;
+
 pub use cluster::devices::Devices;
 pub use cluster::storage::{
     ClassInfo as StorageClassInfo, PvInfo, PvcInfo, REPLICA_LABEL_PREFIX, SELECTED_NODE, Storage,

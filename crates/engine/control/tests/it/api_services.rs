@@ -3,7 +3,7 @@
 use revoada_core::Role;
 use serde_json::{Value, json};
 
-use crate::world::{ROOT_CA, Start, World, condition, member, until};
+use crate::it::world::{ROOT_CA, Start, World, condition, member, until};
 
 const SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use revoada_core::Role;
 use serde_json::{Value, json};
 
-use crate::world::{Term, World, condition, member, until};
+use crate::it::world::{Term, World, condition, member, until};
 
 const GROUP: &str = "/apis/resource.k8s.io/v1";
 const CLAIMS: &str = "/apis/resource.k8s.io/v1/namespaces/dra/resourceclaims";

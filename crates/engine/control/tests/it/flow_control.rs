@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use serde_json::{Value, json};
 
-use crate::world::{Start, World, condition, until};
+use crate::it::world::{Start, World, condition, until};
 
 const FLOW: &str = "/apis/flowcontrol.apiserver.k8s.io/v1";
 

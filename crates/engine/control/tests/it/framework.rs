@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use crate::world::{Term, World, put};
+use crate::it::world::{Term, World, put};
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -3,7 +3,7 @@
 use revoada_core::Role;
 use serde_json::{Value, json};
 
-use crate::world::{Start, World, condition, member, until};
+use crate::it::world::{Start, World, condition, member, until};
 
 fn config_map(name: &str, finalizers: &[&str]) -> Value {
     json!({

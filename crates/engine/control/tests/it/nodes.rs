@@ -7,7 +7,7 @@ use engenho_control::KubeletHealth;
 use revoada_core::Role;
 use serde_json::{Value, json};
 
-use crate::world::{Start, World, condition, member, until};
+use crate::it::world::{Start, World, condition, member, until};
 
 fn taints(node: &Value) -> Vec<String> {
     let list = node["spec"]["taints"].as_array().cloned().unwrap_or_default();

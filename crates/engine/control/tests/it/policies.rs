@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::world::{Start, World, until};
+use crate::it::world::{Start, World, until};
 
 const POLICIES: &str = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies";
 

@@ -3,7 +3,7 @@
 use revoada_core::Role;
 use serde_json::{Value, json};
 
-use crate::world::{Start, World, member, until};
+use crate::it::world::{Start, World, member, until};
 
 #[tokio::test(start_paused = true)]
 async fn pvc_is_deleted_after_its_last_pod() {

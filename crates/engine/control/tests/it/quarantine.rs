@@ -11,7 +11,7 @@ use engenho_control::runtime::{ControlError, ControllerContext, Key, Reconciler,
 use k8s_openapi::api::core::v1::ConfigMap;
 use serde_json::{Value, json};
 
-use crate::world::{Term, World, until};
+use crate::it::world::{Term, World, until};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const RECORD: &str = "/api/v1/namespaces/kube-system/configmaps/engenho-quarantine";
@@ -172,7 +172,7 @@ async fn leaders(test: &str, is_singleton: bool, lives: &[(&str, &[Option<i32>])
             let output = Command::new("sh")
                 .args(["-c", r#"ulimit -c 0; exec "$@""#, "sh"])
                 .arg(std::env::current_exe().unwrap())
-                .args(["--exact", &format!("quarantine::{test}")])
+                .args(["--exact", &format!("it::quarantine::{test}")])
                 .env(DIR, dir.path())
                 .env(END, end)
                 .output()

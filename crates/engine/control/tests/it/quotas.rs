@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use revoada_core::Role;
 use serde_json::{Value, json};
 
-use crate::world::{Start, Term, World, member, until};
+use crate::it::world::{Start, Term, World, member, until};
 
 const QUOTAS: &str = "/api/v1/namespaces/tenant/resourcequotas";
 const PODS: &str = "/api/v1/namespaces/tenant/pods";

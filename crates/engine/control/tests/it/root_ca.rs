@@ -3,7 +3,7 @@
 use revoada_core::Role;
 use serde_json::{Value, json};
 
-use crate::world::{ROOT_CA, Start, World, member, until};
+use crate::it::world::{ROOT_CA, Start, World, member, until};
 
 #[tokio::test(start_paused = true)]
 async fn root_ca_config_map_is_published_and_restored() {

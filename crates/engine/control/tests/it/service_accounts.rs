@@ -3,7 +3,7 @@
 use revoada_core::Role;
 use serde_json::{Value, json};
 
-use crate::world::{Start, World, member, until};
+use crate::it::world::{Start, World, member, until};
 
 #[tokio::test(start_paused = true)]
 async fn default_service_account_is_created_and_recreated() {

@@ -5,7 +5,7 @@ use revoada_core::Role;
 use revoada_core::consensus::ProposeError;
 use serde_json::json;
 
-use crate::world::{Start, World, condition, member, until};
+use crate::it::world::{Start, World, condition, member, until};
 
 fn config_map(name: &str) -> serde_json::Value {
     json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": name}})

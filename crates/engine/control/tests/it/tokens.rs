@@ -5,7 +5,7 @@ use http::Request;
 use revoada_core::Role;
 use serde_json::{Value, json};
 
-use crate::world::{ROOT_CA, Start, World, member, until};
+use crate::it::world::{ROOT_CA, Start, World, member, until};
 
 const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";

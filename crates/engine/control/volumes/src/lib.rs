@@ -20,6 +20,10 @@ mod step;
 pub mod storage;
 pub mod users;
 
+#[cfg(test)]
+#[path = "../tests/it/main.rs"]
+mod it;
+
 use engenho_controller_runtime::Manager;
 
 /// Adds the controllers of this crate.

@@ -16,6 +16,10 @@ mod replicas;
 mod revisions;
 mod statefulset;
 
+#[cfg(test)]
+#[path = "../tests/it/main.rs"]
+mod it;
+
 use engenho_controller_runtime::Manager;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::ReplicationController;

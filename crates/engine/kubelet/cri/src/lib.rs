@@ -15,6 +15,10 @@ mod stream;
 pub mod testing;
 pub mod v1;
 
+#[cfg(test)]
+#[path = "../tests/it/main.rs"]
+mod it;
+
 pub use client::Client;
 pub use runtime::{Duplex, Events, InfoSubject, Runtime, RuntimeError, Session, TerminalSize};
 

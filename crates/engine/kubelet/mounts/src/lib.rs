@@ -49,6 +49,10 @@ mod tree;
 mod volumes;
 mod watch_manager;
 
+#[cfg(test)]
+#[path = "../tests/it/main.rs"]
+mod it;
+
 #[allow(deprecated)]
 pub use compat::VolumesOptions;
 pub use error::{SetUpError, VolumeError, VolumeFailure};

@@ -40,6 +40,10 @@ mod seccomp;
 mod shim;
 mod spec;
 
+#[cfg(test)]
+#[path = "../tests/it/main.rs"]
+mod it;
+
 #[allow(deprecated)]
 pub use compat::Problem;
 pub use embedded::{Embedded, EmbeddedOptions, ResetError, StartError, reset};

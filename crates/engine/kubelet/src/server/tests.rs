@@ -1,6 +1,6 @@
 //! Tests of the kubelet API, against a kubelet whose containers are local processes.
 
-#[allow(dead_code)]
+#[allow(dead_code, clippy::duplicate_mod)]
 #[path = "../../tests/it/api.rs"]
 mod api;
 

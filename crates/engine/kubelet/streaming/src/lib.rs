@@ -23,6 +23,10 @@ mod status;
 mod upgrade;
 mod websocket;
 
+#[cfg(test)]
+#[path = "../tests/it/main.rs"]
+mod it;
+
 use std::fmt::{self, Display};
 use std::sync::Arc;
 use std::time::Duration;

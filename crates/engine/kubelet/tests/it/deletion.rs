@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::{Fixture, pod, until};
+use crate::it::{Fixture, pod, until};
 
 fn slow(name: &str, more: &Value) -> Value {
     let mut container = json!({"name": name, "image": "a"});

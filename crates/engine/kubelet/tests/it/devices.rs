@@ -5,7 +5,7 @@ use std::os::unix::net::UnixStream;
 use engenho_kubelet::testing::offer_device;
 use serde_json::json;
 
-use crate::{Fixture, pod, until};
+use crate::it::{Fixture, pod, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn device_is_allocated_to_one_pod_at_a_time() {

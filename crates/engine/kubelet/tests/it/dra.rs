@@ -14,7 +14,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{Request, Response, Status};
 
 use self::v1::*;
-use crate::{Fixture, pod, until};
+use crate::it::{Fixture, pod, until};
 
 mod v1 {
     #![allow(dead_code, clippy::all)]

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::{Fixture, pod, until};
+use crate::it::{Fixture, pod, until};
 
 const PODS: usize = 50;
 const IDLE: Duration = Duration::from_secs(60);

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::{Fixture, pod, until};
+use crate::it::{Fixture, pod, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pods_stop_gracefully_and_run_again_after_a_reboot() {

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::{Fixture, group_dirs, pod, until};
+use crate::it::{Fixture, group_dirs, pod, until};
 
 fn resources(memory: &str) -> Value {
     json!({"requests": {"memory": memory}, "limits": {"memory": memory}})

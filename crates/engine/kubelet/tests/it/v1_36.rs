@@ -3,7 +3,7 @@
 use engenho_features::{Features, KubernetesVersion};
 use serde_json::json;
 
-use crate::{Fixture, pod, until};
+use crate::it::{Fixture, pod, until};
 
 const FEATURES: Features = Features::for_version(KubernetesVersion::V1_36);
 

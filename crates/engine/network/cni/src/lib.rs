@@ -58,6 +58,10 @@ mod reset;
 mod settings;
 mod wireguard;
 
+#[cfg(test)]
+#[path = "../tests/it/main.rs"]
+mod it;
+
 pub use attachment::{AttachResult, Attachment, PortMapping};
 #[allow(deprecated)]
 pub use compat::{Attached, Foreign, Install, Missing, Tunnel};

@@ -19,6 +19,10 @@ mod upstream;
 mod watch;
 pub mod zone;
 
+#[cfg(test)]
+#[path = "../tests/it/main.rs"]
+mod it;
+
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;

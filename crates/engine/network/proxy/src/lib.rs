@@ -48,6 +48,10 @@ mod syncer;
 mod ticker;
 mod watch;
 
+#[cfg(test)]
+#[path = "../tests/it/main.rs"]
+mod it;
+
 #[allow(deprecated)]
 pub use compat::{Figures, ProxyOptions, TableFigures};
 pub use engenho_nft::reserved::{Destination, Holder, Reserved};

@@ -1,7 +1,6 @@
 //! Serial numbers that name the requesting member.
 
-use engenho_pki::Serial;
-use engenho_pki::{CLOCK_MIN_MS, ClientSubject, ClusterCa};
+use engenho_pki::{CLOCK_MIN_MS, ClientSubject, ClusterCa, Serial};
 
 #[test]
 fn serial_identifies_only_the_requesting_member() {

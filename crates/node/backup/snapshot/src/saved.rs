@@ -53,22 +53,3 @@ pub struct LastSnapshot {
     /// The error of the latest automatic snapshot, if it failed or cannot be opened.
     pub error: Option<String>,
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn snapshot_from_before_the_clock_was_set_back_is_not_the_newest() {
-        let order = |created_ms| {
-            let (path, bytes) = (PathBuf::new(), 0);
-            SnapshotFile {
-                path,
-                created_ms,
-                bytes,
-            }
-            .order(FUTURE_MS)
-        };
-        assert!([order(9 * FUTURE_MS), order(1), order(FUTURE_MS + 1)].is_sorted());
-    }
-}

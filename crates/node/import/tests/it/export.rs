@@ -3,7 +3,7 @@
 use engenho_import::export;
 use serde_json::Value;
 
-use crate::server::{Server, assert_fails};
+use crate::it::server::{Server, assert_fails};
 
 #[tokio::test]
 async fn failed_export_leaves_no_file_and_can_be_repeated() {

@@ -3,7 +3,7 @@
 use engenho_import::Reader;
 use serde_json::{Value, json};
 
-use crate::server::{Server, assert_fails};
+use crate::it::server::{Server, assert_fails};
 
 async fn open(server: &Server, content: &[u8]) -> anyhow::Result<Reader> {
     std::fs::write(&server.context.path, content)?;

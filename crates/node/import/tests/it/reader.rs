@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use crate::server::{Server, assert_fails, page};
+use crate::it::server::{Server, assert_fails, page};
 
 async fn secret_names(server: Server) -> anyhow::Result<Vec<String>> {
     let reader = server.reader().await;

@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use engenho_catalog::KubernetesVersion;
 use engenho_catalog::schema::Descriptions;
-use engenho_catalog::{Catalog, openapi};
+use engenho_catalog::{Catalog, KubernetesVersion, openapi};
 use engenho_metrics::resources;
 use serde_json::Value;
 

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use engenho_features::{Feature, Features, KubernetesVersion};
 use serde::Deserialize;
 
-const UPDATE_COMMAND: &str = "ENGENHO_UPDATE_REFERENCE=1 cargo test -p engenho-features --test it";
+const UPDATE_COMMAND: &str = "ENGENHO_UPDATE_REFERENCE=1 cargo test -p engenho-features";
 const TABLE_START: &str = "<!-- Generated from verdicts.toml; do not edit. -->";
 const TABLE_END: &str = "<!-- End of the generated table. -->";
 

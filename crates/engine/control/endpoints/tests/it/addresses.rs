@@ -7,7 +7,7 @@ use engenho_controller_runtime::testing::{condition, member, until};
 use revoada_core::Role;
 use serde_json::{Value, json};
 
-use crate::{list, node, patch, settled, wait_for, world};
+use crate::it::{list, node, patch, settled, wait_for, world};
 
 const RANGES: &str = "/apis/networking.k8s.io/v1/servicecidrs";
 

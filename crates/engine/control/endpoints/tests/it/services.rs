@@ -3,7 +3,7 @@
 use engenho_controller_runtime::testing::{World, until};
 use serde_json::{Value, json};
 
-use crate::{list, node, patch, pod, set_running, settled, wait_for, wait_for_event, world};
+use crate::it::{list, node, patch, pod, set_running, settled, wait_for, wait_for_event, world};
 
 const SERVICES: &str = "/api/v1/namespaces/ns/services";
 const WEB: &str = "/api/v1/namespaces/ns/services/web";

@@ -9,7 +9,7 @@ use engenho_lifecycle::{Authority, AuthorityError};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair, PKCS_ECDSA_P256_SHA256, SigningKey};
 use serde_json::{Value, json};
 
-use crate::{patch, wait_for, wait_until_idle, world};
+use crate::it::{patch, wait_for, wait_until_idle, world};
 
 const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 

@@ -3,7 +3,7 @@
 use engenho_controller_runtime::testing::World;
 use serde_json::{Value, json};
 
-use crate::{event, gone, patch, wait_for, world};
+use crate::it::{event, gone, patch, wait_for, world};
 
 const MAPS: &str = "/api/v1/namespaces/ns/configmaps";
 

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::{gone, world};
+use crate::it::{gone, world};
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
 

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use engenho_controller_runtime::testing::{World, condition, until};
 use serde_json::{Value, json};
 
-use crate::{event, gone, patch, wait_for, wait_until_idle, world};
+use crate::it::{event, gone, patch, wait_for, wait_until_idle, world};
 
 const PODS: &str = "/api/v1/namespaces/ns/pods";
 const NODES: &str = "/api/v1/nodes";

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::{gone, wait_for, world};
+use crate::it::{gone, wait_for, world};
 
 const SECRETS: &str = "/api/v1/namespaces/kube-system/secrets";
 

@@ -4,7 +4,7 @@ use engenho_controller_runtime::Client;
 use engenho_volume_api::{PATH, Volume, VolumeSpec};
 use serde_json::json;
 
-use crate::world::Cluster;
+use crate::it::world::Cluster;
 
 #[tokio::test(start_paused = true)]
 async fn node_writes_only_its_own_report_and_no_user_the_record() {

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::world::{Cluster, PODS};
+use crate::it::world::{Cluster, PODS};
 
 /// Returns a cluster whose pod `p` on n1 uses the claim `c`, and the name of its volume.
 async fn running() -> (Cluster, String) {

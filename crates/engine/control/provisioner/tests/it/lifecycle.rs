@@ -3,7 +3,7 @@
 use engenho_volume_api::{DRIVER, NodeStorage, PATH, Source, Volume, VolumeSpec};
 use serde_json::json;
 
-use crate::world::{CLAIMS, CLASSES, Cluster, PVS, size};
+use crate::it::world::{CLAIMS, CLASSES, Cluster, PVS, size};
 
 const NODES: &str = "/api/v1/nodes";
 const CAPACITIES: &str = "/apis/storage.k8s.io/v1/csistoragecapacities";

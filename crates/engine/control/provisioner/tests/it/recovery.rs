@@ -7,7 +7,7 @@ use engenho_volume_api::PATH;
 use revoada_core::Role;
 use serde_json::json;
 
-use crate::world::{CLAIMS, CLASSES, Cluster, PODS, PVS, size};
+use crate::it::world::{CLAIMS, CLASSES, Cluster, PODS, PVS, size};
 
 #[tokio::test(start_paused = true)]
 async fn restore_keeps_a_volume_that_was_being_provisioned() {

@@ -10,7 +10,7 @@ use k8s_openapi::api::resource::v1::ResourceClaim;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use crate::world::{World, node, over, pod, texts};
+use crate::it::world::{World, node, over, pod, texts};
 
 const DRIVER: &str = "gpu.test";
 

@@ -4,11 +4,11 @@ use engenho_features::{Features, KubernetesVersion};
 use engenho_scheduler::{Config, Event, ExtendedClaim, Plugin, SchedulingQueue};
 use serde_json::{Value, json};
 
-use crate::devices::{
+use crate::it::devices::{
     claim, claiming, cluster, devices, exactly, first_available, one_device, one_node, outcome, placed, refused,
     set_class, set_slice, store,
 };
-use crate::world::{World, node, numbers, pod, requesting, texts};
+use crate::it::world::{World, node, numbers, pod, requesting, texts};
 
 const V1_36: Features = Features::for_version(KubernetesVersion::V1_36);
 const NONE: &str = "cannot allocate all claims";

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::world::{World, full_pod, node, pod, requesting, texts};
+use crate::it::world::{World, full_pod, node, pod, requesting, texts};
 
 fn labels(labels: Value) -> Value {
     json!({"metadata": {"labels": labels}})
@@ -177,7 +177,7 @@ fn pods_spread_over_zones() {
             "whenUnsatisfiable": "DoNotSchedule",
             "labelSelector": {"matchLabels": {"app": "web"}},
         });
-        crate::world::over(&mut constraint, &more);
+        crate::it::world::over(&mut constraint, &more);
         web("p", json!({"topologySpreadConstraints": [constraint]}))
     };
     let gone = json!({"metadata": {"labels": {"app": "web"}, "deletionTimestamp": "2026-01-01T00:00:00Z"}});
@@ -266,7 +266,7 @@ fn affinity_reaches_other_namespaces_by_selector() {
     let term = |more: Value| {
         let mut term =
             json!({"labelSelector": {"matchLabels": {"app": "web"}}, "topologyKey": "kubernetes.io/hostname"});
-        crate::world::over(&mut term, &more);
+        crate::it::world::over(&mut term, &more);
         let near = json!({"requiredDuringSchedulingIgnoredDuringExecution": [term]});
         pod("p", json!({"affinity": {"podAffinity": near}}))
     };

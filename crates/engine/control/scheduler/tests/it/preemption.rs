@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use serde_json::{Value, json};
 
-use crate::world::{World, full_pod, node, over, pod, requesting};
+use crate::it::world::{World, full_pod, node, over, pod, requesting};
 
 /// Builds a pod with a priority and a CPU request.
 fn ranked(name: &str, priority: i32, cpu: &str, other: Value) -> Pod {

@@ -8,7 +8,7 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use proptest::prelude::*;
 use serde_json::json;
 
-use crate::world::{World, full_pod, node, requesting};
+use crate::it::world::{World, full_pod, node, requesting};
 
 #[derive(Debug, Clone)]
 struct Asked {

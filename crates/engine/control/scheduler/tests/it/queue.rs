@@ -6,7 +6,7 @@ use engenho_scheduler::{Config, Event, Plugin, QueueStats, SchedulingQueue};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
-use crate::world::{full_pod, node, pod, requesting};
+use crate::it::world::{full_pod, node, pod, requesting};
 
 fn ranked(name: &str, priority: i32) -> Arc<Pod> {
     Arc::new(pod(name, json!({"priority": priority})))

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::world::{World, full_pod, node, numbers, pod, requesting};
+use crate::it::world::{World, full_pod, node, numbers, pod, requesting};
 
 fn busy(cpu: &str, memory: &str) -> k8s_openapi::api::core::v1::Pod {
     pod(

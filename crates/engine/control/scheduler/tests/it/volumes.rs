@@ -4,7 +4,7 @@ use engenho_scheduler::{Decision, PvInfo, PvcInfo, StorageClassInfo, Volumes};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
-use crate::world::{World, node, over, pod, texts};
+use crate::it::world::{World, node, over, pod, texts};
 
 impl World {
     fn claim(mut self, name: &str, other: Value) -> Self {

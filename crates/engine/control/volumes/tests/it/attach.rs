@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::{CLAIMS, PODS, VOLUMES, claim, cluster, delete, event, node, patch, pod, wait, wait_until_idle};
+use crate::it::{CLAIMS, PODS, VOLUMES, claim, cluster, delete, event, node, patch, pod, wait, wait_until_idle};
 use engenho_controller_runtime::testing::{World, until};
 
 const ATTACHMENTS: &str = "/apis/storage.k8s.io/v1/volumeattachments";

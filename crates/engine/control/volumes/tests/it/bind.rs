@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::{CLAIMS, CLASSES, VOLUMES, claim, cluster, delete, event, patch, wait, wait_until_idle};
+use crate::it::{CLAIMS, CLASSES, VOLUMES, claim, cluster, delete, event, patch, wait, wait_until_idle};
 
 fn volume(name: &str, size: &str, policy: &str) -> serde_json::Value {
     json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name}, "spec": {

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::{CLAIMS, CLASSES, PODS, VOLUMES, cluster, delete, event, node, patch, pod, wait, wait_until_idle};
+use crate::it::{CLAIMS, CLASSES, PODS, VOLUMES, cluster, delete, event, node, patch, pod, wait, wait_until_idle};
 
 #[tokio::test(start_paused = true)]
 async fn ephemeral_volume_is_provisioned_and_deleted_with_its_claim() {
@@ -69,7 +69,7 @@ async fn ephemeral_volume_is_provisioned_and_deleted_with_its_claim() {
 async fn missing_selected_node_triggers_rescheduling() {
     let (world, running) = cluster().await;
     wait(&world, &format!("{CLASSES}/local-path"), "the first class", |_| true).await;
-    world.create(CLAIMS, crate::claim("c", Some("local-path"))).await;
+    world.create(CLAIMS, crate::it::claim("c", Some("local-path"))).await;
     event(&world, "WaitForFirstConsumer", "c").await;
     let path = format!("{CLAIMS}/c");
     let key = "volume.kubernetes.io/selected-node";
@@ -102,7 +102,7 @@ async fn k3s_class_is_served_unless_an_authorized_provisioner_is_installed() {
         "metadata": {"name": "p"}, "subjects": [{"kind": "ServiceAccount", "namespace": "default", "name": "default"}],
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"}});
     world.create(bindings, binding).await;
-    let mut claim = crate::claim("c", Some("k3s"));
+    let mut claim = crate::it::claim("c", Some("k3s"));
     claim["metadata"]["annotations"] = json!({"volume.kubernetes.io/selected-node": "n1"});
     world.create(CLAIMS, claim).await;
     event(&world, "ProvisioningDelegated", "c").await;

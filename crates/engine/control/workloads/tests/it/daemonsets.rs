@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::{PODS, list, patch, pods, ready_node, template, wait_until_idle, wait_with_kubelet, world};
+use crate::it::{PODS, list, patch, pods, ready_node, template, wait_until_idle, wait_with_kubelet, world};
 
 const PATH: &str = "/apis/apps/v1/namespaces/ns/daemonsets/log";
 

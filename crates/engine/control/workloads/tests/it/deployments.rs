@@ -3,7 +3,7 @@
 use engenho_controller_runtime::testing::{condition, until};
 use serde_json::json;
 
-use crate::{events, kubelet, list, name, patch, template, wait_until_idle, wait_with_kubelet, world};
+use crate::it::{events, kubelet, list, name, patch, template, wait_until_idle, wait_with_kubelet, world};
 
 const PATH: &str = "/apis/apps/v1/namespaces/ns/deployments/web";
 const SETS: &str = "/apis/apps/v1/namespaces/ns/replicasets";
@@ -62,7 +62,7 @@ async fn a_deployment_rolls_out_scales_and_rolls_back() {
 
     until("all old Pods to be gone", || async {
         kubelet(&world).await;
-        (list(&world, crate::PODS).await.len() == 5).then_some(())
+        (list(&world, crate::it::PODS).await.len() == 5).then_some(())
     })
     .await;
     let at = wait_until_idle(&world).await;
@@ -132,7 +132,7 @@ async fn a_large_deployment_costs_few_writes() {
         .create("/apis/apps/v1/namespaces/ns/deployments", deployment(PODS))
         .await;
     until("all Pods to be created", || async {
-        (list(&world, crate::PODS).await.len() == PODS as usize).then_some(())
+        (list(&world, crate::it::PODS).await.len() == PODS as usize).then_some(())
     })
     .await;
     wait_with_kubelet(&world, PATH, "all Pods to be available", |web| is_done(web, PODS)).await;

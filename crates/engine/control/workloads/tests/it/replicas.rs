@@ -4,7 +4,7 @@ use engenho_controller_runtime::testing::until;
 use engenho_features::{Features, KubernetesVersion};
 use serde_json::{Value, json};
 
-use crate::{PODS, events, list, name, patch, pods, template, wait_with_kubelet, world, world_with};
+use crate::it::{PODS, events, list, name, patch, pods, template, wait_with_kubelet, world, world_with};
 
 fn owner(pod: &Value) -> &Value {
     &pod["metadata"]["ownerReferences"][0]["name"]

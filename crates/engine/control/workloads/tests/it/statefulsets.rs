@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::{PODS, list, name, patch, template, wait_until_idle, wait_with_kubelet, world};
+use crate::it::{PODS, list, name, patch, template, wait_until_idle, wait_with_kubelet, world};
 
 const SETS: &str = "/apis/apps/v1/namespaces/ns/statefulsets";
 const PATH: &str = "/apis/apps/v1/namespaces/ns/statefulsets/db";

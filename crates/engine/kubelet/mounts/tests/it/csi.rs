@@ -7,7 +7,7 @@ use std::time::Duration;
 use engenho_mounts::testing::{Driver, NAME};
 use serde_json::{Value, json};
 
-use crate::{Fixture, isolated, mounts_below, pod, until};
+use crate::it::{Fixture, isolated, mounts_below, pod, until};
 
 const CSI_NODE: &str = "/apis/storage.k8s.io/v1/csinodes/n1";
 const CLAIM: &str = "/api/v1/namespaces/ns/persistentvolumeclaims/c1";

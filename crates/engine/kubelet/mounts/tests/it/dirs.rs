@@ -7,7 +7,7 @@ use std::path::Path;
 use engenho_mounts::{SubPath, VolumeError};
 use serde_json::json;
 
-use crate::{Fixture, isolated, mounts_below, pod};
+use crate::it::{Fixture, isolated, mounts_below, pod};
 
 fn mode(path: &Path) -> u32 {
     fs::metadata(path).unwrap().permissions().mode() & 0o7777

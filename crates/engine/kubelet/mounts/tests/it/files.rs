@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use crate::{Fixture, isolated, mounts_below, pod, until};
+use crate::it::{Fixture, isolated, mounts_below, pod, until};
 
 const MAP: &str = "/api/v1/namespaces/ns/configmaps/m";
 const SECRET: &str = "/api/v1/namespaces/ns/secrets/s";
@@ -64,7 +64,7 @@ fn files_are_updated_when_sources_change() {
         until("the files to change", || read(&of("map").join("a")) == "2").await;
         assert_eq!(read(&of("map").join("b")), "2");
         world.api.delete(MAP);
-        let event = tokio::time::timeout(crate::LIMIT, world.events.recv())
+        let event = tokio::time::timeout(crate::it::LIMIT, world.events.recv())
             .await
             .unwrap()
             .unwrap();
@@ -120,7 +120,7 @@ fn sources_are_awaited_at_first_and_ignored_once_the_pod_is_gone() {
         world.volumes.set_up(&other).await.unwrap();
         world.volumes.stop_refreshing("u1");
         world.api.delete(MAP);
-        let event = tokio::time::timeout(crate::LIMIT, world.events.recv()).await;
+        let event = tokio::time::timeout(crate::it::LIMIT, world.events.recv()).await;
         assert_eq!(event.unwrap().unwrap().pod.metadata.uid.as_deref(), Some("u2"));
         assert_eq!(read(&path), "1");
         for uid in ["u1", "u2"] {

@@ -8,7 +8,7 @@ use engenho_mounts::local_path::{Inventory, Restorer, VolumeState};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
 
-use crate::{Fixture, isolated, mounts_below, pod, run, until};
+use crate::it::{Fixture, isolated, mounts_below, pod, run, until};
 
 fn name(number: u8) -> String {
     format!("pvc-{number:08}-0000-0000-0000-000000000000")

@@ -25,7 +25,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::api::FakeApi;
+use crate::it::api::FakeApi;
 
 const INSIDE: &str = "ENGENHO_MOUNTS_TEST_INSIDE";
 const LIMIT: Duration = Duration::from_secs(30);

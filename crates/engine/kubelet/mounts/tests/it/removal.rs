@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 
 use engenho_mounts::Protected;
 
-use crate::{isolated, mounts_below, run};
+use crate::it::{isolated, mounts_below, run};
 
 #[test]
 fn removal_spares_mounts_symlink_targets_and_protected_paths() {

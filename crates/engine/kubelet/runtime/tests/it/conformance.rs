@@ -8,7 +8,7 @@ use engenho_cri::Runtime;
 use engenho_cri::testing::{self, Setup, image};
 use futures_util::FutureExt;
 
-use crate::setup::{BUSYBOX, Fixture};
+use crate::it::setup::{BUSYBOX, Fixture};
 
 const IMAGES: [&str; 2] = ["localhost/conformance/busybox:1", "localhost/conformance/spare:1"];
 
@@ -63,7 +63,7 @@ async fn conformance_restart() {
         return run(1, Vec::new()).await;
     }
     let alone = Command::new(std::env::current_exe().expect("a path"))
-        .args(["--exact", "conformance::conformance_restart", "--nocapture"])
+        .args(["--exact", "it::conformance::conformance_restart", "--nocapture"])
         .env("CRI_ONLY", RESTART)
         .output()
         .expect("a process");

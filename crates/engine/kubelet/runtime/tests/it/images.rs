@@ -5,7 +5,7 @@ use std::path::Path;
 use engenho_content::testing::{Access, ImageBuilder, TestRegistry};
 use engenho_cri::{Runtime, RuntimeError, v1};
 
-use crate::setup::{BUSYBOX, Fixture, Pod};
+use crate::it::setup::{BUSYBOX, Fixture, Pod};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pod_runs_an_image_from_a_private_registry() {

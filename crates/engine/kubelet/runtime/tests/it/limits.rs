@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use engenho_cri::Runtime;
 
-use crate::setup::{Fixture, Pod, until};
+use crate::it::setup::{Fixture, Pod, until};
 
 /// A fork bomb that lasts. A shell exits when a fork fails, so the usual `f() { f | f & }; f` dies out at the PID limit.
 const FORK_BOMB: &str =
@@ -18,7 +18,7 @@ async fn fork_bomb_pod_can_be_stopped() {
         return;
     };
     let parent = format!("{}/forks", fixture.cgroup);
-    let root = crate::setup::pids_tree();
+    let root = crate::it::setup::pids_tree();
     let group = format!("{root}{parent}");
     std::fs::create_dir_all(&group).expect("a group");
     // cgroup v2 only.

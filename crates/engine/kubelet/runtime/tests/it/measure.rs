@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use engenho_cri::Runtime;
 use futures_util::future::join_all;
 
-use crate::setup::{Fixture, Pod};
+use crate::it::setup::{Fixture, Pod};
 
 const ONE_BY_ONE: usize = 20;
 const AT_ONCE: usize = 30;

@@ -6,7 +6,7 @@ use std::path::Path;
 use engenho_content::testing::ImageBuilder;
 use engenho_cri::v1;
 
-use crate::setup::{BUSYBOX, Fixture, Pod};
+use crate::it::setup::{BUSYBOX, Fixture, Pod};
 
 #[tokio::test]
 async fn mounts_on_links_and_devices_work_as_with_runc() {

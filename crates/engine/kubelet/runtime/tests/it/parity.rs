@@ -7,7 +7,7 @@ use engenho_cri::Runtime;
 use engenho_cri::testing::containerd::{Containerd, PAUSE_IMAGE};
 use engenho_cri::testing::{Setup, image, parity};
 
-use crate::setup::{BUSYBOX, Fixture};
+use crate::it::setup::{BUSYBOX, Fixture};
 
 const IMAGE: &str = "docker.io/test/parity:1";
 

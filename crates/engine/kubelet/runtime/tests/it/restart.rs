@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use engenho_cri::{Runtime, v1};
 
-use crate::setup::{Dir, Fixture, Pod, TIMEOUT, is_possible, until, words};
+use crate::it::setup::{Dir, Fixture, Pod, TIMEOUT, is_possible, until, words};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_shim_stops_its_pod() {
@@ -41,7 +41,7 @@ async fn killed_shim_stops_its_pod() {
     assert_eq!(sandbox.state(), v1::PodSandboxState::SandboxNotready);
     runtime.remove_pod_sandbox(&pod.id).await.expect("removed");
     until("the container's process to exit", || async {
-        let groups = std::fs::read_dir(format!("{}{}/pods", crate::setup::pids_tree(), fixture.cgroup));
+        let groups = std::fs::read_dir(format!("{}{}/pods", crate::it::setup::pids_tree(), fixture.cgroup));
         let left = groups
             .into_iter()
             .flatten()
@@ -85,7 +85,7 @@ async fn pods_outlive_a_killed_runtime() {
         format!("/engenho-test-{}-killed", std::process::id()),
     );
     let mut process = Command::new(std::env::current_exe().expect("a path"))
-        .args(["--exact", "restart::runs_until_killed", "--ignored"])
+        .args(["--exact", "it::restart::runs_until_killed", "--ignored"])
         .env(FIXTURE_ENV, format!("{} {cgroup}", dir.path().display()))
         .stdout(Stdio::null())
         .spawn()
@@ -205,6 +205,6 @@ async fn reset_removes_all_state() {
     assert!(!run.exists());
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").expect("mounts");
     assert!(!mounts.contains(&*fixture.dir.path().to_string_lossy()), "{mounts}");
-    assert!(!Path::new(&format!("{}{}", crate::setup::pids_tree(), fixture.cgroup)).exists());
+    assert!(!Path::new(&format!("{}{}", crate::it::setup::pids_tree(), fixture.cgroup)).exists());
     engenho_runtime::reset(&kept, &run, &fixture.cgroup).expect("nothing to do");
 }

@@ -11,7 +11,7 @@ use futures_util::{FutureExt, future};
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
-use crate::setup::{BUSYBOX, Fixture, IMAGE, Pod};
+use crate::it::setup::{BUSYBOX, Fixture, IMAGE, Pod};
 
 fn serve(fixture: &Fixture, runtime: Embedded) -> Client {
     let server = CriServer::bind(fixture.dir.path()).unwrap();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use engenho_content::testing::ImageBuilder;
 use engenho_cri::{Runtime, RuntimeError, v1};
 
-use crate::setup::{Fixture, Pod, until, words};
+use crate::it::setup::{Fixture, Pod, until, words};
 
 #[tokio::test]
 async fn start_failure_is_reported_in_container_status() {

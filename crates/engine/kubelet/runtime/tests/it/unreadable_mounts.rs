@@ -9,7 +9,7 @@ use std::process::Command;
 use engenho_cri::{Runtime, v1};
 use nix::mount::{MsFlags, mount, umount};
 
-use crate::setup::{Fixture, Pod, is_possible};
+use crate::it::setup::{Fixture, Pod, is_possible};
 
 /// Marks the child process, which has a mount namespace of its own so that other tests do not see its mounts.
 const INSIDE_ENV: &str = "ENGENHO_TEST_OWN_MOUNTS";

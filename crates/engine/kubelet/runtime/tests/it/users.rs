@@ -4,7 +4,7 @@ use std::os::unix::fs::MetadataExt;
 
 use engenho_cri::{Runtime, v1};
 
-use crate::setup::{Fixture, Pod, until, words};
+use crate::it::setup::{Fixture, Pod, until, words};
 
 /// Host UID of the pod's root user.
 const ROOT: u32 = 1_000_000;

@@ -10,8 +10,8 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::{Error, Message};
 
-use crate::server::Server;
-use crate::{in_time, noise, spdy};
+use crate::it::server::Server;
+use crate::it::{in_time, noise, spdy};
 
 /// Larger than all intermediate buffers together.
 const LONG: usize = 3 * 1024 * 1024;

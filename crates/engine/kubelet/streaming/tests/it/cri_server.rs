@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Endpoint;
 
-use crate::in_time;
+use crate::it::in_time;
 
 fn endpoint(dir: &Path) -> String {
     format!("unix://{}", dir.join(CriServer::SOCKET_NAME).display())

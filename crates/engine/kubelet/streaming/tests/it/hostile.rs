@@ -6,8 +6,8 @@ use bytes::BytesMut;
 use engenho_cri::spdy::{self as frames, Encoder, Frame};
 use engenho_streaming::Limits;
 
-use crate::server::Server;
-use crate::{in_time, ports, spdy};
+use crate::it::server::Server;
+use crate::it::{in_time, ports, spdy};
 
 const EXEC: &str = "/exec?output=1&command=sleep&command=100";
 const V4: &str = "v4.channel.k8s.io";

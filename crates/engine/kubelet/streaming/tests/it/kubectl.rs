@@ -8,8 +8,8 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::process::Command;
 
-use crate::server::Server;
-use crate::{in_time, noise, ports};
+use crate::it::server::Server;
+use crate::it::{in_time, noise, ports};
 
 /// Returns a kubectl command for this server, or `None` if kubectl is not installed.
 fn kubectl(address: SocketAddr, websockets: bool) -> Option<Command> {

@@ -8,10 +8,10 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio_tungstenite::tungstenite::Message;
 
-use crate::commands::websocket;
-use crate::server::Server;
-use crate::spdy::{self, Reader, Writer};
-use crate::{in_time, noise};
+use crate::it::commands::websocket;
+use crate::it::server::Server;
+use crate::it::spdy::{self, Reader, Writer};
+use crate::it::{in_time, noise};
 
 const PROTOCOL: &str = "portforward.k8s.io";
 

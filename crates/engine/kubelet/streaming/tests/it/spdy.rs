@@ -7,7 +7,7 @@ use engenho_cri::spdy::{self, Decoder, Encoder, Frame};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
-use crate::server::Server;
+use crate::it::server::Server;
 
 pub struct Reader {
     half: OwnedReadHalf,

@@ -7,9 +7,9 @@ use std::path::Path;
 use engenho_cni::{CniInstall, ExternalCni, Network, PortMapping, Protocol};
 use serde_json::{Value, json};
 
-use crate::api::Nodes;
-use crate::node::Node;
-use crate::testbed::{Testbed, eventually};
+use crate::it::api::Nodes;
+use crate::it::node::Node;
+use crate::it::testbed::{Testbed, eventually};
 
 /// Creates a plugin that logs each invocation to a file in `log`, and runs `answer` for `ADD`.
 fn script(dir: &Path, name: &str, answer: &str) {
@@ -107,7 +107,7 @@ fn chained_plugin_runs_after_the_built_in_network_and_only_for_its_own_pods() {
     // This binary is engenho's plugin, without the lines of the test harness.
     let dir = node.dir.path().to_owned();
     let (program, tests) = (dir.join("engenho"), std::env::current_exe().unwrap());
-    let entry = "--quiet --ignored --exact plugin::entry --nocapture | sed -n '/^{/,/^}/p'";
+    let entry = "--quiet --ignored --exact it::plugin::entry --nocapture | sed -n '/^{/,/^}/p'";
     fs::write(&program, format!("#!/bin/sh\n'{}' {entry}\n", tests.display())).unwrap();
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
     script(&dir, "mesh", r#"echo '{"ips": [{"address": "10.244.1.3/32"}]}'"#);

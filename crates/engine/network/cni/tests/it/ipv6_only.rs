@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 
 use serde_json::json;
 
-use crate::api::Nodes;
-use crate::node::Node;
-use crate::node_source::start_proxy;
-use crate::proxy_api::Api;
-use crate::testbed::Testbed;
+use crate::it::api::Nodes;
+use crate::it::node::Node;
+use crate::it::node_source::start_proxy;
+use crate::it::proxy_api::Api;
+use crate::it::testbed::Testbed;
 
 #[test]
 fn pods_services_and_the_dns_address_work_without_ipv4() {

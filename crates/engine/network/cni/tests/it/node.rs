@@ -8,8 +8,8 @@ use engenho_cni::{Attachment, Error, Network, Options, PortMapping, Status};
 use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
 
-use crate::api::Nodes;
-use crate::testbed::{Netns, eventually};
+use crate::it::api::Nodes;
+use crate::it::testbed::{Netns, eventually};
 
 /// A node whose pod network watches the fake API server.
 pub struct Node {

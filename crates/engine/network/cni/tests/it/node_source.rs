@@ -11,11 +11,11 @@ use serde_json::json;
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
-use crate::api::Nodes;
-use crate::node::{Node, Pod};
-use crate::proxy_api::Api;
-use crate::testbed::{Netns, Testbed, eventually};
-use crate::wireguard::{encrypted, set_peer, turn_on, until_shown};
+use crate::it::api::Nodes;
+use crate::it::node::{Node, Pod};
+use crate::it::proxy_api::Api;
+use crate::it::testbed::{Netns, Testbed, eventually};
+use crate::it::wireguard::{encrypted, set_peer, turn_on, until_shown};
 
 /// An IPv4 and an IPv6 address.
 type DualStack = [&'static str; 2];

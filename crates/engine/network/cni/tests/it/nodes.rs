@@ -1,8 +1,8 @@
 //! Pod connectivity between nodes.
 
-use crate::api::Nodes;
-use crate::node::{Node, Pod};
-use crate::testbed::{Netns, Testbed, eventually};
+use crate::it::api::Nodes;
+use crate::it::node::{Node, Pod};
+use crate::it::testbed::{Netns, Testbed, eventually};
 
 /// Asserts that every pod reaches every other pod at each IP, without source NAT.
 fn matrix(pods: &[&Pod]) {

@@ -2,9 +2,9 @@
 
 use std::net::UdpSocket;
 
-use crate::api::Nodes;
-use crate::node::Node;
-use crate::testbed::{Netns, Testbed, eventually};
+use crate::it::api::Nodes;
+use crate::it::node::Node;
+use crate::it::testbed::{Netns, Testbed, eventually};
 
 /// Sends `count` VXLAN packets, each with an Ethernet frame of an experimental type.
 fn send(from: &Netns, source: &str, to: &str, node: &Node, count: usize) {

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::api::Nodes;
-use crate::node::Node;
-use crate::testbed::{Netns, Testbed};
+use crate::it::api::Nodes;
+use crate::it::node::Node;
+use crate::it::testbed::{Netns, Testbed};
 
 /// Entry point of the plugin: the tests below re-execute this test binary.
 #[test]
@@ -33,7 +33,7 @@ impl Runtime<'_> {
         process
             .arg(format!("--net={}", self.node.netns.path().display()))
             .arg(std::env::current_exe().unwrap())
-            .args(["--ignored", "--exact", "plugin::entry", "--nocapture"])
+            .args(["--ignored", "--exact", "it::plugin::entry", "--nocapture"])
             .env("CNI_COMMAND", command)
             .env("CNI_CONTAINERID", pod.path().file_name().unwrap())
             .env("CNI_NETNS", pod.path())

@@ -6,9 +6,9 @@ use std::time::Duration;
 use engenho_cni::{CniInstall, Options, PortMapping, Protocol, missing, reset};
 use socket2::{Domain, Socket, Type};
 
-use crate::api::Nodes;
-use crate::node::Node;
-use crate::testbed::{DEADLINE, Netns, Testbed, eventually};
+use crate::it::api::Nodes;
+use crate::it::node::Node;
+use crate::it::testbed::{DEADLINE, Netns, Testbed, eventually};
 
 const NODE: [(&str, &str, &str); 1] = [("a", "10.244.1.0/24", "192.168.9.1")];
 
@@ -63,7 +63,7 @@ fn bandwidth_annotations_limit_ingress_and_egress() {
         slow("sender", &mut testbed, "egress"),
     );
     let bytes = 1_500_000;
-    let time = |pod: &crate::node::Pod| {
+    let time = |pod: &crate::it::node::Pod| {
         a.netns.ask(&pod.addresses[0].to_string(), 80);
         a.netns.echo(pod.addresses[0], 80, bytes)
     };

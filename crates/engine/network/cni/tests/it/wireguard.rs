@@ -9,9 +9,9 @@ use boringtun::x25519::{PublicKey, StaticSecret};
 use engenho_cni::{EncryptedPeer, Encryption, Keyring, Network, Peer};
 use socket2::{Domain, Socket, Type};
 
-use crate::api::Nodes;
-use crate::node::{Node, Pod};
-use crate::testbed::{DEADLINE, Netns, Testbed, eventually};
+use crate::it::api::Nodes;
+use crate::it::node::{Node, Pod};
+use crate::it::testbed::{DEADLINE, Netns, Testbed, eventually};
 
 /// Two nodes without encryption, each with a pod.
 struct Pair {

@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio_util::sync::CancellationToken;
 
-use crate::api::Api;
+use crate::it::api::Api;
 
 /// Timeout of every wait.
 pub const DEADLINE: Duration = Duration::from_secs(30);

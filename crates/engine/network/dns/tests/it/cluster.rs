@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
-use crate::api::Api;
-use crate::client::{Server, ask_udp, asked, talk, text, wait, with_room};
+use crate::it::api::Api;
+use crate::it::client::{Server, ask_udp, asked, talk, text, wait, with_room};
 
 fn service(name: &str, address: &str) -> Value {
     let ports = json!([{"name": "http", "protocol": "TCP", "port": 80}]);

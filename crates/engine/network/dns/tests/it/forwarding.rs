@@ -11,8 +11,8 @@ use hickory_server::proto::rr::{RData, Record, RecordType};
 use serde_json::json;
 use tokio::net::UdpSocket;
 
-use crate::api::Api;
-use crate::client::{Server, text, wait};
+use crate::it::api::Api;
+use crate::it::client::{Server, text, wait};
 
 /// Starts a resolver that answers `known.example.` with this address, and counts its queries.
 async fn resolver(address: SocketAddr, knows: [u8; 4]) -> std::io::Result<(SocketAddr, Arc<AtomicUsize>)> {

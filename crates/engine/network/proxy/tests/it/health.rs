@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::netns::{Netns, eventually};
-use crate::testbed::{Testbed, service, slice};
+use crate::it::netns::{Netns, eventually};
+use crate::it::testbed::{Testbed, service, slice};
 
 fn get(from: &Netns, address: &str) -> Option<(u16, String, Value)> {
     get_path(from, address, "/")

@@ -11,8 +11,5 @@ mod size;
 mod testbed;
 // Shared with the tests of `engenho-nft`.
 #[allow(dead_code)]
-#[path = "../../../nft/tests/it/listing.rs"]
-mod listing;
-#[allow(dead_code)]
 #[path = "../../../nft/tests/it/netns.rs"]
 mod netns;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::netns::{eventually, talk};
-use crate::testbed::{Testbed, expect, expect_udp, pod, service, slice};
+use crate::it::netns::{eventually, talk};
+use crate::it::testbed::{Testbed, expect, expect_udp, pod, service, slice};
 
 fn policy(name: &str, pod: &str, spec: Value) -> Value {
     let mut all = json!({"podSelector": {"matchLabels": {"name": pod}}});

@@ -8,8 +8,8 @@ use engenho_nft::hostports::{self, HostPort};
 use engenho_proxy::{Destination, Holder, Reserved, reserve_ports};
 use serde_json::json;
 
-use crate::netns::talk_udp;
-use crate::testbed::{Testbed, expect, expect_udp, outcome, service, slice};
+use crate::it::netns::talk_udp;
+use crate::it::testbed::{Testbed, expect, expect_udp, outcome, service, slice};
 
 #[test]
 fn captured_ports_are_released_without_the_api_server() {

@@ -6,8 +6,8 @@ use std::time::Duration;
 use engenho_nft::{Batch, Chain, Expression, Field, Netlink, Register, Rule, Set, Table, steps};
 use serde_json::json;
 
-use crate::netns::talk;
-use crate::testbed::{Testbed, expect, service, slice};
+use crate::it::netns::talk;
+use crate::it::testbed::{Testbed, expect, service, slice};
 
 fn deny_a() -> serde_json::Value {
     json!({"kind": "NetworkPolicy", "metadata": {"namespace": "default", "name": "deny"},
@@ -29,7 +29,7 @@ fn rules_survive_a_restart_and_an_api_outage() {
         .b
         .run(|| TcpStream::connect_timeout(&"10.96.0.1:80".parse().unwrap(), Duration::from_secs(2)).unwrap());
     // The counter is updated after the rules are in force.
-    crate::netns::eventually(&true, || one.proxy.stats().service_table.transactions > 0);
+    crate::it::netns::eventually(&true, || one.proxy.stats().service_table.transactions > 0);
     one.stop();
     expect(&testbed.b, "10.96.0.1:80", "c 10.1.1.2");
     expect(&testbed.b, "10.1.1.1:80", "none");
@@ -59,7 +59,7 @@ fn rules_survive_a_restart_and_an_api_outage() {
     // A restart without changes needs no transaction.
     one.stop();
     let one = testbed.start("one");
-    crate::netns::eventually(&2, || one.proxy.stats().services);
+    crate::it::netns::eventually(&2, || one.proxy.stats().services);
     assert_eq!(one.proxy.stats().service_table.transactions, 0);
 }
 
@@ -145,7 +145,7 @@ fn chains_and_maps_of_an_earlier_release_are_removed() {
         let _one = testbed.start("one");
         expect(&testbed.b, "10.96.0.1:80", "c 10.1.1.2");
         let sets = || Netlink::open().unwrap().sets(&Table::inet("engenho-services")).unwrap();
-        crate::netns::eventually(&false, || {
+        crate::it::netns::eventually(&false, || {
             testbed.one.run(sets).iter().any(|set| &*set.name == "outer-ports-4")
         });
     }

@@ -8,8 +8,8 @@ use std::time::Duration;
 use serde_json::json;
 use socket2::{Domain, Protocol, Socket, Type};
 
-use crate::netns::{eventually, talk_udp};
-use crate::testbed::{Testbed, expect, expect_udp, outcome, service, slice};
+use crate::it::netns::{eventually, talk_udp};
+use crate::it::testbed::{Testbed, expect, expect_udp, outcome, service, slice};
 
 #[test]
 fn service_is_reachable_from_pods_nodes_and_outside() {
@@ -285,5 +285,5 @@ fn connection_opened_before_the_service_exists_reaches_it() {
     testbed.api.put([service("web", &["10.96.0.1"], json!({}))]);
     eventually(&true, || socket.peer_addr().is_ok());
     socket.set_nonblocking(false).unwrap();
-    assert_eq!(outcome(crate::netns::talk(&mut socket.into())), "a 10.1.1.2");
+    assert_eq!(outcome(crate::it::netns::talk(&mut socket.into())), "a 10.1.1.2");
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use foundation::Wait;
 use serde_json::{Value, json};
 
-use crate::testbed::{Running, Testbed, pod, slice};
+use crate::it::testbed::{Running, Testbed, pod, slice};
 
 const SERVICES: usize = 2000;
 const PODS: usize = 10_000;

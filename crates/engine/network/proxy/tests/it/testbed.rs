@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
-use crate::api::Api;
-use crate::netns::{Netns, eventually};
+use crate::it::api::Api;
+use crate::it::netns::{Netns, eventually};
 
 /// `10.1.1.1` and `10.1.1.2` are pods of node `one`, `10.1.2.1` is a pod of node `two`, each also as `fd01:...`. The
 /// nodes are `192.0.2.1` and `192.0.2.2`, the client `192.0.2.9`.

@@ -6,7 +6,7 @@ use engenho_import_plan::{Plan, Source, Survey, Target};
 use proptest::prelude::*;
 use serde_json::json;
 
-use crate::{check_annotations, finding, import, target};
+use super::{check_annotations, finding, import, target};
 
 #[test]
 fn resources_are_read_once_in_a_version_that_needs_no_conversion() {

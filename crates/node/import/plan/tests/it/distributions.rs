@@ -3,7 +3,7 @@
 use engenho_import_plan::Distribution;
 use serde_json::json;
 
-use crate::import;
+use super::import;
 
 #[test]
 fn k3s_components_are_replaced_and_the_users_are_kept() {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use engenho_import_plan::Export;
 use serde_json::{Value, json};
 
-use crate::{check, parse, resource, survey};
+use super::{check, parse, resource, survey};
 
 fn export(text: &str) -> (Export, BTreeMap<String, Value>) {
     let entries = parse(text);

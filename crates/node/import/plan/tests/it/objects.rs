@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::{import, target};
+use super::{import, target};
 
 pub const DEFAULTS: &str = "
 -bootstrap ClusterRole view

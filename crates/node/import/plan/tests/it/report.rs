@@ -3,7 +3,7 @@
 use engenho_import_plan::{Decision, Export, Finding, Plan, Reason, Report, Severity};
 use serde_json::{Value, json};
 
-use crate::{check_annotations, export, import, objects, parse, resource, survey, target};
+use super::{check_annotations, export, import, objects, parse, resource, survey, target};
 
 #[test]
 fn report_stops_growing_and_keeps_exact_counts() {

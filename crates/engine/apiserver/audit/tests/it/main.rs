@@ -1,0 +1,5 @@
+//! Tests of audit policies, events and the hash chain.
+
+mod chain;
+mod event;
+mod policy;

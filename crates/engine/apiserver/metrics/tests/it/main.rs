@@ -1,0 +1,5 @@
+//! Tests of the resource metrics API.
+
+mod objects;
+mod resources;
+mod usage;

@@ -1,0 +1,4 @@
+//! Tests of the types that describe snapshots.
+
+mod passphrase;
+mod saved;

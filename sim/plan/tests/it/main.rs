@@ -1,0 +1,10 @@
+//! Tests of fault plans.
+
+mod display;
+mod kind;
+mod random;
+mod relays;
+mod rng;
+mod rules;
+mod scenarios;
+mod shrink;
