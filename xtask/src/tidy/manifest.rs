@@ -1,6 +1,6 @@
 //! Rules for Cargo manifests: allowed dependencies between crates, and required settings.
 
-use std::path::Path;
+use std::path::{Component, Path, PathBuf};
 
 use super::{File, Violation};
 
@@ -79,6 +79,16 @@ const FOUNDATION: &str = "foundation";
 /// The crate that unifies features. It names indirect dependencies, which the root manifest does not list.
 const WORKSPACE_HACK: &str = "workspace-hack";
 
+/// Maximum number of test binaries. Each is linked anew, and a library's compiles that library a second time.
+const TEST_BINARIES_MAX: usize = 90;
+
+/// The root file of each kind of target that may have tests, and its section in a manifest.
+const TARGETS: [(&str, &str); 3] = [
+    ("src/lib.rs", "lib"),
+    ("src/main.rs", "[bin]"),
+    ("tests/it/main.rs", "[test]"),
+];
+
 /// Checks every manifest.
 pub(super) fn check(files: &[File]) -> Vec<Violation> {
     let manifests = files
@@ -98,7 +108,72 @@ pub(super) fn check(files: &[File]) -> Vec<Violation> {
             found.extend(check_mutations(file));
             found
         })
+        .chain(check_test_binaries(files, TEST_BINARIES_MAX))
         .collect()
+}
+
+/// Checks the number of test binaries, and that each file with tests is part of one.
+fn check_test_binaries(files: &[File], count_max: usize) -> Vec<Violation> {
+    let find = |path: PathBuf| files.iter().find(|file| file.path == path);
+    let included: Vec<PathBuf> = files.iter().flat_map(included_files).collect();
+    let mut count = 0;
+    let mut found = Vec::new();
+    for file in files
+        .iter()
+        .filter(|file| file.path.ends_with("Cargo.toml") && !file.path.starts_with(OUTSIDE))
+    {
+        let manifest = Manifest::read(file);
+        let is_off = |section, key| manifest.value(section, key).is_some_and(|entry| entry.value == "false");
+        let mut roots = Vec::new();
+        for (root, section) in TARGETS {
+            if let Some(root) = find(file.path.with_file_name(root)) {
+                let is_binary = !(is_off(section, "test") || (section == "[test]" && is_off("package", "autotests")));
+                count += usize::from(is_binary);
+                roots.push((&root.path, is_binary || included.contains(&root.path)));
+            }
+        }
+        for source in files.iter().filter(|source| !included.contains(&source.path)) {
+            let mut owners = roots
+                .iter()
+                .filter(|(root, _)| root.parent().is_some_and(|folder| source.path.starts_with(folder)))
+                .peekable();
+            let is_unused = owners.peek().is_some() && owners.all(|(_, runs)| !runs);
+            let is_test = |line: &str| line.trim() == "#[test]" || line.trim().starts_with("#[tokio::test");
+            if is_unused && let Some(at) = source.text.lines().position(is_test) {
+                found.push(Violation {
+                    path: source.path.clone(),
+                    line: at + 1,
+                    message: "no binary runs this test; see Test binaries in CONTRIBUTING.md".to_owned(),
+                });
+            }
+        }
+    }
+    if count > count_max {
+        found.push(Violation {
+            path: "Cargo.toml".into(),
+            line: 1,
+            message: format!(
+                "{count} test binaries, but the limit is {count_max}; see Test binaries in CONTRIBUTING.md"
+            ),
+        });
+    }
+    found
+}
+
+/// Returns the files that `file` includes with `#[path]`.
+fn included_files(file: &File) -> impl Iterator<Item = PathBuf> {
+    file.text.lines().filter_map(|line| {
+        let relative = line.strip_prefix("#[path = \"")?.strip_suffix("\"]")?;
+        let mut path = file.path.parent()?.to_owned();
+        for part in Path::new(relative).components() {
+            if part == Component::ParentDir {
+                path.pop();
+            } else {
+                path.push(part);
+            }
+        }
+        Some(path)
+    })
 }
 
 /// Returns the package name in a manifest and its line, or `None` if the manifest has no package.
@@ -362,6 +437,32 @@ mod tests {
             text,
         };
         check(&[file]).into_iter().map(|of| (of.line, of.message)).collect()
+    }
+
+    #[test]
+    fn surplus_binaries_and_tests_outside_a_binary_are_reported() {
+        let paths = |manifest: &str, library: &str, count_max| -> Vec<PathBuf> {
+            let files = [
+                ("a/Cargo.toml", manifest),
+                ("a/src/lib.rs", library),
+                ("a/src/unit.rs", "#[test]"),
+                ("a/tests/it/main.rs", "#[tokio::test]"),
+            ];
+            let files = files.map(|(path, text)| File {
+                path: path.into(),
+                text: text.to_owned(),
+            });
+            check_test_binaries(&files, count_max)
+                .into_iter()
+                .map(|of| of.path)
+                .collect()
+        };
+        let merged = "[package]\nautotests = false";
+        assert!(paths("", "", 2).is_empty());
+        assert_eq!(paths("", "", 1), [Path::new("Cargo.toml")]);
+        assert!(paths(merged, "#[path = \"../tests/it/main.rs\"]", 1).is_empty());
+        assert_eq!(paths(merged, "", 1), [Path::new("a/tests/it/main.rs")]);
+        assert_eq!(paths("[lib]\ntest = false", "", 1), [Path::new("a/src/unit.rs")]);
     }
 
     #[test]
