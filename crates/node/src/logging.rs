@@ -138,7 +138,7 @@ fn filter(text: &str) -> Result<EnvFilter, CommandError> {
         Ok(LevelFilter::ERROR) => format!("error,{REPORTED_BY_CALLER}"),
         // Targets match by prefix, so `engenho` covers every `engenho_*` crate.
         Ok(level) => format!(
-            "warn,openraft=error,kube_runtime=error,iroh=error,noq=error,netwatch=error,engenho={level},revoada={level},\
+            "warn,openraft=error,iroh=error,noq=error,netwatch=error,engenho={level},revoada={level},\
              foundation={level},jiff=error,{SPAN_TARGET}=off,{REPORTED_BY_CALLER}"
         ),
         Err(_) => renamed_targets::translate(text),

@@ -47,7 +47,7 @@ pub(super) fn start(deps: &KubeletDeps, client: Client, stop: CancellationToken)
     let (dir, warnings) = (deps.paths.kubelet.clone(), Arc::clone(&deps.warnings));
     let report = Box::new(move |found| warnings.set("volumes", found));
     deps.member.run(task::critical("local volume reclaimer", async move {
-        if let Err(error) = volumes::reclaim_and_report(&dir, vec![DEFAULT_ROOT.into()], client, report, stop).await {
+        if let Err(error) = volumes::run_reclaimer(&dir, vec![DEFAULT_ROOT.into()], client, report, stop).await {
             tracing::warn!(%error, "failed to reclaim the data of deleted PersistentVolumes");
         }
     }));

@@ -164,7 +164,7 @@ fn follow_cluster(deps: &KubeletDeps, network: &Network, reader: &Client, stop: 
     let (reader, ending) = (reader.clone(), stop.clone());
     let follow_nodes = move |_: Member, network: Network| {
         let (reader, ending) = (reader.clone(), ending.clone());
-        async move { network.run(reader, ending).await }
+        async move { network.run_until(reader, ending).await }
     };
     spawn_follower("overlay follower", deps, network, stop, follow_nodes);
     spawn_follower("overlay member addresses", deps, network, stop, network::follow_members);

@@ -2,12 +2,14 @@
 
 #![allow(deprecated)]
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use engenho_apimachinery::quantity::amounts::Amounts;
+use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::{PersistentVolume, Secret};
 use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
 
 use crate::{VolumeError, VolumeEvent, VolumesSetup, local_path, secret_references};
 
@@ -52,4 +54,30 @@ pub async fn replace_volume(
     journal: PathBuf,
 ) -> Result<(), VolumeError> {
     local_path::recreate_volume(&api.clone().into_client().into(), old, new, journal).await
+}
+
+#[deprecated(since = "0.3.0", note = "use `run_reclaimer`")]
+#[allow(missing_docs, clippy::missing_errors_doc)]
+pub fn reclaim(dir: &Path, client: kube::Client, stop: CancellationToken) -> BoxFuture<'_, Result<(), VolumeError>> {
+    reclaim_and_report(dir, Vec::new(), client, Box::new(drop), stop)
+}
+
+#[deprecated(since = "0.3.0", note = "use `run_reclaimer`")]
+#[allow(missing_docs, clippy::missing_errors_doc)]
+pub fn reclaim_and_report(
+    dir: &Path,
+    roots: Vec<PathBuf>,
+    client: kube::Client,
+    report: Box<dyn Fn(Vec<String>) + Send + Sync>,
+    stop: CancellationToken,
+) -> BoxFuture<'_, Result<(), VolumeError>> {
+    crate::run_reclaimer(dir, roots, client.into(), report, stop)
+}
+
+impl local_path::Restorer {
+    #[deprecated(since = "0.3.0", note = "use `on_node`")]
+    #[allow(missing_docs)]
+    pub fn new(inventory: local_path::Inventory, client: kube::Client, node_name: &str) -> Self {
+        Self::on_node(inventory, client.into(), node_name)
+    }
 }

@@ -6,7 +6,7 @@
 //! `csi/` for CSI drivers.
 //!
 //! `teardown` works only from the state on disk, so the kubelet can exit at any time. The directory layout is
-//! the upstream kubelet's. [`reclaim`] deletes the directories of removed local-path PersistentVolumes; it needs more
+//! the upstream kubelet's. [`run_reclaimer`] deletes the directories of removed local-path PersistentVolumes; it needs more
 //! permissions than a node has.
 //!
 //! Requires Linux 5.6 or later, and root.
@@ -54,13 +54,13 @@ mod watch_manager;
 mod it;
 
 #[allow(deprecated)]
-pub use compat::VolumesOptions;
+pub use compat::{VolumesOptions, reclaim, reclaim_and_report};
 pub use error::{SetUpError, VolumeError, VolumeFailure};
 pub use options::{VolumeEvent, VolumesSetup};
 pub use os::awaited;
 pub use plugins::{PluginHandler, PluginInfo};
 pub use pod_volumes::{HostVolume, PodVolumes, VolumeStats};
-pub use reclaim::{reclaim, reclaim_and_report};
+pub use reclaim::run_reclaimer;
 pub use sub_path::SubPath;
 pub use teardown::reset;
 pub use tree::Protected;

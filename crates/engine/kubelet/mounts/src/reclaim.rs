@@ -175,32 +175,12 @@ fn scan(records: &Records, roots: &[PathBuf], mounts: &[Mount]) -> BTreeSet<Stri
 /// The client must be allowed to watch PersistentVolumes. A node's own credentials can read a PV only while one of its
 /// pods uses it.
 ///
-/// # Errors
-/// The record directory cannot be created.
-pub fn reclaim(
-    dir: &Path,
-    client: impl Into<Client>,
-    stop: CancellationToken,
-) -> BoxFuture<'_, Result<(), VolumeError>> {
-    reclaim_and_report(dir, Vec::new(), client, Box::new(drop), stop)
-}
-
-/// Like [`reclaim`], and passes the current warnings about orphaned and missing data to `report`. `roots` are
-/// directories to search for volumes that have no record.
+/// `report` gets the current warnings about orphaned and missing data. `roots` are directories to search for volumes
+/// that have no record.
 ///
 /// # Errors
-/// As [`reclaim`].
-pub fn reclaim_and_report(
-    dir: &Path,
-    roots: Vec<PathBuf>,
-    client: impl Into<Client>,
-    report: Box<dyn Fn(Vec<String>) + Send + Sync>,
-    stop: CancellationToken,
-) -> BoxFuture<'_, Result<(), VolumeError>> {
-    run(dir, roots, client.into(), report, stop)
-}
-
-fn run(
+/// The record directory cannot be created.
+pub fn run_reclaimer(
     dir: &Path,
     roots: Vec<PathBuf>,
     client: Client,

@@ -1,4 +1,7 @@
-//! Deprecated aliases of renamed public items.
+//! Deprecated forms of renamed and replaced public items.
+
+use futures_util::future::BoxFuture;
+use tokio_util::sync::CancellationToken;
 
 #[deprecated(since = "0.2.0", note = "renamed to `AttachResult`")]
 pub type Attached = crate::AttachResult;
@@ -10,3 +13,10 @@ pub type Install = crate::CniInstall;
 pub type Missing = crate::MissingPrerequisite;
 #[deprecated(since = "0.2.0", note = "renamed to `VxlanOptions`")]
 pub type Tunnel = crate::VxlanOptions;
+
+impl crate::Network {
+    #[deprecated(since = "0.3.0", note = "use `run_until`")]
+    pub fn run(&self, client: kube::Client, cancel: CancellationToken) -> BoxFuture<'_, ()> {
+        self.run_until(client.into(), cancel)
+    }
+}

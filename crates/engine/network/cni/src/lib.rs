@@ -21,7 +21,7 @@
 //! | execution of external CNI plugins instead of the built-in network | `external/` |
 //! | netlink, network namespaces, sysctls | `kernel/` |
 //!
-//! The daemon calls [`Network::open`] at startup, before it syncs pods; [`Network::run`] as soon as it has an API
+//! The daemon calls [`Network::open`] at startup, before it syncs pods; [`Network::run_until`] as soon as it has an API
 //! client; [`Network::attach`] and [`Network::detach`] for each pod; and [`reset`] when the node is removed
 //! permanently. Pod interfaces and routes keep working while the daemon is down.
 

@@ -84,7 +84,7 @@ struct Inner {
 
 impl Network {
     /// Opens this node's pod network. Pods can be attached at once if a pod CIDR was saved by an earlier run, otherwise
-    /// after [`Network::run`] has received one.
+    /// after [`Network::run_until`] has received one.
     ///
     /// # Errors
     /// An option is invalid, or the state directory cannot be used.
@@ -226,7 +226,7 @@ impl Network {
     }
 
     /// Sets the additional host addresses for node-local services such as cluster DNS. Only the host and its pods can
-    /// reach them. An empty list removes their interface. [`Network::run`] restores addresses that another program
+    /// reach them. An empty list removes their interface. [`Network::run_until`] restores addresses that another program
     /// removes.
     ///
     /// # Errors
@@ -288,11 +288,7 @@ impl Network {
     ///
     /// The client must be allowed to list and watch all Nodes, like the role `system:node-proxier`. A kubelet's client
     /// sees only its own Node.
-    pub fn run(&self, client: impl Into<Client>, cancel: CancellationToken) -> BoxFuture<'_, ()> {
-        self.run_until(client.into(), cancel)
-    }
-
-    fn run_until(&self, client: Client, cancel: CancellationToken) -> BoxFuture<'_, ()> {
+    pub fn run_until(&self, client: Client, cancel: CancellationToken) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let run = async {
                 match &self.inner.plugins {

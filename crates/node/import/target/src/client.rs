@@ -44,7 +44,7 @@ pub struct Client(engenho_client::Client);
 
 impl Client {
     /// Wraps a cluster administrator's client of any member.
-    pub fn new(client: impl Into<engenho_client::Client>) -> Self {
+    pub fn new(client: kube::Client) -> Self {
         Self(client.into())
     }
 

@@ -90,10 +90,10 @@ pub struct Restorer {
 
 impl Restorer {
     /// `client` must be allowed to write PersistentVolumes and claims.
-    pub fn new(inventory: Inventory, client: impl Into<Client>, node_name: &str) -> Self {
+    pub fn on_node(inventory: Inventory, client: Client, node_name: &str) -> Self {
         Self {
             inventory,
-            client: client.into(),
+            client,
             node_name: node_name.to_owned(),
         }
     }

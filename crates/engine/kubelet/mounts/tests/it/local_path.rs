@@ -77,7 +77,7 @@ impl Fixture {
         let term = json!({"matchExpressions": [{"key": key, "operator": "In", "values": [host]}]});
         volume["spec"]["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": [term]}});
         self.api.put(&api_path(number), volume);
-        Restorer::new(self.inventory(), self.api.client(), "n1")
+        Restorer::on_node(self.inventory(), self.api.client().into(), "n1")
     }
 
     async fn until_warnings(&self, count: usize) -> Vec<String> {

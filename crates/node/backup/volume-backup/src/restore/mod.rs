@@ -104,7 +104,7 @@ impl Recovery {
     ) -> Result<Self> {
         let client = Client::from(kube::Client::try_from(kubeconfig.load().await?)?);
         let recovery = Self {
-            restorer: Restorer::new(inventory.clone(), client.clone(), node),
+            restorer: Restorer::on_node(inventory.clone(), client.clone(), node),
             client,
             node: node.to_owned(),
             inventory,

@@ -90,7 +90,7 @@ mod tests {
         let inventory = Inventory::new(home, home);
         let repository = Repository::open_or_create(Location::Directory(home.join("repository")), "secret");
         let recovery = Recovery {
-            restorer: Restorer::new(inventory.clone(), client.clone(), "n1"),
+            restorer: Restorer::on_node(inventory.clone(), client.clone(), "n1"),
             client,
             node: "n1".into(),
             inventory,
