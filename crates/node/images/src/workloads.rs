@@ -5,19 +5,30 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
 use engenho_apiserver::{Identity, roles};
-use engenho_client::{Client, Kind};
+use engenho_client::read_body;
 use engenho_content::{Images, Workloads};
 use engenho_member::api::ApiRouter;
 use futures_util::future::BoxFuture;
-use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
-use k8s_openapi::api::batch::v1::{CronJob, Job};
-use k8s_openapi::api::core::v1::{Pod, PodSpec, ReplicationController};
 use revoada::Member;
+use serde::Deserialize;
 use tokio::time::timeout;
 
-const PAGE_OBJECTS: u32 = 32;
+const COLLECTIONS: [&str; 8] = [
+    "/apis/apps/v1/deployments",
+    "/apis/apps/v1/statefulsets",
+    "/apis/apps/v1/daemonsets",
+    "/apis/apps/v1/replicasets",
+    "/apis/batch/v1/cronjobs",
+    "/apis/batch/v1/jobs",
+    "/api/v1/replicationcontrollers",
+    "/api/v1/pods",
+];
+const PAGE_OBJECTS: usize = 32;
+/// Enough for a page of objects of the maximum size.
+const PAGE_BYTES_MAX: usize = PAGE_OBJECTS * (3 << 20);
 const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 const LIST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time for which a result is reused, so that one run of garbage collection lists once.
@@ -45,30 +56,45 @@ impl ClusterWorkloads {
     async fn list(&self, images: &Images) -> Result<BTreeSet<String>> {
         let router = self.router.get().and_then(Weak::upgrade);
         let router = router.context("the API is not available yet")?;
-        let client = router.client(Identity {
+        let mut references = BTreeSet::new();
+        for collection in COLLECTIONS {
+            let mut token = String::new();
+            loop {
+                let page = timeout(PAGE_TIMEOUT, self.page(&router, collection, &token)).await;
+                let page = page.unwrap_or_else(|late| Err(late.into()));
+                let page = page.with_context(|| format!("failed to list {collection}"))?;
+                let mut named = BTreeSet::new();
+                page.items
+                    .into_iter()
+                    .flatten()
+                    .for_each(|item| item.collect(&mut named));
+                references.extend(named.into_iter().filter(|text| images.find_named(text).is_some()));
+                token = page.metadata.r#continue.unwrap_or_default();
+                if token.is_empty() {
+                    break;
+                }
+            }
+        }
+        Ok(references)
+    }
+
+    async fn page(&self, router: &Arc<ApiRouter>, collection: &str, token: &str) -> Result<Page> {
+        let token: String = form_urlencoded::byte_serialize(token.as_bytes()).collect();
+        let request = http::Request::get(format!("{collection}?limit={PAGE_OBJECTS}&continue={token}"));
+        let request = request
+            .header(http::header::ACCEPT, "application/json")
+            .body(Bytes::new())?;
+        let reader = Identity {
             user: roles::NETWORK.into(),
             // Below this format level, the leader may not have created the role.
             groups: Vec::from_iter((!self.member.records_access()).then(|| "system:masters".into())),
             ..Identity::default()
-        });
-        let mut scan = Scan {
-            client,
-            images,
-            references: BTreeSet::new(),
         };
-        scan.add(of_deployment).await?;
-        scan.add(|set: &StatefulSet| set.spec.as_ref()?.template.spec.as_ref())
-            .await?;
-        scan.add(|set: &DaemonSet| set.spec.as_ref()?.template.spec.as_ref())
-            .await?;
-        scan.add(|set: &ReplicaSet| set.spec.as_ref()?.template.as_ref()?.spec.as_ref())
-            .await?;
-        scan.add(of_cron_job).await?;
-        scan.add(of_job).await?;
-        scan.add(|set: &ReplicationController| set.spec.as_ref()?.template.as_ref()?.spec.as_ref())
-            .await?;
-        scan.add(of_pod).await?;
-        Ok(scan.references)
+        let client = Arc::clone(router).client(reader);
+        let response = client.send(request).await?;
+        ensure!(response.status().is_success(), "status {}", response.status());
+        let content = read_body(response.into_body(), PAGE_BYTES_MAX).await?;
+        Ok(serde_json::from_slice(&content)?)
     }
 }
 
@@ -90,71 +116,85 @@ impl Workloads for ClusterWorkloads {
     }
 }
 
-/// The references to stored images that were found so far.
-struct Scan<'a> {
-    client: Client,
-    images: &'a Images,
-    references: BTreeSet<String>,
+#[derive(Deserialize)]
+struct Page {
+    metadata: ListMeta,
+    items: Option<Vec<Object>>,
 }
 
-impl Scan<'_> {
-    /// Adds the references of all objects of one kind.
-    async fn add<T: Kind>(&mut self, pod_spec: fn(&T) -> Option<&PodSpec>) -> Result<()> {
-        let objects = self.client.all::<T>();
-        let mut next = Some(String::new());
-        while let Some(token) = next {
-            let failed = || format!("failed to list {}", T::URL_PATH_SEGMENT);
-            let listed = timeout(PAGE_TIMEOUT, objects.page(PAGE_OBJECTS, &token)).await;
-            let page;
-            (page, next) = listed.with_context(failed)?.with_context(failed)?;
-            self.add_specs(&Vec::from_iter(page.iter().filter_map(pod_spec)));
+#[derive(Deserialize)]
+struct ListMeta {
+    r#continue: Option<String>,
+}
+
+/// A pod, a workload or a template, reduced to the fields that lead to images. A page of whole typed objects can
+/// exceed a small member's memory.
+#[derive(Deserialize)]
+struct Object {
+    spec: Option<Spec>,
+    status: Option<Status>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Spec {
+    template: Option<Box<Object>>,
+    job_template: Option<Box<Object>>,
+    containers: Option<Vec<Container>>,
+    init_containers: Option<Vec<Container>>,
+    ephemeral_containers: Option<Vec<Container>>,
+    volumes: Option<Vec<Volume>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Status {
+    phase: Option<String>,
+    completion_time: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Container {
+    image: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Volume {
+    image: Option<ImageVolume>,
+}
+
+#[derive(Deserialize)]
+struct ImageVolume {
+    reference: Option<String>,
+}
+
+impl Object {
+    /// Adds the object's images, unless it is a finished Pod or a completed Job.
+    fn collect(self, into: &mut BTreeSet<String>) {
+        let is_finished = self.status.is_some_and(|status| {
+            status.completion_time.is_some() || matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"))
+        });
+        let Some(spec) = self.spec.filter(|_| !is_finished) else {
+            return;
+        };
+        let containers = [spec.containers, spec.init_containers, spec.ephemeral_containers];
+        into.extend(
+            containers
+                .into_iter()
+                .flatten()
+                .flatten()
+                .filter_map(|container| container.image),
+        );
+        into.extend(
+            spec.volumes
+                .into_iter()
+                .flatten()
+                .filter_map(|volume| volume.image?.reference),
+        );
+        for template in [spec.template, spec.job_template].into_iter().flatten() {
+            template.collect(into);
         }
-        Ok(())
     }
-
-    fn add_specs(&mut self, specs: &[&PodSpec]) {
-        let mut named = BTreeSet::new();
-        named.extend(specs.iter().copied().flat_map(images_of));
-        named.retain(|text| self.images.find_named(text).is_some());
-        self.references.extend(named.into_iter().cloned());
-    }
-}
-
-fn images_of(spec: &PodSpec) -> impl Iterator<Item = &String> {
-    let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
-    let ephemeral = spec.ephemeral_containers.iter().flatten();
-    let volumes = spec.volumes.iter().flatten();
-    containers
-        .flat_map(|container| &container.image)
-        .chain(ephemeral.flat_map(|container| &container.image))
-        .chain(volumes.filter_map(|volume| volume.image.as_ref()?.reference.as_ref()))
-}
-
-fn of_deployment(deployment: &Deployment) -> Option<&PodSpec> {
-    deployment.spec.as_ref()?.template.spec.as_ref()
-}
-
-fn of_cron_job(job: &CronJob) -> Option<&PodSpec> {
-    job.spec.job_template.spec.as_ref()?.template.spec.as_ref()
-}
-
-/// Returns `None` for a completed Job.
-fn of_job(job: &Job) -> Option<&PodSpec> {
-    let completed = job.status.as_ref().and_then(|status| status.completion_time.as_ref());
-    job.spec
-        .as_ref()
-        .filter(|_| completed.is_none())?
-        .template
-        .spec
-        .as_ref()
-}
-
-/// Returns `None` for a finished Pod.
-fn of_pod(pod: &Pod) -> Option<&PodSpec> {
-    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-    pod.spec
-        .as_ref()
-        .filter(|_| !matches!(phase, Some("Succeeded" | "Failed")))
 }
 
 #[cfg(test)]
@@ -162,11 +202,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-
-    fn named<T: Kind>(pod_spec: fn(&T) -> Option<&PodSpec>, object: &serde_json::Value) -> Vec<String> {
-        let object = T::from_json(object.to_string().as_bytes()).unwrap();
-        pod_spec(&object).into_iter().flat_map(images_of).cloned().collect()
-    }
 
     #[test]
     fn images_are_found_in_every_kind_of_template() {
@@ -179,13 +214,10 @@ mod tests {
             {"spec": pod("finished-pod"), "status": {"phase": "Succeeded"}},
             {"spec": {"template": {"spec": pod("finished-job")}}, "status": {"completionTime": "2025-01-01T00:00:00Z"}},
         ]);
-        let found = [
-            named(of_deployment, &items[0]),
-            named(of_cron_job, &items[1]),
-            named(of_pod, &items[2]),
-            named(of_pod, &items[3]),
-            named(of_job, &items[4]),
-        ];
-        assert_eq!(found.concat(), ["scaled-to-zero", "nightly", "init", "volume"]);
+        let mut found = BTreeSet::new();
+        for item in serde_json::from_value::<Vec<Object>>(items).unwrap() {
+            item.collect(&mut found);
+        }
+        assert_eq!(Vec::from_iter(found), ["init", "nightly", "scaled-to-zero", "volume"]);
     }
 }
