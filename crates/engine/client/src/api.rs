@@ -4,7 +4,7 @@ use bytes::Bytes;
 use engenho_typed::{Kind, ObjectMeta};
 use http::Method;
 use k8s_openapi::Resource;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, Preconditions};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::DeleteOptions;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -129,11 +129,6 @@ impl<T> Api<T> {
         }
     }
 
-    /// Reads an object, and decodes only its metadata.
-    pub async fn get_metadata(&self, name: &str) -> Result<ObjectMeta> {
-        engenho_typed::metadata(&self.collection.get(name).await?).map_err(Error::Decode)
-    }
-
     /// Lists objects. Fails if one cannot be decoded, so that the caller does not take it for absent.
     pub async fn list(&self, selector: &Selector) -> Result<Vec<T>> {
         read_all(&self.collection.list(selector, &[]).await?.items, self.decode)
@@ -155,16 +150,10 @@ impl<T> Api<T> {
         read_all(&page.items, engenho_typed::metadata)
     }
 
-    /// Lists at most `limit` objects from the continue token on, which is empty at first. Also returns the next token,
-    /// unless the list is complete.
-    pub async fn page(&self, limit: u32, token: &str) -> Result<(Vec<T>, Option<String>)> {
-        let (items, next) = self.collection.page(limit, token).await?;
-        Ok((read_all(&items, self.decode)?, next))
-    }
-
-    /// Like [`page`](Self::page), but decodes only the metadata.
+    /// Lists the metadata of at most `limit` objects from the continue token on, which is empty at first. Also returns
+    /// the next token, unless the list is complete.
     pub async fn metadata_page(&self, limit: u32, token: &str) -> Result<(Vec<ObjectMeta>, Option<String>)> {
-        let (items, next) = self.collection.page(limit, token).await?;
+        let (items, next) = self.collection.metadata_page(limit, token).await?;
         Ok((read_all(&items, engenho_typed::metadata)?, next))
     }
 
@@ -210,18 +199,6 @@ impl<T> Api<T> {
     /// Deletes an object. NotFound is an error.
     pub async fn delete(&self, name: &str, options: &DeleteOptions) -> Result<()> {
         self.collection.delete(name, options).await.map(drop)
-    }
-
-    /// Deletes an object with a UID precondition. NotFound is an error.
-    pub async fn delete_uid(&self, name: &str, uid: &str) -> Result<()> {
-        let options = DeleteOptions {
-            preconditions: Some(Preconditions {
-                uid: Some(uid.to_owned()),
-                resource_version: None,
-            }),
-            ..DeleteOptions::default()
-        };
-        self.delete(name, &options).await
     }
 
     /// Deletes the selected objects.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http::{Method, header};
+use http::{HeaderValue, Method, Request, header};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, ListMeta};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
@@ -11,6 +11,7 @@ use serde_json::value::RawValue;
 use crate::client::{Client, Payload, build};
 use crate::error::{Error, Result};
 
+const METADATA_LIST: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
 const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b':');
 /// Text in the `Warning` header of a response from a replica that could not confirm that it is current.
 const STALE_READ: &str = "stale read:";
@@ -136,15 +137,23 @@ impl Collection {
         Box::pin(async move { self.client.request(method, &path?, payload).await })
     }
 
-    /// Returns the items of one page, and the continue token of the next.
-    pub async fn page(&self, limit: u32, token: &str) -> Result<(Vec<Bytes>, Option<String>)> {
+    /// Returns one page of PartialObjectMetadata, and the continue token of the next.
+    pub async fn metadata_page(&self, limit: u32, token: &str) -> Result<(Vec<Bytes>, Option<String>)> {
         let limit = limit.to_string();
         let parameters = [("limit", limit.as_str()), ("continue", token)];
-        let page = self.list(&Selector::all(), &parameters).await?;
+        let mut request = build(Method::GET, &self.query(&Selector::all(), &parameters), None)?;
+        request
+            .headers_mut()
+            .insert(header::ACCEPT, HeaderValue::from_static(METADATA_LIST));
+        let page = self.read_page(Ok(request)).await?;
         Ok((page.items, page.metadata.continue_.filter(|next| !next.is_empty())))
     }
 
     pub fn list(&self, selector: &Selector, parameters: &[(&str, &str)]) -> BoxFuture<'_, Result<Page>> {
+        self.read_page(build(Method::GET, &self.query(selector, parameters), None))
+    }
+
+    fn read_page(&self, request: Result<Request<Bytes>>) -> BoxFuture<'_, Result<Page>> {
         #[derive(Deserialize)]
         struct List<'a> {
             #[serde(default)]
@@ -153,7 +162,6 @@ impl Collection {
             #[serde(borrow, deserialize_with = "Option::deserialize")]
             items: Option<Vec<&'a RawValue>>,
         }
-        let request = build(Method::GET, &self.query(selector, parameters), None);
         Box::pin(async move {
             let (head, body) = self.client.exchange(request?).await?.into_parts();
             let list: List<'_> = serde_json::from_slice(&body).map_err(Error::Decode)?;

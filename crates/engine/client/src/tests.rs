@@ -163,13 +163,22 @@ async fn requests_have_the_path_and_content_type_of_their_verb() {
         "PATCH /api/v1/namespaces/n/pods/a/status?fieldManager=m&force=true application/apply-patch+yaml"
     );
     for name in ["", ".", ".."] {
-        assert!(matches!(pods.delete_uid(name, "u").await, Err(Error::Request(_))));
+        assert!(matches!(
+            pods.delete(name, &DeleteOptions::default()).await,
+            Err(Error::Request(_))
+        ));
     }
 }
 
 #[tokio::test]
 async fn pages_follow_their_continue_tokens() {
     let client = Client::new(|request: Request<Bytes>| async move {
+        assert!(
+            request.headers()["accept"]
+                .to_str()
+                .unwrap()
+                .contains("as=PartialObjectMetadataList")
+        );
         let body = match request.uri().query().unwrap() {
             "limit=1&continue=" => page(&[object("a", 1)], 2, "x+"),
             "limit=1&continue=x%2B" => page(&[undecodable("b", 2)], 2, ""),
@@ -178,9 +187,8 @@ async fn pages_follow_their_continue_tokens() {
         status(200).body(Full::new(Bytes::from(body.to_string())))
     });
     let maps = client.all::<ConfigMap>();
-    let (first, token) = maps.page(1, "").await.unwrap();
-    assert_eq!((&*describe(&first[0]), token.as_deref()), ("a1", Some("x+")));
-    assert!(matches!(maps.page(1, "x+").await, Err(Error::Decode(_))));
+    let (first, token) = maps.metadata_page(1, "").await.unwrap();
+    assert_eq!((first[0].name.as_deref(), token.as_deref()), (Some("a"), Some("x+")));
     let (last, token) = maps.metadata_page(1, "x+").await.unwrap();
     assert_eq!((last[0].name.as_deref(), token), (Some("b"), None));
 }

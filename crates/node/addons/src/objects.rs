@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use anyhow::{Context, Result, anyhow};
 use engenho_apimachinery::json::{items, text};
 use engenho_client::{Api, Client, DeleteOptions, Error, Payload, Preconditions};
-use http::{HeaderValue, Method, header};
+use http::Method;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::APIResourceList;
 use kube::core::{ApiResource, DynamicObject, GroupVersionKind, Resource, Status};
@@ -17,24 +17,12 @@ use crate::refusal;
 
 pub const FIELD_MANAGER: &str = "engenho-addons";
 const PAGE_OBJECTS: u32 = 100;
-const METADATA_LIST: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
 
 /// The resource of each kind that was looked up, and whether it is namespaced.
 pub type Discovered = HashMap<GroupVersionKind, Option<(ApiResource, bool)>>;
 
 fn collection(client: &Client, entry: &Entry) -> Api<Value> {
     client.dynamic(&DynamicObject::url_path(&entry.resource, entry.namespace.as_deref()))
-}
-
-/// Returns a client whose lists hold only metadata. A page of whole objects can exceed a small member's memory.
-fn metadata_only(client: &Client) -> Client {
-    let client = client.clone();
-    Client::new(move |mut request: http::Request<_>| {
-        let accept = HeaderValue::from_static(METADATA_LIST);
-        request.headers_mut().insert(header::ACCEPT, accept);
-        let client = client.clone();
-        async move { client.send(request).await }
-    })
 }
 
 fn without_values(error: Error) -> anyhow::Error {
@@ -102,8 +90,7 @@ pub async fn has_finalized_resources(client: &Client, definition: &Value) -> Res
         text(&version["name"]),
         text(&spec["names"]["plural"])
     );
-    let resources = metadata_only(client).dynamic(&path);
-    match resources.metadata_page(PAGE_OBJECTS, "").await {
+    match client.dynamic(&path).metadata_page(PAGE_OBJECTS, "").await {
         Ok((page, next)) => {
             let mut finalizers = page.iter().flat_map(|metadata| metadata.finalizers.iter().flatten());
             Ok(next.is_some() || finalizers.next().is_some())
@@ -136,7 +123,7 @@ pub async fn delete(client: &Client, entry: &Entry) -> Result<bool> {
 
 /// Returns the UIDs of the owners of all PersistentVolumeClaims.
 pub async fn claim_owners(client: &Client) -> Result<BTreeSet<String>> {
-    let claims: Api<PersistentVolumeClaim> = metadata_only(client).all();
+    let claims: Api<PersistentVolumeClaim> = client.all();
     let mut owners = BTreeSet::new();
     let mut next = Some(String::new());
     while let Some(token) = next {
