@@ -5,7 +5,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use crate::{ImageStoreLookup, Kubelet, KubeletError, KubeletSetup, Tuning};
+use crate::{KubeletSetup, Tuning};
 
 /// The first fields of [`KubeletSetup`], with kube's client.
 #[deprecated(since = "0.3.0", note = "use `KubeletSetup`")]
@@ -29,20 +29,6 @@ impl From<KubeletOptions> for KubeletSetup {
             tuning: old.tuning,
             ..Self::new(old.client, old.runtime, old.settings, old.dir, old.stop)
         }
-    }
-}
-
-impl Kubelet {
-    #[deprecated(since = "0.3.0", note = "set `KubeletSetup::image_store`, and call `Kubelet::start`")]
-    #[allow(missing_docs, clippy::missing_errors_doc)]
-    pub fn start_with_image_store(
-        options: KubeletOptions,
-        image_store: ImageStoreLookup,
-    ) -> Result<Self, KubeletError> {
-        Self::start(KubeletSetup {
-            image_store,
-            ..options.into()
-        })
     }
 }
 
