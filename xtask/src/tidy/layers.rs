@@ -21,7 +21,9 @@ const RULES: [Rule; 5] = [
     },
     Rule {
         is_broken: |_, code| {
-            code.contains("kube::runtime") || (code.contains("kube::") && source::has_word(code, "Api", ""))
+            let imports = |name| code.contains("use kube::") && source::has_word(code, name, "");
+            let names = |path| source::has_word(code, path, "");
+            imports("Api") || imports("runtime") || names("kube::Api") || names("kube::runtime")
         },
         // A released signature.
         exempt: &["crates/engine/kubelet/mounts/src/compat.rs"],
@@ -127,7 +129,7 @@ mod tests {
 
     #[test]
     fn exemption_covers_only_its_own_rule() {
-        let text = "reqwest::Client::builder();\nuse kube::Api;\nuse kube::api::ApiResource;\n";
+        let text = "reqwest::Client::builder();\nuse kube::Api;\nuse kube::api::ApiResource;\nApi(kube::Client),\n";
         assert_eq!(lines("crates/engine/http/src/client.rs", text), [2]);
     }
 }

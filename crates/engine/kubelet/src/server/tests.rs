@@ -142,7 +142,7 @@ impl Fixture {
         };
         let stop = CancellationToken::new();
         #[allow(deprecated)]
-        let kubelet = Kubelet::start(crate::KubeletOptions {
+        let kubelet = Kubelet::start(crate::compat::KubeletOptions {
             client: client(&api, &reviews),
             runtime: Local::new(),
             settings,
