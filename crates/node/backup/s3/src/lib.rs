@@ -89,6 +89,8 @@ pub struct Bucket {
     /// Empty, or ends with a slash.
     folder: String,
     settings: Settings,
+    /// The unusable variables, as a clause for errors, because the command line shows no log. Usually empty.
+    ignored: String,
     client: Client,
 }
 
@@ -120,13 +122,18 @@ impl Bucket {
     }
 
     fn with_settings(bucket: &str, folder: &str, settings: Settings) -> Result<Self> {
+        let mut ignored = String::new();
         // The variable may be meant for another program, so it must not keep a member from starting.
         let trust = Trust::host_and_file(settings.ca_bundle.as_deref().map(Path::new)).unwrap_or_else(|error| {
             tracing::warn!(%error, "failed to load AWS_CA_BUNDLE");
+            ignored = format!(", without AWS_CA_BUNDLE ({error})");
             Trust::HostAnd(Vec::new())
         });
         let mut options = Options::new(trust);
         options.stall_timeout = STALL_TIMEOUT;
+        if let Err(error) = options.proxies.check() {
+            ignored += &format!(", without a proxy ({error})");
+        }
         Ok(Self {
             bucket: settings.bucket(bucket, &settings.region, false)?,
             confirmed: Mutex::default(),
@@ -136,6 +143,7 @@ impl Bucket {
                 format!("{folder}/")
             },
             settings,
+            ignored,
             client: options.client()?,
         })
     }
@@ -375,9 +383,10 @@ impl Bucket {
             let pause = retry::pause(&BACKOFF, attempt, attempts, asked);
             let Some(pause) = pause.filter(|pause| paused + *pause <= PAUSES_MAX) else {
                 let server = bucket.base_url().origin().ascii_serialization();
+                let ignored = &self.ignored;
                 return failure.map(Err).map_err(|error| match REMEDIES.describe_tls(&error) {
-                    Some(described) => anyhow!("{failed} at {server}: {described}"),
-                    None => anyhow!(error).context(format!("{failed}: check that {server} can be reached")),
+                    Some(described) => anyhow!("{failed} at {server}{ignored}: {described}"),
+                    None => anyhow!(error).context(format!("{failed}{ignored}: check that {server} can be reached")),
                 });
             };
             (attempt, paused) = (attempt + 1, paused + pause);

@@ -164,7 +164,14 @@ async fn self_signed_server_needs_the_ca_bundle_and_is_not_retried_without_it() 
     let tls = tokio_rustls::TlsAcceptor::from(std::sync::Arc::new(config));
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), format!("\u{feff}{}", certificate.pem())).unwrap();
-    for bundle in [format!(" AWS_CA_BUNDLE={}", file.path().display()), String::new()] {
+    for (bundle, refusal) in [
+        (format!(" AWS_CA_BUNDLE={}", file.path().display()), None),
+        (String::new(), Some("set AWS_CA_BUNDLE")),
+        (
+            " AWS_CA_BUNDLE=/missing".into(),
+            Some("without AWS_CA_BUNDLE (failed to read /missing"),
+        ),
+    ] {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let settings = resolve(&format!("{KEYS} AWS_ENDPOINT_URL=https://{address}{bundle}")).unwrap();
@@ -180,9 +187,9 @@ async fn self_signed_server_needs_the_ca_bundle_and_is_not_retried_without_it() 
             stream.flush().await.unwrap();
         };
         let ((), deleted) = tokio::join!(Box::pin(server), Box::pin(s3.delete("a")));
-        if bundle.is_empty() {
+        if let Some(refusal) = refusal {
             let error = deleted.unwrap_err().to_string();
-            assert!(error.contains("set AWS_CA_BUNDLE"), "{error}");
+            assert!(error.contains(refusal), "{error}");
         } else {
             deleted.unwrap();
         }
