@@ -102,6 +102,7 @@ const COMPONENTS: Table = &[
     ("traefik", "use --disable gateway"),
     ("local-storage", "use --disable local-path"),
     ("metrics-server", "use --disable metrics-api"),
+    ("helm-controller", "use --disable helm"),
     ("runtimes", "omit it: there is no equivalent"),
 ];
 

@@ -311,5 +311,20 @@ fn digest(key: &ConfigKey, values: &[String]) -> Option<String> {
     };
     let mut contents: Vec<String> = values.iter().map(content).collect();
     contents.sort();
+    contents.dedup();
     Some(blake3::hash(contents.join("\0").as_bytes()).to_hex()[..8].to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn digest_ignores_the_order_and_repetition_of_values() {
+        let keys = crate::cli::member_keys();
+        let key = keys.iter().find(|key| key.name == "disable").unwrap();
+        let of = |values: &str| digest(key, &Vec::from_iter(values.split(',').map(str::to_owned)));
+        assert_eq!(of("helm,dns,helm"), of("dns,helm"));
+        assert_ne!(of("helm"), of("dns,helm"));
+    }
 }
