@@ -6,6 +6,7 @@ pub(crate) mod demo;
 pub(super) mod discovery;
 mod follow;
 mod keyboard;
+mod mount_point;
 mod namespaces;
 mod os;
 mod pods;

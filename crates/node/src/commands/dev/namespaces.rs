@@ -122,7 +122,6 @@ fn enter(hostname: &str, volumes: &Path) -> io::Result<PathBuf> {
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE)?;
     nix::unistd::sethostname(hostname)?;
     std::fs::create_dir_all(volumes)?;
-    std::fs::create_dir_all(VOLUMES)?;
     mount(Some(volumes), VOLUMES, NONE, MsFlags::MS_BIND, NONE)?;
     Ok(Path::new("/proc")
         .join(std::fs::read_link("/proc/thread-self")?)

@@ -3,12 +3,13 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use engenho_engine::network::Lan;
 use engenho_engine::pki::write_private;
 use engenho_host::runtime::Runtime;
 
 use super::cluster_dir::ClusterDir;
+use super::mount_point::MountPoint;
 use super::namespaces::{MemberNamespaces, VOLUMES};
 use super::process::ChildMember;
 use crate::cli::DevArgs;
@@ -83,21 +84,19 @@ pub fn lb_pool(given: &[String], host_setup: Option<&HostSetup>) -> (Vec<String>
 /// The bridge and mount point that members with pods need on the host.
 pub struct HostSetup {
     lan: Lan,
-    /// Directories created for the volumes' mount point, deepest first.
-    created: Vec<PathBuf>,
+    volumes: MountPoint,
 }
 
 impl HostSetup {
     /// Creates the bridge and each member's namespaces. Cleans up on failure.
     pub async fn open(cluster_dir: &ClusterDir, members: &mut [ChildMember]) -> Result<Self> {
-        let created = Path::new(VOLUMES)
-            .ancestors()
-            .take_while(|dir| !dir.exists())
-            .map(Path::to_owned)
-            .collect();
-        let host_setup = Self {
-            lan: Lan::open(cluster_dir.path().join("network")).await?,
-            created,
+        let volumes = MountPoint::open(Path::new(VOLUMES)).with_context(|| format!("failed to create {VOLUMES}"))?;
+        let host_setup = match Lan::open(cluster_dir.path().join("network")).await {
+            Ok(lan) => Self { lan, volumes },
+            Err(error) => {
+                volumes.remove();
+                return Err(error.into());
+            }
         };
         let mut all_namespaces = Vec::new();
         for (number, member) in (1..).zip(members.iter()) {
@@ -115,9 +114,9 @@ impl HostSetup {
     /// Removes the network.
     pub async fn close(self) -> Result<()> {
         let others_run = self.lan.close().await?;
+        // Clusters of earlier releases hold no lock, and are known only by their bridges.
         if !others_run {
-            // A directory that is no longer empty is kept.
-            let _ = self.created.iter().try_for_each(std::fs::remove_dir);
+            self.volumes.remove();
         }
         Ok(())
     }
