@@ -97,6 +97,13 @@ struct Target {
 fn build(root: &Path, release: bool) -> anyhow::Result<Vec<(String, PathBuf)>> {
     let mut cargo = Command::new("cargo");
     cargo.args(["build", "--message-format=json-render-diagnostics"]);
+    // `cargo run` sets these for xtask. ring's build script watches them, so they would rebuild most of the tree.
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+            cargo.env_remove(&name);
+        }
+    }
     if release {
         cargo.args(["--release", "-p", "engenho", "--features", "engenho/wasi,engenho/tlisp"]);
     } else {
