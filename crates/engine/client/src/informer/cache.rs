@@ -36,7 +36,7 @@ pub(super) enum Delivery {
     Failed(Arc<Error>),
 }
 
-/// What one subscriber has not taken yet.
+/// The pending events of one subscriber.
 #[derive(Default)]
 struct Queue {
     wake: Arc<Notify>,

@@ -29,7 +29,7 @@ type Decoder = Arc<dyn Fn(&[u8]) -> serde_json::Result<Object> + Send + Sync>;
 /// client-go's delays.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(800), Duration::from_secs(30));
 
-/// What to watch, and how. The first subscriber of a shared informer decides how it lists and retries.
+/// Options of a watch. The first subscriber of a shared informer decides how it lists and retries.
 #[derive(Debug, Clone)]
 pub struct Watch {
     selector: Selector,
@@ -76,7 +76,7 @@ impl Watch {
     }
 }
 
-/// What a [`Subscription`] delivers.
+/// An event of a [`Subscription`].
 #[derive(Debug)]
 pub enum WatchEvent<T> {
     /// All objects. This precedes the first change, and comes again after a relist. An object that was deleted while
