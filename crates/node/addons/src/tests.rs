@@ -40,7 +40,8 @@ impl Rig {
         }
         let api = world.api.clone();
         let client = Client::new(move |request: http::Request<bytes::Bytes>| {
-            let (api, mut request) = (api.clone(), request.map(body::full));
+            let api = api.clone();
+            let mut request = request.map(body::full);
             let groups = vec!["system:masters".into()];
             request.extensions_mut().insert(Identity {
                 user: "test".into(),
@@ -83,7 +84,8 @@ impl Rig {
             unix_s: self.now.unix_s + seconds,
             uptime_s: self.now.uptime_s + seconds,
         };
-        let (secrets, folder) = (self.client.namespaced("kube-system"), Folder(self.path("")));
+        let secrets = self.client.namespaced("kube-system");
+        let folder = Folder(self.path(""));
         let (now, origin, mut warnings) = (self.now, self.origin, Vec::new());
         for _ in 0..2 {
             let listing = &folder.list().unwrap();

@@ -52,7 +52,8 @@ fn read(path: &Path, context: Option<&str>) -> Result<(SocketAddr, Vec<SocketAdd
 
 pub(super) fn client(access: &Kubeconfig) -> Result<Client> {
     let mut options = Options::new(Trust::Only(pem::certificates(access.authority_pem.as_bytes())));
-    let (chain, key) = (access.client.certificate_pem(), access.client.key_pem());
+    let chain = access.client.certificate_pem();
+    let key = access.client.key_pem();
     options.identity = Some(Identity::from_pem(chain.as_bytes(), key.as_bytes())?);
     options.proxies = Proxies::default();
     options.timeout = Some(CHECK);

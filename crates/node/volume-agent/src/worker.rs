@@ -83,7 +83,8 @@ fn views(agent: &Agent) -> BTreeMap<String, View> {
     names.extend(volumes.keys().map(|key| &*key.name));
     names.extend(status.volumes.keys().map(String::as_str));
     let view = |name: &str| {
-        let (volume, local) = (volumes.get(&Key::new("", name)), status.volumes.get(name));
+        let volume = volumes.get(&Key::new("", name));
+        let local = status.volumes.get(name);
         let view = View {
             volume: volume.cloned(),
             is_own: volume.is_some_and(|volume| volume.concerns(&agent.options.node)),

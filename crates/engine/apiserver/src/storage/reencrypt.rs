@@ -21,7 +21,8 @@ impl Storage {
     pub async fn reencrypt(&self, term: u64) -> Result<usize, Status> {
         self.linearize().await.map_err(|error| self.read_status(&error))?;
         let prefixes: Vec<String> = self.encryption.resources.iter().map(|name| prefix(name)).collect();
-        let (mut range, mut found) = (KeyRange::prefix(storage_key::ROOT), 0);
+        let mut range = KeyRange::prefix(storage_key::ROOT);
+        let mut found = 0;
         loop {
             let request = RangeRequest::new(range.clone()).limit(PAGE);
             let mut page = self.range(&request).map_err(Status::internal)?.kvs;

@@ -220,7 +220,8 @@ impl Runner {
     }
 
     async fn reconcile_loop(&self) {
-        let (controller, deps) = (self.name, &self.context.deps);
+        let controller = self.name;
+        let deps = &self.context.deps;
         let mut singleton = self.singleton.clone();
         // Other reconcilers wait for the cache, which is filled after the same read.
         let mut is_current = singleton.is_none();
@@ -284,7 +285,8 @@ impl Runner {
 
     /// Reports the result of one object's reconcile, and requeues its key if necessary.
     fn finish(&self, key: &Key, result: Result<Requeue, ControlError>) {
-        let (controller, health) = (self.name, &self.context.health);
+        let controller = self.name;
+        let health = &self.context.health;
         match result {
             Ok(requeue) => {
                 self.queue.forget(key);

@@ -151,7 +151,8 @@ impl World {
             deleted_failures: &[],
             now: self.now,
         });
-        let (step, status_plan) = (plan::step(&tally), settle(&tally, Features::V1_34));
+        let step = plan::step(&tally);
+        let status_plan = settle(&tally, Features::V1_34);
         if let Some(event) = meanwhile {
             self.happen(event);
         }

@@ -63,7 +63,8 @@ impl Nodes {
     /// triggers a reconcile, so each of their versions is searched only once.
     fn member_nodes(&self, state: &mut State, members: &[MemberInfo]) -> Result<Listing<Value>, ControlError> {
         let names: BTreeSet<&[u8]> = members.iter().map(|member| member.name.as_bytes()).collect();
-        let (mut newest, mut marked) = (state.searched, BTreeSet::new());
+        let mut newest = state.searched;
+        let mut marked = BTreeSet::new();
         let nodes = self.client.listing(storage_key::NODES, |kv| {
             newest = newest.max(kv.mod_revision);
             let is_marked = match kv.mod_revision > state.searched {
