@@ -6,6 +6,7 @@ pub mod file;
 pub mod helper;
 pub mod input;
 pub mod mountinfo;
+pub mod ordered;
 pub mod sock_diag;
 pub mod task;
 mod wait;
