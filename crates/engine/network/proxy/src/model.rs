@@ -9,6 +9,7 @@ use engenho_nft::{
     Chain, CompareOp, ConntrackKey, Element, Expression, Extent, Header, Hook, Meta, Name, Protocol, Register, Set,
     Side, Target, Value, Verdict, Version, steps,
 };
+use foundation::ordered::Order;
 
 use crate::desired::{Changes, DesiredState, ObjectKey};
 
@@ -233,7 +234,7 @@ impl Model {
     fn hook(&self, hook: Hook, own: &[IpAddr], packet: &mut Packet) -> Result<(), Lost> {
         let at = |chain: &&Arc<Chain>| chain.base.is_some_and(|base| base.hook == hook);
         let mut chains: Vec<_> = self.chains.values().filter(at).collect();
-        chains.sort_by_key(|chain| chain.base.map(|base| base.priority));
+        chains.order_by_key(|chain| chain.base.map(|base| base.priority));
         for chain in chains {
             if let End::Lost(lost) = self.chain(&chain.name, own, packet) {
                 return Err(lost);

@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use engenho_nft::{Element, Set, Version};
+use foundation::ordered::Order;
 use ipnet::IpNet;
 
 use crate::desired::NftObject;
@@ -52,7 +53,7 @@ pub fn of_nets<'a>(nets: impl IntoIterator<Item = &'a IpNet>, version: Version) 
 
 /// Merges overlapping and adjacent ranges.
 pub fn join(mut ranges: Vec<Range>) -> Vec<Range> {
-    ranges.sort_unstable();
+    ranges.order();
     let mut joined: Vec<Range> = Vec::with_capacity(ranges.len());
     for range in ranges {
         match joined.last_mut() {

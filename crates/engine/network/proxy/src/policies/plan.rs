@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use engenho_nft::{Name, Version};
+use foundation::ordered::Order;
 
 use super::group::Group;
 use super::info::{Direction, PodInfo, PolicyInfo, PolicyRule, Port};
@@ -72,7 +73,7 @@ struct Planner<'a> {
 
 /// Plans the isolation of a namespace's local pods. `members_of` returns the number of set elements of a group.
 pub fn plan(pods: &[&PodInfo], mut policies: Vec<&PolicyInfo>, members_of: &dyn Fn(&Group) -> usize) -> Plan {
-    policies.sort_by_key(|policy| policy.since);
+    policies.order_by_key(|policy| policy.since);
     let names_ports: Vec<bool> = policies.iter().map(|policy| names_own_ports(policy)).collect();
     let mut planner = Planner {
         policies: &policies,

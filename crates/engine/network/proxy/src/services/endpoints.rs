@@ -6,6 +6,8 @@
 
 use std::net::IpAddr;
 
+use foundation::ordered::Order;
+
 use super::info::EndpointInfo;
 
 /// An endpoint's IP and port.
@@ -62,7 +64,7 @@ fn or(first: Vec<Target>, second: impl FnOnce() -> Vec<Target>) -> Vec<Target> {
 
 fn targets<'a>(candidates: impl Iterator<Item = &'a Candidate<'a>>) -> Vec<Target> {
     let mut targets: Vec<_> = candidates.map(|(endpoint, port)| (endpoint.address, *port)).collect();
-    targets.sort_unstable();
+    targets.order();
     targets.dedup();
     targets
 }

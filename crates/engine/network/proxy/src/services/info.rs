@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_nft::{Protocol, Version};
+use foundation::ordered::Order;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
@@ -120,7 +121,7 @@ impl CompactObject for ServiceInfo {
             .into_iter()
             .filter(|ingress| ingress.ip_mode.as_deref() != Some("Proxy"));
         let mut balancer = addresses(Some(balancer.filter_map(|ingress| ingress.ip).collect()));
-        balancer.sort_unstable();
+        balancer.order();
         balancer.dedup();
         let allowed: Vec<IpNet> = spec
             .load_balancer_source_ranges
@@ -133,7 +134,7 @@ impl CompactObject for ServiceInfo {
             .is_some_and(|ranges| !ranges.is_empty());
         let mut external_ips = addresses(spec.external_ips);
         external_ips.extend(&balancer);
-        external_ips.sort_unstable();
+        external_ips.order();
         external_ips.dedup();
         let by_client = spec.session_affinity.as_deref() == Some("ClientIP");
         let timeout = spec
