@@ -5,6 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use foundation::ordered::Order;
+
 use crate::digest::Digest;
 use crate::error::ContentError;
 use crate::store::Store;
@@ -135,7 +137,7 @@ pub(crate) fn choose(
         .filter(|image| !image.pinned && !in_use.contains(&image.id) && !is_held(image))
         .filter(|image| image.added_secs.saturating_add(policy.age_min.as_secs()) <= now_secs)
         .collect();
-    candidates.sort_by_key(|image| (image.used_secs, image.added_secs));
+    candidates.order_by_key(|image| (image.used_secs, image.added_secs));
 
     let mut collected = GcResult::default();
     for image in candidates {

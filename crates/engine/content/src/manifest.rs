@@ -1,5 +1,6 @@
 //! Parsing and validation of OCI and Docker manifests, indexes and image configs. All input is untrusted.
 
+use foundation::ordered::Order;
 use oci_spec::image::{Descriptor, ImageConfiguration, ImageIndex, ImageManifest};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -87,7 +88,7 @@ pub(crate) fn choose<'a>(index: &'a ImageIndex, host: &Platform) -> Result<&'a D
                 .map(|platform| Platform::from(platform).to_string())
                 .filter(|platform| platform != "unknown/unknown")
                 .collect();
-            offered.sort_unstable();
+            offered.order();
             offered.dedup();
             Err(offered)
         }

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use foundation::ordered::Order;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 
@@ -208,7 +209,7 @@ impl Images {
         let mut recent = self.0.store.sent.lock().clone();
         recent.retain(|_, at| at.elapsed() < time);
         let mut images: Vec<_> = self.0.store.records().images.values().cloned().collect();
-        images.sort_by_key(|image| image.added_secs);
+        images.order_by_key(|image| image.added_secs);
         let mut ids = BTreeSet::new();
         for image in images.iter().rev() {
             for (blob, _) in image.blobs() {

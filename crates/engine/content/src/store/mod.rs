@@ -29,6 +29,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use foundation::input;
+use foundation::ordered::Gather;
 use parking_lot::{Mutex, RwLock};
 
 use self::blobs::Blobs;
@@ -154,7 +155,7 @@ impl Store {
         records.layers.retain(|_, layer| is_current(layer) && is_own(layer));
 
         let holders = self.load_holders()?;
-        let mut known: BTreeSet<u64> = records.layers.values().map(|layer| layer.folder).collect();
+        let mut known: BTreeSet<u64> = records.layers.values().map(|layer| layer.folder).into_set();
         // A container may still have a layer mounted whose record was dropped above.
         known.extend(holders.values().flatten());
         self.folder_next
@@ -364,9 +365,9 @@ impl Store {
         {
             // Hold the lock until the records are updated, so that a later claim sees that the layer is gone.
             let claims = self.claims.lock();
-            let held: BTreeSet<u64> = claims.holders.values().flatten().copied().collect();
+            let held: BTreeSet<u64> = claims.holders.values().flatten().copied().into_set();
             let folders = self.change(|records| {
-                let needed: BTreeSet<Digest> = records.needed_layers().into_iter().cloned().collect();
+                let needed: BTreeSet<Digest> = records.needed_layers().into_iter().cloned().into_set();
                 let mut folders = Vec::new();
                 for chain_id in candidates {
                     let stays = needed.contains(chain_id)

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use foundation::ordered::Order;
 use serde::{Deserialize, Serialize};
 
 use crate::digest::{Digest, is_lower_hex};
@@ -109,7 +110,7 @@ impl Image {
         let mut digests: Vec<Digest> = names
             .filter_map(|name| name.strip_prefix(&repository)?.parse().ok())
             .collect();
-        digests.sort_by_key(|digest| *digest == self.manifest);
+        digests.order_by_key(|digest| *digest == self.manifest);
         digests
     }
 
