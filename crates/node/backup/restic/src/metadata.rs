@@ -9,6 +9,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
 
 use data_encoding::BASE64;
+use foundation::ordered::Order;
 use jiff::Timestamp;
 use rustic_core::repofile::{Metadata, Node, NodeType};
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, Timespec, Timestamps, XattrFlags};
@@ -116,7 +117,7 @@ fn read_xattrs(path: &Path, warn: impl Fn(&str)) -> io::Result<Vec<Value>> {
         length => length?,
     };
     let mut names = Vec::from_iter(list[..length].split(|byte| *byte == 0).filter(|name| !name.is_empty()));
-    names.sort_unstable();
+    names.order();
     let (mut attributes, mut value) = (Vec::new(), vec![0_u8; XATTR_BYTES_MAX]);
     for name in names {
         let Ok(name) = std::str::from_utf8(name) else {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_s3::Bucket;
+use foundation::ordered::Order;
 use jiff::Timestamp;
 use rustic_core::repofile::{MasterKey, SnapshotFile};
 use rustic_core::{Credentials, FileType, Id, IndexedFullStatus, OpenStatus};
@@ -137,7 +138,7 @@ impl Repository {
             files => files?,
         };
         let mut snapshots = Vec::from_iter(files.into_iter().map(Snapshot::new));
-        snapshots.sort_by(|a, b| (a.time, &a.id).cmp(&(b.time, &b.id)));
+        snapshots.order_by(|a, b| (a.time, &a.id).cmp(&(b.time, &b.id)));
         Ok(snapshots)
     }
 

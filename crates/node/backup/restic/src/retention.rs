@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use foundation::ordered::Order;
 use jiff::tz::Offset;
 
 use crate::repository::Snapshot;
@@ -24,7 +25,7 @@ impl Retention {
             return Vec::new();
         }
         let mut series = Vec::from_iter(series);
-        series.sort_by_key(|snapshot| Reverse((snapshot.time, snapshot.id.clone())));
+        series.order_by_key(|snapshot| Reverse((snapshot.time, snapshot.id.clone())));
         series.dedup_by(|a, b| a.id == b.id);
         let mut rules = [
             self.last,

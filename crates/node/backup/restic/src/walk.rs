@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use foundation::ordered::Order;
 use parking_lot::Mutex;
 use rustic_core::{ReadSource, ReadSourceEntry, RusticResult};
 use rustix::fs::{AtFlags, StatxFlags};
@@ -145,7 +146,7 @@ impl Walk {
         for entry in fs::read_dir(path_of(&handle))? {
             names.push(entry?.file_name());
         }
-        names.sort_unstable();
+        names.order();
         // A name that is replaced meanwhile can be listed twice.
         names.dedup();
         self.levels.push(Level {
