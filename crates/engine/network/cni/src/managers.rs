@@ -8,6 +8,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use foundation::file;
+use foundation::ordered::Order;
 use futures_util::future::BoxFuture;
 
 use crate::blocking::blocking;
@@ -126,7 +127,7 @@ async fn runs_on_host() -> bool {
 /// Returns the patterns of all interfaces of the pod network.
 pub(crate) fn patterns(options: &Options) -> Vec<String> {
     let mut fixed = options.interfaces();
-    fixed.sort_unstable();
+    fixed.order();
     fixed.dedup();
     fixed.into_iter().map(str::to_owned).chain(names::patterns()).collect()
 }

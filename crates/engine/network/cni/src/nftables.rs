@@ -2,6 +2,7 @@
 
 pub(crate) use engenho_nft::replace;
 use engenho_nft::{Element, Expression, Register, Set, Side, Value, Version};
+use foundation::ordered::Order;
 use ipnet::IpNet;
 
 /// The register that the rules use.
@@ -27,7 +28,7 @@ pub(crate) fn address_sets<'a>(
             .into_iter()
             .map(element)
             .collect();
-        elements.sort();
+        elements.order();
         (
             Set::new(format!("{name}-{version}"), &[version.field()]).of_ranges(),
             elements,

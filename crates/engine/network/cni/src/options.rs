@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use foundation::ordered::Order;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
@@ -216,7 +217,7 @@ impl Options {
             }
             _ => {}
         }
-        names.sort();
+        names.order();
         if let Some(same) = names.windows(2).find(|pair| pair[0] == pair[1]) {
             let why = "the bridge, the VXLAN interface and the service interface must have distinct names";
             return Err(Error::invalid("interface name", same[0], why));

@@ -9,6 +9,7 @@ use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use foundation::ordered::Order;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -368,6 +369,6 @@ fn names(dir: &Path) -> Result<Vec<String>, Error> {
                 .into_owned(),
         );
     }
-    names.sort();
+    names.order();
     Ok(names)
 }

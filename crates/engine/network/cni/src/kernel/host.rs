@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use foundation::ordered::Order;
 use ipnet::IpNet;
 
 use super::Kernel;
@@ -67,7 +68,7 @@ impl Kernel {
             })
             .filter(|interface| !interface.addresses.is_empty())
             .collect();
-        interfaces.sort_by_key(|interface| interface.index);
+        interfaces.order_by_key(|interface| interface.index);
         Ok(HostInterfaces { interfaces })
     }
 }

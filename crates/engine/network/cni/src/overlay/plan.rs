@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
+use foundation::ordered::Order;
 use ipnet::IpNet;
 
 use crate::ipam::gateway;
@@ -170,7 +171,7 @@ pub(crate) fn plan(
     let mut problems = Vec::new();
     let mut others: Vec<_> = nodes.iter().filter(|(name, _)| **name != options.node).collect();
     // A kubelet can choose the pod CIDR of a Node that it creates. It must not take over the CIDR of an older Node.
-    others.sort_by_key(|(_, node)| node.created_s);
+    others.order_by_key(|(_, node)| node.created_s);
     let mut unencrypted = BTreeSet::new();
     for (name, node) in others {
         let peer = match options.encryption {

@@ -13,6 +13,7 @@ use engenho_nft::{
     Base, Chain, ChainType, Element, Expression, Family, Field, Header, Hook, Meta, Rule, Set, Side, Table, Value,
     Verdict, Version, join, steps,
 };
+use foundation::ordered::Order;
 use nix::net::if_::if_nametoindex;
 use rustix::io::Errno;
 
@@ -69,7 +70,7 @@ pub(crate) fn sync(dir: &Path) -> Result<(), Error> {
     };
     let mut sets = vec![(Set::new("veths", &[Field::Interface]), veths)];
     sets.extend(Version::ALL.map(of_version));
-    sets.iter_mut().for_each(|(_, elements)| elements.sort());
+    sets.iter_mut().for_each(|(_, elements)| elements.order());
     engenho_nft::replace_table(&table(), &sets, &[chain()])?;
     Ok(())
 }
