@@ -5,6 +5,7 @@ use std::sync::Arc;
 use engenho_cri::{Runtime, v1};
 use engenho_mounts::{VolumeError, Volumes};
 use engenho_podspec::NodeSettings;
+use foundation::ordered::Order;
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::Node;
 use tokio::sync::watch;
@@ -84,7 +85,7 @@ impl KubeletHandle {
     /// Returns all pods on this node, including terminal ones, sorted by namespace and name.
     pub fn pods(&self) -> Vec<Arc<PodView>> {
         let mut views = self.pod_cache.all();
-        views.sort_by(|one, other| {
+        views.order_by(|one, other| {
             let key = |view: &PodView| (view.pod.metadata.namespace.clone(), view.pod.metadata.name.clone());
             key(one).cmp(&key(other))
         });
@@ -98,7 +99,7 @@ impl KubeletHandle {
             Some((metadata.namespace.clone()?, metadata.name.clone()?, resource.to_owned()))
         };
         let mut all = Vec::from_iter(self.pod_cache.all().into_iter().filter_map(reference));
-        all.sort();
+        all.order();
         all
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_mounts::Volumes;
+use foundation::ordered::Gather;
 use k8s_openapi::api::core::v1::Pod;
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -57,7 +58,7 @@ impl Housekeeping {
 
     /// Terminates the pods that have a checkpoint, ResourceClaims or a directory, but no pod worker.
     async fn clean_up_orphans(&self) {
-        let mut uids: BTreeSet<String> = self.workers.take_unclaimed_checkpoints().into_iter().collect();
+        let mut uids: BTreeSet<String> = self.workers.take_unclaimed_checkpoints().into_iter().into_set();
         uids.extend(self.dra.pods());
         match self.volumes.pods_on_disk().await {
             Ok(on_disk) => uids.extend(on_disk),

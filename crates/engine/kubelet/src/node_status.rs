@@ -6,6 +6,7 @@ use std::time::Duration;
 use engenho_apimachinery::duration::format_truncated;
 use engenho_cri::{Runtime, v1};
 use engenho_mounts::Volumes;
+use foundation::ordered::Order;
 use k8s_openapi::api::core::v1::{ContainerImage, NodeFeatures, NodeRuntimeHandler, NodeRuntimeHandlerFeatures};
 use tokio::time::{Instant, sleep_until};
 
@@ -150,7 +151,7 @@ fn handlers(handlers: &[v1::RuntimeHandler]) -> Vec<NodeRuntimeHandler> {
 }
 
 fn largest_images(mut images: Vec<v1::Image>) -> Vec<ContainerImage> {
-    images.sort_by_key(|image| std::cmp::Reverse(image.size));
+    images.order_by_key(|image| std::cmp::Reverse(image.size));
     let image = |image: v1::Image| {
         let mut names: Vec<String> = image.repo_digests;
         names.extend(image.repo_tags);

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use engenho_cri::{Runtime, RuntimeError, v1};
 use engenho_podspec::POD_UID;
+use foundation::ordered::Order;
 use futures_util::StreamExt;
 use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::watch;
@@ -137,7 +138,7 @@ impl Pleg {
                     .push((container.id, container.state));
             }
         }
-        now.values_mut().for_each(|state| state.sort());
+        now.values_mut().for_each(|state| state.order());
         let gone = before.keys().filter(|uid| !now.contains_key(*uid));
         for uid in gone {
             self.workers.runtime_changed(uid);

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use engenho_apimachinery::quantity::Quantity;
 use engenho_podspec::is_sidecar;
+use foundation::ordered::Gather;
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceHealth, ResourceStatus};
 use serde::{Deserialize, Serialize};
 
@@ -148,7 +149,7 @@ impl DevicePool {
             .iter()
             .filter(|(_, is_healthy)| **is_healthy)
             .map(|(id, _)| id.clone())
-            .collect();
+            .into_set();
         if free.is_empty() {
             return Err(DeviceError::Unhealthy {
                 resource: resource.to_owned(),
@@ -224,7 +225,7 @@ pub(super) fn choose(
     preferred: &[String],
     free: &BTreeSet<String>,
 ) -> Result<BTreeSet<String>, DeviceError> {
-    let mut chosen: BTreeSet<String> = must.iter().take(count).cloned().collect();
+    let mut chosen: BTreeSet<String> = must.iter().take(count).cloned().into_set();
     let left: BTreeSet<&String> = free.iter().filter(|id| !chosen.contains(*id)).collect();
     let missing = count - chosen.len();
     if left.len() < missing {

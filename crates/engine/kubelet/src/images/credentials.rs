@@ -11,6 +11,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use engenho_cri::v1::AuthConfig;
 use foundation::input;
+use foundation::ordered::Order;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::Value;
 
@@ -84,7 +85,7 @@ pub(super) fn lookup(all: Vec<Entries>, registry: &str, repository: &str) -> Vec
         }
     }
     // Longer and more specific keys sort later: `a.b/c` after `a.b`, and `x` after `*`.
-    found.sort_by(|one, other| other.0.cmp(&one.0));
+    found.order_by(|one, other| other.0.cmp(&one.0));
     let mut found: Vec<AuthConfig> = found.into_iter().map(|(_, auth)| auth).collect();
     found.dedup();
     found.truncate(TRIED_MAX);

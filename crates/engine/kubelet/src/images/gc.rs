@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use engenho_cri::{Runtime, v1};
+use foundation::ordered::{Gather, Order};
 
 use super::gc_policy::{ImageGcPolicy, ImageRecord, excess, plan, update_records};
 use super::name::canonical;
@@ -74,8 +75,8 @@ impl ImageGc {
             .iter()
             .filter(|(_, record)| record.is_expired(self.policy.age_ms_max, now_ms))
             .map(|(id, _)| id.clone())
-            .collect();
-        planned.sort_by_key(|image| !expired.contains(&image.id));
+            .into_set();
+        planned.order_by_key(|image| !expired.contains(&image.id));
         let mut freed = 0_u64;
         for image in planned {
             if freed >= to_free && !expired.contains(&image.id) {

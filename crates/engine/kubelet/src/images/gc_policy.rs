@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use engenho_cri::v1::Image;
+use foundation::ordered::Order;
 
 /// The times an image was first detected and last used, in milliseconds since the Unix epoch.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -90,7 +91,7 @@ pub(crate) fn plan<'i>(
         .filter(|image| !image.pinned && !is_used(image, used))
         .filter(|image| now_ms.saturating_sub(age(image).first_ms) >= age_ms_min)
         .collect();
-    idle.sort_by_key(|image| (age(image).used_ms, age(image).first_ms));
+    idle.order_by_key(|image| (age(image).used_ms, age(image).first_ms));
     let mut freed = 0_u64;
     idle.retain(|image| {
         let is_removed = freed < excess;

@@ -8,6 +8,8 @@ mod termination_message;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use foundation::ordered::Order;
+
 pub use self::rotate::LogRotation;
 pub(crate) use self::rotate::LogRotator;
 pub(crate) use self::termination_message::read_termination_message;
@@ -87,7 +89,7 @@ pub(crate) fn rotated_files(log: &Path) -> io::Result<Vec<PathBuf>> {
     };
     let mut all: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).filter(is_old).collect();
     // The names end in a timestamp.
-    all.sort();
+    all.order();
     Ok(all)
 }
 

@@ -28,6 +28,7 @@ use std::time::Duration;
 
 use engenho_podspec::status::Failure;
 use engenho_podspec::{POD_TOO_LARGE, check_size, is_static};
+use foundation::ordered::Order;
 use foundation::task;
 use futures_util::FutureExt;
 use k8s_openapi::api::core::v1::{Container, Pod};
@@ -108,7 +109,7 @@ impl PodWorkers {
                 pods.push(checkpoint.pod.clone());
             }
         }
-        pods.sort_by(|one, other| one.metadata.creation_timestamp.cmp(&other.metadata.creation_timestamp));
+        pods.order_by(|one, other| one.metadata.creation_timestamp.cmp(&other.metadata.creation_timestamp));
         for pod in pods {
             self.apply(Arc::new(pod)).await;
         }

@@ -2,6 +2,7 @@
 
 use engenho_cri::v1;
 use engenho_cri::v1::{ContainerState, PodSandboxState};
+use foundation::ordered::Order;
 
 /// The CRI statuses of a pod's sandboxes and containers.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -72,9 +73,9 @@ impl RuntimeStatus {
     /// Sorts both lists newest first. The attempt decides, because a board without a battery boots with an old date.
     pub fn sort(&mut self) {
         self.sandboxes
-            .sort_by_key(|sandbox| std::cmp::Reverse((attempt(sandbox), sandbox.created_at)));
+            .order_by_key(|sandbox| std::cmp::Reverse((attempt(sandbox), sandbox.created_at)));
         self.containers
-            .sort_by_key(|run| std::cmp::Reverse((run.attempt(), run.status.created_at)));
+            .order_by_key(|run| std::cmp::Reverse((run.attempt(), run.status.created_at)));
     }
 
     /// Returns the latest instance of a container, in any sandbox.

@@ -8,6 +8,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use foundation::ordered::Order;
 use futures_util::stream;
 use http::{HeaderValue, Response, StatusCode, header};
 use http_body_util::{BodyExt, StreamBody};
@@ -113,7 +114,7 @@ fn names(directory: &Path) -> io::Result<Vec<Vec<u8>>> {
         name
     });
     let mut names: Vec<Vec<u8>> = names.collect();
-    names.sort();
+    names.order();
     Ok(names)
 }
 

@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 use engenho_features::Features;
 use engenho_podspec::is_static;
 use engenho_sync::run_blocking;
+use foundation::ordered::Gather;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::manifest;
@@ -70,7 +71,7 @@ impl FileSource {
         let found = known.values().filter_map(|(_, pod)| pod.clone());
         let found: BTreeMap<String, Arc<Pod>> =
             found.filter_map(|pod| Some((pod.metadata.uid.clone()?, pod))).collect();
-        let uids: BTreeSet<String> = found.keys().cloned().collect();
+        let uids: BTreeSet<String> = found.keys().cloned().into_set();
         let desired = self.workers.desired_pods();
         self.workers.retain(&uids, is_static);
         for (uid, pod) in &found {

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use engenho_podspec::NodeSettings;
+use foundation::ordered::Order;
 use procfs::{Current, CurrentSI, KernelStats, LoadAverage, Meminfo, net};
 
 use super::provider::CpuRates;
@@ -112,7 +113,7 @@ fn network(now_ms: u64) -> Option<NetworkStats> {
             tx_errors: Some(device.sent_errs),
         })
         .collect();
-    devices.sort_by(|one, other| one.name.cmp(&other.name));
+    devices.order_by(|one, other| one.name.cmp(&other.name));
     let routes = net::route().unwrap_or_default();
     let outward = routes.iter().find(|route| route.destination.is_unspecified());
     let is_outward = |device: &&InterfaceStats| outward.is_some_and(|route| route.iface == device.name);

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use engenho_cri::{Runtime, v1};
 use engenho_mounts::{VolumeStats as VolumeUsage, Volumes};
+use foundation::ordered::Order;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
@@ -205,7 +206,7 @@ impl StatsProvider {
             });
             pods.push(self.pod(view, &own, whole.and_then(|stats| stats.linux.as_ref()), &disk_usage));
         }
-        pods.sort_by(|one: &PodStats, other| {
+        pods.order_by(|one: &PodStats, other| {
             let key = |pod: &PodStats| (pod.pod_ref.namespace.clone(), pod.pod_ref.name.clone());
             key(one).cmp(&key(other))
         });

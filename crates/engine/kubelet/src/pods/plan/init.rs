@@ -3,6 +3,7 @@
 use engenho_cri::v1::ContainerState;
 use engenho_podspec::is_sidecar;
 use engenho_podspec::resize::Change;
+use foundation::ordered::Order;
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 
 use super::{Action, ContainerIndex, KillReason, SyncInput};
@@ -80,7 +81,7 @@ pub(super) fn plan(view: &SyncInput<'_>, spec: &PodSpec, sandbox: &str, actions:
     if !was_done {
         starts.push(0);
     }
-    starts.sort_unstable();
+    starts.order();
     for index in starts {
         let is_started = view.start(ContainerIndex::Init(index), &containers[index].name, actions);
         if !is_started && !is_sidecar(&containers[index]) {

@@ -11,6 +11,7 @@ use engenho_podspec::cgroups::{self, CgroupValues};
 use engenho_podspec::resize::{self, Change, MemoryCheck, POD_LEVEL, ResourceAllocation};
 use engenho_podspec::{NodeSettings, container_resources, status};
 use engenho_sync::try_blocking;
+use foundation::ordered::Order;
 use k8s_openapi::api::core::v1::{Container, Node, Pod, PodCondition, PodStatus};
 use k8s_openapi::jiff::Timestamp;
 use tokio::sync::{Notify, watch};
@@ -69,7 +70,7 @@ impl ResizeDeps {
             Some((order, view.pod.metadata.uid.clone()?))
         };
         let mut pods: Vec<_> = self.pod_cache.all().iter().filter_map(pending).collect();
-        pods.sort();
+        pods.order();
         pods.into_iter().map(|(_, uid)| uid).collect()
     }
 }
