@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use engenho_controller_runtime::{Cache, Key};
+use foundation::ordered::Order;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use serde::Serialize;
 
@@ -103,7 +104,7 @@ impl Server {
                 zones.push(Fields::of(&secret));
             }
         }
-        zones.sort_by(|one, other| one.secret.cmp(&other.secret));
+        zones.order_by(|one, other| one.secret.cmp(&other.secret));
         Some(Arc::new(Self {
             directory: field("directory").unwrap_or_else(|| LETS_ENCRYPT.to_owned()),
             email: field("email").filter(|email| !email.is_empty()),

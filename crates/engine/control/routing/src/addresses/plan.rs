@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use foundation::ordered::Order;
+
 use super::pool::Pool;
 use super::sharing::{Obstacle, Sharing};
 use crate::host::{Health, Host};
@@ -119,7 +121,7 @@ pub fn plan(view: &View<'_>) -> (Allocations, BTreeMap<IpAddr, Assignment>) {
             }
         }
         let mut requests: Vec<&Request> = view.requests.iter().collect();
-        requests.sort_by_key(|request| (request.addresses.is_empty(), request.created, &request.owner));
+        requests.order_by_key(|request| (request.addresses.is_empty(), request.created, &request.owner));
         for request in requests {
             let allocated = allocate(request, pool, &owners, view);
             for address in allocated.iter().flatten() {

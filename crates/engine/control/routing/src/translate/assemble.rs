@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use engenho_controller_runtime::Key;
 use engenho_gateway_config::{self as config, Entry, Frontend, Mode, Transport};
+use foundation::ordered::Order as _;
 
 use super::admission::Slot;
 use super::context::{Context, Gateway};
@@ -92,7 +93,7 @@ pub fn plan(
         .map(|gateway| (gateway.object.age(), Some(gateway)))
         .collect();
     users.extend(ours.first().map(|(oldest, _)| (oldest.age(), None)));
-    users.sort_by(|one, other| one.0.cmp(&other.0));
+    users.order_by(|one, other| one.0.cmp(&other.0));
     for ((created, _), user) in users {
         match user {
             Some(gateway) => assembly.gateway(gateway, &attached),

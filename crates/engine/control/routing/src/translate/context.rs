@@ -7,6 +7,7 @@ use std::sync::Arc;
 use engenho_apimachinery::json_selector;
 use engenho_controller_runtime::Key;
 use engenho_gateway_config::{self as config, BackendTls, Entries};
+use foundation::ordered::Order;
 use parking_lot::Mutex;
 
 use super::backends::BackendId;
@@ -252,7 +253,7 @@ impl Admitter<'_> {
 
 fn oldest_first<T>(table: &Table<T>) -> Vec<&Arc<Object<T>>> {
     let mut all: Vec<_> = table.values().collect();
-    all.sort_by_key(|object| object.age());
+    all.order_by_key(|object| object.age());
     all
 }
 

@@ -9,6 +9,7 @@ use engenho_gateway_config::hostname::covers;
 use engenho_gateway_config::{
     self as config, BackendRef, Entry, Filter, Match, PathMatch, PathRewrite, Redirect, Rule, is_validation_path,
 };
+use foundation::ordered::Order;
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, IngressBackend, IngressSpec};
 
 use super::admission::{Scope, Uses};
@@ -191,7 +192,7 @@ impl<'a> Mains<'a> {
             let mut mains = Vec::from_iter(
                 own.filter(|other| is_ours(other, self.objects) && !annotations::is_canary(&other.annotations)),
             );
-            mains.sort_by_key(|main| main.age());
+            mains.order_by_key(|main| main.age());
             let mut index = HashMap::new();
             for (main, (host, path)) in mains
                 .into_iter()

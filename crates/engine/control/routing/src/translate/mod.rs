@@ -42,6 +42,7 @@ use std::sync::Arc;
 
 use engenho_controller_runtime::Key;
 use engenho_gateway_config::{Entries, Entry, KeyPair};
+use foundation::ordered::Order as _;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde_json::Value;
@@ -226,7 +227,7 @@ impl Translator {
                 .map(|(id, slot)| (id, &mut slot.plan))
                 .filter(|(_, plan)| plan.is_ours),
         );
-        ours.sort_by_cached_key(|(id, _)| self.objects.ingresses[*id].created);
+        ours.order_by_key(|(id, _)| self.objects.ingresses[*id].created);
         let mut sites = Sites::new(&mut ours, &owners);
         for (id, problem) in warnings {
             sites.warnings.entry(id).or_default().push(problem);
@@ -283,7 +284,7 @@ impl Translator {
         let routes = objects.routes.values().map(|route| (route.created, &route.id));
         let mut all =
             Vec::from_iter(routes.chain(objects.ingresses.values().map(|ingress| (ingress.created, &ingress.id))));
-        all.sort_by_key(|(created, _)| *created);
+        all.order_by_key(|(created, _)| *created);
         let (blocked, mains) = (Budget::new(budget::BLOCKED, self.parts), Mains::new(objects));
         let mut admission = Admission::new(context, cluster, blocked, &mut self.endpoints);
         for (_, id) in all {
@@ -334,7 +335,7 @@ impl Translator {
         all.extend(ingresses.map(|(object, slot)| claimant(object, &slot.plan.claims, &[])));
         let routes = objects.routes.values().zip(self.routes.values());
         all.extend(routes.map(|(object, slot)| claimant(object, &slot.plan.claims, &slot.plan.parents)));
-        all.sort_by_key(|(created, _)| *created);
+        all.order_by_key(|(created, _)| *created);
         let claimants = Vec::from_iter(all.into_iter().map(|(_, claimant)| claimant));
         let of_class = |annotation| {
             objects
@@ -348,7 +349,7 @@ impl Translator {
             .iter()
             .filter_map(|(id, slot)| Some((id, &slot.plan, slot.plan.login.as_ref()?)));
         let mut logins = Logins(with_login.collect());
-        logins.0.sort_by_cached_key(|(id, ..)| objects.ingresses[*id].created);
+        logins.0.order_by_key(|(id, ..)| objects.ingresses[*id].created);
         let names = logins.names(of_class(LOGIN_NAMESPACES));
         let is_adopting = self.records.is_none();
         let implied = self.ingresses.iter().flat_map(|(id, slot)| {

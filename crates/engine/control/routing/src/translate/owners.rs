@@ -7,6 +7,8 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
+use foundation::ordered::Order;
+
 use super::reader::items;
 use crate::names::SYSTEM;
 
@@ -172,7 +174,7 @@ impl Owners {
             .filter(|(_, claim)| claim.is_served && !owners.by_host.contains_key(&claim.host))
             .collect();
         if is_adopting {
-            new.sort_by_key(|(_, claim)| (!claim.wants_certificate, claim.host.starts_with('*')));
+            new.order_by_key(|(_, claim)| (!claim.wants_certificate, claim.host.starts_with('*')));
         }
         let mut domains = new
             .iter()

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use engenho_gateway_config::{self as config, Attachment, Entry, hostname};
+use foundation::ordered::Order;
 
 use super::admission::{Scope, Uses};
 use super::budget::{INDEX_BYTES, Meter, host_bytes, weight};
@@ -108,7 +109,7 @@ pub fn translate(
         statuses.push((reference.clone(), conditions));
     }
     plan.report = Some(Report::new(route, Status::Parents(statuses.clone())));
-    attachments.sort_by(|one, other| one.listener.cmp(&other.listener));
+    attachments.order_by(|one, other| one.listener.cmp(&other.listener));
     attachments.dedup();
     if attachments.is_empty() || meter.is_exceeded() {
         return plan;
