@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use engenho_controller_runtime::{EventKind, controller_reference};
+use foundation::ordered::Order;
 use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetSpec, DaemonSetStatus};
 use k8s_openapi::api::core::v1::Pod;
 
@@ -42,7 +43,7 @@ pub(super) fn place(rows: &mut NodeMap, pods: impl IntoIterator<Item = Arc<Pod>>
     }
     for row in rows.values_mut() {
         // Bound Pods first, then the oldest. The first Pod represents the node in the status.
-        row.pods.sort_by(|a, b| {
+        row.pods.order_by(|a, b| {
             let order = |pod: &Pod| (pods::node(pod).is_empty(), pod.metadata.creation_timestamp.clone());
             (order(a), &a.metadata.name).cmp(&(order(b), &b.metadata.name))
         });

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use engenho_controller_runtime::controller_reference;
 use engenho_features::Features;
+use foundation::ordered::Order;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, DeploymentStatus, ReplicaSet, ReplicaSetSpec};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -141,7 +142,7 @@ pub(super) struct Rollout<'v> {
 impl<'v> Rollout<'v> {
     fn new(view: &View<'v>) -> Self {
         let mut sets = view.sets.clone();
-        sets.sort_by(|a, b| {
+        sets.order_by(|a, b| {
             let age = |set: &ReplicaSet| set.metadata.creation_timestamp.clone();
             (age(a), &a.metadata.name).cmp(&(age(b), &b.metadata.name))
         });
@@ -337,7 +338,7 @@ impl<'v> Rollout<'v> {
         if change > 0 {
             active.reverse();
         }
-        active.sort_by_key(|row| Reverse(self.rows[*row].size()));
+        active.order_by_key(|row| Reverse(self.rows[*row].size()));
         let part = |row: &usize| Part {
             size: self.rows[*row].size(),
             max_before: annotations::max(&self.rows[*row].set),
@@ -448,7 +449,7 @@ impl<'v> Rollout<'v> {
             .map(|row| self.rows[row].set.clone())
             .filter(is_alive)
             .collect();
-        old.sort_by_key(|set| annotations::revision(set));
+        old.order_by_key(|set| annotations::revision(set));
         let surplus = old.len().saturating_sub(usize::try_from(limit).unwrap_or(0));
         let is_unused = |set: &Arc<ReplicaSet>| {
             let status = set.status.as_ref();

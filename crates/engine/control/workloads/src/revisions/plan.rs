@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use engenho_apimachinery::selector::Labels;
+use foundation::ordered::Order;
 use k8s_openapi::api::apps::v1::ControllerRevision;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
@@ -109,7 +110,7 @@ pub(crate) fn surplus(
         .cloned()
         .collect();
     let limit = usize::try_from(limit.unwrap_or(10)).unwrap_or(usize::MAX);
-    unused.sort_by_key(|revision| revision.revision);
+    unused.order_by_key(|revision| revision.revision);
     unused.truncate(unused.len().saturating_sub(limit));
     unused
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use engenho_controller_runtime::burst_max;
+use foundation::ordered::Order;
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec, StatefulSetStatus};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodTemplateSpec};
 
@@ -127,7 +128,7 @@ impl Planner<'_> {
                 _ => Some(ordinal + 1),
             };
         }
-        surplus.sort_by_key(|(ordinal, _)| std::cmp::Reverse(*ordinal));
+        surplus.order_by_key(|(ordinal, _)| std::cmp::Reverse(*ordinal));
         for (ordinal, pod) in &surplus {
             self.own_claims(*ordinal, pod);
         }
