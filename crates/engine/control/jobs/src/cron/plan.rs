@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use engenho_controller_runtime::{controller_reference, reference, times};
+use foundation::ordered::Order;
 use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec, CronJobStatus, Job};
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -158,7 +159,7 @@ fn surplus(spec: &CronJobSpec, jobs: &[Arc<Job>]) -> Vec<Arc<Job>> {
                 .as_ref()
                 .and_then(|status| status.start_time.as_ref().map(times::unix_ms))
         };
-        over.sort_by_key(|job| (Reverse(began(job).is_some()), began(job), name(job)));
+        over.order_by_key(|job| (Reverse(began(job).is_some()), began(job), name(job)));
         surplus.extend(
             over.iter()
                 .take(over.len().saturating_sub(limit))

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use foundation::ordered::Order;
+
 /// A set of completion indexes, stored as sorted, non-adjacent inclusive ranges.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Indexes(Vec<(i32, i32)>);
@@ -21,7 +23,7 @@ impl Indexes {
     }
 
     fn of(mut ranges: Vec<(i32, i32)>) -> Self {
-        ranges.sort_unstable();
+        ranges.order();
         let mut set = Self::default();
         for (first, last) in ranges {
             set.push(first, last);

@@ -22,6 +22,7 @@ use engenho_controller_runtime::{
     ControlError, ControllerContext, Delete, EventRecorder, Key, Reconciler, Requeue, TypedClient, Watches,
     controller_of,
 };
+use foundation::ordered::Order;
 use k8s_openapi::Resource;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
@@ -85,7 +86,7 @@ impl DeletedFailures {
     fn add(&mut self, job: &Job, ended: Vec<u64>) {
         let mut all = self.of(job);
         all.extend(ended);
-        all.sort_unstable();
+        all.order();
         self.ended = all.split_off(all.len().saturating_sub(DELETED_FAILURES_MAX));
         self.uid = job.metadata.uid.clone();
     }
