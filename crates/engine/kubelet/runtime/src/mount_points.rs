@@ -6,6 +6,8 @@
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
+use foundation::ordered::Order;
+
 use crate::mounts;
 use crate::spec::DeviceNode;
 use crate::spec::mounts::{Bind, depth};
@@ -163,7 +165,7 @@ fn is_kernel_path(path: &Path) -> bool {
 /// paths, and wins over them. The first `implicit` mounts are those that the pod did not request.
 pub(crate) fn resolve_targets(rootfs: &Path, binds: Vec<Bind>, implicit: usize) -> Result<Vec<Bind>, PathError> {
     let mut ordered: Vec<(usize, Bind)> = binds.into_iter().enumerate().collect();
-    ordered.sort_by_key(|(_, bind)| depth(&bind.target));
+    ordered.order_by_key(|(_, bind)| depth(&bind.target));
     let mut mounted: Vec<Bind> = Vec::new();
     // The source of each implicit mount, and the depth of its unresolved path.
     let mut hideable: Vec<(String, usize)> = Vec::new();

@@ -8,6 +8,7 @@ use std::mem;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::time::Duration;
 
+use foundation::ordered::Order;
 use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
 
 /// Maximum number of file descriptors passed with one message.
@@ -134,7 +135,7 @@ pub(crate) fn receive(socket: BorrowedFd<'_>, buffer: &mut [u8], descriptors: &m
 /// Closes all descriptors from 3 upwards, except `keep`.
 pub(crate) fn close_others(keep: &[RawFd]) -> io::Result<()> {
     let mut keep: Vec<u32> = keep.iter().filter_map(|fd| u32::try_from(*fd).ok()).collect();
-    keep.sort_unstable();
+    keep.order();
     let mut first = 3;
     let close = |first: u32, last: u32| match first <= last {
         // SAFETY: the caller is a forked process in which the owners of the other descriptors are never used or dropped

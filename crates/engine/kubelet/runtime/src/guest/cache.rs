@@ -14,6 +14,7 @@ use std::time::{Duration, SystemTime};
 
 use engenho_cri::v1;
 use foundation::file::{self, Staged};
+use foundation::ordered::Order;
 use parking_lot::Mutex;
 use rustix::process::{Gid, Resource, Rlimit, Uid, setrlimit};
 
@@ -130,7 +131,7 @@ impl CodeCache {
             .flatten()
             .filter_map(|entry| Some((entry.metadata().ok()?, entry.path())))
             .collect();
-        entries.sort_by_key(|(file, _)| std::cmp::Reverse(file.mtime()));
+        entries.order_by_key(|(file, _)| std::cmp::Reverse(file.mtime()));
         let mut bytes = 0;
         for (file, path) in entries {
             bytes += file.len();

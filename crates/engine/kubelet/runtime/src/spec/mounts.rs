@@ -3,6 +3,7 @@
 use std::path::{Component, Path};
 
 use engenho_cri::v1;
+use foundation::ordered::Order;
 use serde_json::{Value, json};
 
 use super::{Input, LateMount, Propagation, SpecError};
@@ -79,7 +80,7 @@ pub(super) fn plan(input: &Input<'_>, privileged: bool) -> Result<MountPlan, Spe
         binds.retain(|other| !same(Path::new(&other.target), target));
         binds.push(bind);
     }
-    binds.sort_by_key(|bind| depth(&bind.target));
+    binds.order_by_key(|bind| depth(&bind.target));
 
     let spreads = |bind: &&&Bind| bind.propagation == v1::MountPropagation::PropagationBidirectional;
     // Everything below a late mount is late too.
