@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use engenho_apimachinery::quantity::Quantity;
 use engenho_apimachinery::quantity::amounts::Amounts;
+use foundation::ordered::Order;
 use k8s_openapi::api::core::v1::{
     EmptyDirVolumeSource, NFSVolumeSource, PersistentVolume, PersistentVolumeSpec, Pod, SecretReference, Volume,
 };
@@ -406,7 +407,7 @@ fn huge_page_sizes(pod: &Pod) -> Vec<u64> {
         .filter_map(|resources| resources.requests.as_ref());
     let names = requests.flat_map(|requests| requests.keys());
     let mut sizes: Vec<u64> = names.filter_map(|name| bytes(name.strip_prefix(HUGE_PAGES)?)).collect();
-    sizes.sort_unstable();
+    sizes.order();
     sizes.dedup();
     sizes
 }

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use foundation::ordered::Order;
 use foundation::task;
 use rustix::fs::statvfs;
 use tokio::sync::OwnedMutexGuard;
@@ -151,6 +152,6 @@ pub(crate) fn pods_on_disk(pods: PathBuf) -> Result<Vec<String>, VolumeError> {
         .flatten()
         .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
     let mut uids: Vec<String> = dirs.filter_map(|entry| entry.file_name().into_string().ok()).collect();
-    uids.sort();
+    uids.order();
     Ok(uids)
 }

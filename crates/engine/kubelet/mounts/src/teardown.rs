@@ -3,6 +3,8 @@
 
 use std::path::{Path, PathBuf};
 
+use foundation::ordered::Order;
+
 use crate::blocking::blocking;
 use crate::csi::data::VolumeData;
 use crate::inner::Inner;
@@ -60,7 +62,7 @@ fn steps(pod: &PodLayout, mounts: &[Mount], volumes: &[PathBuf], devices: &[Path
 fn entries(path: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
-    paths.sort();
+    paths.order();
     paths
 }
 

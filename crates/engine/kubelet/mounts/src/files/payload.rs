@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use engenho_apimachinery::quantity::amounts::Amounts;
 use engenho_podspec::downward;
+use foundation::ordered::Order;
 use k8s_openapi::api::core::v1::{
     ConfigMap, DownwardAPIVolumeFile, KeyToPath, Pod, ProjectedVolumeSource, Secret, ServiceAccountTokenProjection,
     Volume,
@@ -216,7 +217,7 @@ impl FilesVolume {
         for item in items {
             let value = downward::file(pod, allocatable, item).map_err(|error| error.to_string())?;
             let mut lines: Vec<&str> = value.split('\n').collect();
-            lines.sort_unstable();
+            lines.order();
             payload.insert(&item.path, self.file(lines.join("\n").as_bytes(), item.mode))?;
         }
         Ok(())
