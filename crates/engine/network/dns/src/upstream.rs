@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use foundation::ordered::Order;
 use hickory_server::net::runtime::TokioRuntimeProvider;
 use hickory_server::net::{DnsError, NetError};
 use hickory_server::proto::op::{Message, Query, ResponseCode};
@@ -60,7 +61,7 @@ impl Overrides {
             (domain.clone(), resolver(&others))
         };
         let mut routes: Vec<_> = custom.forwarders.iter().map(route).collect();
-        routes.sort_by_key(|(domain, _)| std::cmp::Reverse(domain.num_labels()));
+        routes.order_by_key(|(domain, _)| std::cmp::Reverse(domain.num_labels()));
         Self {
             custom: custom.clone(),
             routes,
