@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use engenho_apimachinery::json::{items, text};
 use engenho_catalog::Catalog;
 use engenho_cel::{Environment, Type, compile};
+use foundation::ordered::Order;
 use serde_json::{Value, json};
 
 use super::types;
@@ -97,7 +98,7 @@ fn kinds(constraints: &Value, catalog: &Catalog) -> BTreeSet<Kind> {
     for rule in items(&constraints["resourceRules"]) {
         let sorted = |field: &str| {
             let mut names: Vec<&str> = items(&rule[field]).iter().map(text).collect();
-            names.sort_unstable();
+            names.order();
             names
         };
         let (groups, versions, mut resources) = (sorted("apiGroups"), sorted("apiVersions"), sorted("resources"));

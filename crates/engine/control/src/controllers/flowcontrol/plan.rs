@@ -3,6 +3,7 @@
 use engenho_catalog::boot;
 use engenho_features::KubernetesVersion;
 use engenho_flowcontrol::{CATCH_ALL, EXEMPT};
+use foundation::ordered::Order;
 use serde_json::{Value, json};
 
 pub(super) const SCHEMAS: &str = "flowschemas";
@@ -37,7 +38,7 @@ pub(super) fn ensure(kubernetes: KubernetesVersion, stored: &Value) -> Vec<Chang
     });
     let mut all: Vec<(&'static str, Value)> = shipped.collect();
     // Create priority levels before the FlowSchemas that refer to them.
-    all.sort_by_key(|(plural, _)| *plural == SCHEMAS);
+    all.order_by_key(|(plural, _)| *plural == SCHEMAS);
     all.into_iter()
         .filter_map(|(plural, shipped)| {
             let name = shipped["metadata"]["name"].as_str().unwrap_or_default().to_owned();

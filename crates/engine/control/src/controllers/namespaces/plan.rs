@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use engenho_controller_runtime::times;
+use foundation::ordered::Order;
 use k8s_openapi::api::core::v1::{Namespace, NamespaceCondition};
 use serde_json::Value;
 
@@ -71,7 +72,7 @@ pub(super) fn with_conditions(
         texts.collect::<Vec<_>>().join(", ")
     };
     let mut failures = failures.to_vec();
-    failures.sort();
+    failures.order();
     let updated = [
         (
             "NamespaceDeletionDiscoveryFailure",

@@ -5,6 +5,7 @@
 //! be removed when the configuration drops them.
 
 use engenho_controller_runtime::MemberInfo;
+use foundation::ordered::Order;
 use std::collections::BTreeMap;
 
 use engenho_features::Features;
@@ -41,7 +42,7 @@ pub(super) fn is_ready(node: &Value) -> bool {
 /// wins the name, then the one with the smaller ID.
 pub(super) fn wanted(members: &[MemberInfo]) -> (Vec<&MemberInfo>, Vec<&MemberInfo>) {
     let mut nodes: Vec<&MemberInfo> = members.iter().filter(|m| m.class != Class::Witness).collect();
-    nodes.sort_by_key(|m| (!m.is_alive, m.member_id));
+    nodes.order_by_key(|m| (!m.is_alive, m.member_id));
     let (mut by_name, mut duplicates) = (BTreeMap::new(), Vec::new());
     for node in nodes {
         if by_name.contains_key(&node.name) {
