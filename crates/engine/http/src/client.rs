@@ -9,12 +9,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::CONTENT_LENGTH;
 use reqwest::redirect::Policy;
-use reqwest::{Body, ClientBuilder, IntoUrl, Method, RequestBuilder, Response};
+use reqwest::{Body, ClientBuilder, IntoUrl, Method, RequestBuilder, Response, StatusCode};
 use rustls::ClientConfig;
 use tokio::sync::Notify;
 
 use crate::redirect::REDIRECTS_MAX;
-use crate::{Error, Identity, Proxies, Trust, tls_config};
+use crate::{Error, Identity, Proxies, ProxyFailure, Trust, tls_config};
 
 /// Timeout for DNS, TCP and TLS together. It allows for lost packets on a busy home connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -61,8 +61,9 @@ impl Options {
     pub fn client(&self) -> Result<Client, Error> {
         let tls = tls_config(&self.trust, self.identity.as_ref())?;
         Ok(Client {
-            usual: self.builder(tls.clone()).read_timeout(self.stall_timeout).build()?,
-            uploads: self.builder(tls).build()?,
+            usual: self.builder(tls.clone())?.read_timeout(self.stall_timeout).build()?,
+            uploads: self.builder(tls)?.build()?,
+            proxies: self.proxies.clone(),
             stall_timeout: self.stall_timeout,
             timeout: self.timeout,
         })
@@ -71,25 +72,25 @@ impl Options {
     /// Creates a client for a thread outside the async runtime. Without `timeout`, `stall_timeout` limits an exchange.
     pub fn blocking_client(&self) -> Result<reqwest::blocking::Client, Error> {
         // reqwest's read timeout needs a runtime on the thread that reads the body.
-        let builder = self.builder(tls_config(&self.trust, self.identity.as_ref())?);
+        let builder = self.builder(tls_config(&self.trust, self.identity.as_ref())?)?;
         let builder = reqwest::blocking::ClientBuilder::from(builder);
         Ok(builder.timeout(self.timeout.unwrap_or(self.stall_timeout)).build()?)
     }
 
-    fn builder(&self, tls: ClientConfig) -> ClientBuilder {
+    fn builder(&self, tls: ClientConfig) -> reqwest::Result<ClientBuilder> {
         let builder = reqwest::Client::builder()
             .tls_backend_preconfigured(tls)
             .user_agent(concat!("engenho/", env!("CARGO_PKG_VERSION")))
             .connect_timeout(CONNECT_TIMEOUT)
             .redirect(Policy::none());
-        let mut builder = self.proxies.apply(builder);
+        let mut builder = self.proxies.apply(builder)?;
         if self.follows_https_redirects {
             builder = builder.redirect(Policy::limited(REDIRECTS_MAX)).https_only(true);
         }
         for (name, address) in &self.addresses {
             builder = builder.resolve(name, *address);
         }
-        builder
+        Ok(builder)
     }
 }
 
@@ -99,6 +100,7 @@ pub struct Client {
     usual: reqwest::Client,
     /// Has no read timeout, because reqwest counts the time of sending towards it.
     uploads: reqwest::Client,
+    proxies: Proxies,
     stall_timeout: Duration,
     timeout: Option<Duration>,
 }
@@ -123,6 +125,28 @@ impl Client {
         self.request(Method::POST, url)
     }
 
+    /// Sends a request. Unlike [`RequestBuilder::send`], it names a proxy that fails or answers 407.
+    pub async fn send(&self, request: RequestBuilder) -> Result<Response, Error> {
+        self.execute(&self.usual, request).await
+    }
+
+    async fn execute(&self, client: &reqwest::Client, request: RequestBuilder) -> Result<Response, Error> {
+        let request = request.build()?;
+        let Some(route) = self.proxies.route(request.url()) else {
+            return Ok(client.execute(request).await?);
+        };
+        route.check()?;
+        let is_tunnel = request.url().scheme() == "https";
+        let response = client
+            .execute(request)
+            .await
+            .map_err(|error| route.blame(error, is_tunnel))?;
+        if !is_tunnel && response.status() == StatusCode::PROXY_AUTHENTICATION_REQUIRED {
+            return Err(route.error(ProxyFailure::Credentials));
+        }
+        Ok(response)
+    }
+
     /// Sends a request with a large body, which may take any time while it makes progress. The caller must limit the
     /// time for reading the response's body.
     pub async fn upload(&self, request: RequestBuilder, mut body: Bytes) -> Result<Response, Error> {
@@ -135,8 +159,8 @@ impl Client {
             (!piece.is_empty()).then_some(Ok::<_, Infallible>(piece))
         });
         let request = request.body(Body::wrap_stream(futures_util::stream::iter(pieces)));
-        let response = self.uploads.execute(request.build()?);
-        Ok(unless_stalled(response, &progress, self.stall_timeout).await??)
+        let response = self.execute(&self.uploads, request);
+        unless_stalled(response, &progress, self.stall_timeout).await?
     }
 }
 

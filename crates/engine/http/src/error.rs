@@ -25,14 +25,53 @@ pub enum Error {
     /// The value of this setting is invalid.
     #[error("{0} is not the URL of an HTTP proxy")]
     ProxyUrl(&'static str),
+    /// A request would have used the proxy of this setting, whose value is invalid or a SOCKS URL.
+    #[error(
+        "{0} is not the URL of an HTTP proxy; set it to an http:// or https:// URL (SOCKS is not supported), or add \
+         the server to NO_PROXY"
+    )]
+    UnusableProxy(&'static str),
+    /// The address is the proxy's host and port.
+    #[error("failed to connect through the proxy {address} from {setting}: {failure}; check the proxy and {setting}")]
+    Proxy {
+        setting: &'static str,
+        address: String,
+        failure: ProxyFailure,
+    },
     #[error("failed to connect through the proxy: {}", root_cause(.0.as_ref()))]
     Tunnel(Box<dyn std::error::Error + Send + Sync>),
     #[error("the target of a redirect is not an HTTP URL")]
     RedirectTarget,
     #[error("request timed out")]
     TimedOut,
-    #[error("{}{}", if .0.is_connect() { "failed to connect: " } else { "" }, root_cause(.0))]
+    #[error("{}{}", if .0.is_connect() { "failed to connect: " } else { "" }, plain_words(&root_cause(.0)))]
     Request(reqwest::Error),
+}
+
+/// The reason why a proxy did not pass a request on.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ProxyFailure {
+    #[error("it requires a valid user name and password (407)")]
+    Credentials,
+    #[error("it refused the tunnel or could not reach the server")]
+    Refused,
+    #[error("the connection timed out")]
+    TimedOut,
+    #[error("{}", plain_words(.0))]
+    Connection(String),
+}
+
+impl ProxyFailure {
+    /// Classifies by text, because hyper-util does not export the error type of its tunnels.
+    pub(crate) fn of(error: &dyn std::error::Error) -> Self {
+        let cause = root_cause(error);
+        match cause.as_str() {
+            "tunnel error: proxy authorization required" => Self::Credentials,
+            "tunnel error: unsuccessful" => Self::Refused,
+            _ => Self::Connection(cause),
+        }
+    }
 }
 
 impl From<reqwest::Error> for Error {
@@ -49,18 +88,70 @@ impl Error {
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Request(error) if error.is_builder() => false,
-            Self::Request(error) => matches!(
-                TlsFailure::of(&root_cause(error)),
-                None | Some(TlsFailure::HungUp | TlsFailure::Handshake)
-            ),
+            Self::Request(error) => can_pass(&root_cause(error)),
+            Self::Proxy { failure, .. } => match failure {
+                ProxyFailure::Credentials => false,
+                ProxyFailure::Refused | ProxyFailure::TimedOut => true,
+                ProxyFailure::Connection(cause) => can_pass(cause),
+            },
             Self::TimedOut | Self::Tunnel(_) => true,
             _ => false,
         }
     }
+
+    /// Returns whether the message names a proxy's setting and its remedy, so that the server is not to blame.
+    pub fn is_proxy(&self) -> bool {
+        matches!(self, Self::Proxy { .. } | Self::UnusableProxy(_))
+    }
+
+    /// Returns whether the server or the proxy did not answer in time.
+    pub fn is_timeout(&self) -> bool {
+        matches!(
+            self,
+            Self::TimedOut
+                | Self::Proxy {
+                    failure: ProxyFailure::TimedOut,
+                    ..
+                }
+        )
+    }
+}
+
+/// Returns whether a failure with this root cause can be temporary.
+fn can_pass(cause: &str) -> bool {
+    matches!(
+        TlsFailure::of(cause),
+        None | Some(TlsFailure::HungUp | TlsFailure::Handshake)
+    )
+}
+
+/// Rewords the common certificate errors of rustls. Returns any other text unchanged.
+fn plain_words(text: &str) -> String {
+    let Some(cause) = text.strip_prefix("invalid peer certificate: ") else {
+        return text.to_owned();
+    };
+    if let Some(names) = cause.strip_prefix("certificate not valid for name ") {
+        let noise = ["DnsName(", "IpAddress(", ")", "\""];
+        let names = noise
+            .iter()
+            .fold(names.to_owned(), |names, part| names.replace(part, ""));
+        let names = names.replace("; certificate is", ": it is");
+        return format!("the server's certificate is not valid for {names}");
+    }
+    let words = match cause {
+        "UnknownIssuer" => "is signed by an unknown authority",
+        "BadSignature" => "has a signature that does not match the trusted CA",
+        "NotValidForName" => "is not valid for this name",
+        _ if cause.contains("CaUsedAsEndEntity") => "is self-signed or a CA's own, and is not trusted",
+        _ if cause == "Expired" || cause.starts_with("certificate expired") => "has expired",
+        _ if cause == "NotValidYet" || cause.starts_with("certificate not valid yet") => "is not valid yet",
+        _ => return text.to_owned(),
+    };
+    format!("the server's certificate {words}")
 }
 
 /// Returns the text of the innermost cause, which is the most specific.
-fn root_cause(error: &dyn std::error::Error) -> String {
+pub(crate) fn root_cause(error: &dyn std::error::Error) -> String {
     error.source().map_or_else(|| error.to_string(), root_cause)
 }
 
@@ -138,7 +229,9 @@ impl Remedies {
     pub fn explain(&self, text: &str) -> Option<String> {
         let set = |setting: Option<&str>, when| setting.map(|name| format!("; set {name}{when}")).unwrap_or_default();
         let plain_http = set(self.plain_http, " if it uses plain HTTP");
-        Some(match TlsFailure::of(text)? {
+        let failure = TlsFailure::of(text)?;
+        let text = plain_words(text);
+        Some(match failure {
             TlsFailure::PlainHttp => format!("the server answered an HTTPS request without TLS{plain_http}"),
             TlsFailure::HungUp => format!("the server hung up during the TLS handshake{plain_http}"),
             TlsFailure::ClientCertificate => {

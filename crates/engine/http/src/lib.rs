@@ -22,7 +22,7 @@ mod tests;
 mod tls;
 
 pub use client::{Client, Options, read_past};
-pub use error::{Error, Remedies};
+pub use error::{Error, ProxyFailure, Remedies};
 pub use proxy::Proxies;
 pub use reqwest::{Body, Method, RequestBuilder, Response, StatusCode, Url, header};
 pub use tls::{Identity, Trust, tls_config};

@@ -7,16 +7,84 @@ use http::Uri;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
-use reqwest::{ClientBuilder, NoProxy, Proxy};
+use reqwest::{ClientBuilder, NoProxy, Proxy, Url};
 use tokio::net::TcpStream;
-use tower::ServiceExt;
+use tower::util::MapErrLayer;
+use tower::{BoxError, ServiceExt};
 
-use crate::Error;
+use crate::error::root_cause;
+use crate::{Error, ProxyFailure};
 
 /// In the order of precedence.
 const VARIABLES: [&str; 3] = ["HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY"];
 /// Timeout for opening a tunnel. It leaves time for a direct connection within the 4 s of a request to Vault.
 const TUNNEL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Stands in for an unusable proxy. reqwest is built without SOCKS, so it fails before it resolves or connects.
+const DEAD_END: &str = "socks5://proxy.invalid";
+
+/// The proxy that a setting names.
+pub(crate) struct Route {
+    setting: &'static str,
+    /// The host and port. `None` if the URL is invalid or a SOCKS URL.
+    address: Option<String>,
+}
+
+impl Route {
+    /// Returns `None` for a value that reqwest's own reading of the environment ignores, such as an unknown scheme.
+    fn new(setting: &'static str, url: &str) -> Option<Self> {
+        let address = address(url);
+        (address.is_some() || intercepts(url, "", &Uri::from_static("http://server.invalid")))
+            .then_some(Self { setting, address })
+    }
+
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        self.address
+            .as_ref()
+            .map(drop)
+            .ok_or(Error::UnusableProxy(self.setting))
+    }
+
+    pub(crate) fn error(&self, failure: ProxyFailure) -> Error {
+        let setting = self.setting;
+        match self.address.clone() {
+            Some(address) => Error::Proxy {
+                setting,
+                address,
+                failure,
+            },
+            None => Error::UnusableProxy(setting),
+        }
+    }
+
+    /// Names the proxy in a failure to connect. Inside an open tunnel, a TLS failure is the server's.
+    pub(crate) fn blame(&self, error: reqwest::Error, is_tunnel: bool) -> Error {
+        let mut causes = std::iter::successors(std::error::Error::source(&error), |cause| cause.source());
+        if !error.is_connect() {
+            error.into()
+        } else if error.is_timeout() {
+            self.error(ProxyFailure::TimedOut)
+        } else if !is_tunnel || causes.any(|cause| cause.to_string().starts_with("tunnel error")) {
+            self.error(ProxyFailure::of(&error))
+        } else {
+            error.into()
+        }
+    }
+}
+
+/// Returns the host and port of a valid HTTP proxy URL, whose scheme is optional.
+fn address(url: &str) -> Option<String> {
+    let scheme = if url.contains("://") { "" } else { "http://" };
+    let url = Url::parse(&format!("{scheme}{url}")).ok()?;
+    // After an unescaped `/`, `?` or `#` in a password, the start of the password reads as the port.
+    let mut rest = [Some(url.path()), url.query(), url.fragment()].into_iter().flatten();
+    let is_valid = matches!(url.scheme(), "http" | "https") && !rest.any(|part| part.contains('@'));
+    is_valid.then_some(format!("{}:{}", url.host_str()?, url.port_or_known_default()?))
+}
+
+fn intercepts(proxy: &str, bypass: &str, to: &Uri) -> bool {
+    Matcher::builder().all(proxy).no(bypass).build().intercept(to).is_some()
+}
 
 /// The proxies of a client. The default is none.
 #[derive(Clone, Default)]
@@ -61,31 +129,57 @@ impl Proxies {
         proxies.check().map(|()| proxies)
     }
 
-    /// Fails if a proxy's URL is invalid. A client ignores such a proxy, with a warning.
+    /// Fails if a proxy's URL cannot be parsed, whether or not a request would use it.
     pub fn check(&self) -> Result<(), Error> {
-        self.parsed().try_for_each(|proxy| proxy.map(drop))
+        let mut urls = self.urls.iter();
+        urls.try_for_each(|(name, url)| Proxy::all(url).map(drop).map_err(|_| Error::ProxyUrl(name)))
     }
 
-    fn parsed(&self) -> impl Iterator<Item = Result<Proxy, Error>> {
-        self.urls.iter().map(|(name, url)| {
+    /// Returns the proxy that a client uses for a URL.
+    pub(crate) fn route(&self, to: &Url) -> Option<Route> {
+        let other = if to.scheme() == "https" {
+            "HTTP_PROXY"
+        } else {
+            "HTTPS_PROXY"
+        };
+        let mut urls = self.urls.iter().filter(|(name, _)| *name != other);
+        let route = urls.find_map(|(name, url)| Route::new(name, url))?;
+        let origin = to.origin().ascii_serialization().parse().ok()?;
+        intercepts(DEAD_END, &self.bypass, &origin).then_some(route)
+    }
+
+    pub(crate) fn apply(&self, builder: ClientBuilder) -> reqwest::Result<ClientBuilder> {
+        let mut builder = builder.no_proxy();
+        let mut unusable = None;
+        for (name, url) in &self.urls {
+            let url = match Route::new(name, url) {
+                Some(route) if route.address.is_some() => url,
+                Some(_) => {
+                    unusable = unusable.or(Some(*name));
+                    DEAD_END
+                }
+                None => {
+                    tracing::warn!(error = %Error::ProxyUrl(name), "failed to use a proxy; connecting without it");
+                    continue;
+                }
+            };
             let proxy = match *name {
                 "HTTP_PROXY" => Proxy::http(url),
                 "HTTPS_PROXY" => Proxy::https(url),
                 _ => Proxy::all(url),
             };
-            proxy.map_err(|_| Error::ProxyUrl(name))
-        })
-    }
-
-    pub(crate) fn apply(&self, builder: ClientBuilder) -> ClientBuilder {
-        let mut builder = builder.no_proxy();
-        for proxy in self.parsed() {
-            match proxy {
-                Ok(proxy) => builder = builder.proxy(proxy.no_proxy(NoProxy::from_string(&self.bypass))),
-                Err(error) => tracing::warn!(%error, "failed to use a proxy; connecting without it"),
-            }
+            builder = builder.proxy(proxy?.no_proxy(NoProxy::from_string(&self.bypass)));
         }
-        builder
+        // Names the setting for the requests that do not pass through `Client::send`.
+        if let Some(name) = unusable {
+            builder = builder.connector_layer(MapErrLayer::new(move |error: BoxError| -> BoxError {
+                if root_cause(error.as_ref()).starts_with("unsupported scheme") {
+                    return Box::new(Error::UnusableProxy(name));
+                }
+                error
+            }));
+        }
+        Ok(builder)
     }
 
     /// Opens a tunnel to the server of an `https` URL with CONNECT. Returns `None` if no `http://` proxy applies to it,
@@ -100,11 +194,21 @@ impl Proxies {
         if addresses.any(|address| is_private(address.ip())) {
             return Ok(None);
         }
-        connect(&proxy, to).await.map(Some)
+        let route = self.tunnel_setting().and_then(|(name, url)| Route::new(name, url));
+        let stream = connect(&proxy, to).await.map_err(|error| match (error, route) {
+            (Error::Tunnel(cause), Some(route)) => route.error(ProxyFailure::of(cause.as_ref())),
+            (Error::TimedOut, Some(route)) => route.error(ProxyFailure::TimedOut),
+            (error, _) => error,
+        });
+        stream.map(Some)
+    }
+
+    fn tunnel_setting(&self) -> Option<&(&'static str, String)> {
+        self.urls.iter().find(|(name, _)| *name != "HTTP_PROXY")
     }
 
     pub(crate) fn tunnel_proxy(&self, to: &Uri) -> Option<Intercept> {
-        let (_, url) = self.urls.iter().find(|(name, _)| *name != "HTTP_PROXY")?;
+        let (_, url) = self.tunnel_setting()?;
         let proxy = Matcher::builder().https(url).no(&self.bypass).build().intercept(to)?;
         (proxy.uri().scheme_str() == Some("http")).then_some(proxy)
     }

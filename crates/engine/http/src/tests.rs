@@ -132,6 +132,96 @@ async fn proxy_is_used_except_for_loopback_and_no_proxy() {
     }
 }
 
+/// Returns a client with one proxy variable, for which `far.test` is at `server`.
+fn client_with(variable: &str, proxy: &str, server: SocketAddr) -> Client {
+    let mut options = Options::new(Trust::Unverified);
+    options.addresses = vec![("far.test".to_owned(), server)];
+    options.proxies = Proxies::from_variables(&|name| (name == variable).then(|| proxy.to_owned()));
+    options.client().unwrap()
+}
+
+#[tokio::test]
+async fn failed_proxy_is_named_without_its_password() {
+    for (variable, url) in [("HTTP_PROXY", "http://far.test"), ("ALL_PROXY", "https://far.test")] {
+        let (listener, address) = listen().await;
+        let client = client_with(variable, &format!("http://a:secret@{address}"), address);
+        let proxy = async { answer(listener.accept().await.unwrap().0, "407 X").await };
+        let refused = tokio::join!(proxy, client.send(client.get(url))).1.unwrap_err();
+        assert!(
+            refused.to_string().contains("(407)") && !refused.is_transient(),
+            "{refused}"
+        );
+
+        // A socket that is bound but does not listen refuses connections, and keeps its port.
+        let closed = tokio::net::TcpSocket::new_v4().unwrap();
+        closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let dead_address = closed.local_addr().unwrap();
+        let client = client_with(variable, &format!("http://a:secret@{dead_address}"), address);
+        let dead = client.upload(client.post(url), Bytes::new()).await.unwrap_err();
+        assert!(dead.is_transient(), "{dead}");
+
+        for (error, address) in [(refused, address), (dead, dead_address)] {
+            assert!(
+                error.to_string().contains(&format!("proxy {address} from {variable}")),
+                "{error}"
+            );
+            assert!(error.is_proxy() && !format!("{error} {error:?}").contains("secret"));
+        }
+    }
+}
+
+#[tokio::test]
+async fn unusable_proxy_fails_only_the_requests_that_would_use_it() {
+    let (listener, address) = listen().await;
+    for proxy in [
+        format!("http://a:secret#x@{address}"),
+        format!("socks5://a:secret@{address}"),
+    ] {
+        let client = client_with("ALL_PROXY", &proxy, address);
+        for scheme in ["http", "https"] {
+            let request = || client.get(format!("{scheme}://far.test:{}", address.port()));
+            let error = client.send(request()).await.unwrap_err();
+            assert!(matches!(error, Error::UnusableProxy("ALL_PROXY")), "{error}");
+            let error = Error::from(request().send().await.unwrap_err()).to_string();
+            assert!(
+                error.contains("ALL_PROXY is not") && !error.contains("secret"),
+                "{error}"
+            );
+        }
+        let server = async { answer(listener.accept().await.unwrap().0, "200 OK").await };
+        let request = client.send(client.get(format!("http://{address}")));
+        tokio::join!(server, request).1.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn certificate_errors_are_in_plain_words() {
+    use rustls::CertificateError::{Expired, NotValidYet, UnknownIssuer};
+
+    for (cause, words) in [
+        (UnknownIssuer, "unknown authority"),
+        (Expired, "has expired"),
+        (NotValidYet, "not valid yet"),
+    ] {
+        let text = rustls::Error::InvalidCertificate(cause).to_string();
+        let described = Remedies::new("caFile").explain(&text).unwrap();
+        assert!(described.contains(words), "{described}");
+    }
+    let error = get_self_signed("127.0.0.1", |_| Trust::Only(vec![self_signed("a.test").0]))
+        .await
+        .unwrap_err();
+    assert!(error.to_string().contains("is self-signed"), "{error}");
+    let error = get_self_signed("other.test", |own| Trust::Only(vec![own]))
+        .await
+        .unwrap_err();
+    assert!(
+        error
+            .to_string()
+            .ends_with("127.0.0.1: it is only valid for other.test"),
+        "{error}"
+    );
+}
+
 #[tokio::test]
 async fn tunnel_sends_the_proxys_credentials_and_skips_private_servers() {
     let (listener, address) = listen().await;

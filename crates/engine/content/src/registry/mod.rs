@@ -87,7 +87,7 @@ impl Registry {
     fn try_next_scheme(&self, answer: &Result<Response, Error>) -> bool {
         let is_wrong = match answer {
             Ok(response) => response.status() == StatusCode::BAD_REQUEST,
-            Err(error) => !matches!(error, Error::TimedOut),
+            Err(error) => !error.is_timeout(),
         };
         let next = self.scheme.load(Ordering::Relaxed) + 1;
         let has_next = next < self.endpoint.schemes.len();
@@ -130,14 +130,12 @@ impl Registry {
             if let Some(authorization) = &authorization {
                 headers.insert(AUTHORIZATION, authorization.clone());
             }
-            let answer = self
+            let request = self
                 .client
                 .request(method.clone(), url.clone())
                 .headers(headers)
-                .header(ACCEPT_ENCODING, "identity")
-                .send()
-                .await
-                .map_err(Error::from);
+                .header(ACCEPT_ENCODING, "identity");
+            let answer = self.client.send(request).await;
             if redirected.is_none() && self.try_next_scheme(&answer) {
                 continue;
             }
@@ -263,10 +261,10 @@ impl Registry {
                 }
                 _ => self.client.get(url.clone()),
             };
-            let response = request
-                .send()
-                .await
-                .map_err(|error| self.failed(format!("token server {}: {}", origin(&url), REMEDIES.describe(error))))?;
+            let response =
+                self.client.send(request).await.map_err(|error| {
+                    self.failed(format!("token server {}: {}", origin(&url), REMEDIES.describe(error)))
+                })?;
             match self.redirect(&url, &response, &mut redirects)? {
                 Some(target) => url = target,
                 None if has_password && !is_oauth && matches!(response.status().as_u16(), 400 | 404 | 405) => {

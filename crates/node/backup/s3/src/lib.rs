@@ -363,7 +363,7 @@ impl Bucket {
             let answer = if *method == Method::PUT {
                 self.client.upload(request, body.clone()).await
             } else {
-                request.send().await.map_err(engenho_http::Error::from)
+                self.client.send(request).await
             };
             let failure = match answer {
                 Ok(answer) if answer.status().is_success() => return Ok(Ok(answer)),
@@ -386,6 +386,7 @@ impl Bucket {
                 let ignored = &self.ignored;
                 return failure.map(Err).map_err(|error| match REMEDIES.describe_tls(&error) {
                     Some(described) => anyhow!("{failed} at {server}{ignored}: {described}"),
+                    None if error.is_proxy() => anyhow!("{failed} at {server}: {error}"),
                     None => anyhow!(error).context(format!("{failed}{ignored}: check that {server} can be reached")),
                 });
             };
