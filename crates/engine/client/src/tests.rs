@@ -421,3 +421,41 @@ async fn deletion_right_after_the_first_list_keeps_its_final_state() {
         assert_eq!(next(&mut maps).await, "-a2");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn paged_subscriber_does_not_get_an_earlier_streaming_list() {
+    let (client, mut server) = connect();
+    let mut streaming = client.all().watch(Watch::all());
+    let _behind = server.list(&[object("a", 1)], 1).await;
+    assert_eq!(next(&mut streaming).await, "[a1]");
+    let mut paged = client.all().watch(Watch::all().paged());
+    let list = server.call().await;
+    assert_eq!(list.uri(), "/api/v1/configmaps?limit=500");
+    assert!(paged.next().now_or_never().is_none());
+    list.answer(status(200), page(&[object("a", 2)], 2, ""));
+    assert_eq!(next(&mut paged).await, "[a2]");
+}
+
+#[tokio::test(start_paused = true)]
+async fn streaming_subscriber_does_not_wait_for_an_earlier_paged_list() {
+    let (client, mut server) = connect();
+    let mut paged = client.all::<ConfigMap>().watch(Watch::all().paged());
+    let _unanswered = server.call().await;
+    let mut streaming = client.all().watch(Watch::all());
+    let _behind = server.list(&[object("a", 1)], 1).await;
+    assert_eq!(next(&mut streaming).await, "[a1]");
+    assert!(paged.next().now_or_never().is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_undecodable_object_is_announced_by_a_list() {
+    let (client, mut server) = connect();
+    let mut maps = client.all().watch(Watch::all().uncached());
+    let stream = server.list(&[], 1).await;
+    assert_eq!(next(&mut maps).await, "[]");
+    stream.send("ADDED", &undecodable("a", 2));
+    assert_eq!(next(&mut maps).await, "undecodable a");
+    let _stream = server.list(&[undecodable("a", 2)], 2).await;
+    settle().await;
+    assert_eq!(next(&mut maps).await, "[?a]");
+}

@@ -167,6 +167,12 @@ impl Cache {
         }
     }
 
+    /// Records a new object that cannot be decoded. Subscribers learn of it from a list.
+    pub fn skip_new(&mut self, key: Key, metadata: ObjectMeta) {
+        self.skip(key, metadata);
+        self.queues.values_mut().for_each(Queue::request_list);
+    }
+
     /// Removes an object. If its final state cannot be decoded, subscribers learn of the deletion from a list.
     pub fn delete(&mut self, key: &Key, last: Option<&Object>) {
         // A first list that has not been taken is made now, or its subscriber would never see the deletion.

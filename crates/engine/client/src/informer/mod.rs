@@ -1,4 +1,4 @@
-//! Shared informers: one watch and one cache for each type, namespace and selector.
+//! Shared informers: one watch and one cache for each type, namespace, selector and way to list.
 
 mod cache;
 mod lines;
@@ -29,7 +29,7 @@ type Decoder = Arc<dyn Fn(&[u8]) -> serde_json::Result<Object> + Send + Sync>;
 /// client-go's delays.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(800), Duration::from_secs(30));
 
-/// Options of a watch. The first subscriber of a shared informer decides how it lists and retries.
+/// Options of a watch. The first subscriber of a shared informer decides how it retries.
 #[derive(Debug, Clone)]
 pub struct Watch {
     selector: Selector,
@@ -54,7 +54,9 @@ impl Watch {
         }
     }
 
-    /// Begins with a consistent list in pages. A streaming list may come from a replica that is behind.
+    /// Begins with a consistent list in pages, which is a stale read only while there is no quorum.
+    ///
+    /// A streaming list may come from a replica that is behind at any time, so the two never share an informer.
     #[must_use]
     pub fn paged(self) -> Self {
         Self { is_paged: true, ..self }
@@ -79,8 +81,8 @@ impl Watch {
 /// An event of a [`Subscription`].
 #[derive(Debug)]
 pub enum WatchEvent<T> {
-    /// All objects. This precedes the first change, and comes again after a relist. An object that was deleted while
-    /// the watch was down is only missing here.
+    /// All objects. This precedes the first change, and comes again after a relist or the creation of an object that
+    /// cannot be decoded. An object that was deleted while the watch was down is only missing here.
     Listed(Listed<T>),
     /// An object was created or changed.
     Applied(Arc<T>),
@@ -175,9 +177,9 @@ impl<T: Send + Sync + 'static> Subscription<T> {
     }
 }
 
-/// The running informers of a client, by type, path and selector.
+/// The running informers of a client, by type, path, selector and whether they list in pages.
 #[derive(Default)]
-pub(crate) struct Informers(Mutex<HashMap<(TypeId, String, Selector), Weak<Informer>>>);
+pub(crate) struct Informers(Mutex<HashMap<(TypeId, String, Selector, bool), Weak<Informer>>>);
 
 struct Informer {
     cache: Arc<Mutex<Cache>>,
@@ -208,7 +210,7 @@ struct Subscriber {
 impl Subscriber {
     fn new(collection: &Collection, of: TypeId, watch: Watch, decoder: Decoder) -> Self {
         let client = collection.client.watcher_of(of);
-        let key = (of, collection.path.clone(), watch.selector.clone());
+        let key = (of, collection.path.clone(), watch.selector.clone(), watch.is_paged);
         let collection = Collection {
             client: client.clone(),
             ..collection.clone()

@@ -264,6 +264,7 @@ impl Reflector {
             match (event.change, object) {
                 (Change::Deleted, last) => cache.delete(&key, last.as_ref()),
                 (_, Some(object)) => cache.apply(key, &json, &object),
+                (Change::Added, None) => cache.skip_new(key, metadata),
                 (_, None) => cache.skip(key, metadata),
             }
         }
