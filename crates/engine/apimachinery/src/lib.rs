@@ -9,6 +9,7 @@ pub mod duration;
 pub mod events;
 pub mod guest;
 pub mod json;
+pub mod json_cursor;
 pub mod json_selector;
 pub mod names;
 pub mod quantity;

@@ -39,7 +39,7 @@ use serde_json::Value;
 
 pub use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 pub use kinds::{Key, Kind, controller_of, controller_reference};
-pub use partial::{metadata, without_managed_fields};
+pub use partial::{metadata, metadata_with_managed_fields, without_managed_fields};
 
 /// Decodes an object of a built-in kind.
 ///

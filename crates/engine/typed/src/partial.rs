@@ -1,10 +1,10 @@
 //! Reading of parts of an encoded object, without decoding the rest.
 
 use std::borrow::Cow;
-use std::ops::Range;
 
+use engenho_apimachinery::json_cursor::locate;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use serde::de::{Error, IgnoredAny};
+use serde::de::Error;
 
 const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 
@@ -13,9 +13,24 @@ const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 /// # Errors
 /// Fails if the bytes are not a JSON object with `metadata`.
 pub fn metadata(json: &[u8]) -> serde_json::Result<ObjectMeta> {
-    let range = locate(json, &["metadata"]).ok_or_else(|| Error::missing_field("metadata"))?;
-    let json = with_null_at(&json[range], &["managedFields"]);
-    serde_json::from_slice(&crate::readable(&json, crate::struct_schemas().get(OBJECT_META)))
+    decode_metadata(&with_null_at(metadata_text(json)?, &["managedFields"]))
+}
+
+/// Like [`metadata`], but keeps `managedFields`.
+///
+/// # Errors
+/// Fails if the bytes are not a JSON object with `metadata`.
+pub fn metadata_with_managed_fields(json: &[u8]) -> serde_json::Result<ObjectMeta> {
+    decode_metadata(metadata_text(json)?)
+}
+
+fn metadata_text(json: &[u8]) -> serde_json::Result<&[u8]> {
+    let text = locate(json, &["metadata"]).map(|range| &json[range]);
+    text.ok_or_else(|| Error::missing_field("metadata"))
+}
+
+fn decode_metadata(json: &[u8]) -> serde_json::Result<ObjectMeta> {
+    serde_json::from_slice(&crate::readable(json, crate::struct_schemas().get(OBJECT_META)))
 }
 
 /// Returns an encoded object with null for its `managedFields`.
@@ -28,34 +43,6 @@ fn with_null_at<'a>(json: &'a [u8], path: &[&str]) -> Cow<'a, [u8]> {
         Some(value) => [&json[..value.start], b"null", &json[value.end..]].concat().into(),
         None => json.into(),
     }
-}
-
-/// Returns the position of the value at a path of field names. The text after it is not read.
-pub(crate) fn locate(json: &[u8], path: &[&str]) -> Option<Range<usize>> {
-    let skip_space = |at: usize| json.len() - json[at..].trim_ascii_start().len();
-    let after = |at: usize, byte: u8| {
-        let at = skip_space(at);
-        (json.get(at) == Some(&byte)).then_some(at + 1)
-    };
-    let value = |at: usize| {
-        let start = skip_space(at);
-        let mut values = serde_json::Deserializer::from_slice(&json[start..]).into_iter::<IgnoredAny>();
-        values.next()?.ok()?;
-        Some(start..start + values.byte_offset())
-    };
-    let mut at = 0;
-    for wanted in path {
-        at = after(at, b'{')?;
-        loop {
-            let name = value(at)?;
-            at = after(name.end, b':')?;
-            if json[name].strip_prefix(b"\"")?.strip_suffix(b"\"")? == wanted.as_bytes() {
-                break;
-            }
-            at = after(value(at)?.end, b',')?;
-        }
-    }
-    value(at)
 }
 
 #[cfg(test)]

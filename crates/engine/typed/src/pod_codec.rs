@@ -1,9 +1,9 @@
 //! Decoding of Pods for the informer. Most updates keep the spec, which is then copied from the previous version.
 
+use engenho_apimachinery::json_cursor::locate;
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 
 use crate::kinds::Kind;
-use crate::partial::locate;
 
 /// Implements [`Kind::from_update`].
 pub(crate) fn decode(json: &[u8], before: Option<(&[u8], &Pod)>) -> serde_json::Result<Pod> {

@@ -1,12 +1,8 @@
 //! Partial decoding of stored JSON: only the wanted fields become values, and the rest is skipped without validation.
 
-mod cursor;
-
-use std::ops::Range;
-
+use engenho_apimachinery::json_cursor::Cursor;
+pub use engenho_apimachinery::json_cursor::locate;
 use serde_json::{Map, Value};
-
-use self::cursor::Cursor;
 
 /// A tree of field names. A node without children stands for the whole value, so the default keeps everything.
 #[derive(Debug, Clone, Default)]
@@ -73,18 +69,6 @@ impl Projection {
         }
         Some(members.into())
     }
-}
-
-/// Returns the position of the value at a path of field names. The text after it is not read.
-pub fn locate(json: &[u8], path: &[&str]) -> Option<Range<usize>> {
-    let mut cursor = Cursor::new(json);
-    for wanted in path {
-        cursor.eat(b'{').then_some(())?;
-        while cursor.name()? != wanted.as_bytes() {
-            cursor.value().filter(|_| cursor.eat(b','))?;
-        }
-    }
-    cursor.value()
 }
 
 #[cfg(test)]

@@ -1,8 +1,6 @@
 //! Expiry time of an Event.
 
-use engenho_apiserver::object::metadata_range;
 use engenho_controller_runtime::times;
-use engenho_typed::ObjectMeta;
 
 /// TTL of an Event, from its last change.
 const TTL_MS: u64 = 3_600_000;
@@ -10,9 +8,7 @@ const TTL_MS: u64 = 3_600_000;
 /// Returns the expiry of a stored Event in Unix milliseconds. Only timestamps set by the server count, because a
 /// reporter's clock may be wrong. An undecodable Event counts as expired.
 pub(super) fn expires_unix_ms(stored: &[u8]) -> u64 {
-    // Only the strict decoder keeps `managedFields`.
-    let strict = metadata_range(stored).and_then(|range| serde_json::from_slice::<ObjectMeta>(&stored[range]));
-    let metadata = strict.or_else(|_| engenho_typed::metadata(stored)).unwrap_or_default();
+    let metadata = engenho_typed::metadata_with_managed_fields(stored).unwrap_or_default();
     let changes = metadata.managed_fields.iter().flatten().flat_map(|entry| &entry.time);
     let last = changes.chain(&metadata.creation_timestamp).map(times::unix_ms).max();
     last.map_or(0, |at| at.saturating_add(TTL_MS))

@@ -1,21 +1,39 @@
-//! A cursor that skips JSON values with vectorised searches. It does not validate them, so it is for stored objects.
+//! A cursor that skips JSON values with vectorised searches. It does not validate them, so it is for
+//! objects that the API server encoded.
 
 use std::ops::Range;
 
 use memchr::{memchr_iter, memchr2, memchr3_iter};
 
+/// Returns the position of the value at a path of field names. The text after it is not read.
+pub fn locate(json: &[u8], path: &[&str]) -> Option<Range<usize>> {
+    let mut cursor = Cursor::new(json);
+    for wanted in path {
+        cursor.eat(b'{').then_some(())?;
+        while cursor.name()? != wanted.as_bytes() {
+            cursor.value().filter(|_| cursor.eat(b','))?;
+        }
+    }
+    cursor.value()
+}
+
 /// A position in JSON text. Its methods return `None` for text that they cannot follow.
-pub(super) struct Cursor<'a> {
+#[derive(Debug)]
+pub struct Cursor<'a> {
+    /// The whole text.
     pub json: &'a [u8],
     at: usize,
 }
 
 impl<'a> Cursor<'a> {
+    /// Starts at the beginning of the text.
+    #[inline]
     pub fn new(json: &'a [u8]) -> Self {
         Self { json, at: 0 }
     }
 
     /// Skips whitespace, and returns the next byte.
+    #[inline]
     fn peek(&mut self) -> Option<u8> {
         while self.json.get(self.at)?.is_ascii_whitespace() {
             self.at += 1;
@@ -24,6 +42,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Consumes `byte` if it is next.
+    #[inline]
     pub fn eat(&mut self, byte: u8) -> bool {
         let is_next = self.peek() == Some(byte);
         self.at += usize::from(is_next);
@@ -31,6 +50,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Consumes a comma or the closing bracket, and returns whether another member or item follows.
+    #[inline]
     pub fn has_more(&mut self, close: u8) -> bool {
         self.eat(b',') || !self.eat(close)
     }
