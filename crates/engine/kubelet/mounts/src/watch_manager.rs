@@ -176,8 +176,11 @@ async fn follow<K: Kind>(api: Api<K>, name: &str, state: &watch::Sender<State<K>
     let mut events = api.watch(Watch::new(Selector::name(name)).uncached());
     loop {
         let new = match events.next().await {
-            // The object exists, but cannot be decoded.
-            WatchEvent::Listed(list) if !list.skipped().is_empty() => continue,
+            // The object exists, but cannot be decoded. It keeps its earlier state, unless it was recreated.
+            WatchEvent::Listed(list) if !list.skipped().is_empty() => match &*state.borrow() {
+                State::Present(known) if known.metadata().uid != list.skipped()[0].uid => State::Missing(None),
+                _ => continue,
+            },
             WatchEvent::Listed(list) => list
                 .objects()
                 .next()
@@ -232,8 +235,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns the state of a PV after a watch has sent these events, the end of the list, and then `changes`.
-    async fn state_after(listed: &[Value], changes: &[Value]) -> State<PersistentVolume> {
+    /// Returns a client whose watches send these events, the end of the list, and then `changes`.
+    fn serving(listed: &[Value], changes: &[Value]) -> Client {
         let end = json!({"resourceVersion": "1", "annotations": {"k8s.io/initial-events-end": "true"}});
         let end = json!({"type": "BOOKMARK", "object": {"metadata": end}});
         let lines: String = listed
@@ -242,11 +245,16 @@ mod tests {
             .chain(changes)
             .map(|event| format!("{event}\n"))
             .collect();
-        let client = Client::new(move |_| {
+        Client::new(move |_| {
             let frame = Ok::<_, Infallible>(http_body::Frame::data(bytes::Bytes::from(lines.clone())));
             let body = StreamBody::new(stream::iter([frame]).chain(stream::pending()));
             std::future::ready(Ok::<_, Infallible>(http::Response::new(body)))
-        });
+        })
+    }
+
+    /// Returns the state of a PV after the events of [`serving`].
+    async fn state_after(listed: &[Value], changes: &[Value]) -> State<PersistentVolume> {
+        let client = serving(listed, changes);
         let watch = WatchManager::new(client, CancellationToken::new(), TaskTracker::new()).hold("", "v");
         // Paused time advances only when all tasks are idle.
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -262,6 +270,20 @@ mod tests {
         let state = state_after(&[event("ADDED", "Other")], &[]).await;
         assert!(matches!(state, State::Unknown(Some(_))), "{state:?}");
         assert!(matches!(state_after(&[], &[]).await, State::Missing(None)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn undecodable_object_keeps_its_state_only_with_the_same_uid() {
+        for (uid, is_kept) in [(None, true), (Some("earlier".to_owned()), false)] {
+            let mut known = PersistentVolume::default();
+            known.metadata.uid = uid;
+            let state = watch::Sender::new(State::Present(Arc::new(known)));
+            let api = serving(&[event("ADDED", "Other")], &[]).all();
+            timeout(Duration::from_secs(1), follow(api, "v", &state))
+                .await
+                .unwrap_err();
+            assert_eq!(matches!(*state.borrow(), State::Present(_)), is_kept);
+        }
     }
 
     #[tokio::test(start_paused = true)]

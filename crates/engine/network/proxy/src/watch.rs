@@ -1,6 +1,7 @@
 //! Informers of the proxy: watch API objects and forward a compact form of each.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 use engenho_client::{Client, Key, Kind, Watch, WatchEvent};
@@ -20,6 +21,11 @@ pub trait CompactObject: Sized + PartialEq {
 
     /// Converts an object for the node named `node`. Returns `None` if the object is irrelevant.
     fn new(object: Self::Object, node: &str, shared: &mut Self::Shared) -> Option<Self>;
+
+    /// Returns the object to use in place of one that has never been decoded. By default it counts as absent.
+    fn substitute(_metadata: &ObjectMeta) -> Option<Self::Object> {
+        None
+    }
 
     /// Returns `namespace/name`, or the name of a cluster-scoped object.
     fn name(&self) -> &Owner;
@@ -108,23 +114,25 @@ impl Source {
     /// so caches keep their content.
     async fn follow<T: CompactObject, M>(self, watch: Watch, wrap: impl Fn(Update<T>) -> M, updates: Sender<M>) {
         let mut events = self.client.all::<T::Object>().watch(watch);
-        let mut shared = T::Shared::default();
+        let mut converter = Converter::<T>::new(self.node);
         let mut failing = false;
         loop {
             let update = match events.next().await {
                 WatchEvent::Listed(list) => {
                     failing = false;
-                    let all = list
-                        .objects()
-                        .filter_map(|object| T::new(object, &self.node, &mut shared));
-                    Update::AllBut(all.collect(), list.skipped().iter().map(name_of).collect())
+                    converter.list(list.objects(), list.skipped())
                 }
                 WatchEvent::Applied(object) => {
                     let name = name_of(object.metadata());
-                    let compact = T::new(Arc::unwrap_or_clone(object), &self.node, &mut shared);
+                    converter.uids.remove(&name);
+                    let compact = converter.convert(Arc::unwrap_or_clone(object));
                     compact.map_or(Update::Gone(name), Update::One)
                 }
-                WatchEvent::Deleted(object) => Update::Gone(name_of(object.metadata())),
+                WatchEvent::Deleted(object) => {
+                    let name = name_of(object.metadata());
+                    converter.uids.remove(&name);
+                    Update::Gone(name)
+                }
                 WatchEvent::Failed(error) => {
                     let kind = T::Object::KIND;
                     if std::mem::replace(&mut failing, true) {
@@ -142,6 +150,54 @@ impl Source {
     }
 }
 
+/// Converts objects, and remembers which ones were forwarded.
+struct Converter<T: CompactObject> {
+    node: String,
+    shared: T::Shared,
+    /// The [`uid_hash`] of each forwarded object.
+    uids: BTreeMap<Owner, u64>,
+}
+
+impl<T: CompactObject> Converter<T> {
+    fn new(node: String) -> Self {
+        Self {
+            node,
+            shared: T::Shared::default(),
+            uids: BTreeMap::new(),
+        }
+    }
+
+    fn convert(&mut self, object: T::Object) -> Option<T> {
+        let uid = uid_hash(object.metadata());
+        let compact = T::new(object, &self.node, &mut self.shared)?;
+        self.uids.insert(compact.name().clone(), uid);
+        Some(compact)
+    }
+
+    /// Converts a list. A skipped object keeps its earlier state, unless it was recreated.
+    fn list(&mut self, objects: impl Iterator<Item = T::Object>, skipped: &[ObjectMeta]) -> Update<T> {
+        let before = std::mem::take(&mut self.uids);
+        let mut all = Vec::from_iter(objects.filter_map(|object| self.convert(object)));
+        let mut kept = Vec::new();
+        for metadata in skipped {
+            let name = name_of(metadata);
+            let uid = uid_hash(metadata);
+            if before.get(&name) == Some(&uid) {
+                self.uids.insert(name.clone(), uid);
+                kept.push(name);
+            } else if let Some(object) = T::substitute(metadata) {
+                all.extend(self.convert(object));
+            }
+        }
+        Update::AllBut(all, kept)
+    }
+}
+
+/// Returns a hash of the UID, which takes less memory for each pod of the cluster.
+fn uid_hash(metadata: &ObjectMeta) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(&metadata.uid)
+}
+
 fn name_of(metadata: &ObjectMeta) -> Owner {
     Key::of_metadata(metadata).to_string().into()
 }
@@ -149,8 +205,10 @@ fn name_of(metadata: &ObjectMeta) -> Owner {
 #[cfg(test)]
 mod tests {
     use k8s_openapi::api::core::v1::Namespace;
+    use k8s_openapi::api::networking::v1::NetworkPolicy;
 
     use super::*;
+    use crate::policies::info::PolicyInfo;
 
     #[derive(PartialEq)]
     struct Named(Owner);
@@ -166,6 +224,42 @@ mod tests {
         fn name(&self) -> &Owner {
             &self.0
         }
+    }
+
+    fn metadata(name: &str, uid: &str) -> ObjectMeta {
+        ObjectMeta {
+            name: Some(name.into()),
+            namespace: Some("n".into()),
+            uid: Some(uid.into()),
+            ..ObjectMeta::default()
+        }
+    }
+
+    #[test]
+    fn skipped_object_is_kept_only_with_the_same_uid() {
+        let mut converter = Converter::<Named>::new(String::new());
+        for name in ["a", "b"] {
+            converter.convert(Namespace {
+                metadata: metadata(name, "1"),
+                ..Namespace::default()
+            });
+        }
+        for _ in 0..2 {
+            let update = converter.list(std::iter::empty(), &[metadata("a", "1"), metadata("b", "2")]);
+            assert!(update == Update::AllBut(Vec::new(), vec!["n/a".into()]));
+        }
+    }
+
+    #[test]
+    fn undecodable_policy_isolates_its_namespace() {
+        let spec = serde_json::json!({"podSelector": {}, "policyTypes": ["Ingress", "Egress"]});
+        let deny_all = NetworkPolicy {
+            metadata: metadata("a", "1"),
+            spec: serde_json::from_value(spec).unwrap(),
+        };
+        let expected = PolicyInfo::new(deny_all, "", &mut ()).unwrap();
+        let update = Converter::new(String::new()).list(std::iter::empty(), &[metadata("a", "1")]);
+        assert!(update == Update::AllBut(vec![expected], Vec::new()));
     }
 
     #[test]

@@ -11,8 +11,11 @@ use engenho_apimachinery::selector::{Labels, Selector};
 use engenho_nft::{Protocol, Version};
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Container, Namespace, Pod};
-use k8s_openapi::api::networking::v1::{IPBlock, NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort};
+use k8s_openapi::api::networking::v1::{
+    IPBlock, NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort, NetworkPolicySpec,
+};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::group::{Namespaces, PodPeer};
@@ -267,6 +270,22 @@ impl CompactObject for PolicyInfo {
                 egress
                     .map(|rule| read_allowed(rule.to, rule.ports, &namespace))
                     .collect()
+            }),
+        })
+    }
+
+    /// Fails closed: isolates all pods of the namespace in both directions, and allows nothing.
+    fn substitute(metadata: &ObjectMeta) -> Option<NetworkPolicy> {
+        tracing::error!(
+            namespace = metadata.namespace,
+            name = metadata.name,
+            "failed to decode NetworkPolicy; isolating all pods of its namespace"
+        );
+        Some(NetworkPolicy {
+            metadata: metadata.clone(),
+            spec: Some(NetworkPolicySpec {
+                policy_types: Some(vec!["Ingress".into(), "Egress".into()]),
+                ..NetworkPolicySpec::default()
             }),
         })
     }
