@@ -4,7 +4,7 @@
 //! B-tree sorts first, so it does the same. The methods here give the same results from one shared sort.
 
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// Stable sorts that share one compiled sort. Each call allocates an index for each element.
 pub trait Order<T> {
@@ -57,21 +57,8 @@ fn permute(mut sources: Vec<usize>, swap: &mut dyn FnMut(usize, usize)) {
 }
 
 /// Collects into a B-tree by insertion, which needs no sort.
-///
-/// Of equal keys, the first key and the last value survive, whereas `collect` keeps the last of both.
-/// The results differ only for a key type whose equal values can be told apart.
 pub trait Gather: Iterator + Sized {
-    /// Collects pairs into a map.
-    fn into_map<K: Ord, V>(self) -> BTreeMap<K, V>
-    where
-        Self: Iterator<Item = (K, V)>,
-    {
-        let mut map = BTreeMap::new();
-        map.extend(self);
-        map
-    }
-
-    /// Collects items into a set.
+    /// Collects items into a set. Of equal items, the first survives, whereas `collect` keeps the last.
     fn into_set(self) -> BTreeSet<Self::Item>
     where
         Self::Item: Ord,
@@ -107,9 +94,8 @@ mod tests {
         }
 
         #[test]
-        fn trees_match_collect(pairs in vec((0..8_u8, 0..8_u8), 0..100)) {
+        fn set_matches_collect(pairs in vec((0..8_u8, 0..8_u8), 0..100)) {
             let items = || pairs.iter().copied();
-            prop_assert_eq!(items().into_map(), items().collect::<BTreeMap<_, _>>());
             prop_assert_eq!(items().into_set(), items().collect::<BTreeSet<_>>());
         }
     }
