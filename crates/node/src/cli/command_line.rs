@@ -1,6 +1,6 @@
 //! The root of the command tree, and its conversion from clap's matches.
 
-use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser};
+use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use super::{Command, Common, ConfigCommand, EffectiveConfig, NodeFlags, component_flags};
 
@@ -19,21 +19,21 @@ impl Parser for Cli {}
 
 impl CommandFactory for Cli {
     fn command() -> clap::Command {
-        CommandLine::command()
+        with_helm(CommandLine::command())
     }
 
     fn command_for_update() -> clap::Command {
-        CommandLine::command_for_update()
+        with_helm(CommandLine::command_for_update())
     }
 }
 
 impl Args for Cli {
     fn augment_args(command: clap::Command) -> clap::Command {
-        CommandLine::augment_args(command)
+        with_helm(CommandLine::augment_args(command))
     }
 
     fn augment_args_for_update(command: clap::Command) -> clap::Command {
-        CommandLine::augment_args_for_update(command)
+        with_helm(CommandLine::augment_args_for_update(command))
     }
 }
 
@@ -55,6 +55,16 @@ impl FromArgMatches for Cli {
         self.command.collect_disabled(matches);
         Ok(())
     }
+}
+
+/// Adds the value `helm` to `--disable`. Other subcommands of a program that flattens [`Cli`] do not change.
+fn with_helm(root: clap::Command) -> clap::Command {
+    root.mut_subcommands(|command| match command.get_name() {
+        // `mut_arg` moves the flag to the end, where the command reference lists it.
+        "dev" => component_flags::accept_helm(command.mut_arg("disable", |arg| arg)),
+        name if Command::has_subcommand(name) => component_flags::accept_helm(command),
+        _ => command,
+    })
 }
 
 /// The part of [`Cli`] that clap derives.
@@ -96,16 +106,15 @@ impl Command {
         }
     }
 
-    /// Fills the fields `disable`, whose type cannot hold every value of the flag.
+    /// Removes `helm` from the fields `disable`, whose type cannot hold it.
     fn collect_disabled(&mut self, matches: &ArgMatches) {
+        let Some(components) = component_flags::disabled(matches) else {
+            return;
+        };
         if let Some(node) = self.node_flags() {
-            node.collect_disabled();
-        } else if let Self::Dev(args) = self
-            && let Some(names) = matches
-                .subcommand_matches("dev")
-                .and_then(|own| own.get_many::<String>("disable"))
-        {
-            args.disable = component_flags::components(names);
+            node.disable = components;
+        } else if let Self::Dev(args) = self {
+            args.disable = components;
         }
     }
 }

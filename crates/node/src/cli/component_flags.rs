@@ -1,7 +1,7 @@
 //! Flags that disable and configure the built-in components.
 
-use clap::builder::{PossibleValue, PossibleValuesParser};
-use clap::{Arg, ArgAction, Args, ValueEnum};
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+use clap::{ArgMatches, Args, ValueEnum};
 use engenho_engine::content::{InvalidReference, Reference};
 
 use super::node_flags::CONTROL_PLANE;
@@ -13,24 +13,22 @@ pub(crate) const HELM: &str = "helm";
 /// A member's flags for its built-in components.
 #[derive(Debug, Clone, Args)]
 pub struct ComponentFlags {
-    /// Built-in component to disable, so that an add-on can replace it; repeatable [must match on all members]
-    #[arg(long, value_name = "COMPONENT", value_parser = names(), value_delimiter = ',', help_heading = CONTROL_PLANE)]
-    pub(super) disable: Vec<String>,
-
     /// Default image of the Jobs that run Helm for HelmCharts [must match on all members] [default: k3s's klipper-helm]
     #[arg(long, value_name = "REF", value_parser = image, help_heading = CONTROL_PLANE)]
     helm_job_image: Option<String>,
 }
 
-/// Returns the flag `--disable` of `dev`.
-pub(super) fn dev_flag() -> Arg {
-    Arg::new("disable")
-        .long("disable")
-        .value_name("COMPONENT")
-        .action(ArgAction::Append)
-        .value_parser(names())
-        .value_delimiter(',')
-        .help("Built-in component to disable, so that an add-on can replace it; repeatable")
+/// Makes `--disable` accept [`HELM`] in a command and its subcommands.
+///
+/// The derived parsers require a [`Component`] for each value, so `helm` is parsed as the component that includes it.
+/// Read the matches with [`disabled`], which omits it.
+pub(super) fn accept_helm(command: clap::Command) -> clap::Command {
+    let parser = names().map(|name| Component::from_str(&name, false).unwrap_or(Component::Controllers));
+    let command = command.mut_args(|arg| match arg.get_long() {
+        Some("disable") => arg.value_parser(parser.clone()),
+        _ => arg,
+    });
+    command.mut_subcommands(accept_helm)
 }
 
 fn names() -> PossibleValuesParser {
@@ -41,10 +39,14 @@ fn names() -> PossibleValuesParser {
     PossibleValuesParser::new(components.chain([helm]))
 }
 
-/// Returns the [`Component`]s among the values of `--disable`.
-pub(super) fn components<'a>(names: impl IntoIterator<Item = &'a String>) -> Vec<Component> {
-    let parsed = names.into_iter().map(|name| Component::from_str(name, false));
-    parsed.flatten().collect()
+/// Returns the values of the invoked subcommand's `--disable` without [`HELM`], or `None` if the flag is not set.
+pub(super) fn disabled(mut matches: &ArgMatches) -> Option<Vec<Component>> {
+    while let Some((_, inner)) = matches.subcommand() {
+        matches = inner;
+    }
+    let names = matches.try_get_raw("disable").ok()??;
+    let components = names.filter_map(|name| Component::from_str(name.to_str()?, false).ok());
+    Some(components.collect())
 }
 
 /// Checks an image reference. The text is kept, because policies and imported images match on it.
@@ -64,10 +66,11 @@ pub(crate) fn helm_options(flags: &EffectiveConfig) -> engenho_helm::Options {
 mod tests {
     use std::ffi::OsString;
 
-    use clap::Parser;
+    use clap::error::ErrorKind;
+    use clap::{CommandFactory, Parser};
 
     use super::*;
-    use crate::cli::{Cli, Command, ParseError};
+    use crate::cli::{Cli, Command, DevArgs, NodeFlags, ParseError};
 
     fn parse(flags: &str, file: &str) -> Result<Cli, ParseError> {
         let config = tempfile::NamedTempFile::new().unwrap();
@@ -105,6 +108,50 @@ mod tests {
                 assert!(error.message.contains(part), "{}", error.message);
             }
         }
+    }
+
+    #[derive(Debug, Parser)]
+    struct Own<T: Args> {
+        #[command(flatten)]
+        flags: T,
+    }
+
+    fn check_own_parser<T: Args + std::fmt::Debug>(field: fn(&T) -> &[Component]) {
+        let line = ["own", "--disable=dns,proxy", "--disable=gateway"];
+        let expected = [Component::Dns, Component::Proxy, Component::Gateway];
+        assert_eq!(field(&Own::<T>::try_parse_from(line).unwrap().flags), expected);
+        assert_eq!(field(&Own::<T>::try_parse_from(["own"]).unwrap().flags), []);
+
+        let matches = Own::<T>::command().try_get_matches_from(line).unwrap();
+        assert!(matches.get_many::<Component>("disable").unwrap().eq(&expected));
+
+        let error = Own::<T>::try_parse_from(["own", "--disable=helm"]).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::InvalidValue);
+    }
+
+    #[test]
+    fn parser_of_another_program_fills_the_public_fields() {
+        check_own_parser::<NodeFlags>(|flags| &flags.disable);
+        check_own_parser::<DevArgs>(|args| &args.disable);
+    }
+
+    #[test]
+    fn helm_disables_no_other_component() {
+        for (flags, file) in [("--disable helm", ""), ("", "disable = ['helm']")] {
+            let mut cli = parse(flags, file).unwrap();
+            assert_eq!(cli.command.node_flags().unwrap().disable, []);
+        }
+        let mut own = Own::<Cli>::try_parse_from(["own", "up", "--disable=helm,dns"]).unwrap();
+        assert_eq!(own.flags.command.node_flags().unwrap().disable, [Component::Dns]);
+    }
+
+    #[test]
+    fn hint_for_helm_controller_names_helm() {
+        let Err(ParseError::Usage(error)) = parse("--disable helm-controller", "") else {
+            panic!("expected a usage error");
+        };
+        let error = format!("{error:?}");
+        assert!(error.contains("is from k3s; use --disable helm\""), "{error}");
     }
 
     #[test]

@@ -168,8 +168,8 @@ pub struct DevArgs {
     /// Print the members' logs
     #[arg(long)]
     pub logs: bool,
-    /// The values of `--disable`, except for `helm`. Parsing a [`Cli`](super::Cli) fills it.
-    #[arg(skip)]
+    /// Built-in component to disable, so that an add-on can replace it; repeatable
+    #[arg(long, value_name = "COMPONENT", value_enum, value_delimiter = ',')]
     pub disable: Vec<Component>,
     /// Addresses for LoadBalancer Services, Gateways and Ingresses: `auto` for a range on the members' bridge,
     /// FIRST-LAST, a CIDR or one address; repeatable [default: the nodes' own addresses]

@@ -245,7 +245,7 @@ pub struct LifecycleFlags {
     pub cluster: ClusterFlags,
 
     #[command(flatten)]
-    pub(super) components: ComponentFlags,
+    components: ComponentFlags,
 
     #[command(flatten)]
     volume_backup: VolumeBackupFlags,

@@ -365,7 +365,7 @@ pub enum Command {
         engenho dev --nodes 5 --base-port 26443\n  \
         engenho dev --dir ./cluster\n\n\
         Running pods requires root. Ctrl-C stops all members and removes their pods, network and temporary data.")]
-    #[command(arg = host::demo_flag(), arg = component_flags::dev_flag())]
+    #[command(arg = host::demo_flag())]
     Dev(DevArgs),
     /// Print a shell completion script
     #[command(

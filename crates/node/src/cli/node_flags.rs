@@ -16,7 +16,6 @@ use engenho_host::runtime::Runtime;
 use engenho_pods::NetworkConfig;
 use ipnet::IpNet;
 
-use super::component_flags::components;
 use super::data_flags::{ImageFlags, StoreFlags};
 use super::lifecycle::LifecycleFlags;
 use super::otlp_flags::OtlpFlags;
@@ -250,10 +249,6 @@ pub struct NodeFlags {
     #[arg(long, value_name = "FILE", help_heading = SECURITY)]
     pub admission_control_config_file: Option<PathBuf>,
 
-    /// The values of `--disable`, except for `helm`. Parsing a [`Cli`](super::Cli) fills it.
-    #[arg(skip)]
-    pub disable: Vec<Component>,
-
     /// Time without a heartbeat after which a member's Node becomes NotReady [must match on all members]
     #[arg(long, value_name = "DURATION", default_value = "10s", help_heading = CONTROL_PLANE)]
     pub node_monitor_grace_period: Seconds,
@@ -262,6 +257,10 @@ pub struct NodeFlags {
     /// defaults]
     #[arg(long, value_name = "FILE", help_heading = CONTROL_PLANE)]
     pub scheduler_config: Option<PathBuf>,
+
+    /// Built-in component to disable, so that an add-on can replace it; repeatable [must match on all members]
+    #[arg(long, value_name = "COMPONENT", value_enum, value_delimiter = ',', help_heading = CONTROL_PLANE)]
+    pub disable: Vec<Component>,
 
     /// CA bundle (PEM) that verifies front proxies, which pass the user in `X-Remote-User`, `-Group`, `-Uid` and
     /// `-Extra-` headers
@@ -316,12 +315,6 @@ pub struct NodeFlags {
 }
 
 impl NodeFlags {
-    /// Moves the parsed values of `--disable` to [`Self::disable`].
-    pub(super) fn collect_disabled(&mut self) {
-        let names = std::mem::take(&mut self.lifecycle.components.disable);
-        self.disable.extend(components(&names));
-    }
-
     /// Returns the settings that can change while the member runs.
     pub fn live(&self) -> LiveConfig {
         LiveConfig {
@@ -363,8 +356,7 @@ impl NodeFlags {
 
     /// Validates combinations of flags, reads the component configuration files, and returns the member's
     /// configuration.
-    pub fn into_config(mut self, mode: Mode, data_dir: &Path) -> Result<RunConfig, CommandError> {
-        self.collect_disabled();
+    pub fn into_config(self, mode: Mode, data_dir: &Path) -> Result<RunConfig, CommandError> {
         check_ranges(&self.pod_cidr, &self.service_cidr)?;
         self.lifecycle.cluster.check()?;
         let clash = match self.metrics.0 {

@@ -17,7 +17,10 @@ pub fn page() -> Vec<String> {
     let root = tree();
     let mut member = NodeFlags::augment_args(Command::new("member"));
     member.build();
-    let member_flags: Vec<&Arg> = own_arguments(&member).collect();
+    let shared: Vec<&Arg> = own_arguments(&member).collect();
+    // The definitions come from `up`, because only `Cli` accepts `--disable helm`.
+    let up = own_arguments(root.find_subcommand("up").unwrap());
+    let member_flags: Vec<&Arg> = up.filter(|arg| contains(&shared, arg)).collect();
 
     let mut blocks = vec![
         "# Commands".to_owned(),
