@@ -55,7 +55,7 @@ impl Http {
     }
 
     async fn exchange(&self, request: RequestBuilder) -> Result<(Response, Bytes), AcmeError> {
-        let mut response = request.send().await.map_err(failed)?;
+        let mut response = self.client.send(request).await.map_err(failed)?;
         let delay = retry::after(response.headers());
         response.headers_mut().remove(RETRY_AFTER);
         *self.retry_after.0.lock() = delay;
