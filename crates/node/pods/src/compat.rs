@@ -5,7 +5,7 @@ use engenho_engine::control::runtime::{ControlError, Controller, Key, Reconciler
 use engenho_engine::store::KeyRange;
 use tokio::sync::watch;
 
-use crate::runtime_classes::{Installer, PREFIX};
+use crate::runtime_classes::{ClassReconciler, Installer, PREFIX};
 
 /// Returns a client with the kubelet's identity, and one with the read-only identity of the network components.
 #[deprecated(since = "0.3.0", note = "use `clients`")]
@@ -14,7 +14,7 @@ pub fn node_clients(deps: &crate::KubeletDeps) -> anyhow::Result<(kube::Client, 
 }
 
 impl Controller for Installer {
-    const NAME: &'static str = <Self as Reconciler>::NAME;
+    const NAME: &'static str = ClassReconciler::NAME;
 
     fn ranges(&self) -> Vec<KeyRange> {
         vec![KeyRange::prefix(PREFIX)]
@@ -25,6 +25,6 @@ impl Controller for Installer {
     }
 
     async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
-        Reconciler::reconcile(&*self, &Key::new("", "")).await
+        ClassReconciler(self.0.clone()).reconcile(&Key::new("", "")).await
     }
 }

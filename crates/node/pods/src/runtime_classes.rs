@@ -26,7 +26,15 @@ pub fn labels(runtime: &Runtime) -> Vec<(String, String)> {
 /// Creates the RuntimeClass of each handler that a member has. It never changes an existing one.
 pub struct Installer(pub ControllerContext);
 
-impl Reconciler for Installer {
+/// Returns the reconciler that does the work of [`Installer`].
+pub fn reconciler(context: ControllerContext) -> impl Reconciler {
+    ClassReconciler(context)
+}
+
+/// A separate type, because [`Installer`] implements `Controller`, which has items of the same names.
+pub(crate) struct ClassReconciler(pub(crate) ControllerContext);
+
+impl Reconciler for ClassReconciler {
     const NAME: &'static str = "runtime-classes";
 
     fn watch(self: Arc<Self>, on: &Watches) {

@@ -124,7 +124,7 @@ impl ControlPlane {
         controllers.extension = Extension(Some(Arc::new(move |manager| {
             traffic.0.iter().for_each(|add| add(manager));
             engenho_import_target::add_webhook_controller(manager);
-            manager.add_reconciler(engenho_pods::runtime_classes::Installer(manager.context().clone()));
+            manager.add_reconciler(engenho_pods::runtime_classes::reconciler(manager.context().clone()));
             own.iter().for_each(|own| own.add_controllers(manager));
             if has_helm {
                 helm.add_controller(manager);
