@@ -434,17 +434,21 @@ async fn paged_subscriber_does_not_get_an_earlier_streaming_list() {
     assert!(paged.next().now_or_never().is_none());
     list.answer(status(200), page(&[object("a", 2)], 2, ""));
     assert_eq!(next(&mut paged).await, "[a2]");
+    assert_eq!(next(&mut streaming).await, "[a2]");
+    server.resume(2).await.send("MODIFIED", &object("a", 3));
+    assert_eq!(next(&mut paged).await, next(&mut streaming).await);
 }
 
 #[tokio::test(start_paused = true)]
-async fn streaming_subscriber_does_not_wait_for_an_earlier_paged_list() {
+async fn streaming_subscriber_shares_an_earlier_paged_list() {
     let (client, mut server) = connect();
-    let mut paged = client.all::<ConfigMap>().watch(Watch::all().paged());
-    let _unanswered = server.call().await;
+    let mut paged = client.all().watch(Watch::all().paged());
+    let list = server.call().await;
     let mut streaming = client.all().watch(Watch::all());
-    let _behind = server.list(&[object("a", 1)], 1).await;
+    list.answer(status(200), page(&[object("a", 1)], 1, ""));
+    let _stream = server.resume(1).await;
+    assert_eq!(next(&mut paged).await, "[a1]");
     assert_eq!(next(&mut streaming).await, "[a1]");
-    assert!(paged.next().now_or_never().is_none());
 }
 
 #[tokio::test(start_paused = true)]

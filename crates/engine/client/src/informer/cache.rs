@@ -9,7 +9,7 @@ use std::sync::Arc;
 use engenho_typed::{Key, ObjectMeta};
 use tokio::sync::Notify;
 
-use super::Object;
+use super::{Object, Watch};
 use crate::error::Error;
 
 /// Maximum number of deletions that wait for one subscriber. Other changes are bounded by the number of objects.
@@ -47,6 +47,8 @@ struct Queue {
     /// A list follows `changes`. It is made when it is taken, so it covers whatever is applied until then.
     needs_list: bool,
     has_listed: bool,
+    /// Only a paged list will do.
+    is_paged: bool,
     error: Option<Arc<Error>>,
 }
 
@@ -65,6 +67,12 @@ pub(super) struct Cache {
     /// `None` before the first list. Also after the delivery of a list, unless `is_kept`.
     objects: Option<BTreeMap<Key, Entry>>,
     is_kept: bool,
+    /// A subscriber has asked for paged lists.
+    wants_pages: bool,
+    /// The last list was paged.
+    is_paged: bool,
+    /// Interrupts the watch when `wants_pages` is set.
+    interrupt: Arc<Notify>,
     /// The error of a watch that has not recovered, for late subscribers.
     error: Option<Arc<Error>>,
     queues: BTreeMap<u64, Queue>,
@@ -73,18 +81,23 @@ pub(super) struct Cache {
 }
 
 impl Cache {
-    pub fn new(is_kept: bool) -> Self {
+    pub fn new(watch: &Watch) -> Self {
         Self {
-            is_kept,
+            is_kept: watch.is_cached,
+            wants_pages: watch.is_paged,
             ..Self::default()
         }
     }
 
-    pub fn subscribe(&mut self, wake: Arc<Notify>) -> u64 {
+    pub fn subscribe(&mut self, wake: Arc<Notify>, is_paged: bool) -> u64 {
+        if is_paged && !std::mem::replace(&mut self.wants_pages, true) {
+            self.interrupt.notify_one();
+        }
         self.sequence += 1;
         let queue = Queue {
             wake,
             needs_list: true,
+            is_paged,
             error: self.error.clone(),
             ..Queue::default()
         };
@@ -104,7 +117,7 @@ impl Cache {
             }
             return Some(change);
         }
-        if queue.needs_list && self.objects.is_some() {
+        if queue.needs_list && self.objects.is_some() && (self.is_paged || !queue.is_paged) {
             return self.take_list(id);
         }
         queue.error.take().map(Delivery::Failed)
@@ -130,11 +143,24 @@ impl Cache {
 
     /// Returns whether a subscriber waits for a list that only the server can give.
     pub fn needs_relist(&self) -> bool {
-        self.objects.is_none() && self.queues.values().any(|queue| queue.needs_list)
+        self.lacks_pages() || self.objects.is_none() && self.queues.values().any(|queue| queue.needs_list)
+    }
+
+    pub fn wants_pages(&self) -> bool {
+        self.wants_pages
+    }
+
+    /// Returns whether a subscriber waits for a paged list.
+    pub fn lacks_pages(&self) -> bool {
+        self.wants_pages && !self.is_paged
+    }
+
+    pub fn interrupt(&self) -> Arc<Notify> {
+        Arc::clone(&self.interrupt)
     }
 
     /// Replaces all objects. One that was skipped keeps its earlier state, unless it was recreated.
-    pub fn replace(&mut self, mut listed: BTreeMap<Key, Entry>) {
+    pub fn replace(&mut self, mut listed: BTreeMap<Key, Entry>, is_paged: bool) {
         for (key, earlier) in self.objects.take().into_iter().flatten() {
             if let (Some(Entry::Skipped(skipped)), Entry::Json(json)) = (listed.get(&key), &earlier)
                 && engenho_typed::metadata(json).is_ok_and(|known| known.uid == skipped.uid)
@@ -143,6 +169,7 @@ impl Cache {
             }
         }
         self.objects = Some(listed);
+        self.is_paged = is_paged;
         self.queues.values_mut().for_each(Queue::request_list);
         self.recover();
     }

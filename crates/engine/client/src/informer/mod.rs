@@ -1,4 +1,4 @@
-//! Shared informers: one watch and one cache for each type, namespace, selector and way to list.
+//! Shared informers: one watch and one cache for each type, namespace and selector.
 
 mod cache;
 mod lines;
@@ -56,7 +56,8 @@ impl Watch {
 
     /// Begins with a consistent list in pages, which is a stale read only while there is no quorum.
     ///
-    /// A streaming list may come from a replica that is behind at any time, so the two never share an informer.
+    /// A streaming list may come from a replica that is behind at any time, so a shared informer that began with one
+    /// lists again.
     #[must_use]
     pub fn paged(self) -> Self {
         Self { is_paged: true, ..self }
@@ -177,9 +178,9 @@ impl<T: Send + Sync + 'static> Subscription<T> {
     }
 }
 
-/// The running informers of a client, by type, path, selector and whether they list in pages.
+/// The running informers of a client, by type, path and selector.
 #[derive(Default)]
-pub(crate) struct Informers(Mutex<HashMap<(TypeId, String, Selector, bool), Weak<Informer>>>);
+pub(crate) struct Informers(Mutex<HashMap<(TypeId, String, Selector), Weak<Informer>>>);
 
 struct Informer {
     cache: Arc<Mutex<Cache>>,
@@ -188,7 +189,7 @@ struct Informer {
 
 impl Informer {
     fn start(collection: Collection, watch: Watch, decoder: Decoder) -> Arc<Self> {
-        let cache = Arc::new(Mutex::new(Cache::new(watch.is_cached)));
+        let cache = Arc::new(Mutex::new(Cache::new(&watch)));
         let stop = CancellationToken::new();
         let shared = Arc::clone(&cache);
         let run = move || Reflector::new(collection.clone(), watch.clone(), decoder.clone(), shared.clone()).run();
@@ -210,7 +211,8 @@ struct Subscriber {
 impl Subscriber {
     fn new(collection: &Collection, of: TypeId, watch: Watch, decoder: Decoder) -> Self {
         let client = collection.client.watcher_of(of);
-        let key = (of, collection.path.clone(), watch.selector.clone(), watch.is_paged);
+        let key = (of, collection.path.clone(), watch.selector.clone());
+        let is_paged = watch.is_paged;
         let collection = Collection {
             client: client.clone(),
             ..collection.clone()
@@ -226,7 +228,7 @@ impl Subscriber {
             Informer::start(collection, watch, decoder)
         };
         let wake = Arc::new(Notify::new());
-        let id = informer.cache.lock().subscribe(Arc::clone(&wake));
+        let id = informer.cache.lock().subscribe(Arc::clone(&wake), is_paged);
         Self { informer, id, wake }
     }
 

@@ -55,6 +55,16 @@ enum Change {
     Error,
 }
 
+/// How a list was read.
+#[derive(Clone, Copy, PartialEq)]
+enum Origin {
+    Stream,
+    /// Without a quorum, the server marks the pages as stale, and they are not confirmed.
+    Pages {
+        is_confirmed: bool,
+    },
+}
+
 pub(super) struct Reflector {
     collection: Collection,
     watch: Watch,
@@ -88,10 +98,12 @@ impl Reflector {
     /// Keeps the cache current. Never returns.
     pub async fn run(mut self) {
         let mut restarts = self.collection.client.group.0.subscribe();
+        let interrupt = self.cache.lock().interrupt();
         loop {
             tokio::select! {
                 biased;
                 _ = restarts.changed() => {}
+                () = interrupt.notified() => {}
                 () = self.attempt() => {}
             }
         }
@@ -99,7 +111,9 @@ impl Reflector {
 
     /// Runs one list or watch, and waits if it failed.
     async fn attempt(&mut self) {
-        let outcome = if !self.can_resume && (self.watch.is_paged || self.is_behind) {
+        self.can_resume &= !self.cache.lock().lacks_pages();
+        let is_paged = self.cache.lock().wants_pages() || self.is_behind;
+        let outcome = if !self.can_resume && is_paged {
             self.list().await
         } else {
             self.follow().await
@@ -129,7 +143,7 @@ impl Reflector {
             }
             token = page.metadata.continue_.unwrap_or_default();
             if token.is_empty() {
-                return self.finish_list(listed, page.metadata.resource_version, is_confirmed);
+                return self.finish_list(listed, page.metadata.resource_version, Origin::Pages { is_confirmed });
             }
         }
     }
@@ -146,17 +160,17 @@ impl Reflector {
 
     /// Publishes a complete list, unless it is older than the known state. An older list is accepted if a quorum has
     /// confirmed it, because then the cluster was restored.
-    fn finish_list(&mut self, listed: BTreeMap<Key, Entry>, version: Option<String>, is_confirmed: bool) -> Result<()> {
+    fn finish_list(&mut self, listed: BTreeMap<Key, Entry>, version: Option<String>, origin: Origin) -> Result<()> {
         let version = required(version)?;
         let is_older =
             matches!((version.parse::<u64>(), self.version.parse::<u64>()), (Ok(new), Ok(known)) if new < known);
-        self.is_behind = is_older && !is_confirmed;
+        self.is_behind = is_older && origin != Origin::Pages { is_confirmed: true };
         if self.is_behind {
             return Err(Error::Stale);
         }
         self.version = version;
         self.can_resume = true;
-        self.cache.lock().replace(listed);
+        self.cache.lock().replace(listed, origin != Origin::Stream);
         Ok(())
     }
 
@@ -249,7 +263,11 @@ impl Reflector {
                         .as_ref()
                         .is_some_and(|all| all.contains_key(LIST_END)) =>
                 {
-                    self.finish_list(listed.take().unwrap_or_default(), metadata.resource_version, false)?;
+                    self.finish_list(
+                        listed.take().unwrap_or_default(),
+                        metadata.resource_version,
+                        Origin::Stream,
+                    )?;
                 }
                 Change::Bookmark => {}
                 _ => self.add(objects, json, metadata),
