@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+const URL_REMEDY: &str = "use http:// or https://, not SOCKS, and percent-encode special characters in the password";
+
 /// Failure to set up a client, or of a request. It never includes a URL, which can hold credentials.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -23,13 +25,10 @@ pub enum Error {
     #[error(transparent)]
     Tls(#[from] rustls::Error),
     /// The value of this setting is invalid.
-    #[error("{0} is not the URL of an HTTP proxy")]
+    #[error("{0} is not the URL of an HTTP proxy; {URL_REMEDY}")]
     ProxyUrl(&'static str),
     /// A request would have used the proxy of this setting, whose value is invalid or a SOCKS URL.
-    #[error(
-        "{0} is not the URL of an HTTP proxy; set it to an http:// or https:// URL (SOCKS is not supported), or add \
-         the server to NO_PROXY"
-    )]
+    #[error("{0} is not the URL of an HTTP proxy; {URL_REMEDY}, or add the server to NO_PROXY")]
     UnusableProxy(&'static str),
     /// The address is the proxy's host and port.
     #[error("failed to connect through the proxy {address} from {setting}: {failure}; check the proxy and {setting}")]

@@ -284,6 +284,10 @@ mod tests {
     fn invalid_proxy_is_named_without_its_password() {
         let proxies = Proxies::from_variables(&|name| (name == "https_proxy").then(|| "http://a:secret@[".to_owned()));
         let error = proxies.check().unwrap_err().to_string();
-        assert_eq!(error, "HTTPS_PROXY is not the URL of an HTTP proxy");
+        assert_eq!(
+            error,
+            "HTTPS_PROXY is not the URL of an HTTP proxy; use http:// or https://, not SOCKS, and percent-encode \
+             special characters in the password"
+        );
     }
 }
