@@ -16,8 +16,8 @@ ACCEPTED = ROOT / ".ci/semver-accepted"
 RUSTDOC_FLAGS = "-Z unstable-options --output-format=json --document-private-items --document-hidden-items --cap-lints=allow"
 
 
-def document(source: Path, target: Path) -> dict[str, Path]:
-    """Returns the rustdoc JSON of each library under `crates/`, by package."""
+def document(source: Path, target: Path, builds: Path) -> dict[str, Path]:
+    """Returns the rustdoc JSON of each library under `crates/`, by package. Both trees keep their dependencies in `builds`."""
     listed = subprocess.check_output(["cargo", "metadata", "--no-deps", "--format-version=1"], cwd=source)
     libraries = {
         package["name"]: target / "doc" / f"{library['name']}.json"
@@ -27,6 +27,9 @@ def document(source: Path, target: Path) -> dict[str, Path]:
     }
     # JSON output is unstable, so a stable toolchain needs RUSTC_BOOTSTRAP.
     settings = {"RUSTC_BOOTSTRAP": "1", "RUSTDOCFLAGS": RUSTDOC_FLAGS, "CARGO_TARGET_DIR": str(target)}
+    settings["CARGO_BUILD_BUILD_DIR"] = str(builds)
+    # Cargo would take one tree's crates for the other's. A wrapper that does nothing gives them other hashes.
+    settings["RUSTC_WORKSPACE_WRAPPER"] = "" if source == ROOT else "env"
     command = ["cargo", "doc", "--quiet", "--locked", "--workspace", "--lib", "--no-deps"]
     subprocess.run(command, cwd=source, env=os.environ | settings, check=True)
     return libraries
@@ -69,8 +72,8 @@ def main() -> None:
     folder = arguments.folder.resolve()
     source = folder / arguments.commit / "source"
     extract(arguments.commit, source)
-    released = document(source, source.with_name("target"))
-    current = document(ROOT, folder / "current")
+    released = document(source, source.with_name("target"), folder / "builds")
+    current = document(ROOT, folder / "current", folder / "builds")
     if not released:
         sys.exit(f"{arguments.commit} has no library under crates/")
     found = {line for package, path in released.items() for line in compare(package, path, current.get(package))}
