@@ -227,7 +227,7 @@ impl Translator {
                 .map(|(id, slot)| (id, &mut slot.plan))
                 .filter(|(_, plan)| plan.is_ours),
         );
-        ours.order_by_key(|(id, _)| self.objects.ingresses[*id].created);
+        ours.sort_by_cached_key(|(id, _)| self.objects.ingresses[*id].created);
         let mut sites = Sites::new(&mut ours, &owners);
         for (id, problem) in warnings {
             sites.warnings.entry(id).or_default().push(problem);
@@ -349,7 +349,7 @@ impl Translator {
             .iter()
             .filter_map(|(id, slot)| Some((id, &slot.plan, slot.plan.login.as_ref()?)));
         let mut logins = Logins(with_login.collect());
-        logins.0.order_by_key(|(id, ..)| objects.ingresses[*id].created);
+        logins.0.sort_by_cached_key(|(id, ..)| objects.ingresses[*id].created);
         let names = logins.names(of_class(LOGIN_NAMESPACES));
         let is_adopting = self.records.is_none();
         let implied = self.ingresses.iter().flat_map(|(id, slot)| {
