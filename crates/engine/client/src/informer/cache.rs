@@ -143,7 +143,7 @@ impl Cache {
 
     /// Returns whether a subscriber waits for a list that only the server can give.
     pub fn needs_relist(&self) -> bool {
-        self.lacks_pages() || self.objects.is_none() && self.queues.values().any(|queue| queue.needs_list)
+        self.objects.is_none() && self.queues.values().any(|queue| queue.needs_list)
     }
 
     pub fn wants_pages(&self) -> bool {
