@@ -369,6 +369,13 @@ impl Gossip {
         running.handle.with_chitchat(set).await;
     }
 
+    /// Replaces this member's health report. A change is gossiped quickly.
+    pub(crate) fn set_health(&self, report: revoada_core::health::Report) {
+        if update(&mut self.links.own.lock().health, &report) {
+            self.pacer.lock().changed(self.me, self.now_ms());
+        }
+    }
+
     /// Checks for other processes that use this member's key. Call it periodically.
     pub async fn check_duplicates(&self) -> Option<DuplicateProcess> {
         let (running, me) = (self.running.read().await, self.me.to_string());

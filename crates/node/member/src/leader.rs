@@ -140,7 +140,7 @@ async fn record_alarms(member: &Member, controllers: &Controllers) {
         }
         let alarms = member.alarms();
         for alarm in alarms.iter().filter(|alarm| !raised.contains(*alarm)) {
-            if let Some(reason) = Alarm::KINDS.into_iter().find(|kind| *kind == alarm.kind) {
+            if let Some(reason) = Alarm::kinds().find(|kind| *kind == alarm.kind) {
                 controllers.warn_about_node(&member_name(member, &member.id()), reason, alarm.message.clone());
             }
         }

@@ -8,7 +8,7 @@ use engenho_client::WatchGroup;
 use engenho_engine::cri::Runtime as PodRuntime;
 use engenho_engine::dns::Counters;
 use engenho_engine::kubelet::{KubeletHandle, Server};
-use engenho_engine::proxy::{Proxy, Reserved};
+use engenho_engine::proxy::{Avoided, Proxy, Reserved};
 use engenho_volume_agent::Agent;
 use ipnet::IpNet;
 use parking_lot::{Mutex, RwLock};
@@ -49,6 +49,7 @@ pub struct KubeletSlot {
     volume_agent: Mutex<Weak<Agent>>,
     is_separated: Mutex<Option<bool>>,
     watches: WatchGroup,
+    avoided: watch::Sender<Arc<Avoided>>,
 }
 
 impl KubeletSlot {
@@ -64,6 +65,11 @@ impl KubeletSlot {
     /// Returns the group of this member's API watches.
     pub fn watches(&self) -> &WatchGroup {
         &self.watches
+    }
+
+    /// Subscribes to the addresses that this node's Service rules and gateway avoid.
+    pub fn avoided(&self) -> watch::Receiver<Arc<Avoided>> {
+        self.avoided.subscribe()
     }
 
     /// Returns the volume agent, while it is running.

@@ -12,6 +12,7 @@ pub mod dedupe;
 pub mod env;
 pub mod format;
 pub mod formation;
+pub mod health;
 pub mod id;
 pub mod key;
 pub mod links;

@@ -4,6 +4,8 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::probe::DiskProbe;
+
 /// Mode of [`Disk::open`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenMode {
@@ -36,6 +38,10 @@ pub trait Disk: Send + Sync + 'static {
     fn exists(&self, path: &Path) -> io::Result<bool>;
     /// Returns the bytes available to an unprivileged process in the file system of `dir`.
     fn free_bytes(&self, dir: &Path) -> io::Result<u64>;
+    /// Returns a probe of the file system of `dir`, or `None` if this kind of disk has none.
+    fn open_probe(&self, _dir: &Path) -> io::Result<Option<Arc<dyn DiskProbe>>> {
+        Ok(None)
+    }
 }
 
 /// An open file. All methods take `&self`: offsets are explicit, and calls may come from several threads.

@@ -92,6 +92,7 @@ impl Shared {
             batch.push(call);
         }
         memory.queue_bytes -= bytes;
+        memory.is_writing = true;
         self.room.notify_all();
         batch
     }
@@ -357,6 +358,13 @@ impl Log {
     /// Makes the next write start a new segment, so that purging the current entries removes them from disk.
     pub fn end_segment(&self) {
         self.0.shared.memory.lock().ends_segment = true;
+    }
+
+    /// Returns a number for the oldest unfinished write, which changes when that has finished. Returns `None` if there
+    /// is none, or if it only waits for disk space.
+    pub fn unfinished_write(&self) -> Option<u64> {
+        let memory = self.0.shared.memory.lock();
+        ((memory.is_writing || !memory.queue.is_empty()) && !memory.is_full).then_some(memory.batches)
     }
 
     /// Returns whether writes are waiting for disk space.

@@ -109,6 +109,10 @@ pub(crate) struct MemoryState {
     pub(crate) poisoned: Option<Poisoned>,
     /// The thread that is currently writing. It must never wait for queue capacity.
     pub(crate) writer: Option<ThreadId>,
+    /// True while the writer is busy with a batch.
+    pub(crate) is_writing: bool,
+    /// Number of batches that it has finished.
+    pub(crate) batches: u64,
     pub(crate) stats: LogStats,
     /// See [`Log::latest_fsync`](crate::Log::latest_fsync).
     pub(crate) latest_fsync: Duration,
@@ -134,6 +138,8 @@ impl MemoryState {
             is_full: false,
             poisoned: None,
             writer: None,
+            is_writing: false,
+            batches: 0,
             stats: LogStats::default(),
             latest_fsync: Duration::ZERO,
             simulated_fsync: None,

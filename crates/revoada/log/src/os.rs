@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::disk::{Disk, DiskFile, OpenMode};
+use crate::probe::{DiskProbe, OsProbe};
 
 /// [`Disk`] over the file system of the operating system.
 #[derive(Clone, Copy, Debug, Default)]
@@ -66,6 +67,10 @@ impl Disk for OsDisk {
     fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
         let stat = rustix::fs::statvfs(dir)?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+    }
+
+    fn open_probe(&self, dir: &Path) -> io::Result<Option<Arc<dyn DiskProbe>>> {
+        Ok(Some(Arc::new(OsProbe::open(dir)?)))
     }
 }
 

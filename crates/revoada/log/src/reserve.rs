@@ -119,6 +119,10 @@ impl Disk for ReserveDisk {
     fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
         self.disk.free_bytes(dir)
     }
+
+    fn open_probe(&self, dir: &Path) -> io::Result<Option<Arc<dyn crate::DiskProbe>>> {
+        self.disk.open_probe(dir)
+    }
 }
 
 struct ReserveFile {

@@ -150,6 +150,8 @@ impl Writer {
         if outcome.is_ok() {
             self.remove_purged();
         }
+        let mut memory = self.shared.memory.lock();
+        (memory.is_writing, memory.batches) = (false, memory.batches + 1);
     }
 
     fn write(&mut self, batch: &[QueuedOp], last: bool, placed: &mut Vec<BufferedEntry>) -> Result<(), Poisoned> {

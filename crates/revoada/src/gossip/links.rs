@@ -1,5 +1,5 @@
 //! Link reports: each member gossips its links that are relayed, slow, or end at an address that the peer does not
-//! announce. On one LAN, all reports are empty.
+//! announce, and any findings about its health. On one healthy LAN, all reports are empty.
 //!
 //! A report travels as extra fields of the announcement, which older releases pass on and ignore.
 
@@ -8,8 +8,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use revoada_core::MemberId;
 use revoada_core::links::{FAST_RTT_MS, Link};
+use revoada_core::{MemberId, health};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -47,6 +47,9 @@ pub(crate) struct Report {
     /// The member's own mesh port by host name, as `host:port`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub mesh_names: Vec<String>,
+    /// The member's findings about its own health.
+    #[serde(skip_serializing_if = "health::Report::is_empty")]
+    pub health: health::Report,
 }
 
 #[derive(Serialize)]

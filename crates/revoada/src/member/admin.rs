@@ -195,7 +195,7 @@ impl Member {
     /// Removes this member from the cluster. Its key is no longer admitted afterwards.
     pub async fn leave(&self) -> Result<(), AdminError> {
         let me = self.shared.me;
-        let mut departure = self.shared.health.departure.subscribe();
+        let mut departure = self.shared.faults.departure.subscribe();
         tokio::select! {
             left = self.depart(me, MeshCommand::Leave { member: me }, "it is leaving") => left?,
             // Peers disconnect a member that has left, possibly before the response arrives.

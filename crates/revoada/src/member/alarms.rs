@@ -15,7 +15,7 @@ pub struct Alarm {
 }
 
 impl Alarm {
-    /// The kinds that [`Member::alarms`] returns.
+    /// The kinds that do not come from the health model. [`Alarm::kinds`] has all.
     pub const KINDS: [&str; 5] = [
         "ChainForked",
         "DiskFull",
@@ -23,6 +23,16 @@ impl Alarm {
         "ReplicaRebuilding",
         "StateMismatch",
     ];
+
+    pub(super) const MOST_UNHEALTHY: &str = "MostMembersUnhealthy";
+    pub(super) const PATH_FAULTY: &str = "PathFaulty";
+
+    /// Returns the kinds that [`Member::alarms`] returns.
+    pub fn kinds() -> impl Iterator<Item = &'static str> {
+        let causes = revoada_core::health::Cause::ALL.iter().map(|cause| cause.name());
+        let kinds = Self::KINDS.into_iter().chain(causes);
+        kinds.chain([Self::MOST_UNHEALTHY, Self::PATH_FAULTY])
+    }
 
     /// Creates an alarm.
     pub fn new(kind: &str, message: String) -> Self {
@@ -47,8 +57,8 @@ impl Shared {
                 .member(id)
                 .map_or_else(|| id.short(), |member| member.name.clone())
         };
-        let mut alarms = Vec::new();
-        if let Some(proof) = &*self.health.fork.borrow() {
+        let mut alarms = super::health_alarms::alarms(&self.verdicts(), name);
+        if let Some(proof) = &*self.faults.fork.borrow() {
             let (left, right) = (&proof.left.seal, &proof.right.seal);
             let both: Vec<String> = proof.signed_both().iter().map(name).collect();
             let message = format!(

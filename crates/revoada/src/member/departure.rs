@@ -73,7 +73,7 @@ impl Shared {
     /// Halts this member and stores the reason. Only the first call has an effect.
     pub(super) async fn record_departure(&self, departure: Departure) {
         let is_first = |known: &mut Option<Departure>| known.is_none() && known.replace(departure).is_none();
-        if !self.health.departure.send_if_modified(is_first) {
+        if !self.faults.departure.send_if_modified(is_first) {
             return;
         }
         let view = self.trust.membership_view();
@@ -82,7 +82,7 @@ impl Shared {
             Departure::Expelled => self.halt(reason),
             Departure::Left => {
                 tracing::info!("this member has left the cluster");
-                self.health.set_halted(reason);
+                self.faults.set_halted(reason);
             }
         }
         let (disk, path) = (Arc::clone(&self.options.disk), self.options.dir.join(FILE));
@@ -98,7 +98,7 @@ impl Shared {
 impl Member {
     /// Returns whether this member knows that it has left, was expelled or is fenced. A restart cannot change that.
     pub fn is_removed(&self) -> bool {
-        self.shared.health.departure.borrow().is_some()
+        self.shared.faults.departure.borrow().is_some()
             || matches!(*self.shared.trust.watch_claim().borrow(), EpochClaim::Fenced { .. })
     }
 }

@@ -142,6 +142,7 @@ impl Silence<'_> {
 impl Shared {
     /// Returns whether this member may stand for election.
     pub(super) fn may_campaign(&self, replica: &Replica) -> bool {
-        replica.may_vote() && !replica.is_disk_full() && !self.is_restricted_witness()
+        let can_write = !replica.is_disk_full() && !self.verdicts().is_unwritable(&self.me);
+        replica.may_vote() && can_write && !self.is_restricted_witness()
     }
 }

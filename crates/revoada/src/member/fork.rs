@@ -22,14 +22,14 @@ const PAUSE: Duration = Duration::from_secs(5);
 impl Member {
     /// Watches the proof that two members have sealed different blocks at one index.
     pub fn watch_fork(&self) -> watch::Receiver<Option<Arc<SplitBrainProof>>> {
-        self.shared.health.fork.subscribe()
+        self.shared.faults.fork.subscribe()
     }
 }
 
 pub(super) async fn run(shared: Arc<Shared>) {
     if let Some((peer, proof)) = shared.stop.run_until_cancelled(search(&shared)).await.flatten() {
         tracing::error!(peer = %peer.short(), block = proof.left.block.index, "a peer has a sealed block that conflicts with the local chain");
-        shared.health.fork.send_replace(Some(Arc::new(proof)));
+        shared.faults.fork.send_replace(Some(Arc::new(proof)));
     }
 }
 

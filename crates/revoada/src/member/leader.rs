@@ -28,6 +28,9 @@ const STEP_DEADLINE: Duration = Duration::from_secs(8);
 /// Timeout of the proposals that start, advance or abort a transition.
 const PROPOSE_DEADLINE: Duration = Duration::from_secs(5);
 
+/// A leader whose WAL write is this old hands over to a voter that has already stored all entries.
+const SLOW_WRITE: Duration = Duration::from_secs(2);
+
 /// Runs the leader loop whenever this member is the leader, until the replica closes.
 pub(super) async fn run(shared: Arc<Shared>, replica: Arc<Replica>) {
     let mut server_state = replica.watch_server_state();
@@ -134,7 +137,7 @@ async fn lead(shared: &Arc<Shared>, replica: &Arc<Replica>, term: u64) {
             changed = server_state.changed() => if changed.is_err() { return },
         }
         let status = replica.status();
-        if !status.is_leader || status.term != term || shared.health.is_halted() {
+        if !status.is_leader || status.term != term || shared.faults.is_halted() {
             return;
         }
         if !shared.is_current(replica) {
@@ -171,7 +174,11 @@ async fn reconcile_roles(
     let policy = &shared.options.policy;
     let mut view = view(shared, replica, membership);
     cooling.apply(&mut view, membership.state());
-    let decisions = plan_with_links(&view, links, policy);
+    let verdicts = shared.verdicts();
+    let is_slow = shared.log_write_age() >= shared.deadlines.scale(SLOW_WRITE);
+    let hand_over = verdicts.hand_over(&view, policy, is_slow);
+    verdicts.apply(&mut view);
+    let decisions = hand_over.map_or_else(|| plan_with_links(&view, links, policy), |it| vec![it]);
     if let Some(hand_over @ Decision::TransferLeadership { .. }) = decisions.first() {
         return decide(shared, replica, hand_over.clone()).await;
     }
@@ -191,7 +198,10 @@ async fn reconcile_roles(
                 .await;
         }
     }
-    for decision in decisions {
+    for mut decision in decisions {
+        if let Decision::Begin(spec) = &mut decision {
+            verdicts.explain(spec, &view);
+        }
         decide(shared, replica, decision).await?;
     }
     Ok(())
@@ -322,7 +332,8 @@ fn transfer_candidates(shared: &Shared, replica: &Replica) -> Vec<MemberId> {
     let membership = shared.trust.membership_view();
     let peer_states = shared.gossip.peer_states();
     let peer_states = peer_states.borrow().clone();
-    let mut candidates: BTreeMap<(bool, u64, MemberId), MemberId> = BTreeMap::new();
+    let mut candidates: BTreeMap<(bool, bool, u64, MemberId), MemberId> = BTreeMap::new();
+    let verdicts = shared.verdicts();
     for id in view.voters {
         if id != shared.me
             && membership.state().is_trusted(&id)
@@ -331,7 +342,8 @@ fn transfer_candidates(shared: &Shared, replica: &Replica) -> Vec<MemberId> {
                 .is_some_and(|peer_state| peer_state.liveness.is_alive() && !peer_state.heartbeat.rebuilding)
         {
             let witness = membership.chain().member(&id).is_some_and(|member| member.witness);
-            candidates.insert((witness, replica.lag(&id).unwrap_or(u64::MAX), id), id);
+            let lag = replica.lag(&id).unwrap_or(u64::MAX);
+            candidates.insert((!verdicts.can_serve(&id), witness, lag, id), id);
         }
     }
     candidates.into_values().collect()

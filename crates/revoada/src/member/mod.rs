@@ -9,13 +9,16 @@ mod authorize;
 mod contact;
 mod departure;
 mod disk_full;
+mod disk_probe;
 mod divergence;
 mod election_timeout;
 mod erase;
 mod failover;
+mod faults;
 mod file;
 mod fork;
 mod health;
+mod health_alarms;
 mod join;
 mod join_proof;
 mod leader;
@@ -206,6 +209,7 @@ pub(crate) struct Shared {
     requests: requests::Requests,
     contact: contact::Contact,
     advertised: advertised::Advertised,
+    faults: faults::Faults,
     health: health::Health,
     tasks: tasks::Tasks,
     pub(crate) joins: join::Joins,
@@ -287,7 +291,7 @@ impl Member {
 
     /// Subscribes to the halt reason, which is set once this member can no longer take part in the cluster.
     pub fn watch_halted(&self) -> watch::Receiver<Option<String>> {
-        self.shared.health.halted.subscribe()
+        self.shared.faults.halted.subscribe()
     }
 
     /// Sets the API readiness that this member gossips.

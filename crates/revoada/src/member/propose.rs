@@ -129,7 +129,7 @@ impl Shared {
         epoch: u64,
         deadline: Duration,
     ) -> Result<(u64, Bytes), ProposeError> {
-        if let Some(reason) = self.health.halted.borrow().clone() {
+        if let Some(reason) = self.faults.halted.borrow().clone() {
             return Err(ProposeError::Halted { reason });
         }
         let started = Instant::now();
@@ -299,11 +299,11 @@ impl Shared {
     /// Returns the presumed leader: according to the local replica if possible, otherwise according to gossip from live
     /// replicas.
     pub(crate) fn leader_hint(&self) -> Option<MemberId> {
-        if let Some(replica) = self.running()
-            && let Some(leader) = replica.leader()
-            && (leader == self.me || !self.is_dead(&leader))
-        {
-            return Some(leader);
+        let own = self.running().and_then(|replica| replica.leader());
+        let own = own.filter(|leader| *leader == self.me || !self.is_dead(leader));
+        // A replica that has stalled may not have stored the latest term.
+        if own.is_some() && self.can_serve() {
+            return own;
         }
         let peer_states = self.gossip.peer_states();
         let peer_states = peer_states.borrow();
@@ -323,6 +323,7 @@ impl Shared {
             })
             .max()
             .map(|(_, leader)| leader)
+            .or(own)
     }
 
     pub(crate) fn is_dead(&self, member: &MemberId) -> bool {
@@ -559,6 +560,10 @@ impl Consensus for ConsensusHandle {
             Some(leader) => !self.shared.is_dead(&leader) && missing.len() * 2 < voters,
             None => false,
         };
+        let blocking = self.shared.voters_that_block_writes();
+        // A follower that cannot store entries shows nothing about the quorum, and could serve no write.
+        let quorum = quorum && blocking.is_none() && (is_leader || self.shared.can_serve());
+        let missing = blocking.unwrap_or(missing);
         ConsensusStatus {
             leader,
             is_leader,

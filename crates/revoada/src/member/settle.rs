@@ -62,7 +62,7 @@ impl Member {
         while !has_leader() && (Instant::now() < deadline || shared.contact.is_refused()) {
             tokio::time::sleep(POLL).await;
         }
-        if shared.health.is_halted() {
+        if shared.faults.is_halted() {
             std::future::pending().await
         }
     }

@@ -183,9 +183,11 @@ impl Member {
         })
     }
 
-    /// Returns the voters that are not alive or have lost their replica.
+    /// Returns the voters that are not alive or have lost their replica. If disks that take no writes end the quorum,
+    /// their voters are included.
     pub fn missing_voters(&self) -> Vec<MemberId> {
-        self.shared.missing_voters().0
+        let blocking = self.shared.voters_that_block_writes();
+        blocking.unwrap_or_else(|| self.shared.missing_voters().0)
     }
 
     /// Returns the current status.
@@ -269,16 +271,22 @@ impl Member {
             })
             .collect();
         members.sort_by(|a, b| (!a.is_self, &a.name).cmp(&(!b.is_self, &b.name)));
+        let (leader, quorum) = if shared.running().is_some() && shared.can_serve() {
+            (consensus.leader, consensus.quorum)
+        } else {
+            let leader = shared.leader_hint();
+            let is_lost = shared.running().is_some() && shared.quorum_lost().is_some();
+            (
+                leader,
+                leader.is_some() && !is_lost && shared.voters_that_block_writes().is_none(),
+            )
+        };
         Status {
             cluster_id: shared.cluster,
             epoch: membership.version().epoch,
             term,
-            leader: consensus.leader,
-            quorum: if shared.running().is_some() {
-                consensus.quorum
-            } else {
-                consensus.leader.is_some()
-            },
+            leader,
+            quorum,
             formation: self.formation_status(),
             members,
             transitions: membership

@@ -17,6 +17,7 @@ use super::advertised::Advertised;
 use super::authorize::Call;
 use super::contact::Contact;
 use super::departure::REJOIN;
+use super::faults::Faults;
 use super::health::Health;
 use super::lifecycle::{Lifecycle, LifecycleGuard, ReplicaLoss};
 use super::propose::Attempt;
@@ -89,6 +90,7 @@ pub(super) async fn start(
         requests: Requests::new(me, boot),
         contact: Contact::default(),
         advertised: Advertised::new(&options),
+        faults: Faults::default(),
         health: Health::default(),
         tasks: Tasks::on_current_runtime(),
         joins: super::join::Joins::default(),
@@ -142,6 +144,7 @@ pub(super) async fn start(
     shared.spawn("election timeout", super::election_timeout::run(Arc::clone(&shared)));
     shared.spawn("witness entries", super::witness::run(Arc::clone(&shared)));
     shared.spawn("fork detection", super::fork::run(Arc::clone(&shared)));
+    shared.spawn("disk probe", super::disk_probe::run(Arc::clone(&shared)));
     shared.spawn("erasure", super::erase::run(Arc::clone(&shared)));
     Ok(Member { shared })
 }
@@ -237,8 +240,10 @@ async fn gossip_loop(shared: Arc<Shared>) {
         let announced = announcement.borrow_and_update().clone();
         let membership = shared.trust.membership_view();
         let signer = (membership.state().level() >= revoada_core::format::CLASSES).then_some(&shared.options.key);
+        shared.examine(&membership);
         shared.gossip.publish(&announced, &shared.heartbeat(), signer).await;
         shared.gossip.refresh(&membership, &*shared.mesh).await;
+        shared.judge(&membership);
         pause = shared.gossip.run_round(&membership).await;
         let (majority_alive, has_leader) = (shared.quorum_lost().is_none(), shared.leader_hint().is_some());
         shared.trust.guard.observe(majority_alive, has_leader);
@@ -315,7 +320,7 @@ impl Shared {
         let membership = self.trust.membership_view();
         let mut heartbeat = HeartbeatPayload {
             api_ready: *self.advertised.api_ready.borrow(),
-            storage_ok: !self.health.is_halted() && !self.is_disk_full(),
+            storage_ok: !self.faults.is_halted() && !self.is_disk_full(),
             disk_full: self.is_disk_full(),
             election_timeout_ms: self.advertised.election_timeout_ms(),
             role: membership.role(&self.me),
@@ -418,7 +423,7 @@ async fn claim_loop(shared: Arc<Shared>) {
 
 impl Shared {
     pub(crate) fn halt(&self, reason: String) {
-        if self.health.set_halted(reason.clone()) {
+        if self.faults.set_halted(reason.clone()) {
             tracing::error!(%reason, "halting this member");
         }
     }
@@ -597,7 +602,7 @@ async fn role_loop(shared: Arc<Shared>) {
     let (mut views, mut replicas, mut halted) = (
         shared.trust.watch(),
         shared.lifecycle.watch(),
-        shared.health.halted.subscribe(),
+        shared.faults.halted.subscribe(),
     );
     let mut pause = Duration::ZERO;
     loop {
@@ -615,7 +620,7 @@ async fn role_loop(shared: Arc<Shared>) {
         let membership = shared.trust.membership_view();
         // A view without voters predates the first Raft configuration.
         let placed = !membership.config().voters.is_empty();
-        let wanted = membership.config().contains(&shared.me) && !shared.health.is_halted();
+        let wanted = membership.config().contains(&shared.me) && !shared.faults.is_halted();
         if shared.is_recovering() {
             continue;
         }

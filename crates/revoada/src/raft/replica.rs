@@ -251,6 +251,11 @@ impl Replica {
         self.store.log().is_full()
     }
 
+    /// See [`revoada_log::Log::unfinished_write`].
+    pub(crate) fn unfinished_write(&self) -> Option<u64> {
+        self.store.log().unfinished_write()
+    }
+
     /// Triggers a snapshot whenever one is due, until the replica stops.
     pub async fn take_snapshots(&self) {
         let mut running = self.raft.server_metrics();

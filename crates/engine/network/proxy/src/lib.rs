@@ -20,6 +20,7 @@
 //! | NetworkPolicy rules | `policies/rules.rs` (one policy), `policies/group.rs` (peers), `policies/state.rs` |
 //! | desired state of a table, and syncing it to the kernel | `desired.rs`, `syncer.rs` |
 
+mod avoided;
 mod compat;
 mod counted_set;
 mod desired;
@@ -52,6 +53,7 @@ mod watch;
 #[path = "../tests/it/main.rs"]
 mod it;
 
+pub use avoided::Avoided;
 #[allow(deprecated)]
 pub use compat::{Figures, ProxyOptions, TableFigures};
 pub use engenho_nft::reserved::{Destination, Holder, Reserved};

@@ -41,7 +41,7 @@ pub(super) fn collect(out: &mut Families, status: &Status, snapshot: &LastSnapsh
 /// Returns the number of alarms by kind. A known kind has an entry even while its count is zero.
 fn count_alarms<'a>(alarms: impl Iterator<Item = &'a Alarm>, snapshot: &LastSnapshot) -> BTreeMap<&'a str, f64> {
     let mut counts: BTreeMap<&'a str, f64> = BTreeMap::new();
-    for kind in Alarm::KINDS.into_iter().chain([WITNESS_REFUSED]) {
+    for kind in Alarm::kinds().chain([WITNESS_REFUSED]) {
         counts.insert(kind, 0.0);
     }
     counts.insert(SNAPSHOT_FAILED, f64::from(snapshot.error.is_some()));
@@ -69,7 +69,7 @@ mod tests {
     #[test]
     fn known_alarm_kinds_have_a_series_without_an_alarm() {
         let counts = count_alarms(std::iter::empty(), &LastSnapshot::default());
-        for kind in Alarm::KINDS.into_iter().chain(["SnapshotFailed", "WitnessRefused"]) {
+        for kind in Alarm::kinds().chain(["SnapshotFailed", "WitnessRefused"]) {
             assert_eq!(counts.get(kind), Some(&0.0), "{kind}");
         }
     }

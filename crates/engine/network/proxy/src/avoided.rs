@@ -1,0 +1,27 @@
+//! The endpoints that a node avoids, from its own view of the other members' health.
+
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+
+/// Address ranges whose endpoints get traffic only while a Service has no better one.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Avoided {
+    /// Ranges that this node cannot reach at all. They are the last choice.
+    pub unreachable: Vec<IpNet>,
+    /// Ranges of unhealthy members, or behind a faulty path.
+    pub degraded: Vec<IpNet>,
+}
+
+impl Avoided {
+    /// Returns 0 for an address that is not avoided, 1 for a degraded one and 2 for an unreachable one.
+    pub fn rank(&self, address: IpAddr) -> u8 {
+        let has = |ranges: &[IpNet]| ranges.iter().any(|range| range.contains(&address));
+        if has(&self.unreachable) {
+            2
+        } else {
+            u8::from(has(&self.degraded))
+        }
+    }
+}
