@@ -37,6 +37,9 @@ struct Args {
     /// Run all scenarios
     #[arg(long, conflicts_with = "scenario")]
     scenarios: bool,
+    /// With --scenarios, run only these, separated by commas, and name the others
+    #[arg(long, requires = "scenarios", value_delimiter = ',')]
+    only: Vec<String>,
     /// List the scenarios
     #[arg(long)]
     list: bool,
@@ -105,12 +108,29 @@ fn duration_s(text: &str) -> anyhow::Result<f64> {
 fn plan_of(case: &Case) -> anyhow::Result<Plan> {
     match &case.scenario {
         None => Ok(sim_plan::random(case.seed)),
-        Some(name) => {
-            let scenario =
-                sim_plan::scenario(name).with_context(|| format!("unknown scenario {name:?}; see `sim --list`"))?;
-            Ok((scenario.plan)(case.seed))
-        }
+        Some(name) => Ok((scenario(name)?.plan)(case.seed)),
     }
+}
+
+fn scenario(name: &str) -> anyhow::Result<&'static sim_plan::Scenario> {
+    sim_plan::scenario(name).with_context(|| format!("unknown scenario {name:?}; see `sim --list`"))
+}
+
+/// Returns the names in `only`, or all if it is empty. Prints those that are left out.
+fn select_scenarios(only: &[String]) -> anyhow::Result<Vec<&'static str>> {
+    only.iter().try_for_each(|name| scenario(name).map(drop))?;
+    let names = sim_plan::scenarios().iter().map(|scenario| scenario.name);
+    let (selected, others): (Vec<_>, Vec<_>) =
+        names.partition(|name| only.is_empty() || only.iter().any(|it| it == name));
+    if !others.is_empty() {
+        println!(
+            "running {} scenarios; only a run without --only has the other {}: {}",
+            selected.len(),
+            others.len(),
+            others.join(", ")
+        );
+    }
+    Ok(selected)
 }
 
 /// Parses the corpus. Each line is `SEED` or `SEED SCENARIO`, optionally followed by a `#` comment.
@@ -258,10 +278,10 @@ fn main() -> anyhow::Result<ExitCode> {
         return check_replay(random(seeds));
     }
     if args.scenarios {
-        let cases = sim_plan::scenarios().iter().flat_map(|scenario| {
-            seeds.clone().map(|seed| Case {
+        let cases = select_scenarios(&args.only)?.into_iter().flat_map(|name| {
+            seeds.clone().map(move |seed| Case {
                 seed,
-                scenario: Some(scenario.name.to_owned()),
+                scenario: Some(name.to_owned()),
                 mutation: None,
             })
         });

@@ -39,6 +39,7 @@ pub fn find_all(jobs: usize, only: Option<&str>) -> anyhow::Result<ExitCode> {
             let named = sim_check::NAMES
                 .iter()
                 .chain([&sim_check::relays::NAME])
+                .chain(sim_check::health::NAMES)
                 .filter(|name| name.starts_with(short))
                 .count();
             ensure!(

@@ -11,6 +11,7 @@ mod dishonest;
 mod disk;
 mod etcd;
 mod fenced;
+mod health;
 mod host;
 mod leases;
 mod lifecycle;

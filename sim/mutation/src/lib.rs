@@ -16,7 +16,7 @@ pub struct Mutation {
     pub name: &'static str,
     /// The faulty behaviour that the mutation enables.
     pub description: &'static str,
-    /// Invariants of which at least one must be violated. Each is a prefix of a name in `sim_check::NAMES`.
+    /// Invariants of which at least one must be violated. Each is a prefix of the name of one in `sim_check`.
     pub caught_by: &'static [&'static str],
     /// Cases to run first, as (scenario, seed). An empty scenario name selects a random plan.
     pub cases: &'static [(&'static str, u64)],

@@ -26,6 +26,12 @@ pub const MUTATIONS: &[Mutation] = &[
         cases: &[("", 6), ("minority-leader-keeps-writing", 0)],
     },
     Mutation {
+        name: "blame-by-nodes",
+        description: "a member finds its own network at fault when only its paths to nodes are down",
+        caught_by: &["condemnation"],
+        cases: &[("nodes-lie-about-health", 0)],
+    },
+    Mutation {
         name: "count-learners",
         description: "a restarting replica counts the learners in its log as voters",
         caught_by: &["leader completeness", "state machine safety", "acknowledged"],
@@ -72,6 +78,12 @@ pub const MUTATIONS: &[Mutation] = &[
         description: "members report relayed links as direct",
         caught_by: &["relays"],
         cases: &[("relay-is-lost", 0)],
+    },
+    Mutation {
+        name: "ignore-shared-faults",
+        description: "pods and votes move although most members are unhealthy",
+        caught_by: &["shared faults"],
+        cases: &[("hung-majority", 0)],
     },
     Mutation {
         name: "keep-surplus",

@@ -20,8 +20,16 @@ impl fmt::Display for Plan {
         }
         writeln!(f, "  workload {}", self.workload)?;
         writeln!(f, "  certificates live {} s", self.certificate_life_s)?;
-        for step in &self.steps {
-            writeln!(f, "{step}")?;
+        let mut lines = Vec::from_iter(self.steps.iter().map(|step| (step.at_ms, step.action.to_string())));
+        lines.extend(
+            self.health()
+                .faults
+                .iter()
+                .map(|(at_ms, fault)| (*at_ms, fault.to_string())),
+        );
+        lines.sort_by_key(|(at_ms, _)| *at_ms);
+        for (at_ms, line) in lines {
+            writeln!(f, "{:>9.3} {line}", seconds(at_ms))?;
         }
         writeln!(
             f,

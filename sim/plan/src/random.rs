@@ -5,6 +5,7 @@
 //! Many sequences are scheduled next to an existing step, because overlapping faults are the hardest case.
 
 mod categories;
+mod health;
 mod lifecycle;
 pub(crate) mod relays;
 mod world;
@@ -12,6 +13,7 @@ mod world;
 use categories::FaultCategory;
 use lifecycle::Lifecycle;
 
+use crate::health::HealthPlan;
 use crate::plan::{Action, Plan, Step};
 use crate::rng::Rng;
 
@@ -29,8 +31,15 @@ pub const LIFECYCLE_SEEDS: u64 = 1_000_000;
 /// Seeds whose plans also have homes behind NAT, and lose their relay. They exceed [`STEPS`] and [`FAULTS_END_MS`].
 pub const RELAY_SEEDS: std::ops::Range<u64> = 50_000_000..60_000_000;
 
+/// Seeds whose plans also have [hung disks](crate::health). They exceed [`STEPS`] and [`FAULTS_END_MS`] too.
+pub const HEALTH_SEEDS: std::ops::Range<u64> = 60_000_000..70_000_000;
+
 /// Returns the random plan for `seed`. The result is stable across versions and platforms.
 pub fn random(seed: u64) -> Plan {
+    generate(seed).0
+}
+
+pub(crate) fn generate(seed: u64) -> (Plan, HealthPlan) {
     let mut rng = Rng::new(seed);
     let mut categories = FaultCategory::choose(&mut rng);
     let lifecycle = if seed < LIFECYCLE_SEEDS {
@@ -67,7 +76,11 @@ pub fn random(seed: u64) -> Plan {
     if RELAY_SEEDS.contains(&seed) {
         relays::add_losses(&mut rng, &mut plan);
     }
-    plan
+    let health = match HEALTH_SEEDS.contains(&seed) {
+        true => health::add_faults(&mut rng, &mut plan),
+        false => HealthPlan::default(),
+    };
+    (plan, health)
 }
 
 /// Trims idle time from the start and end of the plan, because run time grows with simulated time.

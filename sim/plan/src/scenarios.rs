@@ -5,6 +5,7 @@
 
 mod script;
 
+use crate::health::HealthPlan;
 use crate::layout::Layout;
 use crate::plan::Plan;
 
@@ -72,6 +73,10 @@ scenarios! {
     fair_weather
     flapping_voter
     gossip_lost
+    hung_leader
+    hung_majority
+    hung_voter
+    hung_voter_and_drain
     kubernetes_upgrade
     leader_dies_in_each_phase
     leader_dies_mid_rollout
@@ -84,6 +89,7 @@ scenarios! {
     mixed_levels
     newcomer_dies_while_it_learns
     nobody_has_a_majority
+    nodes_lie_about_health
     power_cut_everywhere
     promotion_that_hangs
     reads_by_lease
@@ -97,6 +103,7 @@ scenarios! {
     restore_from_snapshot
     servers_go_down_in_turn
     slow_disks
+    slow_disks_keep_roles
     slow_network
     smaller_formation_with_dead_voters
     standbys_do_not_vote
@@ -124,6 +131,18 @@ pub(crate) fn layout(name: &str, seed: u64) -> Option<Layout> {
         ),
     ];
     all.into_iter().find(|(of, _)| *of == name).map(|(_, layout)| layout)
+}
+
+/// Returns the health faults of a scenario.
+pub(crate) fn health(name: &str, seed: u64) -> HealthPlan {
+    let all = [
+        hung_leader::script,
+        hung_majority::script,
+        hung_voter::script,
+        hung_voter_and_drain::script,
+        nodes_lie_about_health::script,
+    ];
+    (all.into_iter().find_map(|script| script(seed).health_of(name))).unwrap_or_default()
 }
 
 /// Returns the scenario called `name`.

@@ -389,6 +389,7 @@ impl World<'_> {
         status.leads = None;
         status.applied = None;
         status.api = false;
+        status.verdicts = Arc::default();
         drop(status);
         self.log_images(&host);
     }
@@ -510,6 +511,7 @@ impl World<'_> {
         let hindered = !self.held.is_empty()
             || !self.one_way.is_empty()
             || self.leader().is_none()
+            || self.has_hung_disk()
             || (self.router.is_some() && !self.is_running(0));
         let since = if hindered { now } else { since };
         if status.halted.is_none() && now < since + RETURN_MS {

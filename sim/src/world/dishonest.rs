@@ -5,6 +5,7 @@ mod answers;
 mod api;
 mod calls;
 mod gossip;
+mod health;
 mod wire;
 
 use std::pin::Pin;
@@ -25,6 +26,7 @@ use sim_plan::plan::{Action, Plan, Target};
 use tokio::time::sleep;
 
 pub use self::api::create_objects;
+pub use self::health::lie_about_health;
 use super::host::Host;
 use super::mesh::SimMesh;
 use super::recorder::Recorder;

@@ -28,6 +28,7 @@ use revoada::{
 };
 use revoada_core::chain::Genesis;
 use revoada_core::env::{Clock, Entropy};
+use revoada_core::health::Verdicts;
 use revoada_core::key::SecretKey;
 use revoada_core::policy::Policy;
 use revoada_core::ticket::Ticket;
@@ -119,6 +120,12 @@ pub struct HostStatus {
     pub in_transition: Option<MemberId>,
     /// Roles of all members.
     pub roles: Vec<(MemberId, Role)>,
+    /// Members whose role an operator restricts.
+    pub held: Vec<MemberId>,
+    /// The member's health verdicts.
+    pub verdicts: Arc<Verdicts>,
+    /// True if the API endpoint serves requests from the member's own replica.
+    pub serves_locally: bool,
     /// Reason the member halted, if it did.
     pub halted: Option<String>,
     /// True if the API endpoint can route requests to a replica.
@@ -174,6 +181,7 @@ pub struct Host {
     /// Round-trip time to any other machine, as QUIC would estimate it.
     pub rtt_ms: AtomicU64,
     pub nat: super::nat::State,
+    pub health: super::health::State,
     pub lifecycle: lifecycle::State,
     pub dishonest: dishonest::State,
 }
@@ -209,6 +217,7 @@ impl Host {
             closed_ports: Mutex::default(),
             rtt_ms: AtomicU64::new(u64::from(world.network.latency_min_ms + world.network.latency_max_ms)),
             nat: Default::default(),
+            health: Default::default(),
             lifecycle: lifecycle::State::new(number, world),
             dishonest: dishonest::State::default(),
         }
@@ -234,7 +243,7 @@ impl Host {
     }
 
     /// Returns the current member key. A machine that left or was expelled may rejoin with a new key and a new disk.
-    fn key(&self) -> SecretKey {
+    pub fn key(&self) -> SecretKey {
         let mut seed = [0; 32];
         seed[0] = 1 + self.number as u8;
         seed[1] = self.keys.load(Ordering::Relaxed) as u8;
@@ -517,7 +526,7 @@ async fn run(
         },
         levels,
         policy: Policy::default(),
-        disk: disk.arc(),
+        disk: host.disk.with_probe(),
         log: host.disk.log_options(),
         clock: Arc::clone(&clock),
         entropy: Arc::new(SimEntropy),
@@ -559,6 +568,7 @@ async fn run(
         kubeconfig,
         &api,
     );
+    dishonest::lie_about_health(host, &member, &mesh);
     if let Some(attacker) = attacker {
         attacker.start(&member, &mesh);
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use engenho_apiserver::{Router, Target};
 use engenho_member::api::{ApiRouter, Stores};
 use engenho_member::certificates::Certificates;
 use revoada::{Member, MembershipView};
@@ -28,6 +29,7 @@ pub async fn follow(
     let mut last_role = None;
     let mut shown = None;
     let mut led = None;
+    let mut last_findings = Vec::new();
     loop {
         let membership = known.borrow_and_update().clone();
         let changed = shown != Some(membership.version());
@@ -98,8 +100,26 @@ pub async fn follow(
         if !host.nat.routes.lock().is_empty() {
             *host.nat.status.lock() = (member.sole_relays(), member.status().quorum);
         }
+        member.report_paths(host.health.paths.lock().clone());
+        let verdicts = member.health();
+        let findings = Vec::from_iter(
+            verdicts
+                .of(&member.id())
+                .iter()
+                .map(|it| (it.cause(), it.finding.is_recovering)),
+        );
+        if findings != last_findings {
+            let (at, machine) = (recorder.stamp(), host.number);
+            recorder.trace(
+                at,
+                format_args!("m{machine} has the findings (cause, has ended) {findings:?}"),
+            );
+            last_findings = findings;
+        }
         {
             let mut status = host.status.lock();
+            let (target, mut held) = (gate.target(), membership.members());
+            held.retain(|id| membership.state().hold(id).is_some());
             let chain = membership.chain();
             *status = HostStatus {
                 member: Some(member.id()),
@@ -113,8 +133,11 @@ pub async fn follow(
                     .into_iter()
                     .filter_map(|id| Some((id, membership.role(&id)?)))
                     .collect(),
+                held,
+                verdicts,
+                serves_locally: matches!(target, Target::Local(_)),
                 halted: None,
-                api: gate.is_open(),
+                api: !matches!(target, Target::Unavailable { .. }),
                 converged: is_converged(&membership),
                 chain: (chain.height(), membership.state().seals().len() as u64),
                 rebuilding: member.is_rebuilding(),

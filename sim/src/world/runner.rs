@@ -17,11 +17,11 @@ use sim_plan::plan::Plan;
 use turmoil::{Builder, Sim};
 
 use super::client::Clients;
-use super::dishonest;
 use super::host::{Host, HostCommand, HostStatus, run_process};
 use super::mesh::BeaconDirectory;
 use super::nat::Router;
 use super::recorder::Recorder;
+use super::{dishonest, health};
 
 /// Simulated time per step of all hosts.
 const TICK: Duration = Duration::from_millis(5);
@@ -81,6 +81,7 @@ pub(super) struct World<'a> {
     pub(super) loss: Arc<std::sync::atomic::AtomicU64>,
     /// With a layout, the router applies `one_way` and `held`, and finds paths around them.
     pub(super) router: Option<Router>,
+    pub(super) health: health::Progress,
 }
 
 /// Runs a plan. `root` is an empty directory for member files that are not on the simulated disk.
@@ -144,6 +145,7 @@ pub fn run(plan: &Plan, root: &Path) -> anyhow::Result<Outcome> {
         held: Vec::new(),
         loss,
         router: plan.layout().map(Router::new),
+        health: health::Progress::new(plan.health().faults),
     };
     world.run_faults()?;
     world.finish()
@@ -160,6 +162,7 @@ impl World<'_> {
             .map_err(|error| anyhow::anyhow!("a simulated host failed: {error}"))?;
         let now = self.now_ms();
         self.route();
+        self.sample_health();
         let mut due = Vec::new();
         self.deferred.retain_mut(|(at, deferred)| {
             let is_due = *at <= now;
@@ -216,13 +219,14 @@ impl World<'_> {
         }
         self.note(begun, "cluster-ready", "the cluster is ready".into(), Vec::new());
         for (index, step) in self.plan.steps.iter().enumerate() {
-            self.until(begun + step.at_ms)?;
+            self.advance(begun, step.at_ms)?;
             let before = self.now_ms();
             self.predict_relay_loss(index);
             self.execute_step(&step.action)?;
             begun += self.now_ms() - before;
         }
-        self.until(begun + self.plan.faults_end_ms)?;
+        self.advance(begun, self.plan.faults_end_ms)?;
+        self.check_lies_arrived()?;
         self.end_dishonesty()?;
         self.start_healing();
         Ok(())
@@ -356,6 +360,7 @@ impl World<'_> {
         self.weather(self.plan.network);
         for host in &self.hosts {
             host.disk.repair();
+            host.health.drops_probes.store(false, Ordering::Relaxed);
             host.skew_ms.store(0, Ordering::Relaxed);
         }
         for host in &self.hosts {
@@ -455,7 +460,12 @@ impl World<'_> {
         let ended = self.recorder.stamp_at(simulated_ms);
         self.recorder.add(|record| record.ended = ended);
         let Self {
-            sim, recorder, router, ..
+            sim,
+            plan,
+            recorder,
+            router,
+            health,
+            ..
         } = self;
         // The simulation's tasks hold recorder handles. Leak them, so that their destructors record nothing.
         std::mem::forget(sim);
@@ -466,6 +476,8 @@ impl World<'_> {
         }
         let mut broken = check_all(&record);
         broken.extend(router.and_then(|router| sim_check::relays::check(&router.losses).err()));
+        let exercises = plan.health().exercises;
+        broken.extend(sim_check::health::check_all(&record, &health.samples, &exercises));
         Ok(Outcome {
             record,
             trace,

@@ -71,5 +71,7 @@ fn unknown_scenario_is_reported() {
         "{}",
         text(&output)
     );
+    let output = sim(&["--scenarios", "--only", "fair-weather,no-such-thing"]);
+    assert!(!output.status.success() && text(&output).contains("unknown scenario"));
     assert!(text(&sim(&["--list"])).contains("two-partitions"));
 }

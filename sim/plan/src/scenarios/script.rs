@@ -1,5 +1,6 @@
 //! Scenario builder: default machines, network and workload, and steps in chronological order.
 
+use crate::health::{HealthFault, HealthPlan};
 use crate::plan::{Action, DiskFate, EXPECT_WRITE_MS, Machine, Network, Plan, Step, Target, Workload};
 use crate::rng::Rng;
 
@@ -9,6 +10,7 @@ pub(super) struct Script {
     pub(super) rng: Rng,
     now_ms: u64,
     plan: Plan,
+    health: HealthPlan,
 }
 
 impl Script {
@@ -52,7 +54,12 @@ impl Script {
             certificate_life_s: 30,
             certificates_last: false,
         };
-        Self { rng, now_ms: 0, plan }
+        Self {
+            rng,
+            now_ms: 0,
+            plan,
+            health: HealthPlan::default(),
+        }
     }
 
     /// Excludes the last `count` machines from the initial cluster.
@@ -103,6 +110,11 @@ impl Script {
         self
     }
 
+    /// Makes the clients pause longer, so that a long scenario takes less processor time.
+    pub(super) fn light_workload(self) -> Self {
+        self.workload(|workload| workload.pause_ms += 300)
+    }
+
     /// Sets the certificate lifetime, and declares that no fault prevents renewal.
     pub(super) fn certificates(mut self, life_s: u32) -> Self {
         self.plan.certificate_life_s = life_s;
@@ -128,6 +140,23 @@ impl Script {
             action,
         });
         self
+    }
+
+    /// Schedules a health fault at the current time.
+    pub(super) fn fault(&mut self, fault: HealthFault) -> &mut Self {
+        self.health.faults.push((self.now_ms, fault));
+        self
+    }
+
+    /// Requires that the run shows the reaction of the health invariant whose name starts with `prefix`.
+    pub(super) fn exercises(&mut self, prefix: &'static str) -> &mut Self {
+        self.health.exercises.push(prefix);
+        self
+    }
+
+    /// Returns the health faults, if this is the script of the scenario `name`.
+    pub(super) fn health_of(self, name: &str) -> Option<HealthPlan> {
+        (self.plan.name == name).then_some(self.health)
     }
 
     /// Crashes one machine.

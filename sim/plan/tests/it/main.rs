@@ -1,6 +1,7 @@
 //! Tests of fault plans.
 
 mod display;
+mod health;
 mod kind;
 mod random;
 mod relays;

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use data_encoding::HEXLOWER;
 use revoada::HeartbeatPayload;
-use revoada_core::MemberId;
 use revoada_core::format::SUPPORTED;
+use revoada_core::key::SecretKey;
+use revoada_core::{ClusterId, MemberId};
 use revoada_mesh::{Mesh, gossip_address};
 
 use super::ByzantineMember;
@@ -44,19 +45,31 @@ fn process(member: MemberId, generation: u64) -> Vec<u8> {
     .concat()
 }
 
-/// Returns the delta operations that set the `pulse` key of one process.
-fn set_pulse(member: MemberId, generation: u64, value: &str) -> Vec<u8> {
+/// Returns the delta operations that set a key of one process.
+pub(super) fn set_value(member: MemberId, generation: u64, key: &str, value: &str) -> Vec<u8> {
     [
         &[0][..],
         &process(member, generation),
         &[0; 16],
         &[1],
-        &text("pulse"),
+        &text(key),
         &text(value),
         &FAR.to_le_bytes(),
         &[0],
     ]
     .concat()
+}
+
+/// Returns the signed form of a value.
+pub(super) fn signed(signer: &SecretKey, cluster: ClusterId, generation: u64, key: &str, json: &str) -> String {
+    let message = format!("{cluster} {generation} {key} {json}");
+    let signature = HEXLOWER.encode(&signer.sign("engenho 2026 gossip value v1", message.as_bytes()));
+    format!("{signature}:{json}")
+}
+
+/// Returns a message with one uncompressed block of delta operations, followed by the end marker.
+pub(super) fn ack(delta: &[u8]) -> Vec<u8> {
+    [&header(ACK)[..], &[2], &(delta.len() as u16).to_le_bytes(), delta, &[0]].concat()
 }
 
 impl ByzantineMember {
@@ -114,18 +127,13 @@ impl ByzantineMember {
             self.trust.membership_view().chain().cluster(),
             self.host.boots.load(Ordering::Relaxed),
         );
-        let signed = format!("{cluster} {generation} pulse {json}");
-        let signature = HEXLOWER.encode(&self.key.sign("engenho 2026 gossip value v1", signed.as_bytes()));
-        let mut delta = set_pulse(self.me(), generation, &format!("{signature}:{json}"));
-        delta.extend(self.others().into_iter().flat_map(|member| set_pulse(member, 1, "{}")));
-        // One uncompressed block, followed by the end marker.
-        [
-            &header(ACK)[..],
-            &[2],
-            &(delta.len() as u16).to_le_bytes(),
-            &delta,
-            &[0],
-        ]
-        .concat()
+        let value = signed(&self.key, cluster, generation, "pulse", &json);
+        let mut delta = set_value(self.me(), generation, "pulse", &value);
+        delta.extend(
+            self.others()
+                .into_iter()
+                .flat_map(|member| set_value(member, 1, "pulse", "{}")),
+        );
+        ack(&delta)
     }
 }
