@@ -7,7 +7,7 @@ pub use engenho_host::failure::{Failure, FailureKind};
 pub use engenho_images_api::{BinaryRow, BlobPeers, ImageEvent, ImagePeers, ImageRequest, ImageRow, ImageUpdate};
 use engenho_snapshot::{LastSnapshot, Manifest, Passphrase};
 use futures_util::stream::{BoxStream, StreamExt as _};
-use revoada::member::LinkStatus;
+use revoada::member::{HealthStatus, LinkStatus};
 use revoada_core::chain::{Build, Bundle};
 use revoada_core::formation::Formation;
 use serde::{Deserialize, Serialize};
@@ -54,7 +54,8 @@ pub struct FullStatus {
     pub pod_encryption: Option<PodEncryption>,
 }
 
-/// The response to a status request: the fields of [`FullStatus`], `kubernetes`, `volumeBackups`, `volumes` and `links`.
+/// The response to a status request: the fields of [`FullStatus`], `kubernetes`, `volumeBackups`, `volumes`, `links`
+/// and `unhealthy`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct StatusReply {
@@ -73,6 +74,9 @@ pub struct StatusReply {
     /// This member's links to its connected peers; empty from older releases.
     #[serde(default)]
     pub links: Vec<LinkStatus>,
+    /// The findings about members that are unhealthy; empty from older releases.
+    #[serde(default)]
+    pub unhealthy: Vec<HealthStatus>,
 }
 
 /// Names of the members that run pods, grouped by their `--pod-encryption`.
@@ -277,6 +281,11 @@ pub trait AdminApi: Send + Sync + 'static {
 
     /// Returns this member's links to its connected peers.
     fn links(&self) -> Vec<LinkStatus> {
+        Vec::new()
+    }
+
+    /// Returns the findings about members that are unhealthy.
+    fn unhealthy(&self) -> Vec<HealthStatus> {
         Vec::new()
     }
 

@@ -288,6 +288,7 @@ pub(crate) async fn route(method: &Method, path: &str, body: &[u8], api: &dyn Ad
             volume_backups: api.volume_backups(),
             volumes: api.stored_volumes(),
             links: api.links(),
+            unhealthy: api.unhealthy(),
         }),
         ("GET", wire::VOLUMES) => write(&api.volumes().await?),
         ("POST", wire::VOLUMES) => write(&api.change_volumes(read(body)?).await?),

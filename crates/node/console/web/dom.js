@@ -87,7 +87,7 @@ export function state(text) {
   const tones = {
     good: /^(alive|pass|Ready|Running|Completed?|Succeeded|Bound|Healthy|True)$/,
     warn: /^(suspect|manual|Pending|Warning|Terminating|ContainerCreating|PodInitializing|Released|Degraded|Unknown)$|^Init:\d|^Ready,/,
-    bad: /^(dead|fail|Failed|False|Lost|Unavailable|Evicted)$|NotReady|OOMKilled|Invalid|Err|BackOff/,
+    bad: /^(dead|fail|Failed|False|Lost|Unavailable|Evicted)$|NotReady|OOMKilled|Invalid|Err|BackOff|^(Disk|Replica|Runtime)(Stalled|Failed)$|^Network(Blocked|Lossy|Flapping)$/,
   };
   return h("span", { class: Object.entries(tones).find(([, pattern]) => pattern.test(text))?.[0] ?? "" }, text);
 }

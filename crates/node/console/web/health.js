@@ -15,6 +15,12 @@ export const counted = (count, noun) => `${count} ${noun}${count === 1 ? "" : "s
 /** @param {Member} member */
 export const isPresent = ({ state }) => state !== "left" && state !== "expelled";
 
+/**
+ * Returns a member's state, or the cause for which a live one is unhealthy.
+ * @type {(status: ClusterStatus, member: Member) => string}
+ */
+export const memberState = ({ unhealthy = [] }, { id, state }) => (state === "alive" && unhealthy.find(({ member }) => member === id)?.cause) || state;
+
 /** @param {Member} member */
 const votes = ({ role }) => role === "voter" || role === "witness";
 
@@ -22,11 +28,13 @@ const votes = ({ role }) => role === "voter" || role === "witness";
  * Returns the state of the members in a word, and the number of voters that may still fail.
  * @param {ClusterStatus} status
  */
-export function clusterHealth({ members, quorum, alarms }) {
+export function clusterHealth({ members, quorum, alarms, unhealthy = [] }) {
   const voters = members.filter(isPresent).filter(votes);
-  const alive = voters.filter(({ state }) => state === "alive").length;
-  const spare = alive - Math.floor(voters.length / 2) - 1;
-  const detail = `${alive} of ${counted(voters.length, "voter")} alive`;
+  const live = voters.filter(({ state }) => state === "alive");
+  const stalled = live.filter(({ id }) => unhealthy.some((one) => one.member === id && !one.recovering && /^(Disk|Replica)/.test(one.cause))).length;
+  const alive = live.length;
+  const spare = Math.max(alive - stalled - Math.floor(voters.length / 2) - 1, stalled ? 0 : -1);
+  const detail = `${alive} of ${counted(voters.length, "voter")} alive${stalled ? `, ${stalled} stalled` : ""}`;
   if (!quorum || spare < 0) return { hasQuorum: false, headline: "No quorum", tone: "bad", detail };
   const isBad = alarms.length > 0 || members.some(({ state }) => state === "dead");
   const tone = isBad ? "bad" : alive < voters.length || members.some(({ state }) => state === "suspect") ? "warn" : "good";

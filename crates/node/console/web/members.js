@@ -2,7 +2,7 @@
 
 import { json, repeat } from "./api.js";
 import { age, h, mebibytes, notice, state, svg, tile, update } from "./dom.js";
-import { clusterHealth, isPresent } from "./health.js";
+import { clusterHealth, isPresent, memberState } from "./health.js";
 import { table } from "./table.js";
 
 /** With more members, workers are drawn as dots in an outer ring. */
@@ -24,12 +24,13 @@ function picture(status) {
     members.map((member, at) => {
       const angle = (2 * Math.PI * (at + 0.5)) / members.length;
       const [x, y, label] = [-radius * Math.sin(angle), radius * Math.cos(angle) * 0.85, role(status, member)];
-      const detail = [member.state === "alive" ? label : `${label}, ${member.state}`, member.zone].filter(Boolean).join(" · ");
+      const shown = memberState(status, member);
+      const detail = [shown === "alive" ? label : `${label}, ${shown}`, member.zone].filter(Boolean).join(" · ");
       const top = y < -1 ? y - size - 22 : y + size + 18;
       const texts = [svg("text", { x, y: top }, member.name.replace(/(.{15}).{2,}/, "$1…")), svg("text", { x, y: top + 14, class: "muted" }, detail)];
       return svg(
         "g",
-        { class: `${label.includes("→") ? "changing" : label} ${member.state}` },
+        { class: `${label.includes("→") ? "changing" : label} ${shown === member.state ? shown : "suspect"}` },
         svg("title", {}, `${member.name}: ${detail}`),
         leader && members === ring ? svg("line", { x2: x, y2: y }) : "",
         svg("circle", { cx: x, cy: y, r: size }),
@@ -62,7 +63,7 @@ function tiles(status) {
 function render(status) {
   const rows = status.members.map((member) => {
     const lag = member.role === "worker" || member.state !== "alive" ? "" : String(member.lag);
-    return [member.name, role(status, member), state(member.state), member.class, member.zone, lag, member.version];
+    return [member.name, role(status, member), state(memberState(status, member)), member.class, member.zone, lag, member.version];
   });
   const changes = status.transitions.map(({ member, from, to, phase, reason }) =>
     notice("warn", `${status.members.find((one) => one.id === member)?.name}: ${from} → ${to}, ${phase} (${reason})`),

@@ -14,6 +14,7 @@ interface ClusterStatus {
   transitions: { member: string; from: string; to: string; phase: string; reason: string }[];
   chain: { height: number; head: string; sealed: number };
   alarms: { kind: string; message: string }[];
+  unhealthy?: { member: string; cause: string; recovering: boolean }[];
   warnings: string[];
   snapshot: { last: { createdMs: number; bytes: number } | null };
   upgrade?: { version: string; phase: string; reason: string | null; done: string[]; skipped: string[]; restarting: string | null };

@@ -5,6 +5,7 @@ mod components;
 mod encryption;
 mod forwarded;
 mod heartbeats;
+pub(crate) mod replicas;
 mod router;
 mod streaming;
 mod uploads;
@@ -229,7 +230,7 @@ pub struct ApiServerConfig {
 }
 
 /// Starts the local API server when the replica is ready, replaces it when the cluster's Kubernetes version changes,
-/// and drains it when the replica closes. Runs until `stop`.
+/// and drains it when the replica closes or stalls. Runs until `stop`.
 pub async fn run_local(
     member: Member,
     stores: Arc<Stores>,
@@ -240,6 +241,7 @@ pub async fn run_local(
 ) {
     let mut phase = member.watch_phase();
     let mut leadership = member.watch_leadership();
+    let mut health = member.watch_health();
     let mut opening_since = None;
     let quota = StoreQuota::default();
     loop {
@@ -252,7 +254,12 @@ pub async fn run_local(
         if !opening {
             opening_since = None;
         }
-        let serve = now == ReplicaPhase::Ready || (opening && since.elapsed() > STALE_AFTER);
+        let yields = replicas::must_yield(&member);
+        if yields && let Some(servers) = local.server.write().take() {
+            servers.api.drain();
+            tracing::warn!("stopped the local API server because the replica has stalled; forwarding requests");
+        }
+        let serve = !yields && (now == ReplicaPhase::Ready || (opening && since.elapsed() > STALE_AFTER));
         // The watch may have skipped `ReplicaPhase::None`, so compare the stores to detect a reopened replica.
         let over = {
             let current = stores.current();
@@ -279,6 +286,7 @@ pub async fn run_local(
         tokio::select! {
             changed = phase.changed() => if changed.is_err() { break },
             changed = leadership.changed() => if changed.is_err() { break },
+            Ok(()) = health.changed() => {}
             () = kubernetes::changed_from(&member, minor) => {}
             () = member.tick(Duration::from_millis(if local.server().is_some() { 1_000 } else { 400 })) => {}
             () = stop.cancelled() => break,
@@ -454,31 +462,8 @@ impl MeshApi {
         }
     }
 
-    /// Returns the live members that serve the API from a replica, lowest round-trip time first.
     pub(super) fn candidates(&self) -> Vec<MemberId> {
-        let (me, view) = (self.member.id(), self.member.membership_view());
-        let peer_states = self.member.watch_peer_states().borrow().clone();
-        let rtt: HashMap<MemberId, u64> = self
-            .member
-            .mesh()
-            .peers()
-            .into_iter()
-            .filter_map(|peer| Some((peer.id, peer.rtt_ms?)))
-            .collect();
-        let mut found: Vec<_> = peer_states
-            .iter()
-            .filter(|(id, peer_state)| {
-                **id != me
-                    && peer_state.liveness.is_alive()
-                    && peer_state.heartbeat.replica
-                    && peer_state.heartbeat.api_ready
-            })
-            // Only control members qualify: requests carry credentials, and any member can claim a replica in gossip.
-            .filter(|(id, _)| view.chain().class(id) == Some(revoada_core::Class::Control))
-            .map(|(id, _)| (rtt.get(id).copied().unwrap_or(u64::MAX), *id))
-            .collect();
-        found.sort();
-        found.into_iter().map(|(_, id)| id).collect()
+        replicas::candidates(&self.member)
     }
 
     fn unavailable_reason(&self) -> (String, Vec<String>) {
@@ -530,48 +515,28 @@ impl MeshApi {
         Ok(session)
     }
 
-    fn is_dead(&self, peer: &MemberId) -> bool {
-        let peer_states = self.member.watch_peer_states();
-        let peer_states = peer_states.borrow();
-        !peer_states
-            .get(peer)
-            .is_some_and(|peer_state| peer_state.liveness.is_alive())
-    }
-
     async fn exchange(
         &self,
         peer: MemberId,
         mut session: SendRequest<Body>,
         request: Request<Body>,
     ) -> Result<Response<Body>, RemoteError> {
-        let name = member_name(&self.member, &peer);
-        let answer = session.send_request(request);
-        tokio::pin!(answer);
-        let mut timeout = std::pin::pin!(tokio::time::sleep(RESPONSE_HEADER_TIMEOUT));
-        let mut peer_states = self.member.watch_peer_states();
-        peer_states.mark_changed();
-        loop {
-            tokio::select! {
-                biased;
-                answer = &mut answer => {
-                    return match answer {
-                        Ok(response) => Ok(response.map(body::boxed)),
-                        Err(error) => Err(RemoteError::Broken { member: name, reason: error.to_string() }),
-                    };
-                }
-                Ok(()) = peer_states.changed() => {
-                    if self.is_dead(&peer) {
-                        self.sessions.lock().remove(&peer);
-                        let reason = "the member stopped sending heartbeats".to_owned();
-                        return Err(RemoteError::Broken { member: name, reason });
-                    }
-                }
-                () = &mut timeout => {
-                    let reason = format!("no response within {} s", RESPONSE_HEADER_TIMEOUT.as_secs());
-                    return Err(RemoteError::Broken { member: name, reason });
-                }
+        let reason = tokio::select! {
+            biased;
+            answer = session.send_request(request) => match answer {
+                Ok(response) => return Ok(response.map(body::boxed)),
+                Err(error) => error.to_string(),
+            },
+            reason = replicas::lost(&self.member, peer) => {
+                self.sessions.lock().remove(&peer);
+                reason.to_owned()
             }
-        }
+            () = tokio::time::sleep(RESPONSE_HEADER_TIMEOUT) => {
+                format!("no response within {} s", RESPONSE_HEADER_TIMEOUT.as_secs())
+            }
+        };
+        let member = member_name(&self.member, &peer);
+        Err(RemoteError::Broken { member, reason })
     }
 }
 

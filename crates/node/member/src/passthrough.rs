@@ -45,13 +45,10 @@ impl Passthrough for Splicer {
         Box::pin(async move {
             for peer in self.remote.candidates() {
                 if let Ok(mut replica) = self.member.mesh().open(peer, StreamClass::Tls).await {
-                    let mut peer_states = self.member.watch_peer_states();
-                    let dead = peer_states
-                        .wait_for(|all| !all.get(&peer).is_some_and(|peer_state| peer_state.liveness.is_alive()));
-                    // Close as soon as the replica is dead, so that the client does not wait for the mesh's timeout.
+                    // Close as soon as the replica is lost, so that the client does not wait for the mesh's timeout.
                     tokio::select! {
                         _ = tokio::io::copy_bidirectional(&mut client, &mut replica) => {}
-                        _ = dead => {}
+                        _ = super::api::replicas::lost(&self.member, peer) => {}
                     }
                     return;
                 }

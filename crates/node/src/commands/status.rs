@@ -76,7 +76,13 @@ async fn next(client: &Client) -> Result<StatusReply, CommandError> {
 }
 
 fn as_table(reply: &StatusReply, wide: bool) -> String {
-    let text = status_table_with(&reply.status, reply.kubernetes.as_ref(), &reply.links, wide, now_ms());
+    let mut status = reply.status.clone();
+    for member in status.cluster.members.iter_mut().filter(|it| it.state == "alive") {
+        if reply.unhealthy.iter().any(|it| it.member == member.id) {
+            "unhealthy".clone_into(&mut member.state);
+        }
+    }
+    let text = status_table_with(&status, reply.kubernetes.as_ref(), &reply.links, wide, now_ms());
     match reply.volume_backups.as_slice() {
         [] => text,
         records => format!("{}\n\n{}", text.trim_end(), super::volume_backup::status_table(records)),
@@ -95,5 +101,6 @@ fn as_json(reply: &StatusReply) -> Result<Value, CommandError> {
         value["volumes"] = json!(reply.volumes);
     }
     value["links"] = json!(reply.links);
+    value["unhealthy"] = json!(reply.unhealthy);
     Ok(value)
 }

@@ -48,6 +48,7 @@ pub fn list(member: &Member, unreachable: &BTreeSet<MemberId>) -> Vec<Host> {
         member.watch_peer_states().borrow().clone(),
         restarting(member),
     );
+    let verdicts = member.health();
     let admitted = view.chain().admitted().iter().filter(|(_, admitted)| !admitted.witness);
     let host = |(id, name): (&MemberId, &String)| {
         let (peer, is_control) = (peers.get(id), view.chain().class(id) == Some(Class::Control));
@@ -56,6 +57,8 @@ pub fn list(member: &Member, unreachable: &BTreeSet<MemberId>) -> Vec<Host> {
             .unwrap_or_default();
         let is_restarting = restarting.contains(id) && !unreachable.contains(id);
         let health = match peer.map(|peer| (peer.liveness, peer.heartbeat.api_ready)) {
+            // Its addresses move only if another member can hold them.
+            _ if verdicts.is_degraded(id) && !verdicts.is_widespread() => Health::Down,
             Some((Liveness::Alive { .. }, true)) => Health::Up,
             // It is starting or stopping, or has no replica to reach.
             None | Some((Liveness::Alive { .. } | Liveness::Unknown, _)) => Health::Restarting,
@@ -105,7 +108,7 @@ pub fn nodes(member: &Member) -> Vec<NodeTraffic> {
 /// Keeps both lists up to date. Never returns.
 pub async fn follow(member: Member, known: watch::Sender<Vec<Host>>, known_nodes: watch::Sender<Vec<NodeTraffic>>) {
     let (mut views, mut peers) = (member.watch_membership_view(), member.watch_peer_states());
-    let mut unreachable = BTreeSet::new();
+    let (mut unreachable, mut health) = (BTreeSet::new(), member.watch_health());
     loop {
         let (hosts, restarting) = (list(&member, &unreachable), restarting(&member));
         set(&known, hosts);
@@ -120,6 +123,7 @@ pub async fn follow(member: Member, known: watch::Sender<Vec<Host>>, known_nodes
         tokio::select! {
             Ok(()) = views.changed() => {}
             Ok(()) = peers.changed() => {}
+            Ok(()) = health.changed() => {}
             () = tokio::time::sleep(PROBE_INTERVAL), if !restarting.is_empty() => {}
             else => return,
         }

@@ -113,6 +113,7 @@ impl Upgrades {
             self.member.membership_view(),
             self.member.watch_peer_states().borrow().clone(),
         );
+        let health = self.member.health();
         let candidate = |(id, admitted): (&MemberId, &revoada_core::chain::AdmittedMember)| {
             let (peer_state, role) = (peer_states.get(id), view.role(id).unwrap_or(admitted.role));
             let extra = peer_state
@@ -124,7 +125,8 @@ impl Upgrades {
                 role,
                 is_healthy: peer_state.is_some_and(|peer_state| {
                     let heartbeat = &peer_state.heartbeat;
-                    let has_replica = !role.is_replica() || (heartbeat.replica && !heartbeat.rebuilding);
+                    let has_replica =
+                        !role.is_replica() || (heartbeat.replica && !heartbeat.rebuilding && health.can_serve(id));
                     peer_state.liveness.is_alive() && (heartbeat.api_ready || admitted.witness) && has_replica
                 }),
                 architecture: (!extra.no_self_upgrade).then_some(extra.architecture),

@@ -14,7 +14,7 @@ use super::Shared;
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Interval between the probes that write a block. With its journal, ext4 writes 20 kB for one.
-const WRITE_INTERVAL: Duration = Duration::from_secs(120);
+const WRITE_INTERVAL: Duration = Duration::from_secs(240);
 
 /// The probe and its latest result.
 #[derive(Default)]

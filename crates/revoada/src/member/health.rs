@@ -15,6 +15,9 @@ use super::{Member, Shared};
 use crate::gossip::PeerStates;
 use crate::membership::MembershipView;
 
+/// The age of a slow WAL write, at the default election timeout.
+const SLOW_WRITE: Duration = Duration::from_secs(2);
+
 /// The evidence that other tasks supply, and the model's state.
 #[derive(Default)]
 pub(crate) struct Health {
@@ -58,9 +61,9 @@ impl Shared {
         self.health.verdicts.borrow().can_serve(&self.me)
     }
 
-    /// Returns the age of the WAL's oldest unfinished write.
-    pub(super) fn log_write_age(&self) -> Duration {
-        Duration::from_millis(self.health.monitor.lock().0.log_write_age_ms())
+    /// Returns whether the WAL has an unfinished write that is much older than the other voters need for one.
+    pub(super) fn is_log_slow(&self) -> bool {
+        Duration::from_millis(self.health.monitor.lock().0.log_write_age_ms()) >= self.deadlines.scale(SLOW_WRITE)
     }
 
     /// Returns the voters that are missing or whose disks take no writes, if the others are no majority.

@@ -1,22 +1,50 @@
-//! Alarms for the health model's verdicts.
+//! The health model's verdicts as `status` shows them: alarms, and a list of findings.
 
 use std::collections::BTreeMap;
 
 use revoada_core::MemberId;
 use revoada_core::health::{Cause, FaultyPath, PathFault, PathLayer, Verdict, Verdicts};
+use serde::{Deserialize, Serialize};
 
-use super::Alarm;
+use super::{Alarm, Member};
 
 /// Number of paths that one alarm lists.
 const PATHS_LISTED: usize = 6;
 
+/// One finding about an unhealthy member.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct HealthStatus {
+    /// The member.
+    pub member: MemberId,
+    /// The cause, which is also the kind of its alarm.
+    pub cause: Cause,
+    /// True if the fault has ended, but too recently to trust the member again.
+    pub recovering: bool,
+}
+
+impl Member {
+    /// Returns the findings about all members, as this member sees them.
+    pub fn unhealthy(&self) -> Vec<HealthStatus> {
+        Vec::from_iter(shown(&self.health()).map(|(id, verdict)| HealthStatus {
+            member: *id,
+            cause: verdict.cause(),
+            recovering: verdict.finding.is_recovering,
+        }))
+    }
+}
+
+/// Leaves out a replica that has stood still only briefly, as one does while it installs a snapshot.
+fn shown(verdicts: &Verdicts) -> impl Iterator<Item = (&MemberId, &Verdict)> {
+    verdicts
+        .iter()
+        .filter(|(_, it)| it.is_confirmed || it.cause() != Cause::ReplicaStalled)
+}
+
 /// Returns an alarm for each verdict, and one for each kind of faulty path.
 pub(super) fn alarms(verdicts: &Verdicts, name: impl Fn(&MemberId) -> String) -> Vec<Alarm> {
-    // A replica that is installing a snapshot also stands still for a while.
-    let shown = verdicts
-        .iter()
-        .filter(|(_, it)| it.is_confirmed || it.cause() != Cause::ReplicaStalled);
-    let mut alarms = Vec::from_iter(shown.map(|(id, it)| Alarm::new(it.cause().name(), describe(&name(id), it))));
+    let alarm = |(id, verdict): (&MemberId, &Verdict)| Alarm::new(verdict.cause().name(), describe(&name(id), verdict));
+    let mut alarms = Vec::from_iter(shown(verdicts).map(alarm));
     if verdicts.is_widespread() && verdicts.iter().any(|(id, _)| verdicts.is_degraded(id)) {
         let message = "most members are dead or unhealthy, so no pod is moved: look for a cause that they share";
         alarms.push(Alarm::new(Alarm::MOST_UNHEALTHY, message.to_owned()));

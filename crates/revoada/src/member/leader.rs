@@ -28,9 +28,6 @@ const STEP_DEADLINE: Duration = Duration::from_secs(8);
 /// Timeout of the proposals that start, advance or abort a transition.
 const PROPOSE_DEADLINE: Duration = Duration::from_secs(5);
 
-/// A leader whose WAL write is this old hands over to a voter that has already stored all entries.
-const SLOW_WRITE: Duration = Duration::from_secs(2);
-
 /// Runs the leader loop whenever this member is the leader, until the replica closes.
 pub(super) async fn run(shared: Arc<Shared>, replica: Arc<Replica>) {
     let mut server_state = replica.watch_server_state();
@@ -50,6 +47,7 @@ pub(super) async fn run(shared: Arc<Shared>, replica: Arc<Replica>) {
             tracing::info!(term, "became the Raft leader");
             tokio::select! {
                 () = lead(&shared, &replica, term) => {}
+                () = deposed(&shared, replica.epoch, term) => {}
                 () = shared.stop.cancelled() => return,
             }
             tracing::info!(term, "no longer the Raft leader");
@@ -65,6 +63,20 @@ pub(super) async fn run(shared: Arc<Shared>, replica: Arc<Replica>) {
             Ok(()) = membership.changed() => {}
             () = shared.tick(Duration::from_secs(1)) => {}
             () = shared.stop.cancelled() => return,
+        }
+    }
+}
+
+/// Completes once others lead a later term that this replica cannot store. Raft reports a term only when it is durable.
+async fn deposed(shared: &Shared, epoch: u64, term: u64) {
+    loop {
+        shared.tick(TICK).await;
+        let is_later = |(id, state): (&MemberId, &crate::PeerState)| {
+            let heartbeat = &state.heartbeat;
+            heartbeat.epoch == epoch && heartbeat.term > term && heartbeat.leader.is_some() && shared.is_trusted(id)
+        };
+        if shared.is_log_slow() && shared.gossip.peer_states().borrow().clone().iter().any(is_later) {
+            return;
         }
     }
 }
@@ -175,8 +187,7 @@ async fn reconcile_roles(
     let mut view = view(shared, replica, membership);
     cooling.apply(&mut view, membership.state());
     let verdicts = shared.verdicts();
-    let is_slow = shared.log_write_age() >= shared.deadlines.scale(SLOW_WRITE);
-    let hand_over = verdicts.hand_over(&view, policy, is_slow);
+    let hand_over = verdicts.hand_over(&view, policy, shared.is_log_slow());
     verdicts.apply(&mut view);
     let decisions = hand_over.map_or_else(|| plan_with_links(&view, links, policy), |it| vec![it]);
     if let Some(hand_over @ Decision::TransferLeadership { .. }) = decisions.first() {

@@ -66,6 +66,7 @@ pub use admin::AdminError;
 pub use alarms::Alarm;
 pub use departure::Departure;
 pub use file::MEMBER_FILE;
+pub use health_alarms::HealthStatus;
 pub use join::{JoinCheck, JoinDialer, JoinError, JoinParams, Joined, RequestedName, join, join_checked};
 pub use links::{LinkStatus, PathKind, SoleRelay};
 pub use propose::ConsensusHandle;

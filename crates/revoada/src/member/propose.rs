@@ -302,7 +302,7 @@ impl Shared {
         let own = self.running().and_then(|replica| replica.leader());
         let own = own.filter(|leader| *leader == self.me || !self.is_dead(leader));
         // A replica that has stalled may not have stored the latest term.
-        if own.is_some() && self.can_serve() {
+        if own.is_some() && self.can_serve() && !self.is_log_slow() {
             return own;
         }
         let peer_states = self.gossip.peer_states();

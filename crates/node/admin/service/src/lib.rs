@@ -583,6 +583,10 @@ impl AdminApi for AdminService {
         self.member.links()
     }
 
+    fn unhealthy(&self) -> Vec<revoada::member::HealthStatus> {
+        self.member.unhealthy()
+    }
+
     fn snapshot_passphrase(&self) -> Result<String, Failure> {
         self.snapshots.derived_passphrase().map_err(|message| Failure {
             kind: FailureKind::Refused,

@@ -46,18 +46,12 @@ impl MeshApi {
         mut request: Request<Body>,
     ) -> Result<Response<Body>, RemoteError> {
         let client = request.extensions_mut().remove::<OnUpgrade>();
-        let answer = session.send_request(outgoing(request));
-        tokio::pin!(answer);
         // There is no timeout, because a pod may take arbitrarily long. Only the replica has to stay alive.
-        let mut peer_states = self.member.watch_peer_states();
-        peer_states.mark_changed();
-        let answered = loop {
-            tokio::select! {
-                answered = &mut answer => break answered,
-                Ok(()) = peer_states.changed() => if self.is_dead(&peer) {
-                    let reason = "the member stopped sending heartbeats".to_owned();
-                    return Err(RemoteError::Broken { member, reason });
-                },
+        let answered = tokio::select! {
+            answered = session.send_request(outgoing(request)) => answered,
+            reason = super::replicas::lost(&self.member, peer) => {
+                let reason = reason.to_owned();
+                return Err(RemoteError::Broken { member, reason });
             }
         };
         let mut response = match answered {

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use engenho_member::api::ApiRouter;
 use engenho_member::certificates::Certificates;
+use engenho_pods::KubeletSlot;
 use revoada::Member;
 use tokio_util::sync::CancellationToken;
 
@@ -56,6 +57,8 @@ impl Readiness {
             "readiness",
             follow_readiness(member.clone(), self.router, ending.clone()),
         );
+        let moving = move_watches(member.clone(), Arc::clone(&cx.kubelet));
+        cx.supervise("watch failover", Box::pin(moving));
     }
 }
 
@@ -83,5 +86,19 @@ async fn follow_readiness(member: Member, router: Arc<ApiRouter>, stop: Cancella
             member.set_api_ready(now);
             ready = now;
         }
+    }
+}
+
+/// Reconnects this node's watches whenever a replica stalls, because that one may be unable to end them itself.
+async fn move_watches(member: Member, kubelet: Arc<KubeletSlot>) {
+    let mut health = member.watch_health();
+    let mut before = member.health();
+    while health.changed().await.is_ok() {
+        let after = member.health();
+        let mut replicas = member.membership_view().replicas().into_iter();
+        if replicas.any(|id| before.can_serve(&id) && !after.can_serve(&id)) {
+            kubelet.watches().restart();
+        }
+        before = after;
     }
 }

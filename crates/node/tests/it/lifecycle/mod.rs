@@ -3,6 +3,7 @@
 mod damage;
 mod fixtures;
 mod full_disk;
+mod hung_disk;
 mod kubernetes;
 mod s3;
 mod snapshots;
