@@ -4,6 +4,7 @@
 //! The leader runs the controllers of `engenho-routing` (`leader.rs`). Every member long-polls their output
 //! (`follower.rs`), and hands it to two helper processes that outlive the member.
 
+mod avoided;
 mod compat;
 mod delta_queue;
 mod follower;
@@ -25,6 +26,7 @@ pub use engenho_gateway::{COMMAND as GATEWAY_COMMAND, DURATION_BOUNDS_MS, RouteS
 pub use engenho_routing::Pool;
 pub use engenho_vip::{COMMAND as VIP_COMMAND, main as vip_main};
 
+pub use self::avoided::avoid_endpoints;
 #[allow(deprecated)]
 pub use self::compat::{KEEPER_COMMAND, RouteFigures, keeper_main};
 pub use self::follower::{FollowerDeps, follow};

@@ -16,13 +16,12 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use crate::access_log::Record;
+use crate::attempts::Attempts;
 use crate::limits::{CONNECT_TIMEOUT, ENDPOINTS_MAX, HANDSHAKE_TIMEOUT, HEAD_BYTES_MAX, Permit};
 use crate::proxy::route::Presented;
 use crate::proxy::{self, Client, Worker};
 use crate::proxy_protocol;
-use crate::shared::Shared;
 use crate::tables::Tables;
-use crate::tables::backend::Backend;
 use crate::tables::route::Route;
 use crate::tcp::{allow_stall, configure, connect};
 
@@ -110,12 +109,12 @@ async fn try_serve(
     // A long connection must not keep old certificates in memory.
     drop(frontend);
     if matches!(mode, Mode::Tcp | Mode::Passthrough) {
-        return relay(&shared, &id, &server_name, address, stream).await;
+        return relay(&worker, &id, &server_name, address, stream).await;
     }
     let handshake = TlsAcceptor::from(tls.ok_or(io::ErrorKind::NotFound)?).accept(stream);
     let stream = Box::new(Box::pin(timeout(HANDSHAKE_TIMEOUT, handshake)).await??);
     if mode == Mode::Terminate {
-        return relay(&shared, &id, &server_name, address, stream).await;
+        return relay(&worker, &id, &server_name, address, stream).await;
     }
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
@@ -178,41 +177,49 @@ pub async fn read_hello(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(By
     }
 }
 
-/// Returns the route of a TLS, TCP or UDP listener, and one of its backends.
-pub fn select(tables: &Tables, listener: &Key, server_name: &str) -> Option<(Arc<Route>, Option<Arc<Backend>>)> {
+/// Returns the route of a TLS, TCP or UDP listener, and the key of one of its backends.
+pub fn select(tables: &Tables, listener: &Key, server_name: &str) -> Option<(Arc<Route>, Option<Key>)> {
     let mut hosts = tables.routes.get(listener)?.lookup(server_name, false);
     let route = hosts.find_map(|paths| paths.oldest.as_ref())?;
     let key = route.rules.first().and_then(|rule| rule.pick()?.key.as_ref());
     route.stats.connection();
-    Some((Arc::clone(route), key.and_then(|key| tables.backends.get(key)).cloned()))
+    Some((Arc::clone(route), key.cloned()))
 }
 
 /// Copies bytes between the client and an endpoint.
 async fn relay(
-    shared: &Shared,
+    worker: &Worker,
     listener: &Key,
     server_name: &str,
     client: SocketAddr,
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
 ) -> io::Result<()> {
-    let (route, backend) = select(&shared.tables.load(), listener, server_name).ok_or(io::ErrorKind::NotFound)?;
+    let shared = &worker.shared;
+    let (route, key) = select(&shared.tables.load(), listener, server_name).ok_or(io::ErrorKind::NotFound)?;
+    let backend = key.and_then(|key| shared.tables.load().backends.get(&key).cloned());
     let (started, mut endpoint) = (Instant::now(), None);
     let mut result = Err(io::Error::other("no endpoint is available"));
-    for candidate in backend
-        .iter()
-        .flat_map(|backend| backend.endpoints(None))
-        .take(ENDPOINTS_MAX)
-        .collect::<Vec<_>>()
+    if let Some(backend) = &backend
+        && let Some(mut attempts) = Attempts::new(backend, None, &shared.avoided)
     {
-        endpoint = Some(candidate);
-        match connect(candidate, CONNECT_TIMEOUT).await {
-            Ok(mut upstream) => {
-                result = tokio::io::copy_bidirectional(&mut stream, &mut upstream)
-                    .await
-                    .map(drop);
-                break;
+        for number in 0..ENDPOINTS_MAX.min(backend.endpoints().len()) {
+            let next = if number == 0 {
+                attempts.first()
+            } else {
+                attempts.advance()
+            };
+            let (candidate, connected) = attempts.connect(next, |to| connect(to, CONNECT_TIMEOUT)).await;
+            endpoint = Some(candidate);
+            match connected {
+                Ok(upstream) => {
+                    let mut upstream = worker.pool.links.watch(candidate, upstream);
+                    result = tokio::io::copy_bidirectional(&mut stream, &mut upstream)
+                        .await
+                        .map(drop);
+                    break;
+                }
+                Err(error) => result = Err(error),
             }
-            Err(error) => result = Err(error),
         }
     }
     if let Some(log) = &*shared.access_log.load() {

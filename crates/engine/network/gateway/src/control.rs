@@ -2,7 +2,7 @@
 //!
 //! Each connection carries one request and one response. A message is its length, its JSON, and then one byte with a
 //! file descriptor for each socket that it lists. A member also talks to the data plane of the previous release, so
-//! fields may only be added.
+//! fields and requests may only be added. A process closes the connection after a request that it does not know.
 
 use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
@@ -35,6 +35,11 @@ pub enum Request {
         mark: Option<String>,
     },
     Stats,
+    /// Replaces the CIDRs to avoid.
+    Avoid {
+        unreachable: Vec<String>,
+        degraded: Vec<String>,
+    },
     /// Stops accepting, and exits once the connections have ended.
     Drain,
     /// Exits at once.

@@ -13,11 +13,15 @@
 //! | the start of a connection, and TCP and TLS routes | `connection.rs` |
 //! | HTTP connections, and the pools of connections to backends | `proxy/` |
 //! | the stages of an HTTP request | `proxy/route/` |
+//! | the choice of endpoints, by the ranks that the member sends | `attempts.rs`, `avoided.rs` |
+//! | detection of dead endpoints | `liveness.rs` |
 //! | the hashes of htpasswd files | `password/` |
 //! | UDP routes | `udp.rs` |
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 mod access_log;
+mod attempts;
+mod avoided;
 mod compat;
 mod connection;
 mod control;
@@ -26,6 +30,7 @@ mod hash;
 #[cfg(test)]
 mod ingress_tests;
 mod limits;
+mod liveness;
 mod os;
 mod password;
 mod path;
@@ -54,5 +59,5 @@ pub use self::compat::RouteFigures;
 pub use self::process::{COMMAND, main};
 pub use self::server::{Server, bind};
 pub use self::stats::{DURATION_BOUNDS_MS, RouteStats};
-pub use self::supervisor::{Supervisor, read_stats, stop};
+pub use self::supervisor::{Supervisor, avoid, read_stats, stop};
 pub use self::tables::perimeter::host_addresses;

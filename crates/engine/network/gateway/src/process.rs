@@ -102,6 +102,7 @@ fn answer(server: &Server, stream: &UnixStream, binary: (u64, u64)) -> io::Resul
             response.error = updated.err().map(|error| error.to_string());
         }
         Request::Stats => response.stats = server.stats(),
+        Request::Avoid { unreachable, degraded } => server.avoid(&unreachable, &degraded),
         Request::Drain => {
             server.stop_accepting();
             next = Next::Drain;

@@ -22,6 +22,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::access_log::AccessLog;
 use crate::proxy::Worker;
+use crate::proxy::pool::Pool;
 use crate::shared::Shared;
 use crate::stats::RouteStats;
 use crate::tables::Compiler;
@@ -60,11 +61,12 @@ impl Server {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             let worker = Arc::new(Worker {
                 shared: Arc::clone(&shared),
-                pool: Arc::default(),
+                pool: Arc::new(Pool::new(Arc::clone(&shared.avoided))),
             });
-            let work = stop
-                .clone()
-                .run_until_cancelled_owned(Arc::clone(&worker.pool).close_idle());
+            let pool = Arc::clone(&worker.pool);
+            let work = stop.clone().run_until_cancelled_owned(async move {
+                tokio::join!(Arc::clone(&pool).close_idle(), pool.links.abort_dead(&pool.avoided));
+            });
             let handle = runtime.handle().clone();
             Thread::critical("gateway-worker").spawn(move || runtime.block_on(work))?;
             Ok(WorkerThread {
@@ -97,6 +99,10 @@ impl Server {
     pub(crate) fn set_mark(&self, mark: Option<&str>) {
         let mark = mark.and_then(|mark| mark.parse().ok()).map(Arc::new);
         self.state.lock().compiler.perimeter().mark.store(mark);
+    }
+
+    pub(crate) fn avoid(&self, unreachable: &[String], degraded: &[String]) {
+        self.shared.avoided.set(unreachable, degraded);
     }
 
     pub(crate) fn faults(&self) -> Faults {

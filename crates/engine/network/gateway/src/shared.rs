@@ -7,6 +7,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use tokio_util::sync::CancellationToken;
 
 use crate::access_log::AccessLog;
+use crate::avoided::Avoided;
 use crate::limits::Connections;
 use crate::stats::RouteCounters;
 use crate::tables::Tables;
@@ -14,6 +15,7 @@ use crate::tables::Tables;
 #[derive(Default)]
 pub struct Shared {
     pub tables: ArcSwap<Tables>,
+    pub avoided: Arc<Avoided>,
     pub access_log: ArcSwapOption<AccessLog>,
     pub connections: Arc<Connections>,
     /// The counters of requests that matched no route.

@@ -14,6 +14,7 @@ use std::time::Duration;
 use engenho_gateway_config::outside::Faults;
 use engenho_gateway_config::{CONTRACT_PREFIX, Delta, Entries, Entry, Key, Socket};
 use foundation::helper::{self, ControlSocket, Starts, Watchdog};
+use ipnet::IpNet;
 
 use crate::control::{self, Request, Response, Sockets};
 use crate::draining;
@@ -29,6 +30,7 @@ const NEW_SOCKET: &str = "gateway.new";
 const LOG_DIR: &str = "log";
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
 const STATS_DEADLINE: Duration = Duration::from_millis(500);
+const AVOID_DEADLINE: Duration = Duration::from_secs(2);
 
 /// Keeps the data plane at the wanted configuration. Dropping it leaves the process running.
 pub struct Supervisor {
@@ -272,6 +274,14 @@ fn stop_process(socket: &ControlSocket) -> io::Result<()> {
 pub fn stop(dir: &Path) -> io::Result<()> {
     let [current, new] = [SOCKET, NEW_SOCKET].map(|name| stop_process(&ControlSocket::new(dir, name)));
     current.and(new).and(draining::kill_all(dir))
+}
+
+/// Tells the data plane of `dir` to use endpoints in these ranges only while a backend has no better one. The list
+/// expires after 10 s. Fails if there is no process, or one of a release that avoids nothing.
+pub fn avoid(dir: &Path, unreachable: &[IpNet], degraded: &[IpNet]) -> io::Result<()> {
+    let [unreachable, degraded] = [unreachable, degraded].map(|ranges| ranges.iter().map(IpNet::to_string).collect());
+    let request = Request::Avoid { unreachable, degraded };
+    call(&ControlSocket::new(dir, SOCKET), &request, &[], AVOID_DEADLINE).map(drop)
 }
 
 /// Returns the counters of the data plane of `dir`; none if it is not running.

@@ -16,13 +16,18 @@ use crate::limits::STALL_TIMEOUT;
 
 /// Largest write whose parts are joined.
 const JOINED_BYTES_MAX: usize = 4_096;
+/// Idle time before a connection to an endpoint is probed, and the interval of unanswered probes.
+const PROBE_IDLE: Duration = Duration::from_secs(5);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Makes the kernel end a connection whose peer is gone, or has stopped reading.
+/// Makes the kernel end a client's connection if the client is gone, or has stopped reading.
 pub fn configure(stream: &TcpStream) -> io::Result<()> {
+    set_options(stream, STALL_TIMEOUT / 2, STALL_TIMEOUT / 6)
+}
+
+fn set_options(stream: &TcpStream, probe_idle: Duration, probe_interval: Duration) -> io::Result<()> {
     let socket = SockRef::from(stream);
-    let keepalive = TcpKeepalive::new()
-        .with_time(STALL_TIMEOUT / 2)
-        .with_interval(STALL_TIMEOUT / 6);
+    let keepalive = TcpKeepalive::new().with_time(probe_idle).with_interval(probe_interval);
     socket.set_tcp_keepalive(&keepalive)?;
     socket.set_tcp_user_timeout(Some(STALL_TIMEOUT))?;
     stream.set_nodelay(true)
@@ -31,8 +36,14 @@ pub fn configure(stream: &TcpStream) -> io::Result<()> {
 /// Connects to an endpoint.
 pub async fn connect(endpoint: SocketAddr, deadline: Duration) -> io::Result<TcpStream> {
     let stream = timeout(deadline, TcpStream::connect(endpoint)).await??;
-    configure(&stream)?;
+    set_options(&stream, PROBE_IDLE, PROBE_INTERVAL)?;
     Ok(stream)
+}
+
+/// Shortens or restores the idle time after which the kernel probes an endpoint.
+pub fn probe_eagerly(stream: &TcpStream, is_eager: bool) -> io::Result<()> {
+    let idle = if is_eager { PROBE_INTERVAL } else { PROBE_IDLE };
+    SockRef::from(stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(idle))
 }
 
 /// Changes the time for which the peer may accept no data.

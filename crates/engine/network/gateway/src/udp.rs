@@ -7,12 +7,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use engenho_gateway_config::Socket;
+use engenho_gateway_config::{Key, Socket};
 use foundation::task;
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 
+use crate::attempts::Attempts;
+use crate::avoided::Rank;
 use crate::connection::select;
 use crate::limits::Permit;
 use crate::shared::Shared;
@@ -24,6 +26,8 @@ const FLOWS_MAX: usize = 8_192;
 const DATAGRAM_BYTES_MAX: usize = 64 * 1024;
 
 struct Flow {
+    backend: Key,
+    endpoint: SocketAddr,
     /// For sending. Unlike tokio's, it needs no readiness event before the first datagram.
     sender: std::net::UdpSocket,
     is_active: AtomicBool,
@@ -40,6 +44,8 @@ pub async fn serve(listener: UdpSocket, socket: Socket, shared: Arc<Shared>) {
             Ok(received) = listener.recv_from(&mut buffer) => received,
             Some(ended) = replies.join_next() => {
                 match ended {
+                    // The client's flow has been replaced by one whose task still runs.
+                    Ok(client) if flows.get(&client).is_some_and(|flow| Arc::strong_count(flow) > 1) => {}
                     Ok(client) => drop(flows.remove(&client)),
                     // A task that panicked has dropped its reference to the flow.
                     Err(_) => flows.retain(|_, flow| Arc::strong_count(flow) > 1),
@@ -48,9 +54,13 @@ pub async fn serve(listener: UdpSocket, socket: Socket, shared: Arc<Shared>) {
             }
             else => continue,
         };
-        if !flows.contains_key(&client)
-            && flows.len() < FLOWS_MAX
-            && let Some((flow, receiver)) = open(&shared, socket, client.ip().to_canonical())
+        let backend = match flows.get(&client) {
+            Some(flow) => must_move(&shared, flow).then(|| Arc::clone(&flow.backend)),
+            None if flows.len() < FLOWS_MAX => select_backend(&shared, socket),
+            None => None,
+        };
+        if let Some(backend) = backend
+            && let Some((flow, receiver)) = open(&shared, backend, client.ip().to_canonical())
         {
             let replying = reply(Arc::clone(&listener), client, receiver, Arc::clone(&flow));
             task::isolated("gateway UDP flow", replying).spawn_in(&mut replies);
@@ -69,10 +79,23 @@ pub async fn serve(listener: UdpSocket, socket: Socket, shared: Arc<Shared>) {
     }
 }
 
-fn open(shared: &Shared, socket: Socket, client: IpAddr) -> Option<(Arc<Flow>, UdpSocket)> {
+/// Returns whether the flow's endpoint is unreachable, and its backend has a better one.
+fn must_move(shared: &Shared, flow: &Flow) -> bool {
+    let ranks = shared.avoided.ranks();
+    ranks.of(flow.endpoint) == Rank::Unreachable
+        && (shared.tables.load().backends.get(&flow.backend))
+            .is_some_and(|backend| ranks.best(backend.endpoints()) < Rank::Unreachable)
+}
+
+fn select_backend(shared: &Shared, socket: Socket) -> Option<Key> {
     let tables = shared.tables.load();
-    let (_, backend) = select(&tables, &tables.frontends.get(&socket)?.listener("")?.id, "")?;
-    let endpoint = backend?.endpoints(None).next()?;
+    select(&tables, &tables.frontends.get(&socket)?.listener("")?.id, "")?.1
+}
+
+fn open(shared: &Shared, key: Key, client: IpAddr) -> Option<(Arc<Flow>, UdpSocket)> {
+    let tables = shared.tables.load();
+    let backend = tables.backends.get(&key)?;
+    let endpoint = Attempts::new(backend, None, &shared.avoided)?.first();
     let any: IpAddr = match endpoint {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
@@ -84,6 +107,8 @@ fn open(shared: &Shared, socket: Socket, client: IpAddr) -> Option<(Arc<Flow>, U
         .ok()?;
     let receiver = UdpSocket::from_std(sender.try_clone().ok()?).ok()?;
     let flow = Flow {
+        backend: key,
+        endpoint,
         sender,
         is_active: AtomicBool::new(true),
         has_failed: AtomicBool::new(false),

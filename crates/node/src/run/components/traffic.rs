@@ -28,6 +28,8 @@ pub fn start(cx: &Context<'_>, leader: &Arc<Leader>, credentials: &Credentials) 
         set_api_vip: Box::new(move |address| host.set_api_vip(address) && !certificates.is_outdated(&member)),
     };
     cx.supervise("traffic", engenho_traffic::follow(deps));
+    let avoiding = engenho_traffic::avoid_endpoints(cx.data_dir.path(), cx.kubelet.avoided());
+    cx.supervise("gateway avoid list", avoiding);
 }
 
 /// Stops the data plane and gives up the virtual IPs, for a member that will not come back.

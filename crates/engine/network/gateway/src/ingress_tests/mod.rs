@@ -1,5 +1,6 @@
 //! Tests of guards, proxy options and trusted proxies, on a running [`Server`].
 
+mod failover;
 mod namespaces;
 mod nginx;
 mod transport;

@@ -20,8 +20,10 @@ use tokio_rustls::client::TlsStream;
 
 use super::body::{Progress, Upload};
 use super::direct::{self, Stream};
+use crate::avoided::Avoided;
 use crate::hash::HashMap;
 use crate::limits::{HANDSHAKE_TIMEOUT, HEAD_BYTES_MAX, RESPONSE_HEAD_BYTES_MAX, STALL_TIMEOUT};
+use crate::liveness::{Link, Links, Watched};
 use crate::tcp::{allow_stall, connect};
 use crate::tls::{BackendVerifier, Certificate};
 use crate::unverified;
@@ -67,25 +69,36 @@ impl Dialer {
         )
     }
 
-    async fn dial(&self, endpoint: SocketAddr, is_direct: bool) -> io::Result<Sender> {
-        let Some((verifier, identity)) = &self.tls else {
-            let stream = self.connect(endpoint).await?;
-            return self
-                .handshake(Box::new(stream), is_direct)
-                .await
-                .map_err(io::Error::other);
+    async fn dial(&self, links: &Links, endpoint: SocketAddr, is_direct: bool) -> io::Result<(Sender, Arc<Link>)> {
+        let (link, stream): (_, Box<dyn Stream>) = match &self.tls {
+            None => {
+                let stream = links.watch(endpoint, self.connect(endpoint).await?);
+                (stream.link(), Box::new(stream))
+            }
+            Some((verifier, identity)) => {
+                // Boxed, because a TLS handshake is large.
+                let stream = Box::pin(self.secure(links, endpoint, verifier, identity.as_ref())).await?;
+                (stream.get_ref().0.link(), stream)
+            }
         };
-        let config = verifier
-            .client_config(identity.as_ref(), self.http2)
-            .map_err(io::Error::other)?;
-        let mut secured = self.connect_tls(endpoint, verifier, config).await;
+        let sender = self.handshake(stream, is_direct).await.map_err(io::Error::other)?;
+        Ok((sender, link))
+    }
+
+    async fn secure(
+        &self,
+        links: &Links,
+        endpoint: SocketAddr,
+        verifier: &Arc<BackendVerifier>,
+        identity: Option<&Certificate>,
+    ) -> io::Result<Box<TlsStream<Watched>>> {
+        let config = verifier.client_config(identity, self.http2).map_err(io::Error::other)?;
+        let mut secured = self.connect_tls(links, endpoint, verifier, config).await;
         if secured.as_ref().is_err_and(unverified::is_refusal) {
-            let config = verifier
-                .p521_config(identity.as_ref(), self.http2)
-                .map_err(io::Error::other)?;
-            secured = self.connect_tls(endpoint, verifier, config).await;
+            let config = verifier.p521_config(identity, self.http2).map_err(io::Error::other)?;
+            secured = self.connect_tls(links, endpoint, verifier, config).await;
         }
-        self.handshake(secured?, is_direct).await.map_err(io::Error::other)
+        secured
     }
 
     async fn connect(&self, endpoint: SocketAddr) -> io::Result<TcpStream> {
@@ -99,11 +112,12 @@ impl Dialer {
 
     async fn connect_tls(
         &self,
+        links: &Links,
         endpoint: SocketAddr,
         verifier: &BackendVerifier,
         config: ClientConfig,
-    ) -> io::Result<Box<TlsStream<TcpStream>>> {
-        let stream = self.connect(endpoint).await?;
+    ) -> io::Result<Box<TlsStream<Watched>>> {
+        let stream = links.watch(endpoint, self.connect(endpoint).await?);
         let name = verifier
             .server_name()
             .unwrap_or_else(|| ServerName::from(endpoint.ip()));
@@ -158,6 +172,7 @@ pub struct Lease {
     pool: Arc<Pool>,
     key: PoolKey,
     pub sender: Sender,
+    pub link: Arc<Link>,
     /// True if an earlier request used it, so that the backend may have closed it meanwhile.
     pub is_reused: bool,
     pub upload: Option<Arc<Progress>>,
@@ -173,7 +188,7 @@ impl Lease {
             let mut idle = self.pool.idle.lock();
             let idle = idle.entry(self.key).or_default();
             if idle.len() < IDLE_PER_ENDPOINT_MAX {
-                idle.push((self.sender, Instant::now()));
+                idle.push((self.sender, self.link, Instant::now()));
             }
         }
     }
@@ -181,6 +196,7 @@ impl Lease {
 
 struct Multiplexed {
     sender: http2::SendRequest<Upload>,
+    link: Arc<Link>,
     streams: Arc<()>,
     used: Instant,
 }
@@ -196,7 +212,9 @@ impl Wake for Closed {
 }
 
 pub struct Pool {
-    idle: Mutex<HashMap<PoolKey, Vec<(Sender, Instant)>>>,
+    pub avoided: Arc<Avoided>,
+    pub links: Links,
+    idle: Mutex<HashMap<PoolKey, Vec<(Sender, Arc<Link>, Instant)>>>,
     shared: Mutex<HashMap<PoolKey, Vec<Multiplexed>>>,
     closed: Arc<Closed>,
     /// The waker of `closed`.
@@ -205,17 +223,33 @@ pub struct Pool {
 
 impl Default for Pool {
     fn default() -> Self {
+        Self::new(Arc::default())
+    }
+}
+
+impl Pool {
+    pub fn new(avoided: Arc<Avoided>) -> Self {
         let closed = Arc::<Closed>::default();
         Self {
+            avoided,
+            links: Links::default(),
             idle: Mutex::default(),
             shared: Mutex::default(),
             waker: Arc::clone(&closed).into(),
             closed,
         }
     }
-}
 
-impl Pool {
+    /// Returns an open connection to an endpoint, if there is one.
+    pub async fn reuse(self: &Arc<Self>, dialer: &Dialer, endpoint: SocketAddr, is_direct: bool) -> Option<Lease> {
+        let key = dialer.key(endpoint, is_direct);
+        let (sender, link) = match dialer.http2 {
+            true => self.share(&key),
+            false => self.take_idle(&key).await,
+        }?;
+        Some(self.lend(key, sender, link, true))
+    }
+
     /// Returns a connection to an endpoint. With `is_fresh`, it is a new one.
     pub async fn lease(
         self: &Arc<Self>,
@@ -224,37 +258,36 @@ impl Pool {
         is_direct: bool,
         is_fresh: bool,
     ) -> io::Result<Lease> {
+        if !is_fresh && let Some(lease) = self.reuse(dialer, endpoint, is_direct).await {
+            return Ok(lease);
+        }
+        let (sender, link) = dialer.dial(&self.links, endpoint, is_direct).await?;
         let key = dialer.key(endpoint, is_direct);
-        let reused = match dialer.http2 {
-            _ if is_fresh => None,
-            true => self.share(&key),
-            false => self.take_idle(&key).await,
-        };
-        let is_reused = reused.is_some();
-        let sender = match reused {
-            Some(sender) => sender,
-            // Boxed, because a TLS handshake is large and most requests need none.
-            None => Box::pin(dialer.dial(endpoint, is_direct)).await?,
-        };
-        if let (Sender::Http2(sender, streams), false) = (&sender, is_reused) {
+        if let Sender::Http2(sender, streams) = &sender {
             self.shared.lock().entry(key).or_default().push(Multiplexed {
                 sender: sender.clone(),
+                link: Arc::clone(&link),
                 streams: Arc::clone(streams),
                 used: Instant::now(),
             });
         }
-        Ok(Lease {
+        Ok(self.lend(key, sender, link, false))
+    }
+
+    fn lend(self: &Arc<Self>, key: PoolKey, sender: Sender, link: Arc<Link>, is_reused: bool) -> Lease {
+        Lease {
             pool: Arc::clone(self),
             key,
             sender,
+            link,
             is_reused,
             upload: None,
-        })
+        }
     }
 
-    async fn take_idle(&self, key: &PoolKey) -> Option<Sender> {
+    async fn take_idle(&self, key: &PoolKey) -> Option<(Sender, Arc<Link>)> {
         loop {
-            let (mut sender, since) = self.idle.lock().get_mut(key)?.pop()?;
+            let (mut sender, link, since) = self.idle.lock().get_mut(key)?.pop()?;
             let is_ready = since.elapsed() < IDLE_MAX
                 && match &mut sender {
                     // The connection's task may not have seen the end of the last response yet.
@@ -262,20 +295,21 @@ impl Pool {
                     other => other.is_reusable(&self.waker),
                 };
             if is_ready {
-                return Some(sender);
+                return Some((sender, link));
             }
         }
     }
 
-    fn share(&self, key: &PoolKey) -> Option<Sender> {
+    fn share(&self, key: &PoolKey) -> Option<(Sender, Arc<Link>)> {
         let mut shared = self.shared.lock();
         let all = shared.get_mut(key)?;
         all.retain(|connection| !connection.sender.is_closed());
-        let found = all
-            .iter_mut()
-            .find(|connection| Arc::strong_count(&connection.streams) <= STREAMS_PER_CONNECTION)?;
+        let found = all.iter_mut().find(|connection| {
+            Arc::strong_count(&connection.streams) <= STREAMS_PER_CONNECTION && !connection.link.is_silent()
+        })?;
         found.used = Instant::now();
-        Some(Sender::Http2(found.sender.clone(), Arc::clone(&found.streams)))
+        let sender = Sender::Http2(found.sender.clone(), Arc::clone(&found.streams));
+        Some((sender, Arc::clone(&found.link)))
     }
 
     /// Closes unused connections. Never returns.
@@ -285,7 +319,7 @@ impl Pool {
                 tokio::time::sleep(SWEEP_PAUSE).await;
             }
             self.idle.lock().retain(|_, all| {
-                all.retain_mut(|(sender, since)| since.elapsed() < IDLE_MAX && sender.is_reusable(&self.waker));
+                all.retain_mut(|(sender, _, since)| since.elapsed() < IDLE_MAX && sender.is_reusable(&self.waker));
                 !all.is_empty()
             });
             self.shared.lock().retain(|_, all| {
@@ -312,6 +346,7 @@ mod tests {
             pool: Arc::clone(&pool),
             key: (SocketAddr::from(([192, 0, 2, 1], 80)), 0, 0, 0, true),
             sender: Sender::Direct(connection),
+            link: Arc::default(),
             is_reused: false,
             upload: None,
         };

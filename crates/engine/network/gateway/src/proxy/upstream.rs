@@ -1,23 +1,27 @@
 //! Sends a request to a backend, with timeouts and retries.
 
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use engenho_gateway_config::{Retry, Timeouts};
-use http::header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING, UPGRADE};
+use http::header::{CONTENT_LENGTH, EXPECT, HOST, TRANSFER_ENCODING, UPGRADE};
 use http::uri::{Authority, Scheme};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, Version};
 use http_body::Body;
 use hyper::body::Incoming;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::body::{Download, Progress, Upload};
 use super::headers;
 use super::pool::{Dialer, Lease, Pool, Sender};
 use super::reply::Refusal;
+use crate::attempts::Attempts;
 use crate::limits::ENDPOINTS_MAX;
+use crate::liveness::CHECK_INTERVAL;
 use crate::tables::backend::Backend;
 use crate::tables::external::{External, Fault, Resolved};
 
@@ -25,6 +29,8 @@ use crate::tables::external::{External, Fault, Resolved};
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Largest body that is kept in memory for a retry. Requests with a larger one are not retried.
 const RETRY_BODY_BYTES_MAX: usize = 64 * 1024;
+/// Bodies that are kept without a retry policy. Further ones are streamed.
+static KEPT_BODIES: Semaphore = Semaphore::const_new(1_024);
 const RETRIES_MAX: u32 = 10;
 /// Times that a request may leave for an external name, which can lead back to the gateway.
 const HOPS_MAX: u16 = 3;
@@ -40,6 +46,18 @@ pub struct Call<'a> {
     pub preferred: Option<String>,
     /// The endpoint of the last attempt.
     pub endpoint: Option<SocketAddr>,
+}
+
+/// The settings of one attempt.
+struct Attempt {
+    endpoint: SocketAddr,
+    end: Option<Instant>,
+    /// True if the request must stay intact.
+    is_kept: bool,
+    /// True if it needs a new connection.
+    is_fresh: bool,
+    /// True if the request will be repeated should its connection fail.
+    is_repeatable: bool,
 }
 
 /// A failed attempt.
@@ -90,15 +108,16 @@ fn earliest(one: Option<Instant>, other: Option<Instant>) -> Option<Instant> {
 impl Call<'_> {
     /// Sends a request whose target is in origin form, and may leave it empty.
     ///
-    /// Any request tries further endpoints if it could not be sent. An idempotent one without a body is also repeated if
-    /// its connection fails. The rule's retry policy applies to all other failures.
+    /// Any request tries further endpoints if it could not be sent. An idempotent one whose body is in memory is also
+    /// repeated if its connection fails or falls silent. The rule's retry policy applies to all other failures.
     pub async fn send(&mut self, request: &mut Request<Upload>) -> Result<Response<Download>, Refusal> {
         let end = deadline(self.timeouts.request_ms);
         self.set_protocol(request)?;
         let progress = request.body().progress();
-        if self.retry.is_some() && progress.is_some() {
+        let permit = progress.as_ref().and_then(|_| permit_to_keep(request));
+        if permit.is_some() || self.retry.is_some() && progress.is_some() {
             let buffering = Box::pin(request.body_mut().buffer(RETRY_BODY_BYTES_MAX));
-            self.wait(buffering, end, progress.as_deref())
+            self.wait(buffering, end, progress.as_deref(), None)
                 .await?
                 .map_err(|_| client_fault(progress.as_deref()).unwrap_or_else(timed_out))?;
         }
@@ -111,7 +130,7 @@ impl Call<'_> {
                     .headers_mut()
                     .append(headers::CDN_LOOP, HeaderValue::clone(mark));
             }
-            let found = self.wait(Box::pin(resolve(external)), end, None).await??;
+            let found = self.wait(Box::pin(resolve(external)), end, None, None).await??;
             if found.outside.is_empty() {
                 external.set_fault(Some(Fault::Refused));
                 return Err(Refusal::new(
@@ -122,40 +141,39 @@ impl Call<'_> {
             resolved = Some(found);
         }
         let backend: &Backend = resolved.as_ref().map_or(self.backend, |found| &found.outside);
-        let mut endpoints = backend.endpoints(self.preferred.as_deref()).cycle();
+        let mut attempts = Attempts::new(backend, self.preferred.as_deref(), &self.pool.avoided)
+            .ok_or_else(|| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "the backend has no ready endpoints"))?;
+        let mut endpoint = attempts.first();
         let (mut retries, mut repeats, mut is_fresh) = (
             self.retry.map_or(0, |retry| retry.attempts.min(RETRIES_MAX)),
             ENDPOINTS_MAX - 1,
             false,
         );
         loop {
-            let endpoint = endpoints
-                .next()
-                .ok_or_else(|| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "the backend has no ready endpoints"))?;
-            self.endpoint = Some(endpoint);
             let is_idempotent = request.method().is_idempotent();
             let is_kept = (retries > 0 || is_idempotent) && request.body().is_in_memory();
-            let attempt_end = earliest(end, deadline(self.timeouts.attempt_ms));
+            let mut attempt = Attempt {
+                endpoint,
+                end: earliest(end, deadline(self.timeouts.attempt_ms)),
+                is_kept,
+                is_fresh,
+                is_repeatable: is_kept && is_idempotent && repeats > 0,
+            };
             let is_repeat = {
-                let attempt = std::pin::pin!(self.attempt(request, is_kept, endpoint, is_fresh, &progress));
-                let result = self.wait(attempt, attempt_end, progress.as_deref()).await;
+                let result = self.attempt(request, &mut attempt, &mut attempts, &progress).await;
+                self.endpoint = Some(attempt.endpoint);
                 let has_time = end.is_none_or(|end| Instant::now() < end);
                 let is_retried = is_kept && has_time && retries > 0;
                 let is_listed =
                     |status: StatusCode| self.retry.is_some_and(|retry| retry.codes.contains(&status.as_u16()));
-                match result.unwrap_or_else(|refusal| Err(refusal.into())) {
+                match result {
                     Ok((response, _)) if is_retried && is_listed(response.status()) => false,
-                    Ok((response, lease)) => return Ok(download(response, lease, attempt_end)),
+                    Ok((response, lease)) => return Ok(download(response, lease, attempt.end)),
                     Err(failure) if failure.is_unsent && has_time && (repeats > 0 || retries > 0) => {
                         is_fresh |= failure.was_stale;
                         repeats > 0
                     }
-                    Err(failure)
-                        if is_kept
-                            && is_idempotent
-                            && repeats > 0
-                            && failure.refusal.status() == StatusCode::BAD_GATEWAY =>
-                    {
+                    Err(failure) if attempt.is_repeatable && failure.refusal.status() == StatusCode::BAD_GATEWAY => {
                         is_fresh |= failure.was_stale;
                         true
                     }
@@ -173,6 +191,7 @@ impl Call<'_> {
                 }))
                 .await;
             }
+            endpoint = attempts.advance();
         }
     }
 
@@ -202,46 +221,63 @@ impl Call<'_> {
         Ok(())
     }
 
-    /// Sends the request once. It stays intact if `is_kept`, or if none of it was sent.
+    /// Sends the request once. It stays intact if it is kept, or if none of it was sent.
     async fn attempt(
         &self,
         request: &mut Request<Upload>,
-        is_kept: bool,
-        endpoint: SocketAddr,
-        is_fresh: bool,
+        attempt: &mut Attempt,
+        attempts: &mut Attempts<'_>,
         progress: &Option<Arc<Progress>>,
     ) -> Result<(Response<Option<Incoming>>, Lease), Failure> {
-        let is_direct =
-            !self.dialer.http2 && request.body().is_end_stream() && !request.headers().contains_key(UPGRADE);
-        let leased = self.pool.lease(&self.dialer, endpoint, is_direct, is_fresh).await;
-        let mut lease = leased.map_err(|error| Failure::of_connection(&error, true, false))?;
-        lease.upload.clone_from(progress);
-        // Boxed, because these futures have room for a whole request, which a direct one does not need.
-        let sent = match &mut lease.sender {
-            Sender::Http1(sender) => Box::pin(sender.try_send_request(take(request, is_kept))).await,
-            Sender::Http2(sender, _) => Box::pin(sender.try_send_request(take(request, is_kept))).await,
-            Sender::Direct(connection) => {
-                return match connection.send(request).await {
-                    Ok(response) => Ok((response.map(|()| None), lease)),
-                    Err(error) => Err(Failure::of_connection(&error, false, lease.is_reused)),
-                };
-            }
+        let is_http2 = self.dialer.http2;
+        let is_direct = !is_http2 && request.body().is_end_stream() && !request.headers().contains_key(UPGRADE);
+        let mut lease = {
+            let leasing = pin!(self.lease(attempts, attempt.endpoint, is_direct, attempt.is_fresh));
+            let (endpoint, leased) = self.wait(leasing, attempt.end, progress.as_deref(), None).await?;
+            attempt.endpoint = endpoint;
+            leased.map_err(|error| Failure::of_connection(&error, true, false))?
         };
-        match sent {
-            Ok(response) => Ok((response.map(Some), lease)),
-            Err(mut error) => {
-                let is_unsent = error.take_message().map(|unsent| *request = unsent).is_some();
-                Err(Failure::of_connection(&error.into_error(), is_unsent, lease.is_reused))
-            }
-        }
+        lease.upload.clone_from(progress);
+        let response = {
+            // A shared connection stays open, and could deliver a write after its repetition and after later writes.
+            let may_leave = attempt.is_repeatable && (!is_http2 || request.method().is_safe());
+            let leaves = || {
+                let leaves = attempts.should_leave(attempt.endpoint, &lease.link);
+                if leaves && !is_http2 {
+                    lease.link.abort();
+                }
+                leaves
+            };
+            let sending = pin!(exchange(&mut lease.sender, request, attempt.is_kept, lease.is_reused));
+            let leaves: Option<&(dyn Fn() -> bool + Sync)> = if may_leave { Some(&leaves) } else { None };
+            self.wait(sending, attempt.end, progress.as_deref(), leaves).await??
+        };
+        Ok((response, lease))
     }
 
-    /// Waits for `work` until `end`, or until the request's body has not moved for the send or idle timeout.
+    /// Returns a connection to `endpoint`, or to another one that answers sooner.
+    async fn lease(
+        &self,
+        attempts: &mut Attempts<'_>,
+        endpoint: SocketAddr,
+        is_direct: bool,
+        is_fresh: bool,
+    ) -> (SocketAddr, std::io::Result<Lease>) {
+        if !is_fresh && let Some(lease) = self.pool.reuse(&self.dialer, endpoint, is_direct).await {
+            return (endpoint, Ok(lease));
+        }
+        // Boxed, because most requests need no new connection.
+        Box::pin(attempts.connect(endpoint, |to| self.pool.lease(&self.dialer, to, is_direct, is_fresh))).await
+    }
+
+    /// Waits for `work` until `end`, until the request's body has not moved for the send or idle timeout, or until
+    /// `leaves` returns true.
     async fn wait<F: Future + Unpin>(
         &self,
         mut work: F,
         end: Option<Instant>,
         progress: Option<&Progress>,
+        leaves: Option<&(dyn Fn() -> bool + Sync)>,
     ) -> Result<F::Output, Refusal> {
         let default_ms = IDLE_TIMEOUT.as_millis() as u64;
         let idle_ms = self.timeouts.idle_ms.unwrap_or(default_ms);
@@ -267,15 +303,58 @@ impl Call<'_> {
             if expiry.is_some_and(|expiry| expiry <= now) {
                 return Err(timed_out());
             }
+            let recheck = earliest(recheck, leaves.map(|_| now + CHECK_INTERVAL));
             let Some(check) = earliest(expiry, recheck) else {
                 return Ok(work.await);
             };
             if let Ok(output) = timeout_at(check, &mut work).await {
                 return Ok(output);
             }
+            if leaves.is_some_and(|leaves| leaves()) {
+                return Err(Refusal::new(
+                    StatusCode::BAD_GATEWAY,
+                    "the backend has stopped answering",
+                ));
+            }
             now = Instant::now();
         }
     }
+}
+
+/// Sends a request on a connection, and returns the head of its response.
+async fn exchange(
+    sender: &mut Sender,
+    request: &mut Request<Upload>,
+    is_kept: bool,
+    is_reused: bool,
+) -> Result<Response<Option<Incoming>>, Failure> {
+    // Boxed, because these futures have room for a whole request, which a direct one does not need.
+    let sent = match sender {
+        Sender::Http1(sender) => Box::pin(sender.try_send_request(take(request, is_kept))).await,
+        Sender::Http2(sender, _) => Box::pin(sender.try_send_request(take(request, is_kept))).await,
+        Sender::Direct(connection) => {
+            return match connection.send(request).await {
+                Ok(response) => Ok(response.map(|()| None)),
+                Err(error) => Err(Failure::of_connection(&error, false, is_reused)),
+            };
+        }
+    };
+    match sent {
+        Ok(response) => Ok(response.map(Some)),
+        Err(mut error) => {
+            let is_unsent = error.take_message().map(|unsent| *request = unsent).is_some();
+            Err(Failure::of_connection(&error.into_error(), is_unsent, is_reused))
+        }
+    }
+}
+
+/// Returns a permit to keep the body of an idempotent request in memory, if its declared length is small.
+fn permit_to_keep(request: &Request<Upload>) -> Option<SemaphorePermit<'static>> {
+    if !request.method().is_idempotent() || request.headers().contains_key(EXPECT) {
+        return None;
+    }
+    let length: usize = request.headers().get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()?;
+    (length < RETRY_BODY_BYTES_MAX).then(|| KEPT_BODIES.try_acquire().ok())?
 }
 
 /// Looks up the name of a server outside the cluster.

@@ -8,6 +8,7 @@ use engenho_gateway_config::{self as config, BackendTls};
 
 use super::external::External;
 use super::perimeter::Perimeter;
+use crate::avoided::Ranks;
 use crate::tls::BackendVerifier;
 
 /// The endpoints of one port of a Service.
@@ -51,23 +52,35 @@ impl Backend {
         self.endpoints.is_empty() && self.external.is_none()
     }
 
-    /// Returns the [`affinity_id`] of the endpoint for a key, by rendezvous hashing.
-    pub fn affinity_of(&self, key: &str) -> Option<String> {
-        let key = blake3::hash(key.as_bytes());
-        let score =
-            |endpoint: &SocketAddr| *blake3::keyed_hash(key.as_bytes(), endpoint.to_string().as_bytes()).as_bytes();
-        self.endpoints.iter().copied().max_by_key(score).map(affinity_id)
+    pub fn endpoints(&self) -> &[SocketAddr] {
+        &self.endpoints
     }
 
-    /// Returns the endpoints in the order in which to try them: round robin, unless one has this [`affinity_id`].
-    pub fn endpoints(&self, preferred: Option<&str>) -> impl Iterator<Item = SocketAddr> + Clone {
-        let preferred =
-            preferred.and_then(|id| self.endpoints.iter().position(|endpoint| affinity_id(*endpoint) == id));
-        let first = preferred.unwrap_or_else(|| self.next.fetch_add(1, Ordering::Relaxed));
-        let (last, first) = self
-            .endpoints
-            .split_at(first.checked_rem(self.endpoints.len()).unwrap_or(0));
-        first.iter().chain(last).copied()
+    /// Returns the [`affinity_id`] of the endpoint for a key, by rendezvous hashing among those of the best rank.
+    pub fn affinity_of(&self, key: &str, ranks: &Ranks) -> Option<String> {
+        let (key, best) = (blake3::hash(key.as_bytes()), ranks.best(&self.endpoints));
+        let score =
+            |endpoint: &SocketAddr| *blake3::keyed_hash(key.as_bytes(), endpoint.to_string().as_bytes()).as_bytes();
+        let usable = self.endpoints.iter().copied().filter(|it| ranks.of(*it) == best);
+        usable.max_by_key(score).map(affinity_id)
+    }
+
+    /// Picks an endpoint of the best rank: round robin, unless one has this [`affinity_id`]. Returns its index, and
+    /// whether it has that id.
+    pub fn pick(&self, preferred: Option<&str>, ranks: &Ranks) -> Option<(usize, bool)> {
+        let (all, best) = (&self.endpoints, ranks.best(&self.endpoints));
+        let is_best = |endpoint: &SocketAddr| ranks.of(*endpoint) == best;
+        if let Some(index) = preferred.and_then(|id| all.iter().position(|it| is_best(it) && affinity_id(*it) == id)) {
+            return Some((index, true));
+        }
+        let start = self.next.fetch_add(1, Ordering::Relaxed).checked_rem(all.len())?;
+        let skipped = all[start..].iter().chain(all).position(is_best)?;
+        if skipped == 0 {
+            return Some((start, false));
+        }
+        // The endpoint after an avoided one must not get the share of both.
+        self.next.fetch_add(skipped, Ordering::Relaxed);
+        Some(((start + skipped) % all.len(), false))
     }
 }
 

@@ -213,7 +213,7 @@ mod tests {
             let found = addresses.split(' ').map(|address| address.parse().unwrap());
             let found = external.classify(found, &[[192, 0, 2, 1].into()]);
             assert_eq!(
-                (found.outside.endpoints(None).count(), found.own.len()),
+                (found.outside.endpoints().len(), found.own.len()),
                 (outside, own),
                 "{addresses}"
             );
@@ -224,10 +224,7 @@ mod tests {
     async fn cached_answer_ends_when_its_address_joins_the_cluster() {
         let external = external();
         let found = Arc::clone(&external).resolve().await.unwrap();
-        assert_eq!(
-            found.outside.endpoints(None).next().unwrap().to_string(),
-            "[2001:db8::1]:80"
-        );
+        assert_eq!(found.outside.endpoints()[0].to_string(), "[2001:db8::1]:80");
         set_inside(&external, "[2001:db8::1]:0");
         assert!(external.resolve().await.unwrap().outside.is_empty());
     }

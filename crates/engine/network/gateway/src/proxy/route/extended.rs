@@ -75,7 +75,8 @@ pub async fn serve<'a>(
     drop(backends);
     let mut response = match prepared {
         Ok(ControlFlow::Continue(mut outbound)) => {
-            outbound.preferred = hashed.and_then(|key| outbound.destination.backend.affinity_of(&key));
+            let (backend, avoided) = (&outbound.destination.backend, &client.worker.shared.avoided);
+            outbound.preferred = hashed.and_then(|key| backend.affinity_of(&key, &avoided.ranks()));
             let sent = Box::pin(forward(client, rule, policy, &mut outbound, Some(&relocation), outcome)).await;
             sent.unwrap_or_else(|refusal| outcome.refuse(refusal))
         }
