@@ -1,19 +1,20 @@
 //! Leader-only tasks: runs the controllers for one Raft term at a time, and supplies them with the members' Node data.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_control::{
-    Authority, AuthorityError, Capacity, ControlDeps, Controllers, Extension, KubeletHealth, Machine, MemberInfo,
-    Members, NodeReport, NodeTaint, NodeVersions, PortUser, Settings, UsedPort,
+    Authority, AuthorityError, Capacity, ClusterHealth, ControlDeps, Controllers, Extension, KubeletHealth, Machine,
+    MemberInfo, Members, NodeReport, NodeTaint, NodeVersions, PortUser, Settings, UsedPort,
 };
 use engenho_features::Features;
 use engenho_store::StoreClient;
 use foundation::task;
 use parking_lot::Mutex;
 use revoada::{Alarm, Member, PeerState};
-use revoada_core::Role;
 use revoada_core::view::Liveness;
+use revoada_core::{MemberId, Role};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -46,6 +47,7 @@ pub async fn run(
     key_store: Arc<KeyStore>,
     mut settings: Settings,
     held: Option<Extension>,
+    dead_machines: watch::Receiver<BTreeSet<MemberId>>,
     stop: CancellationToken,
 ) {
     let (mut leadership, mut keys) = (member.watch_leadership(), key_store.info());
@@ -69,7 +71,8 @@ pub async fn run(
             let mut features = local.features.subscribe();
             let ending = stop.child_token();
             let tasks = TaskTracker::new();
-            let facts = Arc::new(MemberNodes::new(member.clone(), settings.node_monitor_grace_period));
+            let grace = settings.node_monitor_grace_period;
+            let facts = Arc::new(MemberNodes::new(member.clone(), grace, dead_machines.clone()));
             let (nodes, until) = (Arc::clone(&facts), ending.clone());
             let follow = move || Arc::clone(&nodes).follow(until.clone());
             task::restarting("member Node data", ending.clone(), follow).spawn_tracked(&tasks);
@@ -175,17 +178,22 @@ struct MemberNodes {
     grace: Duration,
     nodes: Mutex<Vec<MemberInfo>>,
     ports: Mutex<Vec<UsedPort>>,
+    health: Mutex<ClusterHealth>,
+    dead_machines: watch::Receiver<BTreeSet<MemberId>>,
     changes: watch::Sender<u64>,
 }
 
 impl MemberNodes {
-    fn new(member: Member, grace: Duration) -> Self {
+    fn new(member: Member, grace: Duration, dead_machines: watch::Receiver<BTreeSet<MemberId>>) -> Self {
         let nodes = gather(&member, grace);
+        let health = cluster_health(&member, &dead_machines.borrow());
         Self {
             ports: Mutex::new(used_ports(&member)),
             member,
             grace,
             nodes: Mutex::new(nodes),
+            health: Mutex::new(health),
+            dead_machines,
             changes: watch::Sender::new(0),
         }
     }
@@ -194,21 +202,25 @@ impl MemberNodes {
     async fn follow(self: Arc<Self>, stop: CancellationToken) {
         let mut view = self.member.watch_membership_view();
         let mut peer_states = self.member.watch_peer_states();
+        let (mut verdicts, mut dead_machines) = (self.member.watch_health(), self.dead_machines.clone());
         loop {
             let fresh = gather(&self.member, self.grace);
             let is_in_grace = |node: &MemberInfo| node.is_alive && is_dead(&self.member, &node.member_id);
             let any_in_grace = fresh.iter().any(is_in_grace);
             {
                 let fresh_ports = used_ports(&self.member);
-                let (mut nodes, mut ports) = (self.nodes.lock(), self.ports.lock());
-                if *nodes != fresh || *ports != fresh_ports {
-                    (*nodes, *ports) = (fresh, fresh_ports);
+                let fresh_health = cluster_health(&self.member, &dead_machines.borrow());
+                let (mut nodes, mut ports, mut health) = (self.nodes.lock(), self.ports.lock(), self.health.lock());
+                if *nodes != fresh || *ports != fresh_ports || *health != fresh_health {
+                    (*nodes, *ports, *health) = (fresh, fresh_ports, fresh_health);
                     self.changes.send_modify(|count| *count += 1);
                 }
             }
             tokio::select! {
                 changed = view.changed() => if changed.is_err() { return },
                 changed = peer_states.changed() => if changed.is_err() { return },
+                Ok(()) = verdicts.changed() => {}
+                Ok(()) = dead_machines.changed() => {}
                 () = tokio::time::sleep(GRACE_CHECK), if any_in_grace => {}
                 () = stop.cancelled() => return,
             }
@@ -238,6 +250,22 @@ impl Members for MemberNodes {
         let first = view.state().blocks().iter().find_map(|block| block.application());
         !crate::settings::is_from_creation(first)
     }
+
+    fn health(&self) -> ClusterHealth {
+        self.health.lock().clone()
+    }
+}
+
+fn cluster_health(member: &Member, dead_machines: &BTreeSet<MemberId>) -> ClusterHealth {
+    let mut health = ClusterHealth::default();
+    health.verdicts = member.health();
+    for (id, peer_state) in member.watch_peer_states().borrow().iter() {
+        if matches!(peer_state.liveness, Liveness::Dead { .. } | Liveness::Unknown) {
+            health.silent.insert(*id);
+            health.dead_machines.extend(dead_machines.get(id));
+        }
+    }
+    health
 }
 
 /// Returns the ports in use on the members that run pods.
@@ -278,7 +306,7 @@ fn used_ports(member: &Member) -> Vec<UsedPort> {
     used
 }
 
-fn is_dead(member: &Member, id: &revoada_core::MemberId) -> bool {
+fn is_dead(member: &Member, id: &MemberId) -> bool {
     let peer_states = member.watch_peer_states().borrow().clone();
     peer_states
         .get(id)

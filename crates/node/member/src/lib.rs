@@ -10,6 +10,7 @@ pub mod certificates;
 mod compat;
 pub mod etcd;
 mod hold;
+mod host_probes;
 pub mod keys;
 pub mod kubernetes;
 mod leader;
@@ -28,6 +29,7 @@ use engenho_control::{Extension, Settings};
 use engenho_features::KubernetesVersion;
 pub use engenho_keyfile as copy;
 use revoada::Member;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use self::api::{LocalApi, NodeServices, Stores};
@@ -82,6 +84,9 @@ pub fn serve_requests_with_imports(
     }
     let serving = api::serve_forwarded(member.clone(), Arc::clone(&local), node, stop.clone());
     member.supervise("forwarded requests", serving);
+    let dead_machines = watch::Sender::default();
+    let probes = host_probes::run(member.clone(), dead_machines.clone(), stop.clone());
+    member.supervise("host probes", probes);
     member.supervise(
         "controllers",
         leader::run(
@@ -91,6 +96,7 @@ pub fn serve_requests_with_imports(
             Arc::clone(key_store),
             settings,
             held,
+            dead_machines.subscribe(),
             stop.clone(),
         ),
     );

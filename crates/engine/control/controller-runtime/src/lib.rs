@@ -62,7 +62,8 @@ pub use kinds::{Key, Kind, controller_of, controller_reference};
 pub use listing::Listing;
 pub use manager::{ControlDeps, ControllerContext, Manager, ManagerHandle};
 pub use members::{
-    Capacity, KubeletHealth, Machine, MemberInfo, Members, NodeReport, NodeTaint, NodeVersions, PortUser, UsedPort,
+    Capacity, ClusterHealth, KubeletHealth, Machine, MemberInfo, Members, NodeReport, NodeTaint, NodeVersions,
+    PortUser, UsedPort,
 };
 pub use reconciler::{Reconciler, Requeue, Watches};
 pub use recorder::{EventKind, EventRecorder, reference};

@@ -1,7 +1,10 @@
 //! Cluster membership as input to the controllers: the data from which Node objects are built.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
+use revoada_core::health::Verdicts;
 use revoada_core::{Class, MemberId, Role};
 use tokio::sync::watch;
 
@@ -31,6 +34,23 @@ pub trait Members: Send + Sync + 'static {
     fn has_legacy_defaults(&self) -> bool {
         false
     }
+
+    /// Returns the health of the members. A change increases the counter of [`Members::watch`].
+    fn health(&self) -> ClusterHealth {
+        ClusterHealth::default()
+    }
+}
+
+/// The health of all members. The default finds no fault.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ClusterHealth {
+    /// The verdicts of the health model.
+    pub verdicts: Arc<Verdicts>,
+    /// The members without a heartbeat, also during their grace period. Their verdicts are unknown.
+    pub silent: BTreeSet<MemberId>,
+    /// The silent members whose hosts have stopped answering too. The others may still run their pods.
+    pub dead_machines: BTreeSet<MemberId>,
 }
 
 /// A port that is in use on a Node's addresses.

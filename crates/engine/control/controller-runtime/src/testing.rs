@@ -19,6 +19,8 @@ use foundation::Wait;
 use http::Request;
 use parking_lot::Mutex;
 use revoada_core::env::{Clock, Entropy};
+use revoada_core::health::{Cause, Finding, Report, Subject, Verdicts};
+use revoada_core::view::Liveness;
 use revoada_core::{MemberId, Role};
 use serde_json::Value;
 use tokio::sync::watch;
@@ -27,8 +29,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::{
-    Capacity, ControlDeps, ControllerHealth, Kind, Machine, Manager, ManagerHandle, MemberInfo, Members, NodeReport,
-    NodeVersions,
+    Capacity, ClusterHealth, ControlDeps, ControllerHealth, Kind, Machine, Manager, ManagerHandle, MemberInfo, Members,
+    NodeReport, NodeVersions,
 };
 
 /// Placeholder for the cluster's CA bundle.
@@ -74,6 +76,7 @@ impl Encryptor for Flip {
 
 pub struct TestMembers {
     nodes: Mutex<Vec<MemberInfo>>,
+    health: Mutex<ClusterHealth>,
     counter: watch::Sender<u64>,
 }
 
@@ -85,12 +88,44 @@ impl Members for TestMembers {
     fn nodes(&self) -> Vec<MemberInfo> {
         self.nodes.lock().clone()
     }
+
+    fn health(&self) -> ClusterHealth {
+        self.health.lock().clone()
+    }
 }
 
 impl TestMembers {
     pub fn change(&self, change: impl FnOnce(&mut Vec<MemberInfo>)) {
         change(&mut self.nodes.lock());
         self.counter.send_modify(|n| *n += 1);
+    }
+
+    pub fn set_health(&self, health: ClusterHealth) {
+        *self.health.lock() = health;
+        self.counter.send_modify(|n| *n += 1);
+    }
+}
+
+/// Returns the health of `members`, of which those with these names have a confirmed fault.
+pub fn health_with(members: &[MemberInfo], faults: &[(&str, Cause)]) -> ClusterHealth {
+    let reports = Vec::from_iter(members.iter().map(|member| {
+        let mut report = Report::default();
+        let own = faults.iter().filter(|(name, _)| *name == member.name);
+        report.findings.extend(own.map(|(_, cause)| Finding::new(*cause, "")));
+        report
+    }));
+    let subjects = Vec::from_iter(members.iter().zip(&reports).map(|(member, report)| {
+        let liveness = match member.is_alive {
+            true => Liveness::Alive { since_ms: 0 },
+            false => Liveness::Dead { since_ms: 0 },
+        };
+        Subject::new(member.member_id, true, liveness, report)
+    }));
+    let silent = members.iter().filter(|member| !member.is_alive);
+    ClusterHealth {
+        verdicts: Arc::new(Verdicts::default().judge(&subjects, 0).judge(&subjects, 60_000)),
+        silent: silent.map(|member| member.member_id).collect(),
+        ..ClusterHealth::default()
     }
 }
 
@@ -225,6 +260,7 @@ impl World {
             api: ApiServer::new(deps),
             members: Arc::new(TestMembers {
                 nodes: Mutex::new(nodes),
+                health: Mutex::default(),
                 counter: watch::Sender::new(0),
             }),
             clock,
