@@ -52,7 +52,8 @@ impl Reconciler for KubernetesService {
     }
 
     async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
-        let Some((port, addresses)) = plan::addresses(&self.members.nodes(), self.is_v6) else {
+        let (members, health) = (self.members.nodes(), self.members.health());
+        let Some((port, addresses)) = plan::best_addresses(&members, &health.verdicts, self.is_v6) else {
             // Stale addresses are better than none.
             return Ok(Requeue::OnChange);
         };

@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort as LegacyPort, En
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use revoada_core::Role;
+use revoada_core::health::Verdicts;
 
 use crate::slice::SERVICE_NAME;
 
@@ -17,10 +18,26 @@ pub(super) const NAME: &str = "kubernetes";
 pub(super) const NAMESPACE: &str = "default";
 const PORT_NAME: &str = "https";
 
+/// Returns the [`addresses`] of the healthy members. Without any, it falls back to those whose replicas can serve, and
+/// then to all.
+pub(super) fn best_addresses(
+    members: &[MemberInfo],
+    verdicts: &Verdicts,
+    is_v6: bool,
+) -> Option<(u16, BTreeSet<IpAddr>)> {
+    let mut serving = members.to_vec();
+    serving.retain(|member| verdicts.can_serve(&member.member_id));
+    let mut healthy = serving.clone();
+    healthy.retain(|member| !verdicts.is_degraded(&member.member_id));
+    [&healthy, &serving, members]
+        .into_iter()
+        .find_map(|members| addresses(members, is_v6))
+}
+
 /// Returns the API server port and one address for each member that serves on it, or `None` if there are none.
 ///
 /// A slice has one port for all its addresses. If members use different ports, the most common one is chosen.
-pub(super) fn addresses(members: &[MemberInfo], is_v6: bool) -> Option<(u16, BTreeSet<IpAddr>)> {
+fn addresses(members: &[MemberInfo], is_v6: bool) -> Option<(u16, BTreeSet<IpAddr>)> {
     let serving = members
         .iter()
         .filter(|member| member.is_alive && matches!(member.role, Role::Voter | Role::Standby));

@@ -1,6 +1,7 @@
 //! Tests of the endpoints of the Service `kubernetes`.
 
-use engenho_controller_runtime::testing::member;
+use engenho_controller_runtime::testing::{health_with, member};
+use revoada_core::health::Cause;
 use serde_json::json;
 
 use super::*;
@@ -47,6 +48,21 @@ fn endpoints_use_listen_addresses_and_the_most_common_port() {
     let mixed = published(&["10.0.0.1:443", "10.0.0.2:6443", "10.9.9.3:443"]);
     assert_eq!(mixed.as_deref(), Some("(443, {10.0.0.1, 10.9.9.3})"));
     assert_eq!(published(&["127.0.0.1:6443"]), None);
+}
+
+#[test]
+fn unhealthy_members_are_endpoints_only_as_a_last_resort() {
+    let members = [1, 2, 3].map(|number| member(number, Role::Voter));
+    let published = |faults: &[(&str, Cause)]| {
+        let found = best_addresses(&members, &health_with(&members, faults).verdicts, false);
+        format!("{:?}", found.unwrap().1)
+    };
+    let (disk, replica, network) = (Cause::DiskStalled, Cause::ReplicaStalled, Cause::NetworkLossy);
+    assert_eq!(published(&[("n1", replica), ("n2", network)]), "{10.0.0.3}");
+    assert_eq!(published(&[("n1", disk), ("n2", network), ("n3", disk)]), "{10.0.0.2}");
+    let all = "{10.0.0.1, 10.0.0.2, 10.0.0.3}";
+    assert_eq!(published(&[("n1", disk), ("n2", disk), ("n3", replica)]), all);
+    assert_eq!(published(&[("n1", Cause::RuntimeFailed)]), all);
 }
 
 #[test]
