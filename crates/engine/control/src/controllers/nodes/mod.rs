@@ -1,6 +1,7 @@
 //! Node controller: maintains a Node for every member except witnesses. Also sets the conditions and taints of
 //! upstream's node lifecycle controller.
 
+mod faults;
 mod metadata;
 mod plan;
 mod startup;
@@ -20,6 +21,7 @@ use serde_json::Value;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+use self::faults::Faults;
 use self::plan::Write;
 use self::startup::StartupGrace;
 
@@ -79,12 +81,18 @@ impl Nodes {
     }
 
     /// Reconciles the Node of one member.
-    async fn sync_node(&self, member_info: &MemberInfo, existing: Option<&Value>) -> Result<(), ControlError> {
+    async fn sync_node(
+        &self,
+        member_info: &MemberInfo,
+        faults: &Faults,
+        existing: Option<&Value>,
+    ) -> Result<(), ControlError> {
         let mut current = existing.cloned();
         for _ in 0..WRITES_MAX {
             let write = plan::next_write(
                 current.as_ref(),
                 member_info,
+                faults,
                 self.client.features(),
                 self.clock.unix_ms(),
             );
@@ -133,7 +141,7 @@ impl Reconciler for Nodes {
             })?;
             state.has_role = true;
         }
-        let mut members = self.members.nodes();
+        let (mut members, health) = (self.members.nodes(), self.members.health());
         let grace_left = state.startup_grace.expire(&mut members, Instant::now());
         let existing = self.member_nodes(state, &members)?;
         let (wanted, duplicates) = plan::wanted(&members);
@@ -152,7 +160,8 @@ impl Reconciler for Nodes {
                     .objects
                     .iter()
                     .find(|node| plan::name(node) == member_info.name);
-                if let Err(error) = self.sync_node(member_info, node).await {
+                let faults = Faults::of(member_info, &wanted, &existing.objects, &health);
+                if let Err(error) = self.sync_node(member_info, &faults, node).await {
                     errors.push(error);
                 }
             }

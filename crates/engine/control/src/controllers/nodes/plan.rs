@@ -12,6 +12,7 @@ use engenho_features::Features;
 use revoada_core::Class;
 use serde_json::{Value, json};
 
+use super::faults::Faults;
 use super::{metadata, status, taints};
 
 /// The next write that moves a Node toward its desired state.
@@ -76,6 +77,7 @@ pub(super) fn departed<'v>(existing: &'v [Value], members: &[MemberInfo]) -> Vec
 pub(super) fn next_write(
     existing: Option<&Value>,
     member_info: &MemberInfo,
+    faults: &Faults,
     features: Features,
     now_unix_ms: u64,
 ) -> Option<Write> {
@@ -87,8 +89,8 @@ pub(super) fn next_write(
             "spec": {},
             "status": {},
         });
-        status::merge(&mut node, member_info, features, now_unix_ms);
-        merge(&mut node, member_info, now_unix_ms);
+        status::merge(&mut node, member_info, faults, features, now_unix_ms);
+        merge(&mut node, member_info, faults, now_unix_ms);
         return Some(Write::Create(node));
     };
     if node["metadata"]["deletionTimestamp"].is_string() {
@@ -96,17 +98,17 @@ pub(super) fn next_write(
     }
     // Status first, because clients wait for the condition.
     let mut new = node.clone();
-    status::merge(&mut new, member_info, features, now_unix_ms);
+    status::merge(&mut new, member_info, faults, features, now_unix_ms);
     if new != *node {
         return Some(Write::Status(new));
     }
-    merge(&mut new, member_info, now_unix_ms);
+    merge(&mut new, member_info, faults, now_unix_ms);
     (new != *node).then_some(Write::Replace(new))
 }
 
-fn merge(node: &mut Value, member_info: &MemberInfo, now_unix_ms: u64) {
+fn merge(node: &mut Value, member_info: &MemberInfo, faults: &Faults, now_unix_ms: u64) {
     metadata::merge(node, member_info);
-    taints::merge(node, member_info, now_unix_ms);
+    taints::merge(node, member_info, faults, now_unix_ms);
     if let Some(cidr) = &member_info.pod_cidr {
         node["spec"]["podCIDR"] = cidr.as_str().into();
         node["spec"]["podCIDRs"] = json!([cidr]);

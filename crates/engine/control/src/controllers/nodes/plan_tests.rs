@@ -1,10 +1,11 @@
 //! Tests of the desired state of a Node.
 
-use engenho_controller_runtime::testing::{assert_kept, samples};
+use engenho_controller_runtime::testing::{assert_kept, health_with, member, samples};
 use engenho_controller_runtime::{Capacity, KubeletHealth, Machine, NodeReport, NodeTaint, NodeVersions};
 use engenho_features::{KubernetesVersion, declared};
 use k8s_openapi::api::core::v1::Node;
 use proptest::prelude::*;
+use revoada_core::health::Cause;
 use revoada_core::{MemberId, Role};
 
 use super::*;
@@ -56,9 +57,13 @@ fn member_info() -> MemberInfo {
 
 /// Applies writes until the Node is up to date.
 fn settled(existing: Option<Value>, member_info: &MemberInfo, now: u64) -> Value {
+    settled_with(existing, member_info, &Faults::default(), now)
+}
+
+fn settled_with(existing: Option<Value>, member_info: &MemberInfo, faults: &Faults, now: u64) -> Value {
     let mut node = existing;
     for _ in 0..3 {
-        node = match next_write(node.as_ref(), member_info, Features::V1_34, now) {
+        node = match next_write(node.as_ref(), member_info, faults, Features::V1_34, now) {
             None => return node.unwrap(),
             Some(Write::Create(new) | Write::Replace(new) | Write::Status(new)) => Some(new),
         };
@@ -87,7 +92,7 @@ const NO_RUNTIME: &str = "engenho.io/no-runtime=member-runs-no-pods:NoSchedule";
 
 #[test]
 fn new_node_is_created_in_one_write() {
-    let Some(Write::Create(node)) = next_write(None, &member_info(), Features::V1_34, NOW) else {
+    let Some(Write::Create(node)) = next_write(None, &member_info(), &Faults::default(), Features::V1_34, NOW) else {
         panic!()
     };
     let expected = json!({
@@ -118,7 +123,13 @@ fn new_node_is_created_in_one_write() {
     assert_eq!(condition(&node, "Ready")["status"], "True");
     assert_eq!(condition(&node, "Ready")["lastTransitionTime"], "2023-11-14T22:13:15Z");
     assert_eq!(
-        next_write(Some(&node), &member_info(), Features::V1_34, NOW + 1_000_000),
+        next_write(
+            Some(&node),
+            &member_info(),
+            &Faults::default(),
+            Features::V1_34,
+            NOW + 1_000_000
+        ),
         None
     );
 }
@@ -131,7 +142,9 @@ fn unreachable_member_updates_status_before_taints() {
         liveness_since_unix_ms: NOW + 9_000,
         ..member_info()
     };
-    let Some(Write::Status(unknown)) = next_write(Some(&alive), &dead, Features::V1_34, NOW + 10_000) else {
+    let Some(Write::Status(unknown)) =
+        next_write(Some(&alive), &dead, &Faults::default(), Features::V1_34, NOW + 10_000)
+    else {
         panic!()
     };
     for name in ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"] {
@@ -140,7 +153,9 @@ fn unreachable_member_updates_status_before_taints() {
         assert_eq!(condition(&unknown, name)["lastTransitionTime"], "2023-11-14T22:13:29Z");
     }
     assert_eq!(unknown["spec"], alive["spec"]);
-    let Some(Write::Replace(tainted)) = next_write(Some(&unknown), &dead, Features::V1_34, NOW + 10_000) else {
+    let Some(Write::Replace(tainted)) =
+        next_write(Some(&unknown), &dead, &Faults::default(), Features::V1_34, NOW + 10_000)
+    else {
         panic!()
     };
     let unreachable = [
@@ -152,7 +167,10 @@ fn unreachable_member_updates_status_before_taints() {
         [NO_RUNTIME, "gpu=yes:NoSchedule", unreachable[0], unreachable[1]]
     );
     assert_eq!(tainted["spec"]["taints"][3]["timeAdded"], "2023-11-14T22:13:30Z");
-    assert_eq!(next_write(Some(&tainted), &dead, Features::V1_34, NOW + 99_000), None);
+    assert_eq!(
+        next_write(Some(&tainted), &dead, &Faults::default(), Features::V1_34, NOW + 99_000),
+        None
+    );
 
     let back = settled(Some(tainted), &member_info(), NOW + 99_000);
     assert_eq!(back["spec"], alive["spec"]);
@@ -188,7 +206,10 @@ fn kubelet_health_sets_conditions_and_taints() {
         report: None,
         ..member_info.clone()
     };
-    assert_eq!(next_write(Some(&down), &unheard, Features::V1_34, NOW + 1_000), None);
+    assert_eq!(
+        next_write(Some(&down), &unheard, &Faults::default(), Features::V1_34, NOW + 1_000),
+        None
+    );
 
     member_info.report.as_mut().unwrap().agent = Some(KubeletHealth {
         memory_pressure: true,
@@ -221,7 +242,16 @@ fn starting_kubelet_keeps_only_a_ready_node_of_the_same_boot_ready() {
     let starting = with_kubelet("a", true);
     let ready = settled(None, &with_kubelet("a", false), NOW);
     assert!(is_ready(&ready));
-    assert_eq!(next_write(Some(&ready), &starting, Features::V1_34, NOW + 1_000), None);
+    assert_eq!(
+        next_write(
+            Some(&ready),
+            &starting,
+            &Faults::default(),
+            Features::V1_34,
+            NOW + 1_000
+        ),
+        None
+    );
 
     let dead = MemberInfo {
         is_alive: false,
@@ -412,14 +442,120 @@ fn writes_keep_fields_of_every_known_version() {
 
 #[test]
 fn node_declares_features_once_the_version_is_raised() {
-    let Some(Write::Create(old)) = next_write(None, &member_info(), Features::V1_34, NOW) else {
+    let Some(Write::Create(old)) = next_write(None, &member_info(), &Faults::default(), Features::V1_34, NOW) else {
         panic!("expected a create");
     };
     assert!(old["status"].get("declaredFeatures").is_none());
     let raised = Features::for_version(KubernetesVersion::V1_36);
-    let Some(Write::Status(new)) = next_write(Some(&old), &member_info(), raised, NOW) else {
+    let Some(Write::Status(new)) = next_write(Some(&old), &member_info(), &Faults::default(), raised, NOW) else {
         panic!("expected a status update");
     };
     assert_eq!(new["status"]["declaredFeatures"], json!(declared::of_node(raised)));
-    assert_eq!(next_write(Some(&new), &member_info(), raised, NOW), None);
+    assert_eq!(
+        next_write(Some(&new), &member_info(), &Faults::default(), raised, NOW),
+        None
+    );
+}
+
+/// Three members with kubelets, and their Nodes.
+struct Three(Vec<MemberInfo>, Vec<Value>);
+
+impl Three {
+    fn new() -> Self {
+        let mut members = Vec::from_iter((1..=3).map(|number| member(number, Role::Voter)));
+        for report in members.iter_mut().filter_map(|member| member.report.as_mut()) {
+            (report.agent, report.versions.runtime) = (Some(KubeletHealth::default()), Some("r".into()));
+        }
+        let nodes = members.iter().map(|member| settled(None, member, NOW)).collect();
+        Self(members, nodes)
+    }
+
+    /// Settles all Nodes, and returns the first.
+    fn with(&mut self, faults: &[(&str, Cause)]) -> Value {
+        let (health, wanted) = (health_with(&self.0, faults), wanted(&self.0).0);
+        for (at, member) in self.0.iter().enumerate() {
+            let faults = Faults::of(member, &wanted, &self.1, &health);
+            self.1[at] = settled_with(Some(self.1[at].clone()), member, &faults, NOW);
+        }
+        self.1[0].clone()
+    }
+}
+
+const NETWORK_TAINT: &str = "node.kubernetes.io/network-unavailable=:NoSchedule";
+
+#[test]
+fn disk_fault_makes_a_node_not_ready_and_evicts_nothing() {
+    let mut three = Three::new();
+    let healthy = three.with(&[]);
+    let sick = three.with(&[("n1", Cause::DiskStalled)]);
+    let ready = condition(&sick, "Ready");
+    assert_eq!([&ready["status"], &ready["reason"]], ["False", "DiskStalled"]);
+    assert_eq!(ready["message"], "the member has a disk that does not finish writes");
+    assert_eq!(taints(&sick), ["node.kubernetes.io/not-ready=:NoSchedule"]);
+    assert_eq!(three.with(&[]), healthy);
+
+    // A kubelet that fails as well has its usual effect.
+    let kubelet = three.0[0].report.as_mut().unwrap().agent.as_mut().unwrap();
+    kubelet.not_ready = Some("container runtime is down".into());
+    let both = three.with(&[("n1", Cause::DiskFailed)]);
+    assert!(taints(&both).contains(&"node.kubernetes.io/not-ready=:NoExecute".to_owned()));
+}
+
+#[test]
+fn silent_member_keeps_its_faults() {
+    let mut three = Three::new();
+    let sick = three.with(&[("n1", Cause::DiskFailed), ("n1", Cause::NetworkLossy)]);
+    let mut health = health_with(&three.0, &[]);
+    health.silent.insert(three.0[0].member_id);
+    let faults = Faults::of(&three.0[0], &wanted(&three.0).0, &three.1, &health);
+    assert_eq!(
+        next_write(Some(&sick), &three.0[0], &faults, Features::V1_34, NOW),
+        None
+    );
+}
+
+#[test]
+fn network_fault_sets_and_clears_the_condition_and_the_taint() {
+    let mut three = Three::new();
+    let healthy = three.with(&[]);
+    let sick = three.with(&[("n1", Cause::NetworkLossy)]);
+    let network = condition(&sick, "NetworkUnavailable");
+    assert_eq!([&network["status"], &network["reason"]], ["True", "NetworkLossy"]);
+    assert!(is_ready(&sick));
+    assert_eq!(taints(&sick), [NETWORK_TAINT]);
+    // A leader of an older release removes the taints in this annotation.
+    let owned = metadata::owned(&sick, metadata::OWNED_TAINTS);
+    assert_eq!(owned, ["node.kubernetes.io/network-unavailable:NoSchedule"]);
+    assert_eq!(three.with(&[]), healthy);
+}
+
+#[test]
+fn network_condition_and_taint_of_another_writer_are_kept() {
+    let mut three = Three::new();
+    let calico = json!({"type": "NetworkUnavailable", "status": "False", "reason": "CalicoIsUp"});
+    three.1[0]["status"]["conditions"]
+        .as_array_mut()
+        .unwrap()
+        .push(calico.clone());
+    let sick = three.with(&[("n1", Cause::NetworkBlocked)]);
+    assert_eq!(condition(&sick, "NetworkUnavailable").clone(), calico);
+    assert_eq!(taints(&sick), [NETWORK_TAINT]);
+    assert_eq!(condition(&three.with(&[]), "NetworkUnavailable").clone(), calico);
+
+    three.1[0]["spec"]["taints"] = json!([{"key": "node.kubernetes.io/network-unavailable", "effect": "NoSchedule"}]);
+    three.with(&[("n1", Cause::NetworkBlocked)]);
+    assert_eq!(taints(&three.with(&[])), [NETWORK_TAINT]);
+}
+
+#[test]
+fn network_taint_is_left_out_if_no_other_node_takes_pods() {
+    let (mut three, cause) = (Three::new(), Cause::NetworkBlocked);
+    assert_eq!(taints(&three.with(&[("n1", cause), ("n2", cause)])), [NETWORK_TAINT]);
+    let all = three.with(&[("n1", cause), ("n2", cause), ("n3", cause)]);
+    assert_eq!(condition(&all, "NetworkUnavailable")["status"], "True");
+    assert!(three.1.iter().all(|node| taints(node).is_empty()));
+
+    three.1[2]["spec"]["unschedulable"] = true.into();
+    three.with(&[]);
+    assert!(taints(&three.with(&[("n1", cause), ("n2", cause)])).is_empty());
 }

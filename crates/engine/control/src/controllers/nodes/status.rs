@@ -6,7 +6,10 @@
 use engenho_apimachinery::quantity::canonical;
 use engenho_controller_runtime::{MemberInfo, NodeReport, times};
 use engenho_features::{Feature, Features, declared};
+use revoada_core::health::Finding;
 use serde_json::{Map, Value, json};
+
+use super::faults::{Faults, cause_of, has_disk_fault};
 
 /// `containerRuntimeVersion` of a member without a container runtime.
 const NO_RUNTIME: &str = "none://";
@@ -14,9 +17,11 @@ const NO_RUNTIME: &str = "none://";
 const KUBELET_READY: &str = "KubeletReady";
 /// Reason of a false `Ready` condition.
 const KUBELET_NOT_READY: &str = "KubeletNotReady";
+/// Type of the condition that a network fault sets.
+const NETWORK_UNAVAILABLE: &str = "NetworkUnavailable";
 
 /// Updates the status fields that the controller manages.
-pub(super) fn merge(node: &mut Value, member_info: &MemberInfo, features: Features, now_unix_ms: u64) {
+pub(super) fn merge(node: &mut Value, member_info: &MemberInfo, faults: &Faults, features: Features, now_unix_ms: u64) {
     if !node["status"].is_object() {
         node["status"] = Value::Object(Map::new());
     }
@@ -27,7 +32,7 @@ pub(super) fn merge(node: &mut Value, member_info: &MemberInfo, features: Featur
     if let Some(report) = &member_info.report {
         addresses(status, report, &member_info.name);
         resources(status, report);
-        if member_info.is_alive && is_restarting(status, report) {
+        if member_info.is_alive && faults.disk.is_none() && is_restarting(status, report) {
             return;
         }
         node_info(status, report);
@@ -41,7 +46,14 @@ pub(super) fn merge(node: &mut Value, member_info: &MemberInfo, features: Featur
     let has_node_info = status["nodeInfo"]["kubeletVersion"]
         .as_str()
         .is_some_and(|version| !version.is_empty());
-    for wanted in wanted_conditions(member_info, !is_reported && !has_node_info) {
+    for mut wanted in wanted_conditions(member_info, !is_reported && !has_node_info) {
+        if wanted.name == "Ready" && member_info.is_alive {
+            if let Some(finding) = &faults.disk {
+                wanted = of_finding("Ready", "False", finding);
+            } else if faults.is_unknown && has_disk_fault(status) {
+                continue;
+            }
+        }
         let is_known = conditions
             .iter()
             .any(|c| c["type"] == wanted.name && c["status"] != "Unknown");
@@ -49,7 +61,39 @@ pub(super) fn merge(node: &mut Value, member_info: &MemberInfo, features: Featur
             condition(&mut conditions, &wanted, member_info, now_unix_ms);
         }
     }
+    network_condition(&mut conditions, member_info, faults, now_unix_ms);
     status["conditions"] = conditions.into();
+}
+
+fn of_finding(name: &'static str, status: &'static str, finding: &Finding) -> DesiredCondition {
+    let mut message = format!("the member {}", finding.cause.predicate());
+    if finding.is_recovering {
+        message = format!("the member is recovering from {}", finding.cause.name());
+    } else if !finding.detail.is_empty() {
+        message = format!("{message}: {}", finding.detail);
+    }
+    DesiredCondition {
+        name,
+        status,
+        reason: finding.cause.name(),
+        message,
+    }
+}
+
+/// Sets or removes the `NetworkUnavailable` condition, unless a CNI plugin has written it.
+fn network_condition(conditions: &mut Vec<Value>, member_info: &MemberInfo, faults: &Faults, now_unix_ms: u64) {
+    let existing = conditions.iter().find(|c| c["type"] == NETWORK_UNAVAILABLE);
+    if existing.is_some_and(|existing| cause_of(existing).is_none()) {
+        return;
+    }
+    match &faults.network {
+        Some(finding) => {
+            let wanted = of_finding(NETWORK_UNAVAILABLE, "True", finding);
+            condition(conditions, &wanted, member_info, now_unix_ms);
+        }
+        None if faults.is_unknown => {}
+        None => conditions.retain(|c| c["type"] != NETWORK_UNAVAILABLE),
+    }
 }
 
 /// Returns whether a kubelet that was ready is starting again without a reboot, so that its pods are still running.
@@ -57,7 +101,7 @@ fn is_restarting(status: &Value, report: &NodeReport) -> bool {
     let mut conditions = status["conditions"].as_array().into_iter().flatten();
     report.agent.as_ref().is_some_and(|agent| agent.is_starting)
         && status["nodeInfo"]["bootID"] == report.machine.boot_id
-        && conditions.any(|c| c["type"] == "Ready" && c["reason"] == KUBELET_READY)
+        && (conditions.any(|c| c["type"] == "Ready" && c["reason"] == KUBELET_READY) || has_disk_fault(status))
 }
 
 /// Updates `declaredFeatures`. They need no report, because every member runs with the cluster's features.
@@ -263,7 +307,8 @@ fn condition(conditions: &mut Vec<Value>, wanted: &DesiredCondition, member_info
         return;
     }
     // A transition from or to `Unknown` is dated by the liveness change; any other by the current time.
-    let follows_liveness = wanted.status == "Unknown" || old.is_none_or(|old| old["status"] == "Unknown");
+    let was_unknown = old.map_or(wanted.name != NETWORK_UNAVAILABLE, |old| old["status"] == "Unknown");
+    let follows_liveness = wanted.status == "Unknown" || was_unknown;
     let since = match old.filter(|_| same("status", wanted.status)) {
         Some(old) => old["lastTransitionTime"].as_str().unwrap_or_default().to_owned(),
         None => times::text(match member_info.liveness_since_unix_ms {

@@ -4,6 +4,7 @@
 use engenho_controller_runtime::{MemberInfo, times};
 use serde_json::{Map, Value, json};
 
+use super::faults::{Faults, NETWORK_UNAVAILABLE, has_disk_fault};
 use super::metadata::{OWNED_TAINTS, annotate, owned, remember};
 
 /// Key of the taint on a Node that cannot run pods, and of the annotation that explains the taint.
@@ -24,7 +25,7 @@ const NO_EXECUTE: &str = "NoExecute";
 struct Taint<'a>(&'a str, &'a str, &'a str, bool);
 
 /// Updates the taints that the controller manages.
-pub(super) fn merge(node: &mut Value, member_info: &MemberInfo, now_unix_ms: u64) {
+pub(super) fn merge(node: &mut Value, member_info: &MemberInfo, faults: &Faults, now_unix_ms: u64) {
     let mut wanted = Vec::new();
     if !member_info.is_alive {
         wanted.push(Taint(UNREACHABLE, "", NO_SCHEDULE, true));
@@ -39,7 +40,12 @@ pub(super) fn merge(node: &mut Value, member_info: &MemberInfo, now_unix_ms: u64
     };
     if member_info.is_alive && is("Ready", "False") {
         wanted.push(Taint(NOT_READY, "", NO_SCHEDULE, true));
-        wanted.push(Taint(NOT_READY, "", NO_EXECUTE, true));
+        // Pods may still serve without their disk.
+        let kubelet = member_info.report.as_ref().and_then(|report| report.agent.as_ref());
+        let has_kubelet_failed = kubelet.is_some_and(|kubelet| kubelet.not_ready.is_some() && !kubelet.is_starting);
+        if has_kubelet_failed || !has_disk_fault(&node["status"]) {
+            wanted.push(Taint(NOT_READY, "", NO_EXECUTE, true));
+        }
     }
     for (condition, taint) in [
         ("MemoryPressure", MEMORY_PRESSURE),
@@ -71,7 +77,12 @@ pub(super) fn merge(node: &mut Value, member_info: &MemberInfo, now_unix_ms: u64
             wanted.push(Taint(NO_RUNTIME, NO_RUNTIME_VALUE, NO_SCHEDULE, false));
         }
         remove.push((NO_RUNTIME.to_owned(), NO_SCHEDULE.to_owned()));
+        // The network taint is recorded like a configured one, so that a leader of an older release removes it.
         let mut own = Vec::new();
+        if wants_network_taint(node, faults) {
+            wanted.push(Taint(NETWORK_UNAVAILABLE, "", NO_SCHEDULE, true));
+            own.push(format!("{NETWORK_UNAVAILABLE}:{NO_SCHEDULE}"));
+        }
         for taint in &report.taints {
             let id = format!("{}:{}", taint.key, taint.effect);
             let is_taken = wanted.iter().any(|w| w.0 == taint.key && w.2 == taint.effect);
@@ -98,6 +109,17 @@ pub(super) fn merge(node: &mut Value, member_info: &MemberInfo, now_unix_ms: u64
         }
     } else {
         node["spec"]["taints"] = after.into();
+    }
+}
+
+/// Returns whether the Node should have the controller's network taint. Another writer's taint is not taken over.
+fn wants_network_taint(node: &Value, faults: &Faults) -> bool {
+    let is_owned = owned(node, OWNED_TAINTS).contains(&format!("{NETWORK_UNAVAILABLE}:{NO_SCHEDULE}"));
+    let mut taints = node["spec"]["taints"].as_array().into_iter().flatten();
+    let exists = taints.any(|taint| taint["key"] == NETWORK_UNAVAILABLE && taint["effect"] == NO_SCHEDULE);
+    match faults.network {
+        Some(_) => faults.has_alternative && (is_owned || !exists),
+        None => faults.is_unknown && is_owned,
     }
 }
 

@@ -1,0 +1,67 @@
+//! The verdicts of the health model that a Node shows in its conditions and taints.
+
+use engenho_controller_runtime::{ClusterHealth, MemberInfo};
+use revoada_core::health::{Cause, Finding};
+use serde_json::Value;
+
+use super::plan::name;
+
+/// Key of the taint for a network fault.
+pub(super) const NETWORK_UNAVAILABLE: &str = "node.kubernetes.io/network-unavailable";
+
+/// The faults of one member.
+#[derive(Debug, Default)]
+pub(super) struct Faults {
+    pub disk: Option<Finding>,
+    pub network: Option<Finding>,
+    /// True if the member has a fault, and a healthy Node could take its new pods.
+    pub has_alternative: bool,
+    /// True while the member is silent. Its Node then keeps the faults that it shows.
+    pub is_unknown: bool,
+}
+
+impl Faults {
+    /// Returns the faults of `member`. `members` are all that have a Node, and `nodes` are the stored Nodes.
+    pub fn of(member: &MemberInfo, members: &[&MemberInfo], nodes: &[Value], health: &ClusterHealth) -> Self {
+        let finding = |is_meant: fn(Cause) -> bool| {
+            let mut verdicts = health.verdicts.of(&member.member_id).iter();
+            verdicts.find(|it| is_meant(it.cause())).map(|it| it.finding.clone())
+        };
+        let node_of = |member: &MemberInfo| nodes.iter().find(|node| name(node) == member.name);
+        let is_alternative = |other: &&MemberInfo| {
+            let own = node_of(member).map(barriers).unwrap_or_default();
+            other.is_alive
+                && !health.verdicts.is_degraded(&other.member_id)
+                && node_of(other).is_some_and(|node| barriers(node).iter().all(|key| own.contains(key)))
+        };
+        let has_alternative = health.verdicts.is_degraded(&member.member_id) && members.iter().any(is_alternative);
+        Self {
+            // The last usable Node does not wait out its recovery.
+            disk: finding(Cause::is_disk).filter(|finding| has_alternative || !finding.is_recovering),
+            network: finding(Cause::is_network),
+            has_alternative,
+            is_unknown: health.silent.contains(&member.member_id),
+        }
+    }
+}
+
+/// Returns the keys of the taints that keep new pods off a Node, except that for a network fault.
+fn barriers(node: &Value) -> Vec<&Value> {
+    let taints = node["spec"]["taints"].as_array().into_iter().flatten();
+    let taints = taints.filter(|taint| taint["effect"] != "PreferNoSchedule" && taint["key"] != NETWORK_UNAVAILABLE);
+    taints.map(|taint| &taint["key"]).collect()
+}
+
+/// Returns the cause that a condition has as its reason.
+pub(super) fn cause_of(condition: &Value) -> Option<Cause> {
+    Cause::ALL
+        .iter()
+        .copied()
+        .find(|cause| condition["reason"] == cause.name())
+}
+
+/// Returns whether the `Ready` condition in a Node's status reports a disk fault.
+pub(super) fn has_disk_fault(status: &Value) -> bool {
+    let mut conditions = status["conditions"].as_array().into_iter().flatten();
+    conditions.any(|condition| condition["type"] == "Ready" && cause_of(condition).is_some_and(Cause::is_disk))
+}
