@@ -17,8 +17,8 @@ pub use compat::{AgentHealth, NodeFacts, SchedulerFigures, frame};
 pub use controllers::{Controllers, Extension, FakeNodes, Settings};
 pub use engenho_controller_runtime as runtime;
 pub use engenho_controller_runtime::{
-    Capacity, ControlDeps, ControllerHealth, KubeletHealth, LastError, Machine, MemberInfo, Members, NodeReport,
-    NodeTaint, NodeVersions, PortUser, StuckKey, UsedPort,
+    Capacity, ClusterHealth, ControlDeps, ControllerHealth, KubeletHealth, LastError, Machine, MemberInfo, Members,
+    NodeReport, NodeTaint, NodeVersions, PortUser, StuckKey, UsedPort,
 };
 pub use engenho_lifecycle::{Authority, AuthorityError};
 pub use engenho_scheduler::{Config as SchedulerConfig, ConfigError as SchedulerConfigError, NodeVerdict, Verdict};

@@ -19,6 +19,8 @@ use crate::strategy::{convert, fields, services};
 
 /// Field manager of the objects that the API server writes itself.
 const MANAGER: &str = "kube-apiserver";
+/// Annotation that turns pod failover on. It is set only when `kube-system` is created, so an upgrade does not add it.
+const POD_FAILOVER: &str = "engenho.io/pod-failover";
 /// Maximum number of objects per transaction, below etcd's limit.
 const OBJECTS_MAX: usize = 100;
 /// Maximum number of attempts to reconcile an object that others write at the same time.
@@ -67,6 +69,9 @@ async fn create_missing(api: &ApiServer, objects: Vec<Value>, fence: Option<u64>
         }
         if object["kind"] == "ClusterRoleBinding" && object::name(&object) == "system:public-info-viewer" {
             object = public_info_binding(api, resource, object)?;
+        }
+        if object["kind"] == "Namespace" && object::name(&object) == "kube-system" {
+            object["metadata"]["annotations"][POD_FAILOVER] = "true".into();
         }
         complete(api, &mut object);
         let object = with_managed_fields(api, resource, object);

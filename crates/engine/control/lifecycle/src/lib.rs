@@ -1,11 +1,12 @@
-//! Lifecycle controllers: garbage collector, pod GC, node lifecycle, taint eviction, CertificateSigningRequests and
-//! bootstrap tokens.
+//! Lifecycle controllers: garbage collector, pod GC, node lifecycle, taint eviction, pod failover,
+//! CertificateSigningRequests and bootstrap tokens.
 
 mod bootstrap_tokens;
 mod csr;
 mod garbage_collector;
 mod leases;
 mod node_lifecycle;
+mod pod_failover;
 mod podgc;
 mod pods;
 mod taint_eviction;
@@ -19,6 +20,7 @@ use std::sync::Arc;
 use engenho_controller_runtime::Manager;
 
 pub use csr::{Authority, AuthorityError};
+pub use pod_failover::{Misfit, Placer};
 
 /// Upstream's ServiceAccount for the node controllers.
 const NODE_CONTROLLER: &str = "node-controller";
@@ -26,7 +28,7 @@ const NODE_CONTROLLER: &str = "node-controller";
 /// leader learns which nodes are alive.
 const FAILOVER_GRACE_MS: u64 = 40_000;
 
-/// Adds all controllers of this crate except the CSR signer.
+/// Adds all controllers of this crate except the CSR signer and pod failover.
 pub fn add(manager: &mut Manager) {
     let context = manager.context().clone();
     manager.add_reconciler(garbage_collector::GarbageCollector::new(&context));
@@ -44,4 +46,10 @@ pub fn add(manager: &mut Manager) {
 pub fn add_signer(manager: &mut Manager, authority: Arc<dyn Authority>) {
     let context = manager.context().clone();
     manager.add_reconciler(csr::Signer::new(&context, authority));
+}
+
+/// Adds the controller that replaces the stateless pods of dead and unhealthy machines.
+pub fn add_pod_failover(manager: &mut Manager, placer: Arc<dyn Placer>) {
+    let context = manager.context().clone();
+    manager.add_reconciler(pod_failover::PodFailover::new(&context, placer));
 }

@@ -229,6 +229,10 @@ impl Controllers {
             add(manager);
         }
         fake::add(manager, settings.fake_nodes);
-        (!settings.without_scheduler).then(|| Scheduler::add(manager, Arc::clone(&settings.scheduler)))
+        let scheduler = (!settings.without_scheduler).then(|| Scheduler::add(manager, Arc::clone(&settings.scheduler)));
+        if let Some(scheduler) = scheduler.clone().filter(|_| !settings.without_controllers) {
+            engenho_lifecycle::add_pod_failover(manager, scheduler);
+        }
+        scheduler
     }
 }

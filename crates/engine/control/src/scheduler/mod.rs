@@ -9,6 +9,7 @@ mod event_handlers;
 mod extended;
 mod failure;
 mod slots;
+mod trial;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -6,6 +6,7 @@ mod flow_control;
 mod framework;
 mod namespaces;
 mod nodes;
+mod pod_failover;
 mod policies;
 mod protection;
 mod quarantine;

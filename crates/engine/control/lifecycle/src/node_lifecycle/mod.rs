@@ -13,6 +13,7 @@ use engenho_controller_runtime::{
 };
 use k8s_openapi::api::core::v1::{Node, Pod};
 
+use self::plan::has_lost_pods;
 use crate::pods::{self, is_ready};
 use crate::{FAILOVER_GRACE_MS, NODE_CONTROLLER};
 
@@ -67,10 +68,14 @@ impl Reconciler for NodeLifecycle {
                     let text = format!("Node {name} event: Removing Node {name} from Controller");
                     recorder.normal(&**node, "RemovingNode", text);
                 }
-                (Some(before), Some(after)) if is_ready(before) && !is_ready(after) => {
-                    let text = format!("Node {name} status is now: NodeNotReady");
-                    recorder.normal(&**after, "NodeNotReady", text);
-                    return vec![change.key.clone()];
+                (Some(before), Some(after)) => {
+                    if is_ready(before) && !is_ready(after) {
+                        let text = format!("Node {name} status is now: NodeNotReady");
+                        recorder.normal(&**after, "NodeNotReady", text);
+                    }
+                    if !has_lost_pods(before) && has_lost_pods(after) {
+                        return vec![change.key.clone()];
+                    }
                 }
                 _ => {}
             }
@@ -86,7 +91,7 @@ impl Reconciler for NodeLifecycle {
             }
             let is_not_ready = cache
                 .get::<Node>(&Key::new("", node))
-                .is_some_and(|node| !is_ready(&node));
+                .is_some_and(|node| has_lost_pods(&node));
             if is_not_ready {
                 vec![change.key.clone()]
             } else {
@@ -100,7 +105,7 @@ impl Reconciler for NodeLifecycle {
         let is_not_ready = |name: &str| {
             cache
                 .get::<Node>(&Key::new("", name))
-                .is_some_and(|node| !is_ready(&node))
+                .is_some_and(|node| has_lost_pods(&node))
         };
         if key.namespace.is_empty() {
             let on_it = if is_not_ready(&key.name) {

@@ -1,9 +1,18 @@
 //! Status patch for a Pod on a NotReady node.
 
-use k8s_openapi::api::core::v1::{Pod, PodCondition};
+use k8s_openapi::api::core::v1::{Node, Pod, PodCondition};
+use revoada_core::health::Cause;
 use serde_json::Value;
 
-use crate::pods::{set_condition, status_patch};
+use crate::pods::{is_ready, set_condition, status_patch};
+
+/// Returns whether a Node's pods count as not ready. After a disk fault they may still serve, and a Service may have no
+/// other endpoints.
+pub(super) fn has_lost_pods(node: &Node) -> bool {
+    let is_disk = |reason: &str| Cause::ALL.iter().any(|cause| cause.is_disk() && cause.name() == reason);
+    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    !is_ready(node) && !conditions.any(|it| it.type_ == "Ready" && it.reason.as_deref().is_some_and(is_disk))
+}
 
 /// Returns the patch that sets a Pod's `Ready` condition to false, or `None` if the condition is absent or already
 /// false.
@@ -23,6 +32,16 @@ pub(super) fn not_ready(pod: &Pod, now_unix_ms: u64) -> Option<Value> {
 mod tests {
     use super::*;
     use serde_json::{from_value, json};
+
+    #[test]
+    fn disk_fault_does_not_make_pods_unready() {
+        let of = |status: &str, reason: &str| {
+            let conditions = json!([{"type": "Ready", "status": status, "reason": reason}]);
+            has_lost_pods(&from_value(json!({"metadata": {}, "status": {"conditions": conditions}})).expect("a node"))
+        };
+        assert!(!of("True", "KubeletReady") && !of("False", "DiskStalled") && !of("False", "DiskFailed"));
+        assert!(of("False", "KubeletNotReady") && of("Unknown", "NodeStatusUnknown"));
+    }
 
     #[test]
     fn only_a_ready_pod_changes() {

@@ -2,7 +2,7 @@
 //! has expired.
 
 mod plan;
-mod zones;
+pub(crate) mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

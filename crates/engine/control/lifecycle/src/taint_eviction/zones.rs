@@ -29,11 +29,11 @@ const REGION: &str = "topology.kubernetes.io/region";
 const ZONE: &str = "topology.kubernetes.io/zone";
 
 /// Region and zone.
-pub(super) type ZoneKey = (String, String);
+pub(crate) type ZoneKey = (String, String);
 
 /// The state of a node that its zone tracks.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct ZoneNode {
+pub(crate) struct ZoneNode {
     zone: ZoneKey,
     is_ready: bool,
     is_excluded: bool,
@@ -93,7 +93,7 @@ impl Zone {
 
 /// Health and eviction rate of all zones.
 #[derive(Debug, Default)]
-pub(super) struct Zones {
+pub(crate) struct Zones {
     members: BTreeMap<Arc<str>, ZoneNode>,
     zones: BTreeMap<ZoneKey, Zone>,
 }
@@ -155,6 +155,12 @@ impl Zones {
                 zone.tainted.remove(&entry);
             }
         }
+    }
+
+    /// Returns a node's zone and the interval between two of its nodes, or `None` while evictions are stopped.
+    pub fn rate(&self, name: &str) -> Option<(&ZoneKey, u64)> {
+        let key = &self.members.get(name)?.zone;
+        Some((key, self.zones.get(key)?.gap_ms?))
     }
 
     /// Returns the time in Unix milliseconds from which a node's unreachable or not-ready taint evicts Pods, or `None`

@@ -60,7 +60,8 @@ fn volume(phase: &str) -> Value {
 #[tokio::test(start_paused = true)]
 async fn objects_keep_their_identity_and_a_repeated_batch_writes_nothing() {
     let target = Target::begun().await;
-    let note = json!({"metadata": {"annotations": {"engenho.io/first-storage-class": "x"}}});
+    let own = json!({"engenho.io/first-storage-class": "x", "engenho.io/pod-failover": "true"});
+    let note = json!({"metadata": {"annotations": own}});
     target
         .world
         .send("PATCH", "/api/v1/namespaces/kube-system", note.clone())

@@ -1,0 +1,64 @@
+//! Trial scheduling of the replacements of pods, on a copy of the scheduler's snapshot.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use engenho_controller_runtime::times;
+use engenho_lifecycle::{Misfit, Placer};
+use engenho_scheduler::{Cluster, Verdict, Volumes, explain, key_of};
+use k8s_openapi::api::core::v1::Pod;
+
+use super::Scheduler;
+
+/// Maximum number of pending pods that a trial places first.
+const PENDING_MAX: usize = 250;
+
+impl Placer for Scheduler {
+    fn place(&self, expected: &[Arc<Pod>], leaving: &[Arc<Pod>], avoided: &BTreeSet<&str>) -> Vec<Result<(), Misfit>> {
+        let (mut cluster, now_unix_ms) = (self.state.lock().cluster.clone(), self.context.now_unix_ms());
+        cluster.set_time(now_unix_ms);
+        let mut pending = self.context.cache.all::<Pod>();
+        pending.retain(|pod| is_pending(pod) && !cluster.holds(&key_of(pod)));
+        // The newest are the most likely to fit.
+        pending.sort_by_cached_key(|pod| pod.metadata.creation_timestamp.as_ref().map(times::unix_ms));
+        for pod in pending.iter().rev().take(PENDING_MAX).chain(expected) {
+            let _ = self.assume_copy(&mut cluster, pod, &BTreeSet::new());
+        }
+        let results = leaving.iter().map(|pod| {
+            // A terminating pod still counts for anti-affinity, but not for topology spread.
+            let mut terminating = Pod::clone(pod);
+            terminating.metadata.deletion_timestamp = Some(times::typed(now_unix_ms));
+            cluster.upsert_pod(&terminating);
+            let result = self.assume_copy(&mut cluster, pod, avoided);
+            result.inspect_err(|_| cluster.upsert_pod(pod))
+        });
+        results.collect()
+    }
+}
+
+impl Scheduler {
+    /// Assumes an unbound copy of a pod on its best node.
+    fn assume_copy(&self, cluster: &mut Cluster, pod: &Pod, avoided: &BTreeSet<&str>) -> Result<(), Misfit> {
+        let mut copy = pod.clone();
+        for id in [&mut copy.metadata.name, &mut copy.metadata.uid] {
+            id.get_or_insert_default().push('+');
+        }
+        let spec = copy.spec.get_or_insert_default();
+        (spec.node_name, copy.status) = (None, None);
+        let profile = self.config.profile(spec.scheduler_name.as_deref());
+        let mut nodes = explain(cluster, profile.ok_or(Misfit::OtherScheduler)?, &copy);
+        nodes.retain(|node| matches!(node.verdict, Verdict::Feasible { .. }));
+        if nodes.iter().any(|node| avoided.contains(node.node.as_str())) {
+            return Err(Misfit::FailingNode);
+        }
+        cluster.assume(&copy, &nodes.first().ok_or(Misfit::NoRoom)?.node, &Volumes::default());
+        Ok(())
+    }
+}
+
+fn is_pending(pod: &Pod) -> bool {
+    let is_waiting = pod.spec.as_ref().is_some_and(|spec| {
+        spec.node_name.as_deref().is_none_or(str::is_empty) && spec.scheduling_gates.as_ref().is_none_or(Vec::is_empty)
+    });
+    is_waiting && pod.metadata.deletion_timestamp.is_none()
+}
