@@ -101,7 +101,8 @@ pub fn run(options: &CheckOptions) -> Vec<Check> {
     checks.extend(storage::checks(&options.data_dir, options.runtime != Runtime::None));
     checks.extend(network::checks(options));
     checks.extend(saved_ruleset::checks(Path::new("/")));
-    checks.extend(pods::checks(options));
+    let program = std::env::current_exe().unwrap_or_else(|_| "/proc/self/exe".into());
+    checks.extend(pods::checks(options, &program));
     checks.extend(volumes::checks(options));
     checks
 }
@@ -127,9 +128,10 @@ mod tests {
             cni: None,
             is_encrypted: false,
         };
-        checks.extend(pods::checks(&options(Runtime::Embedded)));
+        let program = Path::new("/bin/false");
+        checks.extend(pods::checks(&options(Runtime::Embedded), program));
         checks.extend(volumes::checks(&options(Runtime::Embedded)));
-        let lacking = pods::checks(&options(Runtime::Cri("/no/such.sock".into())));
+        let lacking = pods::checks(&options(Runtime::Cri("/no/such.sock".into())), program);
         assert!(lacking[0].level == Level::Warn && lacking[0].found.contains("/no/such.sock"));
         checks.extend(lacking);
         assert!(checks.len() > 9);

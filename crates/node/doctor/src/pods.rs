@@ -9,6 +9,7 @@ use std::time::Duration;
 use engenho_engine::cri::{Client, Runtime as _, RuntimeError};
 use engenho_engine::network::{Encryption, ExternalCni, Options};
 use engenho_engine::{network, proxy, runtime};
+use engenho_host::paths::Paths;
 use engenho_host::runtime::{KUBELET_PORT, Runtime};
 
 use super::{Check, CheckOptions, Level};
@@ -20,8 +21,8 @@ const CRI_DEADLINE: Duration = Duration::from_secs(5);
 const INGRESS_PORTS: [u16; 2] = [80, 443];
 
 /// Runs the pod checks. None has the level `Fail`, because a member also runs without pods. Ports are not checked while
-/// a member is running.
-pub fn checks(args: &CheckOptions) -> Vec<Check> {
+/// a member is running. `program` is the executable of pod shims.
+pub fn checks(args: &CheckOptions, program: &Path) -> Vec<Check> {
     let (data_dir, running) = (args.data_dir.as_path(), args.is_member_running);
     let runtime = &args.runtime;
     let cni = args
@@ -46,7 +47,10 @@ pub fn checks(args: &CheckOptions) -> Vec<Check> {
             }
         };
         if rustix::process::geteuid().is_root() {
-            checks.extend((*runtime == Runtime::Embedded).then(|| overlay(data_dir)));
+            if *runtime == Runtime::Embedded {
+                let paths = Paths::new(data_dir);
+                checks.extend([overlay(&paths.containers), container(&paths, program).await]);
+            }
             checks.extend(network(&options).await);
             checks.extend(firewall(args, &options).await);
             for found in network::interfering_managers(&options).await {
@@ -92,8 +96,16 @@ fn embedded() -> Vec<Check> {
     checks
 }
 
-fn overlay(data_dir: &Path) -> Check {
-    let place = data_dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
+/// Runs the trial that decides whether the Node becomes Ready.
+async fn container(paths: &Paths, program: &Path) -> Check {
+    match runtime::try_container(&paths.containers, &paths.images, &paths.run, program).await {
+        Ok(()) => Check::ok("containers", "a trial container starts"),
+        Err(fault) => Check::new("containers", Level::Warn, fault.cause, fault.remedy),
+    }
+}
+
+fn overlay(dir: &Path) -> Check {
+    let place = dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
     match runtime::try_overlay(place) {
         Ok(()) => Check::ok("overlayfs", format!("can be mounted in {}", place.display())),
         Err(error) => Check::new(

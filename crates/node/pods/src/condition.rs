@@ -25,6 +25,11 @@ pub fn lasting_problems(runtime: &Runtime) -> Vec<String> {
 pub(super) fn problems(deps: &KubeletDeps, running: &RunningKubelet) -> Vec<String> {
     let mut problems = running.lasting_problems.clone();
     problems.extend(running.network.status().borrow().problems.iter().cloned());
+    // Otherwise the `Ready` condition has this fault.
+    if running.handle.node_status().borrow().not_ready.is_none() {
+        let fault = running.embedded.as_ref().and_then(|embedded| embedded.host_fault());
+        problems.extend(fault.map(|fault| format!("new containers cannot start: {fault}")));
+    }
     let host = addresses::of_host().unwrap_or_default();
     let cluster = [ranges(&deps.info.pod_cidr), ranges(&deps.info.service_cidr)].concat();
     problems.extend(addresses::overlaps(&cluster, &host));

@@ -162,6 +162,7 @@ async fn version_changed(deps: &KubeletDeps, running: &RunningKubelet) {
 fn fail(deps: &KubeletDeps, error: &anyhow::Error) {
     let reason = format!("{error:#}");
     tracing::error!(reason, "failed to start the kubelet; retrying");
+    deps.member.report_runtime(Some(reason.clone()));
     node_status::announce(
         deps,
         KubeletReport {

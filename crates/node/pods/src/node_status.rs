@@ -38,6 +38,7 @@ pub(super) async fn report_status(deps: &KubeletDeps, running: &RunningKubelet) 
         is_starting &= now.not_ready.is_some();
         let settings = kubelet.settings();
         announce(deps, report(&now, kubelet, is_starting, port, deps.content.summary()));
+        deps.member.report_runtime(runtime_failure(running, &now));
         let (status, own) = (status(&now, &settings), allocatable(&now, &settings));
         let seen = node.borrow_and_update().clone();
         let seen = seen.unwrap_or_default();
@@ -74,6 +75,23 @@ pub(super) async fn report_status(deps: &KubeletDeps, running: &RunningKubelet) 
             Ok(Err(_)) => return std::future::pending().await,
             Err(_) => {}
         }
+    }
+}
+
+/// Returns the reason why no container can start. A kubelet that is starting or waits for its network has none.
+fn runtime_failure(running: &RunningKubelet, facts: &NodeStatusReport) -> Option<String> {
+    match &running.embedded {
+        Some(embedded) => embedded.host_fault().map(|fault| fault.cause),
+        None => external_runtime_failure(facts.not_ready.as_deref()?).map(str::to_owned),
+    }
+}
+
+/// Finds the runtime's own fault in the message of the `Ready` condition, which has upstream's wording.
+fn external_runtime_failure(not_ready: &str) -> Option<&str> {
+    const DOWN: &str = "container runtime is down";
+    match not_ready.find("container runtime not ready: ") {
+        Some(at) => Some(not_ready[at..].trim_end_matches(']')),
+        None => not_ready.contains(DOWN).then_some(DOWN),
     }
 }
 
@@ -125,4 +143,25 @@ fn allocatable(facts: &NodeStatusReport, settings: &NodeSettings) -> Amounts {
         all.insert(resource.clone(), Quantity::whole(count));
     }
     all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waiting_for_the_network_is_no_runtime_failure() {
+        let network = "container runtime network not ready: NetworkReady=false reason:A message:b";
+        let runtime = "container runtime not ready: RuntimeReady=false reason:A message:b";
+        let down = "container runtime is down";
+        for (message, expected) in [
+            (network, None),
+            ("container runtime status check may not have completed yet", None),
+            ("node is shutting down", None),
+            (&format!("[{network}, {runtime}]"), Some(runtime)),
+            (&format!("[{down}, node is shutting down]"), Some(down)),
+        ] {
+            assert_eq!(external_runtime_failure(message), expected);
+        }
+    }
 }

@@ -69,6 +69,13 @@ impl Executable {
         started.map_err(io::Error::other)
     }
 
+    /// Ends the zygote, to free its memory. The next start of a shim replaces it.
+    pub(crate) async fn end_zygote(&self) {
+        if let Some(mut zygote) = self.zygote.lock().await.take() {
+            let _ = zygote.kill().await;
+        }
+    }
+
     fn spawn(&self) -> io::Result<Child> {
         let path = match &self.protected {
             Some(file) => format!("/proc/self/fd/{}", file.as_raw_fd()).into(),

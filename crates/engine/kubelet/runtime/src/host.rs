@@ -51,20 +51,12 @@ const NEEDED: [&str; 9] = [
 /// Detects the features that this process can offer containers. `dirs` hold the containers' files, and `run_dir` their
 /// mounts.
 pub(crate) fn detect(run_dir: &Path, dirs: &[&Path]) -> Host {
-    let capabilities = available_capabilities();
-    let unlimited = capabilities & capabilities::bit("SYS_RESOURCE") != 0;
-    let own_score = fs::read_to_string("/proc/self/oom_score_adj").ok();
-    let own_score = own_score.and_then(|score| score.trim().parse().ok());
-    let open_files = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
     let apparmor = AppArmor::load();
     if let AppArmor::WithoutDefault(why) = &apparmor {
         tracing::warn!(why, "failed to load the default AppArmor profile");
     }
     Host {
         apparmor,
-        capabilities,
-        oom_score_adj_min: if unlimited { None } else { Some(own_score.unwrap_or(0)) },
-        open_files_max: open_files.unwrap_or(1 << 20),
         user_namespaces: match user_namespaces(run_dir, dirs) {
             Ok(()) => true,
             Err(error) => {
@@ -72,6 +64,23 @@ pub(crate) fn detect(run_dir: &Path, dirs: &[&Path]) -> Host {
                 false
             }
         },
+        ..limits()
+    }
+}
+
+/// Returns this process's limits, without the optional features.
+pub(crate) fn limits() -> Host {
+    let capabilities = available_capabilities();
+    let unlimited = capabilities & capabilities::bit("SYS_RESOURCE") != 0;
+    let own_score = fs::read_to_string("/proc/self/oom_score_adj").ok();
+    let own_score = own_score.and_then(|score| score.trim().parse().ok());
+    let open_files = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
+    Host {
+        capabilities,
+        oom_score_adj_min: if unlimited { None } else { Some(own_score.unwrap_or(0)) },
+        open_files_max: open_files.unwrap_or(1 << 20),
+        user_namespaces: false,
+        apparmor: AppArmor::Off,
     }
 }
 

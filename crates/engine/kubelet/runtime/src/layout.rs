@@ -11,6 +11,7 @@
 //! containers/ID/{config.json,launch}     links to those files under `run_dir`
 //! containers/ID/{upper,work}             overlayfs writable layer
 //! containers/ID/volumes/N                the image's VOLUMEs
+//! engenho-trial/                         the trial container, while it runs; also in `run_dir` and the image store
 //! compiled/                              cache of compiled guest programs
 //! ```
 //!

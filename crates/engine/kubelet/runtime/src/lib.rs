@@ -12,6 +12,7 @@
 //! |---|---|
 //! | CRI methods | `embedded/` |
 //! | OCI spec, seccomp filters, cgroup limits and ID mappings, as pure functions | `spec/`, `seccomp/`, `cgroup/limits.rs`, `cgroup/devices.rs`, `idmap.rs` |
+//! | whether a container can start on this host | `embedded/trial.rs`, `embedded/readiness.rs` |
 //! | the shim's event loop | `shim/pod.rs` |
 //! | all use of libcontainer | `shim/worker.rs`, `shim/launcher.rs` |
 //! | WebAssembly and Lisp programs | `guest/`, `shim/guest.rs` |
@@ -46,7 +47,7 @@ mod it;
 
 #[allow(deprecated)]
 pub use compat::Problem;
-pub use embedded::{Embedded, EmbeddedOptions, ResetError, StartError, reset};
+pub use embedded::{Embedded, EmbeddedOptions, HostFault, ResetError, StartError, reset, try_container};
 pub use host::{MissingPrerequisite, missing, missing_controllers, missing_controllers_for_cri, try_overlay};
 pub use network::{NetworkError, PodNetwork, PortMapping, Protocol, SandboxNetwork};
 pub use shim::shim_main;

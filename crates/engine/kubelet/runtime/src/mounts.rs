@@ -202,12 +202,16 @@ pub(crate) fn mounted_below(dir: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// Returns whether the mount that contains `path` has shared propagation.
 pub(crate) fn is_shared(path: &Path) -> io::Result<bool> {
+    Ok(containing(path)?.is_some_and(|mount| mount.is_shared))
+}
+
+/// Returns the mount that contains `path`.
+pub(crate) fn containing(path: &Path) -> io::Result<Option<mountinfo::Mount>> {
     let path = fs::canonicalize(path)?;
     let mounts = mountinfo::read()?;
-    let around = mounts.iter().filter(|mount| path.starts_with(&mount.point));
+    let around = mounts.into_iter().filter(|mount| path.starts_with(&mount.point));
     // Among mounts on the same mount point, the last one is on top.
-    let nearest = around.max_by_key(|mount| mount.point.components().count());
-    Ok(nearest.is_some_and(|mount| mount.is_shared))
+    Ok(around.max_by_key(|mount| mount.point.components().count()))
 }
 
 /// Opens a path with `RESOLVE_IN_ROOT`, so that no symlink can escape `root`.

@@ -128,6 +128,9 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
+    /// Part of the message for a program whose format the kernel does not know.
+    pub(crate) const EXEC_FORMAT: &str = "exec format error";
+
     /// Creates a failure with exit code 128.
     pub(crate) fn other(message: impl Into<String>) -> Failure {
         Failure {

@@ -424,7 +424,7 @@ fn filters(security: &v1::LinuxContainerSecurityContext, bounding: u64) -> Resul
 }
 
 /// Returns the container's cgroup v1 directories, each with its name under `/sys/fs/cgroup` in the container.
-fn v1_cgroups(cgroups: &Hierarchies, group: &str) -> Vec<(String, String)> {
+pub(super) fn v1_cgroups(cgroups: &Hierarchies, group: &str) -> Vec<(String, String)> {
     let Hierarchies::Legacy(all) = cgroups else {
         return Vec::new();
     };

@@ -4,11 +4,13 @@ mod containers;
 mod create;
 mod images;
 mod inspect;
+mod readiness;
 mod recover;
 mod sandboxes;
 mod state;
 mod stats;
 mod streams;
+mod trial;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -39,6 +41,7 @@ use crate::spec::Host;
 use state::{Container, Sandbox};
 
 pub use recover::{ResetError, reset};
+pub use trial::{HostFault, try_container};
 
 /// Number of events that a subscriber may lag behind before it misses some.
 const EVENTS_KEPT: usize = 1024;
@@ -118,16 +121,18 @@ struct Inner {
     sandboxes: RwLock<BTreeMap<String, Arc<Sandbox>>>,
     containers: RwLock<BTreeMap<String, Arc<Container>>>,
     events: broadcast::Sender<v1::ContainerEventResponse>,
+    readiness: Arc<readiness::Readiness>,
     tasks: TaskTracker,
 }
 
 impl Embedded {
-    /// Starts the runtime: reconnects to running pods, and removes sandboxes and containers that a crash left
-    /// incomplete.
+    /// Starts the runtime: reconnects to running pods, removes sandboxes and containers that a crash left incomplete,
+    /// and [tries](try_container) to start a container.
     pub fn start(options: EmbeddedOptions) -> BoxFuture<'static, Result<Embedded, StartError>> {
         Box::pin(async move {
             let runtime = recover::prepare(options).await?;
             runtime.recover().await;
+            runtime.start_trials().await;
             Ok(runtime)
         })
     }
@@ -227,11 +232,11 @@ impl Runtime for Embedded {
 
     async fn status(&self) -> Result<v1::StatusResponse, RuntimeError> {
         let network = self.0.options.network.ready();
-        let condition = |kind: &str, message: Option<String>| v1::RuntimeCondition {
+        let condition = |kind: &str, reason: &str, message: Option<String>| v1::RuntimeCondition {
             r#type: kind.to_owned(),
             status: message.is_none(),
             reason: if message.is_some() {
-                "NetworkPluginNotReady".to_owned()
+                reason.to_owned()
             } else {
                 String::new()
             },
@@ -240,8 +245,8 @@ impl Runtime for Embedded {
         Ok(v1::StatusResponse {
             status: Some(v1::RuntimeStatus {
                 conditions: vec![
-                    condition("RuntimeReady", None),
-                    condition("NetworkReady", network.err()),
+                    condition("RuntimeReady", "CannotStartContainers", self.not_ready()),
+                    condition("NetworkReady", "NetworkPluginNotReady", network.err()),
                 ],
             }),
             info: BTreeMap::new(),
@@ -274,6 +279,7 @@ impl Runtime for Embedded {
         let (runtime, handler) = (self.clone(), handler.to_owned());
         self.finish(async move { runtime.run_sandbox(config, handler).await })
             .await
+            .inspect_err(|error| self.suspect_host(error))
     }
 
     async fn stop_pod_sandbox(&self, sandbox: &str) -> Result<(), RuntimeError> {
@@ -319,6 +325,7 @@ impl Runtime for Embedded {
         let runtime = self.clone();
         self.finish(async move { runtime.make_container(&sandbox, config).await })
             .await
+            .inspect_err(|error| self.suspect_host(error))
     }
 
     async fn start_container(&self, container: &str) -> Result<(), RuntimeError> {
@@ -326,6 +333,7 @@ impl Runtime for Embedded {
         let runtime = self.clone();
         self.finish(async move { runtime.run_container(&container).await })
             .await
+            .inspect_err(|error| self.suspect_host(error))
     }
 
     async fn stop_container(&self, container: &str, grace: Duration) -> Result<(), RuntimeError> {

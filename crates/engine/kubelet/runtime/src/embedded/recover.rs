@@ -70,6 +70,7 @@ pub(super) async fn prepare(options: EmbeddedOptions) -> Result<Embedded, StartE
             sandboxes: RwLock::new(BTreeMap::new()),
             containers: RwLock::new(BTreeMap::new()),
             events: broadcast::Sender::new(EVENTS_KEPT),
+            readiness: Arc::default(),
             tasks: TaskTracker::new(),
         })))
     };
@@ -276,7 +277,7 @@ pub fn reset(dir: &Path, run_dir: &Path, cgroup: &str) -> Result<(), ResetError>
         }
     }
     clear_run_dir(run_dir).map_err(failed("failed to remove pod mounts"))?;
-    for dir in [layout.sandboxes(), layout.containers()] {
+    for dir in [layout.sandboxes(), layout.containers(), dir.join(super::trial::NAME)] {
         for mounted in mounts::mounted_below(&dir).map_err(failed("failed to list pod mounts"))? {
             mounts::unmount(&mounted).map_err(failed("failed to remove pod mounts"))?;
         }

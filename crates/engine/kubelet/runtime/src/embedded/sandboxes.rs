@@ -163,7 +163,7 @@ impl Embedded {
     }
 
     /// Returns the `cgroup.procs` files that move a shim out of this process's cgroup.
-    fn shim_cgroups(&self) -> Vec<PathBuf> {
+    pub(super) fn shim_cgroups(&self) -> Vec<PathBuf> {
         let group = format!("{}/shims", self.0.options.cgroup);
         let dirs = self.0.cgroups.dirs(&group);
         // Skip a cgroup that cannot be created, or that accepts no processes until it is configured.
@@ -472,6 +472,16 @@ pub(super) fn clear_run_dir(run: &Path) -> io::Result<()> {
     remove_dir(run)
 }
 
+/// Returns containerd 2's defaults for a pod's network namespace: any user may bind low ports and ping.
+pub(super) fn default_sysctls(has_user_namespace: bool) -> Vec<(String, String)> {
+    let mut parameters = vec![("net.ipv4.ip_unprivileged_port_start".to_owned(), "0".to_owned())];
+    // The range has to be mapped in the pod's user namespace, and in ours.
+    if !has_user_namespace && kernel::has_all_groups() {
+        parameters.push(("net.ipv4.ping_group_range".to_owned(), "0 2147483647".to_owned()));
+    }
+    parameters
+}
+
 /// Validated settings derived from a sandbox config.
 #[derive(Clone)]
 struct SandboxPlan {
@@ -518,15 +528,11 @@ impl SandboxPlan {
                 .trim()
                 .to_owned(),
         };
-        // containerd 2's defaults: any user may bind low ports and ping. The pod's own values are written after them.
-        let mut parameters = Vec::new();
-        if !host_network {
-            parameters.push(("net.ipv4.ip_unprivileged_port_start".to_owned(), "0".to_owned()));
-            // The range has to be mapped in the pod's user namespace, and in ours.
-            if users.is_none() && kernel::has_all_groups() {
-                parameters.push(("net.ipv4.ping_group_range".to_owned(), "0 2147483647".to_owned()));
-            }
-        }
+        // The pod's own values are written after the defaults.
+        let mut parameters = match host_network {
+            true => Vec::new(),
+            false => default_sysctls(users.is_some()),
+        };
         parameters.extend(linux.sysctls);
         Ok(SandboxPlan {
             kinds,

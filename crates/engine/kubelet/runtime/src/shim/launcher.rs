@@ -331,7 +331,7 @@ fn exec_failure(name: &str, path: &Path, error: Errno) -> Failure {
         Errno::EACCES => (126, "permission denied".to_owned()),
         Errno::ENOEXEC => (
             126,
-            "exec format error: is the image for another architecture?".to_owned(),
+            format!("{}: is the image for another architecture?", Failure::EXEC_FORMAT),
         ),
         error => (126, error.desc().to_owned()),
     };

@@ -202,3 +202,40 @@ async fn files_of_earlier_execs_are_removed() {
     let left = find_sockets(&[]);
     assert!(old.lines().all(|path| !left.contains(path)), "{left}");
 }
+
+#[tokio::test]
+async fn runtime_is_not_ready_until_a_container_can_start() {
+    let Some(fixture) = Fixture::new().await else {
+        return;
+    };
+    let dirs = ["lower", "upper", "work", "kept"].map(|name| fixture.dir.path().join(name));
+    dirs.iter().try_for_each(std::fs::create_dir).expect("directories");
+    let [lower, upper, work, kept] = dirs.each_ref().map(|dir| dir.display());
+    let layers = format!("lowerdir={lower},upperdir={upper},workdir={work}");
+    let flags = nix::mount::MsFlags::empty();
+    nix::mount::mount(Some("overlay"), &dirs[3], Some("overlay"), flags, Some(layers.as_str())).expect("an overlay");
+    let runtime = fixture.start().await;
+    let ready = async || {
+        runtime
+            .status()
+            .await
+            .expect("a status")
+            .status
+            .expect("conditions")
+            .conditions
+            .remove(0)
+    };
+    until("the trial fails", async || runtime.host_fault()).await;
+    let condition = ready().await;
+    nix::mount::umount2(&dirs[3], nix::mount::MntFlags::MNT_DETACH).expect("an unmount");
+    assert!(
+        !condition.status && condition.message.contains(&format!("{kept} is on overlayfs")),
+        "{condition:?}"
+    );
+
+    until("the runtime is ready", async || ready().await.status.then_some(())).await;
+    assert_eq!(runtime.host_fault(), None);
+    for dir in ["kept", "run", "images"] {
+        assert!(!fixture.dir.path().join(dir).join("engenho-trial").exists(), "{dir}");
+    }
+}
