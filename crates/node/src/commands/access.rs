@@ -25,6 +25,18 @@ pub fn note_level(was_raised: bool) {
     }
 }
 
+/// Repeats the status's warning about the API's virtual IP, for a command that hands out that address.
+pub async fn note_api_vip(client: &Client) {
+    const WAIT: std::time::Duration = std::time::Duration::from_secs(2);
+    let Ok(Ok(status)) = tokio::time::timeout(WAIT, client.status()).await else {
+        return;
+    };
+    let mut warnings = status.warnings.iter();
+    if let Some(warning) = warnings.find(|warning| warning.starts_with(engenho_admin_service::API_VIP_WARNING)) {
+        let _ = writeln!(std::io::stderr(), "warning: {}", clean(warning));
+    }
+}
+
 /// Changes a member's class.
 pub async fn class(args: ClassArgs, target: &Target) -> Result<(), CommandError> {
     let (class, words) = match args.class {

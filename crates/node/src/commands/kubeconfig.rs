@@ -30,6 +30,9 @@ pub async fn kubeconfig(args: KubeconfigArgs, target: &Target) -> Result<(), Com
         groups: crate::cli::values::join_escaped(&args.group),
     };
     let mut yaml = client.kubeconfig(&request).await?;
+    if request.server.is_none() {
+        super::access::note_api_vip(&client).await;
+    }
     let main = Document::parse(yaml.as_bytes())
         .and_then(|document| document.access(None))
         .map_err(unreadable)?;

@@ -29,6 +29,7 @@ pub async fn ticket(args: TicketArgs, dial: Option<&String>, target: &Target) ->
         None => client.ticket(&request).await?,
     };
     super::access::note_level(reply.raised_level);
+    super::access::note_api_vip(&client).await;
     let (class, noun, grants) = match (args.node, args.witness) {
         (true, _) => (Class::Node, "node", "runs pods and can read only their Secrets"),
         (_, true) => (Class::Witness, "witness member", "votes, and stores a copy of the log"),

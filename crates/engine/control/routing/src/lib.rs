@@ -37,6 +37,9 @@ mod tests;
 mod translate;
 mod trigger;
 
+pub use engenho_endpoints::{ADDRESS_SETTINGS, POOL_KEY};
+
+pub use self::addresses::API_VIP_KEY;
 pub use self::addresses::pool::{Pool, PoolError};
 pub use self::controllers::{Options, add, add_for_profile};
 pub use self::feed::{Feed, Poll, Reply};

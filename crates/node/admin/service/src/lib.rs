@@ -7,6 +7,7 @@ mod links;
 mod pod_encryption;
 mod recovery;
 mod remote;
+mod virtual_ips;
 mod volume_backups;
 mod volumes;
 
@@ -49,6 +50,7 @@ use tokio_util::sync::CancellationToken;
 pub use self::access::ignored_labels;
 use self::controllers::Explained;
 pub use self::remote::RemoteAdmin;
+pub use self::virtual_ips::API_VIP_WARNING;
 pub use self::volumes::restart_obstacle;
 
 /// Maximum lifetime of a ticket.
@@ -249,6 +251,7 @@ impl AdminService {
                 self.warnings.all(&self.member),
                 recovery::warnings(&self.member),
                 links::warnings(&self.member, |ids| self.names(ids)),
+                self.virtual_ip_warnings(),
                 volumes::warnings(&self.stored_rows()),
             ]
             .concat(),

@@ -34,7 +34,8 @@ use crate::host::{Health, Host};
 use crate::names::{EVENT_USER, SYSTEM};
 use crate::trigger::{Trigger, publish};
 
-const API_VIP_KEY: &str = "api-vip";
+/// The key of the API's address in the ConfigMap [`ADDRESS_SETTINGS`].
+pub const API_VIP_KEY: &str = "api-vip";
 const LEASE_PREFIX: &str = "engenho-address-";
 const ADDRESS_ANNOTATION: &str = "engenho.io/address";
 const OWNER_ANNOTATION: &str = "engenho.io/owner";
@@ -358,6 +359,15 @@ impl Reconciler for Allocator {
             hosts: &hosts,
             taken: &member_addresses(&self.context),
         });
+        for (service, warnings) in &mut users {
+            if let Some(Ok(addresses)) = allocations.by_owner.get(&services::owner(service)) {
+                warnings.extend(
+                    addresses
+                        .iter()
+                        .filter_map(|address| services::outside_networks(*address, &hosts)),
+                );
+            }
+        }
         let changed = wanted.iter().filter(|(address, new)| stored.get(address) != Some(new));
         let removed = stored.keys().filter(|address| !wanted.contains_key(address));
         let writes: Vec<_> = changed

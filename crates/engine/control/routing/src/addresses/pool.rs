@@ -89,6 +89,24 @@ impl Pool {
             .any(|(first, last)| *first <= network.broadcast() && network.network() <= *last)
     }
 
+    /// Returns the part of the pool that none of `networks` contains, if there is one.
+    pub fn outside(&self, networks: &[IpNet]) -> Option<Pool> {
+        let step = |address: IpAddr, by: i8| match address {
+            IpAddr::V4(address) => IpAddr::V4(address.to_bits().wrapping_add_signed(by.into()).into()),
+            IpAddr::V6(address) => IpAddr::V6(address.to_bits().wrapping_add_signed(by.into()).into()),
+        };
+        let mut ranges = self.0.clone();
+        for (low, high) in networks.iter().map(|network| (network.network(), network.broadcast())) {
+            let parts = ranges.into_iter().flat_map(|(first, last)| {
+                let below = (first < low).then(|| (first, if last < low { last } else { step(low, -1) }));
+                let above = (high < last).then(|| (if high < first { first } else { step(high, 1) }, last));
+                [below, above]
+            });
+            ranges = parts.flatten().collect();
+        }
+        (!ranges.is_empty()).then_some(Self(ranges))
+    }
+
     /// Returns the addresses of one IP family, in order.
     pub(crate) fn addresses(&self, is_v6: bool) -> impl Iterator<Item = IpAddr> {
         let ranges = self.0.iter().filter_map(move |range| match (*range, is_v6) {
@@ -103,6 +121,28 @@ impl Pool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn networks_are_cut_out_of_the_pool() {
+        for (pool, networks, expected) in [
+            ("192.0.2.8-192.0.2.200", "192.0.2.1/25 192.0.2.129/25", None),
+            (
+                "192.0.2.8-192.0.2.40",
+                "192.0.2.17/28",
+                Some("192.0.2.8-192.0.2.15,192.0.2.32-192.0.2.40"),
+            ),
+            ("192.0.2.8,2001:db8::5", "192.0.2.1/24", Some("2001:db8::5")),
+            (
+                "192.0.2.8,2001:db8::5",
+                "2001:db8::1/64 198.51.100.1/24",
+                Some("192.0.2.8"),
+            ),
+        ] {
+            let networks = Vec::from_iter(networks.split(' ').map(|network| network.parse().unwrap()));
+            let outside = pool.parse::<Pool>().unwrap().outside(&networks);
+            assert_eq!(outside, expected.map(|pool| pool.parse().unwrap()), "{pool}");
+        }
+    }
 
     #[test]
     fn ranges_cidrs_and_addresses_are_read() {

@@ -36,6 +36,20 @@ const NAMED_POOL_ANNOTATIONS: [&str; 2] = ["metallb.io/address-pool", "metallb.u
 /// The reason and the message of a Warning Event.
 pub type Warning = (&'static str, String);
 
+/// Returns the warning for an address in no member's network. There is none while a member's networks may be unknown.
+pub fn outside_networks(address: IpAddr, hosts: &[Host]) -> Option<Warning> {
+    let is_unknown = |host: &Host| host.health != Health::Up && host.networks.is_empty();
+    let mut networks = hosts.iter().flat_map(|host| &host.networks).peekable();
+    let is_outside = networks.peek().is_some() && networks.all(|network| !network.contains(&address));
+    (is_outside && !hosts.iter().any(is_unknown)).then(|| {
+        let message = format!(
+            "{address} is in no member's network, so it is reachable only if a router sends it to the members: \
+             otherwise change --lb-pool"
+        );
+        ("AddressOutsideNetworks", message)
+    })
+}
+
 pub fn sync_failed(problem: &str) -> Warning {
     (
         "SyncLoadBalancerFailed",

@@ -1,0 +1,125 @@
+//! Warnings of `engenho status` about virtual IPs that are outside the members' networks.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use engenho_apimachinery::storage_key;
+use engenho_member::announce::NodeAnnouncement;
+use engenho_routing::{ADDRESS_SETTINGS, API_VIP_KEY, POOL_KEY, Pool};
+use ipnet::IpNet;
+use revoada_core::Class;
+use serde_json::Value;
+
+use crate::AdminService;
+
+/// The start of the warning about the API's address, by which commands that hand out the address find it.
+pub const API_VIP_WARNING: &str = "--api-vip ";
+
+/// Number of networks that a warning suggests.
+const NETWORKS_LISTED: usize = 3;
+
+/// The value of a setting, and whether only the ConfigMap has it.
+#[derive(Clone, Copy)]
+struct Setting<'a> {
+    value: &'a str,
+    is_only_stored: bool,
+}
+
+impl<'a> Setting<'a> {
+    /// The stored value is the one in effect. The flags stand in for it on a member without a replica.
+    fn of(stored: Option<&'a str>, flags: &'a [String]) -> Option<Self> {
+        let value = stored.or(flags.first().map(String::as_str))?;
+        let is_only_stored = flags.iter().all(|flag| flag != value);
+        Some(Self { value, is_only_stored })
+    }
+}
+
+impl AdminService {
+    pub(crate) fn virtual_ip_warnings(&self) -> Vec<String> {
+        let (view, peers) = (
+            self.member.membership_view(),
+            self.member.watch_peer_states().borrow().clone(),
+        );
+        let (mut networks, mut pools, mut api_vips) = (BTreeSet::new(), Vec::new(), Vec::new());
+        for (id, peer) in peers.iter().filter(|(_, peer)| peer.liveness.is_alive()) {
+            let report = NodeAnnouncement::of(&peer.announcement).traffic.unwrap_or_default();
+            networks.extend(
+                report
+                    .networks
+                    .iter()
+                    .filter_map(|network| Some(network.parse::<IpNet>().ok()?.trunc())),
+            );
+            if view.chain().class(id) == Some(Class::Control) {
+                pools.extend(report.pool);
+                api_vips.extend(report.api_vip.map(|address| address.to_string()));
+            }
+        }
+        let key = storage_key::namespaced(storage_key::CONFIG_MAPS, "kube-system", ADDRESS_SETTINGS);
+        let stored = self.stores.current().and_then(|store| store.get(key.as_bytes()));
+        let stored: Option<Value> = stored.and_then(|stored| serde_json::from_slice(&stored.value).ok());
+        let stored = |key: &str| stored.as_ref()?["data"][key].as_str();
+        let followed = (self.api_vip)().map(|vip| vip.api.ip().to_string());
+        warnings(
+            Setting::of(stored(API_VIP_KEY).or(followed.as_deref()), &api_vips),
+            Setting::of(stored(POOL_KEY), &pools),
+            &Vec::from_iter(networks),
+        )
+    }
+}
+
+/// Members that cannot hold addresses announce no networks, so nothing is known if `networks` is empty.
+fn warnings(api_vip: Option<Setting<'_>>, pool: Option<Setting<'_>>, networks: &[IpNet]) -> Vec<String> {
+    if networks.is_empty() {
+        return Vec::new();
+    }
+    let listed = Vec::from_iter(networks.iter().take(NETWORKS_LISTED).map(IpNet::to_string)).join(" or ");
+    let remedy = |key: &str, setting: Setting<'_>| match setting.is_only_stored {
+        true => format!(
+            "otherwise set --{key} within {listed} on a control member, or remove {key} from the ConfigMap \
+             kube-system/{ADDRESS_SETTINGS}"
+        ),
+        false => format!("otherwise set --{key} within {listed} on every member that has the flag"),
+    };
+    let api_vip = api_vip.and_then(|setting| {
+        let address: IpAddr = setting.value.parse().ok()?;
+        networks.iter().all(|network| !network.contains(&address)).then(|| {
+            format!(
+                "{API_VIP_WARNING}{address} is in no live member's network, so it is reachable only if a router sends \
+                 it to the members: {}, and issue kubeconfigs again",
+                remedy(API_VIP_KEY, setting)
+            )
+        })
+    });
+    let pool = pool.and_then(|setting| {
+        let outside = setting.value.parse::<Pool>().ok()?.outside(networks)?;
+        Some(format!(
+            "--lb-pool has addresses in no live member's network ({outside}), so they are reachable only if a router \
+             sends them to the members: {}",
+            remedy(POOL_KEY, setting)
+        ))
+    });
+    api_vip.into_iter().chain(pool).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_outside_all_networks_are_named_with_their_source() {
+        let flags = ["192.0.2.50".to_owned()];
+        let (api_vip, pool) = (Setting::of(None, &flags), Setting::of(Some("192.0.2.200/30"), &[]));
+        let on = |networks: &[&str]| {
+            warnings(
+                api_vip,
+                pool,
+                &Vec::from_iter(networks.iter().map(|it| it.parse().unwrap())),
+            )
+        };
+        assert_eq!(on(&[]), [""; 0]);
+        assert_eq!(on(&["198.51.100.0/24", "192.0.2.0/24"]), [""; 0]);
+        let [api_vip, pool] = on(&["198.51.100.0/24"]).try_into().unwrap();
+        assert!(api_vip.starts_with("--api-vip 192.0.2.50 ") && api_vip.contains("within 198.51.100.0/24 on every"));
+        assert!(pool.contains("(192.0.2.200-192.0.2.203)") && pool.contains("remove lb-pool from the ConfigMap"));
+    }
+}
