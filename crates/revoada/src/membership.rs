@@ -10,7 +10,7 @@ use revoada_core::chain::{Block, ChainState, Event, Genesis};
 use revoada_core::command::MeshCommand;
 use revoada_core::consensus::LogPosition;
 use revoada_core::policy::Eligible;
-use revoada_core::state::MeshState;
+use revoada_core::state::{MeshOutcome, MeshState};
 use revoada_core::view::{Observation, RaftView, View};
 use revoada_core::{MemberId, Role};
 use serde::{Deserialize, Serialize};
@@ -72,7 +72,10 @@ impl MembershipView {
             genesis: genesis.clone(),
         };
         let outcome = state.apply(at, genesis.created_ms, genesis.founder, &command);
-        Self::new(0, Arc::new(state), RaftView::default()).map_err(|_| format!("{outcome:?}"))
+        Self::new(0, Arc::new(state), RaftView::default()).map_err(|_| match outcome {
+            MeshOutcome::Refused(refusal) => refusal.to_string(),
+            _ => "the genesis block founds no cluster".to_owned(),
+        })
     }
 
     /// Returns the version of this view.

@@ -2,10 +2,11 @@
 //!
 //! [`source`] checks source files, [`manifest`] checks manifests and dependencies, [`names`] checks crate names,
 //! [`cycles`] checks imports between modules, [`fields`] checks JSON field names, [`layers`] checks the use of the
-//! shared layers, and [`spawns`] checks clippy's configuration. Each violation is printed as
+//! shared layers, [`dumps`] checks messages, and [`spawns`] checks clippy's configuration. Each violation is printed as
 //! `file:line`, so that an editor can jump to it.
 
 mod cycles;
+mod dumps;
 mod fields;
 mod layers;
 mod manifest;
@@ -61,6 +62,7 @@ pub fn run(_args: Args) -> anyhow::Result<()> {
     violations.extend(cycles::check(&files));
     violations.extend(spawns::check(&files));
     violations.extend(layers::check(&files));
+    violations.extend(dumps::check(&files));
     violations.extend(fields::check(&files)?);
     violations.sort();
     for violation in &violations {

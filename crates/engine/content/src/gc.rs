@@ -181,7 +181,7 @@ pub(crate) fn remove(store: &Store, ids: &[Digest]) -> Result<(), ContentError> 
         .collect();
     let layers: Vec<Digest> = removed.iter().flat_map(|image| image.chain().cloned()).collect();
     for image in &removed {
-        tracing::info!(id = %image.id, names = ?image.names, "removed image");
+        tracing::info!(id = %image.id, names = %Vec::from_iter(image.names.iter().cloned()).join(","), "removed image");
     }
     store.remove_blobs(&blobs);
     match layers.is_empty() {

@@ -128,7 +128,10 @@ impl ClusterCa {
             match san {
                 SanType::DnsName(name) if wanted.add_dns(name.as_str()).is_ok() => {}
                 SanType::IpAddress(ip) => wanted.add_ip(*ip),
-                other => refused.push(format!("{other:?}")),
+                SanType::DnsName(name) | SanType::Rfc822Name(name) | SanType::URI(name) => {
+                    refused.push(format!("{:?}", name.as_str()))
+                }
+                _ => refused.push("a name of another type".to_owned()),
             }
         }
         let (names, rest) = wanted.split(&policy.names);

@@ -128,7 +128,11 @@ pub fn run(deps: KubeletDeps, stop: CancellationToken) -> BoxFuture<'static, ()>
             let (ending, mut changes) = (stop.child_token(), deps.host_changes.subscribe());
             match Box::pin(startup::start(&deps, &ending)).await {
                 Ok(running) => {
-                    tracing::info!(runtime = ?deps.runtime, "started the kubelet");
+                    let runtime = match &deps.runtime {
+                        Runtime::Cri(socket) => format!("cri:{}", socket.display()),
+                        _ => "embedded".to_owned(),
+                    };
+                    tracing::info!(%runtime, "started the kubelet");
                     tokio::select! {
                         () = Box::pin(node_status::report_status(&deps, &running)) => {}
                         () = tokens::renew_pod_tokens(&running.handle, deps.revocations.info.clone()) => {}

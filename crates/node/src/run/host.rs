@@ -177,7 +177,9 @@ impl HostMonitor {
         if now == before || is_offline(&now) && !is_offline(&before) {
             return false;
         }
-        tracing::info!(node = ?now.node_ips, mesh = ?now.own.mesh, "this member's addresses have changed");
+        let node = Vec::from_iter(now.node_ips.iter().map(ToString::to_string)).join(",");
+        let mesh = Vec::from_iter(now.own.mesh.iter().map(ToString::to_string)).join(",");
+        tracing::info!(%node, %mesh, "this member's addresses have changed");
         self.announcer
             .update(|announcement, extra| self.listeners.announce(&self.config, &now, announcement, extra));
         certificates.set_addresses(now.own.clone(), &self.listeners.api_url(&now.own));

@@ -31,9 +31,10 @@ pub(crate) async fn shut_down(agent: &Agent) {
     if timeout(UNMOUNT_MAX, unmounting).await.is_err() {
         tracing::warn!("timed out unmounting volumes before shutdown");
     }
-    let stopped = timeout(STOP_MAX, client.stop()).await;
-    if !matches!(stopped, Ok(Ok(()))) {
-        tracing::warn!(?stopped, "failed to stop the volume data path before shutdown");
+    match timeout(STOP_MAX, client.stop()).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => tracing::warn!(%error, "failed to stop the volume data path before shutdown"),
+        Err(_) => tracing::warn!("timed out stopping the volume data path before shutdown"),
     }
 }
 

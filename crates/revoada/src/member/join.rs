@@ -499,7 +499,7 @@ impl JoinService {
                     name = existing
                 }
                 Ok(MeshOutcome::Refused(refusal)) => return Err(refused(refusal.to_string())),
-                Ok(other) => return Err(refused(format!("{other:?}"))),
+                Ok(_) => return Err(refused("unexpected response to the admission".to_owned())),
                 Err(error) => {
                     return Err(pb::Failure {
                         message: error.to_string(),

@@ -259,7 +259,18 @@ async fn execute_step(
     step: Step,
 ) -> Result<(), String> {
     let id = transition.id;
-    tracing::info!(member = %transition.spec.member.short(), to = %transition.spec.to, phase = %transition.phase, ?step, "executing a role transition step");
+    let action = match &step {
+        Step::Wait => "wait".to_owned(),
+        Step::AddLearner(member) => format!("add the learner {}", member.short()),
+        Step::ChangeVoters { voters, .. } => {
+            let voters = Vec::from_iter(voters.iter().map(|voter| voter.short()));
+            format!("change the voters to {}", voters.join(", "))
+        }
+        Step::RemoveLearner(member) => format!("remove the learner {}", member.short()),
+        Step::Advance(phase) => format!("advance to {phase}"),
+        Step::Abort { reason, .. } => format!("abort: {reason}"),
+    };
+    tracing::info!(member = %transition.spec.member.short(), to = %transition.spec.to, phase = %transition.phase, step = action, "executing a role transition step");
     match step {
         Step::Wait => Ok(()),
         Step::AddLearner(member) => {

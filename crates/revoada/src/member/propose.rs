@@ -112,8 +112,8 @@ impl Shared {
                 .await?;
             match codec::decode::<Reply>("state machine response", &answer) {
                 Ok(Reply::Mesh(outcome)) => Ok(outcome),
-                Ok(other) => Err(ProposeError::Halted {
-                    reason: format!("unexpected response to a mesh command: {other:?}"),
+                Ok(_) => Err(ProposeError::Halted {
+                    reason: "unexpected response to a mesh command".to_owned(),
                 }),
                 Err(error) => Err(ProposeError::Halted {
                     reason: error.to_string(),
@@ -482,8 +482,8 @@ impl Shared {
             Ok(Reply::TooOld) => Err(ProposeError::Unknown {
                 waited_ms: deadline.as_millis() as u64,
             }),
-            Ok(other) => Err(ProposeError::Halted {
-                reason: format!("unexpected response from the state machine: {other:?}"),
+            Ok(_) => Err(ProposeError::Halted {
+                reason: "unexpected response from the state machine".to_owned(),
             }),
             Err(error) => Err(ProposeError::Halted {
                 reason: error.to_string(),

@@ -12,6 +12,7 @@ use openraft::{ChangeMembers, RaftState};
 use revoada_core::MemberId;
 use revoada_core::view::RaftView;
 
+use super::error_text::describe;
 use super::replica::Replica;
 use super::state_machine::raft_view;
 use super::types::{Payload, TypeConfig};
@@ -86,7 +87,7 @@ impl Replica {
             last_log_index: metrics.last_log_index,
             committed: metrics.local_committed.as_ref().map(|id| id.index),
             last_applied: metrics.last_applied.as_ref().map(|id| id.index),
-            failure: metrics.running_state.as_ref().err().map(ToString::to_string),
+            failure: metrics.running_state.as_ref().err().map(describe),
         }
     }
 
@@ -175,7 +176,7 @@ impl Replica {
             Ok(response) => Ok((response.log_id.index, response.data.0)),
             Err(error) => match error.forward_to_leader() {
                 Some(forward) => Err(WriteError::NotLeader(forward.leader_id)),
-                None => Err(WriteError::Failed(error.to_string())),
+                None => Err(WriteError::Failed(describe(&error))),
             },
         }
     }

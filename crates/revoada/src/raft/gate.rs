@@ -10,6 +10,8 @@ use futures_util::{FutureExt as _, Stream, StreamExt as _};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::error_text::describe;
+
 /// Maximum wait for calls to end. Only a call that its owner does not poll takes this long.
 const DRAIN_DEADLINE: Duration = Duration::from_millis(200);
 
@@ -54,7 +56,7 @@ impl Gate {
     ) -> impl Future<Output = Result<T, String>> + Send + 'a {
         self.run(call).map(|result| {
             let result = result.map_err(|closing| closing.to_string())?;
-            result.map_err(|error| error.to_string())
+            result.map_err(describe)
         })
     }
 

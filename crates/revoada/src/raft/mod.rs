@@ -6,6 +6,7 @@
 pub mod codec;
 pub mod control;
 pub(crate) mod erase;
+mod error_text;
 mod gate;
 mod heartbeat;
 pub mod inspect;

@@ -13,6 +13,7 @@ use revoada_core::MemberId;
 use revoada_log::{DamagedSnapshot, OpenError};
 use tokio_util::sync::CancellationToken;
 
+use super::error_text::describe;
 use super::gate::Gate;
 use super::log_store::LogStore;
 use super::network::Network;
@@ -76,7 +77,7 @@ impl ReplicaError {
     }
 
     pub(crate) fn fatal(error: impl std::fmt::Display) -> Self {
-        Self::Fatal(error.to_string())
+        Self::Fatal(describe(error))
     }
 
     /// Returns whether a full disk is the cause.
@@ -166,7 +167,7 @@ impl Replica {
 
     async fn stop_core(&self) -> Result<(), String> {
         self.gate().close().await;
-        self.raft.shutdown().await.map_err(|error| error.to_string())
+        self.raft.shutdown().await.map_err(describe)
     }
 
     /// Returns whether [`Replica::restart`] has begun.
@@ -207,11 +208,11 @@ impl Replica {
         };
         let config = config
             .validate()
-            .map_err(|error| ReplicaError::Fatal(error.to_string()))?;
+            .map_err(|error| ReplicaError::Fatal(describe(error)))?;
         let (lent, released) = machine.lend();
         let raft = Raft::new(me, Arc::new(config), network.clone(), store.clone(), lent)
             .await
-            .map_err(|error| ReplicaError::Fatal(error.to_string()))?;
+            .map_err(|error| ReplicaError::Fatal(describe(error)))?;
         #[cfg(feature = "mutations")]
         store.is_open.store(true, Ordering::Relaxed);
         let replica = Self {
@@ -311,10 +312,10 @@ impl Replica {
         let closed = crate::blocking::run(move || log.close()).await;
         match (stopped, closed) {
             (Ok(Ok(())), Ok(Ok(()))) => Ok(()),
-            (_, Ok(Err(error))) => Err(ReplicaError::Fatal(error.to_string())),
+            (_, Ok(Err(error))) => Err(ReplicaError::Fatal(describe(error))),
             (Err(_), _) => Err(ReplicaError::Fatal("shutdown timed out after 5 s".into())),
             (Ok(Err(error)), _) => Err(ReplicaError::Fatal(error)),
-            (_, Err(error)) => Err(ReplicaError::Fatal(error.to_string())),
+            (_, Err(error)) => Err(ReplicaError::Fatal(describe(error))),
         }
     }
 }

@@ -8,6 +8,7 @@ use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
 use revoada_core::MemberId;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::error_text::describe;
 use super::network::{self, EPOCH_KEY, RECOVERED_KEY};
 use super::replica::Replica;
 use super::snapshot_transfer::{self, SnapshotFetch, SnapshotOffer};
@@ -167,7 +168,7 @@ fn malformed(error: super::codec::CodecError) -> Status {
 }
 
 fn fatal(error: impl std::fmt::Display) -> Status {
-    Status::unavailable(format!("this replica stopped: {error}"))
+    Status::unavailable(format!("this replica stopped: {}", describe(error)))
 }
 
 type Envelopes = Pin<Box<dyn Stream<Item = Result<pb::Envelope, Status>> + Send>>;

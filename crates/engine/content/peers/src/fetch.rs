@@ -447,7 +447,7 @@ impl Fetch<'_> {
                     tracing::info!(
                         member = %source.short(),
                         %digest,
-                        error = ?ended.err(),
+                        error = ended.err().map(|error| error.to_string()),
                         "layer transfer from peer was interrupted; choosing a new source"
                     );
                     break;

@@ -137,7 +137,7 @@ impl Store {
         records.images.retain(|id, image| {
             let whole = is_whole(image);
             if !whole {
-                tracing::warn!(%id, names = ?image.names, "image has missing blobs; removing it from the store");
+                tracing::warn!(%id, names = %Vec::from_iter(image.names.iter().cloned()).join(","), "image has missing blobs; removing it from the store");
             }
             whole
         });

@@ -72,7 +72,11 @@ pub(super) async fn check(address: IpAddr, port: u16, service: &str, timeout: Du
                 "error: this server does not implement the grpc health protocol (grpc.health.v1.Health): {}",
                 status.message()
             )),
-            Err(status) => Outcome::Failure(format!("error: health rpc probe failed: {status}")),
+            Err(status) => Outcome::Failure(format!(
+                "error: health rpc probe failed: rpc error: code = {:?} desc = {}",
+                status.code(),
+                status.message()
+            )),
         }
     };
     let late = || {

@@ -551,7 +551,8 @@ impl Network {
         if inner.settings.borrow().as_ref() != Some(settings) {
             let (stored, dir) = (settings.clone(), inner.options.state_dir.clone());
             blocking(move || stored.store(&dir)).await?;
-            tracing::info!(ranges = ?settings.ranges, mtu = settings.mtu, "pod network is ready");
+            let ranges = Vec::from_iter(settings.ranges.iter().map(ToString::to_string)).join(",");
+            tracing::info!(%ranges, mtu = settings.mtu, "pod network is ready");
             inner.settings.send_replace(Some(settings.clone()));
         }
         if let Some(install) = inner.options.install.clone() {

@@ -256,7 +256,8 @@ async fn run(
         () = stop.cancelled() => {}
         _ = following => {}
         ended = server.block_until_done() => {
-            tracing::error!(?ended, "DNS server stopped unexpectedly");
+            let error = ended.as_ref().err().map(ToString::to_string);
+            tracing::error!(error, "DNS server stopped unexpectedly");
             // Fails this critical task, because the node would otherwise stay Ready without DNS.
             assert!(ended.is_ok() || stop.is_cancelled(), "a DNS socket failed");
         }

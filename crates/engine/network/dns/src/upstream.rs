@@ -211,7 +211,10 @@ pub(crate) async fn follow(upstream: &Upstream, fixed: Vec<SocketAddr>, resolv_c
                 file = %resolv_conf.display(),
                 "no upstream DNS server is configured; only cluster names will resolve"
             ),
-            false => tracing::info!(?servers, "forwarding external DNS queries to upstream servers"),
+            false => {
+                let servers = Vec::from_iter(servers.iter().map(ToString::to_string)).join(",");
+                tracing::info!(%servers, "forwarding external DNS queries to upstream servers");
+            }
         }
         upstream.set(&servers);
         current = Some(servers);

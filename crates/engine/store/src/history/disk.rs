@@ -10,7 +10,7 @@ use fjall::config::{BlockSizePolicy, FilterPolicy};
 use fjall::{CompressionType, Database, Keyspace, KeyspaceCreateOptions, PersistMode, Readable, Snapshot};
 
 use super::rows::{self, Change, IndexKind, META_FLOOR, META_MARKS, Reference};
-use super::{HistoryError, SnapshotHash};
+use super::{HistoryError, SnapshotHash, describe};
 use crate::model::{Event, PreviousVersion};
 
 /// Size of the block cache. It is small because history reads are rare and also hit the page cache.
@@ -60,7 +60,7 @@ impl HistoryDb {
         match Self::try_open(path) {
             Ok(disk) => Some(disk),
             Err(error) => {
-                tracing::error!(path = %path.display(), ?error, "failed to create the MVCC history; going on without history");
+                tracing::error!(path = %path.display(), %error, "failed to create the MVCC history; going on without history");
                 None
             }
         }
@@ -100,7 +100,7 @@ impl HistoryDb {
             }
             Ok(Ok(disk)) => Ok(disk),
             Ok(Err(fjall::Error::Locked)) => Err(OpenError::Locked),
-            Ok(Err(error)) => Err(OpenError::Broken(error.to_string())),
+            Ok(Err(error)) => Err(OpenError::Broken(describe(&error))),
             Err(_) => Err(OpenError::Broken("panic while opening the database".to_owned())),
         }
     }
@@ -284,9 +284,11 @@ impl HistoryDb {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 enum OpenError {
+    #[error("another process holds its lock")]
     Locked,
+    #[error("{0}")]
     Broken(String),
 }
 

@@ -69,9 +69,23 @@ impl HistoryError {
 impl From<fjall::Error> for HistoryError {
     fn from(error: fjall::Error) -> Self {
         Self::Broken {
-            reason: error.to_string(),
+            reason: describe(&error),
         }
     }
+}
+
+/// Returns the I/O error behind one of fjall's, or else the variant's name. fjall's own message is its `Debug` output.
+fn describe(error: &fjall::Error) -> String {
+    let mut last: &(dyn std::error::Error + 'static) = error;
+    while let Some(source) = last.source() {
+        last = source;
+    }
+    if last.is::<std::io::Error>() {
+        return last.to_string();
+    }
+    let dump = format!("{last:?}");
+    let name = dump.split(['(', ' ']).next().unwrap_or_default();
+    format!("database error {name}")
 }
 
 enum Job {

@@ -37,7 +37,8 @@ impl PodCollector {
     }
 
     async fn end(&self, pod: &Pod, cause: Option<Cause>) -> Result<(), ControlError> {
-        tracing::info!(pod = %Key::of(pod), ?cause, "force-deleting pod");
+        let name = cause.map(|cause| format!("{cause:?}"));
+        tracing::info!(pod = %Key::of(pod), cause = name, "force-deleting pod");
         if let Some(patch) = plan::failure(pod, cause, self.context.now_unix_ms()) {
             pods::patch_status(&self.objects, pod, &patch).await?;
         }

@@ -442,7 +442,8 @@ impl Embedded {
 }
 
 pub(super) fn unexpected(answer: &Response) -> RuntimeError {
-    RuntimeError::Failed(format!("unexpected response from the pod shim: {answer:?}"))
+    let json = serde_json::to_string(answer).unwrap_or_default();
+    RuntimeError::Failed(format!("unexpected response from the pod shim: {json}"))
 }
 
 /// Generates a random ID in the format of other runtimes.
@@ -572,7 +573,12 @@ fn port_mapping(mapping: &v1::PortMapping) -> Option<Result<PortMapping, Runtime
             host_ip: host_ip.filter(|ip| !ip.is_unspecified()),
         })
     };
-    Some(read().ok_or_else(|| RuntimeError::Invalid(format!("invalid port mapping {mapping:?}"))))
+    Some(read().ok_or_else(|| {
+        RuntimeError::Invalid(format!(
+            "invalid port mapping from host port {} at {:?} to container port {}",
+            mapping.host_port, mapping.host_ip, mapping.container_port
+        ))
+    }))
 }
 
 /// Creates the sandbox's directories, files, namespaces and `/dev/shm`.

@@ -7,6 +7,7 @@ mod guest;
 mod launcher;
 mod log;
 mod log_file;
+mod plain_text;
 mod pod;
 mod streams;
 mod task;

@@ -23,6 +23,7 @@ use tracing::span;
 
 use super::launcher::{HostHandles, Launcher};
 use super::log::now;
+use super::plain_text::plain;
 use super::unreadable_mounts;
 use crate::cgroup::limits;
 use crate::os;
@@ -337,7 +338,7 @@ impl ErrorLog {
         let length = (&self.read).read(&mut error_log).unwrap_or_default();
         let error_log = String::from_utf8_lossy(&error_log[..length]);
         if let Some(cause) = root_cause(&error_log) {
-            return Failure::other(cause);
+            return Failure::other(plain(&cause));
         }
         let mut message = error.to_string();
         let mut source = error.source();
@@ -348,7 +349,7 @@ impl ErrorLog {
             }
             source = cause.source();
         }
-        Failure::other(message)
+        Failure::other(plain(&message))
     }
 }
 

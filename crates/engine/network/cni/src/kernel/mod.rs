@@ -59,6 +59,7 @@ impl<T> Context<T> for Result<T, rtnetlink::Error> {
 fn to_io(error: rtnetlink::Error) -> io::Error {
     match error {
         rtnetlink::Error::NetlinkError(message) => message.to_io(),
+        rtnetlink::Error::UnexpectedMessage(_) => io::Error::other("unexpected netlink message"),
         other => io::Error::other(other.to_string()),
     }
 }

@@ -179,7 +179,8 @@ impl AdminService {
                 patch["metadata"] = json!({"resourceVersion": volume.metadata.resource_version});
             }
             changed.push(call(self.volume_api().patch(volume.name(), Patch::Merge(&patch))).await?);
-            tracing::info!(volume = volume.name(), caller = %engenho_admin::caller(), ?request, "recorded a request for a volume");
+            let request = json!(request);
+            tracing::info!(volume = volume.name(), caller = %engenho_admin::caller(), %request, "recorded a request for a volume");
         }
         Ok(self.rows(&changed))
     }

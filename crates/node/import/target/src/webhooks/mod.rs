@@ -204,7 +204,7 @@ impl Startup {
             Transaction::new(server, &state, Some(self.term))
                 .commit_with(&state)
                 .await?;
-            tracing::info!(remaining = ?state.progress.webhooks, "ended the waiver of imported admission webhooks");
+            tracing::info!(remaining = %state.progress.webhooks.join(","), "ended the waiver of imported admission webhooks");
         }
         Ok(match state.progress.phase {
             Phase::Starting => Requeue::After(Duration::from_millis(next_ms.saturating_sub(elapsed_ms))),
