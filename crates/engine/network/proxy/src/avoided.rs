@@ -15,11 +15,14 @@ pub struct Avoided {
 }
 
 impl Avoided {
+    /// The [rank](Self::rank) of an unreachable address.
+    pub(crate) const RANK_UNREACHABLE: u8 = 2;
+
     /// Returns 0 for an address that is not avoided, 1 for a degraded one and 2 for an unreachable one.
     pub fn rank(&self, address: IpAddr) -> u8 {
         let has = |ranges: &[IpNet]| ranges.iter().any(|range| range.contains(&address));
         if has(&self.unreachable) {
-            2
+            Self::RANK_UNREACHABLE
         } else {
             u8::from(has(&self.degraded))
         }

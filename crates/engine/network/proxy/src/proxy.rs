@@ -24,7 +24,7 @@ use crate::stats::SharedStats;
 use crate::syncer::TableSyncer;
 use crate::ticker::QUEUE_CAPACITY;
 use crate::watch::Source;
-use crate::{ProxyError, ProxyStats};
+use crate::{Avoided, ProxyError, ProxyStats};
 
 /// Label selector that excludes the EndpointSlices of headless Services and of Services handled by another proxy.
 const SLICES: &str = "!service.kubernetes.io/headless,!service.kubernetes.io/service-proxy-name";
@@ -54,6 +54,8 @@ pub struct ProxySetup {
     pub without_policies: bool,
     /// Ports that Services must not take.
     pub reserved: watch::Receiver<Arc<Reserved>>,
+    /// Endpoints that get traffic only while a Service port has no better one.
+    pub avoided: watch::Receiver<Arc<Avoided>>,
     /// Client that writes Warning Events. Without it, warnings are only logged.
     pub events: Option<Client>,
     /// Stops all tasks. The rules stay in the kernel.
@@ -73,6 +75,7 @@ impl ProxySetup {
             without_services: false,
             without_policies: false,
             reserved: watch::channel(Arc::default()).1,
+            avoided: watch::channel(Arc::default()).1,
             events: None,
             stop,
         }
@@ -171,7 +174,7 @@ impl Proxy {
         ] {
             informer.spawn_tracked(&self.tasks);
         }
-        let mut reserved = options.reserved;
+        let (mut reserved, mut avoided) = (options.reserved, options.avoided);
         let ports = HealthPorts::new(options.node_ports.clone(), options.node_addresses.clone());
         let layout = Layout {
             pods: options.pod_cidrs,
@@ -181,6 +184,7 @@ impl Proxy {
             addresses: options.node_addresses,
             served: options.local_addresses,
             zone: None,
+            avoided: avoided.borrow_and_update().clone(),
         };
         let mut cache = Services::new(layout, local_node);
         cache.apply(services::Change::Reserved(reserved.borrow_and_update().clone()));
@@ -189,6 +193,7 @@ impl Proxy {
             loop {
                 let change = tokio::select! {
                     Ok(()) = reserved.changed() => services::Change::Reserved(reserved.borrow_and_update().clone()),
+                    Ok(()) = avoided.changed() => services::Change::Avoided(avoided.borrow_and_update().clone()),
                     Ok(()) = local_api.changed() => services::Change::LocalApi(*local_api.borrow_and_update()),
                     else => return,
                 };

@@ -3,12 +3,15 @@
 //! As in kube-proxy, ready endpoints are used. They are narrowed to those hinted for this node, or else its zone, if
 //! every ready endpoint has such a hint and at least one matches. If none is ready, serving terminating endpoints are
 //! used (KEP-1669).
+//!
+//! Before that, `Cluster` traffic leaves out the [`Avoided`] endpoints, unless there are no better ones.
 
 use std::net::IpAddr;
 
 use foundation::ordered::Order;
 
 use super::info::EndpointInfo;
+use crate::Avoided;
 
 /// An endpoint's IP and port.
 pub type Target = (IpAddr, u16);
@@ -22,6 +25,8 @@ pub struct SelectedEndpoints {
     pub local: Vec<Target>,
     /// True if the cluster has any usable endpoint, even if the traffic policy excludes it here.
     pub any: bool,
+    /// The avoided endpoints that are not in `cluster`.
+    pub avoided: Vec<Target>,
 }
 
 /// An endpoint with its port.
@@ -36,25 +41,30 @@ enum Topology {
 }
 
 /// Selects the endpoints for a node in `zone`.
-pub fn choose(candidates: &[Candidate<'_>], zone: Option<&str>) -> SelectedEndpoints {
-    let ready = || candidates.iter().filter(|(endpoint, _)| endpoint.ready);
-    let ending = || {
-        candidates
-            .iter()
-            .filter(|(endpoint, _)| !endpoint.ready && endpoint.serving && endpoint.terminating)
+pub fn choose(candidates: &[Candidate<'_>], zone: Option<&str>, avoided: &Avoided) -> SelectedEndpoints {
+    let is_ending = |endpoint: &EndpointInfo| !endpoint.ready && endpoint.serving && endpoint.terminating;
+    let usable = || candidates.iter().filter(|(it, _)| it.ready || is_ending(it));
+    // A terminating endpoint is better than an unreachable one, but not than a degraded one.
+    let order = |(endpoint, _): &Candidate<'_>| {
+        let rank = avoided.rank(endpoint.address);
+        (rank == Avoided::RANK_UNREACHABLE, !endpoint.ready, rank)
     };
-    let topology = topology(candidates, zone);
-    let near = |(endpoint, _): &&Candidate<'_>| match topology {
+    let best_order = usable().map(order).min();
+    let (best, others): (Vec<Candidate<'_>>, Vec<_>) = usable().partition(|it| Some(order(it)) == best_order);
+    let topology = topology(&best, zone);
+    let cluster = targets(best.iter().filter(|(endpoint, _)| match topology {
         Topology::None => true,
         Topology::Zone => in_zone(endpoint, zone),
         Topology::Node => endpoint.hinted == Some(true),
-    };
-    let local = |(endpoint, _): &&Candidate<'_>| endpoint.local;
-    let cluster = or(targets(ready().filter(near)), || targets(ending()));
+    }));
+    let mut left_out = targets(others.iter().filter(|(it, _)| avoided.rank(it.address) > 0));
+    left_out.retain(|target| cluster.binary_search(target).is_err());
+    let local = |ready| targets(usable().filter(|(it, _)| it.local && it.ready == ready));
     SelectedEndpoints {
         any: !cluster.is_empty(),
         cluster,
-        local: or(targets(ready().filter(local)), || targets(ending().filter(local))),
+        local: or(local(true), || local(false)),
+        avoided: left_out,
     }
 }
 

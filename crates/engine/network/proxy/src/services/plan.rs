@@ -14,7 +14,7 @@ use super::info::{ServiceInfo, ServicePort, SliceInfo};
 use super::layout::{Layout, guard, verdict_element};
 use super::picker::{EndpointPicker, FrontendKind, Scope};
 use crate::desired::NftObject;
-use crate::ranges;
+use crate::{Avoided, ranges};
 
 /// The properties of the local node that Service rules depend on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -25,6 +25,8 @@ pub struct LocalNode {
     pub served: Vec<IpAddr>,
     /// `topology.kubernetes.io/zone`
     pub zone: Option<String>,
+    /// The endpoints that the node avoids.
+    pub avoided: Arc<Avoided>,
 }
 
 /// The inputs for one Service's rules: the Service, its EndpointSlices, the table layout and the local node.
@@ -222,7 +224,7 @@ impl<'a, 'b> PortPlan<'a, 'b> {
             version,
             address,
             port,
-            chosen: choose(candidates, plan.local_node.zone.as_deref()),
+            chosen: choose(candidates, plan.local_node.zone.as_deref(), &plan.local_node.avoided),
             comment: if port.name.is_empty() {
                 service.to_string()
             } else {
@@ -269,13 +271,19 @@ impl<'a, 'b> PortPlan<'a, 'b> {
         if self.port.protocol == Protocol::Udp {
             let addresses = external.into_iter().chain(has_inner.then_some(self.address));
             let addresses = addresses.map(|address| Frontend::Address((address, self.port.port).into()));
-            let serving = candidates.iter().filter(|(endpoint, _)| endpoint.serving);
+            let serving = candidates.iter().filter(|it| it.0.serving && !self.is_cut_off(it));
             let serving = serving.map(|(endpoint, port)| SocketAddr::new(endpoint.address, *port));
             planned.udp_ports.push(UdpPort {
                 frontends: Vec::from_iter(addresses.chain(node_port.map(|port| Frontend::Port(self.version, port)))),
                 serving: Arc::new(serving.collect()),
             });
         }
+    }
+
+    /// Returns whether an endpoint was left out as unreachable. One that is only degraded keeps its flows.
+    fn is_cut_off(&self, (endpoint, port): &Candidate<'_>) -> bool {
+        self.chosen.avoided.binary_search(&(endpoint.address, *port)).is_ok()
+            && self.plan.local_node.avoided.rank(endpoint.address) == Avoided::RANK_UNREACHABLE
     }
 
     /// Returns whether the port may be opened on an address. Records the reason if not.
@@ -290,7 +298,8 @@ impl<'a, 'b> PortPlan<'a, 'b> {
             Some(holder) => holder,
         };
         // A host-network endpoint that listens there gets the traffic anyway, but without a check of its source.
-        let is_endpoint = self.chosen.cluster.binary_search(&(address, port)).is_ok();
+        let is_in = |targets: &[Target]| targets.binary_search(&(address, port)).is_ok();
+        let is_endpoint = is_in(&self.chosen.cluster) || is_in(&self.chosen.avoided);
         if !(is_endpoint && holder == Holder::Host && service.guarded_ips.is_empty()) {
             planned.skipped.get_or_insert_with(|| (frontend.to_string(), holder));
         }

@@ -69,6 +69,9 @@ impl Worker {
             if let Err(error) = self.delete_early_connections() {
                 tracing::warn!(%error, "failed to delete conntrack entries of connections to new Services");
             }
+            if let Err(error) = self.delete_avoided_connections() {
+                tracing::warn!(%error, "failed to delete conntrack entries of connections to avoided endpoints");
+            }
             match self.delete_stale_flows() {
                 Ok(0) => {}
                 Ok(count) => self.stats.change(|stats| stats.forgotten_flows += count),
@@ -105,6 +108,25 @@ impl Worker {
             }
         }
         syncer.grown.clear();
+        Ok(())
+    }
+
+    /// Deletes the conntrack entries of unanswered connections to avoided endpoints, so that a retransmitted SYN picks
+    /// another endpoint.
+    fn delete_avoided_connections(&mut self) -> Result<(), Error> {
+        let Some(avoided) = self.services.take_avoided() else {
+            return Ok(());
+        };
+        for version in Version::ALL {
+            for protocol in [Protocol::Tcp, Protocol::Sctp] {
+                let mut flows = self.syncer.netlink.unreplied_flows(version, protocol)?;
+                flows.retain(|flow| {
+                    let endpoint = flow.reply.source;
+                    endpoint != flow.original.destination && avoided.rank(endpoint.ip()) > 0
+                });
+                self.syncer.netlink.delete_flows(&flows)?;
+            }
+        }
         Ok(())
     }
 

@@ -13,6 +13,7 @@ use super::conntrack::{self, Frontend, Frontends, UdpPort};
 use super::info::{EndpointInfo, NodeInfo, ServiceInfo, SliceInfo};
 use super::layout::Layout;
 use super::plan::{LocalNode, Plan, Planned};
+use crate::Avoided;
 use crate::desired::{DesiredState, Owner};
 use crate::events::Warning;
 use crate::policies::info::namespace_of;
@@ -28,6 +29,7 @@ pub enum Change {
     Slice(Update<SliceInfo>),
     Node(Update<NodeInfo>),
     Reserved(Arc<Reserved>),
+    Avoided(Arc<Avoided>),
     /// See [`crate::Proxy::set_local_api`].
     LocalApi(Option<SocketAddr>),
 }
@@ -66,6 +68,8 @@ pub struct Services {
     udp_ports: BTreeMap<Owner, Vec<UdpPort>>,
     /// UDP frontends whose endpoints have changed.
     moved: BTreeSet<Frontend>,
+    /// True if an endpoint's rank has changed since [`Services::take_avoided`].
+    is_reranked: bool,
     health: BTreeMap<Owner, Health>,
 }
 
@@ -89,6 +93,7 @@ impl Services {
             warnings: Vec::new(),
             udp_ports: BTreeMap::new(),
             moved: BTreeSet::new(),
+            is_reranked: false,
             health: BTreeMap::new(),
         }
     }
@@ -123,11 +128,28 @@ impl Services {
                 self.update_local_node();
             }
             Change::Reserved(reserved) => self.update_reserved(reserved),
+            Change::Avoided(avoided) => self.update_avoided(avoided),
             Change::LocalApi(address) => {
                 self.local_api = address.map(api_slice);
                 changed.insert(API.into());
             }
         }
+    }
+
+    fn update_avoided(&mut self, now: Arc<Avoided>) {
+        let before = std::mem::replace(&mut self.local_node.avoided, now.clone());
+        let differs = |endpoint: &EndpointInfo| before.rank(endpoint.address) != now.rank(endpoint.address);
+        for slice in self.slices.values().chain(&self.local_api) {
+            if slice.endpoints.iter().any(differs) {
+                self.changed.insert(slice.service.clone());
+                self.is_reranked = true;
+            }
+        }
+    }
+
+    /// Returns the avoided endpoints, if an endpoint's rank has changed since the last call.
+    pub fn take_avoided(&mut self) -> Option<Arc<Avoided>> {
+        take(&mut self.is_reranked).then(|| self.local_node.avoided.clone())
     }
 
     fn update_reserved(&mut self, now: Arc<Reserved>) {

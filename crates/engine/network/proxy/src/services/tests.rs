@@ -13,10 +13,10 @@ use super::info::{NodeInfo, ServiceInfo, SliceInfo};
 use super::layout::Layout;
 use super::plan::LocalNode;
 use super::state::{Change, Services};
-use crate::NodePorts;
 use crate::desired::DesiredState;
 use crate::model::{Lost, Model, Packet};
 use crate::watch::{CompactObject, Update};
+use crate::{Avoided, NodePorts};
 
 const NODE: &str = "192.0.2.1";
 const POD: &str = "10.1.0.9";
@@ -116,6 +116,16 @@ impl Fixture {
     fn sync(&mut self) {
         self.services.claim(&mut self.desired);
         self.model.sync(&mut self.desired);
+    }
+
+    fn avoid(&mut self, unreachable: &[&str], degraded: &[&str]) {
+        let ranges = |addresses: &[&str]| addresses.iter().map(|it| format!("{it}/32").parse().unwrap()).collect();
+        let avoided = Avoided {
+            unreachable: ranges(unreachable),
+            degraded: ranges(degraded),
+        };
+        self.services.apply(Change::Avoided(avoided.into()));
+        self.sync();
     }
 
     fn own(&self) -> Vec<IpAddr> {
@@ -238,6 +248,55 @@ fn source_ranges_restrict_only_load_balancer_ips() {
     fixture.put(&[ingress(json!({"ipMode": "Proxy"}))]);
     assert_eq!(fixture.ask("198.51.100.200", "203.0.113.2:80"), "203.0.113.2:80");
     assert_eq!(fixture.ask(OUTSIDE, "203.0.113.1:80"), "10.1.0.1:8080*");
+}
+
+#[test]
+fn only_the_best_rank_of_endpoints_is_used_and_the_last_is_kept() {
+    let [a, b, c] = ["10.1.0.2", "10.1.0.4", "10.1.0.6"];
+    let ending = json!({"conditions": {"ready": false, "serving": true, "terminating": true}});
+    let hint = |zone: &str| json!({"hints": {"forZones": [{"name": zone}]}});
+    let endpoints = [(a, hint("a")), (b, hint("b")), (c, ending)];
+    let mut fixture = Fixture::new(&[web(json!({})), slice("web", &endpoints)]);
+    for (unreachable, degraded, expected) in [
+        (&[a][..], &[][..], b),
+        (&[], &[a], b),
+        (&[a], &[b], b),
+        (&[], &[a, b], a),
+        (&[a, b], &[], c),
+        (&[a, b, c], &[], a),
+        (&[], &[], a),
+    ] {
+        fixture.avoid(unreachable, degraded);
+        assert_eq!(fixture.ask(POD, "10.96.0.1:80"), format!("{expected}:8080"));
+        assert!(fixture.services.take_avoided().is_some());
+    }
+    fixture.avoid(&["10.1.9.9"], &[]);
+    assert!(fixture.services.take_avoided().is_none());
+}
+
+#[test]
+fn local_policy_keeps_a_degraded_local_endpoint() {
+    let spec = json!({"type": "NodePort", "externalTrafficPolicy": "Local"});
+    let mut fixture = Fixture::new(&[web(spec), slice("web", &ready(&["10.1.0.1", "10.1.0.2"]))]);
+    fixture.avoid(&[], &["10.1.0.1"]);
+    assert_eq!(fixture.ask(OUTSIDE, "192.0.2.1:30080"), "10.1.0.1:8080");
+    assert_eq!(fixture.ask(POD, "10.96.0.1:80"), "10.1.0.2:8080");
+}
+
+#[test]
+fn udp_flows_leave_only_an_unreachable_endpoint_that_is_not_the_last() {
+    let [a, b] = ["10.1.0.2", "10.1.0.4"];
+    let spec = json!({"clusterIPs": ["10.96.0.1"], "ports": [{"name": "dns", "port": 53, "protocol": "UDP"}]});
+    let mut fixture = Fixture::new(&[service("dns", spec), slice("dns", &ready(&[a, b]))]);
+    fixture.services.take_moved();
+    let mut serving = |unreachable: &[&str], degraded: &[&str]| {
+        fixture.avoid(unreachable, degraded);
+        let moved = fixture.services.take_moved().into_values().flatten();
+        Vec::from_iter(moved.flat_map(|serving| Vec::from_iter(serving.iter().map(|it| it.ip().to_string()))))
+    };
+    assert_eq!(serving(&[], &[a]), [""; 0]);
+    assert_eq!(serving(&[a], &[]), [b]);
+    assert_eq!(serving(&[a, b], &[]), [a, b]);
 }
 
 #[test]
