@@ -74,6 +74,7 @@ pub use lan::Lan;
 pub use managers::interfering_managers;
 pub use network::{Network, Status};
 pub use options::{CNI_CHAINED, CniInstall, Encryption, ExternalCni, Options, VxlanOptions};
+pub use overlay::{PodRoute, PodRoutes, Transport};
 pub use plugin::{called_as_plugin, cni_main};
 pub use reset::reset;
 pub use wireguard::{

@@ -24,7 +24,7 @@ use crate::kernel::{InterfaceAddress, Kernel, Link, NetlinkMonitor, sysctl};
 use crate::masquerade::Bridge;
 use crate::names;
 use crate::options::{CNI_CHAINED, Options};
-use crate::overlay::{self, NodeCache, NodeInfo, Plan};
+use crate::overlay::{self, NodeCache, NodeInfo, Plan, PodRoutes};
 use crate::pods::Pods;
 use crate::settings::Settings;
 use crate::wireguard::{self, Keyring, MeshTunnel, WireGuard};
@@ -68,6 +68,7 @@ struct Inner {
     keyring: watch::Sender<Option<Keyring>>,
     /// Tunnels from [`Network::set_mesh_tunnels`].
     tunnels: watch::Sender<BTreeMap<String, MeshTunnel>>,
+    routes: watch::Sender<Option<Arc<PodRoutes>>>,
     wireguard: Option<tokio::sync::Mutex<WireGuard>>,
     pods: Pods,
     /// Plugins that replace the built-in network.
@@ -138,6 +139,7 @@ impl Network {
         let inner = Inner {
             keyring: watch::Sender::default(),
             tunnels: watch::Sender::default(),
+            routes: watch::Sender::default(),
             wireguard,
             pods,
             before,
@@ -163,6 +165,11 @@ impl Network {
     /// Subscribes to the network's status.
     pub fn status(&self) -> watch::Receiver<Status> {
         self.inner.status.subscribe()
+    }
+
+    /// Subscribes to the routes to other nodes' pods. They are `None` before the first sync, and with external plugins.
+    pub fn routes(&self) -> watch::Receiver<Option<Arc<PodRoutes>>> {
+        self.inner.routes.subscribe()
     }
 
     /// Attaches a pod to the network. Rolls back on failure.
@@ -486,6 +493,7 @@ impl Network {
         let tunnel = tunnel.map(|tunnel| tunnel.interface.as_str());
         problems.extend(self.guard_overlay(&plan, nodes).await);
         let routed = overlay::apply(&kernel, &plan, tunnel, encrypted).await;
+        inner.routes.send_replace(Some(Arc::new(PodRoutes::of(&plan, nodes))));
         problems.extend(self.route_loopback(&kernel).await?);
         routed?;
         problems.extend(managers::interfering_managers(&inner.options).await);

@@ -4,6 +4,7 @@ pub(crate) mod guard;
 mod node_source;
 mod nodes;
 mod plan;
+mod routes;
 
 use std::collections::BTreeMap;
 
@@ -12,6 +13,7 @@ use ipnet::IpNet;
 pub(crate) use self::nodes::NodeCache;
 use self::plan::changes;
 pub(crate) use self::plan::{NodeInfo, Plan, VxlanPlan, WireGuardPlan, listed, plan};
+pub use self::routes::{PodRoute, PodRoutes, Transport};
 use crate::error::Error;
 use crate::kernel::{InterfaceAddress, Kernel, NextHop};
 use crate::options;
