@@ -8,6 +8,7 @@ use engenho_client::WatchGroup;
 use engenho_engine::cri::Runtime as PodRuntime;
 use engenho_engine::dns::Counters;
 use engenho_engine::kubelet::{KubeletHandle, Server};
+use engenho_engine::network::PodRoutes;
 use engenho_engine::proxy::{Avoided, Proxy, Reserved};
 use engenho_volume_agent::Agent;
 use ipnet::IpNet;
@@ -50,6 +51,7 @@ pub struct KubeletSlot {
     is_separated: Mutex<Option<bool>>,
     watches: WatchGroup,
     avoided: watch::Sender<Arc<Avoided>>,
+    routes: Mutex<Arc<PodRoutes>>,
 }
 
 impl KubeletSlot {
@@ -70,6 +72,21 @@ impl KubeletSlot {
     /// Subscribes to the addresses that this node's Service rules and gateway avoid.
     pub fn avoided(&self) -> watch::Receiver<Arc<Avoided>> {
         self.avoided.subscribe()
+    }
+
+    pub(super) fn set_avoided(&self, avoided: Avoided) {
+        if **self.avoided.borrow() != avoided {
+            self.avoided.send_replace(Arc::new(avoided));
+        }
+    }
+
+    /// Returns the pod network's last known routes. They stay in the kernel while the kubelet restarts.
+    pub(super) fn routes(&self) -> Arc<PodRoutes> {
+        Arc::clone(&self.routes.lock())
+    }
+
+    pub(super) fn set_routes(&self, routes: Arc<PodRoutes>) {
+        *self.routes.lock() = routes;
     }
 
     /// Returns the volume agent, while it is running.

@@ -168,6 +168,9 @@ fn follow_cluster(deps: &KubeletDeps, network: &Network, reader: &Client, stop: 
     };
     spawn_follower("overlay follower", deps, network, stop, follow_nodes);
     spawn_follower("overlay member addresses", deps, network, stop, network::follow_members);
+    let slot = Arc::clone(&deps.slot);
+    let follow_routes = move |_, network| crate::paths::follow_routes(network, Arc::clone(&slot));
+    spawn_follower("pod route follower", deps, network, stop, follow_routes);
     if deps.network.is_encrypted {
         spawn_follower("WireGuard key follower", deps, network, stop, encryption::follow_keys);
     }
@@ -216,6 +219,7 @@ fn start_proxy(
     setup.without_services = deps.network.without_proxy;
     setup.without_policies = deps.network.without_policies;
     setup.reserved = deps.slot.reserved();
+    setup.avoided = deps.slot.avoided();
     setup.events = Some(client);
     Proxy::start(setup).context("failed to start the Service proxy")
 }

@@ -47,6 +47,7 @@ pub(super) async fn serve(
     // An early return stops every component that has started.
     let _guard = cx.ending.clone().drop_guard();
     Pods::reserve_ports(cx, &sockets.mesh);
+    Pods::probe_paths(cx);
     let pods = Pods::start(cx, sockets.images, sockets.image_threads);
     let helm = crate::cli::component_flags::helm_options(&source.effective);
     let (control_plane, reloadable) = ControlPlane::start(cx, sockets.api.local_addr()?.port(), &pods, calls, helm)?;

@@ -58,6 +58,12 @@ impl Pods {
         cx.supervise("reserved ports", engenho_pods::reserve_ports(deps));
     }
 
+    /// Starts measuring the network paths to the other members. A member without pods does so too.
+    pub fn probe_paths(cx: &Context<'_>) {
+        let probing = engenho_pods::probe_paths(cx.member.clone(), Arc::clone(&cx.kubelet));
+        cx.supervise("path probe log", probing);
+    }
+
     /// Starts the kubelet with its runtime and pod network, unless this member has no container runtime.
     pub fn start_kubelet(&self, cx: &Context<'_>, credentials: &Credentials, endpoint: &Endpoint) {
         self.images.read_workloads_from(&endpoint.router);
