@@ -69,6 +69,7 @@ pub use doctor::{MissingPrerequisite, missing};
 pub use engenho_nft::Protocol;
 pub use error::Error;
 pub use firewall::{Firewalls, foreign_firewalls, inspect_firewalls, iptables_input};
+pub use ipam::AddressClaims;
 pub use kernel::scratch;
 pub use lan::Lan;
 pub use managers::interfering_managers;

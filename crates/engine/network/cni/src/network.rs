@@ -20,6 +20,7 @@ use crate::blocking::blocking;
 use crate::error::Error;
 use crate::external::ExternalPlugins;
 use crate::files;
+use crate::ipam::{self, AddressClaims};
 use crate::kernel::{InterfaceAddress, Kernel, Link, NetlinkMonitor, sysctl};
 use crate::masquerade::Bridge;
 use crate::names;
@@ -195,6 +196,24 @@ impl Network {
                 addresses: given.addresses.into_iter().map(|(address, _)| address).collect(),
             })
         })
+    }
+
+    /// Returns whether the built-in IPAM has no state of this boot. Until [`Network::set_claims`], it would give out IPs
+    /// that other pods had before.
+    pub fn needs_claims(&self) -> bool {
+        self.inner.plugins.is_none() && !ipam::Store::new(&self.inner.options.state_dir).exists()
+    }
+
+    /// Replaces the claims that the built-in IPAM respects, also as a CNI plugin.
+    ///
+    /// # Errors
+    /// The lease file cannot be written.
+    pub async fn set_claims(&self, claims: AddressClaims) -> Result<(), Error> {
+        if self.inner.plugins.is_some() {
+            return Ok(());
+        }
+        let leases = ipam::Store::new(&self.inner.options.state_dir);
+        blocking(move || leases.set_claims(claims)).await
     }
 
     /// Detaches a sandbox from the network. Succeeds if it is not attached, or only partly. `netns` is used only by

@@ -1,7 +1,7 @@
 //! Host-local IPAM: pod IP leases in a file that the daemon and the CNI plugin share.
 //!
 //! The file name contains the kernel's `boot_id`. No pod survives a reboot, so earlier leases are ignored, and a file
-//! that was half written at a power loss is never read.
+//! that was half written at a power loss is never read. Pods get their earlier IPs back through [`AddressClaims`].
 
 mod plan;
 
@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use foundation::file::is_temporary;
 use ipnet::IpNet;
 
+pub use self::plan::AddressClaims;
 pub(crate) use self::plan::{Lease, LeaseRequest, Leases, gateway};
 use crate::error::Error;
 use crate::files::{self, Lock};
@@ -57,6 +58,19 @@ impl Store {
             Err(Error::Exhausted { .. }) if !self.release_gone()?.is_empty() => self.update(change),
             taken => taken,
         }
+    }
+
+    /// Returns whether leases or claims have been stored since the boot.
+    pub fn exists(&self) -> bool {
+        self.path().is_ok_and(|path| path.exists())
+    }
+
+    /// Replaces the claims.
+    pub fn set_claims(&self, claims: AddressClaims) -> Result<(), Error> {
+        self.update(|leases| {
+            leases.claims = claims;
+            Ok(())
+        })
     }
 
     /// Releases the IPs of the attachment `key`.
@@ -153,6 +167,7 @@ mod tests {
             interface: "eth0",
             netns: Path::new(netns),
             ports: false,
+            uid: key,
         };
         store.take(key, &[range], holder).map(|lease| lease.addresses[0])
     }

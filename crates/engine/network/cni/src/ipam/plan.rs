@@ -1,4 +1,4 @@
-//! Round-robin allocation of pod IPs from the node's pod CIDRs. Pure.
+//! Allocation of pod IPs from the node's pod CIDRs: a pod's earlier IPs, or else round-robin. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 
 /// Offset of the first allocatable IP. Offset 0 is the network address and offset 1 the gateway.
 const FIRST: u128 = 2;
+
+/// IPs that only one pod may get, each with that pod's UID. No pod may get an IP without one.
+pub type AddressClaims = BTreeMap<IpAddr, Option<String>>;
 
 /// The IPs allocated to one attachment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +39,8 @@ pub(crate) struct LeaseRequest<'a> {
     pub netns: &'a Path,
     /// True if the pod will have host ports.
     pub ports: bool,
+    /// The pod's UID, or an empty string.
+    pub uid: &'a str,
 }
 
 /// All leases of a node.
@@ -46,6 +51,9 @@ pub(crate) struct Leases {
     /// The most recently allocated IP of each range. Allocation continues after it, so a released IP stays unused for
     /// as long as possible: peers may still have it cached.
     pub last: BTreeMap<IpNet, IpAddr>,
+    /// The IPs that endpoints and NetworkPolicies may refer to.
+    #[serde(default)]
+    pub claims: AddressClaims,
 }
 
 /// A range has no free IP, or is too small to have any.
@@ -59,27 +67,38 @@ pub(crate) struct RangeExhausted {
 
 impl Leases {
     /// Allocates one IP from each range to the attachment `key`, which keeps the IPs that it already holds.
+    /// Otherwise it gets those that its pod claims, if they are free, and never one that has another claim.
     pub fn take(&mut self, key: &str, ranges: &[IpNet], holder: LeaseRequest<'_>) -> Result<Lease, RangeExhausted> {
         let before = self.held.remove(key);
-        let taken: BTreeSet<IpAddr> = self
+        let mut taken: BTreeSet<IpAddr> = self
             .held
             .values()
             .flat_map(|lease| lease.addresses.iter().copied())
             .collect();
+        let is_own = |(address, uid): &(&IpAddr, &Option<String>)| {
+            uid.as_deref() == Some(holder.uid) && !taken.contains(*address)
+        };
+        let own = Vec::from_iter(self.claims.iter().filter(is_own).map(|(address, _)| *address));
+        taken.extend(self.claims.keys());
         let mut addresses = Vec::with_capacity(ranges.len());
         for range in ranges {
             let kept = before
                 .iter()
                 .flat_map(|lease| &lease.addresses)
-                .find(|address| range.contains(*address));
+                .chain(&own)
+                .find(|address| is_allocatable(*range, **address));
+            // After a reboot, the highest claim stands in for the last allocation.
+            let highest = || self.claims.keys().rfind(|address| range.contains(*address));
             let address = match kept {
                 Some(address) => *address,
-                None => next(*range, self.last.get(range).copied(), &taken)?,
+                None => next(*range, self.last.get(range).or_else(highest).copied(), &taken)?,
             };
             addresses.push(address);
         }
         for (range, address) in ranges.iter().zip(&addresses) {
-            self.last.insert(*range, *address);
+            if !own.contains(address) {
+                self.last.insert(*range, *address);
+            }
         }
         self.last.retain(|range, _| ranges.contains(range));
         let lease = Lease {
@@ -97,6 +116,11 @@ impl Leases {
     pub fn release(&mut self, key: &str) -> Option<Lease> {
         self.held.remove(key)
     }
+}
+
+fn is_allocatable(range: IpNet, address: IpAddr) -> bool {
+    let (base, end) = usable(range);
+    range.contains(&address) && (FIRST..=end).contains(&(number(address) - base))
 }
 
 /// Returns the first free IP after `last`, wrapping around.

@@ -16,6 +16,7 @@ fn take(leases: &mut Leases, key: &str, ranges: &[IpNet]) -> Result<Vec<IpAddr>,
         interface: "eth0",
         netns: Path::new("/proc/1/ns/net"),
         ports: false,
+        uid: key,
     };
     leases.take(key, ranges, holder).map(|lease| lease.addresses)
 }
@@ -108,5 +109,47 @@ proptest! {
                 }
             }
         }
+    }
+}
+
+fn claiming(claims: &[(&str, Option<&str>)]) -> Leases {
+    let claim = |(address, uid): &(&str, Option<&str>)| (address.parse().unwrap(), uid.map(str::to_owned));
+    Leases {
+        claims: claims.iter().map(claim).collect(),
+        ..Leases::default()
+    }
+}
+
+#[test]
+fn pods_get_their_claimed_ips_in_any_order() {
+    let ranges = [net("10.0.0.0/24"), net("fd00::/64")];
+    let claims = [("10.0.0.2", "a"), ("fd00::7", "a"), ("10.0.0.5", "b"), ("fd00::2", "b")];
+    for order in [["a", "b", "new"], ["new", "b", "a"], ["a", "new", "b"]] {
+        let mut leases = claiming(&claims.map(|(address, uid)| (address, Some(uid))));
+        let given = BTreeMap::from(order.map(|pod| (pod, text(&take(&mut leases, pod, &ranges).unwrap()))));
+        let expected = ["10.0.0.2 fd00::7", "10.0.0.5 fd00::2", "10.0.0.6 fd00::8"];
+        assert_eq!(Vec::from_iter(given.into_values()), expected);
+    }
+}
+
+#[test]
+fn claimed_ips_go_to_no_other_pod() {
+    let range = [net("10.0.0.0/29")];
+    let mut leases = claiming(&[("10.0.0.2", None), ("10.0.0.3", Some("a")), ("10.0.0.6", None)]);
+    assert_eq!(text(&take(&mut leases, "", &range).unwrap()), "10.0.0.4");
+    assert_eq!(text(&take(&mut leases, "b", &range).unwrap()), "10.0.0.5");
+    assert!(take(&mut leases, "c", &range).is_err());
+    assert_eq!(text(&take(&mut leases, "a", &range).unwrap()), "10.0.0.3");
+}
+
+#[test]
+fn claim_of_a_held_or_unusable_ip_is_not_granted() {
+    let range = [net("10.0.0.0/24")];
+    for address in ["10.0.0.2", "10.0.0.1", "10.0.0.255", "10.9.0.7"] {
+        let mut leases = claiming(&[(address, Some("a"))]);
+        let claims = std::mem::take(&mut leases.claims);
+        assert_eq!(text(&take(&mut leases, "first", &range).unwrap()), "10.0.0.2");
+        leases.claims = claims;
+        assert_eq!(text(&take(&mut leases, "a", &range).unwrap()), "10.0.0.3");
     }
 }

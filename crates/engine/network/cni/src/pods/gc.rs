@@ -163,6 +163,7 @@ mod tests {
             interface: "eth0",
             netns: Path::new("/proc/1/ns/net"),
             ports: false,
+            uid: "",
         };
         leases.take(&with, &["10.1.0.0/24".parse().unwrap()], holder).unwrap();
         let links = [

@@ -172,8 +172,12 @@ impl Pods {
                 interface: "",
                 netns: Path::new(""),
                 ports: false,
+                uid: "",
             };
-            let full = leases.read()?.take("", &ranges, holder).err();
+            // The next pod may be one that has a claim.
+            let mut leases = leases.read()?;
+            leases.claims.clear();
+            let full = leases.take("", &ranges, holder).err();
             match full {
                 Some(full) => Err(Error::Exhausted {
                     range: full.range,
@@ -188,13 +192,14 @@ impl Pods {
     async fn lease(&self, key: &str, settings: &Settings, pod: &Attachment) -> Result<Lease, Error> {
         let (leases, key, ranges) = (self.leases.clone(), key.to_owned(), settings.ranges.clone());
         let (id, interface, netns) = (pod.id.clone(), pod.interface.clone(), pod.netns.clone());
-        let ports = !pod.ports.is_empty();
+        let (ports, uid) = (!pod.ports.is_empty(), pod.uid.clone());
         blocking(move || {
             let holder = LeaseRequest {
                 id: &id,
                 interface: &interface,
                 netns: &netns,
                 ports,
+                uid: &uid,
             };
             leases.take(&key, &ranges, holder)
         })
