@@ -34,9 +34,11 @@ use foundation::task;
 use futures_util::future::{BoxFuture, OptionFuture, join_all};
 use hickory_server::Server;
 use hickory_server::proto::rr::Name;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
 use parking_lot::RwLock;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::Notify;
+use tokio::sync::watch::Receiver;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -49,6 +51,9 @@ pub use stats::{Counters, DnsStats};
 use server::Handler;
 use upstream::Upstream;
 use zone::Zone;
+
+/// A correction of EndpointSlices, if they need one.
+pub type SliceAmendment = Option<Arc<dyn Fn(&mut EndpointSlice) + Send + Sync>>;
 
 /// Options of the cluster DNS server.
 #[derive(Clone)]
@@ -68,6 +73,8 @@ pub struct DnsSetup {
     pub upstreams: Vec<SocketAddr>,
     /// Usually `/etc/resolv.conf`. Reloaded when it changes.
     pub resolv_conf: PathBuf,
+    /// The correction of EndpointSlices while no controller can update them.
+    pub slice_amendment: Receiver<SliceAmendment>,
     /// Stops the server.
     pub stop: CancellationToken,
 }
@@ -82,6 +89,7 @@ impl DnsSetup {
             listen,
             upstreams: Vec::new(),
             resolv_conf: "/etc/resolv.conf".into(),
+            slice_amendment: tokio::sync::watch::channel(None).1,
             stop,
         }
     }
@@ -235,6 +243,7 @@ async fn run(
         memory,
         upstreams,
         resolv_conf,
+        slice_amendment,
         stop,
         ..
     } = options;
@@ -243,7 +252,7 @@ async fn run(
         .map(|tcp| tcp::serve(tcp, Handler::new(shared.clone())));
     let _informers = client.map(|client| {
         let shared = shared.clone();
-        let start = move || watch_cluster(client.clone(), shared.clone(), memory.clone());
+        let start = move || watch_cluster(client.clone(), shared.clone(), memory.clone(), slice_amendment.clone());
         AbortOnDropHandle::new(task::restarting("DNS informers", stop.clone(), start).spawn())
     });
     let following = async {
@@ -266,9 +275,14 @@ async fn run(
 }
 
 /// Keeps the zone and its snapshot up to date. Never returns.
-async fn watch_cluster(client: Client, shared: Arc<Shared>, memory: Option<PathBuf>) {
+async fn watch_cluster(
+    client: Client,
+    shared: Arc<Shared>,
+    memory: Option<PathBuf>,
+    amendments: Receiver<SliceAmendment>,
+) {
     tokio::join!(
-        watch::records(&client, &shared),
+        watch::records(&client, &shared, amendments),
         watch::custom(&client, &shared, memory.as_deref()),
         OptionFuture::from(memory.as_deref().map(|path| snapshot::save_on_change(path, &shared))),
     );

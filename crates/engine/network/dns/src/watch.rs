@@ -4,21 +4,43 @@ use std::collections::HashSet;
 
 use engenho_client::{Client, Kind, Selector, Subscription, Watch, WatchEvent};
 use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use tokio::sync::watch::Receiver;
 
-use crate::Shared;
 use crate::custom::Custom;
 use crate::zone::{ResourceKind, Zone, key};
+use crate::{Shared, SliceAmendment};
 
 /// Keeps the zone up to date. Never returns.
-pub(crate) async fn records(client: &Client, shared: &Shared) {
+pub(crate) async fn records(client: &Client, shared: &Shared, amendments: Receiver<SliceAmendment>) {
     let services = client.all().watch(Watch::all());
-    let slices = client.all().watch(Watch::all().uncached());
     let namespaces = client.all().watch(Watch::all());
     tokio::join!(
         follow(services, ResourceKind::Services, shared, Zone::apply_service),
-        follow(slices, ResourceKind::EndpointSlices, shared, Zone::apply_slice),
+        slices(client, shared, amendments),
         follow(namespaces, ResourceKind::Namespaces, shared, Zone::apply_namespace),
     );
+}
+
+/// Watches the EndpointSlices, and lists them again whenever their correction changes. Never returns.
+async fn slices(client: &Client, shared: &Shared, mut amendments: Receiver<SliceAmendment>) {
+    let mut watch = Watch::all().uncached();
+    loop {
+        let amendment = amendments.borrow_and_update().clone();
+        let apply = |zone: &mut Zone, slice: &EndpointSlice| {
+            let Some(amend) = &amendment else {
+                return zone.apply_slice(slice);
+            };
+            let mut slice = slice.clone();
+            amend(&mut slice);
+            zone.apply_slice(&slice);
+        };
+        tokio::select! {
+            () = follow(client.all().watch(watch.clone()), ResourceKind::EndpointSlices, shared, apply) => {}
+            // A streaming list could be older than the last event.
+            Ok(()) = amendments.changed() => watch = watch.paged(),
+        }
+    }
 }
 
 /// Watches the ConfigMap `kube-system/kube-dns`. Never returns.
@@ -56,7 +78,12 @@ pub(crate) async fn custom(client: &Client, shared: &Shared, memory: Option<&std
 
 /// Applies a resource's watch events to the zone. Never returns. The zone is unchanged while the API server is
 /// unavailable.
-async fn follow<K: Kind>(mut events: Subscription<K>, table: ResourceKind, shared: &Shared, apply: fn(&mut Zone, &K)) {
+async fn follow<K: Kind>(
+    mut events: Subscription<K>,
+    table: ResourceKind,
+    shared: &Shared,
+    apply: impl Fn(&mut Zone, &K),
+) {
     let mut trouble = false;
     loop {
         match events.next().await {

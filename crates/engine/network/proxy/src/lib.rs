@@ -61,3 +61,4 @@ pub use error::ProxyError;
 pub use offline::{PlanSize, plan_size};
 pub use proxy::{NodePorts, Proxy, ProxySetup, probe, reserve_ports, reset};
 pub use stats::{ProxyStats, TableStats};
+pub use watch::Amendment;

@@ -9,6 +9,7 @@ use engenho_nft::{Protocol, Table, Version};
 use foundation::task;
 use futures_util::future::BoxFuture;
 use ipnet::IpNet;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -58,6 +59,8 @@ pub struct ProxySetup {
     pub avoided: watch::Receiver<Arc<Avoided>>,
     /// Client that writes Warning Events. Without it, warnings are only logged.
     pub events: Option<Client>,
+    /// The correction of EndpointSlices while no controller can update them.
+    pub slice_amendment: watch::Receiver<crate::Amendment<EndpointSlice>>,
     /// Stops all tasks. The rules stay in the kernel.
     pub stop: CancellationToken,
 }
@@ -77,6 +80,7 @@ impl ProxySetup {
             reserved: watch::channel(Arc::default()).1,
             avoided: watch::channel(Arc::default()).1,
             events: None,
+            slice_amendment: watch::channel(None).1,
             stop,
         }
     }
@@ -164,11 +168,12 @@ impl Proxy {
                 services::Change::Service,
                 &changes,
             ),
-            source.informer(
+            source.amended_informer(
                 "kube-proxy EndpointSlice informer",
                 slices,
                 services::Change::Slice,
                 &changes,
+                options.slice_amendment,
             ),
             source.informer("kube-proxy Node informer", node, services::Change::Node, &changes),
         ] {

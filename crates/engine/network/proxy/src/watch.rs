@@ -9,9 +9,13 @@ use foundation::task::{self, Task};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::{Metadata, Resource};
 use tokio::sync::mpsc::Sender;
+use tokio::sync::watch::Receiver;
 use tokio_util::sync::CancellationToken;
 
 use crate::desired::Owner;
+
+/// A correction of watched objects, if they need one.
+pub type Amendment<K> = Option<Arc<dyn Fn(&mut K) + Send + Sync>>;
 
 /// The compact form of an API object, with only the fields that the proxy uses.
 pub trait CompactObject: Sized + PartialEq {
@@ -103,21 +107,51 @@ impl Source {
         wrap: impl Fn(Update<T>) -> M + Clone + Send + Sync + 'static,
         updates: &Sender<M>,
     ) -> Task<()> {
+        self.amended_informer(name, watch, wrap, updates, tokio::sync::watch::channel(None).1)
+    }
+
+    /// Like [`Self::informer`], but corrects each object first, and lists again whenever the correction changes.
+    pub fn amended_informer<T: CompactObject + Send + Sync + 'static, M: Send + 'static>(
+        &self,
+        name: &'static str,
+        watch: Watch,
+        wrap: impl Fn(Update<T>) -> M + Clone + Send + Sync + 'static,
+        updates: &Sender<M>,
+        amendments: Receiver<Amendment<T::Object>>,
+    ) -> Task<()> {
         let source = self.clone();
         let updates = updates.clone();
         task::restarting_until(name, self.stop.clone(), move || {
-            source.clone().follow(watch.clone(), wrap.clone(), updates.clone())
+            source
+                .clone()
+                .follow(watch.clone(), wrap.clone(), updates.clone(), amendments.clone())
         })
     }
 
     /// Sends updates until the receiver or the future is dropped. While the API server is unavailable nothing is sent,
     /// so caches keep their content.
-    async fn follow<T: CompactObject, M>(self, watch: Watch, wrap: impl Fn(Update<T>) -> M, updates: Sender<M>) {
-        let mut events = self.client.all::<T::Object>().watch(watch);
+    async fn follow<T: CompactObject, M>(
+        self,
+        watch: Watch,
+        wrap: impl Fn(Update<T>) -> M,
+        updates: Sender<M>,
+        mut amendments: Receiver<Amendment<T::Object>>,
+    ) {
+        let mut events = self.client.all::<T::Object>().watch(watch.clone());
         let mut converter = Converter::<T>::new(self.node);
+        converter.amendment = amendments.borrow_and_update().clone();
         let mut failing = false;
         loop {
-            let update = match events.next().await {
+            let event = tokio::select! {
+                event = events.next() => event,
+                Ok(()) = amendments.changed() => {
+                    converter.amendment = amendments.borrow_and_update().clone();
+                    // A streaming list could be older than the last event.
+                    events = self.client.all::<T::Object>().watch(watch.clone().paged());
+                    continue;
+                }
+            };
+            let update = match event {
                 WatchEvent::Listed(list) => {
                     failing = false;
                     converter.list(list.objects(), list.skipped())
@@ -156,6 +190,7 @@ struct Converter<T: CompactObject> {
     shared: T::Shared,
     /// The [`uid_hash`] of each forwarded object.
     uids: BTreeMap<Owner, u64>,
+    amendment: Amendment<T::Object>,
 }
 
 impl<T: CompactObject> Converter<T> {
@@ -164,10 +199,14 @@ impl<T: CompactObject> Converter<T> {
             node,
             shared: T::Shared::default(),
             uids: BTreeMap::new(),
+            amendment: None,
         }
     }
 
-    fn convert(&mut self, object: T::Object) -> Option<T> {
+    fn convert(&mut self, mut object: T::Object) -> Option<T> {
+        if let Some(amend) = &self.amendment {
+            amend(&mut object);
+        }
         let uid = uid_hash(object.metadata());
         let compact = T::new(object, &self.node, &mut self.shared)?;
         self.uids.insert(compact.name().clone(), uid);
