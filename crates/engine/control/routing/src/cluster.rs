@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use engenho_apimachinery::storage_key;
+use engenho_apiserver::ApiServer;
 use engenho_controller_runtime::{Cache, ControllerContext, Key, Kind, Members};
 use engenho_gateway_config::KeyPair;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret, Service};
@@ -22,7 +23,7 @@ use crate::translate::{Certificate, Cluster, Layout};
 /// Largest certificate chain or CA bundle.
 const PEM_BYTES_MAX: usize = 512 * 1024;
 /// The format level from which all members know the cluster-wide settings.
-const SETTINGS_LEVEL: u32 = 5;
+pub const SETTINGS_LEVEL: u32 = 5;
 
 /// The result of a check for each object, with its resourceVersion.
 type Checked<T> = Mutex<BTreeMap<Key, (Option<String>, Result<T, String>)>>;
@@ -50,17 +51,21 @@ pub fn policy_key(storage_key: &str) -> Option<Key> {
     Some(Key::new(namespace, name))
 }
 
+/// Returns the cluster's domain and CIDRs.
+pub fn layout(api: &ApiServer, pod_cidr: &str) -> Layout {
+    let ranges = pod_cidr.split(',').chain(api.options().service_cidr.split(','));
+    Layout {
+        domain: api.options().cluster_domain.clone(),
+        ranges: ranges.map(|range| range.trim().to_owned()).collect(),
+    }
+}
+
 impl CachedCluster {
     pub fn new(context: &ControllerContext, is_hardened: bool) -> Self {
-        let options = context.deps.api.options();
-        let ranges = context.deps.pod_cidr.split(',').chain(options.service_cidr.split(','));
         Self {
             cache: Arc::clone(&context.cache),
             policies: Mutex::default(),
-            layout: Layout {
-                domain: options.cluster_domain.clone(),
-                ranges: ranges.map(|range| range.trim().to_owned()).collect(),
-            },
+            layout: layout(&context.deps.api, &context.deps.pod_cidr),
             members: Arc::clone(&context.deps.members),
             awaits_upgrade: AtomicBool::new(false),
             is_hardened,
@@ -187,7 +192,7 @@ impl Cluster for CachedCluster {
     }
 }
 
-fn ca_bundle(config_map: &ConfigMap) -> Result<Arc<str>, String> {
+pub fn ca_bundle(config_map: &ConfigMap) -> Result<Arc<str>, String> {
     let pem = config_map
         .data
         .as_ref()
@@ -200,7 +205,7 @@ fn ca_bundle(config_map: &ConfigMap) -> Result<Arc<str>, String> {
     Ok(pem.filter(is_usable).ok_or("has no PEM certificate in ca.crt")?.into())
 }
 
-fn certificate(secret: &Secret) -> Result<Arc<Certificate>, String> {
+pub fn certificate(secret: &Secret) -> Result<Arc<Certificate>, String> {
     let pair = key_pair(secret)?;
     let leaf = CertificateDer::from_pem_slice(pair.chain_pem.as_bytes()).ok();
     let parsed = leaf

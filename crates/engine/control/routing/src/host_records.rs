@@ -46,8 +46,13 @@ fn names(map: &ConfigMap) -> &str {
 
 /// Returns the stored owners.
 pub fn read(cache: &Cache) -> Records {
+    parse(cache.in_namespace::<ConfigMap>(SYSTEM))
+}
+
+/// Returns the owners that the ConfigMaps of kube-system record.
+pub fn parse(maps: Vec<Arc<ConfigMap>>) -> Records {
     let mut records = Records::new();
-    for map in cache.in_namespace::<ConfigMap>(SYSTEM) {
+    for map in maps {
         if let Some(namespace) = namespace_of(&map).map(Arc::<str>::from) {
             records.extend(names(&map).lines().map(|host| (host.into(), Arc::clone(&namespace))));
         }

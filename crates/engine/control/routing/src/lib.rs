@@ -9,6 +9,7 @@
 //! | Gateway API's objects, with the fields that are read | `api/` |
 //! | configuration and statuses from those objects, without I/O | `translate/` |
 //! | the loop around that, and its view of the cluster | `planner.rs`, `cluster.rs` |
+//! | the same configuration from a replica, without a leader | `stored.rs` |
 //! | the stored owners of host names | `host_records.rs` |
 //! | status updates | `status.rs` |
 //! | addresses from the pool, and their holders | `addresses/` |
@@ -30,6 +31,7 @@ mod names;
 mod order;
 mod planner;
 mod status;
+mod stored;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]
@@ -45,4 +47,5 @@ pub use self::controllers::{Options, add, add_for_profile};
 pub use self::feed::{Feed, Poll, Reply};
 pub use self::host::{Health, Host};
 pub use self::member_report::{MemberReport, MemberReports};
+pub use self::stored::{StoredRoutes, StoredSetup};
 pub use self::translate::annotations::check_annotations;

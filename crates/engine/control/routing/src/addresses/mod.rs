@@ -288,6 +288,11 @@ fn stored_assignments(cache: &Cache) -> Result<BTreeMap<IpAddr, Assignment>, Con
             cache.check_readable::<Lease>(&key)?;
         }
     }
+    Ok(assignments(&cache.in_namespace::<Lease>(SYSTEM)))
+}
+
+/// Returns the assignments that the Leases of kube-system record.
+pub fn assignments(leases: &[Arc<Lease>]) -> BTreeMap<IpAddr, Assignment> {
     let assignment = |lease: &Arc<Lease>| {
         let annotations = lease.metadata.annotations.as_ref()?;
         let address = annotations
@@ -308,8 +313,7 @@ fn stored_assignments(cache: &Cache) -> Result<BTreeMap<IpAddr, Assignment>, Con
         let sharers = sharers.map(str::to_owned).collect();
         Some((address, Assignment { owner, sharers, holder }))
     };
-    let leases = cache.in_namespace::<Lease>(SYSTEM);
-    Ok(leases.iter().filter_map(assignment).collect())
+    leases.iter().filter_map(assignment).collect()
 }
 
 impl Reconciler for Allocator {

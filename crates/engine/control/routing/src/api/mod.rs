@@ -70,12 +70,14 @@ impl Kind {
     }
 }
 
+/// Returns all kinds that the planner reads.
+pub fn kinds() -> impl Iterator<Item = Kind> {
+    KINDS.into_iter().map(|(kind, ..)| kind)
+}
+
 /// Returns the kinds of Gateway API.
 pub fn gateway_kinds() -> impl Iterator<Item = Kind> {
-    KINDS
-        .into_iter()
-        .map(|(kind, ..)| kind)
-        .filter(|kind| kind.group() == GROUP)
+    kinds().filter(|kind| kind.group() == GROUP)
 }
 
 /// Identifies an object.

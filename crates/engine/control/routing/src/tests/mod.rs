@@ -3,6 +3,7 @@
 mod acme;
 mod addresses;
 mod outside;
+mod stored;
 
 use std::time::Duration;
 
