@@ -44,12 +44,15 @@ pub(super) async fn start(
     address: IpAddr,
     domain: &str,
     client: Client,
+    slot: &super::KubeletSlot,
     stop: &CancellationToken,
 ) -> Result<(Dns, StandInTask)> {
     StandIn::dismiss(dir)
         .await
         .context("failed to stop the DNS stand-in process")?;
-    let dns = Dns::start(options(dir, address, domain, Some(client), stop.clone())).await?;
+    let mut setup = options(dir, address, domain, Some(client), stop.clone());
+    setup.slice_amendment = slot.slice_amendment();
+    let dns = Dns::start(setup).await?;
     let mut stand_in = spawn_stand_in(dir, address, domain).context("failed to start the DNS stand-in process")?;
     let (dir, domain, stop) = (dir.to_owned(), domain.to_owned(), stop.clone());
     let keeping = async move {

@@ -3,26 +3,37 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_engine::cri::{Client, Duplex, Events, InfoSubject, Runtime, RuntimeError, Session, v1};
+use engenho_engine::network::AddressClaims;
 use engenho_engine::podspec::CONFIG_SOURCE;
 use engenho_engine::proxy::Proxy;
 
+use crate::claims::Claims;
 use crate::network;
 
 /// An external runtime, and the proxy that enforces NetworkPolicies.
 pub struct IsolatingRuntime {
     pub inner: Client,
     pub proxy: Proxy,
+    pub claims: Arc<Claims>,
+}
+
+fn has_host_network(config: &v1::PodSandboxConfig) -> bool {
+    let security = config.linux.as_ref().and_then(|linux| linux.security_context.as_ref());
+    let namespaces = security.and_then(|security| security.namespace_options.as_ref());
+    namespaces.is_some_and(|namespaces| namespaces.network() == v1::NamespaceMode::Node)
 }
 
 impl IsolatingRuntime {
-    async fn isolate(&self, sandbox: &str, config: v1::PodSandboxConfig) -> Result<(), RuntimeError> {
-        let namespaces = config.linux.and_then(|linux| linux.security_context?.namespace_options);
-        if namespaces.is_some_and(|namespaces| namespaces.network() == v1::NamespaceMode::Node) {
-            return Ok(());
-        }
+    async fn isolate(
+        &self,
+        sandbox: &str,
+        config: v1::PodSandboxConfig,
+        claims: &AddressClaims,
+    ) -> Result<(), RuntimeError> {
         let status = self
             .inner
             .pod_sandbox_status(sandbox)
@@ -32,6 +43,8 @@ impl IsolatingRuntime {
         let addresses = status.additional_ips.iter().map(|other| &other.ip).chain([&status.ip]);
         let addresses: Vec<IpAddr> = addresses.filter_map(|ip| ip.parse().ok()).collect();
         let pod = config.metadata.unwrap_or_default();
+        let checked = self.claims.check(claims, &pod.uid, &addresses);
+        checked.map_err(|error| RuntimeError::Failed(error.0))?;
         let source = config.annotations.get(CONFIG_SOURCE).map(String::as_str);
         let isolated = network::isolate(&self.proxy, &pod.namespace, &pod.name, &addresses, source).await;
         isolated.map_err(|error| RuntimeError::Failed(error.0))
@@ -44,8 +57,12 @@ macro_rules! delegate {
         #[async_trait::async_trait]
         impl Runtime for IsolatingRuntime {
             async fn run_pod_sandbox(&self, config: v1::PodSandboxConfig, handler: &str) -> Result<String, RuntimeError> {
+                if has_host_network(&config) {
+                    return self.inner.run_pod_sandbox(config, handler).await;
+                }
+                let claims = self.claims.prepare().await.map_err(|error| RuntimeError::Failed(error.0))?;
                 let sandbox = self.inner.run_pod_sandbox(config.clone(), handler).await?;
-                if let Err(error) = self.isolate(&sandbox, config).await {
+                if let Err(error) = self.isolate(&sandbox, config, &claims).await {
                     // The kubelet would start containers in a sandbox that it finds ready.
                     self.inner.stop_pod_sandbox(&sandbox).await?;
                     self.inner.remove_pod_sandbox(&sandbox).await?;

@@ -4,6 +4,7 @@
 //! API. The reason why pods cannot run is reported in the Node's `Ready` condition.
 
 mod api_wait;
+mod claims;
 mod client;
 mod compat;
 mod condition;
@@ -18,6 +19,7 @@ mod local_volumes;
 mod metrics;
 mod nat;
 mod network;
+mod no_quorum;
 mod node_settings;
 mod node_shutdown;
 mod node_status;
@@ -63,6 +65,7 @@ pub use self::dialer::EgressDialer;
 pub use self::encryption::pod_key;
 use self::external::ExternalComponents;
 pub use self::local_volumes::{guard_uninstallers, protected_paths, volume_inventory};
+pub use self::no_quorum::{METHOD_READINESS, answer_readiness, observe_readiness};
 pub use self::node_settings::huge_pages;
 pub use self::node_shutdown::graceful_node_shutdown;
 pub use self::paths::probe_paths;

@@ -13,6 +13,8 @@ use engenho_engine::runtime::{self, NetworkError, PodNetwork, SandboxNetwork};
 use revoada::Member;
 use tokio::sync::watch;
 
+use crate::claims::Claims;
+
 /// Name of a pod's network interface.
 const INTERFACE: &str = "eth0";
 /// Maximum time that a new sandbox waits for its NetworkPolicies to be enforced. After that its creation fails and is
@@ -45,7 +47,12 @@ pub async fn follow_members(member: Member, network: Network) {
 
 /// Sandbox networking for the embedded runtime: checks the pod's host ports, attaches it and waits for its
 /// NetworkPolicies.
-pub struct SandboxNetworking(pub Network, pub Proxy, pub watch::Receiver<Arc<Reserved>>);
+pub struct SandboxNetworking(
+    pub Network,
+    pub Proxy,
+    pub watch::Receiver<Arc<Reserved>>,
+    pub Arc<Claims>,
+);
 
 #[async_trait]
 impl PodNetwork for SandboxNetworking {
@@ -59,11 +66,16 @@ impl PodNetwork for SandboxNetworking {
                 )));
             }
         }
+        let claims = self.3.prepare().await?;
         let attached = self.0.attach(&attachment).await;
         let addresses = attached.map_err(|error| NetworkError(error.to_string()))?.addresses;
         let SandboxNetwork { namespace, name, .. } = sandbox;
         let source = sandbox.annotations.get(CONFIG_SOURCE).map(String::as_str);
-        if let Err(error) = isolate(&self.1, namespace, name, &addresses, source).await {
+        let admitted = async {
+            self.3.check(&claims, &sandbox.uid, &addresses)?;
+            isolate(&self.1, namespace, name, &addresses, source).await
+        };
+        if let Err(error) = admitted.await {
             self.detach(sandbox).await?;
             return Err(error);
         }

@@ -49,6 +49,7 @@ pub struct KubeletSlot {
     reserved: watch::Sender<Arc<Reserved>>,
     volume_agent: Mutex<Weak<Agent>>,
     is_separated: Mutex<Option<bool>>,
+    pub(super) no_quorum: crate::no_quorum::State,
     watches: WatchGroup,
     avoided: watch::Sender<Arc<Avoided>>,
     routes: Mutex<Arc<PodRoutes>>,
@@ -62,6 +63,11 @@ impl KubeletSlot {
 
     pub(super) fn set(&self, handles: Option<KubeletHandles>) {
         *self.handles.write() = handles;
+    }
+
+    /// Subscribes to the correction of EndpointSlices, which exists while the pods' readiness cannot be recorded.
+    pub fn slice_amendment(&self) -> watch::Receiver<engenho_engine::dns::SliceAmendment> {
+        self.no_quorum.amendment.subscribe()
     }
 
     /// Returns the group of this member's API watches.

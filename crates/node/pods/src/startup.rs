@@ -27,6 +27,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use super::claims::Claims;
 use super::external::ExternalComponents;
 use super::isolating_runtime::IsolatingRuntime;
 use super::slot::{ClusterNetwork, KubeletHandles};
@@ -56,6 +57,7 @@ pub(super) async fn start(deps: &KubeletDeps, stop: &CancellationToken) -> Resul
         .watching_through::<Service>(&reader)
         .watching_through::<Node>(&reader);
     follow_cluster(deps, &network, &reader, stop);
+    let claims = Claims::start(deps, &network, &reader, stop);
     local_volumes::start(deps, reader.clone(), stop.clone())?;
     network
         .bind_service_addresses(served_dns.as_slice())
@@ -76,10 +78,17 @@ pub(super) async fn start(deps: &KubeletDeps, stop: &CancellationToken) -> Resul
             let driver = stop.run_until_cancelled(cgroup_driver(deps, &client)).await;
             settings.cgroup_driver = driver.context("the member is shutting down")?;
             let proxy = proxy.clone();
-            (Arc::new(IsolatingRuntime { inner: client, proxy }), None)
+            (
+                Arc::new(IsolatingRuntime {
+                    inner: client,
+                    proxy,
+                    claims,
+                }),
+                None,
+            )
         }
         Runtime::Embedded => {
-            let embedded = start_embedded_runtime(deps, &network, &proxy, program, stop).await?;
+            let embedded = start_embedded_runtime(deps, &network, &proxy, claims, program, stop).await?;
             super::cri_socket::serve(&deps.paths, &embedded, stop);
             (Arc::new(embedded.clone()), Some(embedded))
         }
@@ -199,7 +208,9 @@ async fn start_dns(
 ) -> Result<Option<(Dns, dns::StandInTask)>> {
     let dir = deps.paths.dns();
     match served_dns {
-        Some(address) => dns::start(&dir, address, domain, reader.clone(), stop).await.map(Some),
+        Some(address) => dns::start(&dir, address, domain, reader.clone(), &deps.slot, stop)
+            .await
+            .map(Some),
         None => StandIn::dismiss(&dir).await.map(|()| None).map_err(Into::into),
     }
 }
@@ -221,6 +232,7 @@ fn start_proxy(
     setup.reserved = deps.slot.reserved();
     setup.avoided = deps.slot.avoided();
     setup.events = Some(client);
+    setup.slice_amendment = deps.slot.slice_amendment();
     Proxy::start(setup).context("failed to start the Service proxy")
 }
 
@@ -242,11 +254,12 @@ async fn start_embedded_runtime(
     deps: &KubeletDeps,
     network: &Network,
     proxy: &Proxy,
+    claims: Arc<Claims>,
     program: PathBuf,
     stop: &CancellationToken,
 ) -> Result<Embedded> {
     let (paths, images) = (&deps.paths, deps.content.images().await?);
-    let networking = network::SandboxNetworking(network.clone(), proxy.clone(), deps.slot.reserved());
+    let networking = network::SandboxNetworking(network.clone(), proxy.clone(), deps.slot.reserved(), claims);
     let mut options = EmbeddedOptions::new(
         &paths.containers,
         paths.run.join("pods"),

@@ -21,6 +21,7 @@ pub struct MeshCallHandler {
     pub attestation: OnceLock<Arc<engenho_attest::Attestation>>,
     pub data_dir: PathBuf,
     pub traffic: Arc<engenho_traffic::Leader>,
+    pub kubelet: OnceLock<Arc<engenho_pods::KubeletSlot>>,
 }
 
 #[async_trait::async_trait]
@@ -32,6 +33,7 @@ impl CallHandler for MeshCallHandler {
             engenho_upgrade::METHOD_PART,
             engenho_traffic::METHOD_POLL,
             engenho_traffic::METHOD_REPORT,
+            engenho_pods::METHOD_READINESS,
             revoada::member::METHOD_SUPERSEDED,
         ]
         .contains(&method)
@@ -55,6 +57,11 @@ impl CallHandler for MeshCallHandler {
                 .accept_report(member, peer, &payload)
                 .map(|()| Vec::new())
                 .map_err(|error| error.to_string())?,
+            engenho_traffic::METHOD_STORED => self.traffic.stored().answer(member, peer, &payload).await?,
+            engenho_pods::METHOD_READINESS => {
+                let kubelet = self.kubelet.get().ok_or("this member is still starting")?;
+                engenho_pods::answer_readiness(kubelet).map_err(|error| error.to_string())?
+            }
             engenho_attest::METHOD => {
                 let attestation = self.attestation.get().ok_or("this member is still starting")?;
                 attestation

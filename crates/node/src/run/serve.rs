@@ -14,7 +14,7 @@ use super::ExitReason;
 use super::calls::MeshCallHandler;
 use super::components::{
     AdminSocket, ApiListener, Context, ControlPlane, Credentials, Endpoint, Maintenance, Pods, Readiness, addons,
-    attestation, housekeeping, traffic,
+    attestation, housekeeping, no_quorum, traffic,
 };
 use super::exit::ExitSignals;
 use super::metrics::Metrics;
@@ -70,7 +70,8 @@ pub(super) async fn serve(
             .ready("a witness, which votes and serves no API", started.elapsed());
         return exit.wait(maintenance.upgrade_restart()).await;
     }
-    let serving = match exit.unless_stopped(credentials.first_certificate(cx)).await {
+    let certificate = no_quorum::warn_while_waiting(cx, credentials.first_certificate(cx));
+    let serving = match exit.unless_stopped(certificate).await {
         Ok(Some(serving)) => serving,
         Ok(None) => return Ok(ExitReason::Stopped),
         Err(ended) => return ended,
@@ -79,6 +80,7 @@ pub(super) async fn serve(
     pods.start_kubelet(cx, &credentials, &endpoint);
     let listener = ApiListener::new(cx, &control_plane, &endpoint)?;
     addons::start(cx, &endpoint);
+    no_quorum::start(cx, calls, &control_plane, &endpoint);
     traffic::start(cx, &calls.traffic, &credentials);
     let mut listener = listener.start(cx, sockets.api);
 

@@ -341,6 +341,7 @@ impl Startup<'_> {
             key_store: Arc::clone(key_store),
             data_dir: self.config.data_dir.clone(),
             traffic: Arc::default(),
+            kubelet: OnceLock::new(),
             attestation: OnceLock::new(),
         })
     }

@@ -27,6 +27,7 @@ use crate::delta_queue::DeltaQueue;
 use crate::leader::{Leader, METHOD_POLL, METHOD_REPORT, START_WAIT, WAIT_MAX};
 use crate::redirect::{self, Redirects};
 use crate::reserved::Refused;
+use crate::stored::Fallback;
 use crate::{TrafficConfig, hosts};
 
 const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
@@ -63,6 +64,7 @@ struct Follower {
     deps: FollowerDeps,
     gateway: Arc<Mutex<Supervisor>>,
     deltas: DeltaQueue,
+    fallback: Fallback,
     refused: Mutex<Refused>,
     /// The faults that the data plane has found.
     faults: Arc<Mutex<Faults>>,
@@ -87,6 +89,7 @@ pub fn follow(deps: FollowerDeps) -> BoxFuture<'static, ()> {
             .filter(|report| report.error.is_none())
             .map(|_| Arc::default()),
         deltas: DeltaQueue::default(),
+        fallback: Fallback::default(),
         refused: Mutex::default(),
         faults: Arc::default(),
         has_gateway: watch::Sender::new(false),
@@ -97,6 +100,9 @@ pub fn follow(deps: FollowerDeps) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         tokio::join!(
             follower.follow_leader(),
+            follower
+                .fallback
+                .run(&follower.deps, &follower.gateway, &follower.deltas),
             follower.deltas.run(|delta| follower.apply(delta)),
             follower.repair_gateway(),
             follower.keep_addresses(),
@@ -131,7 +137,7 @@ async fn replace_addresses(
 }
 
 /// Returns the leader, if it and a majority of the voters are alive as this member sees them.
-fn leader_in_touch(member: &Member) -> Option<MemberId> {
+pub(crate) fn leader_in_touch(member: &Member) -> Option<MemberId> {
     let (view, peers) = (member.membership_view(), member.watch_peer_states().borrow().clone());
     let live = || {
         peers
@@ -153,7 +159,7 @@ fn leader_in_touch(member: &Member) -> Option<MemberId> {
     (is_leader_alive && is_majority(&view.config().voters, &live().map(|(id, _)| *id).collect())).then_some(leader)
 }
 
-fn is_control(member: &Member) -> bool {
+pub(crate) fn is_control(member: &Member) -> bool {
     member.membership_view().chain().class(&member.id()) == Some(Class::Control)
 }
 
@@ -251,7 +257,7 @@ impl Follower {
             };
             let prepare = async {
                 if reply.delta != Delta::default() {
-                    self.deltas.push(reply.delta).await;
+                    self.deltas.push(self.fallback.accept_from_leader(reply.delta)).await;
                 }
                 set(&self.api_vip, reply.api_vip);
             };

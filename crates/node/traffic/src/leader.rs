@@ -10,7 +10,7 @@ use revoada::Member;
 use revoada_core::{Class, MemberId};
 use tokio::sync::watch;
 
-use crate::hosts;
+use crate::{StoredSource, hosts};
 
 /// The mesh call with which a member polls the leader.
 pub const METHOD_POLL: &str = "traffic.poll";
@@ -28,9 +28,15 @@ pub struct Leader {
     feed: watch::Sender<Option<Arc<Feed>>>,
     /// The reports outlast a term, because members repeat them only now and then.
     reports: watch::Sender<MemberReports>,
+    stored: StoredSource,
 }
 
 impl Leader {
+    /// Returns the source of routes for the time when no member leads.
+    pub fn stored(&self) -> &StoredSource {
+        &self.stored
+    }
+
     /// Returns the hook that adds the controllers at the start of each term.
     pub fn extension(self: &Arc<Self>, member: Member, gateway: bool, load_balancer: bool) -> Extension {
         self.extension_for_profile(member, gateway, load_balancer, false)

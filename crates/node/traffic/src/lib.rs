@@ -2,7 +2,8 @@
 //! between pods that have an HTTP contract.
 //!
 //! The leader runs the controllers of `engenho-routing` (`leader.rs`). Every member long-polls their output
-//! (`follower.rs`), and hands it to two helper processes that outlive the member.
+//! (`follower.rs`), and hands it to two helper processes that outlive the member. After a boot without a
+//! quorum, the routes come from a replica instead (`stored/`).
 
 mod avoided;
 mod compat;
@@ -15,6 +16,7 @@ mod leader;
 mod listing;
 mod redirect;
 mod reserved;
+mod stored;
 
 use std::io;
 use std::net::IpAddr;
@@ -31,6 +33,7 @@ pub use self::avoided::avoid_endpoints;
 pub use self::compat::{KEEPER_COMMAND, RouteFigures, keeper_main};
 pub use self::follower::{FollowerDeps, follow};
 pub use self::leader::{Leader, METHOD_POLL, METHOD_REPORT};
+pub use self::stored::{METHOD_STORED, StoredSource};
 
 /// A member's settings.
 #[derive(Debug, Clone, Default)]

@@ -76,6 +76,12 @@ impl Supervisor {
         !self.frontends.is_empty()
     }
 
+    /// Returns whether a process is running. It may have got its configuration before the member restarted.
+    pub fn is_running(&self) -> bool {
+        let connected = self.socket(SOCKET).connect(STATS_DEADLINE);
+        !connected.is_err_and(|error| helper::is_absent(&error))
+    }
+
     /// Returns the faults of outside servers, as of the last [`Supervisor::apply`].
     pub fn faults(&self) -> &Faults {
         &self.faults

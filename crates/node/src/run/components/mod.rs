@@ -9,6 +9,7 @@ mod credentials;
 mod endpoint;
 pub mod housekeeping;
 mod maintenance;
+pub mod no_quorum;
 mod pods;
 mod readiness;
 mod scanned_files;
