@@ -17,7 +17,7 @@ const USAGE: &str = "usage: engenho-testserver COMMAND
 serve [--http 80] [--echo 7000] [--name TEXT] [--drain-ms 0] [--journal FILE]
                             reply with HOST NAME CLIENT over HTTP, TCP and UDP; GET /healthz/off makes /healthz fail;
                             keep serving for --drain-ms after SIGTERM; GET /append/TEXT syncs a line to the journal, and
-                            GET /journal returns its lines
+                            GET /journal returns its lines; only GET /keep-alive leaves its connection open
 ask URL...                  request all URLs concurrently; print URL, `ok` or `failed`, and the reply or reason;
                             URL is http://HOST:PORT/PATH, tcp://HOST:PORT or udp://HOST:PORT
 load URL [--rate 100] [--seconds N]

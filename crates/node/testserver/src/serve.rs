@@ -95,12 +95,18 @@ fn accept(listener: TcpListener, server: Arc<Server>, answer: fn(TcpStream, &Ser
 
 fn answer_http(mut stream: TcpStream, server: &Server) -> io::Result<()> {
     stream.set_read_timeout(Some(READ_TIMEOUT))?;
+    while answer_request(&mut stream, server)? {}
+    Ok(())
+}
+
+/// Returns true if the connection stays open.
+fn answer_request(stream: &mut TcpStream, server: &Server) -> io::Result<bool> {
     let mut head = Vec::new();
     let mut buffer = [0; 1024];
     while !head.windows(4).any(|end| end == b"\r\n\r\n") {
         let read = stream.read(&mut buffer)?;
         if read == 0 || head.len() > HEAD_BYTES_MAX {
-            return Ok(());
+            return Ok(false);
         }
         head.extend_from_slice(&buffer[..read]);
     }
@@ -120,10 +126,12 @@ fn answer_http(mut stream: TcpStream, server: &Server) -> io::Result<()> {
         },
     };
     let length = text.len() + 1;
+    let is_kept = path == "/keep-alive";
+    let connection = if is_kept { "keep-alive" } else { "close" };
     let answer = format!(
-        "HTTP/1.1 {status}\r\nContent-Type: text/plain\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{text}\n"
+        "HTTP/1.1 {status}\r\nContent-Type: text/plain\r\nContent-Length: {length}\r\nConnection: {connection}\r\n\r\n{text}\n"
     );
-    stream.write_all(answer.as_bytes())
+    stream.write_all(answer.as_bytes()).map(|()| is_kept)
 }
 
 /// Replies to each chunk received.
