@@ -12,6 +12,7 @@ mod forge_protobuf;
 mod gateway_conformance;
 mod golden;
 mod host_programs;
+mod machine;
 mod netns;
 mod robustness;
 mod tidy;
@@ -66,6 +67,9 @@ enum Command {
     Dist(dist::Args),
     /// Manage a local multi-host cluster in network namespaces, for manual testing
     Netns(netns::Args),
+    /// Serve the disk of a machine in `chaos` or `bench faults`
+    #[command(hide = true)]
+    Device(machine::device::Args),
 }
 
 fn main() -> ExitCode {
@@ -85,6 +89,7 @@ fn main() -> ExitCode {
         Command::Diff(args) => diff::run(args),
         Command::Dist(args) => dist::run(args),
         Command::Netns(args) => netns::run(args),
+        Command::Device(args) => machine::device::serve(&args),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,

@@ -5,6 +5,7 @@ mod content;
 mod control;
 mod deadlines;
 mod failover;
+mod faults;
 mod gateway;
 mod gossip;
 mod node;
@@ -34,6 +35,8 @@ pub struct Args {
 enum Benchmark {
     /// Measure startup, join and failover times, lost or duplicated writes, idle memory and binary size
     Failover(FailoverArgs),
+    /// Measure how long clients fail and how soon the cluster reacts, for each fault of a machine, disk or network
+    Faults(faults::Args),
     /// Measure idle CPU, traffic and failure detection at several cluster sizes
     Gossip(gossip::Args),
     /// Measure API server lists, watches, writes and memory
@@ -161,6 +164,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
     let binary = release(args.binary.as_deref())?;
     let report = match args.benchmark {
         Benchmark::Failover(args) => runtime.block_on(failover::measure(&binary, &args)),
+        Benchmark::Faults(faults) => return faults::run(&binary, &faults, args.output),
         Benchmark::Gossip(args) => runtime.block_on(gossip::measure(&binary, &args)),
         Benchmark::Api(args) => runtime.block_on(api::measure(&binary, &args)),
         Benchmark::Control(args) => runtime.block_on(control::measure(&binary, &args)),

@@ -2,7 +2,7 @@
 
 use anyhow::bail;
 
-use super::machine::Machine;
+use crate::machine::Machine;
 
 /// The action that a hint advises.
 #[derive(Debug, PartialEq, Eq)]

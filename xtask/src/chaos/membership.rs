@@ -5,9 +5,10 @@ use std::fs;
 use anyhow::{Context, ensure};
 use engenho_harness::web::Browser;
 
+use super::hint;
 use super::workload::{self, HOST};
 use super::world::{DEADLINE, World, until};
-use super::{disk, hint};
+use crate::machine::run;
 
 /// Waits until a member has no replica.
 async fn drained(world: &World, index: usize) -> anyhow::Result<()> {
@@ -97,7 +98,7 @@ pub async fn leave(world: &mut World, index: usize) -> anyhow::Result<()> {
     machine.member.exit(DEADLINE).await?;
     let mount_point = machine.member.data_dir().join("snapshots");
     fs::create_dir_all(&mount_point)?;
-    disk::run(machine.command("mount").arg("--bind").args([&share, &mount_point]))?;
+    run(machine.command("mount").arg("--bind").args([&share, &mount_point]))?;
     let reset = machine.engenho(&["reset", "--data", "--yes"]).await;
     ensure!(
         foreign.exists(),
@@ -105,7 +106,7 @@ pub async fn leave(world: &mut World, index: usize) -> anyhow::Result<()> {
     );
     reset?;
     // The reset may have unmounted it.
-    let _ = disk::run(machine.command("umount").arg(&mount_point));
+    let _ = run(machine.command("umount").arg(&mount_point));
     rejoin(world, index).await
 }
 

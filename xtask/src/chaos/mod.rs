@@ -6,14 +6,11 @@
 
 mod addon;
 mod checks;
-mod disk;
 mod failovers;
 mod hint;
 mod inflate;
-mod machine;
 mod membership;
 mod operator;
-mod os;
 mod plan;
 mod resources;
 mod step;
@@ -24,7 +21,6 @@ mod writer;
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -32,12 +28,10 @@ use anyhow::{Context, bail, ensure};
 use engenho_harness::{NetnsTestbed, Uplink, images, volumes};
 
 use self::plan::{Action, Plan};
-pub use self::workload::collection;
+pub use self::workload::{collection, deployment, ingress, service};
 use self::world::World;
 use crate::host_programs::HostPrograms;
-
-/// Runs as PID 1 of a seed's namespaces, where it reaps the shims of killed members.
-const INIT: &str = r#"mount -t tmpfs -o size=16g run /run && mount --make-rshared / && "$@"; exit $?"#;
+use crate::machine::{Impairment, sandbox};
 
 /// Arguments of `chaos`.
 #[derive(clap::Args)]
@@ -57,6 +51,9 @@ pub struct Args {
     /// Inject no faults
     #[arg(long)]
     no_faults: bool,
+    /// Give every step one of these faults of a disk or the network
+    #[arg(long, value_name = "FAULT", value_delimiter = ',', conflicts_with_all = ["no_faults", "nat", "failovers"])]
+    faults: Vec<Impairment>,
     /// Use a public machine with one open port, and two homes behind NAT whose addresses change after a partition
     #[arg(long, conflicts_with_all = ["failovers", "previous"])]
     nat: bool,
@@ -100,10 +97,8 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     if let (true, Some(binary), Some(out)) = (args.inside, &args.binary, &args.out) {
         return run_inside(args, binary, out);
     }
-    if let Some(reason) = NetnsTestbed::missing()
-        .or_else(images::missing)
-        .or_else(volumes::missing)
-    {
+    sandbox::require()?;
+    if let Some(reason) = volumes::missing() {
         bail!("cannot create machines here: {reason}");
     }
     if args.failovers.is_some() {
@@ -163,6 +158,7 @@ fn replay_flags(args: &Args, seed: u64, binary: &Path) -> anyhow::Result<Vec<Str
         None => format!("--steps={}", args.steps),
     });
     flags.extend(args.only.iter().map(|action| format!("--only={action}")));
+    flags.extend(args.faults.iter().map(|fault| format!("--faults={fault}")));
     flags.extend(args.no_faults.then(|| "--no-faults".to_owned()));
     flags.extend(args.nat.then(|| "--nat".to_owned()));
     if let Some(previous) = &args.previous {
@@ -173,31 +169,16 @@ fn replay_flags(args: &Args, seed: u64, binary: &Path) -> anyhow::Result<Vec<Str
 
 /// Runs one seed in new namespaces. Its directory is kept only if it fails.
 fn run_child(args: &Args, seed: u64, binary: &Path, server: &Path, out: &Path) -> anyhow::Result<()> {
-    let server_name = server.file_name().context("the test server has no name")?;
     let (started, flags) = (Instant::now(), replay_flags(args, seed, binary)?);
     let root = tempfile::Builder::new().prefix(&format!("{seed}-")).tempdir_in(out)?;
-    std::fs::hard_link(server, root.path().join(server_name))?;
-    let path = root.path().join("steps.log");
-    let log = std::fs::File::create(&path)?;
-    let status = Command::new("unshare")
-        .args(["--net", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child"])
-        .args(["sh", "-c", INIT, "sh"])
-        .arg(std::env::current_exe()?)
-        .args(["chaos", "--inside", "--out"])
-        .arg(root.path())
-        .args(&flags)
-        .stdin(Stdio::null())
-        .stdout(log.try_clone()?)
-        .stderr(log)
-        .status()
-        .context("failed to run unshare")?;
-    let printed = std::fs::read_to_string(path)?;
-    ensure!(
-        status.success(),
-        "{printed}logs: {}\nreplay: cargo xtask chaos {}",
-        root.keep().display(),
-        flags.join(" ")
-    );
+    let printed = match sandbox::run(&[&["chaos".to_owned()], &flags[..]].concat(), root.path(), server) {
+        Ok(printed) => printed,
+        Err(error) => bail!(
+            "{error:#}\nlogs: {}\nreplay: cargo xtask chaos {}",
+            root.keep().display(),
+            flags.join(" ")
+        ),
+    };
     let summary = printed.lines().last().unwrap_or_default();
     println!("seed {seed}: clean after {} s; {summary}", started.elapsed().as_secs());
     Ok(())
@@ -205,6 +186,7 @@ fn run_child(args: &Args, seed: u64, binary: &Path, server: &Path, out: &Path) -
 
 fn run_inside(args: &Args, binary: &Path, root: &Path) -> anyhow::Result<()> {
     let mut plan = Plan::new(args.seeds.start, &args.only, !args.no_faults);
+    plan.only_faults.clone_from(&args.faults);
     if args.failovers.is_some() {
         plan.layout.machines = 3;
         plan.layout.provider_at = 0;
@@ -221,7 +203,7 @@ fn run_inside(args: &Args, binary: &Path, root: &Path) -> anyhow::Result<()> {
     testbed.outside().enter()?;
     tokio::runtime::Runtime::new()?.block_on(async {
         let mut world = World::new(testbed, plan.layout, root, binary, args.previous.as_deref())?;
-        let played = Box::pin(play(args, &mut plan, &mut world)).await;
+        let played = sandbox::until_orphaned(Box::pin(play(args, &mut plan, &mut world))).await;
         if played.is_err() {
             world.save_state().await;
         }

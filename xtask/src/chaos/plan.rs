@@ -7,6 +7,8 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
+use crate::machine::Impairment;
+
 /// The machines and settings of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Layout {
@@ -94,6 +96,14 @@ impl Action {
         )
     }
 
+    /// Returns true if the action tolerates faults, and also repeats its failed requests.
+    fn retries(self) -> bool {
+        matches!(
+            self,
+            Self::EditAddon | Self::TakePorts | Self::LargeIngress | Self::OddObjects
+        )
+    }
+
     /// Returns the action's relative frequency. An upgrade copies the binary to each member, which takes minutes.
     fn weight(self) -> usize {
         match self {
@@ -115,8 +125,19 @@ pub enum Fault {
     Blackout,
     /// The machine's link goes down.
     Partition,
-    /// A file takes all free space of the machine's disk.
-    FullDisk,
+    /// A fault of the machine's disk or network.
+    Impaired(Impairment),
+}
+
+impl Fault {
+    /// Returns true if the faulty machine may stay the leader, or become it again. A single request may then fail.
+    fn is_intermittent(self) -> bool {
+        use Impairment::*;
+        matches!(
+            self,
+            Self::Impaired(Loss | Flapping | SizeLimit | PartialPartition | OneWay)
+        )
+    }
 }
 
 /// A fault with its target and timing.
@@ -145,6 +166,8 @@ pub struct Step {
 /// An endless sequence of steps.
 pub struct Plan {
     pub layout: Layout,
+    /// If there are any, every step has one of them.
+    pub only_faults: Vec<Impairment>,
     actions: Vec<Action>,
     has_faults: bool,
     rng: StdRng,
@@ -168,6 +191,7 @@ impl Plan {
                 provider_at: rng.random_range(0..usize::from(machines)),
                 has_nat: false,
             },
+            only_faults: Vec::new(),
             actions: weighted.collect(),
             has_faults,
             rng,
@@ -179,12 +203,30 @@ impl Plan {
         use Fault::*;
         let (rng, machines) = (&mut self.rng, 0..usize::from(self.layout.machines));
         let action = self.actions.choose(rng).copied().unwrap_or(Action::Snapshot);
-        let fault = [Kill, Kill, PowerCut, PowerCut, Blackout, Partition, Partition, FullDisk][rng.random_range(0..8)];
+        // Machines behind NAT are not on the switch.
+        let mut impairments = Impairment::value_variants().to_vec();
+        impairments.retain(|impairment| impairment.is_disk() || !self.layout.has_nat);
+        let chosen = self.only_faults.choose(rng);
+        let fault = match chosen.or(impairments.choose(rng).filter(|_| rng.random_bool(0.5))) {
+            Some(impairment) => Impaired(*impairment),
+            None => [Kill, Kill, PowerCut, PowerCut, Blackout, Partition, Partition][rng.random_range(0..7)],
+        };
+        let is_tolerated = if fault.is_intermittent() {
+            action.retries()
+        } else {
+            action.tolerates_faults()
+        };
+        // The long ones last until roles and stateless pods have moved.
+        let hold_ms = match fault {
+            Impaired(_) => 5_000..35_000,
+            _ if fault != Blackout && rng.random_bool(0.2) => 20_000..35_000,
+            _ => 500..6_000,
+        };
         let injection = Injection {
             fault,
             machine: Some(rng.random_range(machines.clone())).filter(|_| rng.random_bool(0.5)),
-            is_during: rng.random_bool(0.6) && action.tolerates_faults() && fault != Blackout,
-            hold_ms: rng.random_range(500..if fault == FullDisk { 15_000 } else { 6_000 }),
+            is_during: rng.random_bool(0.6) && is_tolerated && fault != Blackout,
+            hold_ms: rng.random_range(hold_ms),
         };
         let machine = rng.random_range(machines);
         let is_needed = matches!(action, Action::Expel | Action::Leave) && self.layout.is_only_relay(machine);
@@ -192,7 +234,7 @@ impl Plan {
             action,
             machine: machine + usize::from(is_needed),
             variant: rng.random_range(0..1_000_000),
-            injection: (rng.random_bool(0.5) && self.has_faults).then_some(injection),
+            injection: (chosen.is_some() || rng.random_bool(0.5) && self.has_faults).then_some(injection),
         }
     }
 }
@@ -249,11 +291,18 @@ mod tests {
     }
 
     #[test]
-    fn a_hundred_seeds_cover_every_action_with_a_fault() {
+    fn a_hundred_seeds_cover_every_action_and_impairment() {
         let all: Vec<Step> = (0..100).flat_map(|seed| steps(seed, 6)).collect();
         for action in Action::value_variants() {
             let is_covered = |step: &Step| step.action == *action && step.injection.is_some();
             assert!(all.iter().any(is_covered), "{action}");
+        }
+        for impairment in Impairment::value_variants() {
+            let has_it = |step: &Step| {
+                step.injection
+                    .is_some_and(|it| it.fault == Fault::Impaired(*impairment))
+            };
+            assert!(all.iter().any(has_it), "{impairment}");
         }
     }
 }

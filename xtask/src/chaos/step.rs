@@ -9,6 +9,7 @@ use super::plan::{Action, Fault, Injection, Step};
 use super::tenant::Tenant;
 use super::world::{DEADLINE, World, until};
 use super::{addon, checks, membership, operator, tenant};
+use crate::machine::Impaired;
 
 /// Carries out a step. Afterwards all machines are on, and all members have been started.
 pub async fn run(world: &mut World, step: &Step) -> anyhow::Result<()> {
@@ -83,6 +84,7 @@ async fn has_quorum(world: &World) -> anyhow::Result<()> {
 struct Ongoing {
     fault: Fault,
     machines: Vec<usize>,
+    impaired: Option<Impaired>,
     ends: Instant,
 }
 
@@ -93,25 +95,29 @@ impl Ongoing {
             (_, Some(index)) => vec![index],
             (_, None) => vec![leader(world).await?],
         };
+        let mut impaired = None;
         for index in &machines {
+            let peer = world.other_than(*index).map(|peer| peer.name().to_owned());
             let machine = &mut world.machines[*index];
             match injection.fault {
                 Fault::Kill => machine.member.kill().await?,
                 Fault::PowerCut | Fault::Blackout => machine.power_off(&world.testbed).await?,
                 Fault::Partition => world.testbed.link(machine.name(), false)?,
-                Fault::FullDisk => machine.disk.fill()?,
+                Fault::Impaired(impairment) => impaired = Some(impairment.inject(&world.testbed, machine, &peer?)?),
             }
             world.faulty = Some(*index);
         }
         Ok(Self {
             fault: injection.fault,
             machines,
+            impaired,
             ends: Instant::now() + Duration::from_millis(injection.hold_ms),
         })
     }
 
-    async fn repair(self, world: &mut World, step: &Step) -> anyhow::Result<()> {
+    async fn repair(mut self, world: &mut World, step: &Step) -> anyhow::Result<()> {
         tokio::time::sleep_until(self.ends.into()).await;
+        self.impaired.iter_mut().try_for_each(Impaired::end)?;
         for index in &self.machines {
             let machine = &mut world.machines[*index];
             match self.fault {
@@ -132,7 +138,11 @@ impl Ongoing {
                     }
                     world.testbed.link(machine.name(), true)?;
                 }
-                Fault::FullDisk => machine.disk.free()?,
+                Fault::Impaired(impairment) if impairment.needs_reboot() => {
+                    machine.reboot(&world.testbed).await?;
+                    machine.member.up()?;
+                }
+                Fault::Impaired(_) => {}
             }
         }
         world.faulty = None;

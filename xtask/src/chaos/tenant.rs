@@ -138,7 +138,7 @@ impl Tenant {
     async fn serve(&self, world: &World) -> anyhow::Result<()> {
         let mut web = deployment("web", 1, json!({}));
         if world.faulty.is_some() {
-            // The faulty machine's Node may still be Ready. As upstream, a pod that is bound to it moves after 5 minutes.
+            // The faulty machine's Node may still be Ready, and not every fault makes the cluster move its pods.
             web["spec"]["template"]["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": world.any()?.name()});
         }
         self.create(world, &[web, service("web")]).await?;

@@ -52,7 +52,7 @@ pub fn deployment(name: &str, replicas: u32, mut container: Value) -> Value {
         container["image"] = images::SERVER.into();
     }
     json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name}, "spec": {
-        "replicas": replicas, "strategy": {"type": "Recreate"}, "selector": {"matchLabels": {"app": name}},
+        "replicas": replicas, "selector": {"matchLabels": {"app": name}},
         "template": {"metadata": {"labels": {"app": name}},
             "spec": {"terminationGracePeriodSeconds": 2, "containers": [container]}}}})
 }
@@ -99,6 +99,7 @@ pub fn database_objects(name: &str, node_port: u16) -> [Value; 3] {
     let container = json!({"args": ["serve", "--journal", format!("/data/{name}.journal")],
         "volumeMounts": [{"name": "data", "mountPath": "/data"}]});
     let mut deployment = deployment(name, 1, container);
+    deployment["spec"]["strategy"] = json!({"type": "Recreate"});
     deployment["spec"]["template"]["spec"]["volumes"] =
         json!([{"name": "data", "persistentVolumeClaim": {"claimName": name}}]);
     let mut service = service(name);

@@ -11,11 +11,11 @@ use engenho_harness::{ApiClient, NetnsTestbed, StatusReport, eventually_every};
 use serde_json::Value;
 
 use super::addon::Addon;
-use super::machine::Machine;
 use super::operator::{Kubeconfig, Snapshot};
 use super::plan::Layout;
 use super::workload::{self, Site};
 use super::writer::Writer;
+use crate::machine::Machine;
 
 /// Deadline of every wait. It allows for unoptimised builds on a busy machine.
 pub const DEADLINE: Duration = Duration::from_secs(180);

@@ -11,11 +11,12 @@ use engenho_harness::web::Browser;
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use super::machine::Machine;
+use crate::machine::Machine;
 
 /// The collection of the written Secrets.
 pub const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const SECRET_INTERVAL: Duration = Duration::from_millis(700);
+const SECRET_TIMEOUT: Duration = Duration::from_secs(5);
 const RECORD_INTERVAL: Duration = Duration::from_millis(100);
 const RECORD_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -80,12 +81,13 @@ async fn write_secrets(kubeconfigs: Vec<PathBuf>, record: Arc<Mutex<Record>>) {
         let name = format!("written-{number}");
         let secret = json!({"metadata": {"name": name}, "stringData": {"value": name}});
         let write = async {
-            ApiClient::from_kubeconfig(kubeconfig)?
+            // The file may be on a disk that hangs.
+            tokio::task::block_in_place(|| ApiClient::from_kubeconfig(kubeconfig))?
                 .post(SECRETS, &secret)
                 .await?
                 .want(201)
         };
-        if write.await.is_ok() {
+        if let Ok(Ok(_)) = tokio::time::timeout(SECRET_TIMEOUT, write).await {
             lock(&record).secrets.push(name);
         }
         tokio::time::sleep(SECRET_INTERVAL).await;

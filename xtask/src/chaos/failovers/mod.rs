@@ -95,7 +95,7 @@ pub async fn play(world: &mut World, programs: &Programs, seed: u64, count: u32)
 }
 
 async fn fail_over(world: &mut World, programs: &Programs, seed: u64, count: u32) -> anyhow::Result<()> {
-    let server = |machine: &super::machine::Machine| Server {
+    let server = |machine: &crate::machine::Machine| Server {
         programs: programs.postgres.clone(),
         address: machine.host.address,
     };

@@ -1,4 +1,12 @@
 //! One machine: a testbed host with its own disk, mount namespace and boot id, and the member on it.
+//!
+//! `chaos` and `bench faults` run machines in a [`sandbox`], and give them faults.
+
+pub mod device;
+mod disk;
+mod impairment;
+mod os;
+pub mod sandbox;
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -11,13 +19,15 @@ use anyhow::{Context, ensure};
 use engenho_harness::{CliOutput, Host, MemberProcess, NetnsTestbed};
 use serde_json::Value;
 
-use super::disk::Disk;
-use super::world::DEADLINE;
+use self::disk::Disk;
+pub use self::disk::run;
+pub use self::impairment::{Impaired, Impairment};
 
 /// Keeps a mount namespace alive. The disk is `/var/lib`, where `engenho` is a link to the data directory. Volumes are
 /// therefore inside the data directory, as in a default installation, while each member has a cgroup of its own.
 const BOOT: &str = r#"mount --bind "$1" /var/lib && mount --bind "$2" /proc/sys/kernel/random/boot_id &&
 mount --make-rshared / && echo booted && exec sleep infinity"#;
+const READY: Duration = Duration::from_secs(180);
 const COMMAND: Duration = Duration::from_secs(900);
 
 /// A machine.
@@ -88,13 +98,27 @@ impl Machine {
 
     /// Cuts the power.
     pub async fn power_off(&mut self, testbed: &NetnsTestbed) -> anyhow::Result<()> {
-        // Nothing may acknowledge a write, or react to I/O errors, after the disk has stopped.
+        self.stop_member(testbed).await?;
+        self.disk.lose_power()?;
+        self.remove(testbed)
+    }
+
+    /// Reboots a machine whose file system has already failed. The member is not started.
+    pub async fn reboot(&mut self, testbed: &NetnsTestbed) -> anyhow::Result<()> {
+        self.stop_member(testbed).await?;
+        // A file system that is shut down may refuse this.
+        let _ = self.disk.lose_power();
+        self.remove(testbed)?;
+        self.power_on(testbed)
+    }
+
+    /// Nothing may acknowledge a write, or react to I/O errors, after the disk has stopped.
+    async fn stop_member(&mut self, testbed: &NetnsTestbed) -> anyhow::Result<()> {
         testbed.link(self.name(), false)?;
         if self.member.is_running() {
             self.member.kill().await?;
         }
-        self.disk.lose_power()?;
-        self.remove(testbed)
+        Ok(())
     }
 
     /// Removes the processes, cgroups and namespaces of a machine that is on.
@@ -118,7 +142,7 @@ impl Machine {
     /// Starts the member, and waits for its `ready:` line.
     pub async fn start(&mut self) -> anyhow::Result<()> {
         self.member.up()?;
-        self.member.ready(DEADLINE).await.map(drop)
+        self.member.ready(READY).await.map(drop)
     }
 
     /// Builds a command that runs on this machine.

@@ -1,17 +1,21 @@
-//! A machine's disk: ext4 on a loop device, which can fill up and lose unsynced writes.
+//! A machine's disk: ext4 on a loop device, which can fill up, freeze, hang, fail and lose unsynced writes.
 
 use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use rustix::fs::{FallocateFlags, fallocate};
+use rustix::fs::{FallocateFlags, fallocate, major, minor};
+
+use super::device::{self, DeviceFault};
 
 /// Size of a disk. It has room for two copies of an unoptimised binary.
 const SIZE_BYTES: u64 = 2 << 30;
 const FILLER: &str = "filler";
 
 /// A mounted disk. Its image is in `/run`, which is in memory, so that syncs do not wait for the host's disk.
+#[derive(Clone)]
 pub struct Disk {
     /// The mount point.
     pub root: PathBuf,
@@ -31,9 +35,35 @@ impl Disk {
     }
 
     fn mount(&self) -> anyhow::Result<()> {
-        run(Command::new("mount")
-            .arg("-oloop,noinit_itable")
-            .args([&self.image, &self.root]))
+        // `mount` may reuse the loop device of a file with the same name, even from another mount namespace.
+        let file = self.image.with_extension(format!("{:x}", rand::random::<u64>()));
+        device::mount(&self.image, &file)?;
+        let options = ["-text4", "-oloop,noinit_itable,errors=remount-ro"];
+        run(Command::new("mount").args(options).args([&file, &self.root]))?;
+        // The loop device keeps the file open for as long as the disk is mounted.
+        run(Command::new("umount").arg("--lazy").arg(file)).map(drop)
+    }
+
+    /// Sets or ends a fault of the device.
+    pub fn set_fault(&self, fault: Option<DeviceFault>) -> anyhow::Result<()> {
+        device::set_fault(&self.image, fault)
+    }
+
+    /// Freezes or thaws the file system.
+    pub fn freeze(&self, is_frozen: bool) -> anyhow::Result<()> {
+        run(Command::new("fsfreeze")
+            .arg(if is_frozen { "-f" } else { "-u" })
+            .arg(&self.root))
+        .map(drop)
+    }
+
+    /// Makes ext4 find an error, after which it is read-only.
+    pub fn report_error(&self) -> anyhow::Result<()> {
+        let number = fs::metadata(&self.root)?.dev();
+        let device = fs::read_link(format!("/sys/dev/block/{}:{}", major(number), minor(number)))?;
+        let name = device.file_name().unwrap_or_default().to_string_lossy();
+        ensure!(name.starts_with("loop"), "{} is not mounted", self.root.display());
+        Ok(fs::write(format!("/sys/fs/ext4/{name}/trigger_fs_error"), "injected")?)
     }
 
     /// Discards all writes that were not synced. The disk then fails every call until [`Self::remount`].
@@ -44,7 +74,7 @@ impl Disk {
     /// Mounts the disk again, which replays its journal.
     pub fn remount(&self) -> anyhow::Result<()> {
         run(Command::new("umount").arg("--lazy").arg(&self.root))?;
-        // The kernel may still hold the old file system, and would reuse it for the same image file.
+        // The kernel may still hold the old file system, whose device must not reach the new image.
         let copy = self.image.with_extension("copy");
         run(Command::new("cp").arg("--sparse=always").args([&self.image, &copy]))?;
         fs::rename(copy, &self.image)?;
@@ -86,10 +116,10 @@ impl Disk {
     }
 }
 
-/// Runs a short command. Fails with its error output.
-pub fn run(command: &mut Command) -> anyhow::Result<()> {
+/// Runs a short command, and returns its output. Fails with its error output.
+pub fn run(command: &mut Command) -> anyhow::Result<String> {
     let output = command.output().with_context(|| format!("failed to run {command:?}"))?;
     let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{command:?}: {}", stderr.trim());
-    Ok(())
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
