@@ -10,7 +10,7 @@ use revoada_core::links::Links;
 use revoada_core::planner::{Decision, plan_with_links, preempt_with_links};
 use revoada_core::state::MeshOutcome;
 use revoada_core::transition::{Phase, PhaseClock, ProgressView, Step, Transition, next_step};
-use revoada_core::view::{CooldownTracker, Observation, View};
+use revoada_core::view::{CooldownTracker, Liveness, Observation, View};
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
@@ -221,7 +221,7 @@ async fn reconcile_roles(
 fn view(shared: &Shared, replica: &Replica, membership: &MembershipView) -> View {
     let peer_states = shared.gossip.peer_states();
     let peer_states = peer_states.borrow().clone();
-    let raft = replica.config();
+    let (raft, verdicts) = (replica.config(), shared.verdicts());
     View::new(
         membership.state(),
         shared.me,
@@ -232,7 +232,11 @@ fn view(shared: &Shared, replica: &Replica, membership: &MembershipView) -> View
             let peer_state = peer_states.get(id);
             let mine = *id == shared.me;
             Observation {
-                liveness: peer_state.map(|peer_state| peer_state.liveness).unwrap_or_default(),
+                liveness: match peer_state.map(|peer_state| peer_state.liveness).unwrap_or_default() {
+                    // It acknowledges no entry, so no configuration may need it for its majority.
+                    Liveness::Alive { since_ms } if verdicts.is_unwritable(id) => Liveness::Suspect { since_ms },
+                    liveness => liveness,
+                },
                 zone: peer_state
                     .map(|peer_state| peer_state.announcement.zone.clone())
                     .unwrap_or_default(),
