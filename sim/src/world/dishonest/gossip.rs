@@ -20,7 +20,7 @@ const SYN: u8 = 0;
 const ACK: u8 = 2;
 
 /// A heartbeat or version that no honest member reaches.
-const FAR: u64 = 1 << 40;
+pub(super) const FAR: u64 = 1 << 40;
 
 fn header(kind: u8) -> Vec<u8> {
     [&45_139_u16.to_le_bytes()[..], &[0, kind]].concat()
@@ -46,7 +46,7 @@ fn process(member: MemberId, generation: u64) -> Vec<u8> {
 }
 
 /// Returns the delta operations that set a key of one process.
-pub(super) fn set_value(member: MemberId, generation: u64, key: &str, value: &str) -> Vec<u8> {
+pub(super) fn set_value(member: MemberId, generation: u64, key: &str, value: &str, version: u64) -> Vec<u8> {
     [
         &[0][..],
         &process(member, generation),
@@ -54,7 +54,7 @@ pub(super) fn set_value(member: MemberId, generation: u64, key: &str, value: &st
         &[1],
         &text(key),
         &text(value),
-        &FAR.to_le_bytes(),
+        &version.to_le_bytes(),
         &[0],
     ]
     .concat()
@@ -128,11 +128,11 @@ impl ByzantineMember {
             self.host.boots.load(Ordering::Relaxed),
         );
         let value = signed(&self.key, cluster, generation, "pulse", &json);
-        let mut delta = set_value(self.me(), generation, "pulse", &value);
+        let mut delta = set_value(self.me(), generation, "pulse", &value, FAR);
         delta.extend(
             self.others()
                 .into_iter()
-                .flat_map(|member| set_value(member, 1, "pulse", "{}")),
+                .flat_map(|member| set_value(member, 1, "pulse", "{}", FAR)),
         );
         ack(&delta)
     }

@@ -10,7 +10,7 @@ use revoada_core::MemberId;
 use revoada_core::health::{Cause, FaultyPath, Finding, PathFault, PathLayer, Report};
 use revoada_mesh::Mesh;
 
-use super::gossip::{ack, set_value, signed};
+use super::gossip::{FAR, ack, set_value, signed};
 use crate::world::host::Host;
 use crate::world::mesh::SimMesh;
 
@@ -27,7 +27,8 @@ pub fn lie_about_health(host: &Arc<Host>, member: &Member, mesh: &Arc<SimMesh>) 
 }
 
 async fn run(host: Arc<Host>, member: Member, mesh: Arc<SimMesh>) {
-    loop {
+    // The real member continues from a forged version, so each round must overtake it.
+    for version in (1..).map(|round| round * FAR) {
         tokio::time::sleep(Duration::from_secs(1)).await;
         if !host.health.lies.load(Ordering::Relaxed) {
             continue;
@@ -38,7 +39,7 @@ async fn run(host: Arc<Host>, member: Member, mesh: Arc<SimMesh>) {
             // No other member restarts in such a plan, so each is in its first generation.
             let json = false_announcement(&member, subject, &members);
             let value = signed(&key, view.chain().cluster(), 1, KEY, &json);
-            let message = ack(&set_value(*subject, 1, KEY, &value));
+            let message = ack(&set_value(*subject, 1, KEY, &value, version));
             for peer in members.iter().filter(|peer| **peer != member.id()) {
                 // A lost message is sent again in the next round.
                 let _ = mesh.gossip_send(*peer, message.clone().into()).await;
