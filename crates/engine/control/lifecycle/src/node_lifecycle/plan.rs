@@ -6,12 +6,12 @@ use serde_json::Value;
 
 use crate::pods::{is_ready, set_condition, status_patch};
 
-/// Returns whether a Node's pods count as not ready. After a disk fault they may still serve, and a Service may have no
-/// other endpoints.
+/// Returns whether a Node's pods count as not ready. After a verdict on its disk or runtime they may still serve, and a
+/// Service may have no other endpoints.
 pub(super) fn has_lost_pods(node: &Node) -> bool {
-    let is_disk = |reason: &str| Cause::ALL.iter().any(|cause| cause.is_disk() && cause.name() == reason);
+    let is_verdict = |reason: &str| Cause::ALL.iter().any(|cause| cause.name() == reason);
     let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    !is_ready(node) && !conditions.any(|it| it.type_ == "Ready" && it.reason.as_deref().is_some_and(is_disk))
+    !is_ready(node) && !conditions.any(|it| it.type_ == "Ready" && it.reason.as_deref().is_some_and(is_verdict))
 }
 
 /// Returns the patch that sets a Pod's `Ready` condition to false, or `None` if the condition is absent or already
@@ -34,12 +34,12 @@ mod tests {
     use serde_json::{from_value, json};
 
     #[test]
-    fn disk_fault_does_not_make_pods_unready() {
+    fn verdict_does_not_make_pods_unready() {
         let of = |status: &str, reason: &str| {
             let conditions = json!([{"type": "Ready", "status": status, "reason": reason}]);
             has_lost_pods(&from_value(json!({"metadata": {}, "status": {"conditions": conditions}})).expect("a node"))
         };
-        assert!(!of("True", "KubeletReady") && !of("False", "DiskStalled") && !of("False", "DiskFailed"));
+        assert!(!of("True", "KubeletReady") && !of("False", "DiskStalled") && !of("False", "RuntimeFailed"));
         assert!(of("False", "KubeletNotReady") && of("Unknown", "NodeStatusUnknown"));
     }
 

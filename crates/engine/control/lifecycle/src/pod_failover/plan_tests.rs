@@ -126,7 +126,7 @@ fn tolerations_of_the_user_are_honoured() {
     let written = |fault, toleration: Value| {
         decide(fault, |it| {
             it.template["tolerations"] = json!([toleration]);
-            it.pod["spec"]["tolerations"][1] = toleration;
+            it.pod["spec"]["tolerations"] = json!([toleration]);
         })
     };
     for fault in [Fault::Dead, DISK, NETWORK] {

@@ -12,7 +12,8 @@ pub(super) const NETWORK_UNAVAILABLE: &str = "node.kubernetes.io/network-unavail
 /// The faults of one member.
 #[derive(Debug, Default)]
 pub(super) struct Faults {
-    pub disk: Option<Finding>,
+    /// A fault of the disk or the container runtime.
+    pub not_ready: Option<Finding>,
     pub network: Option<Finding>,
     /// True if the member has a fault, and a healthy Node could take its new pods.
     pub has_alternative: bool,
@@ -28,16 +29,24 @@ impl Faults {
             verdicts.find(|it| is_meant(it.cause())).map(|it| it.finding.clone())
         };
         let node_of = |member: &MemberInfo| nodes.iter().find(|node| name(node) == member.name);
+        let is_faulty = |member: &MemberInfo| {
+            let mut verdicts = health.verdicts.of(&member.member_id).iter();
+            health.verdicts.is_degraded(&member.member_id) || verdicts.any(|it| it.cause() == Cause::RuntimeFailed)
+        };
         let is_alternative = |other: &&MemberInfo| {
             let own = node_of(member).map(barriers).unwrap_or_default();
             other.is_alive
-                && !health.verdicts.is_degraded(&other.member_id)
+                && !is_faulty(other)
                 && node_of(other).is_some_and(|node| barriers(node).iter().all(|key| own.contains(key)))
         };
-        let has_alternative = health.verdicts.is_degraded(&member.member_id) && members.iter().any(is_alternative);
+        let has_alternative = is_faulty(member) && members.iter().any(is_alternative);
+        // The last usable Node does not wait out its recovery.
+        let disk = finding(Cause::is_disk).filter(|finding| has_alternative || !finding.is_recovering);
+        // A kubelet that cannot start containers stays ready while it has running ones.
+        let kubelet = member.report.as_ref().and_then(|report| report.agent.as_ref());
+        let attracts_pods = has_alternative && kubelet.is_some_and(|kubelet| kubelet.not_ready.is_none());
         Self {
-            // The last usable Node does not wait out its recovery.
-            disk: finding(Cause::is_disk).filter(|finding| has_alternative || !finding.is_recovering),
+            not_ready: disk.or_else(|| finding(|cause| cause == Cause::RuntimeFailed).filter(|_| attracts_pods)),
             network: finding(Cause::is_network),
             has_alternative,
             is_unknown: health.silent.contains(&member.member_id),
@@ -60,8 +69,8 @@ pub(super) fn cause_of(condition: &Value) -> Option<Cause> {
         .find(|cause| condition["reason"] == cause.name())
 }
 
-/// Returns whether the `Ready` condition in a Node's status reports a disk fault.
-pub(super) fn has_disk_fault(status: &Value) -> bool {
+/// Returns whether the `Ready` condition in a Node's status reports a verdict.
+pub(super) fn shows_fault(status: &Value) -> bool {
     let mut conditions = status["conditions"].as_array().into_iter().flatten();
-    conditions.any(|condition| condition["type"] == "Ready" && cause_of(condition).is_some_and(Cause::is_disk))
+    conditions.any(|condition| condition["type"] == "Ready" && cause_of(condition).is_some())
 }

@@ -502,6 +502,22 @@ fn disk_fault_makes_a_node_not_ready_and_evicts_nothing() {
 }
 
 #[test]
+fn runtime_fault_of_a_ready_kubelet_only_keeps_new_pods_away() {
+    let (mut three, cause) = (Three::new(), Cause::RuntimeFailed);
+    let sick = three.with(&[("n1", cause)]);
+    assert_eq!(condition(&sick, "Ready")["reason"], "RuntimeFailed");
+    assert_eq!(taints(&sick), ["node.kubernetes.io/not-ready=:NoSchedule"]);
+    assert!(is_ready(&three.with(&[("n1", cause), ("n2", cause), ("n3", cause)])));
+
+    let kubelet = three.0[0].report.as_mut().unwrap().agent.as_mut().unwrap();
+    kubelet.not_ready = Some("container runtime is down".into());
+    assert_eq!(
+        condition(&three.with(&[("n1", cause)]), "Ready")["reason"],
+        "KubeletNotReady"
+    );
+}
+
+#[test]
 fn silent_member_keeps_its_faults() {
     let mut three = Three::new();
     let sick = three.with(&[("n1", Cause::DiskFailed), ("n1", Cause::NetworkLossy)]);

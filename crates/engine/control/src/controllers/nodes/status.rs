@@ -9,7 +9,7 @@ use engenho_features::{Feature, Features, declared};
 use revoada_core::health::Finding;
 use serde_json::{Map, Value, json};
 
-use super::faults::{Faults, cause_of, has_disk_fault};
+use super::faults::{Faults, cause_of, shows_fault};
 
 /// `containerRuntimeVersion` of a member without a container runtime.
 const NO_RUNTIME: &str = "none://";
@@ -32,7 +32,7 @@ pub(super) fn merge(node: &mut Value, member_info: &MemberInfo, faults: &Faults,
     if let Some(report) = &member_info.report {
         addresses(status, report, &member_info.name);
         resources(status, report);
-        if member_info.is_alive && faults.disk.is_none() && is_restarting(status, report) {
+        if member_info.is_alive && faults.not_ready.is_none() && is_restarting(status, report) {
             return;
         }
         node_info(status, report);
@@ -48,9 +48,9 @@ pub(super) fn merge(node: &mut Value, member_info: &MemberInfo, faults: &Faults,
         .is_some_and(|version| !version.is_empty());
     for mut wanted in wanted_conditions(member_info, !is_reported && !has_node_info) {
         if wanted.name == "Ready" && member_info.is_alive {
-            if let Some(finding) = &faults.disk {
+            if let Some(finding) = &faults.not_ready {
                 wanted = of_finding("Ready", "False", finding);
-            } else if faults.is_unknown && has_disk_fault(status) {
+            } else if faults.is_unknown && shows_fault(status) {
                 continue;
             }
         }
@@ -101,7 +101,7 @@ fn is_restarting(status: &Value, report: &NodeReport) -> bool {
     let mut conditions = status["conditions"].as_array().into_iter().flatten();
     report.agent.as_ref().is_some_and(|agent| agent.is_starting)
         && status["nodeInfo"]["bootID"] == report.machine.boot_id
-        && (conditions.any(|c| c["type"] == "Ready" && c["reason"] == KUBELET_READY) || has_disk_fault(status))
+        && (conditions.any(|c| c["type"] == "Ready" && c["reason"] == KUBELET_READY) || shows_fault(status))
 }
 
 /// Updates `declaredFeatures`. They need no report, because every member runs with the cluster's features.

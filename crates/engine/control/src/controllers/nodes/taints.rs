@@ -4,7 +4,7 @@
 use engenho_controller_runtime::{MemberInfo, times};
 use serde_json::{Map, Value, json};
 
-use super::faults::{Faults, NETWORK_UNAVAILABLE, has_disk_fault};
+use super::faults::{Faults, NETWORK_UNAVAILABLE, shows_fault};
 use super::metadata::{OWNED_TAINTS, annotate, owned, remember};
 
 /// Key of the taint on a Node that cannot run pods, and of the annotation that explains the taint.
@@ -40,10 +40,10 @@ pub(super) fn merge(node: &mut Value, member_info: &MemberInfo, faults: &Faults,
     };
     if member_info.is_alive && is("Ready", "False") {
         wanted.push(Taint(NOT_READY, "", NO_SCHEDULE, true));
-        // Pods may still serve without their disk.
+        // Running pods may still serve after a fault of the disk or the runtime.
         let kubelet = member_info.report.as_ref().and_then(|report| report.agent.as_ref());
         let has_kubelet_failed = kubelet.is_some_and(|kubelet| kubelet.not_ready.is_some() && !kubelet.is_starting);
-        if has_kubelet_failed || !has_disk_fault(&node["status"]) {
+        if has_kubelet_failed || !shows_fault(&node["status"]) {
             wanted.push(Taint(NOT_READY, "", NO_EXECUTE, true));
         }
     }
