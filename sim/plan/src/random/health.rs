@@ -1,4 +1,5 @@
-//! Random plans with hung disks: among the other faults, and then alone for long enough to see the cluster's reaction.
+//! Random plans with hung disks: among the other faults, and in half of the plans also alone, for long enough to see
+//! the cluster's reaction.
 
 use crate::health::{HealthFault, HealthPlan};
 use crate::plan::{Action, DiskFate, DiskFault, Plan, Step, Target};
@@ -26,13 +27,17 @@ struct Builder<'a> {
 
 /// Returns the health faults, and adds the steps that accompany them to `plan`.
 pub(super) fn add_faults(rng: &mut Rng, plan: &mut Plan) -> HealthPlan {
+    // These plans are long, and most of a run's processor time goes into requests.
+    plan.workload.pause_ms += 300;
     let health = HealthPlan::default();
     let mut builder = Builder { rng, plan, health };
     builder.among_other_faults();
-    let settled_ms = builder.plan.faults_end_ms;
-    builder.plan.faults_end_ms += ALONE_MS;
-    builder.step(settled_ms, Action::Settle);
-    builder.alone(settled_ms + 1_000);
+    if builder.rng.chance(50) {
+        let settled_ms = builder.plan.faults_end_ms;
+        builder.plan.faults_end_ms += ALONE_MS;
+        builder.step(settled_ms, Action::Settle);
+        builder.alone(settled_ms + 1_000);
+    }
     builder.plan.steps.sort_by_key(|step| step.at_ms);
     builder.health.faults.sort_by_key(|(at_ms, _)| *at_ms);
     builder.health
