@@ -333,6 +333,7 @@ impl Runtime for Embedded {
         let runtime = self.clone();
         self.finish(async move { runtime.run_container(&container).await })
             .await
+            .inspect(|()| self.note_container_start())
             .inspect_err(|error| self.suspect_host(error))
     }
 

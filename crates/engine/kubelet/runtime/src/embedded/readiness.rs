@@ -56,6 +56,7 @@ impl State {
 pub(super) struct Readiness {
     state: watch::Sender<State>,
     start_failed: Notify,
+    container_started: Notify,
 }
 
 impl Embedded {
@@ -78,6 +79,11 @@ impl Embedded {
         if !matches!(error, RuntimeError::Invalid(_) | RuntimeError::NotFound(_)) {
             self.0.readiness.start_failed.notify_one();
         }
+    }
+
+    /// Ends the wait for a failed trial's retry, because the host has probably recovered.
+    pub(super) fn note_container_start(&self) {
+        self.0.readiness.container_started.notify_waiters();
     }
 
     /// Starts the trials, and waits for the first.
@@ -132,7 +138,7 @@ async fn run_trials(runtime: Weak<Inner>, readiness: Arc<Readiness>) {
             sleep(PAUSE).await;
             readiness.start_failed.notified().await;
         } else {
-            sleep(retry.next_delay()).await;
+            let _ = timeout(retry.next_delay(), readiness.container_started.notified()).await;
         }
     }
 }
