@@ -111,8 +111,11 @@ impl Prober {
             let rounds = self.paths.tick(me, &verdicts);
             self.slot.set_avoided(self.paths.avoided(me, &verdicts));
             self.member.report_paths(self.paths.report());
-            for (serial, packets) in rounds {
-                self.send_round(serial, &packets);
+            // A small packet after a large one can join its GSO batch, and a size limit would then drop both.
+            for is_full in [false, true] {
+                for (serial, packets) in &rounds {
+                    self.send_all(*serial, packets.iter().filter(|packet| packet.is_full() == is_full));
+                }
             }
             // Answers wait in the socket's buffer, which saves a wakeup for each.
             let pause = if self.paths.is_empty() { IDLE_TICK } else { TICK };
@@ -144,9 +147,9 @@ impl Prober {
         }
     }
 
-    fn send_round(&mut self, serial: u32, packets: &[Packet]) {
+    fn send_all<'a>(&mut self, serial: u32, packets: impl Iterator<Item = &'a Packet>) {
         let (mut is_forbidden, mut is_congested) = (false, false);
-        for (index, packet) in packets.iter().enumerate() {
+        for (index, packet) in packets.enumerate() {
             // This host's own firewall could refuse the connection, which would pass for an answer.
             if is_forbidden && matches!(packet, Packet::Connect { .. }) {
                 continue;

@@ -83,6 +83,13 @@ pub enum Packet {
     },
 }
 
+impl Packet {
+    /// Returns whether this is a full-size probe.
+    pub fn is_full(&self) -> bool {
+        matches!(self, Self::Probe { probe, .. } if matches!(probe, Probe::Full(_)))
+    }
+}
+
 struct Path {
     peer: MemberId,
     target: Target,
@@ -91,8 +98,8 @@ struct Path {
     mtu: Option<u32>,
     probed_at: u32,
     hello_at: u32,
-    /// True if the last expiring packet was answered, so that no SYN is needed.
-    has_expired: bool,
+    /// The end of the time in which no SYN is needed, because an expiring packet was answered.
+    connect_at: u32,
 }
 
 /// All paths from this member.
@@ -147,7 +154,7 @@ impl Paths {
                 mtu: None,
                 probed_at: 0,
                 hello_at: 0,
-                has_expired: false,
+                connect_at: 0,
             };
             self.paths.insert(self.serial, path);
         }
@@ -160,7 +167,9 @@ impl Paths {
             return;
         };
         if from == path.target.address || self.peers[&path.peer].addresses.contains(&from) {
-            path.has_expired |= probe == Probe::Fallback;
+            if probe == Probe::Fallback {
+                path.connect_at = self.now + TICKS_PER_S;
+            }
             path.tracker.answer(tick, probe);
         }
     }
@@ -292,7 +301,7 @@ impl Path {
         if round.has_fallback {
             let beyond = self.target.range.map(|_| probe(next(to), Probe::Fallback, SMALL_BYTES));
             packets.extend(beyond);
-            packets.extend((!std::mem::take(&mut self.has_expired)).then_some(Packet::Connect { to }));
+            packets.extend((now > self.connect_at).then_some(Packet::Connect { to }));
         }
         if self.target.range.is_some() {
             let is_hello_due = now >= self.hello_at;

@@ -28,6 +28,7 @@ enum Wire {
     Dead,
     OverlayBlocked,
     IgnoresEcho,
+    DropsIcmp,
     SizeLimit(u32),
     LossPercent(u64),
     /// Answers take this many further ticks.
@@ -95,8 +96,10 @@ impl World {
         assert!(rounds.len() <= URGENT_MAX + ROUTINE_MAX);
         for (serial, packets) in rounds {
             for packet in packets {
-                let Packet::Probe { to, probe, bytes } = packet else {
-                    continue;
+                let (to, probe, bytes) = match packet {
+                    Packet::Probe { to, probe, bytes } => (to, probe, bytes),
+                    Packet::Connect { to } => (to, Probe::Fallback, 0),
+                    Packet::Hello { .. } => continue,
                 };
                 let n = serial as u8;
                 self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -104,12 +107,16 @@ impl World {
                     Wire::Dead => continue,
                     Wire::OverlayBlocked if to != host(n) => continue,
                     Wire::IgnoresEcho if probe != Probe::Fallback => continue,
+                    Wire::DropsIcmp if bytes > 0 => continue,
                     Wire::SizeLimit(limit) if bytes > limit => continue,
                     Wire::LossPercent(percent) if (self.random >> 33) % 100 < percent => continue,
                     Wire::Slow(ticks) => 1 + ticks,
                     _ => 1,
                 };
-                self.in_flight.push((now + delay, serial, host(n), now, probe));
+                match packet {
+                    Packet::Connect { .. } => self.paths.tracker(serial).unwrap().answer(now, probe),
+                    _ => self.in_flight.push((now + delay, serial, host(n), now, probe)),
+                }
             }
         }
     }
@@ -208,9 +215,11 @@ fn path_that_never_worked_is_reported_unless_that_is_expected() {
 #[test]
 fn host_that_ignores_echo_requests_is_healthy_until_it_dies() {
     for mut world in [World::new(2), World::settled(2)] {
-        for _ in 0..200 {
-            world.tick(Wire::IgnoresEcho);
-            assert_eq!((world.fault(), world.ranks(1)), (None, [0, 0]));
+        for wire in [Wire::IgnoresEcho, Wire::Good, Wire::DropsIcmp] {
+            for _ in 0..200 {
+                world.tick(wire);
+                assert_eq!((world.fault(), world.ranks(1)), (None, [0, 0]));
+            }
         }
         assert!(world.ticks_until(Wire::Dead, |it| it.ranks(1)[0] == 2) <= 14);
     }
