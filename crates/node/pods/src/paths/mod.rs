@@ -30,7 +30,7 @@ use self::packet::{Message, Token};
 use self::peers::Peers;
 use self::plan::{Packet, Paths};
 use self::sockets::{Attempt, IcmpSocket};
-use self::tracker::{Probe, TICKS_PER_S};
+use self::tracker::{BURST, Probe, TICKS_PER_S};
 use crate::KubeletSlot;
 
 const TICK: Duration = Duration::from_millis(1000 / TICKS_PER_S as u64);
@@ -111,17 +111,31 @@ impl Prober {
             let rounds = self.paths.tick(me, &verdicts);
             self.slot.set_avoided(self.paths.avoided(me, &verdicts));
             self.member.report_paths(self.paths.report());
-            // A small packet after a large one can join its GSO batch, and a size limit would then drop both.
-            for is_full in [false, true] {
-                for (serial, packets) in &rounds {
-                    self.send_all(*serial, packets.iter().filter(|packet| packet.is_full() == is_full));
+            // Packets that leave together are lost together, for example as one GSO batch. So the small ones go first,
+            // where they cannot join a batch of large ones, and a burst is spread over the tick.
+            self.send_each(&rounds, None);
+            let packets = rounds.iter().flat_map(|(_, packets)| packets);
+            let last = packets.filter_map(Packet::full_index).max().unwrap_or(0);
+            let step = TICK / u32::from(BURST);
+            for index in 0..=last {
+                self.send_each(&rounds, Some(index));
+                // Answers wait in the socket's buffer, which saves a wakeup for each.
+                let pause = match index < last {
+                    true => step,
+                    false if self.paths.is_empty() => IDLE_TICK,
+                    false => TICK - step * u32::from(last),
+                };
+                if stop.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
+                    return;
                 }
             }
-            // Answers wait in the socket's buffer, which saves a wakeup for each.
-            let pause = if self.paths.is_empty() { IDLE_TICK } else { TICK };
-            if stop.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
-                return;
-            }
+        }
+    }
+
+    /// Sends the packets of all rounds that have this [`Packet::full_index`].
+    fn send_each(&mut self, rounds: &[(u32, Vec<Packet>)], index: Option<u8>) {
+        for (serial, packets) in rounds {
+            self.send_all(*serial, packets.iter().filter(|packet| packet.full_index() == index));
         }
     }
 
@@ -148,18 +162,19 @@ impl Prober {
     }
 
     fn send_all<'a>(&mut self, serial: u32, packets: impl Iterator<Item = &'a Packet>) {
-        let (mut is_forbidden, mut is_congested) = (false, false);
+        let (mut has_sent, mut is_forbidden, mut is_congested) = (false, false, false);
         for (index, packet) in packets.enumerate() {
             // This host's own firewall could refuse the connection, which would pass for an answer.
             if is_forbidden && matches!(packet, Packet::Connect { .. }) {
                 continue;
             }
+            has_sent = true;
             if let Err(error) = self.send(serial, *packet) {
                 is_forbidden |= index == 0 && error.kind() == ErrorKind::PermissionDenied;
                 is_congested |= error.kind() == ErrorKind::WouldBlock || error.raw_os_error() == Some(NO_BUFFER_SPACE);
             }
         }
-        if let Some(tracker) = self.paths.tracker(serial) {
+        if let Some(tracker) = self.paths.tracker(serial).filter(|_| has_sent) {
             tracker.set_forbidden(is_forbidden);
             if is_congested {
                 tracker.discard();

@@ -84,9 +84,15 @@ pub enum Packet {
 }
 
 impl Packet {
-    /// Returns whether this is a full-size probe.
-    pub fn is_full(&self) -> bool {
-        matches!(self, Self::Probe { probe, .. } if matches!(probe, Probe::Full(_)))
+    /// Returns the index of a full-size probe in its round.
+    pub fn full_index(&self) -> Option<u8> {
+        match self {
+            Self::Probe {
+                probe: Probe::Full(index),
+                ..
+            } => Some(*index),
+            _ => None,
+        }
     }
 }
 
