@@ -42,7 +42,6 @@ pub async fn measure(cluster: &mut Cluster, case: Case, busy: Duration, root: &P
     let (aims, busy_loops) = (case.aims(), (case.fault == Fault::Busy).then(busy_loops));
     let before = Before { status, pods, zero };
     let (mut row, mut is_restart_due) = (Row::default(), case.fault == Fault::HungDiskThenLeaderRestart);
-    let mut stopping = None;
     loop {
         tokio::time::sleep(POLL).await;
         let observed = tokio::time::timeout(5 * TIMEOUT, observe(cluster, &before, &aims, &mut row)).await;
@@ -51,11 +50,10 @@ pub async fn measure(cluster: &mut Cluster, case: Case, busy: Duration, root: &P
             && let Some(leader) = status.leader_name().filter(|leader| *leader != name)
         {
             let leader = cluster.index(Some(leader))?;
-            cluster.machines[leader].member.signal(rustix::process::Signal::TERM)?;
-            (is_restart_due, stopping) = (false, Some(leader));
-        }
-        if let Some(leader) = stopping.take_if(|leader| !cluster.machines[*leader].member.is_running()) {
-            cluster.machines[leader].member.up()?;
+            let member = &mut cluster.machines[leader].member;
+            member.stop(DEADLINE).await?;
+            member.up()?;
+            is_restart_due = false;
         }
         // Later requests may still be in flight.
         row.watched_s = seconds(zero.elapsed().saturating_sub(TIMEOUT));
@@ -86,7 +84,7 @@ pub async fn measure(cluster: &mut Cluster, case: Case, busy: Duration, root: &P
         impaired.verify().await?;
     }
     row.compare(&aims);
-    if is_restart_due || stopping.is_some() {
+    if is_restart_due {
         row.missed.push("leaderRestart".to_owned());
     }
     Ok(row)
@@ -200,7 +198,8 @@ async fn observe(cluster: &Cluster, before: &Before, aims: &Aims, row: &mut Row)
         return Ok(status);
     }
 
-    let pods = cluster.pods().await?;
+    // Without a leader, a list waits, which would delay the next status.
+    let pods = tokio::time::timeout(TIMEOUT, cluster.pods()).await??;
     let is_in = |pod: &Pod, pods: &[Pod]| pods.iter().any(|other| other.name == pod.name);
     let (own, others): (Vec<_>, Vec<_>) = before
         .pods
