@@ -128,7 +128,7 @@ pub fn status_table_with(
     if !cluster.quorum {
         let missing = match status.missing.is_empty() {
             true => "no known leader".to_owned(),
-            false => format!("unreachable: {}", status.missing.join(", ")),
+            false => describe_missing(status),
         };
         lines.push(head("Problem", &format!("no quorum, so writes fail; {missing}")));
     }
@@ -279,6 +279,18 @@ fn describe_transition(cluster: &Status, transition: &TransitionStatus) -> Strin
     )
 }
 
+/// Lists the missing voters. Those that still answer have a faulty disk, or have lost their replica.
+fn describe_missing(status: &FullStatus) -> String {
+    let answers = |name: &&str| {
+        let mut members = status.cluster.members.iter();
+        members.any(|it| it.name == *name && matches!(it.state.as_str(), "alive" | "unhealthy"))
+    };
+    let (unable, unreachable): (Vec<_>, Vec<_>) = status.missing.iter().map(String::as_str).partition(answers);
+    let groups = [("unreachable", unreachable), ("unable to store writes", unable)];
+    let groups = groups.iter().filter(|(_, names)| !names.is_empty());
+    Vec::from_iter(groups.map(|(fault, names)| format!("{fault}: {}", names.join(", ")))).join("; ")
+}
+
 /// Returns one line per difference between two statuses, ignoring counters that change constantly.
 pub fn changes(before: &FullStatus, after: &FullStatus) -> Vec<String> {
     let mut lines = Vec::new();
@@ -290,7 +302,7 @@ pub fn changes(before: &FullStatus, after: &FullStatus) -> Vec<String> {
         lines.push(match new.quorum {
             true => "quorum restored".to_owned(),
             false if after.missing.is_empty() => "quorum lost".to_owned(),
-            false => format!("quorum lost; unreachable: {}", after.missing.join(", ")),
+            false => format!("quorum lost; {}", describe_missing(after)),
         });
     }
     if old.leader != new.leader {
@@ -479,10 +491,11 @@ n3    0303030303  worker          alive  https://127.0.0.1:6443  no     -    -  
         status.cluster.quorum = false;
         status.cluster.leader = None;
         status.missing = vec!["n2".into(), "n3".into()];
+        status.cluster.members[1].state = "dead".into();
         status.halted = Some("split\u{1b} brain".into());
         let text = status_table(&status, false, 0);
         assert!(text.contains("Leader      unknown, quorum no\n"));
-        assert!(text.contains("Problem     no quorum, so writes fail; unreachable: n2, n3\n"));
+        assert!(text.contains("Problem     no quorum, so writes fail; unreachable: n2; unable to store writes: n3\n"));
         assert!(text.contains("Problem     this member is halted: split  brain\n"));
     }
 
