@@ -19,7 +19,7 @@ use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use self::plan::{Detach, Plan, View, Wanted, in_use, is_out_of_service, is_ready};
+use self::plan::{Detach, Plan, View, Wanted, in_use, is_out_of_service, runs_pods};
 use crate::ephemeral;
 use crate::events::DedupRecorder;
 use crate::index::Index;
@@ -276,7 +276,7 @@ impl Reconciler for AttachDetach {
         });
         on.watches::<Node>(|change, _| {
             // Nodes change often, but only these fields matter.
-            let relevant = |node: &Arc<Node>| (in_use(node), is_ready(node), is_out_of_service(node));
+            let relevant = |node: &Arc<Node>| (in_use(node), runs_pods(node), is_out_of_service(node));
             let is_same = match (&change.before, &change.after) {
                 (Some(before), Some(after)) => {
                     let attached = |node: &Arc<Node>| node.status.as_ref().and_then(|s| s.volumes_attached.clone());

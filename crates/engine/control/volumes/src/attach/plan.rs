@@ -7,6 +7,7 @@ use engenho_controller_runtime::{EventKind, reference};
 use k8s_openapi::api::core::v1::{AttachedVolume, Node, Pod};
 use k8s_openapi::api::storage::v1::{VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use revoada_core::health::Cause;
 
 use super::names;
 use crate::events::PlannedEvent;
@@ -82,11 +83,16 @@ fn reported(node: &Node) -> &[AttachedVolume] {
         .unwrap_or_default()
 }
 
-/// Returns whether a Node is ready.
-pub(super) fn is_ready(node: &Node) -> bool {
+/// Returns whether a Node is ready, or is not ready only because of a verdict on its disk or runtime. Its containers
+/// then keep running, and may still write to their volumes.
+pub(super) fn runs_pods(node: &Node) -> bool {
+    let is_verdict = |reason: &str| Cause::ALL.iter().any(|cause| cause.name() == reason);
     let conditions = node.status.as_ref().and_then(|status| status.conditions.as_deref());
     let mut conditions = conditions.unwrap_or_default().iter();
-    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
+    conditions.any(|condition| {
+        condition.type_ == "Ready"
+            && (condition.status == "True" || condition.reason.as_deref().is_some_and(is_verdict))
+    })
 }
 
 /// Returns whether a Node has the out-of-service taint.
@@ -131,7 +137,7 @@ impl View<'_> {
         let left_ms = UNMOUNT_MAX_MS.saturating_sub(now.saturating_sub(since));
         // The mounts of a deleted node are unknown, so assume that the volume is mounted.
         let is_mounted = self.node.is_none_or(|node| in_use(node).contains(name));
-        let is_alive = self.node.is_some_and(is_ready);
+        let is_alive = self.node.is_some_and(runs_pods);
         let is_forced = !is_alive && left_ms == 0 || self.node.is_some_and(is_out_of_service);
         plan.unwanted_since.insert(name.to_owned(), since);
         if is_mounted && !is_forced {

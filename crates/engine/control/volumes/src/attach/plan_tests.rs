@@ -243,6 +243,31 @@ fn volumes_are_attached_and_safely_detached() {
 }
 
 #[test]
+fn mounted_volume_of_an_unhealthy_member_is_not_force_detached() {
+    let attachments = [attachment("a", &json!({}))];
+    let after_an_hour = |reason: &str, taint: Option<&str>| {
+        let mut node = node(&["a"], &["a"], "False", taint);
+        node.status.as_mut().unwrap().conditions.as_mut().unwrap()[0].reason = Some(reason.to_owned());
+        let view = View {
+            node_name: "n1",
+            node: Some(&node),
+            wanted: BTreeMap::new(),
+            attachments: &attachments,
+            unwanted_since: BTreeMap::from([(names::attachment(DRIVER, "a", "n1"), NOW - 3_600_000)]),
+        };
+        lines(&view.plan(NOW))
+    };
+    for reason in ["DiskStalled", "DiskFailed", "RuntimeFailed"] {
+        assert!(after_an_hour(reason, None).is_empty(), "{reason}");
+    }
+    assert_eq!(after_an_hour("KubeletNotReady", None), ["report ", "force a"]);
+    assert_eq!(
+        after_an_hour("DiskStalled", Some(OUT_OF_SERVICE)),
+        ["report ", "force a"]
+    );
+}
+
+#[test]
 fn foreign_attachments_are_ignored() {
     let mut foreign = (*attachment("a", &json!({}))).clone();
     foreign.metadata.name = Some("mine".into());
