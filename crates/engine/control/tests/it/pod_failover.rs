@@ -189,3 +189,20 @@ async fn pods_of_an_unhealthy_member_serve_until_they_are_replaced_within_their_
     assert_eq!(disruption_reasons(&world).await, ["DiskStalled"; 2]);
     term.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn ready_pod_of_a_silent_member_is_no_replacement() {
+    let (world, term) = start(&[("web", 1, "100m")]).await;
+    let mut health = health_with(&world.members.nodes(), &[("n3", Cause::DiskStalled)]);
+    // Within its grace period, so its Node is still ready.
+    health.silent.insert(world.members.nodes()[0].member_id);
+    world.members.set_health(health.clone());
+    set_ready(&world, "n1", 1).await;
+    sleep(A_WHILE).await;
+    assert_eq!(active(&world, "n3").await.len(), 1);
+
+    health.silent.clear();
+    world.members.set_health(health);
+    wait_for_pods(&world, "n3", 0).await;
+    term.stop().await;
+}

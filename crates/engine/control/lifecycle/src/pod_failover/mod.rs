@@ -92,7 +92,8 @@ struct Reservation {
 struct Unhealthy<'a> {
     /// Those that are degraded or down.
     avoided: BTreeSet<&'a str>,
-    down: BTreeSet<&'a str>,
+    /// Those without a heartbeat, also during their grace period. Their pods' readiness may be out of date.
+    silent: BTreeSet<&'a str>,
 }
 
 /// The decision on one pod.
@@ -181,9 +182,12 @@ impl PodFailover {
         for other in self.context.cache.owned::<Pod>(owner) {
             if moving.contains(uid(&other.metadata)) {
                 siblings.moving += 1;
-            } else if other.metadata.uid != pod.metadata.uid && plan::is_serving(&other) {
+            } else if other.metadata.uid != pod.metadata.uid
+                && plan::is_serving(&other)
+                && !unhealthy.silent.contains(node_of(&other))
+            {
                 match unhealthy.avoided.contains(node_of(&other)) {
-                    true => siblings.degraded += usize::from(!unhealthy.down.contains(node_of(&other))),
+                    true => siblings.degraded += 1,
                     false => siblings.healthy += 1,
                 }
             }
@@ -361,14 +365,13 @@ impl Reconciler for PodFailover {
         let (members, health) = (self.context.deps.members.nodes(), self.context.deps.members.health());
         let is_failing = self.pace.lock().observe(&members, &health, self.now_ms());
         let mut unhealthy = Unhealthy::default();
-        for member in members
-            .iter()
-            .filter(|it| !it.is_alive || health.verdicts.is_degraded(&it.member_id))
-        {
-            unhealthy.avoided.insert(&member.name);
-            unhealthy
-                .down
-                .extend((!member.is_alive).then_some(member.name.as_str()));
+        for member in &members {
+            if !member.is_alive || health.verdicts.is_degraded(&member.member_id) {
+                unhealthy.avoided.insert(&member.name);
+            }
+            if !member.is_alive || health.silent.contains(&member.member_id) {
+                unhealthy.silent.insert(&member.name);
+            }
         }
         let (due, mut is_waiting) = match is_failing && self.switch("kube-system") == Some(true) {
             true => self.due_nodes(),

@@ -184,14 +184,17 @@ impl Candidate<'_> {
         if !is_active(self.pod) || is_of_node || switch(metadata) == Some(false) || released(self.pod).is_some() {
             return Err(Stay::Quietly);
         }
-        // Volume failover decides on the pods with claims.
         let mut claims = spec
             .volumes
             .iter()
             .flatten()
             .filter_map(|it| it.persistent_volume_claim.as_ref());
         if claims.any(|claim| claim.read_only != Some(true) || !(self.is_shared)(&claim.claim_name)) {
-            return Err(Stay::Quietly);
+            return Err(match self.fault {
+                // Volume failover decides on these pods, and reports on them. It does not act on a live member.
+                Fault::Dead => Stay::Quietly,
+                Fault::Unhealthy(_) => Stay::Because("it has a claim, and volumes do not fail over from a live member"),
+            });
         }
         let owner = self.owner.ok_or(Stay::Because(match controller {
             Some("StatefulSet") => "a StatefulSet never runs two pods of one name",

@@ -122,6 +122,14 @@ fn pod_with_state_stays() {
 }
 
 #[test]
+fn pod_with_a_claim_is_reported_only_on_a_live_member() {
+    let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "own"}}]);
+    let with_claim = |fault| decide(fault, |it| it.pod["spec"]["volumes"] = volumes.clone());
+    assert!(is_blocked(with_claim(DISK)) && is_blocked(with_claim(NETWORK)));
+    assert_eq!(with_claim(Fault::Dead), Err(Stay::Quietly));
+}
+
+#[test]
 fn tolerations_of_the_user_are_honoured() {
     let written = |fault, toleration: Value| {
         decide(fault, |it| {
