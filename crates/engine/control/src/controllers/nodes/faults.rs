@@ -5,6 +5,7 @@ use revoada_core::health::{Cause, Finding};
 use serde_json::Value;
 
 use super::plan::name;
+use super::taints::NOT_READY;
 
 /// Key of the taint for a network fault.
 pub(super) const NETWORK_UNAVAILABLE: &str = "node.kubernetes.io/network-unavailable";
@@ -34,7 +35,9 @@ impl Faults {
             health.verdicts.is_degraded(&member.member_id) || verdicts.any(|it| it.cause() == Cause::RuntimeFailed)
         };
         let is_alternative = |other: &&MemberInfo| {
-            let own = node_of(member).map(barriers).unwrap_or_default();
+            let mut own = node_of(member).map(barriers).unwrap_or_default();
+            // The fault itself causes this taint, so another Node that has it is no alternative.
+            own.retain(|key| key.as_str() != Some(NOT_READY));
             other.is_alive
                 && !is_faulty(other)
                 && node_of(other).is_some_and(|node| barriers(node).iter().all(|key| own.contains(key)))

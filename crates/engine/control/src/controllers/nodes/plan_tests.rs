@@ -518,6 +518,19 @@ fn runtime_fault_of_a_ready_kubelet_only_keeps_new_pods_away() {
 }
 
 #[test]
+fn node_that_is_not_ready_is_no_alternative() {
+    let (mut three, faults) = (Three::new(), [("n1", Cause::RuntimeFailed)]);
+    assert!(!is_ready(&three.with(&faults)));
+    for member in &mut three.0[1..] {
+        let kubelet = member.report.as_mut().unwrap().agent.as_mut().unwrap();
+        kubelet.not_ready = Some("container runtime is down".into());
+    }
+    // The first pass taints the other Nodes.
+    three.with(&faults);
+    assert!(is_ready(&three.with(&faults)));
+}
+
+#[test]
 fn silent_member_keeps_its_faults() {
     let mut three = Three::new();
     let sick = three.with(&[("n1", Cause::DiskFailed), ("n1", Cause::NetworkLossy)]);

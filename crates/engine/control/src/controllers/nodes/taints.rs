@@ -13,7 +13,7 @@ const NO_RUNTIME_VALUE: &str = "member-runs-no-pods";
 const NO_RUNTIME_TEXT: &str =
     "This member has no pod runtime: pods that are scheduled here would never start, so none should be.";
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
-const NOT_READY: &str = "node.kubernetes.io/not-ready";
+pub(super) const NOT_READY: &str = "node.kubernetes.io/not-ready";
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 const MEMORY_PRESSURE: &str = "node.kubernetes.io/memory-pressure";
 const DISK_PRESSURE: &str = "node.kubernetes.io/disk-pressure";
