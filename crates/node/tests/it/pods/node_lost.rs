@@ -25,9 +25,14 @@ pub async fn traffic(world: &mut World) -> anyhow::Result<()> {
         Ok(())
     })
     .await?;
-    // Traffic moves when the Node becomes NotReady, and does not wait for the eviction of its pods.
-    let lost = world.session().pod(&last.name).await?;
+    // Each node avoids the dead host by itself, before its Node becomes NotReady.
+    let lost = eventually("the pod of the dead host is not ready", SOON, async || {
+        let lost = world.session().pod(&last.name).await?;
+        ensure!(!is_ready(&lost), "{lost}");
+        Ok(lost)
+    })
+    .await?;
+    // Pod failover leaves the pods of a DaemonSet.
     ensure!(lost["metadata"]["deletionTimestamp"].is_null(), "{lost}");
-    ensure!(!is_ready(&lost), "{lost}");
     Ok(())
 }
