@@ -5,7 +5,8 @@ use engenho_gateway_config::{Entries, Entry};
 use serde_json::json;
 
 use crate::controllers::{Options, add};
-use crate::{Poll, StoredRoutes, StoredSetup};
+use crate::feed::Poll;
+use crate::stored::{StoredRoutes, StoredSetup};
 
 #[tokio::test]
 async fn replica_translates_the_same_routes_as_the_leader() {
