@@ -60,7 +60,8 @@ macro_rules! delegate {
                 if has_host_network(&config) {
                     return self.inner.run_pod_sandbox(config, handler).await;
                 }
-                let claims = self.claims.prepare().await.map_err(|error| RuntimeError::Failed(error.0))?;
+                let source = config.annotations.get(CONFIG_SOURCE).map(String::as_str);
+                let claims = self.claims.prepare(source).await.map_err(|error| RuntimeError::Failed(error.0))?;
                 let sandbox = self.inner.run_pod_sandbox(config.clone(), handler).await?;
                 if let Err(error) = self.isolate(&sandbox, config, &claims).await {
                     // The kubelet would start containers in a sandbox that it finds ready.

@@ -66,11 +66,11 @@ impl PodNetwork for SandboxNetworking {
                 )));
             }
         }
-        let claims = self.3.prepare().await?;
+        let source = sandbox.annotations.get(CONFIG_SOURCE).map(String::as_str);
+        let claims = self.3.prepare(source).await?;
         let attached = self.0.attach(&attachment).await;
         let addresses = attached.map_err(|error| NetworkError(error.to_string()))?.addresses;
         let SandboxNetwork { namespace, name, .. } = sandbox;
-        let source = sandbox.annotations.get(CONFIG_SOURCE).map(String::as_str);
         let admitted = async {
             self.3.check(&claims, &sandbox.uid, &addresses)?;
             isolate(&self.1, namespace, name, &addresses, source).await

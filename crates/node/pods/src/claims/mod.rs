@@ -33,6 +33,8 @@ pub(crate) struct Claims {
     member: Member,
     slot: Arc<KubeletSlot>,
     network: Network,
+    /// True if IPAM had no state of this boot at the start. A static pod's lease does not change that.
+    needs_claims: bool,
     /// The claims that the API had at the start; `None` until they are read.
     recorded: watch::Receiver<Option<AddressClaims>>,
     /// The claims that IPAM has.
@@ -51,18 +53,24 @@ impl Claims {
             member: deps.member.clone(),
             slot: Arc::clone(&deps.slot),
             network: network.clone(),
+            needs_claims: network.needs_claims(),
             recorded,
             stored: tokio::sync::Mutex::default(),
         })
     }
 
     /// Hands the claims to IPAM, and returns them. Call it before a sandbox gets its IPs.
-    pub async fn prepare(&self) -> Result<AddressClaims, NetworkError> {
+    ///
+    /// `source` is the pod's config source. A static pod must start without the API. It then avoids only the IPs in
+    /// the kubelet's checkpoints.
+    pub async fn prepare(&self, source: Option<&str>) -> Result<AddressClaims, NetworkError> {
         let is_known = || self.recorded.borrow().is_some() && self.slot.get().is_some();
         let _ = Wait::new("the pod IPs", LIST_DEADLINE).until_true(is_known).await;
         let mut stored = self.stored.lock().await;
-        let Some((recorded, handles)) = self.recorded.borrow().clone().zip(self.slot.get()) else {
-            return match self.network.needs_claims() {
+        let without_api = (self.needs_claims && source == Some("file")).then(AddressClaims::new);
+        let recorded = self.recorded.borrow().clone().or(without_api);
+        let Some((recorded, handles)) = recorded.zip(self.slot.get()) else {
+            return match self.needs_claims {
                 true => Err(NetworkError(
                     "timed out reading the IPs that this node's pods had before the boot".to_owned(),
                 )),
