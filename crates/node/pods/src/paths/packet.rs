@@ -165,6 +165,21 @@ mod tests {
         }
 
         #[test]
+        fn truncated_answers_are_ignored(is_ipv6: bool, nonce: u32, length in 0_usize..60, rest: Vec<u8>) {
+            let (family, token) = (Family::new(is_ipv6), Token { nonce, path: 1, tick: 2, probe: Probe::Small });
+            let mut reply = probe(family, token, 100);
+            reply[0] = family.reply;
+            reply.truncate(length);
+            let is_whole = length >= HEADER_BYTES + 20;
+            prop_assert_eq!(parse(family, &reply), is_whole.then_some(Message::Answer(token)));
+
+            reply.extend(rest);
+            if let Some(Message::Answer(Token { probe: Probe::Full(index), .. })) = parse(family, &reply) {
+                prop_assert!(index < BURST);
+            }
+        }
+
+        #[test]
         fn other_messages_are_ignored(is_ipv6: bool, kind in 0_u8..130, rest: Vec<u8>) {
             prop_assert_eq!(parse(Family::new(is_ipv6), &[&[kind], &rest[..]].concat()), None);
         }

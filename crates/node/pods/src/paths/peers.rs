@@ -1,7 +1,7 @@
 //! The members and addresses to probe, from gossip, the mesh and the pod network's routes.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use engenho_engine::network::{PodRoute, Transport};
 use engenho_member::announce::NodeAnnouncement;
@@ -25,10 +25,16 @@ struct Announced {
     is_ready: bool,
     /// The address of the last direct link without NAT. An announced one may belong to another host of this network.
     host: Option<IpAddr>,
+    /// The announced addresses of the mesh. When they change, `host` may no longer be the member's.
+    mesh_addresses: Vec<SocketAddr>,
 }
 
 impl Announced {
     fn update(&mut self, announcement: &Announcement) {
+        if self.mesh_addresses != announcement.addresses {
+            self.mesh_addresses.clone_from(&announcement.addresses);
+            self.host = None;
+        }
         if self.extra != announcement.extra {
             let node = NodeAnnouncement::of(announcement);
             self.extra.clone_from(&announcement.extra);
