@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use engenho_gateway_config::{Delta, Entries, Entry, Key};
+use engenho_gateway_config::{Delta, Entries, Entry, Key, Socket};
 use engenho_routing::StoredRoutes;
 
 /// Number of virtual IPs or listeners that a warning names.
@@ -13,23 +13,31 @@ const NAMED_MAX: usize = 8;
 /// Returns the entries for a host with the addresses `own`, and warnings about what it cannot serve.
 ///
 /// No member takes a virtual IP without a leader, so their frontends move to the host's addresses. The Ingresses come
-/// first for each port.
+/// first for each port. A frontend that has only private addresses gets no public one.
 pub fn localize(routes: &StoredRoutes, own: &[IpAddr]) -> (Entries, Vec<String>) {
     let mut frontends = Vec::from_iter(routes.entries.iter().filter_map(|(key, entry)| match &**entry {
         Entry::Frontend(frontend) => Some((key, frontend.clone())),
         _ => None,
     }));
     frontends.sort_by_cached_key(|(_, frontend)| !frontend.is_ingress);
-    let (mut entries, mut used, mut unserved) = (routes.entries.clone(), BTreeSet::new(), Vec::new());
+    let (mut entries, mut used, mut unserved) = (routes.entries.clone(), BTreeSet::<Socket>::new(), Vec::new());
+    let mut private = Vec::new();
     for (key, mut frontend) in frontends {
         if own.is_empty() || !frontend.addresses.iter().any(|it| routes.virtual_ips.contains(it)) {
             continue;
         }
-        frontend.addresses.extend(own);
-        if frontend.sockets().pop().is_some_and(|socket| used.insert(socket)) {
-            entries.insert(Arc::clone(key), Arc::new(Entry::Frontend(frontend)));
+        let (count, is_public) = (frontend.addresses.len(), !frontend.addresses.iter().all(is_private));
+        let allowed = own.iter().filter(|address| is_public || is_private(address));
+        frontend.addresses.extend(allowed);
+        let added = frontend.sockets().split_off(count);
+        let name = format!("port {} of the Gateway {}", frontend.port, frontend.gateway);
+        if added.is_empty() {
+            private.push(name);
+        } else if added.iter().any(|socket| used.contains(socket)) {
+            unserved.push(name);
         } else {
-            unserved.push(format!("port {} of the Gateway {}", frontend.port, frontend.gateway));
+            used.extend(added);
+            entries.insert(Arc::clone(key), Arc::new(Entry::Frontend(frontend)));
         }
     }
     let mut warnings = Vec::new();
@@ -48,10 +56,25 @@ pub fn localize(routes: &StoredRoutes, own: &[IpAddr]) -> (Entries, Vec<String>)
             list(&unserved)
         ));
     }
+    if !private.is_empty() {
+        warnings.push(format!(
+            "these listeners are not served until there is a quorum, because their addresses are private and this \
+             machine's are public: {}",
+            list(&private)
+        ));
+    }
     if routes.has_applications {
         warnings.push("the HTTP contracts of caixa applications are closed until there is a quorum".to_owned());
     }
     (entries, warnings)
+}
+
+/// Returns whether an address is in a range of RFC 1918, 3927, 4193 or 6598, which the internet does not route.
+fn is_private(address: &IpAddr) -> bool {
+    match address {
+        IpAddr::V4(v4) => v4.is_private() || v4.is_link_local() || matches!(v4.octets(), [100, 64..=127, ..]),
+        IpAddr::V6(v6) => v6.is_unique_local(),
+    }
 }
 
 fn list(names: &[String]) -> String {
@@ -186,6 +209,29 @@ mod tests {
             served,
             backends(&[("late", Some(6)), ("moved", Some(5)), ("down", None)])
         );
+    }
+
+    #[test]
+    fn frontend_of_a_private_virtual_ip_gets_no_public_address() {
+        let [virtual_ip, private] = [[10_u8, 0, 0, 200], [10, 0, 0, 1]].map(IpAddr::from);
+        let mut routes = StoredRoutes::default();
+        routes.virtual_ips = [virtual_ip].into();
+        let entry = |addresses: Vec<IpAddr>| {
+            Arc::new(Entry::Frontend(Frontend {
+                addresses,
+                ..Frontend::default()
+            }))
+        };
+        routes.entries.insert("a".into(), entry(vec![virtual_ip]));
+
+        let (entries, _) = localize(&routes, &[address(1), private]);
+        assert_eq!(
+            Vec::from_iter(entries.into_values()),
+            [entry(vec![virtual_ip, private])]
+        );
+        let (entries, warnings) = localize(&routes, &[address(1)]);
+        assert_eq!(entries, routes.entries);
+        assert!(warnings[1].contains("addresses are private"), "{warnings:?}");
     }
 
     #[test]
