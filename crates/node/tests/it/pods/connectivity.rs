@@ -98,14 +98,21 @@ pub async fn matrix(world: &World) -> anyhow::Result<()> {
     }
     world.until_answered(None, &node_ports).await.context("from outside")?;
 
-    // The Service balances requests over all pods.
-    let mut shares: BTreeMap<String, u32> = BTreeMap::new();
+    // A path that was down, as during a switch of encryption, is avoided for some seconds more. No request may fail.
     let questions = vec![format!("http://{cluster_ip}/"); 60];
-    for answer in session.ask(&echo_pods[0].name, &questions).await? {
-        *shares.entry(answer.parts()?[0].to_owned()).or_default() += 1;
-    }
-    ensure!(shares.len() == echo_pods.len(), "{shares:?}");
-    Ok(())
+    eventually("the Service balances requests over all pods", SOON, async || {
+        let answers = session.ask(&echo_pods[0].name, &questions).await?;
+        if let Some(failed) = answers.iter().find(|answer| answer.result.is_err()) {
+            return Ok(Err(anyhow::anyhow!("{failed:?}")));
+        }
+        let mut shares: BTreeMap<String, u32> = BTreeMap::new();
+        for answer in answers {
+            *shares.entry(answer.parts()?[0].to_owned()).or_default() += 1;
+        }
+        ensure!(shares.len() == echo_pods.len(), "{shares:?}");
+        Ok(Ok(()))
+    })
+    .await?
 }
 
 /// The upstream DNS resolver in the hosts' resolv.conf. Stops when dropped.
