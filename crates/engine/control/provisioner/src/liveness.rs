@@ -1,4 +1,4 @@
-//! The time for which this leader has seen each member down.
+//! The time for which this leader has seen each member down, or without a working disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,8 +18,17 @@ pub(crate) enum Presence {
     Up,
     /// Silent for the node monitor grace period, and then for this long.
     Down(Duration),
+    /// It answers, but its disk has had a confirmed fault for this long. Most other members are healthy.
+    DiskFaulty(Duration),
     /// It has left or was expelled.
     Gone,
+}
+
+/// The time for which a member could serve no volume.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Outage {
+    since: Instant,
+    is_alive: bool,
 }
 
 /// Liveness of all members.
@@ -27,7 +36,7 @@ pub(crate) struct Liveness {
     members: Arc<dyn Members>,
     counts_from: Instant,
     /// `None` for a member that is up.
-    down_since: Mutex<BTreeMap<String, Option<Instant>>>,
+    outages: Mutex<BTreeMap<String, Option<Outage>>>,
     subscribers: Mutex<Vec<Box<dyn Fn() + Send>>>,
 }
 
@@ -36,7 +45,7 @@ impl Liveness {
         let liveness = Self {
             members,
             counts_from: Instant::now() + TERM_GRACE,
-            down_since: Mutex::default(),
+            outages: Mutex::default(),
             subscribers: Mutex::default(),
         };
         liveness.refresh();
@@ -44,10 +53,11 @@ impl Liveness {
     }
 
     pub fn of(&self, node: &str) -> Presence {
-        let all = self.down_since.lock();
+        let all = self.outages.lock();
         match all.get(node) {
             Some(None) => Presence::Up,
-            Some(Some(since)) => Presence::Down(since.elapsed()),
+            Some(Some(outage)) if outage.is_alive => Presence::DiskFaulty(outage.since.elapsed()),
+            Some(Some(outage)) => Presence::Down(outage.since.elapsed()),
             // Membership is not known yet.
             None if all.is_empty() => Presence::Down(Duration::ZERO),
             None => Presence::Gone,
@@ -56,7 +66,7 @@ impl Liveness {
 
     /// Returns the names of all members, or none while the membership is unknown.
     pub fn members(&self) -> Vec<String> {
-        self.down_since.lock().keys().cloned().collect()
+        self.outages.lock().keys().cloned().collect()
     }
 
     /// Calls `on_change` whenever a member comes or goes.
@@ -66,14 +76,16 @@ impl Liveness {
 
     /// Returns whether anything changed.
     fn refresh(&self) -> bool {
-        let now = Instant::now();
-        let mut known = self.down_since.lock();
+        let (now, health) = (Instant::now(), self.members.health());
+        let mut known = self.outages.lock();
         let fresh = self.members.nodes().into_iter().map(|member| {
             let since = match known.get(&member.name) {
-                Some(since) => since.unwrap_or(now),
+                Some(outage) => outage.map_or(now, |outage| outage.since),
                 None => now.max(self.counts_from),
             };
-            (member.name, (!member.is_alive).then_some(since))
+            let (is_alive, verdict) = (member.is_alive, health.verdicts.reason_to_vacate(&member.member_id));
+            let is_out = !is_alive || verdict.is_some_and(|verdict| verdict.cause().is_disk());
+            (member.name, is_out.then_some(Outage { since, is_alive }))
         });
         let fresh = fresh.collect();
         std::mem::replace(&mut *known, fresh) != *known

@@ -191,9 +191,11 @@ impl Candidate<'_> {
             .filter_map(|it| it.persistent_volume_claim.as_ref());
         if claims.any(|claim| claim.read_only != Some(true) || !(self.is_shared)(&claim.claim_name)) {
             return Err(match self.fault {
-                // Volume failover decides on these pods, and reports on them. It does not act on a live member.
-                Fault::Dead => Stay::Quietly,
-                Fault::Unhealthy(_) => Stay::Because("it has a claim, and volumes do not fail over from a live member"),
+                Fault::Unhealthy(cause) if cause.is_network() => {
+                    Stay::Because("it has a claim, and volumes do not fail over for a network fault")
+                }
+                // Volume failover decides on these pods, and reports on them.
+                _ => Stay::Quietly,
             });
         }
         let owner = self.owner.ok_or(Stay::Because(match controller {

@@ -122,10 +122,11 @@ fn pod_with_state_stays() {
 }
 
 #[test]
-fn pod_with_a_claim_is_reported_only_on_a_live_member() {
+fn pod_with_a_claim_is_reported_only_after_a_network_fault() {
     let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "own"}}]);
     let with_claim = |fault| decide(fault, |it| it.pod["spec"]["volumes"] = volumes.clone());
-    assert!(is_blocked(with_claim(DISK)) && is_blocked(with_claim(NETWORK)));
+    assert!(is_blocked(with_claim(NETWORK)));
+    assert_eq!(with_claim(DISK), Err(Stay::Quietly));
     assert_eq!(with_claim(Fault::Dead), Err(Stay::Quietly));
 }
 

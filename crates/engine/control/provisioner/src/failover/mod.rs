@@ -1,4 +1,5 @@
-//! Failover: force-deletes the pods of a dead machine, so that their controllers replace them. Keys are nodes.
+//! Failover: force-deletes the pods of a machine that is dead or has a faulty disk, so that their controllers replace
+//! them. Keys are nodes.
 //!
 //! A wrong verdict costs a restart, but no flushed data: the replicas fence the old node before the new one writes.
 
@@ -118,9 +119,9 @@ impl Failover {
         }
     }
 
-    async fn force_delete(&self, pod: &Pod, node: &str) -> Result<(), ControlError> {
+    async fn force_delete(&self, pod: &Pod, node: &str, fault: &str) -> Result<(), ControlError> {
         let (cluster, key) = (&*self.cluster, Key::of(pod));
-        let message = format!("Node {node} is down; deleting the pod so that its volumes can be used on another node");
+        let message = format!("Node {node} {fault}; deleting the pod so that its volumes can be used on another node");
         let condition = json!({
             "type": "DisruptionTarget", "status": "True", "reason": "VolumeFailover", "message": message,
             "lastTransitionTime": times::text(cluster.context.now_unix_ms()),
@@ -131,7 +132,7 @@ impl Failover {
             "status": {"phase": "Failed", "conditions": [condition]},
         });
         cluster.objects.strategic::<Pod>(&key, "status", &failed).await?;
-        tracing::warn!(pod = %key, node, "force-deleting the pod of a dead node to fail over its volumes");
+        tracing::warn!(pod = %key, node, "force-deleting a pod to fail over its volumes: its node {fault}");
         cluster.event(pod, Warning, "VolumeFailover", message);
         let at_once = Delete {
             uid: pod.metadata.uid.as_deref(),
@@ -203,21 +204,23 @@ impl Reconciler for Failover {
 
     async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
         let (node, before) = (&*key.name, self.reported.lock().remove(key).unwrap_or_default());
-        // The pod garbage collector deletes the pods of a node that is gone.
-        if !matches!(self.cluster.liveness.of(node), Presence::Down(_)) {
-            return Ok(Requeue::OnChange);
-        }
+        let fault = match self.cluster.liveness.of(node) {
+            Presence::Down(_) => "is down",
+            Presence::DiskFaulty(_) => "has a faulty disk",
+            // The pod garbage collector deletes the pods of a node that is gone.
+            Presence::Up | Presence::Gone => return Ok(Requeue::OnChange),
+        };
         let (verdicts, mut reported, mut wait, mut errors) =
             (self.verdicts(node), BTreeSet::new(), RECHECK, Vec::new());
         let count = verdicts.len();
         for (pod, verdict) in verdicts {
             match verdict {
-                Ok(()) => errors.extend(self.force_delete(&pod, node).await.err()),
+                Ok(()) => errors.extend(self.force_delete(&pod, node, fault).await.err()),
                 Err(Stay::For(time)) => wait = wait.min(time),
                 Err(Stay::Because(reason)) => {
                     let entry = (
                         uid(&pod.metadata).to_owned(),
-                        format!("Node {node} is down, but the pod is not moved, because {reason}"),
+                        format!("Node {node} {fault}, but the pod is not moved, because {reason}"),
                     );
                     if !before.contains(&entry) {
                         self.cluster.event(&*pod, Warning, "VolumeFailoverBlocked", &entry.1);

@@ -16,14 +16,17 @@ use crate::liveness::Presence;
 const MACHINE_DOWN: Duration = Duration::from_secs(1);
 /// Downtime after which a member counts as dead although its data path answers: upstream's default toleration.
 const MEMBER_DOWN: Duration = Duration::from_secs(300);
+/// Time for which a confirmed disk fault must last. A file system that is frozen for a snapshot thaws sooner.
+const DISK_FAULTY: Duration = Duration::from_secs(5);
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 
 /// Returns the time until a volume may be taken from a node that has not released it, or `None` if the node is up or
 /// no other could serve the volume.
 pub(crate) fn time_to_fence(volume: &Volume, node: &str, presence: impl Fn(&str) -> Presence) -> Option<Duration> {
-    let down = match presence(node) {
+    let (down, is_disk) = match presence(node) {
         Presence::Up => return None,
-        Presence::Down(down) => down,
+        Presence::Down(down) => (down, false),
+        Presence::DiskFaulty(down) => (down, true),
         Presence::Gone => return Some(Duration::ZERO),
     };
     let record = volume
@@ -36,6 +39,9 @@ pub(crate) fn time_to_fence(volume: &Volume, node: &str, presence: impl Fn(&str)
         .filter(|other| presence(other) == Presence::Up)
         .peekable();
     survivors.peek()?;
+    if is_disk {
+        return Some(DISK_FAULTY.saturating_sub(down));
+    }
     let mut reports = survivors.filter_map(|other| volume.status.nodes.get(other)?.report.as_ref());
     let is_heard = record.is_primary(node) && reports.any(|report| report.hears_primary);
     Some(if is_heard { MEMBER_DOWN } else { MACHINE_DOWN }.saturating_sub(down))

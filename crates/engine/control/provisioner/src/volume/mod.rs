@@ -120,6 +120,7 @@ impl Volumes {
         let reason = match offers.get(node) {
             _ if volume.is_deleted() => "it was deleted",
             None => "the node does not support these volumes",
+            Some(offer) if matches!(offer.presence, Presence::DiskFaulty(_)) => "the node has a faulty disk",
             Some(offer) if offer.presence != Presence::Up => "the node is down",
             Some(_) if spec.replicas == 1 && node != spec.first_node => "its only replica is on another node",
             Some(offer) if spec.replicas > 1 && !offer.is_within(&spec.allowed_topologies) => {
@@ -194,13 +195,13 @@ impl Volumes {
             return Ok(Requeue::OnChange);
         }
         let offers = cluster.storage_nodes("");
-        let is_up = |node: &str| cluster.liveness.of(node) == Presence::Up;
+        let presence = |node: &str| cluster.liveness.of(node);
         let is_full = |node: &str| {
             offers
                 .get(node)
                 .is_some_and(|offer| offer.storage.capacity_bytes > 0 && offer.storage.free_bytes == 0)
         };
-        next.status = summary::status(stored, &record, plan.obstacle.as_ref(), is_up, is_full);
+        next.status = summary::status(stored, &record, plan.obstacle.as_ref(), presence, is_full);
         if next.status != stored.status {
             cluster.objects.set_status(&next).await?;
             if let Some(notice) = summary::of_status(&stored.status, &next.status) {

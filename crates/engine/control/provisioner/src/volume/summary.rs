@@ -5,6 +5,8 @@ use engenho_replication::{Obstacle, Phase, Record, ReplicaState};
 use engenho_volume_api::{Volume, VolumeStatus, quantity};
 use engenho_volumes::storage::is_terminating;
 
+use crate::liveness::Presence;
+
 /// An Event's type, reason and message.
 pub(super) type Notice = (EventKind, &'static str, String);
 
@@ -13,11 +15,11 @@ pub(super) fn status(
     volume: &Volume,
     record: &Record,
     obstacle: Option<&Obstacle>,
-    is_up: impl Fn(&str) -> bool,
+    presence: impl Fn(&str) -> Presence,
     is_full: impl Fn(&str) -> bool,
 ) -> VolumeStatus {
     let (good, desired) = (
-        record.in_sync().filter(|node| is_up(node)).count(),
+        record.in_sync().filter(|node| presence(node) == Presence::Up).count(),
         usize::from(volume.spec.replicas),
     );
     let state = match record.phase {
@@ -35,7 +37,9 @@ pub(super) fn status(
     nodes.retain(|node, _| volume.concerns(node));
     let mut causes = Vec::from_iter(obstacle.map(Obstacle::to_string));
     for node in record.nodes.keys() {
-        if !is_up(node) {
+        if matches!(presence(node), Presence::DiskFaulty(_)) {
+            causes.push(format!("node {node} has a faulty disk"));
+        } else if presence(node) != Presence::Up {
             causes.push(format!("node {node} is down"));
         } else if let Some(problem) = nodes
             .get(node)

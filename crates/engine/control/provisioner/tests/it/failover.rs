@@ -1,5 +1,8 @@
 //! Attachment and failover.
 
+use engenho_controller_runtime::Members;
+use engenho_controller_runtime::testing::health_with;
+use revoada_core::health::Cause;
 use serde_json::json;
 
 use crate::it::world::{Cluster, PODS};
@@ -32,6 +35,31 @@ async fn pod_of_a_dead_machine_is_replaced() {
     cluster.stop("n1", true).await;
     cluster.pass(1).await;
     assert!(cluster.get(PODS, "p").await.is_null());
+    cluster.pod("p", "n3", &["c"], |_| {}).await;
+    let record = cluster.volume(&name).await.spec.record.unwrap();
+    assert!(record.is_primary("n3") && record.attached);
+}
+
+#[tokio::test(start_paused = true)]
+async fn pod_leaves_a_faulty_disk_unless_the_fault_is_brief_or_shared() {
+    let (cluster, name) = running().await;
+    let members = &cluster.world.members;
+    let (hung, also_hung) = (("n1", Cause::DiskStalled), ("n3", Cause::DiskStalled));
+    let harmless: [(&[_], _); 4] = [
+        (&[hung], 2),
+        (&[], 60),
+        (&[hung, also_hung], 60),
+        (&[("n1", Cause::NetworkLossy)], 60),
+    ];
+    for (faults, seconds) in harmless {
+        members.set_health(health_with(&members.nodes(), faults));
+        cluster.pass(seconds).await;
+        assert!(cluster.get(PODS, "p").await.is_object(), "{faults:?}");
+    }
+    members.set_health(health_with(&members.nodes(), &[hung]));
+    cluster.pass(5).await;
+    assert!(cluster.get(PODS, "p").await.is_null());
+    cluster.assert_event("p", "has a faulty disk").await;
     cluster.pod("p", "n3", &["c"], |_| {}).await;
     let record = cluster.volume(&name).await.spec.record.unwrap();
     assert!(record.is_primary("n3") && record.attached);
