@@ -298,6 +298,7 @@ impl Path {
         let probe = |to, probe, bytes| Packet::Probe { to, probe, bytes };
         // Pods with different MTUs agree on the lower one. Without a hello, assume that the peer is on plain Ethernet.
         let bytes = match self.target.layer {
+            _ if round.is_short => SMALL_BYTES,
             PathLayer::Host => SMALL_BYTES,
             PathLayer::WireGuard => own_mtu.min(self.mtu.unwrap_or(1420)),
             _ => own_mtu.min(self.mtu.unwrap_or(1430)),

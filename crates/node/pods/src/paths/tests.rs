@@ -41,6 +41,7 @@ struct World {
     peers: BTreeMap<MemberId, Peer>,
     verdicts: Verdicts,
     random: u64,
+    full_size_probes: u32,
     /// Answers with their tick of arrival.
     in_flight: Vec<(u32, u32, IpAddr, u32, Probe)>,
 }
@@ -70,6 +71,7 @@ impl World {
             peers: (1..=peers).map(|n| (MemberId([n; 32]), peer(n))).collect(),
             verdicts: Verdicts::default(),
             random: 1,
+            full_size_probes: 0,
             in_flight: Vec::new(),
         }
     }
@@ -102,6 +104,7 @@ impl World {
                     Packet::Hello { .. } => continue,
                 };
                 let n = serial as u8;
+                self.full_size_probes += u32::from(bytes > 1000);
                 self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                 let delay = match if n == 1 { wire } else { Wire::Good } {
                     Wire::Dead => continue,
@@ -237,6 +240,16 @@ fn size_limit_is_a_fault_only_below_both_mtus() {
     world.own.mtu = 8950;
     world.paths.hello(gateway(1), 8950);
     assert_eq!(world.run(Wire::SizeLimit(1450), 25), [PathFault::Mtu]);
+}
+
+#[test]
+fn settled_path_gets_few_full_size_probes_that_still_find_a_size_limit() {
+    let mut world = World::settled(1);
+    world.full_size_probes = 0;
+    world.run(Wire::Good, 60);
+    assert_eq!(world.full_size_probes, 30);
+    let ticks = world.ticks_until(Wire::SizeLimit(1300), |it| it.fault() == Some(PathFault::Mtu));
+    assert!(ticks <= 5 * TICKS_PER_S, "{ticks}");
 }
 
 #[test]

@@ -22,6 +22,9 @@ const STEADY_ROUNDS: u32 = 8;
 /// Maximum number of rounds that wait for their answers.
 const PENDING_MAX: usize = 12;
 
+/// Interval between full-size probes on a path that has settled. The probes between them are small, to save traffic.
+const FULL_SIZE_TICKS: u32 = 2 * TICKS_PER_S;
+
 /// Number of full-size probes in a round after a loss, and the time for which that lasts.
 pub const BURST: u8 = 5;
 const BURST_TICKS: u32 = 3 * TICKS_PER_S;
@@ -49,7 +52,7 @@ const SETTLED_ROUNDS: u32 = 5 * TICKS_PER_S;
 /// One probe of a round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Probe {
-    /// An echo request of the path's full size. Its index is below [`BURST`].
+    /// An echo request of the path's full size, unless its round is short. Its index is below [`BURST`].
     Full(u8),
     /// A small echo request.
     Small,
@@ -63,6 +66,8 @@ pub enum Probe {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Round {
     pub full: u8,
+    /// True if the [`Probe::Full`] is sent at the small size.
+    pub is_short: bool,
     pub has_small: bool,
     pub has_fallback: bool,
     pub has_host: bool,
@@ -117,6 +122,7 @@ pub struct Tracker {
     is_lossy: bool,
     strikes: VecDeque<u32>,
     fallback_at: u32,
+    full_size_at: u32,
     burst_until: u32,
     flapping_until: u32,
     held_until: u32,
@@ -258,8 +264,10 @@ impl Tracker {
         let is_measuring = self.now < self.burst_until || self.is_lossy;
         let is_burst = is_measuring && !(self.is_down || self.is_filtered || self.has_mtu_fault);
         let is_silent = self.silent >= FALLBACK_ROUNDS;
+        let has_settled = self.good >= SETTLED_ROUNDS && self.silent == 0 && !is_measuring;
         let round = Round {
             full: if is_burst { BURST } else { 1 },
+            is_short: has_settled && self.now < self.full_size_at,
             has_small: self.silent > 0 || self.bad > 0,
             // Kernels limit their ICMP errors to one a second.
             has_fallback: (is_silent || self.is_filtered)
@@ -267,6 +275,9 @@ impl Tracker {
                 && (self.is_alive || !self.is_down),
             has_host: is_silent,
         };
+        if !round.is_short {
+            self.full_size_at = self.now + FULL_SIZE_TICKS;
+        }
         if round.has_fallback {
             self.fallback_at = self.now + TICKS_PER_S;
         }
