@@ -47,8 +47,8 @@ impl Announced {
 }
 
 fn is_remote(address: &IpAddr) -> bool {
-    !(address.is_loopback() || address.is_unspecified() || address.is_multicast())
-        && !matches!(address, IpAddr::V6(address) if address.is_unicast_link_local())
+    let is_link_local = matches!(address, IpAddr::V6(address) if address.is_unicast_link_local());
+    !(address.is_loopback() || address.is_unspecified() || address.is_multicast() || is_link_local)
 }
 
 /// Reads the members from memory.
