@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-use crate::avoided::{Avoided, Rank};
 use crate::limits::CONNECT_TIMEOUT;
 use crate::liveness::{CHECK_INTERVAL, Link};
+use crate::tables::avoided::{Avoided, Rank};
 use crate::tables::backend::Backend;
 
 /// Time for which a silent endpoint is waited for while there is another. It has passed after one [`CHECK_INTERVAL`].

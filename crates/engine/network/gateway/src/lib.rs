@@ -21,7 +21,6 @@
 
 mod access_log;
 mod attempts;
-mod avoided;
 mod compat;
 mod connection;
 mod control;

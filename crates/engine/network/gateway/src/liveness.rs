@@ -18,7 +18,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
-use crate::avoided::{Avoided, Rank};
+use crate::tables::avoided::{Avoided, Rank};
 use crate::{os, tcp};
 
 /// Interval at which waits and doubtful connections are checked.

@@ -7,10 +7,10 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use tokio_util::sync::CancellationToken;
 
 use crate::access_log::AccessLog;
-use crate::avoided::Avoided;
 use crate::limits::Connections;
 use crate::stats::RouteCounters;
 use crate::tables::Tables;
+use crate::tables::avoided::Avoided;
 
 #[derive(Default)]
 pub struct Shared {

@@ -14,10 +14,10 @@ use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 
 use crate::attempts::Attempts;
-use crate::avoided::Rank;
 use crate::connection::select;
 use crate::limits::Permit;
 use crate::shared::Shared;
+use crate::tables::avoided::Rank;
 
 /// A flow ends after one to two such intervals without a datagram.
 const IDLE: Duration = Duration::from_secs(15);

@@ -20,10 +20,10 @@ use tokio_rustls::client::TlsStream;
 
 use super::body::{Progress, Upload};
 use super::direct::{self, Stream};
-use crate::avoided::Avoided;
 use crate::hash::HashMap;
 use crate::limits::{HANDSHAKE_TIMEOUT, HEAD_BYTES_MAX, RESPONSE_HEAD_BYTES_MAX, STALL_TIMEOUT};
 use crate::liveness::{Link, Links, Watched};
+use crate::tables::avoided::Avoided;
 use crate::tcp::{allow_stall, connect};
 use crate::tls::{BackendVerifier, Certificate};
 use crate::unverified;

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use engenho_gateway_config::{self as config, BackendTls};
 
+use super::avoided::Ranks;
 use super::external::External;
 use super::perimeter::Perimeter;
-use crate::avoided::Ranks;
 use crate::tls::BackendVerifier;
 
 /// The endpoints of one port of a Service.

@@ -1,5 +1,6 @@
 //! The compiled configuration. Workers read one immutable [`Tables`] value, which each change replaces.
 
+pub mod avoided;
 pub mod backend;
 pub mod edge;
 pub mod external;

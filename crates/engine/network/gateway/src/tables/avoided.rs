@@ -7,7 +7,7 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use tokio::time::Instant;
 
-use crate::tables::ranges::Ranges;
+use super::ranges::Ranges;
 
 /// Time for which a list applies. The data plane outlives the member, which alone learns of a recovery.
 const LIFETIME: Duration = Duration::from_secs(10);
