@@ -131,8 +131,8 @@ impl Case {
             Fault::HungDiskThenLeaderRestart | Fault::Impaired(FrozenDisk | HungDisk | HungFsync) => {
                 (&["DiskStalled"], Soon, Soon)
             }
-            Fault::Impaired(IoErrors | ReadOnlyDisk | ShutDownDisk) => (&["DiskFailed", "exited"], Soon, Soon),
-            Fault::Impaired(FullDisk) => (&["DiskFull"], Either, Either),
+            Fault::Impaired(IoErrors | ReadOnlyDisk | ShutDownDisk) => (&["DiskFailed"], Soon, Soon),
+            Fault::Impaired(FullDisk) => (&["DiskFull", "DiskPressure"], Either, Either),
             Fault::Impaired(BlockedOverlay | SizeLimit) => (&["NetworkBlocked", "PathFaulty"], Soon, Either),
             Fault::Impaired(BlockedMesh | OneWay) => (&["NetworkBlocked", "PathFaulty", "dead"], Soon, Either),
             Fault::Impaired(Loss) => (&["NetworkLossy", "PathFaulty"], Soon, Either),

@@ -173,7 +173,6 @@ async fn observe(cluster: &Cluster, before: &Before, aims: &Aims, row: &mut Row)
     let mut shown = Vec::from_iter((!status.quorum).then_some("no quorum"));
     if status.member(name).is_some_and(|member| member.state == "dead") {
         shown.push("dead");
-        shown.extend((!victim.is_running()).then_some("exited"));
     }
     for alarm in json["alarms"].as_array().into_iter().flatten() {
         let [kind, message] = ["kind", "message"].map(|field| alarm[field].as_str().unwrap_or_default());
@@ -186,6 +185,15 @@ async fn observe(cluster: &Cluster, before: &Before, aims: &Aims, row: &mut Row)
                 .any(|word| word == name)
                 .then_some(kind),
         );
+    }
+    for warning in json["warnings"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str)
+    {
+        let condition = warning.split_once(&format!(" on {name}: "));
+        shown.extend(condition.map(|(condition, _)| condition));
     }
     if let Some(cause) = aims.causes.iter().find(|cause| shown.contains(cause)) {
         row.named.get_or_insert((now_s(), (*cause).to_owned()));

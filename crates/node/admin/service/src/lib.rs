@@ -4,6 +4,7 @@ mod access;
 pub mod controllers;
 mod keys;
 mod links;
+mod node_warnings;
 mod pod_encryption;
 mod recovery;
 mod remote;
@@ -252,6 +253,7 @@ impl AdminService {
                 recovery::warnings(&self.member),
                 links::warnings(&self.member, |ids| self.names(ids)),
                 self.virtual_ip_warnings(),
+                self.node_warnings(),
                 volumes::warnings(&self.stored_rows()),
             ]
             .concat(),
