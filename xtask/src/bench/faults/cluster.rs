@@ -331,17 +331,14 @@ impl Cluster {
         self.machines[self.observer].engenho(&issue).await?;
         let server = ApiClient::from_kubeconfig(&kubeconfig)?.address();
         ensure!(server.ip() == API_VIP, "the kubeconfig names {server}");
-        self.create(json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": "written"}}))
-            .await?;
         Ok(Client::start(5, move |number| {
-            let (api, patch) = (
-                ApiClient::from_kubeconfig(&kubeconfig)?,
-                json!({"data": {"n": number.to_string()}}),
-            );
-            let write = api.merge_patch("/api/v1/namespaces/default/configmaps/written", &patch);
+            // Overlapping writes to one object would conflict, and so fail because of each other.
+            let object = json!({"metadata": {"name": format!("written-{number}")}});
+            let api = ApiClient::from_kubeconfig(&kubeconfig)?;
+            let write = api.post("/api/v1/namespaces/default/configmaps", &object);
             runtime
                 .block_on(async { tokio::time::timeout(TIMEOUT, write).await })??
-                .want(200)
+                .want(201)
                 .map(drop)
         }))
     }
