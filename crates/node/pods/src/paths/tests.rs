@@ -247,9 +247,9 @@ fn settled_path_gets_few_full_size_probes_that_still_find_a_size_limit() {
     let mut world = World::settled(1);
     world.full_size_probes = 0;
     world.run(Wire::Good, 60);
-    assert_eq!(world.full_size_probes, 30);
+    assert_eq!(world.full_size_probes, 60);
     let ticks = world.ticks_until(Wire::SizeLimit(1300), |it| it.fault() == Some(PathFault::Mtu));
-    assert!(ticks <= 5 * TICKS_PER_S, "{ticks}");
+    assert!(ticks <= 4 * TICKS_PER_S, "{ticks}");
 }
 
 #[test]

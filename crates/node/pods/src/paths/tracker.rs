@@ -23,7 +23,7 @@ const STEADY_ROUNDS: u32 = 8;
 const PENDING_MAX: usize = 12;
 
 /// Interval between full-size probes on a path that has settled. The probes between them are small, to save traffic.
-const FULL_SIZE_TICKS: u32 = 2 * TICKS_PER_S;
+const FULL_SIZE_TICKS: u32 = TICKS_PER_S;
 
 /// Number of full-size probes in a round after a loss, and the time for which that lasts.
 pub const BURST: u8 = 5;
