@@ -13,6 +13,7 @@ mod labels;
 mod network;
 mod owners;
 mod pod;
+mod pod_failover;
 mod secret;
 mod storage;
 mod workloads;
@@ -83,13 +84,17 @@ impl Warner {
     /// Returns the warnings for a create. The object must already be defaulted and admitted.
     pub fn create(&self, group: &str, version: &str, plural: &str, object: &Value) -> Vec<String> {
         let rules = of(group, version, plural).create;
-        rules.map_or_else(Vec::new, |rules| unique(rules(object, self.features)))
+        let mut warnings = rules.map_or_else(Vec::new, |rules| unique(rules(object, self.features)));
+        warnings.extend(pod_failover::switch(object));
+        warnings
     }
 
     /// Returns the warnings for an update. Kinds that warn only on a spec change detect it by comparing generations.
     pub fn update(&self, group: &str, version: &str, plural: &str, new: &Value, old: &Value) -> Vec<String> {
         let rules = of(group, version, plural).update;
-        rules.map_or_else(Vec::new, |rules| unique(rules(new, old, self.features)))
+        let mut warnings = rules.map_or_else(Vec::new, |rules| unique(rules(new, old, self.features)));
+        warnings.extend(pod_failover::switch(new));
+        warnings
     }
 
     /// Returns the warnings for an update through a subresource.
