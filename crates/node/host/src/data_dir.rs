@@ -51,12 +51,15 @@ impl DataDir {
                     path.display()
                 )
             })?;
-        fs::set_permissions(path, fs::Permissions::from_mode(0o700)).with_context(|| {
-            format!(
-                "failed to set the permissions of the data directory {}: run as its owner, or choose another with \
-                 --data-dir",
-                path.display()
-            )
+        fs::set_permissions(path, fs::Permissions::from_mode(0o700)).map_err(|error| {
+            let advice = match error.kind() {
+                std::io::ErrorKind::PermissionDenied => "run as its owner, or choose another with --data-dir",
+                _ => "check that its disk works and is mounted for writing",
+            };
+            let path = path.display();
+            anyhow::Error::new(error).context(format!(
+                "failed to set the permissions of the data directory {path}: {advice}"
+            ))
         })?;
         let lock_path = path.join("lock");
         let mut lock = OpenOptions::new()

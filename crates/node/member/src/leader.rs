@@ -133,7 +133,7 @@ pub async fn run(
     }
 }
 
-/// Records each new alarm as an Event about the leader's Node. Never returns.
+/// Records each new alarm as an Event about the unhealthy member's Node, or else the leader's. Never returns.
 async fn record_alarms(member: &Member, controllers: &Controllers) {
     let (mut raised, mut peer_states) = (Vec::new(), member.watch_peer_states());
     loop {
@@ -143,8 +143,15 @@ async fn record_alarms(member: &Member, controllers: &Controllers) {
         }
         let alarms = member.alarms();
         for alarm in alarms.iter().filter(|alarm| !raised.contains(*alarm)) {
-            if let Some(reason) = Alarm::kinds().find(|kind| *kind == alarm.kind) {
-                controllers.warn_about_node(&member_name(member, &member.id()), reason, alarm.message.clone());
+            // The alarm of a finding starts with its member's name.
+            let subject = alarm.message.split(' ').next();
+            let finding = (member.unhealthy().into_iter())
+                .find(|it| it.cause.name() == alarm.kind && subject == Some(member_name(member, &it.member).as_str()));
+            if let Some(reason) = Alarm::kinds().find(|kind| *kind == alarm.kind)
+                && !finding.as_ref().is_some_and(|it| it.recovering)
+            {
+                let node = member_name(member, &finding.map_or(member.id(), |it| it.member));
+                controllers.warn_about_node(&node, reason, alarm.message.clone());
             }
         }
         raised = alarms;

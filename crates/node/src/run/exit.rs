@@ -80,10 +80,11 @@ async fn after_halt(reason: String, member: &Member, leave: &LeaveState) -> Resu
     if leave.is_under_way() && tokio::time::timeout(LEAVE_DEADLINE, leave.left()).await.is_ok() {
         return Ok(ExitReason::Left);
     }
-    match member.is_removed() {
-        true => Err(Removed::error(reason)),
-        false => Err(refused(reason)),
+    if member.is_removed() {
+        return Err(Removed::error(reason));
     }
+    member.report_disk_before_exit().await;
+    Err(refused(reason))
 }
 
 pub(super) async fn halt_reason(halted: &mut watch::Receiver<Option<String>>) -> String {

@@ -15,7 +15,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::exit::halt_reason;
 
 /// Maximum time from a halt to the end of the shutdown. It exceeds the sum of the deadlines that can follow a halt,
-/// which is 36 s for a halt during start-up.
+/// which is 41 s for a halt during start-up.
 const HALT_DEADLINE: Duration = Duration::from_secs(45);
 
 /// While this exists, the panic of a critical task halts the member, and a halted member exits in bounded time.

@@ -9,12 +9,16 @@ use revoada_core::health::DiskEvidence;
 use revoada_log::DiskProbe;
 use tokio::time::Instant;
 
-use super::Shared;
+use super::{Member, Shared};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Interval between the probes that write a block. With its journal, ext4 writes 20 kB for one.
 const WRITE_INTERVAL: Duration = Duration::from_secs(240);
+
+/// Maximum duration of the probe before an exit, and the time in which gossip spreads its error.
+const FINAL_PROBE_DEADLINE: Duration = Duration::from_secs(2);
+const FINAL_GOSSIP: Duration = Duration::from_secs(3);
 
 /// The probe and its latest result.
 #[derive(Default)]
@@ -26,6 +30,8 @@ struct State {
     finished: u64,
     is_running: bool,
     error: Option<String>,
+    /// The error of the probe before an exit.
+    final_error: Option<String>,
 }
 
 impl ProbeState {
@@ -35,11 +41,28 @@ impl ProbeState {
         let mut evidence = DiskEvidence::default();
         evidence.log_write = log_write;
         evidence.probe_write = state.is_running.then_some(state.finished);
-        evidence.error.clone_from(&state.error);
+        evidence.error = state.final_error.clone().or_else(|| state.error.clone());
+        evidence.is_final = state.final_error.is_some();
         if let Some(probe) = state.probe.as_ref().filter(|_| state.is_running || log_write.is_some()) {
             evidence.device_writes = probe.device_writes();
         }
         evidence
+    }
+}
+
+impl Member {
+    /// Probes the disk of a member that has halted. If it fails, waits until the others know that, so that they do not
+    /// take the exit for a restart.
+    pub async fn report_disk_before_exit(&self) {
+        let owner = Arc::clone(&self.shared);
+        let probing = crate::blocking::run_unwinding(move || probe(&owner, true));
+        if let Ok(Some(Err(error))) = tokio::time::timeout(FINAL_PROBE_DEADLINE, probing).await
+            && !revoada_log::is_out_of_space(&error)
+            && error.kind() != io::ErrorKind::WouldBlock
+        {
+            self.shared.health.disk.0.lock().final_error = Some(error.to_string());
+            tokio::time::sleep(FINAL_GOSSIP).await;
+        }
     }
 }
 

@@ -80,7 +80,7 @@ fn describe(name: &str, verdict: &Verdict) -> String {
         Cause::ReplicaStalled => "check its disk, its load and its link to the leader",
         Cause::RuntimeFailed => "run `engenho doctor` there",
         _ if cause.is_disk() => "check its disk and its kernel log",
-        _ if cause.is_network() => "check its cable, switch port and firewall",
+        _ if cause.is_network() => "check its cable, switch port, firewall and MTU",
         _ => "run `engenho status` there",
     };
     format!("{fault}: {advice}")

@@ -211,7 +211,7 @@ impl ReplicaSource for MemberReplicas {
 
     async fn start_for(&self, peer: MemberId, epoch: u64) -> Result<Arc<Replica>, String> {
         let shared = &self.shared;
-        if shared.stop.is_cancelled() {
+        if shared.stop.is_cancelled() || shared.faults.is_halted() {
             return Err("this member is stopping".into());
         }
         let (follows, has) = (shared.trust.epoch(), shared.trust.membership_view().version().epoch);

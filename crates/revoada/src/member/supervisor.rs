@@ -640,7 +640,9 @@ async fn role_loop(shared: Arc<Shared>) {
                 close_replica(&shared).await;
             }
             (Some(_), false) if placed && shared.leaderless_for(LEADERLESS) => {
-                tracing::info!("closing the replica because this member is no longer in the Raft configuration");
+                if !shared.faults.is_halted() {
+                    tracing::info!("closing the replica because this member is no longer in the Raft configuration");
+                }
                 close_replica(&shared).await;
             }
             (None, true) if epoch == shared.trust.epoch() => match open_replica(&shared).await {

@@ -33,8 +33,9 @@ pub(super) fn check(run: &Run<'_>) -> Result<bool, Violation> {
         let now_ms = sample.at.at_ms;
         for (number, machine) in sample.machines.iter().enumerate() {
             for cause in Cause::ALL {
-                // A stopped member cannot withdraw its report.
-                let stands = !machine.is_running && faulty_ms.contains_key(&(number, *cause));
+                // A stopped member cannot withdraw its report. That of a failed disk also outlasts a partition.
+                let is_unheard = !machine.is_running || (sample.is_partitioned && *cause == Cause::DiskFailed);
+                let stands = is_unheard && faulty_ms.contains_key(&(number, *cause));
                 if stands || has_fault(sample, machine, *cause) {
                     faulty_ms.insert((number, *cause), now_ms);
                 }

@@ -396,6 +396,7 @@ impl Status {
     /// 504 Timeout for a write whose outcome is unknown. It has no `Retry-After`, because clients would repeat the
     /// write blindly.
     pub fn outcome_unknown(message: &str) -> Self {
+        let message = message.trim_start_matches("the outcome of the write is unknown: ");
         let message = format!("the outcome of the request is unknown: {message}; read the object before trying again");
         Self::plain(504, "Timeout", message).with_empty_details()
     }

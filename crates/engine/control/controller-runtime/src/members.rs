@@ -49,7 +49,8 @@ pub struct ClusterHealth {
     pub verdicts: Arc<Verdicts>,
     /// The members without a heartbeat, also during their grace period. Their verdicts are unknown.
     pub silent: BTreeSet<MemberId>,
-    /// The silent members whose hosts have stopped answering too. The others may still run their pods.
+    /// The silent members whose hosts have stopped answering too, or that run but are cut off. The others may only be
+    /// restarting.
     pub dead_machines: BTreeSet<MemberId>,
 }
 

@@ -18,7 +18,7 @@ pub(crate) enum Presence {
     Up,
     /// Silent for the node monitor grace period, and then for this long.
     Down(Duration),
-    /// It answers, but its disk has had a confirmed fault for this long. Most other members are healthy.
+    /// Its disk has had a confirmed fault for this long, over which it may have exited. Most members are healthy.
     DiskFaulty(Duration),
     /// It has left or was expelled.
     Gone,
@@ -28,7 +28,7 @@ pub(crate) enum Presence {
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Outage {
     since: Instant,
-    is_alive: bool,
+    is_of_disk: bool,
 }
 
 /// Liveness of all members.
@@ -56,7 +56,7 @@ impl Liveness {
         let all = self.outages.lock();
         match all.get(node) {
             Some(None) => Presence::Up,
-            Some(Some(outage)) if outage.is_alive => Presence::DiskFaulty(outage.since.elapsed()),
+            Some(Some(outage)) if outage.is_of_disk => Presence::DiskFaulty(outage.since.elapsed()),
             Some(Some(outage)) => Presence::Down(outage.since.elapsed()),
             // Membership is not known yet.
             None if all.is_empty() => Presence::Down(Duration::ZERO),
@@ -83,9 +83,10 @@ impl Liveness {
                 Some(outage) => outage.map_or(now, |outage| outage.since),
                 None => now.max(self.counts_from),
             };
-            let (is_alive, verdict) = (member.is_alive, health.verdicts.reason_to_vacate(&member.member_id));
-            let is_out = !is_alive || verdict.is_some_and(|verdict| verdict.cause().is_disk());
-            (member.name, is_out.then_some(Outage { since, is_alive }))
+            let verdict = health.verdicts.reason_to_vacate(&member.member_id);
+            let is_of_disk = verdict.is_some_and(|verdict| verdict.cause().is_disk());
+            let is_out = !member.is_alive || is_of_disk;
+            (member.name, is_out.then_some(Outage { since, is_of_disk }))
         });
         let fresh = fresh.collect();
         std::mem::replace(&mut *known, fresh) != *known

@@ -17,7 +17,7 @@ pub enum Error {
     Listen { address: SocketAddr, source: io::Error },
     #[error("the peer has another key than the one that it published")]
     WrongKey,
-    #[error("the peer does not know this node's key")]
+    #[error("the peer does not know this node's key, or has fenced this node")]
     Refused,
     #[error("the peer has no protocol version in common with this node; upgrade the older one")]
     NoCommonVersion,

@@ -102,7 +102,7 @@ async fn probe([api, closed]: Addresses, process: Process) -> Answer {
     if process != Process::Running {
         // A frozen process leaves the API's backlog full, and a firewall may hide the closed port.
         let (api, closed) = join(connect(api), connect(closed)).await;
-        return api.max(closed);
+        return if api == Answer::Accepted { api } else { api.max(closed) };
     }
     // The API server counts each probe as a failed TLS handshake, so it is asked last.
     match connect(closed).await {

@@ -4,6 +4,8 @@
 
 /// A machine is dead after this many unanswered probes in a row. As many make a running member's host hidden.
 const MISSES: u32 = 4;
+/// A silent member is cut off or frozen once its API port has accepted this many probes in a row. A restart closes it.
+const ACCEPTS: u32 = 4;
 /// Interval between probes of a host that refuses connections, and the least interval for each member of the cluster.
 const INTERVAL_MS: u64 = 5_000;
 const INTERVAL_PER_MEMBER_MS: u64 = 250;
@@ -42,6 +44,7 @@ pub(super) struct Host {
     /// True if it answers for a closed port too.
     refuses: bool,
     misses: u32,
+    accepts: u32,
     due_ms: u64,
 }
 
@@ -49,7 +52,7 @@ impl Host {
     /// Records the state of the process, and returns whether to probe now.
     pub fn is_due(&mut self, process: Process, now_ms: u64) -> bool {
         if (process == Process::Running) != (self.process == Process::Running) {
-            (self.misses, self.due_ms) = (0, now_ms);
+            (self.misses, self.accepts, self.due_ms) = (0, 0, now_ms);
         }
         if (self.process, process) != (Process::Ended, Process::Silent) {
             self.process = process;
@@ -76,6 +79,10 @@ impl Host {
             } else {
                 0
             };
+            self.accepts = match answer {
+                Answer::Accepted => self.accepts.saturating_add(1),
+                _ => 0,
+            };
             self.refuses |= answer == Answer::Refused;
             if (1..MISSES).contains(&self.misses) {
                 0
@@ -86,14 +93,16 @@ impl Host {
         self.due_ms = now_ms + wait_ms;
     }
 
-    /// Returns whether the machine is dead. A host that hides closed ports falls silent when the process ends, too.
+    /// Returns whether the machine is dead to the cluster. A host that hides closed ports falls silent when the process
+    /// ends, too.
     pub fn is_dead(&self) -> bool {
         let is_telling = match self.process {
             Process::Running => false,
             Process::Silent => true,
             Process::Ended => self.refuses,
         };
-        is_telling && self.is_visible && self.misses >= MISSES
+        let is_cut_off = self.process == Process::Silent && self.accepts >= ACCEPTS;
+        is_cut_off || (is_telling && self.is_visible && self.misses >= MISSES)
     }
 }
 
@@ -123,6 +132,7 @@ mod tests {
         for (case, phases) in [
             ("power cut", &[open, (Running, Silence, 2), (Silent, Silence, 4)][..]),
             ("power cut behind a firewall", &[filtered, (Silent, Silence, 4)]),
+            ("blocked mesh or frozen process", &[open, (Silent, Accepted, 16)]),
             ("shutdown", &[open, (Running, Silence, 1), (Ended, Silence, 4)]),
             (
                 "stop, then power cut",
@@ -138,7 +148,12 @@ mod tests {
         let (open, filtered, silence) = ((Running, Refused, 60), (Running, Accepted, 60), (Silent, Silence, 600));
         for (case, phases) in [
             ("stop", &[open, (Ended, Refused, 600)][..]),
-            ("frozen process", &[filtered, (Silent, Accepted, 600)]),
+            ("brief freeze", &[open, (Silent, Accepted, 14)]),
+            (
+                "unnoticed crash",
+                &[open, (Silent, Refused, 600), (Silent, Accepted, 14)],
+            ),
+            ("slow start", &[open, (Ended, Refused, 5), (Silent, Accepted, 600)]),
             ("brief loss", &[open, (Silent, Silence, 3)]),
             ("behind NAT", &[(Running, Silence, 60), silence]),
             ("never seen running", &[silence]),

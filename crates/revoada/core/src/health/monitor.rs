@@ -41,6 +41,8 @@ pub struct DiskEvidence {
     pub device_writes: Option<u64>,
     /// The error of the latest probe. A full disk is no error.
     pub error: Option<String>,
+    /// True if the member is about to exit, and so cannot wait for a second probe.
+    pub is_final: bool,
 }
 
 /// The progress of an open replica.
@@ -169,7 +171,10 @@ impl Monitor {
         if age_ms >= BUSY_DISK_STALL_MS || (age_ms >= DISK_STALL_MS && (!is_busy || has_stalled)) {
             return Some(Finding::new(Cause::DiskStalled, ""));
         }
-        let error = disk.error.as_deref().filter(|_| self.error_ms >= DISK_ERROR_MS)?;
+        let error = disk
+            .error
+            .as_deref()
+            .filter(|_| disk.is_final || self.error_ms >= DISK_ERROR_MS)?;
         Some(Finding::new(Cause::DiskFailed, error))
     }
 

@@ -68,6 +68,8 @@ fn only_a_lasting_disk_error_is_a_finding() {
     };
     assert_eq!(failing(2_200), []);
     assert_eq!(failing(9_000), [(2_800, Some(Cause::DiskFailed))]);
+    let exiting = |_, it: &mut Evidence| (it.disk.error, it.disk.is_final) = (Some("EIO".to_owned()), true);
+    assert_eq!(run(1_000, exiting), [(0, Some(Cause::DiskFailed))]);
 }
 
 #[test]
@@ -174,6 +176,20 @@ fn decide(verdicts: &Verdicts, roles: &[Role], is_slow: bool) -> Option<Decision
         verdicts.explain(spec, &view);
     }
     decision
+}
+
+#[test]
+fn failed_disk_outlasts_its_member_and_a_stalled_one_does_not() {
+    for (cause, is_kept) in [(Cause::DiskFailed, true), (Cause::DiskStalled, false)] {
+        let (last, healthy) = (report(&[cause]), Report::default());
+        let subjects = [
+            Subject::new(id(1), true, Liveness::Dead { since_ms: 0 }, &last),
+            Subject::new(id(2), true, ALIVE, &healthy),
+            Subject::new(id(3), true, ALIVE, &healthy),
+        ];
+        let verdicts = Verdicts::default().judge(&subjects, 0).judge(&subjects, 5_000);
+        assert_eq!(verdicts.reason_to_vacate(&id(1)).is_some(), is_kept);
+    }
 }
 
 const FOUR: [Role; 4] = [Voter, Voter, Voter, Standby];

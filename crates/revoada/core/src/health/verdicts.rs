@@ -87,9 +87,14 @@ impl Verdicts {
         let mut next = Self::default();
         let is_live = |id: &MemberId| subjects.iter().any(|it| it.id == *id && it.liveness.is_alive());
         for subject in subjects {
-            // Only a flapping member is expected to be dead at times.
+            // A flapping member is expected to be dead at times, and a failed disk makes its member exit.
+            let outlasts = |finding: &Finding| {
+                finding.cause == Cause::NetworkFlapping
+                    || (finding.cause == Cause::DiskFailed && !finding.is_recovering)
+            };
             let findings = subject.report.findings.iter().take(FINDINGS_MAX);
-            for finding in findings.filter(|finding| !subject.is_dead() || finding.cause == Cause::NetworkFlapping) {
+            let counts = |finding: &&Finding| !subject.is_dead() || outlasts(finding);
+            for finding in findings.filter(counts) {
                 let verdict = self.follow(&subject.id, finding, now_ms);
                 next.members.entry(subject.id).or_default().push(verdict);
             }
@@ -166,7 +171,7 @@ impl Verdicts {
         self.has(id, |cause| cause.is_disk() || cause.is_network())
     }
 
-    /// Returns the verdict for which a live member's pods should be replaced elsewhere.
+    /// Returns the verdict for which a member's pods should be replaced elsewhere.
     pub fn reason_to_vacate(&self, id: &MemberId) -> Option<&Verdict> {
         let mut verdicts = self.of(id).iter().filter(|_| !self.is_widespread);
         verdicts.find(|verdict| verdict.is_actionable() && (verdict.cause().is_disk() || verdict.cause().is_network()))

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use engenho_controller_runtime::{ClusterHealth, MemberInfo};
 use revoada_core::Role;
+use revoada_core::health::{Cause, Verdict};
 
 use super::plan::Fault;
 use crate::taint_eviction::zones::{ZoneKey, Zones};
@@ -51,9 +52,11 @@ impl Pace {
 
         let known = std::mem::take(&mut self.failing);
         for member in members {
+            let cause = health.verdicts.reason_to_vacate(&member.member_id).map(Verdict::cause);
+            let is_dead = health.dead_machines.contains(&member.member_id) || cause.is_some_and(Cause::is_disk);
             let fault = match member.is_alive {
-                true => (health.verdicts.reason_to_vacate(&member.member_id)).map(|it| Fault::Unhealthy(it.cause())),
-                false => health.dead_machines.contains(&member.member_id).then_some(Fault::Dead),
+                true => cause.map(Fault::Unhealthy),
+                false => is_dead.then_some(Fault::Dead),
             };
             let Some(fault) = fault else { continue };
             let known = known.get(&member.name).filter(|_| !is_disrupted);
@@ -121,6 +124,14 @@ mod tests {
         assert_eq!(vacated(pace, &[4, 5], 10), ["n4"]);
         assert_eq!(vacated(pace, &[4, 5], 19), ["n4"]);
         assert_eq!(vacated(pace, &[4, 5], 20), ["n4", "n5"]);
+    }
+
+    #[test]
+    fn member_that_exits_over_its_disk_is_failing_although_its_host_answers() {
+        let mut members = Vec::from_iter((1..=3).map(|number| member(number, Role::Voter)));
+        members[2].is_alive = false;
+        assert!(!Pace::default().observe(&members, &health_with(&members, &[]), 0));
+        assert!(Pace::default().observe(&members, &health_with(&members, &[("n3", Cause::DiskFailed)]), 0));
     }
 
     #[test]

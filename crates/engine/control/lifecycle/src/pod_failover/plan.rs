@@ -27,7 +27,7 @@ const DEFAULT_TOLERATION_S: i64 = 300;
 /// The reason for vacating a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
-    /// Neither the member nor its host answers.
+    /// The member is silent, and not merely restarting.
     Dead,
     Unhealthy(Cause),
 }
@@ -159,9 +159,10 @@ fn annotation<'m>(metadata: &'m ObjectMeta, key: &str) -> Option<&'m str> {
     metadata.annotations.as_ref()?.get(key).map(String::as_str)
 }
 
-/// Returns the value of the switch on a Namespace or a pod.
+/// Returns the value of the switch on a Namespace or a pod. A value that is not understood moves nothing.
 pub(super) fn switch(metadata: &ObjectMeta) -> Option<bool> {
-    annotation(metadata, SWITCH)?.to_ascii_lowercase().parse().ok()
+    let value = annotation(metadata, SWITCH)?.trim().to_ascii_lowercase();
+    Some(matches!(value.as_str(), "true" | "yes" | "on" | "1"))
 }
 
 /// Returns whether a pod is neither terminal nor terminating.

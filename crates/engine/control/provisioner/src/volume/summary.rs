@@ -35,7 +35,15 @@ pub(super) fn status(
     };
     let mut nodes = volume.status.nodes.clone();
     nodes.retain(|node, _| volume.concerns(node));
-    let mut causes = Vec::from_iter(obstacle.map(Obstacle::to_string));
+    let is_faulty = |node: &&str| matches!(presence(node), Presence::DiskFaulty(_));
+    let mut causes = Vec::from_iter(match (obstacle, record.in_sync().find(is_faulty)) {
+        // The planner takes that node for a stopped one.
+        (Some(Obstacle::Unavailable(_)), Some(node)) => Some(format!(
+            "no in-sync replica is available: repair the disk of {node}, or reboot that machine; only if its data is \
+             lost, choose an older copy with `engenho volume recover`, or restore a backup"
+        )),
+        _ => obstacle.map(Obstacle::to_string),
+    });
     for node in record.nodes.keys() {
         if matches!(presence(node), Presence::DiskFaulty(_)) {
             causes.push(format!("node {node} has a faulty disk"));
