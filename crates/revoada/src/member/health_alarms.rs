@@ -80,7 +80,8 @@ fn describe(name: &str, verdict: &Verdict) -> String {
         Cause::ReplicaStalled => "check its disk, its load and its link to the leader",
         Cause::RuntimeFailed => "run `engenho doctor` there",
         _ if cause.is_disk() => "check its disk and its kernel log",
-        _ if cause.is_network() => "check its cable, switch port, firewall and MTU",
+        Cause::NetworkBlocked => "check its cable, firewall and MTU; until then, send clients to other members",
+        _ if cause.is_network() => "check its cable, switch port and firewall",
         _ => "run `engenho status` there",
     };
     format!("{fault}: {advice}")

@@ -289,6 +289,16 @@ fn flapping_is_held_after_the_third_outage() {
 }
 
 #[test]
+fn flapping_path_that_stays_down_is_reported_as_down() {
+    let mut world = World::settled(2);
+    for _ in 0..3 {
+        world.run(Wire::Dead, 3);
+        world.run(Wire::Good, 4);
+    }
+    assert_eq!(world.run(Wire::Dead, 15), [PathFault::Flapping, PathFault::Down]);
+}
+
+#[test]
 fn answers_that_this_host_lost_are_no_loss() {
     let mut world = World::settled(2);
     for _ in 0..100 {

@@ -36,6 +36,8 @@ const SCORE_MAX: u32 = 200;
 
 /// Number of unanswered rounds that make a short outage. It scores one strike, and a path that goes down scores two.
 const SHORT_OUTAGE_ROUNDS: u32 = 3;
+/// Number of unanswered rounds after which a flapping path counts as down instead.
+const STEADY_OUTAGE_ROUNDS: u32 = 10 * TICKS_PER_S;
 const FLAPPING_STRIKES: usize = 6;
 const STRIKE_TICKS: u32 = 120 * TICKS_PER_S;
 /// Time after its last outage for which a path counts as flapping.
@@ -327,8 +329,9 @@ impl Tracker {
 
     /// Returns the fault to report.
     pub fn fault(&self) -> Option<PathFault> {
+        let is_steadily_down = self.silent >= STEADY_OUTAGE_ROUNDS && self.down_ticks >= REPORT_TICKS;
         let faults = [
-            (self.now < self.flapping_until, PathFault::Flapping),
+            (self.now < self.flapping_until && !is_steadily_down, PathFault::Flapping),
             (
                 self.down_ticks >= REPORT_TICKS && (self.has_answered || !self.is_forbidden),
                 PathFault::Down,

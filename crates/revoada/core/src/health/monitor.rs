@@ -201,12 +201,10 @@ fn is_at_fault(paths: &BTreeMap<MemberId, PathEvidence>, counts: fn(PathFault) -
 }
 
 fn network_fault(paths: &BTreeMap<MemberId, PathEvidence>) -> Option<Finding> {
-    let has = |wanted| {
-        paths
-            .values()
-            .any(|path| path.fault.is_some_and(|it| it.fault == wanted))
-    };
-    let cause = match (has(PathFault::Flapping), has(PathFault::Lossy)) {
+    let mut faults = paths.values().filter_map(|path| path.fault);
+    let is_lossy = faults.any(|it| it.fault == PathFault::Lossy);
+    // A single flapping path may be its other end's fault.
+    let cause = match (is_at_fault(paths, |fault| fault == PathFault::Flapping), is_lossy) {
         (true, _) => Cause::NetworkFlapping,
         (false, true) => Cause::NetworkLossy,
         (false, false) => Cause::NetworkBlocked,

@@ -108,6 +108,9 @@ fn member_is_blamed_only_for_most_of_several_paths() {
     let (down, lossy) = (Some(PathFault::Down), Some(PathFault::Lossy));
     assert_eq!(network(&[down, down], &[]), Some(Cause::NetworkBlocked));
     assert_eq!(network(&[lossy], &[lossy]), Some(Cause::NetworkLossy));
+    let flapping = Some(PathFault::Flapping);
+    assert_eq!(network(&[flapping, flapping], &[]), Some(Cause::NetworkFlapping));
+    assert_eq!(network(&[flapping, down], &[]), Some(Cause::NetworkBlocked));
     assert_eq!(network(&[down], &[]), None);
     assert_eq!(network(&[down, None], &[]), None);
     assert_eq!(network(&[down], &[None]), None);

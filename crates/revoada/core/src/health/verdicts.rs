@@ -14,6 +14,8 @@ const FINDINGS_MAX: usize = 8;
 const fn confirm_ms(cause: Cause) -> u64 {
     match cause {
         Cause::ReplicaStalled => 15_000,
+        // It is reported at the start of an outage, for which the other members need longer.
+        Cause::NetworkFlapping => 8_000,
         _ => 3_000,
     }
 }
