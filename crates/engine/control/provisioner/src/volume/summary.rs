@@ -144,7 +144,7 @@ mod tests {
             record.nodes.entry(node.into()).or_default();
             record.replicas.entry(node.into()).or_default().state = state;
         }
-        let status = status(&Volume::default(), &record, None, |_| true, |node| node == "b");
+        let status = status(&Volume::default(), &record, None, |_| Presence::Up, |node| node == "b");
         assert_eq!(status.message, "the disk of node b is full");
     }
 }
