@@ -1,11 +1,9 @@
-//! Tests with endpoints that are avoided, removed or dead. A socket filter makes the kernel of a dead one silent.
+//! Tests with endpoints that are avoided, removed or dead.
 
-use std::os::fd::AsFd;
-
-use socket2::{SockFilter, SockRef};
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
+use super::os::silence;
 use super::*;
 
 /// Ends a test that hangs. It is shorter than the kernel's own timeout.
@@ -13,12 +11,6 @@ const DEADLINE: Duration = Duration::from_secs(50);
 const EMPTY: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
 /// The address of the endpoint that a test avoids.
 const OTHER: &str = "127.0.0.2";
-
-fn silence(socket: &impl AsFd) {
-    const RETURN: u16 = 6;
-    let drop_all = [SockFilter::new(RETURN, 0, 0, 0)];
-    SockRef::from(socket).attach_filter(&drop_all).unwrap();
-}
 
 async fn read_head(stream: &mut TcpStream) {
     let mut head = Vec::new();

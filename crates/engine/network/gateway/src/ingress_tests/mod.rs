@@ -3,6 +3,7 @@
 mod failover;
 mod namespaces;
 mod nginx;
+mod os;
 mod transport;
 
 use std::convert::Infallible;
