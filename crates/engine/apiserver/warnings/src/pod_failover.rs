@@ -30,7 +30,8 @@ mod tests {
             let warnings = V1_34.update("", "v1", "namespaces", &with(value), &json!({}));
             assert_eq!(warnings.len(), count, "{value}");
         }
-        let warnings = V1_34.create("apps", "v1", "deployments", &json!({"spec": {"template": with("x")}}));
+        let deployment = json!({"metadata": {"name": "web"}, "spec": {"template": with("x")}});
+        let warnings = V1_34.create("apps", "v1", "deployments", &deployment);
         assert!(warnings[0].starts_with("spec.template.metadata."), "{warnings:?}");
     }
 }
