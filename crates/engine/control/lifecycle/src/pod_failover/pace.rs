@@ -14,6 +14,8 @@ const TERM_HOLD_MS: u64 = 10_000;
 /// Time that members get to return one by one: after a lost quorum or a widespread fault, and if they were already
 /// down when the term began.
 const RETURN_HOLD_MS: u64 = 60_000;
+/// Time after a join in which a widespread fault starts no hold. New members count as dead until their first heartbeat.
+const JOIN_MS: u64 = 10_000;
 
 /// A node whose pods should move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,6 +32,8 @@ pub(super) struct Pace {
     failing: BTreeMap<String, Failing>,
     /// The members that have been down for the whole term; `None` before the first observation.
     never_up: Option<BTreeSet<String>>,
+    members: usize,
+    joining_until_ms: u64,
     is_disrupted: bool,
     held_until_ms: u64,
     next_turn_ms: BTreeMap<ZoneKey, u64>,
@@ -43,7 +47,10 @@ impl Pace {
             .filter(|it| matches!(it.role, Role::Voter | Role::Witness));
         let heard = voters.clone().filter(|it| !health.silent.contains(&it.member_id));
         let is_disrupted = health.verdicts.is_widespread() || heard.count() * 2 <= voters.count();
-        if std::mem::replace(&mut self.is_disrupted, is_disrupted) {
+        if (1..members.len()).contains(&std::mem::replace(&mut self.members, members.len())) {
+            self.joining_until_ms = now_ms + JOIN_MS;
+        }
+        if std::mem::replace(&mut self.is_disrupted, is_disrupted) && now_ms >= self.joining_until_ms {
             self.held_until_ms = now_ms + RETURN_HOLD_MS;
         }
         let down = BTreeSet::from_iter(members.iter().filter(|it| !it.is_alive).map(|it| it.name.clone()));
@@ -132,6 +139,17 @@ mod tests {
         members[2].is_alive = false;
         assert!(!Pace::default().observe(&members, &health_with(&members, &[]), 0));
         assert!(Pace::default().observe(&members, &health_with(&members, &[("n3", Cause::DiskFailed)]), 0));
+    }
+
+    #[test]
+    fn members_that_join_together_start_no_hold_unless_they_stay_silent() {
+        for (heard_s, is_held) in [(7, false), (20, true)] {
+            let (pace, first) = (&mut Pace::default(), [member(1, Role::Voter)]);
+            pace.observe(&first, &health_with(&first, &[]), 0);
+            assert!(vacated(pace, &[2, 3, 4, 5, 6, 7, 8, 9], 5).is_empty());
+            assert!(vacated(pace, &[], heard_s).is_empty());
+            assert_eq!(vacated(pace, &[4], 30).is_empty(), is_held);
+        }
     }
 
     #[test]
