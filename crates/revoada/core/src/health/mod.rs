@@ -73,6 +73,11 @@ impl Cause {
         }
     }
 
+    /// Returns the cause with this [name](Self::name).
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|cause| cause.name() == name)
+    }
+
     /// Returns the predicate of a sentence about the member, such as `has a disk that does not finish writes`.
     pub const fn predicate(self) -> &'static str {
         match self {

@@ -9,7 +9,7 @@ use crate::pods::{is_ready, set_condition, status_patch};
 /// Returns whether a Node's pods count as not ready. After a verdict on its disk or runtime they may still serve, and a
 /// Service may have no other endpoints.
 pub(super) fn has_lost_pods(node: &Node) -> bool {
-    let is_verdict = |reason: &str| Cause::ALL.iter().any(|cause| cause.name() == reason);
+    let is_verdict = |reason: &str| Cause::from_name(reason).is_some();
     let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     !is_ready(node) && !conditions.any(|it| it.type_ == "Ready" && it.reason.as_deref().is_some_and(is_verdict))
 }

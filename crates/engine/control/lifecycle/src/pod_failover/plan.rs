@@ -319,7 +319,7 @@ pub(super) fn release_patch(pod: &Pod, fault: Fault) -> Value {
 pub(super) fn released(pod: &Pod) -> Option<(&OwnerReference, Fault)> {
     let metadata = &pod.metadata;
     let reason = annotation(metadata, RELEASED).filter(|_| metadata.deletion_timestamp.is_none())?;
-    let cause = Cause::ALL.iter().copied().find(|cause| cause.name() == reason);
+    let cause = Cause::from_name(reason);
     let mut owners = metadata.owner_references.iter().flatten();
     let set = owners.find(|owner| owner.kind == "ReplicaSet" && owner.controller == Some(false))?;
     Some((set, Fault::Unhealthy(cause.unwrap_or(Cause::Unhealthy))))

@@ -66,10 +66,7 @@ fn barriers(node: &Value) -> Vec<&Value> {
 
 /// Returns the cause that a condition has as its reason.
 pub(super) fn cause_of(condition: &Value) -> Option<Cause> {
-    Cause::ALL
-        .iter()
-        .copied()
-        .find(|cause| condition["reason"] == cause.name())
+    condition["reason"].as_str().and_then(Cause::from_name)
 }
 
 /// Returns whether the `Ready` condition in a Node's status reports a verdict.

@@ -86,7 +86,7 @@ fn reported(node: &Node) -> &[AttachedVolume] {
 /// Returns whether a Node is ready, or is not ready only because of a verdict on its disk or runtime. Its containers
 /// then keep running, and may still write to their volumes.
 pub(super) fn runs_pods(node: &Node) -> bool {
-    let is_verdict = |reason: &str| Cause::ALL.iter().any(|cause| cause.name() == reason);
+    let is_verdict = |reason: &str| Cause::from_name(reason).is_some();
     let conditions = node.status.as_ref().and_then(|status| status.conditions.as_deref());
     let mut conditions = conditions.unwrap_or_default().iter();
     conditions.any(|condition| {
