@@ -65,6 +65,7 @@ impl Peers {
             ranges: routes.own.clone(),
             addresses: Vec::new(),
             mtu: routes.mtu,
+            blocked: routes.blocked.clone(),
         };
         let mut peers = BTreeMap::new();
         self.0.retain(|id, _| admitted.contains_key(id));

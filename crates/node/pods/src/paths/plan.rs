@@ -63,6 +63,8 @@ pub struct Own {
     pub addresses: Vec<IpAddr>,
     /// The pod MTU, in bytes.
     pub mtu: u32,
+    /// The pod CIDRs that this member has no route to, and so does not probe.
+    pub blocked: Vec<IpNet>,
 }
 
 /// One packet to send.
@@ -238,6 +240,7 @@ impl Paths {
     /// Returns the addresses that traffic should avoid.
     pub fn avoided(&self, me: MemberId, verdicts: &Verdicts) -> Avoided {
         let mut avoided = Avoided::default();
+        avoided.unreachable.extend(&self.own.blocked);
         let has = |id: &MemberId, matches: fn(Cause) -> bool| verdicts.of(id).iter().any(|it| matches(it.cause()));
         // A member with a network fault still reaches its own pods best.
         if has(&me, Cause::is_disk) {

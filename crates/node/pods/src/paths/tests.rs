@@ -67,6 +67,7 @@ impl World {
                 ranges: vec![range(0)],
                 addresses: vec![host(0)],
                 mtu: 1450,
+                blocked: Vec::new(),
             },
             peers: (1..=peers).map(|n| (MemberId([n; 32]), peer(n))).collect(),
             verdicts: Verdicts::default(),
@@ -168,6 +169,18 @@ fn dead_machine_is_avoided_after_six_ticks_and_its_reboots_are_no_fault() {
         assert_eq!(world.run(Wire::Good, 7), []);
         assert_eq!(world.ranks(1), [0, 0]);
     }
+}
+
+#[test]
+fn pods_without_a_route_are_unreachable_and_no_fault() {
+    let mut world = World::new(2);
+    let targets = std::mem::take(&mut world.peer().targets);
+    world.own.blocked.extend(targets[0].range);
+    assert_eq!(world.run(Wire::Good, 1), []);
+    assert_eq!((world.ranks(1), world.ranks(2)), ([2, 0], [0, 0]));
+    (world.own.blocked, world.peer().targets) = (Vec::new(), targets);
+    assert_eq!(world.run(Wire::Good, 7), []);
+    assert_eq!(world.ranks(1), [0, 0]);
 }
 
 #[test]

@@ -76,6 +76,8 @@ pub(crate) struct WireGuardPlan {
     pub protected: BTreeSet<IpNet>,
     /// Exceptions: the pod CIDRs of this node and of members that have encryption off.
     pub clear: BTreeSet<IpNet>,
+    /// Pod CIDRs that have no route until their member's key is known, as after a reboot while that member is down.
+    pub blocked: BTreeSet<IpNet>,
 }
 
 impl Plan {
@@ -275,11 +277,24 @@ impl Planner<'_> {
             Some(Peer::Encrypted(peer)) => self.encrypt_to(name, node, peer, range)?,
             Some(Peer::Clear) if node.addresses.is_empty() && !node.has_reported => return Ok(()),
             Some(Peer::Clear) => self.route_to(name, node, range)?,
-            Some(Peer::Unknown) => return Err("the member's encryption setting is not known yet".to_owned()),
+            Some(Peer::Unknown) => {
+                self.block(range);
+                return Err("the member's encryption setting is not known yet".to_owned());
+            }
             None => return Ok(()),
         }
         self.plan.pods.insert(range);
         Ok(())
+    }
+
+    /// Records a pod CIDR as blocked, unless it could hold other addresses than those of pods.
+    fn block(&mut self, range: IpNet) {
+        let cluster = &self.options.pod_ranges;
+        let is_inside = cluster.is_empty() || cluster.iter().any(|cluster| cluster.contains(&range));
+        let has_machine = self.machines.iter().any(|machine| range.contains(machine));
+        if let Some(encrypted) = self.plan.encrypted.as_mut().filter(|_| is_inside && !has_machine) {
+            encrypted.blocked.insert(range);
+        }
     }
 
     /// Plans a route through WireGuard. The node's addresses are only endpoint hints here.

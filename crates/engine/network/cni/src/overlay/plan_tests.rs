@@ -290,6 +290,19 @@ fn plan_encrypted(nodes: &BTreeMap<String, NodeInfo>, peers: &[(&str, Peer)], ad
 }
 
 #[test]
+fn unknown_member_blocks_only_addresses_of_pods() {
+    let nodes = nodes(&[
+        ("a", "10.244.1.0/24", "192.168.9.1"),
+        ("outside", "172.16.0.0/24", "192.168.9.2"),
+        ("overlapping", "10.244.1.0/25", "192.168.9.3"),
+        ("with-host", "10.244.4.0/24", "10.244.4.9"),
+    ]);
+    let peers = ["outside", "overlapping", "with-host"].map(|name| (name, Peer::Unknown));
+    let plan = plan_encrypted(&nodes, &peers, "192.168.9.1/24");
+    assert_eq!(plan.encrypted.unwrap().blocked, [].into());
+}
+
+#[test]
 fn only_members_known_to_have_encryption_off_get_clear_text() {
     let nodes = nodes(&[
         ("a", "10.244.1.0/24", "192.168.9.1"),
@@ -316,6 +329,7 @@ fn only_members_known_to_have_encryption_off_get_clear_text() {
     assert_eq!(format!("{:?}", peer.endpoints), "[192.168.9.3:8473, 192.0.2.3:8473]");
     assert_eq!(wireguard.clear, [net("10.244.1.0/24"), net("10.244.2.0/24")].into());
     assert!(wireguard.protected.contains(&net("10.244.0.0/16")));
+    assert_eq!(wireguard.blocked, [net("10.244.5.0/24")].into());
     assert!(matches!(&plan.problems[..], [unheard, off]
         if unheard.contains("node unheard") && off.contains("to off is not encrypted")));
     assert!(!plan_encrypted(&nodes, &peers[..2], "192.168.9.1/24").needs_vxlan());

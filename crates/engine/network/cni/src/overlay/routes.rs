@@ -43,6 +43,8 @@ pub struct PodRoutes {
     pub mtu: u32,
     /// The routes to each other Node, by its name.
     pub nodes: BTreeMap<String, Vec<PodRoute>>,
+    /// The pod CIDRs to which no packet is sent, because their member's WireGuard key is not known.
+    pub blocked: Vec<IpNet>,
 }
 
 impl PodRoutes {
@@ -60,6 +62,7 @@ impl PodRoutes {
             own: plan.settings.ranges.clone(),
             mtu: plan.settings.mtu,
             nodes: BTreeMap::new(),
+            blocked: plan.encrypted.iter().flat_map(|it| &it.blocked).copied().collect(),
         };
         // As in the plan, a pod CIDR belongs to the oldest Node that has it.
         let (mut nodes, mut claimed) = (Vec::from_iter(nodes), BTreeSet::new());
