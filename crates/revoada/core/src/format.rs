@@ -21,6 +21,9 @@ pub const RECEIPTS: u32 = 4;
 /// First level with blocks for the application's version and settings.
 pub const APPLICATION: u32 = 5;
 
+/// First level with the second formats of volumes. It adds no command or block.
+pub const STORAGE: u32 = 6;
+
 /// The level that a command raises a cluster to as a side effect. Only an operator's explicit request goes higher, so
 /// that the previous release can still replace this one.
 pub const IMPLICIT_MAX: u32 = RECEIPTS;
@@ -28,7 +31,7 @@ pub const IMPLICIT_MAX: u32 = RECEIPTS;
 /// The levels that this build reads and writes.
 pub const SUPPORTED: Levels = Levels {
     min: FIRST,
-    max: APPLICATION,
+    max: STORAGE,
 };
 
 /// An inclusive range of levels. The default is assumed for a member that announces none.
