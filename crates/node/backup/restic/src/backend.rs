@@ -1,10 +1,12 @@
 //! rustic_core's view of the storage during one operation.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use std::thread::JoinHandle;
 
 use bytes::Bytes;
+use foundation::task::Thread;
 use parking_lot::Mutex;
 use rustic_core::{
     BytesList, ErrorKind, FileType, Id, ReadBackend, RepositoryBackends, RepositoryOptions, RusticError, RusticResult,
@@ -14,11 +16,14 @@ use rustic_core::{
 use crate::error::{Error, Failure, Result};
 use crate::lock::{Lease, Lock};
 use crate::storage::{CONFIG, Storage, file_name};
+use crate::windows::Windows;
 
-/// Small blobs are read in windows of this size, because their neighbours are usually needed next.
-const WINDOW_BYTES: usize = 1 << 20;
-const WINDOWS_MAX: usize = 16;
+/// Reads up to this size go through the cache of windows.
 const SMALL_BLOB_BYTES_MAX: usize = 128 << 10;
+
+/// Limits of the packs that are being uploaded. A single pack may be larger.
+const UPLOADS_MAX: usize = 6;
+const UPLOAD_BYTES_MAX: usize = 96 << 20;
 
 pub(crate) struct Backend {
     storage: Arc<dyn Storage>,
@@ -26,21 +31,28 @@ pub(crate) struct Backend {
     pub failure: Failure,
     /// Packs that are not removed.
     pub protected: Mutex<BTreeSet<Id>>,
+    /// Index files that rustic_core gets in place of the stored ones. It can read each once.
+    pub index: Mutex<Option<BTreeMap<Id, Bytes>>>,
     /// Snapshots, keys and configurations. Writing one commits an operation, which is left to the caller.
     withheld: Mutex<Vec<(FileType, Bytes)>>,
-    /// Recently read parts of packs, with their offsets.
-    windows: Mutex<VecDeque<(Id, usize, Bytes)>>,
+    config: OnceLock<Bytes>,
+    windows: Arc<Windows>,
+    /// The uploads of packs, oldest first, with their sizes. rustic_core itself writes one pack at a time.
+    uploads: Mutex<VecDeque<(JoinHandle<()>, usize)>>,
 }
 
 impl Backend {
-    pub fn new(storage: &Arc<dyn Storage>, lock: Option<&Lock>) -> Arc<Self> {
+    pub fn new(storage: &Arc<dyn Storage>, lock: Option<&Lock>, windows: Arc<Windows>) -> Arc<Self> {
         Arc::new(Self {
             storage: storage.clone(),
             lease: lock.map(|lock| lock.lease.clone()),
             failure: Failure::default(),
             protected: Mutex::default(),
             withheld: Mutex::default(),
-            windows: Mutex::default(),
+            index: Mutex::default(),
+            config: OnceLock::new(),
+            windows,
+            uploads: Mutex::default(),
         })
     }
 
@@ -62,18 +74,55 @@ impl Backend {
             .ok_or_else(|| Error::Format(format!("no {kind} file was produced")))
     }
 
-    /// Returns the operation's first failure if it had one, and otherwise `result`.
+    /// Waits for the uploads. Returns the operation's first failure if it had one, and otherwise `result`.
     pub fn outcome<T>(&self, result: Result<T>) -> Result<T> {
+        let mut uploads = self.uploads.lock();
+        while self.finish_oldest(&mut uploads) {}
         self.failure.get().cloned().map_or(result, Err)
+    }
+
+    /// Returns false if there is no upload.
+    fn finish_oldest(&self, uploads: &mut VecDeque<(JoinHandle<()>, usize)>) -> bool {
+        let Some((upload, _)) = uploads.pop_front() else {
+            return false;
+        };
+        if upload.join().is_err() {
+            self.failure
+                .get_or_init(|| Error::system("upload a pack", "the thread panicked"));
+        }
+        true
+    }
+
+    /// Starts to write a pack. That is harmless even without the lock, until an index file names it.
+    fn upload(&self, name: String, content: Bytes) -> Result<()> {
+        let bytes = content.len();
+        let mut uploads = self.uploads.lock();
+        while (uploads.len() >= UPLOADS_MAX
+            || uploads.iter().map(|upload| upload.1).sum::<usize>() + bytes > UPLOAD_BYTES_MAX)
+            && self.finish_oldest(&mut uploads)
+        {}
+        if let Some(error) = self.failure.get() {
+            return Err(error.clone());
+        }
+        let storage = self.storage.clone();
+        let failure = self.failure.clone();
+        let upload = Thread::isolated("pack upload").spawn(move || {
+            if let Err(error) = storage.write(&name, content) {
+                failure.get_or_init(|| error);
+            }
+        });
+        uploads.push_back((upload.map_err(|error| Error::system("start a thread", error))?, bytes));
+        Ok(())
     }
 
     fn record<T>(&self, result: Result<T>) -> RusticResult<T> {
         result.map_err(|error| RusticError::new(ErrorKind::Backend, self.failure.get_or_init(|| error).to_string()))
     }
 
-    /// Nothing is changed after a failure, or after the loss of the lock.
+    /// Nothing is changed before all packs are stored, after a failure, or after the loss of the lock.
     fn check_writable(&self) -> RusticResult<()> {
-        self.record(self.outcome(self.lease.as_deref().map_or(Ok(()), Lease::check)))
+        self.record(self.outcome(Ok(())))?;
+        self.record(self.lease.as_deref().map_or(Ok(()), Lease::check))
     }
 
     fn read(&self, kind: FileType, id: &Id, range: Option<Range<usize>>) -> RusticResult<Bytes> {
@@ -92,7 +141,12 @@ impl ReadBackend for Backend {
     fn list_with_size(&self, kind: FileType) -> RusticResult<Vec<(Id, u32)>> {
         let files = if kind == FileType::Config {
             let config = self.record(self.storage.read(CONFIG, None))?;
+            let config = config.map(|config| self.config.get_or_init(|| config));
             Vec::from_iter(config.map(|config| (Id::default(), config.len() as u64)))
+        } else if kind == FileType::Index
+            && let Some(files) = &*self.index.lock()
+        {
+            Vec::from_iter(files.iter().map(|(id, content)| (*id, content.len() as u64)))
         } else {
             self.record(self.storage.list(kind.dirname()))?
         };
@@ -103,33 +157,26 @@ impl ReadBackend for Backend {
     }
 
     fn read_full(&self, kind: FileType, id: &Id) -> RusticResult<Bytes> {
-        self.read(kind, id, None)
+        let known = match kind {
+            FileType::Config => self.config.get().cloned(),
+            FileType::Index => self.index.lock().as_mut().and_then(|files| files.remove(id)),
+            _ => None,
+        };
+        known.map_or_else(|| self.read(kind, id, None), Ok)
     }
 
     fn read_partial(&self, kind: FileType, id: &Id, _: bool, offset: u32, length: u32) -> RusticResult<Bytes> {
-        let (start, end) = (offset as usize, offset as usize + length as usize);
-        let cut = |from: usize, bytes: &Bytes| {
-            (from <= start && end - from <= bytes.len()).then(|| bytes.slice(start - from..end - from))
-        };
-        let cached = self
-            .windows
-            .lock()
-            .iter()
-            .filter(|window| window.0 == *id)
-            .find_map(|window| cut(window.1, &window.2));
-        let part = if cached.is_some() {
-            cached
-        } else if end - start > SMALL_BLOB_BYTES_MAX {
-            cut(start, &self.read(kind, id, Some(start..end))?)
+        let range = offset as usize..offset as usize + length as usize;
+        let part = if kind == FileType::Pack && range.len() <= SMALL_BLOB_BYTES_MAX {
+            self.record(self.windows.read(*id, range))?.into()
         } else {
-            let from = start - start % WINDOW_BYTES;
-            let window = self.read(kind, id, Some(from..end.next_multiple_of(WINDOW_BYTES)))?;
-            let mut windows = self.windows.lock();
-            windows.push_front((*id, from, window.clone()));
-            windows.truncate(WINDOWS_MAX);
-            cut(from, &window)
+            self.read(kind, id, Some(range))?
         };
-        self.record(part.ok_or_else(|| Error::Format(format!("{} is truncated", file_name(kind, id)))))
+        if part.len() != length as usize {
+            let name = file_name(kind, id);
+            return self.record(Err(Error::Format(format!("{name} is missing or truncated"))));
+        }
+        Ok(part)
     }
 
     fn warmup_path(&self, kind: FileType, id: &Id) -> String {
@@ -146,6 +193,9 @@ impl WriteBackend for Backend {
         if !matches!(kind, FileType::Pack | FileType::Index) {
             self.withheld.lock().push((kind, whole.into()));
             return Ok(());
+        }
+        if kind == FileType::Pack {
+            return self.record(self.upload(file_name(kind, id), whole.into()));
         }
         self.check_writable()?;
         self.record(self.storage.write(&file_name(kind, id), whole.into()))

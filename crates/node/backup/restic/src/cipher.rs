@@ -1,4 +1,6 @@
-//! restic's encrypted JSON files, for those that rustic_core does not read or write for us.
+//! restic's encryption, for the files and blobs that rustic_core does not read or write for us.
+
+use std::io::Read;
 
 use aes256ctr_poly1305aes::aead::Aead;
 use aes256ctr_poly1305aes::{Aes256CtrPoly1305Aes, Key, Nonce};
@@ -12,7 +14,10 @@ use crate::error::{Error, Result};
 const NONCE_BYTES: usize = 16;
 /// First byte of a compressed document.
 const COMPRESSED: u8 = 2;
-const DOCUMENT_BYTES_MAX: usize = 4 << 20;
+/// Size of the nonce and the MAC.
+pub(crate) const OVERHEAD_BYTES: usize = 32;
+/// Maximum size of a document or a blob after decompression.
+pub(crate) const PLAIN_BYTES_MAX: usize = 2 << 30;
 
 fn cipher(key: &MasterKey) -> Aes256CtrPoly1305Aes {
     let key: Key = key
@@ -25,22 +30,34 @@ fn cipher(key: &MasterKey) -> Aes256CtrPoly1305Aes {
     Aes256CtrPoly1305Aes::new(&key)
 }
 
-pub(crate) fn encrypt(key: &MasterKey, document: &impl Serialize) -> Result<Bytes> {
+pub(crate) fn seal(key: &MasterKey, plain: &[u8]) -> Result<Bytes> {
     let (verb, mut nonce) = ("encrypt a file", [0_u8; NONCE_BYTES]);
     getrandom::fill(&mut nonce).map_err(|error| Error::system(verb, error))?;
-    let plain = serde_json::to_vec(document).map_err(|error| Error::system(verb, error))?;
     let sealed = cipher(key)
-        .encrypt(&Nonce::from(nonce), plain.as_slice())
+        .encrypt(&Nonce::from(nonce), plain)
         .map_err(|error| Error::system(verb, error))?;
     Ok([nonce.as_slice(), sealed.as_slice()].concat().into())
 }
 
+/// Returns `None` for damaged data.
+pub(crate) fn open(key: &MasterKey, sealed: &[u8]) -> Option<Vec<u8>> {
+    let (nonce, sealed) = sealed.split_first_chunk::<NONCE_BYTES>()?;
+    cipher(key).decrypt(&Nonce::from(*nonce), sealed).ok()
+}
+
+pub(crate) fn encrypt(key: &MasterKey, document: &impl Serialize) -> Result<Bytes> {
+    let plain = serde_json::to_vec(document).map_err(|error| Error::system("encrypt a file", error))?;
+    seal(key, &plain)
+}
+
 /// Returns `None` for a damaged file.
 pub(crate) fn decrypt<T: DeserializeOwned>(key: &MasterKey, file: &[u8]) -> Option<T> {
-    let (nonce, sealed) = file.split_first_chunk::<NONCE_BYTES>()?;
-    let mut plain = cipher(key).decrypt(&Nonce::from(*nonce), sealed).ok()?;
-    if plain.first() == Some(&COMPRESSED) {
-        plain = zstd::bulk::decompress(&plain[1..], DOCUMENT_BYTES_MAX).ok()?;
+    let mut plain = open(key, file)?;
+    if let Some((&COMPRESSED, compressed)) = plain.split_first() {
+        let mut document = Vec::new();
+        let decoder = zstd::Decoder::with_buffer(compressed).ok()?;
+        decoder.take(PLAIN_BYTES_MAX as u64).read_to_end(&mut document).ok()?;
+        plain = document;
     }
     serde_json::from_slice(&plain).ok()
 }

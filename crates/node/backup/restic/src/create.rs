@@ -11,6 +11,7 @@ use rustic_core::{ConfigOptions, Credentials, FileType, KeyOptions};
 use crate::backend::Backend;
 use crate::error::{Error, Result};
 use crate::storage::{CONFIG, Storage, file_name, hash};
+use crate::windows::Windows;
 
 /// Holds [`VERSION`], the key file as one line of JSON, and the configuration.
 const PROPOSAL: &str = "engenho-init";
@@ -66,7 +67,11 @@ pub(crate) fn create_if_absent(storage: &Arc<dyn Storage>, passphrase: &str) -> 
         )?;
         storage.write(CONFIG, proposal.slice(end + 1..))?;
     }
-    storage.remove(PROPOSAL)
+    match storage.remove(PROPOSAL) {
+        // Nobody reads it while the configuration exists.
+        Err(Error::DeletionRefused(_)) => Ok(()),
+        removed => removed,
+    }
 }
 
 fn propose(storage: &Arc<dyn Storage>, passphrase: &str) -> Result<Bytes> {
@@ -74,7 +79,7 @@ fn propose(storage: &Arc<dyn Storage>, passphrase: &str) -> Result<Bytes> {
     config.set_datapack_size = PACK_SIZE.parse().ok();
     config.set_datapack_growfactor = Some(0);
     config.set_treepack_growfactor = Some(0);
-    let backend = Backend::new(storage, None);
+    let backend = Backend::new(storage, None, Windows::new(storage));
     let created = backend
         .repository()?
         .init(&Credentials::password(passphrase), &KeyOptions::default(), &config);

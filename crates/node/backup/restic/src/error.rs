@@ -29,8 +29,12 @@ pub enum Error {
     LockLost,
     #[error("{name} in the backup repository is damaged: remove that file while no backup or prune is running")]
     DamagedLock { name: String },
-    #[error("{name} in the backup repository is missing or truncated: put it back, or run `restic rebuild-index`")]
+    #[error("{name} in the backup repository is missing or truncated: check the repository's storage, and try again")]
     LostPack { name: String },
+    /// The bucket protects its objects, and nothing was lost. After a backup, report this as a warning: the backup is
+    /// good, and only retention or the prune did not happen.
+    #[error("{0}")]
+    DeletionRefused(String),
     #[error("the backup repository {location} has an unknown format version: use a newer engenho")]
     UnknownVersion { location: String },
     #[error("the backup was cancelled")]

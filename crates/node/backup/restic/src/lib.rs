@@ -4,23 +4,35 @@
 
 mod backend;
 mod backup;
+mod check;
 mod cipher;
 mod create;
 mod directory;
 mod error;
+mod index;
+mod inspect;
 mod lock;
 mod metadata;
+mod pack;
+mod parallel;
 mod prune;
+mod reader;
+mod repair;
 mod repository;
 mod restore;
 mod retention;
 mod s3;
+mod sparse;
 mod storage;
 mod walk;
+mod windows;
 
 pub use backup::{Backup, BackupRequest};
+pub use check::{CheckOptions, CheckReport, ReadData};
 pub use engenho_s3::{Bucket, Server};
 pub use error::Error;
+pub use inspect::SnapshotSize;
+pub use repair::RepairReport;
 pub use repository::{Location, Repository, Snapshot};
 pub use restore::Restored;
 pub use retention::Retention;

@@ -1,5 +1,6 @@
 //! restic's lock files. A process writes its own, and holds the lock if it then finds no conflicting one.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
 use std::time::{Duration, Instant};
@@ -7,23 +8,26 @@ use std::time::{Duration, Instant};
 use foundation::Backoff;
 use foundation::task::Thread;
 use jiff::Timestamp;
-use parking_lot::Mutex;
+use parking_lot::RwLock;
 use rustic_core::Id;
 use rustic_core::repofile::MasterKey;
 use rustix::io::Errno;
 use rustix::process::{Pid, test_kill_process};
 use serde::{Deserialize, Serialize};
 
-use crate::cipher;
 use crate::error::{Error, Result};
 use crate::storage::{Storage, hash, hex};
+use crate::{cipher, parallel};
 
 const FOLDER: &str = "locks";
 const REFRESH: Duration = Duration::from_secs(2 * 60);
-/// Age at which others remove a lock, as in restic.
+/// An exclusive lock blocks every backup, so that of a lost machine must expire within the time that a backup waits.
+const EXCLUSIVE_REFRESH: Duration = Duration::from_secs(20);
+const EXCLUSIVE_LEASE_SECONDS: i64 = 90;
+/// Age at which others ignore a lock, as in restic.
 const STALE_SECONDS: i64 = 30 * 60;
-/// Age at which the holder gives up. The rest is a margin for clocks and for requests in flight.
-const VALID_SECONDS: i64 = 15 * 60;
+/// Age at which the holder gives up. It outlasts an outage of S3. The rest is a margin for clocks, as in restic.
+const VALID_SECONDS: i64 = 22 * 60 + 30;
 const LISTINGS_MAX: usize = 20;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(15));
 
@@ -44,6 +48,10 @@ struct LockFile {
     /// The [`pid_scope`] of the holder. restic ignores it.
     #[serde(default)]
     pid_scope: Option<String>,
+    /// Age at which others may remove the lock. The holder looks for its file before each change, and so notices that.
+    /// restic and engenho 0.3 ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    lease_seconds: Option<i64>,
 }
 
 impl LockFile {
@@ -76,13 +84,13 @@ pub(crate) struct Lease {
     key: MasterKey,
     access: Access,
     /// The current file and its time.
-    held: Mutex<Option<(Id, Timestamp)>>,
+    held: RwLock<Option<(Id, Timestamp)>>,
 }
 
 impl Lease {
     /// Fails unless the lock has been held without a gap.
     pub fn check(&self) -> Result<()> {
-        let held = self.held.lock();
+        let held = self.held.read();
         self.confirm(*held).map(drop)
     }
 
@@ -93,13 +101,15 @@ impl Lease {
         }
     }
 
-    fn write(&self) -> Result<(Id, Timestamp)> {
+    fn write(&self, access: Access) -> Result<(Id, Timestamp)> {
+        let exclusive = access == Access::Exclusive;
         let file = LockFile {
             time: Timestamp::now(),
-            exclusive: self.access == Access::Exclusive,
+            exclusive,
             hostname: rustix::system::uname().nodename().to_string_lossy().into_owned(),
             pid: std::process::id(),
             pid_scope: pid_scope(),
+            lease_seconds: exclusive.then_some(EXCLUSIVE_LEASE_SECONDS),
         };
         let content = cipher::encrypt(&self.key, &file)?;
         let id = hash(&content);
@@ -114,19 +124,30 @@ impl Lease {
     }
 
     pub fn refresh(&self) -> Result<()> {
-        let mut held = self.held.lock();
+        let mut held = self.held.write();
         if held.is_none() {
             return Ok(());
         }
-        let new = self.write()?;
+        let new = self.write(self.access)?;
         let old = self.confirm(*held).inspect_err(|_| self.discard(&new.0))?;
         *held = Some(new);
         self.discard(&old);
         Ok(())
     }
 
+    /// Returns the time until the next refresh. A file that was written during an outage is old when it arrives.
+    fn next_refresh(&self) -> Duration {
+        let interval = match self.access {
+            Access::Shared => REFRESH,
+            Access::Exclusive => EXCLUSIVE_REFRESH,
+        };
+        let age = self.held.read().map_or(0, |(_, time)| age_seconds(time));
+        let left = interval.saturating_sub(Duration::from_secs(age.max(0).unsigned_abs()));
+        left.max(EXCLUSIVE_REFRESH / 2)
+    }
+
     fn release(&self) {
-        let held = self.held.lock().take();
+        let held = self.held.write().take();
         if let Some((id, _)) = held {
             self.discard(&id);
         }
@@ -134,18 +155,15 @@ impl Lease {
 
     /// Fails if another lock conflicts. Removes stale locks, so that a holder that still runs notices its loss.
     fn check_others(&self, own: Option<Id>) -> Result<()> {
-        let mut seen = Vec::from_iter(own);
+        let mut seen = BTreeSet::from_iter(own);
         // A listing can miss both files of a lock that is being refreshed, so the last one must show nothing new.
         for listing in 0..LISTINGS_MAX {
-            let known = seen.len();
-            for (id, bytes) in self.storage.list(FOLDER)? {
-                // restic ignores the empty files of interrupted uploads too.
-                if bytes > 0 && !seen.contains(&id) {
-                    seen.push(id);
-                    self.check_other(&file_name(&id))?;
-                }
-            }
-            if listing > 0 && seen.len() == known {
+            let mut new = self.storage.list(FOLDER)?;
+            // restic ignores the empty files of interrupted uploads too.
+            new.retain(|(id, bytes)| *bytes > 0 && seen.insert(*id));
+            parallel::map(&new, parallel::REQUESTS_MAX, |(id, _)| self.check_other(&file_name(id)))?;
+            // The look before writing only saves a write, and decides nothing.
+            if own.is_none() || (listing > 0 && new.is_empty()) {
                 return Ok(());
             }
         }
@@ -160,8 +178,14 @@ impl Lease {
         };
         let other = cipher::decrypt::<LockFile>(&self.key, &content)
             .ok_or_else(|| Error::DamagedLock { name: name.to_owned() })?;
-        if other.is_stale() {
-            return self.storage.remove(name);
+        let is_stale = other.is_stale();
+        if is_stale || other.lease_seconds.is_some_and(|lease| age_seconds(other.time) > lease) {
+            match self.storage.remove(name) {
+                // The holder of a stale lock has given up, even if its file stays.
+                Err(Error::DeletionRefused(_)) if is_stale => return Ok(()),
+                Err(Error::DeletionRefused(_)) => {}
+                removed => return removed,
+            }
         }
         if other.exclusive || self.access == Access::Exclusive {
             return Err(Error::Locked {
@@ -172,9 +196,14 @@ impl Lease {
     }
 
     fn try_acquire(&self) -> Result<()> {
+        if self.access == Access::Exclusive && self.storage.is_remote() {
+            // An exclusive lock that cannot be removed would block all backups. A shared one finds that out.
+            let (probe, _) = self.write(Access::Shared)?;
+            self.storage.remove(&file_name(&probe))?;
+        }
         self.check_others(None)?;
-        let own = self.write()?;
-        *self.held.lock() = Some(own);
+        let own = self.write(self.access)?;
+        *self.held.write() = Some(own);
         self.check_others(Some(own.0)).inspect_err(|_| self.release())
     }
 }
@@ -191,7 +220,7 @@ impl Lock {
             storage,
             key,
             access,
-            held: Mutex::new(None),
+            held: RwLock::new(None),
         });
         let (started, mut backoff) = (Instant::now(), BACKOFF);
         while let Err(error) = lease.try_acquire() {
@@ -210,9 +239,12 @@ impl Lock {
             _stop: stop,
         };
         let refresh = move || {
-            while stopped.recv_timeout(REFRESH) == Err(RecvTimeoutError::Timeout) {
+            while stopped.recv_timeout(lease.next_refresh()) == Err(RecvTimeoutError::Timeout) {
                 if let Err(error) = lease.refresh() {
                     tracing::warn!(%error, "failed to refresh repository lock");
+                    if matches!(error, Error::LockLost) {
+                        break;
+                    }
                 }
             }
         };

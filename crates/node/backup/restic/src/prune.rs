@@ -1,37 +1,51 @@
 //! Removal of snapshots, and of the data that no snapshot needs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use rustic_core::repofile::{BlobType, IndexFile, IndexPack, SnapshotId};
+use rustic_core::repofile::{BlobType, IndexFile, IndexPack};
 use rustic_core::{BlobId, FileType, Id, PruneOptions};
 
-use crate::cipher;
 use crate::error::{Error, Result};
-use crate::lock::Access;
 use crate::repository::{Opened, Repository};
 use crate::storage::{file_name, hash};
+use crate::windows::Windows;
+use crate::{cipher, parallel};
 
 impl Repository {
-    /// Removes the snapshots with these full IDs, if they exist. Their data stays until a prune.
+    /// Removes the snapshots with these full IDs, if they exist. Their data stays until a prune. If the bucket protects
+    /// some, it removes the others and fails with [`Error::DeletionRefused`].
     pub fn forget(&self, ids: &[String]) -> Result<()> {
-        let parsed = ids.iter().map(|id| {
-            id.parse::<Id>()
-                .map(SnapshotId::from)
-                .map_err(|_| Error::NoSnapshot { id: id.clone() })
-        });
+        let parsed = ids
+            .iter()
+            .map(|id| id.parse::<Id>().map_err(|_| Error::NoSnapshot { id: id.clone() }));
         let ids = parsed.collect::<Result<Vec<_>>>()?;
         if ids.is_empty() {
             return Ok(());
         }
         let lock = self.lock_if_possible()?;
-        self.operate(lock.as_ref(), |opened, _| Ok(opened.delete_snapshots(&ids)?))
+        self.operate(lock.as_ref(), Windows::new(&self.storage), |opened, _| {
+            if opened.config().append_only == Some(true) {
+                return Err(Error::DeletionRefused(
+                    "the backup repository is append-only".to_owned(),
+                ));
+            }
+            let refusals = parallel::map(&ids, parallel::REQUESTS_MAX, |id| {
+                match self.storage.remove(&file_name(FileType::Snapshot, id)) {
+                    Err(error @ Error::DeletionRefused(_)) => Ok(Some(error)),
+                    removed => removed.map(|()| None),
+                }
+            })?;
+            refusals.into_iter().flatten().next().map_or(Ok(()), Err)
+        })
     }
 
-    /// Frees the space of forgotten and failed backups. Fails with [`Error::Locked`] if the repository is in use.
+    /// Frees the space of forgotten and failed backups. Fails with [`Error::Locked`] if the repository is in use,
+    /// and with [`Error::DeletionRefused`] if the bucket protects its objects. See also [`Self::keeps_deleted_data`].
     pub fn prune(&self) -> Result<()> {
-        let lock = self.lock(Access::Exclusive)?;
+        let lock = self.lock_for_rewrite(Duration::ZERO)?;
         self.storage.remove_leftovers()?;
-        self.operate(Some(&lock), |opened, backend| {
+        self.operate(Some(&lock), Windows::new(&self.storage), |opened, backend| {
             let options = PruneOptions::default().instant_delete(true);
             let plan = opened.prune_plan(&options)?;
             let packs = packs_of_ambiguous_blobs(&opened)?;

@@ -1,28 +1,32 @@
 //! Opening of a repository, and its list of snapshots.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use engenho_s3::Bucket;
 use foundation::ordered::Order;
 use jiff::Timestamp;
-use rustic_core::repofile::{MasterKey, SnapshotFile};
-use rustic_core::{Credentials, FileType, Id, IndexedFullStatus, OpenStatus};
+use parking_lot::Mutex;
+use rustic_core::repofile::{ConfigFile, MasterKey, SnapshotFile};
+use rustic_core::{Credentials, FileType, Id, OpenStatus};
 
 use crate::backend::Backend;
 use crate::directory::Directory;
 use crate::error::{Error, Result};
 use crate::lock::{Access, Lock};
+use crate::reader::Reader;
 use crate::s3::S3;
-use crate::storage::{CONFIG, Storage, file_name, hex};
-use crate::{cipher, create};
+use crate::storage::{CONFIG, Storage, file_name, hash, hex};
+use crate::windows::Windows;
+use crate::{cipher, create, index, parallel};
 
 /// Default time to wait for a prune.
 const LOCK_WAIT: Duration = Duration::from_secs(30);
 
 pub(crate) type Opened = rustic_core::Repository<OpenStatus>;
-pub(crate) type Indexed = rustic_core::Repository<IndexedFullStatus>;
 
 /// The place of a repository.
 #[derive(Debug)]
@@ -84,7 +88,10 @@ impl Snapshot {
 pub struct Repository {
     pub(crate) storage: Arc<dyn Storage>,
     pub(crate) key: MasterKey,
-    lock_wait: Duration,
+    id: String,
+    pub(crate) lock_wait: Duration,
+    /// The packs that were found damaged, until a repair.
+    pub(crate) suspects: Arc<Mutex<BTreeSet<Id>>>,
 }
 
 impl Repository {
@@ -102,21 +109,35 @@ impl Repository {
 
     fn unlock(storage: Arc<dyn Storage>, passphrase: &str) -> Result<Self> {
         let location = storage.location();
-        if !storage.exists(CONFIG)? || storage.list(FileType::Key.dirname())?.is_empty() {
-            return Err(Error::NoRepository { location });
-        }
-        let backend = Backend::new(&storage, None);
+        let backend = Backend::new(&storage, None, Windows::new(&storage));
         match backend.repository()?.open(&Credentials::password(passphrase)) {
             Ok(opened) => Ok(Self {
                 storage,
                 key: opened.key(),
+                id: hex(&opened.config().id),
                 lock_wait: LOCK_WAIT,
+                suspects: Arc::default(),
             }),
+            Err(error) if backend.failure.get().is_some() => backend.outcome(Err(error.into())),
+            Err(_) if !storage.exists(CONFIG)? || storage.list(FileType::Key.dirname())?.is_empty() => {
+                Err(Error::NoRepository { location })
+            }
             Err(error) if error.is_incorrect_password() => Err(Error::WrongPassphrase { location }),
             // rustic_core has no error code for this.
             Err(error) if error.display_log().contains("Config version") => Err(Error::UnknownVersion { location }),
-            Err(error) => backend.outcome(Err(error.into())),
+            Err(error) => Err(error.into()),
         }
+    }
+
+    /// Returns the repository's identity: the 64 hexadecimal digits that `restic cat config` shows as `id`.
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+
+    /// Returns true once the bucket has answered a deletion with a delete marker. It then has versioning or Object
+    /// Lock, and a prune frees no space until a lifecycle rule removes the old versions.
+    pub fn keeps_deleted_data(&self) -> bool {
+        self.storage.keeps_versions()
     }
 
     /// Sets how long operations wait for an exclusive lock, such as that of a prune, to be released.
@@ -131,56 +152,126 @@ impl Repository {
     }
 
     /// As [`Self::list`], but passes the error of each damaged snapshot to `report`.
-    pub fn list_reporting(&self, report: impl FnMut(Error)) -> Result<Vec<Snapshot>> {
-        let files = match self.operate(None, |opened, _| Ok(opened.get_all_snapshots()?)) {
-            // A snapshot is damaged, or was forgotten meanwhile.
-            Err(Error::Format(_)) => self.list_readable(report)?,
-            files => files?,
-        };
-        let mut snapshots = Vec::from_iter(files.into_iter().map(Snapshot::new));
+    pub fn list_reporting(&self, mut report: impl FnMut(Error)) -> Result<Vec<Snapshot>> {
+        let files = self.read_snapshots()?;
+        // A repository that has vanished is not an empty one.
+        self.confirm_identity()?;
+        let mut snapshots = Vec::new();
+        for (_, file) in files {
+            match file {
+                Ok(file) => snapshots.push(Snapshot::new(file)),
+                Err(error) => report(error),
+            }
+        }
         snapshots.order_by(|a, b| (a.time, &a.id).cmp(&(b.time, &b.id)));
         Ok(snapshots)
     }
 
-    fn list_readable(&self, mut report: impl FnMut(Error)) -> Result<Vec<SnapshotFile>> {
-        // A repository that has vanished is not an empty one.
-        self.operate(None, |_, _| Ok(()))?;
-        let mut files = Vec::new();
-        for (id, _) in self.storage.list(FileType::Snapshot.dirname())? {
-            match self.read_snapshot(id) {
-                Err(Error::NoSnapshot { .. }) => {}
-                Err(error @ Error::Format(_)) => report(error),
-                file => files.push(file?),
-            }
+    /// Fails unless the location still holds this repository.
+    pub(crate) fn confirm_identity(&self) -> Result<()> {
+        let config = self.storage.read(CONFIG, None)?.ok_or_else(|| Error::NoRepository {
+            location: self.storage.location(),
+        })?;
+        match cipher::decrypt::<ConfigFile>(&self.key, &config) {
+            Some(config) if hex(&config.id) == self.id => Ok(()),
+            _ => Err(Error::Format(format!("{CONFIG} is damaged, or was replaced"))),
         }
-        Ok(files)
+    }
+
+    /// Returns every snapshot, or the error of a damaged one.
+    pub(crate) fn read_snapshots(&self) -> Result<Vec<(Id, Result<SnapshotFile>)>> {
+        let listed = self.storage.list(FileType::Snapshot.dirname())?;
+        let files = parallel::map(&listed, parallel::REQUESTS_MAX, |(id, _)| {
+            match self.read_snapshot(*id) {
+                // It was forgotten meanwhile.
+                Err(Error::NoSnapshot { .. }) => Ok(None),
+                file @ (Ok(_) | Err(Error::Format(_))) => Ok(Some((*id, file))),
+                Err(error) => Err(error),
+            }
+        })?;
+        Ok(files.into_iter().flatten().collect())
+    }
+
+    /// Returns the only snapshot whose ID begins with `prefix`.
+    pub(crate) fn find(&self, prefix: &str) -> Result<SnapshotFile> {
+        if let Ok(id) = prefix.parse::<Id>() {
+            return self.read_snapshot(id);
+        }
+        let mut found = self.storage.list(FileType::Snapshot.dirname())?;
+        found.retain(|(id, _)| hex(id).starts_with(prefix));
+        match found.as_slice() {
+            [(id, _)] if !prefix.is_empty() => self.read_snapshot(*id),
+            _ => Err(Error::NoSnapshot { id: prefix.to_owned() }),
+        }
     }
 
     pub(crate) fn read_snapshot(&self, id: Id) -> Result<SnapshotFile> {
         let name = file_name(FileType::Snapshot, &id);
         let content = self
             .storage
-            .read(&name, None)?
+            .read_verified(&name, &id)?
             .ok_or_else(|| Error::NoSnapshot { id: hex(&id) })?;
         let mut file = cipher::decrypt::<SnapshotFile>(&self.key, &content)
+            .filter(|_| hash(&content) == id)
             .ok_or_else(|| Error::Format(format!("{name} is damaged")))?;
         file.id = id.into();
         Ok(file)
     }
 
-    pub(crate) fn lock(&self, access: Access) -> Result<Lock> {
-        let wait = match access {
-            Access::Shared => self.lock_wait,
-            Access::Exclusive => Duration::ZERO,
-        };
-        Lock::acquire(self.storage.clone(), self.key.clone(), access, wait)
+    pub(crate) fn pack_sizes(&self) -> Result<BTreeMap<Id, u64>> {
+        Ok(BTreeMap::from_iter(self.storage.list(FileType::Pack.dirname())?))
     }
 
-    /// Takes a shared lock for an operation that is safe without one. It must work on read-only or full storage, and
-    /// after a machine was lost during a prune.
-    pub(crate) fn lock_if_possible(&self) -> Result<Option<Lock>> {
+    /// Loads the index.
+    pub(crate) fn reader(&self) -> Result<Reader> {
+        let mut reader = Reader::new(&self.storage, &self.key);
+        reader.index.update(&*self.storage, &self.key)?;
+        Ok(reader)
+    }
+
+    /// Runs `work`, and remembers the damaged packs that it comes across.
+    pub(crate) fn with_reader<T>(&self, work: impl FnOnce(&Reader) -> Result<T>) -> Result<T> {
+        let reader = self.reader()?;
+        let result = work(&reader);
+        self.suspects.lock().extend(reader.damaged_packs());
+        result
+    }
+
+    /// Returns a handle whose requests stop waiting for the storage once `is_cancelled` is set.
+    pub(crate) fn cancellable(&self, is_cancelled: &Arc<AtomicBool>) -> Self {
+        let storage = self.storage.cancellable(is_cancelled);
+        Self {
+            storage: storage.unwrap_or_else(|| self.storage.clone()),
+            key: self.key.clone(),
+            id: self.id.clone(),
+            lock_wait: self.lock_wait,
+            suspects: self.suspects.clone(),
+        }
+    }
+
+    pub(crate) fn lock(&self, access: Access) -> Result<Lock> {
+        Lock::acquire(self.storage.clone(), self.key.clone(), access, self.lock_wait)
+    }
+
+    /// Takes the exclusive lock, and checks that index files can be removed. Where they cannot, every attempt to
+    /// rewrite the index would add a copy of it.
+    pub(crate) fn lock_for_rewrite(&self, wait: Duration) -> Result<Lock> {
+        // A directory whose disk is not mounted has no packs either.
+        self.confirm_identity()?;
+        let lock = Lock::acquire(self.storage.clone(), self.key.clone(), Access::Exclusive, wait)?;
+        if self.storage.is_remote() {
+            let empty = index::encode(&self.key, &[])?;
+            let name = file_name(FileType::Index, &hash(&empty));
+            self.storage.write(&name, empty)?;
+            self.storage.remove(&name)?;
+        }
+        Ok(lock)
+    }
+
+    /// Takes a shared lock, unless the storage is read-only or full.
+    pub(crate) fn lock_unless_read_only(&self) -> Result<Option<Lock>> {
         match self.lock(Access::Shared) {
-            Err(error @ (Error::Storage(_) | Error::DamagedLock { .. } | Error::Locked { .. })) => {
+            Err(error @ Error::Storage(_)) => {
                 tracing::warn!(%error, "failed to lock backup repository; continuing without a lock");
                 Ok(None)
             }
@@ -188,13 +279,26 @@ impl Repository {
         }
     }
 
+    /// Takes a shared lock for an operation that is safe without one. It must work on read-only or full storage, and
+    /// after a machine was lost during a prune.
+    pub(crate) fn lock_if_possible(&self) -> Result<Option<Lock>> {
+        match self.lock_unless_read_only() {
+            Err(error @ (Error::DamagedLock { .. } | Error::Locked { .. })) => {
+                tracing::warn!(%error, "failed to lock backup repository; continuing without a lock");
+                Ok(None)
+            }
+            lock => lock,
+        }
+    }
+
     /// Runs `work` on a fresh view of the repository. Fails if the storage did, even if `work` has not noticed.
     pub(crate) fn operate<T>(
         &self,
         lock: Option<&Lock>,
+        windows: Arc<Windows>,
         work: impl FnOnce(Opened, &Backend) -> Result<T>,
     ) -> Result<T> {
-        let backend = Backend::new(&self.storage, lock);
+        let backend = Backend::new(&self.storage, lock, windows);
         let opened = backend.repository()?.open(&Credentials::Masterkey(self.key.clone()));
         backend.outcome(opened.map_err(Error::from).and_then(|opened| work(opened, &backend)))
     }

@@ -1,6 +1,9 @@
 //! Restore of a snapshot into an empty directory. Every inode is created exclusively, so no link is ever followed.
+//!
+//! The inodes are created first. File content follows in the order of the packs, and the metadata comes last.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -8,18 +11,25 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 use rustic_core::repofile::{BlobType, Node, NodeType, SnapshotFile};
-use rustic_core::{BlobId, TreeId};
-use rustix::fs::{CWD, FileType, Mode};
+use rustic_core::{DataId, Id};
+use rustix::fs::{CWD, FileType, Mode, OFlags};
 use rustix::io::Errno;
 
 use crate::error::{Error, Result};
 use crate::metadata::{self, DEPTH_MAX, path_of, pin, pin_directory};
-use crate::repository::{Indexed, Repository};
-use crate::storage::{hash, hex};
+use crate::reader::{Reader, subtree};
+use crate::repository::Repository;
 
 /// A block of zeros becomes a hole.
-const BLOCK_BYTES: usize = 4096;
+pub(crate) const BLOCK_BYTES: usize = 4096;
 static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
+
+/// Limits of the writes that are planned at a time, and of the paths of their files.
+const BATCH_WRITES_MAX: usize = 100_000;
+const BATCH_PATH_BYTES_MAX: usize = 16 << 20;
+
+/// A longer path is resolved step by step.
+const PATH_BYTES_MAX: usize = 4000;
 
 /// The totals of a restore.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -28,6 +38,15 @@ pub struct Restored {
     pub files: u64,
     /// Sum of the files' lengths.
     pub size_bytes: u64,
+}
+
+impl Restored {
+    pub(crate) fn count(&mut self, node: &Node) {
+        if !node.is_dir() {
+            self.files += 1;
+            self.size_bytes = self.size_bytes.saturating_add(node.meta.size);
+        }
+    }
 }
 
 impl Repository {
@@ -45,7 +64,7 @@ impl Repository {
                 location: target.display().to_string(),
             });
         }
-        let lock = self.lock_if_possible()?;
+        let _lock = self.lock_if_possible()?;
         let snapshot = self.find(id)?;
         // The files must not inherit ACLs from the target's parent.
         for name in ["system.posix_acl_default", "system.posix_acl_access"] {
@@ -54,16 +73,18 @@ impl Repository {
                 Err(error) => return Err(failed(error.into())),
             }
         }
-        self.operate(lock.as_ref(), |opened, _| {
-            let indexed = opened.to_indexed()?;
-            let top = top_directory(&indexed, &snapshot)?;
+        self.with_reader(|reader| {
+            let (tree, top) = top_directory(reader, &snapshot)?;
             let mut writer = Writer {
-                indexed: &indexed,
+                reader,
                 root: &root,
                 links: BTreeMap::new(),
+                batch: Batch::default(),
                 restored: Restored::default(),
             };
-            writer.fill(&root, Path::new(""), top.as_ref().map_or(Ok(snapshot.tree), subtree)?)?;
+            writer.fill(&root, Path::new(""), tree)?;
+            writer.write_batch()?;
+            writer.apply_metadata(&root, Path::new(""), tree)?;
             if let Some(node) = &top {
                 metadata::apply(&path, node).map_err(failed)?;
             }
@@ -71,133 +92,197 @@ impl Repository {
             Ok(writer.restored)
         })
     }
-
-    fn find(&self, prefix: &str) -> Result<SnapshotFile> {
-        let mut found = self.storage.list(rustic_core::FileType::Snapshot.dirname())?;
-        found.retain(|(id, _)| hex(id).starts_with(prefix));
-        match found.as_slice() {
-            [(id, _)] if !prefix.is_empty() => self.read_snapshot(*id),
-            _ => Err(Error::NoSnapshot { id: prefix.to_owned() }),
-        }
-    }
 }
 
-fn subtree(node: &Node) -> Result<TreeId> {
-    node.subtree
-        .ok_or_else(|| Error::Format(format!("the directory {:?} has no tree", node.name)))
-}
-
-/// Returns the directory that was backed up, or `None` if that is the root tree. restic records an absolute path, but
-/// its trees have only the components that were on its command line.
-fn top_directory(indexed: &Indexed, snapshot: &SnapshotFile) -> Result<Option<Node>> {
+/// Returns the tree of the directory that was backed up, and its node unless that is the root tree. restic records an
+/// absolute path, but its trees have only the components that were on its command line.
+pub(crate) fn top_directory(reader: &Reader, snapshot: &SnapshotFile) -> Result<(Id, Option<Node>)> {
+    let mut tree = snapshot.tree.into_inner();
+    let mut top = (tree, None);
     let paths = Vec::from_iter(snapshot.paths.iter().map(Path::new));
     let [path] = paths.as_slice() else {
-        return Ok(None);
+        return Ok(top);
     };
-    let (mut top, mut tree, mut walked) = (None, snapshot.tree, PathBuf::new());
+    let mut walked = PathBuf::new();
     for _ in path.components() {
-        let mut nodes = indexed.get_tree(&tree)?.nodes;
+        let mut nodes = reader.tree(tree)?.nodes;
         let Some(node) = nodes.pop().filter(|node| nodes.is_empty() && node.is_dir()) else {
             break;
         };
         tree = subtree(&node)?;
         walked.push(node.name());
         if path.ends_with(&walked) {
-            top = Some(node);
+            top = (tree, Some(node));
         }
     }
     Ok(top)
 }
 
+/// The identity of an inode with several links. Its number alone can be reused during a backup.
+pub(crate) type HardLinkKey = (u64, u64, NodeType, Option<Vec<DataId>>);
+
+pub(crate) fn hard_link_key(node: &Node) -> Option<HardLinkKey> {
+    let meta = &node.meta;
+    let is_linked = !node.is_dir() && meta.links > 1 && meta.inode != 0;
+    is_linked.then(|| (meta.device_id, meta.inode, node.node_type.clone(), node.content.clone()))
+}
+
+fn file_name(node: &Node) -> Result<OsString> {
+    let name = node.name().into_owned();
+    if matches!(name.as_bytes(), b"" | b"." | b"..") || name.as_bytes().contains(&b'/') {
+        return Err(Error::Format(format!("{name:?} is not a file name")));
+    }
+    Ok(name)
+}
+
+/// File content that has yet to be written.
+#[derive(Default)]
+struct Batch {
+    /// Paths below the root.
+    files: Vec<PathBuf>,
+    path_bytes: usize,
+    /// The blobs, in the order of the files.
+    blobs: Vec<Id>,
+    /// The positions in `files` and the offsets at which each blob belongs.
+    targets: BTreeMap<Id, Vec<(usize, usize)>>,
+    writes: usize,
+}
+
 struct Writer<'a> {
-    indexed: &'a Indexed,
+    reader: &'a Reader,
     root: &'a File,
-    /// The first path of each inode with several links. An inode number alone can be reused during a backup.
-    links: BTreeMap<(u64, u64, NodeType, Option<Vec<rustic_core::DataId>>), PathBuf>,
+    /// The first path of each inode with several links.
+    links: BTreeMap<HardLinkKey, PathBuf>,
+    batch: Batch,
     restored: Restored,
 }
 
 impl Writer<'_> {
-    /// Restores `tree` into `directory`, which is at `relative` below the root.
-    fn fill(&mut self, directory: &File, relative: &Path, tree: TreeId) -> Result<()> {
+    /// Creates the inodes of `tree` in `directory`, which is at `relative` below the root.
+    fn fill(&mut self, directory: &File, relative: &Path, tree: Id) -> Result<()> {
         if relative.components().count() > DEPTH_MAX {
             return Err(Error::file("restore", relative, "too many nested directories"));
         }
-        for node in self.indexed.get_tree(&tree)?.nodes {
-            let name = node.name().into_owned();
-            if matches!(name.as_bytes(), b"" | b"." | b"..") || name.as_bytes().contains(&b'/') {
-                return Err(Error::Format(format!("{name:?} is not a file name")));
-            }
+        for node in self.reader.tree(tree)?.nodes {
+            let name = file_name(&node)?;
             let (path, relative) = (path_of(directory).join(&name), relative.join(&name));
             let failed = |error: io::Error| Error::file("restore", &relative, error);
-            self.create(&path, &relative, &node).map_err(failed)?;
-            if node.is_dir() {
-                self.fill(&pin(directory, &name).map_err(failed)?, &relative, subtree(&node)?)?;
-            } else {
-                self.restored.files += 1;
-                self.restored.size_bytes = self.restored.size_bytes.saturating_add(node.meta.size);
+            self.restored.count(&node);
+            if let Some(key) = hard_link_key(&node) {
+                if let Some(first) = self.links.get(&key) {
+                    self.at(first, |first| fs::hard_link(first, &path)).map_err(failed)?;
+                    continue;
+                }
+                self.links.insert(key, relative.clone());
             }
-            metadata::apply(&path, &node).map_err(failed)?;
+            if let Some(file) = create(&path, &node).map_err(failed)? {
+                self.plan_content(&file, &relative, &node)?;
+            } else if node.is_dir() {
+                self.fill(&pin(directory, &name).map_err(failed)?, &relative, subtree(&node)?)?;
+            }
         }
         Ok(())
     }
 
-    fn create(&mut self, path: &Path, relative: &Path, node: &Node) -> io::Result<()> {
-        if !node.is_dir() && node.meta.links > 1 && node.meta.inode != 0 {
-            let inode = (
-                node.meta.device_id,
-                node.meta.inode,
-                node.node_type.clone(),
-                node.content.clone(),
-            );
-            if let Some(first) = self.links.get(&inode) {
-                return self.link(first, path);
-            }
-            self.links.insert(inode, relative.to_owned());
+    /// Calls `work` with a path of `relative`, which can be longer than `PATH_MAX`. Its parents are all directories
+    /// that the restore has created.
+    fn at<T>(&self, relative: &Path, work: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
+        if relative.as_os_str().len() <= PATH_BYTES_MAX {
+            return work(&path_of(self.root).join(relative));
         }
-        let special = |kind: FileType, device: u64| {
-            rustix::fs::mknodat(CWD, path, kind, Mode::RUSR | Mode::WUSR, device).map_err(io::Error::from)
-        };
-        match &node.node_type {
-            NodeType::File => self.write_file(path, node),
-            NodeType::Dir => DirBuilder::new().mode(0o700).create(path),
-            NodeType::Symlink { .. } => symlink(node.node_type.to_link(), path),
-            NodeType::Dev { device } => special(FileType::BlockDevice, *device),
-            NodeType::Chardev { device } => special(FileType::CharacterDevice, *device),
-            NodeType::Fifo => special(FileType::Fifo, 0),
-            NodeType::Socket => special(FileType::Socket, 0),
-        }
-    }
-
-    /// `first` is resolved step by step, because it can be longer than `PATH_MAX`.
-    fn link(&self, first: &Path, path: &Path) -> io::Result<()> {
-        let (mut directory, mut names) = (self.root.try_clone()?, first.iter());
+        let (mut directory, mut names) = (self.root.try_clone()?, relative.iter());
         let last = names.next_back().unwrap_or_default();
         for name in names {
             directory = pin(&directory, name)?;
         }
-        fs::hard_link(path_of(&directory).join(last), path)
+        work(&path_of(&directory).join(last))
     }
 
-    fn write_file(&self, path: &Path, node: &Node) -> io::Result<()> {
-        let file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
-        let (mut offset, mut verified) = (0, None);
-        for id in node.content.iter().flatten() {
-            let blob = self
-                .indexed
-                .get_blob_cached(&BlobId::from(*id), BlobType::Data)
-                .map_err(|error| io::Error::other(Error::from(error)))?;
-            // A hole repeats one blob.
-            if verified.replace(*id) != Some(*id) && hash(&blob) != id.into_inner() {
-                return Err(io::Error::other(Error::Format(format!(
-                    "the blob {id} has the wrong content"
-                ))));
+    /// Adds a file's content to the batch, and sets its length.
+    fn plan_content(&mut self, file: &File, relative: &Path, node: &Node) -> Result<()> {
+        let mut offset = 0;
+        for id in node.content.iter().flatten().map(|id| id.into_inner()) {
+            if self.batch.writes >= BATCH_WRITES_MAX || self.batch.path_bytes >= BATCH_PATH_BYTES_MAX {
+                self.write_batch()?;
             }
-            write_sparse(&file, offset, &blob)?;
-            offset += blob.len();
+            let batch = &mut self.batch;
+            if offset == 0 || batch.files.is_empty() {
+                batch.files.push(relative.to_owned());
+                batch.path_bytes += relative.as_os_str().len();
+            }
+            let targets = batch.targets.entry(id).or_default();
+            if targets.is_empty() {
+                batch.blobs.push(id);
+            }
+            targets.push((batch.files.len() - 1, offset as usize));
+            batch.writes += 1;
+            let bytes = self.reader.data_bytes(id);
+            offset += bytes.map_err(|error| Error::file("restore", relative, error))?;
         }
-        file.set_len(offset as u64)
+        file.set_len(offset)
+            .map_err(|error| Error::file("restore", relative, error))
     }
+
+    fn write_batch(&mut self) -> Result<()> {
+        let batch = std::mem::take(&mut self.batch);
+        let open = |path: &Path| {
+            let flags = OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+            Ok(File::from(rustix::fs::open(path, flags, Mode::empty())?))
+        };
+        self.reader.read_data(batch.blobs.iter().copied(), &|id, content| {
+            // A hole repeats one blob.
+            if content.is_some_and(|content| content.chunks(BLOCK_BYTES).all(|block| ZEROS.starts_with(block))) {
+                return Ok(());
+            }
+            for (file, offset) in batch.targets.get(&id).into_iter().flatten() {
+                let relative = &batch.files[*file];
+                let lost = || Error::file("restore", relative, self.reader.loss(BlobType::Data, id));
+                let content = content.ok_or_else(lost)?;
+                self.at(relative, open)
+                    .and_then(|file| write_sparse(&file, *offset, content))
+                    .map_err(|error| Error::file("restore", relative, error))?;
+            }
+            Ok(())
+        })
+    }
+
+    /// A write would change the times, and clear the setuid bit and capabilities, so this comes after all of them.
+    fn apply_metadata(&self, directory: &File, relative: &Path, tree: Id) -> Result<()> {
+        for node in self.reader.tree(tree)?.nodes {
+            let name = file_name(&node)?;
+            let relative = relative.join(&name);
+            let failed = |error: io::Error| Error::file("restore", &relative, error);
+            if node.is_dir() {
+                self.apply_metadata(&pin(directory, &name).map_err(failed)?, &relative, subtree(&node)?)?;
+            }
+            metadata::apply(&path_of(directory).join(&name), &node).map_err(failed)?;
+        }
+        Ok(())
+    }
+}
+
+/// Creates an inode, and returns it if it is a regular file.
+fn create(path: &Path, node: &Node) -> io::Result<Option<File>> {
+    let special = |kind: FileType, device: u64| {
+        rustix::fs::mknodat(CWD, path, kind, Mode::RUSR | Mode::WUSR, device).map_err(io::Error::from)
+    };
+    match &node.node_type {
+        NodeType::File => {
+            return File::options()
+                .write(true)
+                .create_new(true)
+                .mode(0o600)
+                .open(path)
+                .map(Some);
+        }
+        NodeType::Dir => DirBuilder::new().mode(0o700).create(path)?,
+        NodeType::Symlink { .. } => symlink(node.node_type.to_link(), path)?,
+        NodeType::Dev { device } => special(FileType::BlockDevice, *device)?,
+        NodeType::Chardev { device } => special(FileType::CharacterDevice, *device)?,
+        NodeType::Fifo => special(FileType::Fifo, 0)?,
+        NodeType::Socket => special(FileType::Socket, 0)?,
+    }
+    Ok(None)
 }
 
 /// Writes `data` at `offset`, except where it fills a block of the file with zeros.

@@ -1,6 +1,8 @@
 //! The interface to a repository's files, and their names.
 
 use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use rustic_core::{FileType, Id};
@@ -21,12 +23,35 @@ pub(crate) trait Storage: Send + Sync {
     fn write(&self, name: &str, content: Bytes) -> Result<()>;
     /// Creates the root, and writes a file in it unless the file exists.
     fn write_if_absent(&self, name: &str, content: Bytes) -> Result<()>;
-    /// Removes a file, if it exists.
+    /// Removes a file, if it exists. Fails with `Error::DeletionRefused` if the storage protects it.
     fn remove(&self, name: &str) -> Result<()>;
 
     /// Removes the temporary files of killed writers.
     fn remove_leftovers(&self) -> Result<()> {
         Ok(())
+    }
+
+    /// Returns whether requests cross a network, so that they are slow and their errors are not those of one file.
+    fn is_remote(&self) -> bool {
+        false
+    }
+
+    /// Returns whether a removal has left the data in place, as an old version.
+    fn keeps_versions(&self) -> bool {
+        false
+    }
+
+    /// Returns a view whose requests stop waiting once `is_cancelled` is set, or `None` if requests never wait.
+    fn cancellable(&self, _is_cancelled: &Arc<AtomicBool>) -> Option<Arc<dyn Storage>> {
+        None
+    }
+
+    /// Reads a file whose hash should be `id`. If it is not, reads it again, in case the transfer was at fault.
+    fn read_verified(&self, name: &str, id: &Id) -> Result<Option<Bytes>> {
+        match self.read(name, None)? {
+            Some(content) if hash(&content) != *id => self.read(name, None),
+            content => Ok(content),
+        }
     }
 
     fn exists(&self, name: &str) -> Result<bool> {

@@ -1,5 +1,8 @@
 //! Tests on repositories in temporary directories, also against the restic program.
 
+mod damage;
+mod remote;
+
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
 use std::io::Read;
@@ -168,6 +171,11 @@ fn incremental_backup_is_restored_identically_after_a_prune() {
     fixture.repository.prune().unwrap();
     let target = fixture.assert_restores(&second);
     assert!(fs::metadata(target.path().join("sparse")).unwrap().blocks() < 1024);
+    let size = fixture.repository.size(&second.id).unwrap();
+    assert_eq!((size.inodes, size.directories), (9, 2));
+    assert_eq!(size.size_bytes, 1_500_008 + (4 << 20));
+    assert!((1_500_000..3_000_000).contains(&size.allocated_bytes), "{size:?}");
+    assert_eq!(fixture.repository.verify(&second.id).unwrap().files, 8);
     assert!(matches!(
         fixture.repository.restore(&second.id, target.path()),
         Err(Error::NotEmpty { .. })
@@ -213,32 +221,6 @@ fn failed_write_or_walk_leaves_no_snapshot() {
     fs::create_dir_all(fixture.volume.join("d/".repeat(metadata::DEPTH_MAX))).unwrap();
     assert!(matches!(fixture.backup(None), Err(Error::File { .. })));
     assert!(fixture.repository.list().unwrap().is_empty());
-}
-
-#[test]
-fn truncated_or_missing_pack_fails_restores_and_later_backups() {
-    let fixture = Fixture::new();
-    fixture.populate();
-    let snapshot = fixture.backup(None).unwrap();
-    let storage = &fixture.repository.storage;
-    let (pack, _) = storage
-        .list("data")
-        .unwrap()
-        .into_iter()
-        .max_by_key(|pack| pack.1)
-        .unwrap();
-    let name = crate::storage::file_name(rustic_core::FileType::Pack, &pack);
-    let assert_fails = || {
-        let target = TempDir::new().unwrap();
-        assert!(fixture.repository.restore(&snapshot.id, target.path()).is_err());
-        assert!(matches!(fixture.backup(Some(&snapshot)), Err(Error::LostPack { .. })));
-    };
-    storage
-        .write(&name, storage.read(&name, Some(0..1000)).unwrap().unwrap())
-        .unwrap();
-    assert_fails();
-    storage.remove(&name).unwrap();
-    assert_fails();
 }
 
 #[test]
@@ -402,6 +384,20 @@ fn lock_of_a_killed_prune_blocks_no_restore_and_no_backup_on_its_machine() {
         assert_eq!(fixture.backup(None).is_ok(), is_local);
         fixture.assert_restores(&snapshot);
     }
+}
+
+#[test]
+fn lock_of_a_lost_machines_prune_expires_with_its_lease() {
+    let fixture = Fixture::new();
+    let Repository { storage, key, .. } = &fixture.repository;
+    let live = fixture.repository.lock(Access::Exclusive).unwrap();
+    let name = format!("locks/{}", hex(&storage.list("locks").unwrap()[0].0));
+    let mut lock: serde_json::Value = cipher::decrypt(key, &storage.read(&name, None).unwrap().unwrap()).unwrap();
+    assert!(matches!(fixture.backup(None), Err(Error::Locked { .. })));
+    lock["time"] = serde_json::json!(jiff::Timestamp::now() - Duration::from_secs(100));
+    storage.write(&name, cipher::encrypt(key, &lock).unwrap()).unwrap();
+    fixture.backup(None).unwrap();
+    assert!(matches!(live.lease.check(), Err(Error::LockLost)));
 }
 
 #[test]

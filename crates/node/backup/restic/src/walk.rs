@@ -17,6 +17,7 @@ use rustix::io::Errno;
 use crate::directory::if_found;
 use crate::error::{Error, Failure};
 use crate::metadata::{self, DEPTH_MAX, path_of, pin};
+use crate::sparse::SparseReader;
 
 const WARNINGS_MAX: usize = 20;
 
@@ -187,7 +188,7 @@ impl Iterator for Walk {
 pub(crate) struct Content {
     handle: File,
     status: fs::Metadata,
-    file: Option<io::Take<File>>,
+    file: Option<SparseReader>,
     path: PathBuf,
     report: Arc<Report>,
 }
@@ -199,7 +200,7 @@ impl Content {
         }
         let file = match self.file.take() {
             Some(file) => file,
-            None => File::open(path_of(&self.handle))?.take(self.status.len()),
+            None => SparseReader::new(File::open(path_of(&self.handle))?, &self.status),
         };
         let length = self.file.insert(file).read(buffer)?;
         let version = |status: &fs::Metadata| (status.len(), status.mtime(), status.mtime_nsec());

@@ -1,5 +1,6 @@
 //! S3 client for snapshots and volume backups. `rusty-s3` signs the requests.
 
+mod attempts;
 mod listing;
 mod objects;
 mod refusal;
@@ -13,15 +14,16 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use engenho_host::escape::clean;
 use engenho_http::header::{CONTENT_LENGTH, ETAG, HeaderMap};
-use engenho_http::{Client, Method, Options, Remedies, Response, StatusCode, Trust, Url, retry};
-use foundation::Backoff;
+use engenho_http::{Client, Method, Options, Remedies, Response, StatusCode, Trust, Url};
 use futures_util::future::BoxFuture;
+use md5::{Digest, Md5};
 use parking_lot::Mutex;
 use rusty_s3::{Bucket as Address, Credentials, S3Action};
 use tokio::io::AsyncReadExt;
 
+use self::attempts::{Attempts, Availability, Fault};
 pub use self::listing::{Object, Page, parse_listing};
-pub use self::objects::Download;
+pub use self::objects::{Deletion, Download};
 use self::refusal::Refusal;
 use self::settings::Settings;
 use self::xml::element;
@@ -55,14 +57,8 @@ const REMEDIES: Remedies = {
 /// Timeout for a whole body that is read into memory. S3 sends whitespace while it completes an upload.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
-/// Number of attempts after a network or server error, when throttled, and at most with `AWS_MAX_ATTEMPTS`.
-const ATTEMPTS: u32 = 3;
-const THROTTLED_ATTEMPTS: u32 = 6;
-const ATTEMPTS_MAX: u32 = 10;
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(8));
-
-/// Maximum sum of the pauses between the attempts of one request. A longer `Retry-After` fails it at once.
-const PAUSES_MAX: Duration = Duration::from_secs(60);
+/// The checksum of an upload. A bucket with Object Lock demands one, and this is the one that all servers know.
+const CONTENT_MD5: &str = "content-md5";
 
 /// Returns a request's signed URL. Each attempt is signed anew, because the region can change.
 type Sign<'a> = &'a (dyn Fn(&Address, Option<&Credentials>) -> Url + Sync);
@@ -79,13 +75,15 @@ pub struct Server {
     pub region: Option<String>,
 }
 
-/// Client for one folder (key prefix) of a bucket.
+/// Client for one folder (key prefix) of a bucket. Once a request has succeeded, the others wait out an outage of up to
+/// 15 minutes. Drop a request's future to cancel it.
 #[derive(Debug)]
 pub struct Bucket {
     /// The bucket in the configured region.
     bucket: Address,
     /// The address and region with which the last request succeeded.
     confirmed: Mutex<Option<Address>>,
+    availability: Availability,
     /// Empty, or ends with a slash.
     folder: String,
     settings: Settings,
@@ -129,6 +127,11 @@ impl Bucket {
             ignored = format!(", without AWS_CA_BUNDLE ({error})");
             Trust::HostAnd(Vec::new())
         });
+        if settings.has_overridden_endpoint {
+            attempts::warn(
+                "AWS_ENDPOINT_URL_S3 is ignored, because AWS_ENDPOINT_URL is set: unset one, or pass --s3-endpoint",
+            );
+        }
         let mut options = Options::new(trust);
         options.stall_timeout = STALL_TIMEOUT;
         if let Err(error) = options.proxies.check() {
@@ -137,6 +140,7 @@ impl Bucket {
         Ok(Self {
             bucket: settings.bucket(bucket, &settings.region, false)?,
             confirmed: Mutex::default(),
+            availability: Availability::default(),
             folder: if folder.is_empty() {
                 String::new()
             } else {
@@ -151,6 +155,15 @@ impl Bucket {
     /// Returns the URL of `name` in the folder.
     pub fn url(&self, name: &str) -> String {
         format!("{SCHEME}{}/{}", self.bucket.name(), self.key(name))
+    }
+
+    /// Makes requests fail quickly again, until one succeeds. A client that lives long calls it before each job.
+    pub fn reset(&self) {
+        self.availability.reset();
+    }
+
+    fn attempts(&self) -> Attempts<'_> {
+        Attempts::new(&self.availability, self.settings.attempts)
     }
 
     fn key(&self, name: &str) -> String {
@@ -198,8 +211,7 @@ impl Bucket {
             }
             action.sign(SIGNED_FOR)
         };
-        let answer = self.send("list", "", Method::GET, sign, Bytes::new()).await?;
-        let page = listing::parse(&text(answer).await?)?;
+        let page = listing::parse(&self.send_for_text("list", "", Method::GET, sign, Bytes::new()).await?)?;
         let token = page.token.map(|token| ("continuation-token", token));
         *cursor = token.or(page.marker.map(|marker| ("marker", marker)));
         if cursor.is_some() && *cursor == current {
@@ -215,14 +227,15 @@ impl Bucket {
             let file = file.with_context(|| format!("failed to open {}", path.display()))?;
             let key = self.key(name);
             let sign: Sign<'_> = &|bucket, keys| bucket.create_multipart_upload(keys, &key).sign(SIGNED_FOR);
-            let answer = self.send("upload", name, Method::POST, sign, Bytes::new()).await?;
-            let answer = text(answer).await?;
+            let answer = self
+                .send_for_text("upload", name, Method::POST, sign, Bytes::new())
+                .await?;
             let id = element(&answer, "UploadId").ok_or_else(|| not_s3("no upload ID"))?;
             let uploaded = self.upload_parts(name, &id, file).await;
             if uploaded.is_err() {
                 let abort: Sign<'_> = &|bucket, keys| bucket.abort_multipart_upload(keys, &key, &id).sign(SIGNED_FOR);
                 // Report the upload's error, not that of the abort.
-                let _ = self.send("abort", name, Method::DELETE, abort, Bytes::new()).await;
+                let _ = self.send("abort", name, Method::DELETE, abort, &[], Bytes::new()).await;
             }
             uploaded
         })
@@ -235,8 +248,16 @@ impl Bucket {
             if (&mut file).take(PART_BYTES).read_to_end(&mut part).await? == 0 {
                 break;
             }
-            let sign: Sign<'_> = &|bucket, keys| bucket.upload_part(keys, &key, number, id).sign(SIGNED_FOR);
-            let answer = self.send("upload", name, Method::PUT, sign, part.into()).await?;
+            let checksum = checksum(&part);
+            let sign: Sign<'_> = &|bucket, keys| {
+                let mut action = bucket.upload_part(keys, &key, number, id);
+                action.headers_mut().insert(CONTENT_MD5, checksum.as_str());
+                action.sign(SIGNED_FOR)
+            };
+            let headers = [(CONTENT_MD5, checksum.as_str())];
+            let answer = self
+                .send("upload", name, Method::PUT, sign, &headers, part.into())
+                .await?;
             let etag = answer.headers().get(ETAG).and_then(|etag| etag.to_str().ok());
             etags.push(etag.ok_or_else(|| not_s3("a part has no ETag"))?.to_owned());
         }
@@ -250,34 +271,18 @@ impl Bucket {
                 .complete_multipart_upload(keys, &key, id, std::iter::empty::<&str>())
                 .sign(SIGNED_FOR)
         };
-        let mut attempt = 1;
+        let mut attempts = self.attempts();
         loop {
-            let answer = text(
-                self.send("upload", name, Method::POST, sign, body.clone().into())
-                    .await?,
-            )
-            .await?;
+            let answer = self
+                .send_for_text("upload", name, Method::POST, sign, body.clone().into())
+                .await?;
             // CompleteMultipartUpload can fail with status 200.
             if element(&answer, "ETag").is_some() && element(&answer, "Code").is_none() {
                 return Ok(());
             }
             let refusal = Refusal::new(StatusCode::OK, &HeaderMap::new(), &answer);
-            if attempt == ATTEMPTS || !refusal.is_transient() {
-                return Err(refusal.error(&self.failed("upload", name)));
-            }
-            tokio::time::sleep(BACKOFF.delay(attempt)).await;
-            attempt += 1;
-        }
-    }
-
-    /// Deletes an object, if it exists.
-    pub async fn delete(&self, name: &str) -> Result<()> {
-        let (key, failed) = (self.key(name), self.failed("delete", name));
-        let sign: Sign<'_> = &|bucket, keys| bucket.delete_object(keys, &key).sign(SIGNED_FOR);
-        match self.exchange(&failed, Method::DELETE, sign, None, Bytes::new()).await? {
-            // For a missing object, AWS answers 204, and Google Cloud Storage 404.
-            Err(refusal) if !refusal.is_missing_object() => Err(refusal.error(&failed)),
-            _ => Ok(()),
+            let error = refusal.error(&self.failed("upload", name));
+            attempts.pause(refusal.fault(), error).await?;
         }
     }
 
@@ -286,10 +291,39 @@ impl Bucket {
     }
 
     /// Sends a request, and fails unless it succeeds.
-    async fn send(&self, verb: &str, name: &str, method: Method, sign: Sign<'_>, body: Bytes) -> Result<Response> {
+    async fn send(
+        &self,
+        verb: &str,
+        name: &str,
+        method: Method,
+        sign: Sign<'_>,
+        headers: &[(&str, &str)],
+        body: Bytes,
+    ) -> Result<Response> {
         let failed = self.failed(verb, name);
-        let answer = self.exchange(&failed, method, sign, None, body).await?;
+        let answer = Box::pin(self.exchange(&failed, method, sign, headers, body)).await?;
         answer.map_err(|refusal| refusal.error(&failed))
+    }
+
+    /// Sends a request and returns the body of its response. Repeats it if the connection is lost during the body.
+    async fn send_for_text(
+        &self,
+        verb: &str,
+        name: &str,
+        method: Method,
+        sign: Sign<'_>,
+        body: Bytes,
+    ) -> Result<String> {
+        let mut attempts = self.attempts();
+        loop {
+            match text(self.send(verb, name, method.clone(), sign, &[], body.clone()).await?).await {
+                Err(error) if error.is::<engenho_http::Error>() => {
+                    let error = error.context(self.failed(verb, name));
+                    attempts.pause(Fault::NETWORK, error).await?;
+                }
+                text => return text,
+            }
+        }
     }
 
     /// Sends a request, and repeats it if the server wants another region or form of address.
@@ -298,19 +332,19 @@ impl Bucket {
         failed: &str,
         method: Method,
         sign: Sign<'_>,
-        header: Option<(&str, &str)>,
+        headers: &[(&str, &str)],
         body: Bytes,
     ) -> Result<Result<Response, Refusal>> {
         let confirmed = self.confirmed.lock().clone();
         let fallback = self.settings.fallback_region.filter(|_| confirmed.is_none());
         let mut bucket = confirmed.unwrap_or_else(|| self.bucket.clone());
-        let mut answer = self.retry(failed, &bucket, &method, sign, header, &body).await?;
+        let mut answer = self.retry(failed, &bucket, &method, sign, headers, &body).await?;
         let other = match &answer {
             Err(refusal) => self.other_address(&bucket, refusal, fallback),
             Ok(_) => None,
         };
         if let Some((other, is_guess)) = other {
-            match self.retry(failed, &other, &method, sign, header, &body).await {
+            match self.retry(failed, &other, &method, sign, headers, &body).await {
                 // The guess was wrong, so the first refusal has the cause.
                 Err(_) if is_guess => {}
                 Ok(Err(refusal)) if is_guess && refusal.may_be_misaddressed() => {}
@@ -319,6 +353,7 @@ impl Bucket {
         }
         if answer.is_ok() {
             *self.confirmed.lock() = Some(bucket);
+            self.availability.record_success();
         }
         Ok(answer)
     }
@@ -346,16 +381,16 @@ impl Bucket {
         bucket: &Address,
         method: &Method,
         sign: Sign<'_>,
-        header: Option<(&str, &str)>,
+        headers: &[(&str, &str)],
         body: &Bytes,
     ) -> Result<Result<Response, Refusal>> {
-        let (mut attempt, mut paused) = (1, Duration::ZERO);
+        let mut attempts = self.attempts();
         loop {
             let mut request = self
                 .client
                 .request(method.clone(), sign(bucket, Some(&self.settings.credentials)));
-            if let Some((name, value)) = header {
-                request = request.header(name, value);
+            for (name, value) in headers {
+                request = request.header(*name, *value);
             }
             if *method == Method::POST {
                 request = request.header(CONTENT_LENGTH, body.len()).body(body.clone());
@@ -365,35 +400,42 @@ impl Bucket {
             } else {
                 self.client.send(request).await
             };
-            let failure = match answer {
+            match answer {
                 Ok(answer) if answer.status().is_success() => return Ok(Ok(answer)),
                 Ok(answer) => {
                     let (status, headers) = (answer.status(), answer.headers().clone());
-                    Ok(Refusal::new(status, &headers, &text(answer).await.unwrap_or_default()))
+                    let refusal = Refusal::new(status, &headers, &text(answer).await.unwrap_or_default());
+                    if !attempts.wait(refusal.fault(), &refusal.error(failed)).await {
+                        return Ok(Err(refusal));
+                    }
                 }
-                Err(error) => Err(error),
-            };
-            let attempts = |usual: u32| self.settings.attempts.unwrap_or(usual).clamp(ATTEMPTS, ATTEMPTS_MAX);
-            let (attempts, asked) = match &failure {
-                Ok(refusal) if refusal.is_throttled() => (attempts(THROTTLED_ATTEMPTS), Some(refusal.retry_after)),
-                Ok(refusal) if refusal.is_transient() => (attempts(ATTEMPTS), Some(refusal.retry_after)),
-                Err(error) if error.is_transient() => (attempts(ATTEMPTS), None),
-                _ => (1, None),
-            };
-            let pause = retry::pause(&BACKOFF, attempt, attempts, asked);
-            let Some(pause) = pause.filter(|pause| paused + *pause <= PAUSES_MAX) else {
-                let server = bucket.base_url().origin().ascii_serialization();
-                let ignored = &self.ignored;
-                return failure.map(Err).map_err(|error| match REMEDIES.describe_tls(&error) {
-                    Some(described) => anyhow!("{failed} at {server}{ignored}: {described}"),
-                    None if error.is_proxy() => anyhow!("{failed} at {server}: {error}"),
-                    None => anyhow!(error).context(format!("{failed}{ignored}: check that {server} can be reached")),
-                });
-            };
-            (attempt, paused) = (attempt + 1, paused + pause);
-            tokio::time::sleep(pause).await;
+                Err(error) => {
+                    let fault = if error.is_transient() {
+                        Fault::NETWORK
+                    } else {
+                        Fault::Permanent
+                    };
+                    attempts.pause(fault, self.describe(failed, bucket, error)).await?;
+                }
+            }
         }
     }
+
+    /// Returns the error of a request that got no response.
+    fn describe(&self, failed: &str, bucket: &Address, error: engenho_http::Error) -> anyhow::Error {
+        let server = bucket.base_url().origin().ascii_serialization();
+        let ignored = &self.ignored;
+        match REMEDIES.describe_tls(&error) {
+            Some(described) => anyhow!("{failed} at {server}{ignored}: {described}"),
+            None if error.is_proxy() => anyhow!("{failed} at {server}: {error}"),
+            None => anyhow!(error).context(format!("{failed}{ignored}: check that {server} can be reached")),
+        }
+    }
+}
+
+/// Returns the value of [`CONTENT_MD5`].
+fn checksum(body: &[u8]) -> String {
+    data_encoding::BASE64.encode(&Md5::digest(body))
 }
 
 /// Reads the body until it has more than `bytes` or ends.

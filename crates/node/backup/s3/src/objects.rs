@@ -3,19 +3,33 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, anyhow, ensure};
 use bytes::Bytes;
+use engenho_http::header::{CONTENT_RANGE, ETAG};
 use engenho_http::{Method, Response, StatusCode};
 use rusty_s3::S3Action;
 
+use crate::attempts::Fault;
 use crate::refusal::Refusal;
-use crate::{ATTEMPTS, BACKOFF, Bucket, SIGNED_FOR, Sign, not_s3, read_past};
+use crate::{Bucket, CONTENT_MD5, SIGNED_FOR, Sign, checksum, not_s3, read_past};
 
 /// Maximum size of an object that is read into memory.
 const OBJECT_BYTES_MAX: usize = 512 << 20;
 
 /// Maximum number of pages in a recursive listing.
 const PAGES_MAX: usize = 50_000;
+
+/// The server's answer to a deletion.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Deletion {
+    /// The object is gone, or did not exist.
+    Done,
+    /// A delete marker hides the object. The bucket has versioning or Object Lock, and keeps the data.
+    Marked,
+    /// A lock or a permission protects the object.
+    Refused(anyhow::Error),
+}
 
 /// The body of an object, as a stream.
 pub struct Download(Response);
@@ -39,9 +53,10 @@ impl Download {
 
 impl Bucket {
     async fn request(&self, failed: &str, name: &str, range: Option<&str>) -> Result<Result<Response, Refusal>> {
-        let (key, header) = (self.key(name), range.map(|range| ("range", range)));
+        let key = self.key(name);
+        let header = range.map(|range| ("range", range));
         let sign: Sign<'_> = &|bucket, keys| bucket.get_object(keys, &key).sign(SIGNED_FOR);
-        Box::pin(self.exchange(failed, Method::GET, sign, header, Bytes::new())).await
+        Box::pin(self.exchange(failed, Method::GET, sign, header.as_slice(), Bytes::new())).await
     }
 
     /// Starts the download of an object.
@@ -49,6 +64,29 @@ impl Bucket {
         let failed = self.failed("download", name);
         let answer = self.request(&failed, name, None).await?;
         answer.map(Download).map_err(|refusal| refusal.error(&failed))
+    }
+
+    /// Returns the next piece of a download that has delivered `offset` bytes, or `None` at the end. After a lost
+    /// connection it goes on from there, unless the object was replaced.
+    pub async fn next_chunk(&self, name: &str, download: &mut Download, offset: u64) -> Result<Option<Bytes>> {
+        let mut attempts = self.attempts();
+        loop {
+            let error = match download.chunk().await {
+                Err(error) => error,
+                chunk => return chunk,
+            };
+            let failed = self.failed("download", name);
+            attempts.pause(Fault::NETWORK, error.context(failed.clone())).await?;
+            let rest = self.request(&failed, name, Some(&format!("bytes={offset}-"))).await?;
+            let rest = rest.map_err(|refusal| refusal.error(&failed))?;
+            let range = rest.headers().get(CONTENT_RANGE).and_then(|range| range.to_str().ok());
+            ensure!(
+                (offset == 0 || range.is_some_and(|range| range.starts_with(&format!("bytes {offset}-"))))
+                    && rest.headers().get(ETAG) == download.0.headers().get(ETAG),
+                "{failed}: the connection was lost, and the server does not send the rest of the same object: try again"
+            );
+            download.0 = rest;
+        }
     }
 
     /// Returns the object that an upload would replace, if it exists and the credentials may read it.
@@ -73,7 +111,8 @@ impl Bucket {
         range: Option<Range<usize>>,
         bytes_max: usize,
     ) -> Result<Option<Bytes>> {
-        let (failed, mut attempt) = (self.failed("download", name), 1);
+        let failed = self.failed("download", name);
+        let mut attempts = self.attempts();
         let header = range
             .as_ref()
             .map(|range| format!("bytes={}-{}", range.start, range.end.saturating_sub(1)));
@@ -81,9 +120,12 @@ impl Bucket {
             let mut answer = match self.request(&failed, name, header.as_deref()).await? {
                 Ok(answer) => answer,
                 Err(refusal) if refusal.is_missing_object() => return Ok(None),
+                // The object ends before the range.
+                Err(refusal) if refusal.status == StatusCode::RANGE_NOT_SATISFIABLE => return Ok(Some(Bytes::new())),
                 Err(refusal) => return Err(refusal.error(&failed)),
             };
-            match read_past(&mut answer, bytes_max).await {
+            // Only a stall ends it, because several large reads may share a slow line.
+            match engenho_http::read_past(&mut answer, bytes_max).await {
                 Ok(body) => {
                     let length = body.len();
                     ensure!(length <= bytes_max, "{failed}: the object is too large");
@@ -98,36 +140,72 @@ impl Bucket {
                         _ => body.into(),
                     }));
                 }
-                Err(error) if attempt == ATTEMPTS => return Err(error).context(failed),
-                Err(_) => {}
+                Err(error) => {
+                    let error = anyhow!(error).context(failed.clone());
+                    attempts.pause(Fault::NETWORK, error).await?;
+                }
             }
-            tokio::time::sleep(BACKOFF.delay(attempt)).await;
-            attempt += 1;
         }
+    }
+
+    async fn put(&self, name: &str, content: Bytes, condition: Option<(&str, &str)>) -> Result<Result<(), Refusal>> {
+        let key = self.key(name);
+        let checksum = checksum(&content);
+        let sign: Sign<'_> = &|bucket, keys| {
+            let mut action = bucket.put_object(keys, &key);
+            action.headers_mut().insert(CONTENT_MD5, checksum.as_str());
+            action.sign(SIGNED_FOR)
+        };
+        let mut headers = vec![(CONTENT_MD5, checksum.as_str())];
+        headers.extend(condition);
+        let failed = self.failed("upload", name);
+        let answer = Box::pin(self.exchange(&failed, Method::PUT, sign, &headers, content)).await?;
+        Ok(answer.map(drop))
     }
 
     /// Writes an object with one request.
     pub async fn write(&self, name: &str, content: Bytes) -> Result<()> {
-        let key = self.key(name);
-        let sign: Sign<'_> = &|bucket, keys| bucket.put_object(keys, &key).sign(SIGNED_FOR);
-        self.send("upload", name, Method::PUT, sign, content).await.map(drop)
+        let answer = self.put(name, content, None).await?;
+        answer.map_err(|refusal| refusal.error(&self.failed("upload", name)))
     }
 
     /// Writes an object unless it exists. A server without conditional writes replaces it.
     pub async fn write_if_absent(&self, name: &str, content: Bytes) -> Result<()> {
-        let (key, failed) = (self.key(name), self.failed("upload", name));
-        let sign: Sign<'_> = &|bucket, keys| bucket.put_object(keys, &key).sign(SIGNED_FOR);
-        let header = Some(("if-none-match", "*"));
-        let Err(refusal) = self
-            .exchange(&failed, Method::PUT, sign, header, content.clone())
-            .await?
-        else {
+        let Err(refusal) = self.put(name, content.clone(), Some(("if-none-match", "*"))).await? else {
             return Ok(());
         };
         match refusal.status {
             StatusCode::PRECONDITION_FAILED | StatusCode::CONFLICT => Ok(()),
             StatusCode::NOT_IMPLEMENTED | StatusCode::BAD_REQUEST => self.write(name, content).await,
-            _ => Err(refusal.error(&failed)),
+            _ => Err(refusal.error(&self.failed("upload", name))),
+        }
+    }
+
+    /// Deletes an object, if it exists.
+    pub async fn delete(&self, name: &str) -> Result<()> {
+        match self.try_delete(name).await? {
+            Deletion::Done | Deletion::Marked => Ok(()),
+            Deletion::Refused(error) => Err(error),
+        }
+    }
+
+    /// Deletes an object if the bucket allows it.
+    pub async fn try_delete(&self, name: &str) -> Result<Deletion> {
+        let key = self.key(name);
+        let failed = self.failed("delete", name);
+        let sign: Sign<'_> = &|bucket, keys| bucket.delete_object(keys, &key).sign(SIGNED_FOR);
+        match Box::pin(self.exchange(&failed, Method::DELETE, sign, &[], Bytes::new())).await? {
+            Ok(answer) => Ok(match answer.headers().get("x-amz-delete-marker") {
+                Some(marker) if marker == "true" => Deletion::Marked,
+                _ => Deletion::Done,
+            }),
+            // For a missing object, AWS answers 204, and Google Cloud Storage 404.
+            Err(refusal) if refusal.is_missing_object() => Ok(Deletion::Done),
+            Err(refusal) if refusal.is_protected() => Ok(Deletion::Refused(refusal.advise(
+                &failed,
+                "the bucket locks the object, or the credentials may not delete it",
+            ))),
+            Err(refusal) => Err(refusal.error(&failed)),
         }
     }
 

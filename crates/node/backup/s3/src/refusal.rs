@@ -6,6 +6,7 @@ use engenho_host::escape::clean;
 use engenho_http::header::HeaderMap;
 use engenho_http::{StatusCode, Url, retry};
 
+use super::attempts::Fault;
 use super::settings::is_region;
 use super::xml::element;
 
@@ -15,7 +16,7 @@ pub(super) struct Refusal {
     code: String,
     /// The bucket's region, if the server names it.
     pub region: Option<String>,
-    pub retry_after: Duration,
+    retry_after: Duration,
     /// The origin of a redirect's target. It is not followed, because a signature holds for one host.
     location: Option<String>,
 }
@@ -55,11 +56,37 @@ impl Refusal {
         self.status == StatusCode::NOT_FOUND && self.code != "NoSuchBucket"
     }
 
-    pub fn is_throttled(&self) -> bool {
+    /// Returns whether the answer to a deletion means that the object is protected, by a lock or by permissions.
+    pub fn is_protected(&self) -> bool {
+        match self.code.as_str() {
+            "InvalidAccessKeyId"
+            | "SignatureDoesNotMatch"
+            | "RequestTimeTooSkewed"
+            | "ExpiredToken"
+            | "InvalidToken" => false,
+            // MinIO's code for "WORM protected", and Alibaba's.
+            "InvalidRequest" | "FileImmutable" => true,
+            code => code.starts_with("ObjectLocked") || matches!(self.status.as_u16(), 403 | 405),
+        }
+    }
+
+    pub fn fault(&self) -> Fault {
+        if self.is_throttled() {
+            Fault::Throttled(self.retry_after)
+        } else if self.status == StatusCode::INSUFFICIENT_STORAGE || self.code == "BadDigest" {
+            Fault::Brief
+        } else if self.is_transient() {
+            Fault::Unavailable(self.retry_after)
+        } else {
+            Fault::Permanent
+        }
+    }
+
+    fn is_throttled(&self) -> bool {
         self.status == StatusCode::TOO_MANY_REQUESTS || self.code == "SlowDown"
     }
 
-    pub fn is_transient(&self) -> bool {
+    fn is_transient(&self) -> bool {
         self.is_throttled()
             || retry::is_transient(self.status)
             // Gateways such as Cloudflare have statuses of their own.
@@ -83,6 +110,7 @@ impl Refusal {
             (_, "NoSuchUpload") => "try again",
             (_, "ObjectLockedByBucketPolicy") => "keep snapshots for longer than the bucket locks them",
             (_, "InvalidObjectState") => "use the provider's tools to bring the object back from its archive",
+            (_, "BadDigest") => "the data changed on its way: check the network and this machine's memory",
             (507, _) | (_, "QuotaExceeded" | "XMinioAdminBucketQuotaExceeded") => {
                 "check the bucket's quota and free space"
             }
@@ -91,6 +119,11 @@ impl Refusal {
             _ if self.is_transient() || self.status.is_success() => "try again later",
             _ => "check --s3-endpoint and --s3-region",
         };
+        self.advise(failed, advice)
+    }
+
+    /// Returns the error with this advice.
+    pub fn advise(&self, failed: &str, advice: &str) -> anyhow::Error {
         let mut details = format!("{}, {}", self.status, self.code);
         details.extend(self.region.iter().map(|region| format!(", region {region}")));
         details.extend(

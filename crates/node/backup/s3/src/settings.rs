@@ -15,6 +15,8 @@ const FILE_BYTES_MAX: u64 = 4 << 20;
 pub(super) struct Settings {
     /// `None` for AWS.
     endpoint: Option<String>,
+    /// True if `AWS_ENDPOINT_URL` hides another `AWS_ENDPOINT_URL_S3`, which AWS's own tools would use.
+    pub has_overridden_endpoint: bool,
     /// True if the bucket's name always goes before the host of `endpoint`.
     is_virtual: bool,
     pub region: String,
@@ -53,7 +55,9 @@ impl Settings {
             setting("AWS_ENDPOINT_URL_S3", "s3.endpoint_url").or_else(|| profile.get("endpoint_url").cloned());
         let is_ignored = setting("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "ignore_configured_endpoint_urls")
             .is_some_and(|value| value.eq_ignore_ascii_case("true"));
+        let both = variable("AWS_ENDPOINT_URL").zip(variable("AWS_ENDPOINT_URL_S3"));
         Ok(Self {
+            has_overridden_endpoint: server.endpoint.is_none() && both.is_some_and(|(all, s3)| all != s3),
             endpoint: endpoint.or(configured.filter(|_| !is_ignored)),
             is_virtual: profile
                 .get("s3.addressing_style")

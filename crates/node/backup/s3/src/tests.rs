@@ -27,6 +27,13 @@ async fn requests(variables: &str, responses: &[(u16, &str)], client: impl Async
             let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
             let mut sent = vec![0_u8; length.unwrap_or("0").parse::<usize>().unwrap()];
             stream.read_exact(&mut sent).await.unwrap();
+            if head.starts_with("PUT") {
+                let is_signed = head.contains("SignedHeaders=content-md5%3Bhost");
+                assert!(
+                    is_signed && head.contains(&format!("content-md5: {}", checksum(&sent))),
+                    "{head}"
+                );
+            }
             seen.push(head.lines().next().unwrap().to_owned());
             let (headers, body) = body.split_at(body.find("\r\n").map_or(0, |end| end + 2));
             let response = format!("HTTP/1.1 {status} X\r\nconnection: close\r\netag: 1\r\n{headers}\r\n{body}");
@@ -146,6 +153,47 @@ async fn recursive_listing_never_drops_an_object() {
     };
     let seen = requests("", &[(200, good.as_str()), (200, bad.as_str())], client).await;
     assert!(!seen[0].contains("delimiter"));
+}
+
+#[test]
+fn checksum_is_that_of_rfc_1864() {
+    assert_eq!(checksum(b"Check Integrity!"), "nwqq6b6ua/tTDk7B5M184w==");
+}
+
+#[tokio::test]
+async fn deletion_tells_markers_and_locks_from_failures() {
+    let responses = [
+        (204, ""),
+        (204, "x-amz-delete-marker: true\r\n"),
+        (403, "<Error><Code>AccessDenied</Code></Error>"),
+        (409, "<Error><Code>ObjectLockedByBucketPolicy</Code></Error>"),
+        (403, "<Error><Code>InvalidAccessKeyId</Code></Error>"),
+    ];
+    let client = async |s3: Bucket| {
+        assert!(matches!(s3.try_delete("a").await, Ok(Deletion::Done)));
+        assert!(matches!(s3.try_delete("a").await, Ok(Deletion::Marked)));
+        for _ in 0..2 {
+            assert!(matches!(s3.try_delete("a").await, Ok(Deletion::Refused(_))));
+        }
+        s3.try_delete("a").await.unwrap_err();
+    };
+    requests("", &responses, client).await;
+}
+
+#[tokio::test]
+async fn responses_that_are_cut_off_are_repeated_or_resumed() {
+    let cut = (200, "content-length: 6\r\nabc");
+    let responses = [cut, EMPTY, cut, (206, "content-range: bytes 3-5/6\r\ndef")];
+    let client = async |s3: Bucket| {
+        assert!(s3.list("", 9).await.unwrap().is_empty());
+        let mut download = s3.get("a").await.unwrap();
+        let mut read = Vec::new();
+        while let Some(chunk) = s3.next_chunk("a", &mut download, read.len() as u64).await.unwrap() {
+            read.extend_from_slice(&chunk);
+        }
+        assert_eq!(read, b"abcdef");
+    };
+    requests("", &responses, client).await;
 }
 
 #[tokio::test]

@@ -1,0 +1,90 @@
+//! The size of one snapshot, and its verification, without a restore.
+
+use std::collections::BTreeSet;
+
+use rustic_core::Id;
+use rustic_core::repofile::{BlobType, Node};
+
+use crate::error::Result;
+use crate::reader::Reader;
+use crate::repository::Repository;
+use crate::restore::{BLOCK_BYTES, Restored, hard_link_key, top_directory};
+use crate::storage::hash;
+
+/// The chunker cuts a run of zeros into blobs of this length.
+const ZERO_BLOB_BYTES: usize = 512 << 10;
+
+/// The space that a restore of a snapshot needs. An inode with several links counts once.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SnapshotSize {
+    /// Number of inodes of every type, without the target directory.
+    pub inodes: u64,
+    /// Number of directories among them.
+    pub directories: u64,
+    /// Sum of the files' lengths.
+    pub size_bytes: u64,
+    /// Upper bound of the files' data on disk, in blocks of 4 KiB and without the holes that a restore is sure to
+    /// leave. It does not include directories, inodes and the other metadata of the file system.
+    pub allocated_bytes: u64,
+}
+
+impl Repository {
+    /// Measures the snapshot whose ID begins with `id`. Reads its trees, but no file content.
+    pub fn size(&self, id: &str) -> Result<SnapshotSize> {
+        let _lock = self.lock_if_possible()?;
+        let snapshot = self.find(id)?;
+        self.with_reader(|reader| {
+            let zeros = hash(&vec![0; ZERO_BLOB_BYTES]);
+            let mut size = SnapshotSize::default();
+            let mut linked = BTreeSet::new();
+            reader.walk(top_directory(reader, &snapshot)?.0, &mut |node| {
+                if hard_link_key(node).is_none_or(|key| linked.insert(key)) {
+                    size.inodes += 1;
+                    size.directories += u64::from(node.is_dir());
+                    add_content(reader, node, zeros, &mut size)?;
+                }
+                Ok(())
+            })?;
+            Ok(size)
+        })
+    }
+
+    /// Reads and verifies everything that a restore of the snapshot would, and writes no file. Returns the totals that
+    /// the restore would, or fails at the first damage.
+    pub fn verify(&self, id: &str) -> Result<Restored> {
+        let _lock = self.lock_if_possible()?;
+        let snapshot = self.find(id)?;
+        self.with_reader(|reader| {
+            let mut totals = Restored::default();
+            let mut blobs = BTreeSet::new();
+            reader.walk(top_directory(reader, &snapshot)?.0, &mut |node| {
+                totals.count(node);
+                blobs.extend(node.content.iter().flatten().map(|id| id.into_inner()));
+                Ok(())
+            })?;
+            reader.read_data(blobs.into_iter(), &|id, content| {
+                content.map(drop).ok_or_else(|| reader.loss(BlobType::Data, id))
+            })?;
+            Ok(totals)
+        })
+    }
+}
+
+fn add_content(reader: &Reader, node: &Node, zeros: Id, size: &mut SnapshotSize) -> Result<()> {
+    let block = BLOCK_BYTES as u64;
+    let mut offset = 0;
+    // The end of the last block that is counted.
+    let mut counted = 0;
+    for id in node.content.iter().flatten().map(|id| id.into_inner()) {
+        let end = offset + reader.data_bytes(id)?;
+        if id != zeros {
+            let start = (offset - offset % block).max(counted);
+            counted = end.next_multiple_of(block);
+            size.allocated_bytes += counted - start;
+        }
+        offset = end;
+    }
+    size.size_bytes += offset;
+    Ok(())
+}

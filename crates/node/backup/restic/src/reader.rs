@@ -1,0 +1,197 @@
+//! Verified reads of trees and file content. Neighbouring blobs are read together, and several packs at a time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use rustic_core::repofile::{BlobType, MasterKey, Node, Tree};
+use rustic_core::{FileType, Id};
+
+use crate::error::{Error, Result};
+use crate::index::Index;
+use crate::metadata::DEPTH_MAX;
+use crate::pack::Blob;
+use crate::parallel;
+use crate::storage::{Storage, file_name};
+use crate::windows::Windows;
+
+/// Maximum length of one request, unless a single blob is longer.
+const REQUEST_BYTES_MAX: usize = 10 << 20;
+/// Maximum length of the unwanted data between two blobs of a request, as in restic.
+const GAP_BYTES_MAX: usize = 1 << 20;
+
+pub(crate) struct Reader {
+    storage: Arc<dyn Storage>,
+    key: MasterKey,
+    pub index: Index,
+    pub windows: Arc<Windows>,
+    /// The packs in which a blob was damaged or absent.
+    damaged: Mutex<BTreeSet<Id>>,
+}
+
+/// One read of a pack.
+struct Request<'a> {
+    pack: Id,
+    range: Range<usize>,
+    blobs: Vec<&'a Blob>,
+}
+
+impl Reader {
+    /// Returns a reader with an empty index.
+    pub fn new(storage: &Arc<dyn Storage>, key: &MasterKey) -> Self {
+        Self {
+            storage: storage.clone(),
+            key: key.clone(),
+            index: Index::default(),
+            windows: Windows::new(storage),
+            damaged: Mutex::default(),
+        }
+    }
+
+    pub fn damaged_packs(&self) -> BTreeSet<Id> {
+        self.damaged.lock().clone()
+    }
+
+    /// Returns the error for a blob without an intact copy.
+    pub fn loss(&self, kind: BlobType, id: Id) -> Error {
+        Error::Format(match self.index.copies(kind, id).next() {
+            Some((pack, _)) => format!("{} is missing or damaged", file_name(FileType::Pack, &pack)),
+            None => format!("the index lacks the blob {id}"),
+        })
+    }
+
+    /// Reads each copy of a blob by itself, until one is intact.
+    fn read_any_copy(&self, kind: BlobType, id: Id) -> Result<Option<Vec<u8>>> {
+        for (pack, blob) in self.index.copies(kind, id) {
+            let part = self
+                .storage
+                .read(&file_name(FileType::Pack, &pack), Some(blob.range()))?;
+            if let Some(plain) = part.and_then(|part| blob.open(&self.key, &part, blob.range().start)) {
+                return Ok(Some(plain));
+            }
+            self.damaged.lock().insert(pack);
+        }
+        Ok(None)
+    }
+
+    pub fn prefetch_trees(&self, ids: impl Iterator<Item = Id>) -> Result<()> {
+        let copies = ids.filter_map(|id| self.index.copies(BlobType::Tree, id).next());
+        match self.windows.prefetch(copies.map(|(pack, blob)| (pack, blob.range()))) {
+            // A disk's error matters only if the tree is needed, and is reported then.
+            Err(Error::Storage(_)) if !self.storage.is_remote() => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Returns a tree, or `None` if it is lost. Reads its subtrees ahead.
+    pub fn tree_if_intact(&self, id: Id) -> Result<Option<Tree>> {
+        let Some((pack, blob)) = self.index.copies(BlobType::Tree, id).next() else {
+            return Ok(None);
+        };
+        let part = self.windows.read(pack, blob.range())?;
+        let plain = match blob.open(&self.key, &part, blob.range().start) {
+            None => self.read_any_copy(BlobType::Tree, id)?,
+            plain => plain,
+        };
+        let tree = plain.and_then(|plain| serde_json::from_slice::<Tree>(&plain).ok());
+        if let Some(tree) = &tree {
+            self.prefetch_trees(tree.nodes.iter().filter_map(|node| Some(node.subtree?.into_inner())))?;
+        }
+        Ok(tree)
+    }
+
+    pub fn tree(&self, id: Id) -> Result<Tree> {
+        self.tree_if_intact(id)?.ok_or_else(|| self.loss(BlobType::Tree, id))
+    }
+
+    /// Calls `visit` for every node below a tree.
+    pub fn walk(&self, root: Id, visit: &mut dyn FnMut(&Node) -> Result<()>) -> Result<()> {
+        let mut pending = vec![(root, 0)];
+        while let Some((id, depth)) = pending.pop() {
+            // The trees above the directory that was backed up count too.
+            if depth > 2 * DEPTH_MAX {
+                return Err(Error::Format("too many nested directories".to_owned()));
+            }
+            for node in self.tree(id)?.nodes.iter().rev() {
+                visit(node)?;
+                if node.is_dir() {
+                    pending.push((subtree(node)?, depth + 1));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the length of a blob of file content.
+    pub fn data_bytes(&self, id: Id) -> Result<u64> {
+        let copy = self.index.copies(BlobType::Data, id).next();
+        copy.map(|(_, blob)| blob.plain_bytes() as u64)
+            .ok_or_else(|| self.loss(BlobType::Data, id))
+    }
+
+    /// Passes each of these blobs of file content to `receive` once, or `None` if it is lost. Packs are started in the
+    /// order in which `ids` first needs them.
+    pub fn read_data(
+        &self,
+        ids: impl Iterator<Item = Id>,
+        receive: &(dyn Fn(Id, Option<&[u8]>) -> Result<()> + Sync),
+    ) -> Result<()> {
+        let mut ranks = BTreeMap::new();
+        let mut wanted = BTreeMap::new();
+        for id in ids {
+            let Some((pack, blob)) = self.index.copies(BlobType::Data, id).next() else {
+                receive(id, None)?;
+                continue;
+            };
+            let next = ranks.len();
+            wanted.insert((*ranks.entry(pack).or_insert(next), blob.offset, id), (pack, blob));
+        }
+        let requests = coalesce(wanted.into_values());
+        let workers = parallel::workers_for(requests.iter().map(|request| request.range.len() as u64));
+        let read = |request: &Request<'_>| {
+            let name = file_name(FileType::Pack, &request.pack);
+            let part = self.storage.read(&name, Some(request.range.clone()))?;
+            let part = part.unwrap_or_default();
+            for blob in &request.blobs {
+                let plain = match blob.open(&self.key, &part, request.range.start) {
+                    None => self.read_any_copy(BlobType::Data, blob.id)?,
+                    plain => plain,
+                };
+                receive(blob.id, plain.as_deref())?;
+            }
+            Ok(())
+        };
+        parallel::map(&requests, workers, read).map(drop)
+    }
+}
+
+/// Joins neighbours into requests. The blobs of a pack must be together, in the order of their offsets.
+fn coalesce<'a>(blobs: impl Iterator<Item = (Id, &'a Blob)>) -> Vec<Request<'a>> {
+    let mut requests = Vec::<Request<'a>>::new();
+    for (pack, blob) in blobs {
+        let range = blob.range();
+        match requests.last_mut() {
+            Some(last)
+                if last.pack == pack
+                    && range.start <= last.range.end + GAP_BYTES_MAX
+                    && range.end <= last.range.start + REQUEST_BYTES_MAX =>
+            {
+                last.range.end = last.range.end.max(range.end);
+                last.blobs.push(blob);
+            }
+            _ => requests.push(Request {
+                pack,
+                range,
+                blobs: vec![blob],
+            }),
+        }
+    }
+    requests
+}
+
+pub(crate) fn subtree(node: &Node) -> Result<Id> {
+    node.subtree
+        .map(|tree| tree.into_inner())
+        .ok_or_else(|| Error::Format(format!("the directory {:?} has no tree", node.name)))
+}
