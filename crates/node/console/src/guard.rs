@@ -13,6 +13,8 @@ const ALLOWED: &str = r"(?x)^(
     GET\ /engenho/v1/(status|chain|compliance)
   | POST\ /engenho/v1/explain
   | GET\ /api/v1/namespaces/[a-z0-9-]+/pods/[a-z0-9][a-z0-9.-]*/log
+  | GET\ /api/v1/nodes/[a-z0-9][a-z0-9.-]*/proxy/stats/summary
+  | GET\ /apis/snapshot\.storage\.k8s\.io/v1/volumesnapshotcontents
   | GET\ /apis/metrics\.k8s\.io/v1beta1/(namespaces/[a-z0-9-]+/)?(nodes|pods)
   | GET\ /(api/v1|apis/(apps|batch|(storage|(gateway\.)?networking)\.k8s\.io)/v1|apis/(caixa|storage)\.engenho\.io/v1alpha1)/
     (namespaces/[a-z0-9-]+/)?
@@ -103,6 +105,8 @@ mod tests {
             ("GET /api/v1/namespaces/pods/secrets", ("a", ""), 403),
             ("GET /api/v1/namespaces/a/secrets/pods", ("a", ""), 403),
             ("GET /api/v1/nodes/a/proxy", ("a", ""), 403),
+            ("GET /api/v1/nodes/a/proxy/stats/summary", ("a", ""), 200),
+            ("GET /api/v1/nodes/a/proxy/stats/summary/../../pods", ("a", ""), 403),
             ("GET /api/v1/nodes/..", ("a", ""), 403),
             ("DELETE /api/v1/nodes", ("a", ""), 403),
             ("POST /engenho/v1/tickets", ("a", ""), 403),

@@ -58,7 +58,7 @@ fn asset(path: &str) -> Option<(&'static str, &'static str)> {
     }
     Some(assets!(
         "api" "applications" "backups" "blake3" "borsh" "chain" "compliance" "dom" "health" "images" "kinds" "main"
-        "members" "metrics" "object" "pod" "problems" "resources" "table" "usage" "verify"
+        "members" "metrics" "object" "pod" "problems" "resources" "table" "usage" "verify" "volumes"
     ))
 }
 

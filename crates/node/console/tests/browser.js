@@ -108,6 +108,7 @@ function rules() {
     ["Pod", { containerStatuses: [{ name: "a", state: { waiting: { reason: "CrashLoopBackOff" } } }] }, ["Container a: CrashLoopBackOff"]],
     ["Job", having("Failed", "True", "DeadlineExceeded"), ["Failed is True: DeadlineExceeded"]],
     ["Volume", { state: "Healthy" }, []],
+    ["Volume", { state: "Healthy", message: "the disk is full" }, ["Warning: the disk is full"]],
     ["Volume", { state: "Degraded", message: "n2 is away" }, ["Degraded: n2 is away"]],
     ["DaemonSet", { desiredNumberScheduled: 0 }, []],
     ["Job", having("Suspended", "False"), []],

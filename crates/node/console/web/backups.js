@@ -44,14 +44,26 @@ export const backupProblems = (nodes) =>
     return tone === "bad" || tone === "warn" ? [{ tone, subject: `Backup of ${claim}`, href: "#/backups", reasons: [text] }] : [];
   });
 
+/**
+ * Returns the row of a claim's backups, for the page of its volume.
+ * @type {(nodes: KubeObject[], claim: Reference, volumeName: string | undefined) => Child[]}
+ */
+export function backupCells(nodes, claim, volumeName) {
+  const record = byClaim(nodes).get(fullName(claim));
+  return cells(record?.volume === volumeName ? record : undefined);
+}
+
+/** @type {(record: VolumeBackup | undefined) => Child[]} */
+function cells(record) {
+  const { tone, text } = verdict(record);
+  const last = record?.last ? [`${age(record.last.timeMs)} ago`, mebibytes(record.last.bytes)] : ["never", ""];
+  return [...last, record?.node ?? "", h("span", { class: tone }, text)];
+}
+
 /** @type {View} */
 export function backups(signal) {
   /** @param {{claim: Metadata, record?: VolumeBackup}} entry */
-  const row = ({ claim, record }) => {
-    const { tone, text } = verdict(record);
-    const last = record?.last ? [`${age(record.last.timeMs)} ago`, mebibytes(record.last.bytes)] : ["never", ""];
-    return [link("PersistentVolumeClaim", claim, fullName(claim)), ...last, record?.node ?? "", h("span", { class: tone }, text)];
-  };
+  const row = ({ claim, record }) => [link("PersistentVolumeClaim", claim, fullName(claim)), ...cells(record)];
   /** @type {PagedList<Parameters<typeof row>[0]>} */
   const list = new PagedList(({ claim }) => fullName(claim), (page) => table(["Claim", "Last backup", "Size", "Node", "State"], page.map(row)));
   const problem = repeat(signal, 5000, async () => {

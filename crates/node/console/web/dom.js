@@ -85,9 +85,9 @@ export function state(text) {
   const [, ready, wanted] = /^(\d+)\/(\d+)$/.exec(text)?.map(Number) ?? [];
   if (ready < wanted) return h("span", { class: ready ? "warn" : "bad" }, text);
   const tones = {
-    good: /^(alive|pass|Ready|Running|Completed?|Succeeded|Bound|Healthy|True)$/,
-    warn: /^(suspect|manual|Pending|Warning|Terminating|ContainerCreating|PodInitializing|Released|Degraded|Unknown)$|^Init:\d|^Ready,/,
-    bad: /^(dead|fail|Failed|False|Lost|Unavailable|Evicted)$|NotReady|OOMKilled|Invalid|Err|BackOff|^(Disk|Replica|Runtime)(Stalled|Failed)$|^Network(Blocked|Lossy|Flapping)$/,
+    good: /^(alive|pass|Ready|Running|Completed?|Succeeded|Bound|Healthy|InSync|True)$/,
+    warn: /^(suspect|manual|Pending|Warning|Terminating|ContainerCreating|PodInitializing|Released|Degraded|Unknown|Away|Syncing|Seeding|Undecided|Unreachable)$|^Init:\d|^Ready,/,
+    bad: /^(dead|fail|Failed|False|Lost|Unavailable|Damaged|Diverged|Evicted)$|NotReady|OOMKilled|Invalid|Err|BackOff|^(Disk|Replica|Runtime)(Stalled|Failed)$|^Network(Blocked|Lossy|Flapping)$/,
   };
   return h("span", { class: Object.entries(tones).find(([, pattern]) => pattern.test(text))?.[0] ?? "" }, text);
 }

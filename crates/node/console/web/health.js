@@ -100,14 +100,25 @@ export const containerFaults = (pod) =>
   });
 
 /**
+ * Returns the state of a Volume in a word. `Healthy` covers only its copies, so damage and other problems replace it.
+ * @param {KubeObject} volume
+ */
+export function volumeState({ spec = {}, status: { state = "Creating", message } = {} }) {
+  if (["Healthy", "Degraded"].includes(state) && spec.record?.scrubbed?.unrepaired) return "Damaged";
+  return state === "Healthy" && message ? "Warning" : state;
+}
+
+/**
  * Returns the reasons why an object is in trouble, the most specific first. A healthy object has none.
  * @type {(kind: string, object: KubeObject) => {tone: string, reasons: string[]}}
  */
 export function diagnose(kind, object) {
   const { spec = {}, status = {} } = object;
-  if (kind === "Volume" && ["Degraded", "Unavailable"].includes(status.state ?? "")) {
+  if (kind === "Volume" && ["Warning", "Degraded", "Damaged", "Unavailable"].includes(volumeState(object))) {
+    const state = volumeState(object);
+    const damage = state === "Damaged" ? "a scrub found regions without a good copy, so restore a backup" : "";
     const claim = spec.claim && `Claim ${spec.claim.namespace}/${spec.claim.name}`;
-    return { tone: status.state === "Degraded" ? "warn" : "bad", reasons: [sentence(claim, status.state, status.message)] };
+    return { tone: ["Warning", "Degraded"].includes(state) ? "warn" : "bad", reasons: [sentence(claim, state, damage, status.message)] };
   }
   const [count, faults] = [replicas(kind, object), containerFaults(object)];
   const hasEnded = status.phase === "Failed" || status.phase === "Lost";

@@ -8,13 +8,14 @@ import { explanation, logs, podSections } from "./pod.js";
 import { liveTable } from "./resources.js";
 import { section } from "./table.js";
 import { charts } from "./usage.js";
+import { followStorage } from "./volumes.js";
 
-/** @type {(kind: string, object: KubeObject) => Child} */
-function facts(kind, object) {
+/** @type {(kind: string, object: KubeObject, volumeState?: string) => Child} */
+function facts(kind, object, volumeState) {
   const { metadata: { namespace, creationTimestamp, deletionTimestamp, ownerReferences }, spec = {}, status = {} } = object;
   const [count, owner] = [replicas(kind, object), ownerReferences?.[0]];
   const nodeState = kind === "Node" && (status.conditions?.some((one) => one.type === "Ready" && one.status === "True") ? "Ready" : "NotReady");
-  const phase = deletionTimestamp ? "Terminating" : nodeState || (containerFaults(object)[0]?.reason ?? status.reason ?? status.phase);
+  const phase = deletionTimestamp ? "Terminating" : nodeState || volumeState || (containerFaults(object)[0]?.reason ?? status.reason ?? status.phase);
   const all = {
     Status: phase && state(phase),
     Ready: count && state(`${count.ready}/${count.wanted}`),
@@ -61,17 +62,21 @@ function overview(signal, kind, url, namespace, name) {
   const [summary, pending, related] = [0, 1, 2].map(() => h("div", { class: "stack" }));
   /** @type {Map<string, TableRow>} */
   const pods = new Map();
+  const storageOf = followStorage(signal, kind);
   const problem = repeat(signal, 2000, async () => {
     /** @type {KubeObject} */
     const object = await json(url, signal).catch((error) => {
       if (error instanceof ApiError && error.status === 404) [summary, pending].forEach((part) => update(part, []));
       throw error;
     });
-    const [{ tone, reasons }, selector, isPod] = [diagnose(kind.name, object), podSelector(kind, object), kind === KIND.Pod];
+    const [storage, own] = [await storageOf(object), diagnose(kind.name, object)];
+    const { tone, reasons } = storage?.volume && !own.reasons.length ? diagnose("Volume", storage.volume) : own;
+    const [selector, isPod] = [podSelector(kind, object), kind === KIND.Pod];
     const podUsage = () => (pods.size ? charts("Pod", [...pods.values()].map((row) => fullName(row.object.metadata)), []) : "");
     update(summary, [
       reasons.length ? notice(tone, ...reasons.map((reason) => h("span", { class: "reason" }, reason))) : "",
-      facts(kind.name, object),
+      facts(kind.name, object, storage?.state),
+      ...(storage?.sections ?? []),
       object.spec?.nodeName || kind === KIND.Node ? charts(kind.name, [fullName(object.metadata)], [object]) : podUsage(),
       ...(isPod ? podSections(object) : []),
       ...conditionSection(kind.name, object),

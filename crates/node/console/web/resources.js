@@ -4,6 +4,7 @@ import { chunks, json, repeat, request } from "./api.js";
 import { age, h, state, tabs } from "./dom.js";
 import { collectionUrl, KINDS, link } from "./kinds.js";
 import { PagedList, table } from "./table.js";
+import { followStates } from "./volumes.js";
 
 const AS_TABLE = { accept: "application/json;as=Table;v=v1;g=meta.k8s.io" };
 /** The columns of `-o wide` that are shown too. */
@@ -52,7 +53,7 @@ function render(kind, columns, rows) {
         const desired = cells[columns.findIndex((column) => column.name === "Desired")];
         return state(desired === undefined ? text : `${text}/${desired}`);
       }
-      return ["Status", "Type", "Programmed"].includes(name) ? state(text) : text;
+      return ["Status", "State", "Type", "Programmed"].includes(name) ? state(text) : text;
     });
     return [metadata.namespace ?? "", ...texts].slice(skip);
   });
@@ -73,8 +74,9 @@ export function liveTable(signal, { kind, namespace, fields = "", labels = "", r
   const list = new PagedList((row) => `${row.object.metadata.namespace ?? ""} ${row.cells.join(" ")}`, (page) => render(kind, columns ?? [], page), controls);
   /** @param {TableRow} row */
   const order = ({ object: { metadata } }) => (plural === "events" ? -metadata.resourceVersion : `${metadata.namespace} ${metadata.name}`);
+  const withState = followStates(signal, kind);
   const draw = async () => {
-    const keyed = [...rows.values()].map((row) => ({ row, key: order(row) }));
+    const keyed = [...rows.values()].map((row) => ({ row: withState(row, columns ?? []), key: order(row) }));
     if (columns) list.set(keyed.sort((a, b) => (a.key < b.key ? -1 : 1)).map(({ row }) => row));
   };
   const query = new URLSearchParams({ fieldSelector: fields, labelSelector: labels, includeObject: plural === "events" ? "Object" : "Metadata" });

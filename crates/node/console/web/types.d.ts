@@ -61,15 +61,26 @@ interface KubeObject {
     replicas: number; schedule: string; unschedulable: boolean; type: string; clusterIP: string;
     selector: { matchLabels?: Record<string, string>; matchExpressions?: { key: string; operator: string; values?: string[] }[] };
     capacity: Resources; storageClassName: string; volumeName: string; claimRef: Reference; claim: Reference;
+    csi: { driver: string; volumeHandle: string }; volumeSnapshotRef: Reference;
+    persistentVolume: string; attachedNode: string; snapshots: Record<string, { requestedMs?: number }>; record: VolumeRecord;
   }>;
   status?: Partial<{
     phase: string; state: string; reason: string; message: string; conditions: Condition[];
+    inSync: string; size: string; snapshotHandle: string; nodes: Record<string, { report?: { problem?: string } }>;
     podIP: string; containerStatuses: ContainerStatus[]; initContainerStatuses: ContainerStatus[];
     readyReplicas: number; numberReady: number; desiredNumberScheduled: number;
     capacity: Resources; allocatable: Resources; loadBalancer: { ingress?: object[] };
     listeners: { name: string; conditions?: Condition[] }[]; parents: { parentRef: Reference; conditions?: Condition[] }[];
   }>;
 }
+
+interface VolumeRecord {
+  phase?: string;
+  replicas?: Record<string, { state: string; sinceMs: number }>;
+  snapshots?: Record<string, { state: string; sizeBytes: number; holders?: string[] }>;
+  scrubbed?: { unrepaired?: number };
+}
+interface VolumeStats { pvcRef?: Reference; usedBytes?: number; capacityBytes?: number }
 
 interface VolumeBackup {
   claim: string; volume: string; node: string; intervalSeconds: number; sinceMs: number; attemptMs: number; excluded: boolean;
