@@ -5,6 +5,7 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 
 use crate::class::{Affinity, Class, claims_of};
+use crate::cluster::storage::runs_volumes;
 use crate::cluster::{NodeId, NodeInfo, declared_features};
 use crate::dra::claims;
 use crate::framework::Plugin;
@@ -55,9 +56,13 @@ pub enum Change<'a> {
         now: Box<NodeInfo>,
         /// Set if the node is new or its declared features changed.
         redeclared: bool,
+        /// Set if the node has begun or ceased to run the built-in driver's volumes.
+        reoffered: bool,
     },
     NodeLeft,
-    PodAdded(Class),
+    PodAdded(Class, &'a Pod),
+    /// A pod with PersistentVolumeClaims began to terminate.
+    PodTerminating(&'a Pod),
     /// A pod was removed, or its requests changed. The flag is set if a removed pod had PersistentVolumeClaims.
     PodRemoved(Class, bool),
     Relabeled(Class, Class),
@@ -83,6 +88,7 @@ impl<'a> Change<'a> {
         Some(match event {
             Event::Node { before, now } => {
                 let redeclared = before.map(declared_features) != Some(declared_features(now));
+                let reoffered = before.is_some_and(runs_volumes) != runs_volumes(now);
                 let (before, now) = (before.map(row), row(now));
                 let same = before.as_ref().is_some_and(|before| {
                     before.unschedulable == now.unschedulable
@@ -91,24 +97,27 @@ impl<'a> Change<'a> {
                         && before.taints == now.taints
                         && before.labels == now.labels
                 });
-                if same && !redeclared {
+                if same && !redeclared && !reoffered {
                     return None;
                 }
                 Self::Node {
                     before,
                     now,
                     redeclared,
+                    reoffered,
                 }
             }
             Event::NodeLeft => Self::NodeLeft,
-            Event::PodPlaced(pod) => Self::PodAdded(Class::new(pod)),
+            Event::PodPlaced(pod) => Self::PodAdded(Class::new(pod), pod),
             Event::PodLeft(pod) => Self::PodRemoved(Class::new(pod), !claims_of(pod).is_empty()),
-            Event::PodChanged { before, now } => {
-                let (before, now) = (Class::new(before), Class::new(now));
+            Event::PodChanged { before, now: pod } => {
+                let (before, now) = (Class::new(before), Class::new(pod));
                 if before.labels != now.labels {
                     Self::Relabeled(before, now)
                 } else if before.needs != now.needs {
                     Self::PodRemoved(now, false)
+                } else if now.leaving && !before.leaving && !claims_of(pod).is_empty() {
+                    Self::PodTerminating(pod)
                 } else {
                     return None;
                 }
@@ -139,9 +148,13 @@ impl<'a> Change<'a> {
     pub fn may_help(&self, plugin: Plugin, pod: &Pod) -> bool {
         match self {
             Self::Node { redeclared, .. } if plugin == Plugin::NodeDeclaredFeatures => *redeclared,
+            Self::Node { reoffered, .. } if plugin == Plugin::VolumeRestrictions => *reoffered,
             Self::Node { before, now, .. } => node_may_help(plugin, pod, before.as_deref(), now),
-            Self::NodeLeft => plugin == Plugin::PodTopologySpread,
-            Self::PodAdded(class) => match plugin {
+            Self::NodeLeft => matches!(plugin, Plugin::PodTopologySpread | Plugin::VolumeRestrictions),
+            Self::PodTerminating(other) => plugin == Plugin::VolumeRestrictions && shares_claim(pod, other),
+            Self::PodAdded(class, other) => match plugin {
+                // The other pod may have been nominated for a different node.
+                Plugin::VolumeRestrictions => shares_claim(pod, other),
                 Plugin::PodTopologySpread => spreads_with(pod, class),
                 Plugin::InterPodAffinity => Class::new(pod)
                     .affinity
@@ -191,7 +204,6 @@ fn node_may_help(plugin: Plugin, pod: &Pod, before: Option<&NodeInfo>, now: &Nod
             Plugin::NodeAffinity => matches_affinity(pod, now),
             Plugin::NodeResourcesFit => is_large_enough(pod, now),
             Plugin::TaintToleration => crate::plugins::tolerates_node(pod, now),
-            Plugin::VolumeRestrictions => false,
             _ => true,
         };
     };
@@ -208,6 +220,11 @@ fn node_may_help(plugin: Plugin, pod: &Pod, before: Option<&NodeInfo>, now: &Nod
         Plugin::InterPodAffinity | Plugin::VolumeBinding | Plugin::VolumeZone | Plugin::DynamicResources => relabeled,
         _ => false,
     }
+}
+
+fn shares_claim(pod: &Pod, other: &Pod) -> bool {
+    let own = claims_of(pod);
+    pod.metadata.namespace == other.metadata.namespace && claims_of(other).iter().any(|claim| own.contains(claim))
 }
 
 fn requests_extended(pod: &Pod) -> bool {

@@ -127,6 +127,10 @@ fn node_of(pod: &Pod) -> Option<&str> {
     node.filter(|node| !node.is_empty())
 }
 
+fn nominated_node(pod: &Pod) -> Option<&str> {
+    pod.status.as_ref()?.nominated_node_name.as_deref()
+}
+
 fn is_terminal(pod: &Pod) -> bool {
     let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
     matches!(phase, Some("Succeeded" | "Failed"))
@@ -143,7 +147,9 @@ fn pod(state: &mut State, config: &Config, change: &Change<Pod>, now_unix_ms: u6
         if let Some(uid) = before.and_then(|pod| pod.metadata.uid.as_deref()) {
             cluster.clear_nomination(uid);
         }
-        return had_node.is_some_and(|before| queue.changed(Event::PodLeft(before), now_unix_ms) > 0);
+        // A nominated pod had reserved room on its node, and drew the other pods of its claims there.
+        let left = had_node.or(before.filter(|pod| nominated_node(pod).is_some()));
+        return left.is_some_and(|before| queue.changed(Event::PodLeft(before), now_unix_ms) > 0);
     };
     if node_of(pod).is_some() || is_terminal(pod) {
         queue.remove(&key);
@@ -161,11 +167,7 @@ fn pod(state: &mut State, config: &Config, change: &Change<Pod>, now_unix_ms: u6
         cluster.clear_nomination(pod.metadata.uid.as_deref().unwrap_or_default());
         return false;
     }
-    let nominated = pod
-        .status
-        .as_ref()
-        .and_then(|status| status.nominated_node_name.as_deref());
-    cluster.nominate(pod, nominated.unwrap_or_default());
+    cluster.nominate(pod, nominated_node(pod).unwrap_or_default());
     let wanted = pod.spec.as_ref().and_then(|spec| spec.scheduler_name.as_deref());
     if config.profile(wanted).is_none() {
         // After a relist, the queue may hold an earlier Pod of this name.

@@ -14,7 +14,7 @@ mod pods;
 pub mod storage;
 mod topology;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use engenho_apimachinery::selector::Labels;
@@ -57,6 +57,8 @@ pub struct Cluster {
     pods: pods::Pods,
     /// `status.declaredFeatures` by node.
     declared: BTreeMap<NodeId, Vec<String>>,
+    /// The nodes that can attach the built-in driver's volumes.
+    volume_nodes: BTreeSet<NodeId>,
     features: Features,
     pub(crate) now_unix_ms: u64,
 }
@@ -87,6 +89,11 @@ impl Cluster {
             .any(|name| name == feature)
     }
 
+    /// Returns whether a node exists and can attach the built-in driver's volumes.
+    pub(crate) fn runs_volumes(&self, node: NodeId) -> bool {
+        self.volume_nodes.contains(&node)
+    }
+
     /// Returns the name of the DeviceClass that provides an extended resource.
     pub(crate) fn device_class_of(&self, resource: &str) -> Option<&str> {
         if !self.features.enabled(Feature::DRAExtendedResource) {
@@ -101,6 +108,11 @@ impl Cluster {
         let id = self.node_id(name);
         self.images.set(id, node::images_of(node));
         declared_features(node).clone_into(self.declared.entry(id).or_default());
+        if storage::runs_volumes(node) {
+            self.volume_nodes.insert(id);
+        } else {
+            self.volume_nodes.remove(&id);
+        }
         let Some(row) = self.nodes.get_mut(id as usize).and_then(Option::as_mut) else {
             return;
         };
@@ -140,6 +152,7 @@ impl Cluster {
         };
         self.images.set(id, BTreeMap::new());
         self.declared.remove(&id);
+        self.volume_nodes.remove(&id);
         self.topologies.update(id, None);
         self.order_is_old = true;
         if let Some(row) = self.nodes.get_mut(id as usize).and_then(Option::as_mut) {

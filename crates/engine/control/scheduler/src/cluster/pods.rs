@@ -1,6 +1,6 @@
 //! Pods in the snapshot: assigned, assumed and nominated.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
@@ -48,8 +48,8 @@ pub(super) struct Pods {
     rows: Vec<Option<PodInfo>>,
     free: Vec<u32>,
     by_key: BTreeMap<Arc<str>, u32>,
-    /// Number of pods that use each PersistentVolumeClaim.
-    users: BTreeMap<Arc<str>, u32>,
+    /// Indexes of the pods that use each PersistentVolumeClaim.
+    users: BTreeMap<Arc<str>, BTreeSet<u32>>,
     nominees: BTreeMap<String, Vec<NominatedPod>>,
     nominated: BTreeMap<String, String>,
 }
@@ -164,9 +164,6 @@ impl Cluster {
         }
         self.clear_nomination(uid);
         let claims = self.claim_keys(pod);
-        for claim in &claims {
-            *self.pods.users.entry(Arc::clone(claim)).or_default() += 1;
-        }
         let id = self.node_id(node);
         if let Some(row) = self.nodes.get_mut(id as usize).and_then(Option::as_mut) {
             row.add(&class);
@@ -182,6 +179,9 @@ impl Cluster {
         };
         let at = self.pods.free.pop().unwrap_or(self.pods.rows.len() as u32);
         self.pods.by_key.insert(Arc::clone(&resident.key), at);
+        for claim in &resident.claims {
+            self.pods.users.entry(Arc::clone(claim)).or_default().insert(at);
+        }
         if at as usize == self.pods.rows.len() {
             self.pods.rows.push(Some(resident));
         } else {
@@ -210,9 +210,9 @@ impl Cluster {
         }
         self.classes.remove(resident.class, resident.node);
         for claim in &resident.claims {
-            if let Some(count) = self.pods.users.get_mut(claim) {
-                *count -= 1;
-                if *count == 0 {
+            if let Some(users) = self.pods.users.get_mut(claim) {
+                users.remove(&at);
+                if users.is_empty() {
                     self.pods.users.remove(claim);
                 }
             }
@@ -274,6 +274,12 @@ impl Cluster {
         self.pods.nominees.get(node).map(Vec::as_slice).unwrap_or_default()
     }
 
+    /// Iterates over all nominated pods, each with the name of its node.
+    pub(crate) fn all_nominees(&self) -> impl Iterator<Item = (&str, &NominatedPod)> {
+        let by_node = self.pods.nominees.iter();
+        by_node.flat_map(|(node, nominees)| nominees.iter().map(move |nominee| (node.as_str(), nominee)))
+    }
+
     /// Returns a pod by its index.
     pub(crate) fn resident(&self, at: u32) -> Option<&PodInfo> {
         self.pods.rows.get(at as usize)?.as_ref()
@@ -289,9 +295,16 @@ impl Cluster {
         self.resident(*at).map(|resident| &*resident.uid)
     }
 
-    /// Returns the number of pods that use a PersistentVolumeClaim.
+    /// Iterates over the assigned and assumed pods that use a PersistentVolumeClaim.
+    pub(crate) fn pods_of_claim(&self, claim: &str) -> impl Iterator<Item = &PodInfo> {
+        let users = self.pods.users.get(claim).into_iter().flatten();
+        users.filter_map(|at| self.resident(*at))
+    }
+
+    /// Returns the number of uses of a PersistentVolumeClaim. A pod can list a claim more than once.
     pub(crate) fn users_of(&self, claim: &str) -> u32 {
-        self.pods.users.get(claim).copied().unwrap_or(0)
+        let uses = self.pods_of_claim(claim).flat_map(|pod| &pod.claims);
+        uses.filter(|used| ***used == *claim).count() as u32
     }
 
     /// Returns the number of assigned and assumed pods.

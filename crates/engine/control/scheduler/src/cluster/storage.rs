@@ -6,7 +6,7 @@ use engenho_apimachinery::quantity::Quantity;
 use engenho_apimachinery::quantity::amounts::Amounts;
 use engenho_apimachinery::selector::{Labels, NodeTerm, Selector};
 use engenho_apimachinery::{label_selector, node_terms};
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, TopologySelectorTerm};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, TopologySelectorTerm};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass};
 
 use crate::resources;
@@ -20,6 +20,8 @@ pub const REPLICA_LABEL_PREFIX: &str = "replica.storage.engenho.io/";
 /// The built-in provisioner and its CSI driver, whose name cannot have a slash.
 const BUILT_IN_PROVISIONER: &str = "engenho.io/volume";
 const BUILT_IN_DRIVER: &str = "volume.engenho.io";
+/// Node annotation with the node's offer of storage to the built-in driver, as JSON.
+const BUILT_IN_OFFER: &str = "storage.engenho.io/node";
 /// Zone and region labels of volumes and nodes.
 pub const ZONE_LABELS: [&str; 4] = [
     "failure-domain.beta.kubernetes.io/zone",
@@ -120,6 +122,22 @@ pub struct Storage {
     /// CSI drivers with `storageCapacity: true`.
     pub measured: BTreeSet<String>,
     capacities: BTreeMap<String, CapacityInfo>,
+}
+
+/// Returns whether a Node can attach the built-in driver's volumes: it offers storage, and reports no problem.
+pub(crate) fn runs_volumes(node: &Node) -> bool {
+    let offer = node
+        .metadata
+        .annotations
+        .as_ref()
+        .and_then(|all| all.get(BUILT_IN_OFFER));
+    let offer = offer.and_then(|text| serde_json::from_str::<Offer>(text).ok());
+    offer.is_some_and(|offer| offer.problem.is_none())
+}
+
+#[derive(serde::Deserialize)]
+struct Offer {
+    problem: Option<String>,
 }
 
 fn bytes(amounts: &Amounts) -> i64 {
@@ -284,6 +302,18 @@ impl Storage {
     /// Removes a CSIStorageCapacity.
     pub fn remove_capacity(&mut self, key: &str) {
         self.capacities.remove(key);
+    }
+
+    /// Returns whether the built-in driver has or will provision a claim's volume. `claim` is `namespace/name`.
+    pub fn is_built_in(&self, claim: &str) -> bool {
+        let Some(claim) = self.claims.get(claim) else {
+            return false;
+        };
+        if let Some(volume) = self.volumes.get(&claim.volume) {
+            return volume.csi.as_ref().is_some_and(|(driver, _)| driver == BUILT_IN_DRIVER);
+        }
+        let class = claim.class.as_ref().and_then(|name| self.classes.get(name));
+        class.is_some_and(|class| matches!(class.provisioner.as_str(), BUILT_IN_PROVISIONER | BUILT_IN_DRIVER))
     }
 
     /// Returns the nodes that hold an in-sync replica of a claim's volume. `claim` is `namespace/name`.

@@ -13,6 +13,7 @@ mod node_volume_limits;
 mod pod_topology_spread;
 mod taint_toleration;
 pub(crate) mod volume_binding;
+mod volume_colocation;
 mod volume_restrictions;
 mod volume_zone;
 

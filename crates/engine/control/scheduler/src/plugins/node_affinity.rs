@@ -6,6 +6,7 @@ use engenho_apimachinery::selector::{NodeTerm, RequiredNodes};
 use engenho_apimachinery::{node_term, required_nodes};
 use k8s_openapi::api::core::v1::Pod;
 
+use super::volume_colocation::releasing_node;
 use crate::cluster::{Cluster, NodeId, NodeInfo, Topology};
 use crate::framework::{Filter, IncomingPod, PreFilterResult, Rejection, Score, scale};
 use crate::profile::Args;
@@ -116,7 +117,7 @@ const REPLICA_WEIGHT: i64 = 50;
 struct Preferred {
     /// Terms with their weights.
     terms: Vec<(i64, NodeTerm)>,
-    /// The node of each replica.
+    /// The node of each replica, and each node on which a terminating pod still has a volume attached.
     replicas: Vec<String>,
 }
 
@@ -129,7 +130,11 @@ pub fn pre_score(cluster: &Cluster, pod: &IncomingPod<'_>, args: &Args) -> Optio
         .filter_map(|term| Some((i64::from(term.weight), node_term!(&term.preference)?)))
         .collect();
     let claims = pod.claims.iter().map(|claim| pod.claim_key(&claim.name));
-    let replicas: Vec<_> = claims.flat_map(|claim| cluster.storage.replica_nodes(&claim)).collect();
+    let mut replicas = Vec::new();
+    for claim in claims {
+        replicas.extend(cluster.storage.replica_nodes(&claim));
+        replicas.extend(releasing_node(cluster, &claim));
+    }
     (!terms.is_empty() || !replicas.is_empty()).then(|| Box::new(Preferred { terms, replicas }) as Box<dyn Score>)
 }
 

@@ -1,7 +1,9 @@
-//! VolumeRestrictions filter plugin: conflicts of in-tree disks on a node, and ReadWriteOncePod claims.
+//! VolumeRestrictions filter plugin: conflicts of in-tree disks on a node, ReadWriteOncePod claims, and the
+//! colocation of the pods of a built-in volume.
 
 use std::sync::Arc;
 
+use super::volume_colocation::Colocation;
 use crate::class::Disk;
 use crate::cluster::{Cluster, NodeInfo};
 use crate::framework::{Filter, IncomingPod, OtherPod, PreFilterResult, Rejection};
@@ -13,6 +15,7 @@ struct Restrictions {
     alone: Vec<Arc<str>>,
     /// Number of uses of those claims by other pods.
     users: i64,
+    colocation: Option<Colocation>,
 }
 
 pub fn pre_filter(cluster: &Cluster, pod: &IncomingPod<'_>) -> Result<PreFilterResult, Rejection> {
@@ -29,16 +32,25 @@ pub fn pre_filter(cluster: &Cluster, pod: &IncomingPod<'_>) -> Result<PreFilterR
             alone.push(key.into());
         }
     }
-    if alone.is_empty() && pod.class.disks.is_empty() {
+    let colocation = Colocation::new(cluster, pod);
+    if alone.is_empty() && pod.class.disks.is_empty() && colocation.is_none() {
         return Ok(PreFilterResult::skip());
     }
     let users = alone.iter().map(|claim| i64::from(cluster.users_of(claim))).sum();
     let disks = pod.class.disks.clone();
-    Ok(PreFilterResult::filter(Restrictions { disks, alone, users }))
+    Ok(PreFilterResult::filter(Restrictions {
+        disks,
+        alone,
+        users,
+        colocation,
+    }))
 }
 
 impl Filter for Restrictions {
-    fn check(&self, _cluster: &Cluster, node: &NodeInfo) -> Result<(), Rejection> {
+    fn check(&self, cluster: &Cluster, node: &NodeInfo) -> Result<(), Rejection> {
+        if let Some(colocation) = &self.colocation {
+            colocation.check(cluster, node)?;
+        }
         let taken = |disk: &Disk| node.disks.iter().any(|other| disk.conflicts(other));
         if self.disks.iter().any(taken) {
             return Err(Rejection::unschedulable("node(s) had no available disk"));

@@ -1,5 +1,6 @@
 //! Scheduling tests on small in-memory clusters.
 
+mod colocation;
 mod devices;
 mod features;
 mod filters;
