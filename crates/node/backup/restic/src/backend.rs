@@ -119,10 +119,9 @@ impl Backend {
         result.map_err(|error| RusticError::new(ErrorKind::Backend, self.failure.get_or_init(|| error).to_string()))
     }
 
-    /// Nothing is changed before all packs are stored, after a failure, or after the loss of the lock.
-    fn check_writable(&self) -> RusticResult<()> {
-        self.record(self.outcome(Ok(())))?;
-        self.record(self.lease.as_deref().map_or(Ok(()), Lease::check))
+    /// Returns the lease for a change. Nothing is changed before all packs are stored, or after a failure.
+    fn lease_for_change(&self) -> Result<&Lease> {
+        self.outcome(self.lease.as_deref().ok_or(Error::LockLost))
     }
 
     fn read(&self, kind: FileType, id: &Id, range: Option<Range<usize>>) -> RusticResult<Bytes> {
@@ -197,7 +196,7 @@ impl WriteBackend for Backend {
         if kind == FileType::Pack {
             return self.record(self.upload(file_name(kind, id), whole.into()));
         }
-        self.check_writable()?;
+        self.record(self.lease_for_change().and_then(Lease::check))?;
         self.record(self.storage.write(&file_name(kind, id), whole.into()))
     }
 
@@ -205,7 +204,7 @@ impl WriteBackend for Backend {
         if self.protected.lock().contains(id) {
             return Ok(());
         }
-        self.check_writable()?;
-        self.record(self.storage.remove(&file_name(kind, id)))
+        let name = file_name(kind, id);
+        self.record(self.lease_for_change().and_then(|lease| lease.remove(&name)))
     }
 }

@@ -64,7 +64,7 @@ impl Survey {
         };
         Some(format!(
             "the repository has a missing or damaged file ({first}{others}): this backup is complete, but older \
-             backups may be damaged, so check the repository"
+             backups may be damaged, so run `engenho volume check`"
         ))
     }
 }

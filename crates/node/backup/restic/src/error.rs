@@ -22,7 +22,7 @@ pub enum Error {
     #[error("wrong passphrase for the backup repository {location}: use the one that it was created with")]
     WrongPassphrase { location: String },
     #[error(
-        "the backup repository is locked by {holder}: try again later; the lock of a lost machine expires after 30 minutes"
+        "the backup repository is locked by {holder}: try again later; the lock of a lost machine expires within 30 minutes"
     )]
     Locked { holder: String },
     #[error("the lock on the backup repository expired or was removed: check the clocks, and try again")]
@@ -53,7 +53,7 @@ pub enum Error {
         path: PathBuf,
         cause: String,
     },
-    #[error("failed to use the backup repository: {0}; run `restic check` on it")]
+    #[error("failed to use the backup repository: {0}; run `engenho volume check`")]
     Format(String),
     #[error("failed to {verb}: {cause}")]
     System { verb: &'static str, cause: String },

@@ -34,9 +34,13 @@ pub(crate) struct Index {
 }
 
 impl Index {
-    /// Loads the files that are new since the last call, and returns the intact ones as they are stored.
+    /// Loads the files that are new since the last call, or all if one has gone. Returns the intact ones as stored.
     pub fn update(&mut self, storage: &dyn Storage, key: &MasterKey) -> Result<BTreeMap<Id, Bytes>> {
         let mut listed = storage.list(FileType::Index.dirname())?;
+        let names = BTreeSet::from_iter(listed.iter().map(|file| file.0));
+        if !self.files.keys().all(|id| names.contains(id)) {
+            *self = Self::default();
+        }
         listed.retain(|(id, _)| !self.files.contains_key(id) && !self.damaged.contains(id));
         let loaded = parallel::map(&listed, parallel::REQUESTS_MAX, |(id, _)| {
             let content = storage.read_verified(&file_name(FileType::Index, id), id)?;

@@ -24,6 +24,8 @@ const REFRESH: Duration = Duration::from_secs(2 * 60);
 /// An exclusive lock blocks every backup, so that of a lost machine must expire within the time that a backup waits.
 const EXCLUSIVE_REFRESH: Duration = Duration::from_secs(20);
 const EXCLUSIVE_LEASE_SECONDS: i64 = 90;
+/// A removal starts only while the lock is this fresh, and gets this much time, so that it ends within the lease.
+const REMOVAL_SECONDS: u32 = 30;
 /// Age at which others ignore a lock, as in restic.
 const STALE_SECONDS: i64 = 30 * 60;
 /// Age at which the holder gives up. It outlasts an outage of S3. The rest is a margin for clocks, as in restic.
@@ -94,6 +96,25 @@ impl Lease {
         self.confirm(*held).map(drop)
     }
 
+    /// Removes a file under the exclusive lock. A request that arrived after the lease could remove an index file that
+    /// a backup has come to rely on, so this does not wait out an outage.
+    pub fn remove(&self, name: &str) -> Result<()> {
+        let is_fresh = || self.age_seconds() <= i64::from(REMOVAL_SECONDS);
+        if !is_fresh() {
+            self.refresh()?;
+        }
+        self.check()?;
+        if !is_fresh() {
+            return Err(Error::LockLost);
+        }
+        self.storage
+            .remove_within(name, Duration::from_secs(REMOVAL_SECONDS.into()))
+    }
+
+    fn age_seconds(&self) -> i64 {
+        self.held.read().map_or(0, |(_, time)| age_seconds(time))
+    }
+
     fn confirm(&self, held: Option<(Id, Timestamp)>) -> Result<Id> {
         match held {
             Some((id, time)) if self.storage.exists(&file_name(&id))? && age_seconds(time) < VALID_SECONDS => Ok(id),
@@ -141,8 +162,7 @@ impl Lease {
             Access::Shared => REFRESH,
             Access::Exclusive => EXCLUSIVE_REFRESH,
         };
-        let age = self.held.read().map_or(0, |(_, time)| age_seconds(time));
-        let left = interval.saturating_sub(Duration::from_secs(age.max(0).unsigned_abs()));
+        let left = interval.saturating_sub(Duration::from_secs(self.age_seconds().max(0).unsigned_abs()));
         left.max(EXCLUSIVE_REFRESH / 2)
     }
 

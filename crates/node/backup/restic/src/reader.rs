@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
+use foundation::ordered::Order;
 use parking_lot::Mutex;
 use rustic_core::repofile::{BlobType, MasterKey, Node, Tree};
 use rustic_core::{FileType, Id};
@@ -61,9 +62,17 @@ impl Reader {
         })
     }
 
+    /// Returns the copies of a blob, beginning with those in packs that have not failed.
+    fn copies(&self, kind: BlobType, id: Id) -> std::vec::IntoIter<(Id, &Blob)> {
+        let damaged = self.damaged.lock();
+        let mut copies = Vec::from_iter(self.index.copies(kind, id));
+        copies.order_by_key(|copy| damaged.contains(&copy.0));
+        copies.into_iter()
+    }
+
     /// Reads each copy of a blob by itself, until one is intact.
     fn read_any_copy(&self, kind: BlobType, id: Id) -> Result<Option<Vec<u8>>> {
-        for (pack, blob) in self.index.copies(kind, id) {
+        for (pack, blob) in self.copies(kind, id) {
             let part = self
                 .storage
                 .read(&file_name(FileType::Pack, &pack), Some(blob.range()))?;
@@ -76,7 +85,7 @@ impl Reader {
     }
 
     pub fn prefetch_trees(&self, ids: impl Iterator<Item = Id>) -> Result<()> {
-        let copies = ids.filter_map(|id| self.index.copies(BlobType::Tree, id).next());
+        let copies = ids.filter_map(|id| self.copies(BlobType::Tree, id).next());
         match self.windows.prefetch(copies.map(|(pack, blob)| (pack, blob.range()))) {
             // A disk's error matters only if the tree is needed, and is reported then.
             Err(Error::Storage(_)) if !self.storage.is_remote() => Ok(()),
@@ -86,7 +95,7 @@ impl Reader {
 
     /// Returns a tree, or `None` if it is lost. Reads its subtrees ahead.
     pub fn tree_if_intact(&self, id: Id) -> Result<Option<Tree>> {
-        let Some((pack, blob)) = self.index.copies(BlobType::Tree, id).next() else {
+        let Some((pack, blob)) = self.copies(BlobType::Tree, id).next() else {
             return Ok(None);
         };
         let part = self.windows.read(pack, blob.range())?;

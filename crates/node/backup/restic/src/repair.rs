@@ -118,8 +118,7 @@ impl Repository {
         report.damaged_index_files = Vec::from_iter(index.damaged.iter().map(|id| file_name(FileType::Index, id)));
         self.replace_index(&lock, &index, &dropped, &added)?;
         for name in obsolete {
-            lock.lease.check()?;
-            self.storage.remove(&name)?;
+            lock.lease.remove(&name)?;
         }
         self.suspects.lock().retain(|id| !suspects.contains(id));
         Ok(report)
@@ -142,8 +141,7 @@ impl Repository {
                 .write(&file_name(FileType::Index, &hash(&content)), content)?;
         }
         for id in replaced {
-            lock.lease.check()?;
-            self.storage.remove(&file_name(FileType::Index, &id))?;
+            lock.lease.remove(&file_name(FileType::Index, &id))?;
         }
         Ok(())
     }

@@ -128,7 +128,20 @@ impl Storage for S3 {
     }
 
     fn remove(&self, name: &str) -> Result<()> {
-        match self.run(self.bucket.try_delete(name))? {
+        self.remove_within(name, Duration::MAX)
+    }
+
+    fn remove_within(&self, name: &str, timeout: Duration) -> Result<()> {
+        let request = async {
+            match tokio::time::timeout(timeout, self.bucket.try_delete(name)).await {
+                Ok(deletion) => deletion.map_err(|error| format!("{error:#}")),
+                Err(_) => Err(format!(
+                    "failed to delete {} in time: try again later",
+                    self.bucket.url(name)
+                )),
+            }
+        };
+        match self.run(request)? {
             Deletion::Refused(error) => return Err(Error::DeletionRefused(error.to_string())),
             Deletion::Marked => self.keeps_versions.store(true, Ordering::Relaxed),
             _ => {}

@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use bytes::Bytes;
 use rustic_core::{FileType, Id};
@@ -25,6 +26,11 @@ pub(crate) trait Storage: Send + Sync {
     fn write_if_absent(&self, name: &str, content: Bytes) -> Result<()>;
     /// Removes a file, if it exists. Fails with `Error::DeletionRefused` if the storage protects it.
     fn remove(&self, name: &str) -> Result<()>;
+
+    /// As `remove`, but stops retrying after `timeout`.
+    fn remove_within(&self, name: &str, _timeout: Duration) -> Result<()> {
+        self.remove(name)
+    }
 
     /// Removes the temporary files of killed writers.
     fn remove_leftovers(&self) -> Result<()> {

@@ -182,7 +182,8 @@ mod tests {
         assert_eq!(seconds_to_fail(&server, Fault::Brief, false).await, 1);
         assert_eq!(seconds_to_fail(&server, Fault::NETWORK, true).await, 895);
         assert_eq!(seconds_to_fail(&server, Fault::NETWORK, false).await, 895);
-        assert_eq!(seconds_to_fail(&server, Fault::NETWORK, false).await, 1);
+        // The next request gets only the rest of the 15 minutes.
+        assert_eq!(seconds_to_fail(&server, Fault::NETWORK, false).await, 3);
         server.record_success();
         let hour = Fault::Throttled(Duration::from_secs(3600));
         assert_eq!(seconds_to_fail(&server, hour, false).await, 0);
