@@ -23,6 +23,24 @@ pub fn list(dir: &Path) -> std::io::Result<Vec<SnapshotFile>> {
     Ok(saved)
 }
 
+/// Returns the snapshots beyond the first `keep`, except for the last one of each earlier Kubernetes version: a restore
+/// of that is the only way to undo the upgrade. `version` is `None` for a snapshot that cannot be opened.
+pub(super) fn expired<T, V: PartialEq>(
+    newest_first: &[T],
+    keep: usize,
+    current: V,
+    version: impl Fn(&T) -> Option<V>,
+) -> Vec<&T> {
+    let is_last_of_version = |position: usize| {
+        version(&newest_first[position]).is_some_and(|own| {
+            // The nearest one that can be opened.
+            own != current && newest_first[..position].iter().rev().find_map(&version) != Some(own)
+        })
+    };
+    let expired = (keep..newest_first.len()).filter(|position| !is_last_of_version(*position));
+    expired.map(|position| &newest_first[position]).collect()
+}
+
 /// Formats a time for a file name.
 pub(super) fn file_time(unix_ms: u64) -> String {
     rfc3339(unix_ms).replace(['-', ':'], "")
@@ -104,6 +122,24 @@ mod tests {
             recovery,
         };
         Series { member, epoch }
+    }
+
+    #[test]
+    fn last_snapshot_of_each_earlier_kubernetes_version_is_kept() {
+        let versions = [
+            Some(36),
+            Some(36),
+            Some(36),
+            None,
+            Some(35),
+            Some(35),
+            Some(34),
+            Some(34),
+        ];
+        let positions = Vec::from_iter(0..versions.len());
+        let after = |keep| expired(&positions, keep, 36, |position| versions[*position]);
+        assert_eq!(after(2), [&2, &3, &5, &7]);
+        assert_eq!(after(5), [&5, &7]);
     }
 
     #[test]

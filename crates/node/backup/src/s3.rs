@@ -4,6 +4,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
+use engenho_s3::Deletion;
 pub use engenho_s3::{Bucket, Object, Page, Server, parse_listing, split_url};
 use futures_util::future::BoxFuture;
 use revoada_core::ClusterId;
@@ -88,7 +89,7 @@ impl S3 {
                         "the object is larger than the free space"
                     );
                     file.write_all(&chunk).await?;
-                    next = answer.chunk().await?;
+                    next = self.0.next_chunk(name, &mut answer, written).await?;
                 }
                 anyhow::Ok(file.flush().await?)
             };
@@ -99,5 +100,18 @@ impl S3 {
     /// Deletes an object, if it exists.
     pub async fn delete(&self, name: &str) -> Result<()> {
         self.0.delete(name).await
+    }
+
+    /// Deletes an expired snapshot. One that the bucket protects stays until a later call.
+    pub(crate) async fn expire(&self, name: &str) -> Result<()> {
+        if let Deletion::Refused(error) = self.0.try_delete(name).await? {
+            tracing::warn!(%error, "failed to remove an expired snapshot");
+        }
+        Ok(())
+    }
+
+    /// Makes requests fail quickly again, until one succeeds.
+    pub(crate) fn reset(&self) {
+        self.0.reset();
     }
 }

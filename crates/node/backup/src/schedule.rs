@@ -9,6 +9,7 @@ use anyhow::{Context, Result};
 use engenho_host::failure::refused;
 use engenho_member::api::{Stores, member_name};
 use engenho_member::keys::KeyStore;
+use engenho_member::settings;
 use engenho_snapshot::{LastSnapshot, Manifest, SnapshotSaver};
 use foundation::Backoff;
 use futures_util::future::BoxFuture;
@@ -19,7 +20,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use super::file::{self, Source};
-use super::retention::{EpochId, Series};
+use super::retention::{self, EpochId, Series};
 use super::s3::S3;
 use super::{Passphrase, Passphrases, SnapshotFile, list, target};
 
@@ -188,6 +189,8 @@ impl Snapshots {
     async fn upload(&self, s3: &S3, path: &Path) -> Result<()> {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let series = self.series();
+        // A server that is down must raise the alarm at once. The caller retries.
+        s3.reset();
         let mut older = s3.list(&series.prefix()).await?;
         older.retain(|object| self.is_own(&series, &object.name));
         if older.extract_if(.., |object| object.name == name).count() == 0 {
@@ -195,7 +198,10 @@ impl Snapshots {
             tracing::info!(url = s3.url(&name), "uploaded a snapshot");
         }
         for object in older.iter().rev().skip(self.config.keep - 1) {
-            s3.delete(&object.name).await?;
+            // The local retention has spared it, to undo an upgrade.
+            if !self.config.dir.join(&object.name).exists() {
+                s3.expire(&object.name).await?;
+            }
         }
         Ok(())
     }
@@ -204,7 +210,8 @@ impl Snapshots {
         let dir = &self.config.dir;
         std::fs::create_dir_all(dir).with_context(|| format!("failed to create {}", dir.display()))?;
         let path = dir.join(self.series().name(self.member.clock().unix_ms()));
-        let passphrase = self.passphrases().await?.first().clone();
+        let passphrases = self.passphrases().await?;
+        let passphrase = passphrases.first().clone();
         self.save(path.clone(), passphrase.clone()).await?;
         *self.latest.lock() = Some(path.clone());
         *self.verdict.lock() = SnapshotFile::at(path.clone()).map(|file| Verdict {
@@ -215,10 +222,24 @@ impl Snapshots {
         *self.unreadable.lock() = None;
         // Always keep the new snapshot, even if the clock was set back.
         let older = self.automatic().into_iter().rev().filter(|saved| saved.path != path);
-        for saved in older.skip(self.config.keep - 1) {
-            std::fs::remove_file(&saved.path).with_context(|| format!("failed to remove {}", saved.path.display()))?;
-        }
-        Ok(())
+        let older = Vec::from_iter(older.map(|saved| saved.path));
+        let newest_first = [vec![path], older].concat();
+        let current = settings::minor_version(&self.member.membership_view());
+        let keep = self.config.keep;
+        let _one_at_a_time = self.saving.lock().await;
+        let remove = move || {
+            let version = |path: &PathBuf| {
+                let mut opened = file::open(path, &passphrases).ok()?;
+                Some(settings::minor_version(
+                    &revoada::backup::exported_view(&mut opened.state).ok()?,
+                ))
+            };
+            for path in retention::expired(&newest_first, keep, current, version) {
+                std::fs::remove_file(path).with_context(|| format!("failed to remove {}", path.display()))?;
+            }
+            anyhow::Ok(())
+        };
+        spawn_blocking(remove).await?
     }
 
     /// Returns the derived passphrase of automatic snapshots, or the reason why there is none.
