@@ -73,19 +73,24 @@ fn prefix(owner: &Path) -> io::Result<String> {
     ))
 }
 
+/// Returns the labels of the bound loop devices of `owner`. No two attachments ever have the same label.
+pub fn labels(owner: &Path) -> io::Result<Vec<String>> {
+    match prefix(owner) {
+        Ok(prefix) => {
+            let all = loop_device::list()?.into_iter().map(|(_, label)| label);
+            Ok(all.filter(|label| label.starts_with(&prefix)).collect())
+        }
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(error),
+    }
+}
+
 /// Unbinds the loop devices that the servers of `owner` left behind. Call it after the keeper and the server have
 /// ended, and before the directory is removed.
 pub fn release_orphans(owner: &Path) -> io::Result<()> {
-    match prefix(owner) {
-        Ok(prefix) => {
-            let mut own = loop_device::list()?
-                .into_iter()
-                .filter(|(_, label)| label.starts_with(&prefix));
-            own.try_for_each(|(_, label)| loop_device::unbind(&label, false))
-        }
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(error),
-    }
+    labels(owner)?
+        .iter()
+        .try_for_each(|label| loop_device::unbind(label, false))
 }
 
 fn validate(name: &str, tag: &[u8], size_bytes: u64) -> Result<(), Error> {

@@ -1,6 +1,8 @@
 //! The passing of descriptors: to a new program through its environment, and to the keeper through a socket.
 //!
 //! Adjacent releases are each other's keepers and servers, so the variables and messages must stay compatible.
+//!
+//! Wherever a FUSE descriptor is, a [descriptor of the mount namespace](pin_namespace) must be too.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -22,8 +24,10 @@ use crate::os;
 const DEVICE_VARIABLE: &str = "ENGENHO_KEPT_DEVICE_";
 /// The descriptor of the socket between the keeper and the server.
 const LINK_VARIABLE: &str = "ENGENHO_KEEPER_LINK";
+/// The descriptor that pins the mount namespace until the new program has opened its own.
+const NAMESPACE_VARIABLE: &str = "ENGENHO_KEPT_NAMESPACE";
 
-/// Followed by a label, and sent with [`Descriptors`].
+/// Followed by a label, and sent with [`Descriptors`] and the mount namespace.
 pub(crate) const KEEP: u8 = b'K';
 /// Followed by a label.
 pub(crate) const FORGET: u8 = b'F';
@@ -39,7 +43,16 @@ pub(crate) struct Descriptors {
 /// Devices by label.
 pub(crate) type Kept = BTreeMap<String, Arc<Descriptors>>;
 
-/// Takes the devices and the link that this program was started with.
+/// Opens this process's mount namespace.
+///
+/// An exiting process queues the release of its files, then leaves its namespaces, and runs the queued work in reverse
+/// order. The last one of a mount namespace would therefore unmount a device before it releases that device's FUSE
+/// connection, and wait for itself for ever. With this descriptor among its files, the unmount follows their release.
+pub(crate) fn pin_namespace() -> io::Result<File> {
+    File::open("/proc/self/ns/mnt")
+}
+
+/// Takes the devices and the link that this program was started with. Call it after [`pin_namespace`].
 pub(crate) fn inherit() -> io::Result<(Kept, Option<File>)> {
     static TAKEN: AtomicBool = AtomicBool::new(false);
     if TAKEN.swap(true, Ordering::Relaxed) {
@@ -54,6 +67,7 @@ pub(crate) fn inherit() -> io::Result<(Kept, Option<File>)> {
         let (fuse, memory) = (adopt(fuse)?, adopt(memory)?);
         kept.insert(label.to_owned(), Arc::new(Descriptors { fuse, memory }));
     }
+    drop(std::env::var(NAMESPACE_VARIABLE).map(|number| adopt(&number)));
     let link = std::env::var(LINK_VARIABLE).ok().map(|number| adopt(&number));
     Ok((kept, link.transpose()?))
 }
@@ -70,9 +84,15 @@ pub(crate) fn pass<T>(
         command.env(format!("{DEVICE_VARIABLE}{index}"), value);
     }
     command.envs(link.map(|link| (LINK_VARIABLE, link.as_raw_fd().to_string())));
+    // The program can be killed while it loads. It gets a new open file, because only the last user of one releases it.
+    let namespace = pin_namespace().ok();
+    if let Some(namespace) = &namespace {
+        command.env(NAMESPACE_VARIABLE, namespace.as_raw_fd().to_string());
+    }
     let set = |flags| {
         let files = kept.values().flat_map(|files| [&files.fuse, &files.memory]);
-        files.chain(link).try_for_each(|file| fcntl_setfd(file, flags))
+        let mut files = files.chain(link).chain(&namespace);
+        files.try_for_each(|file| fcntl_setfd(file, flags))
     };
     set(FdFlags::empty())?;
     let result = run(&mut command);

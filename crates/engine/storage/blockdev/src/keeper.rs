@@ -176,7 +176,5 @@ pub(crate) fn protect() {
     let mut files = getrlimit(Resource::Nofile);
     files.current = files.maximum;
     let _ = setrlimit(Resource::Nofile, files);
-    // The last process of a mount namespace unmounts its file systems before its files are released, and would wait for
-    // its own FUSE connection for ever. A descriptor of the namespace postpones the unmount until after that release.
-    let _ = File::open("/proc/self/ns/mnt").map(|namespace| namespace.into_raw_fd());
+    let _ = handover::pin_namespace().map(|namespace| namespace.into_raw_fd());
 }

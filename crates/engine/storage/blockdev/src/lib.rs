@@ -27,6 +27,7 @@ mod os;
 mod probe;
 mod server;
 mod shared;
+mod stalled;
 
 #[cfg(test)]
 #[path = "../tests/it/main.rs"]
@@ -36,8 +37,9 @@ pub use error::Error;
 pub use frontend::{
     Device, Fault, Frontend, Handler, IN_FLIGHT_MAX, Op, REQUEST_BYTES_MAX, Reply, Request, SECTOR_BYTES, TAG_BYTES_MAX,
 };
-pub use fuse_loop::{FuseLoop, release_orphans};
+pub use fuse_loop::{FuseLoop, labels, release_orphans};
 pub use keeper::Processes;
 pub use loop_device::LoopFile;
 pub use probe::{Lack, probe};
 pub use server::Keeper;
+pub use stalled::Stalled;

@@ -54,6 +54,14 @@ impl Number {
         Ok(self.attribute("size")?.parse::<u64>().map_err(io::Error::other)? * 512)
     }
 
+    /// Returns the numbers of completed reads, writes, discards and flushes. See the kernel's `block/stat.rst`.
+    pub(crate) fn completed(self) -> io::Result<Vec<String>> {
+        let stat = self.attribute("stat")?;
+        let fields = stat.split_whitespace().enumerate();
+        let counters = fields.filter(|(index, _)| [0, 4, 11, 15].contains(index));
+        Ok(counters.map(|(_, count)| count.to_owned()).collect())
+    }
+
     fn label(self) -> Option<String> {
         let path = self.attribute("loop/backing_file").ok()?;
         path.trim_end_matches(" (deleted)")
@@ -150,7 +158,7 @@ pub(crate) fn find(label: &str) -> io::Result<Option<Number>> {
 }
 
 /// Opens the device with `label`, if there is one. It cannot be bound to another file while it is open.
-fn open(label: &str, flags: i32) -> io::Result<Option<(Number, File)>> {
+pub(crate) fn open(label: &str, flags: i32) -> io::Result<Option<(Number, File)>> {
     let Some(number) = find(label)? else {
         return Ok(None);
     };

@@ -147,6 +147,15 @@ pub(crate) fn loop_call(file: &File, call: LoopCall, number: u32) -> io::Result<
     check(unsafe { libc::ioctl(file.as_raw_fd(), call as _, libc::c_ulong::from(number)) }).map(drop)
 }
 
+/// Returns the device number of the file system that holds a loop device's backing file.
+pub(crate) fn loop_backing_device(device: &File) -> io::Result<u64> {
+    const LOOP_GET_STATUS64: u32 = 0x4C05;
+    let mut status = [0_u64; 29];
+    // SAFETY: the buffer has the size of `struct loop_info64`.
+    check(unsafe { libc::ioctl(device.as_raw_fd(), LOOP_GET_STATUS64 as _, status.as_mut_ptr()) })?;
+    Ok(status[0])
+}
+
 /// `LOOP_CONFIGURE`, which exists since Linux 5.8.
 pub(crate) fn loop_configure(
     device: &File,

@@ -68,7 +68,10 @@ impl Keeper {
     }
 
     pub(crate) fn keep(&self, label: &str, files: Arc<Descriptors>) -> io::Result<()> {
-        handover::send(&self.link, handover::KEEP, label, &[&files.fuse, &files.memory])?;
+        // The keeper can be killed with this message unread.
+        let namespace = handover::pin_namespace().ok();
+        let sent: Vec<&File> = [&files.fuse, &files.memory].into_iter().chain(&namespace).collect();
+        handover::send(&self.link, handover::KEEP, label, &sent)?;
         self.kept.lock().insert(label.to_owned(), files);
         Ok(())
     }

@@ -12,8 +12,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
-use engenho_blockdev::{IN_FLIGHT_MAX, LoopFile};
+use engenho_blockdev::{IN_FLIGHT_MAX, LoopFile, Stalled, labels};
 use host::{Host, kill, until, until_exit};
 
 /// Calls `transfer` with `path` opened for direct I/O, and an aligned buffer that is filled with `byte`.
@@ -257,6 +258,53 @@ fn last_processes_of_a_mount_namespace_can_die_and_leave_a_failed_device() {
     assert_eq!(host.call("list"), format!("{device} disk 33554432 tag= failed=true\n"));
     assert_eq!(host.call("detach disk"), "");
     until("the unbinding", || !is_bound(&device));
+}
+
+#[test]
+fn program_that_inherits_a_device_pins_the_mount_namespace_from_its_start() {
+    let Some(host) = Host::new() else { return };
+    host.attach();
+    // The shell stands for a server that has not reached its first line. It runs once, and fails.
+    host.shell(r"echo 'readlink /proc/$$/fd/* >list; mv list files; exit 1' >it::helper::server");
+    host.call("restart /bin/sh");
+    until("the list", || host.path("files").exists());
+    let files = fs::read_to_string(host.path("files")).unwrap();
+    assert!(files.contains("/dev/fuse") && files.contains("mnt:["), "{files}");
+
+    // Later programs do not collect descriptors.
+    host.kill_keeper();
+    let (keeper, server) = host.pids();
+    for pid in [keeper, server] {
+        let files = || host.shell(&format!("readlink /proc/{pid}/fd/* || true"));
+        until("one descriptor", || files().matches("mnt:[").count() == 1);
+    }
+}
+
+#[test]
+fn only_the_owners_stalled_device_is_found_and_aborted() {
+    let Some(host) = Host::new() else { return };
+    let Some(neighbour) = Host::new() else { return };
+    let (device, other) = (host.attach(), neighbour.attach());
+    let find = || Stalled::find(&labels(&host.path("")).unwrap(), Duration::from_millis(50)).unwrap();
+    let (held, other_held) = (held_write(&host, &device, 0), held_write(&neighbour, &other, 0));
+    until("the held writes", || {
+        host.writes() == b"H" && neighbour.writes() == b"H"
+    });
+    // udev may still be reading.
+    let mut found = Vec::new();
+    until("the stall", || {
+        found = find();
+        !found.is_empty()
+    });
+    assert_eq!((found.len(), &*found[0].name), (1, "disk"));
+    assert_eq!(found[0].path, Path::new(&device));
+    found[0].abort().unwrap();
+    held.join().unwrap().unwrap_err();
+    assert!(find().is_empty());
+
+    fs::remove_file(neighbour.path("hold")).unwrap();
+    kill(neighbour.pids().1);
+    other_held.join().unwrap().unwrap();
 }
 
 #[test]
