@@ -1,12 +1,18 @@
 //! Admission of Volumes: only the leader writes a record, and a node writes only its own report.
+//!
+//! The plugin also sees new claims, cordons and evictions, for the warnings and the drain guard.
 
 use async_trait::async_trait;
+use engenho_apimachinery::storage_key;
 use engenho_apiserver::Status;
 use engenho_apiserver::extension::{Admitter, Write};
 use engenho_apiserver::storage::TxnExtras;
-use engenho_volume_api::{FORMAT_LEVEL, GROUP, Parameters, SnapshotHandle, Volume, VolumeSpec};
+use engenho_volume_api::{FORMAT_LEVEL, GROUP, Parameters, SnapshotHandle, Volume, VolumeSpec, is_ours};
 use serde::Deserialize;
 use serde_json::Value;
+
+use crate::claims::{SHARED_ON_ONE_NODE, is_shared_mode};
+use crate::drain;
 
 /// User of the leader's privileged client.
 const CONTROLLER: &str = "system:engenho:control";
@@ -18,11 +24,31 @@ pub struct Admission(pub Box<dyn Fn() -> u32 + Send + Sync>);
 
 #[async_trait]
 impl Admitter for Admission {
-    fn handles(&self, group: &str, _: &str, _: &str) -> bool {
+    fn handles(&self, group: &str, plural: &str, subresource: &str) -> bool {
         group == GROUP
+            || matches!(
+                (group, plural, subresource),
+                ("", "pods", "eviction") | ("", "nodes" | "persistentvolumeclaims", "")
+            )
+    }
+
+    fn uses_managed_fields(&self) -> bool {
+        false
     }
 
     async fn validate(&self, write: &Write<'_>, object: &Value) -> Result<TxnExtras, Status> {
+        match &*write.resource().plural {
+            "pods" => drain::admission::check_eviction(write, object)?,
+            "nodes" => drain::admission::warn_of_cordon(write, object)?,
+            "persistentvolumeclaims" => warn_of_shared_claim(write, object)?,
+            _ => self.check_volume(write, object)?,
+        }
+        Ok(TxnExtras::default())
+    }
+}
+
+impl Admission {
+    fn check_volume(&self, write: &Write<'_>, object: &Value) -> Result<(), Status> {
         let checked = if write.old.is_none() && self.0() < FORMAT_LEVEL {
             Err(format!(
                 "Volumes need format level {FORMAT_LEVEL}; run `engenho upgrade finalize`"
@@ -30,10 +56,24 @@ impl Admitter for Admission {
         } else {
             check(&write.user().user, object, write.old)
         };
-        checked
-            .map(|()| TxnExtras::default())
-            .map_err(|reason| write.forbidden(object, &reason))
+        checked.map_err(|reason| write.forbidden(object, &reason))
     }
+}
+
+/// Tells the author of a new claim for many nodes what that means with this provisioner.
+fn warn_of_shared_claim(write: &Write<'_>, claim: &Value) -> Result<(), Status> {
+    let mut modes = claim["spec"]["accessModes"].as_array().into_iter().flatten();
+    let is_shared = write.old.is_none() && modes.any(|mode| mode.as_str().is_some_and(is_shared_mode));
+    let Some(class) = claim["spec"]["storageClassName"].as_str().filter(|_| is_shared) else {
+        return Ok(());
+    };
+    let class = write
+        .server()
+        .get(&storage_key::object("storage.k8s.io", "storageclasses", None, class))?;
+    if class.is_some_and(|class| class["provisioner"].as_str().is_some_and(is_ours)) {
+        write.warn(SHARED_ON_ONE_NODE.to_owned());
+    }
+    Ok(())
 }
 
 fn require(holds: bool, otherwise: &str) -> Result<(), String> {

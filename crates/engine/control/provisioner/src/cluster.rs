@@ -7,6 +7,7 @@ use engenho_controller_runtime::{
     Cache, ControlError, ControllerContext, Delete, EventKind, Key, Kind, TypedClient, Watches, controller_of,
     reference,
 };
+use engenho_replication::ReplicaState;
 use engenho_scheduler::StorageClassInfo;
 use engenho_volume_api::{ClaimRef, FINALIZER, FORMAT_LEVEL, NodeStorage, SIZE_BYTES_MAX, Volume, handle_of};
 use engenho_volumes::events::{DedupRecorder, PlannedEvent};
@@ -39,6 +40,19 @@ pub(crate) struct StorageNode {
     pub presence: Presence,
     /// Space that is both free and not promised to a replica.
     pub available_bytes: u64,
+    pub is_control: bool,
+    pub cordon: Option<Cordon>,
+}
+
+/// Reason that a node gets no new copy. Its present copies stay.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Cordon {
+    /// Its Node is unschedulable.
+    Requested,
+    /// It has a disk or network fault.
+    Unhealthy,
+    /// It has the class node, and control members can hold the volume, which is not encrypted.
+    LessTrusted,
 }
 
 impl StorageNode {
@@ -47,10 +61,7 @@ impl StorageNode {
     }
 
     pub fn is_cordoned(&self) -> bool {
-        self.node
-            .spec
-            .as_ref()
-            .is_some_and(|spec| spec.unschedulable == Some(true))
+        self.cordon.is_some()
     }
 
     /// Returns whether the node is within a StorageClass's `allowedTopologies`.
@@ -71,6 +82,37 @@ impl StorageNode {
 
 /// The nodes that offer storage, by name.
 pub(crate) type StorageNodes = BTreeMap<String, StorageNode>;
+
+/// Keeps a volume's new copies off the members of the class node, if the others suffice. The node of its pods sees the
+/// data anyway, so it counts as trusted.
+fn prefer_control_members(nodes: &mut StorageNodes, volume: &Volume) {
+    let spec = &volume.spec;
+    let first = (!volume.is_populated()).then_some(&spec.first_node);
+    let user = spec.attached_node.as_ref().or(first);
+    let is_trusted = |name: &String, node: &StorageNode| node.is_control || Some(name) == user;
+    let can_hold = |(name, node): &(&String, &StorageNode)| {
+        let is_possible = match spec.record.as_ref().and_then(|record| record.state_of(name)) {
+            Some(ReplicaState::InSync | ReplicaState::Syncing | ReplicaState::Seeding) => true,
+            Some(_) => false,
+            None => {
+                !node.is_cordoned()
+                    && node.is_within(&spec.allowed_topologies)
+                    && node.available_bytes >= spec.size_bytes
+            }
+        };
+        // A copy that stays on a member of the class node needs no replacement.
+        let is_kept = volume.in_sync_nodes().contains(&name.as_str());
+        (is_trusted(name, node) || is_kept) && node.is_usable() && is_possible && !spec.evict.contains(*name)
+    };
+    if nodes.iter().filter(can_hold).count() < usize::from(spec.replicas) {
+        return;
+    }
+    for (name, node) in nodes {
+        if !is_trusted(name, node) {
+            node.cordon.get_or_insert(Cordon::LessTrusted);
+        }
+    }
+}
 
 /// Returns the key of a cluster-scoped object.
 pub(crate) fn named(name: &str) -> Key {
@@ -192,7 +234,8 @@ impl Cluster {
         pods
     }
 
-    /// Returns the nodes that offer storage. The Volume called `except` does not count against their space.
+    /// Returns the nodes that offer storage. With the name of a Volume, they are as that one sees them: it does not
+    /// count against their space, and has its own [cordons](Cordon).
     pub fn storage_nodes(&self, except: &str) -> StorageNodes {
         let all = self.cache.all::<CachedVolume>();
         let mut promised: BTreeMap<&str, u64> = BTreeMap::new();
@@ -215,6 +258,9 @@ impl Cluster {
                 .capacity_bytes
                 .saturating_sub(promised.get(&*name).copied().unwrap_or(0));
             let (presence, available_bytes) = (self.liveness.of(&name), unpromised.min(storage.free_bytes));
+            let standing = self.liveness.standing(&name);
+            let is_unschedulable = node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true));
+            let cordon = is_unschedulable.then_some(Cordon::Requested);
             Some((
                 name,
                 StorageNode {
@@ -222,10 +268,16 @@ impl Cluster {
                     storage,
                     presence,
                     available_bytes,
+                    is_control: standing.is_control,
+                    cordon: cordon.or(standing.is_unhealthy.then_some(Cordon::Unhealthy)),
                 },
             ))
         };
-        self.cache.all::<Node>().into_iter().filter_map(offer).collect()
+        let mut nodes: StorageNodes = self.cache.all::<Node>().into_iter().filter_map(offer).collect();
+        if let Some(volume) = self.volume(except) {
+            prefer_control_members(&mut nodes, &volume);
+        }
+        nodes
     }
 
     /// Enqueues `keys` when a node's liveness, storage, labels or spec change.

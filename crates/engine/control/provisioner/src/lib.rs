@@ -8,16 +8,20 @@
 //! | `volume` | attaches a Volume, and writes the planner's record |
 //! | `persistent_volumes` | applies the reclaim policy, and reports expansion and replica nodes |
 //! | `failover` | force-deletes the pods of a dead machine |
+//! | `rollout` | moves a Deployment whose node cannot take the next pod of a rollout |
+//! | `drain` | keeps a pod for `kubectl drain` to wait for on each node with a last good copy |
 
 mod admission;
 mod cached;
 mod capacity;
 mod claims;
 mod cluster;
+mod drain;
 mod failover;
 mod install;
 mod liveness;
 mod persistent_volumes;
+mod rollout;
 mod volume;
 
 #[cfg(test)]
@@ -46,5 +50,7 @@ pub fn add(manager: &mut Manager, incarnation: impl Fn() -> Option<String> + Sen
         incarnation: Box::new(incarnation),
     });
     manager.add_reconciler(persistent_volumes::PersistentVolumes(cluster.clone()));
+    manager.add_reconciler(rollout::Rollouts::new(cluster.clone()));
+    manager.add_reconciler(drain::Guards(cluster.clone()));
     manager.add_reconciler(failover::Failover::new(cluster));
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use engenho_controller_runtime::{ControlError, Key, Members, Reconciler, Requeue, Watches};
 use parking_lot::Mutex;
+use revoada_core::Class;
 use tokio::time::Instant;
 
 /// Time at the start of a term that does not count as downtime of a member that was already down. After a lost quorum,
@@ -31,12 +32,21 @@ struct Outage {
     is_of_disk: bool,
 }
 
+/// The facts about a member that decide whether it gets new copies.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Standing {
+    pub is_control: bool,
+    /// It has a disk or network fault that most members do not share.
+    pub is_unhealthy: bool,
+}
+
 /// Liveness of all members.
 pub(crate) struct Liveness {
     members: Arc<dyn Members>,
     counts_from: Instant,
     /// `None` for a member that is up.
     outages: Mutex<BTreeMap<String, Option<Outage>>>,
+    standings: Mutex<BTreeMap<String, Standing>>,
     subscribers: Mutex<Vec<Box<dyn Fn() + Send>>>,
 }
 
@@ -46,6 +56,7 @@ impl Liveness {
             members,
             counts_from: Instant::now() + TERM_GRACE,
             outages: Mutex::default(),
+            standings: Mutex::default(),
             subscribers: Mutex::default(),
         };
         liveness.refresh();
@@ -64,12 +75,16 @@ impl Liveness {
         }
     }
 
+    pub fn standing(&self, node: &str) -> Standing {
+        self.standings.lock().get(node).copied().unwrap_or_default()
+    }
+
     /// Returns the names of all members, or none while the membership is unknown.
     pub fn members(&self) -> Vec<String> {
         self.outages.lock().keys().cloned().collect()
     }
 
-    /// Calls `on_change` whenever a member comes or goes.
+    /// Calls `on_change` whenever a member comes or goes, or its standing changes.
     pub fn subscribe(&self, on_change: impl Fn() + Send + 'static) {
         self.subscribers.lock().push(Box::new(on_change));
     }
@@ -77,8 +92,18 @@ impl Liveness {
     /// Returns whether anything changed.
     fn refresh(&self) -> bool {
         let (now, health) = (Instant::now(), self.members.health());
+        let members = self.members.nodes();
+        let mut standings = BTreeMap::new();
+        for member in &members {
+            let standing = Standing {
+                is_control: member.class == Class::Control,
+                is_unhealthy: health.verdicts.is_degraded(&member.member_id) && !health.verdicts.is_widespread(),
+            };
+            standings.insert(member.name.clone(), standing);
+        }
+        let has_new_standings = std::mem::replace(&mut *self.standings.lock(), standings.clone()) != standings;
         let mut known = self.outages.lock();
-        let fresh = self.members.nodes().into_iter().map(|member| {
+        let fresh = members.into_iter().map(|member| {
             let since = match known.get(&member.name) {
                 Some(outage) => outage.map_or(now, |outage| outage.since),
                 None => now.max(self.counts_from),
@@ -89,7 +114,7 @@ impl Liveness {
             (member.name, is_out.then_some(Outage { since, is_of_disk }))
         });
         let fresh = fresh.collect();
-        std::mem::replace(&mut *known, fresh) != *known
+        std::mem::replace(&mut *known, fresh) != *known || has_new_standings
     }
 }
 

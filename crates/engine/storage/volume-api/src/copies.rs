@@ -2,7 +2,7 @@
 
 use engenho_replication::{Phase, Record, ReplicaState, SnapshotState as Stage};
 
-use crate::{SnapshotState, Volume};
+use crate::{ALLOW_RESTART, SnapshotState, Volume};
 
 impl Volume {
     fn record(&self) -> Option<&Record> {
@@ -86,6 +86,16 @@ impl Volume {
         record.is_last_copy(node)
             || record.state_of(node) == Some(ReplicaState::InSync)
                 && !record.in_sync().any(|other| other != node && is_good(other))
+    }
+
+    /// Returns whether an outage of `node` should wait until another replica has caught up. That is false for a volume
+    /// without another replica, because waiting would not make it safer.
+    pub fn awaits_second_copy(&self, node: &str, is_up: impl Fn(&str) -> bool) -> bool {
+        let mut annotations = self.metadata.annotations.iter().flatten();
+        self.spec.replicas > 1
+            && self.replica_nodes().len() > 1
+            && self.holds_last_good_copy(node, is_up)
+            && !annotations.any(|(key, value)| key == ALLOW_RESTART && value == "true")
     }
 
     /// Returns the IDs of the desired snapshots that `node` has, and no other node that is up.

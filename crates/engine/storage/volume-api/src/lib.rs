@@ -38,6 +38,8 @@ pub const KINDS: &str = include_str!("kinds.yaml");
 pub const FORMAT_LEVEL: u32 = 5;
 /// Finalizer of Volumes and their PersistentVolumes.
 pub const FINALIZER: &str = "storage.engenho.io/data";
+/// Annotation of a Volume whose value `true` keeps upgrades and `kubectl drain` from waiting for a second copy.
+pub const ALLOW_RESTART: &str = "storage.engenho.io/allow-restart";
 /// The Node label that node affinity and storage capacity refer to. Its value is the Node's name.
 pub const TOPOLOGY_KEY: &str = "kubernetes.io/hostname";
 

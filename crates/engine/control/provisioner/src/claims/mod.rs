@@ -17,12 +17,15 @@ use engenho_volumes::storage::{
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::{CSIDriver, StorageClass};
 
+pub(crate) use self::plan::{SHARED_ON_ONE_NODE, is_shared_mode};
 use self::source::DataSource;
 use crate::cached::CachedVolume;
 use crate::cluster::{Cluster, named};
 
 /// Interval at which a pending claim is tried again. Changes that it waits for also trigger that.
 const RETRY: Duration = Duration::from_secs(300);
+/// The same for a claim that waits for the format level, which has no notification.
+const LEVEL_RETRY: Duration = Duration::from_secs(5);
 
 pub(crate) struct Claims(pub Arc<Cluster>);
 
@@ -30,6 +33,7 @@ pub(crate) struct Claims(pub Arc<Cluster>);
 enum Stop {
     Waiting(String),
     Refused(String),
+    NeedsLevel(String),
     Failed(ControlError),
 }
 
@@ -74,6 +78,9 @@ impl Claims {
         if !cluster.has_format_level() {
             return Err(format!("it needs format level {FORMAT_LEVEL}; run `engenho upgrade finalize`").into());
         }
+        if let Some(reason) = plan::missing_level(claim, cluster.context.deps.members.format_level()) {
+            return Err(Stop::NeedsLevel(reason));
+        }
         // Without the CSIDriver, the attach/detach controller would create VolumeAttachments.
         if cluster.cache.get::<CSIDriver>(&named(DRIVER)).is_none()
             || cluster.cache.get::<PersistentVolume>(&named(&name)).is_some()
@@ -93,6 +100,9 @@ impl Claims {
                     "ProvisioningSucceeded",
                     format!("Successfully provisioned volume {name}"),
                 );
+                if plan::shared_mode(claim).is_some() {
+                    cluster.event(claim, Normal, "SharedOnOneNode", SHARED_ON_ONE_NODE);
+                }
             }
             Some(_) => {}
         }
@@ -165,11 +175,17 @@ impl Reconciler for Claims {
         else {
             return Ok(Requeue::OnChange);
         };
-        match Box::pin(self.provision(&claim, &class)).await {
+        let result = Box::pin(self.provision(&claim, &class)).await;
+        let retry = if matches!(result, Err(Stop::NeedsLevel(_))) {
+            LEVEL_RETRY
+        } else {
+            RETRY
+        };
+        match result {
             Ok(()) => {}
             Err(Stop::Failed(error)) => return Err(error),
             Err(Stop::Waiting(message)) => self.0.event(&*claim, Normal, "Provisioning", message),
-            Err(Stop::Refused(reason)) => {
+            Err(Stop::Refused(reason) | Stop::NeedsLevel(reason)) => {
                 let message = format!(
                     "failed to provision volume with StorageClass {:?}: {reason}",
                     name(&class.metadata)
@@ -177,6 +193,6 @@ impl Reconciler for Claims {
                 self.0.event(&*claim, Warning, "ProvisioningFailed", message);
             }
         }
-        Ok(Requeue::After(RETRY))
+        Ok(Requeue::After(retry))
     }
 }

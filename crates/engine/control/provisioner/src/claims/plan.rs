@@ -4,11 +4,33 @@ use engenho_volume_api::{Parameters, VolumeSpec, quantity};
 use engenho_volumes::storage::{amount, claim_access_modes, claim_spec, uid};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::StorageClass;
+use revoada_core::format::STORAGE;
 
-use crate::cluster::{StorageNode, StorageNodes, claim_reference, requested_bytes};
+use crate::cluster::{Cordon, StorageNode, StorageNodes, claim_reference, requested_bytes};
 
 /// Maximum number of nodes that an Event names.
 const REASONS_MAX: usize = 3;
+
+/// What the access modes for many nodes mean with this provisioner.
+pub(crate) const SHARED_ON_ONE_NODE: &str = "all pods of this claim run on one node, and stop together if it fails; \
+    pods that must be on different nodes, as those of a DaemonSet, need NFS or another shared file system";
+
+pub(crate) fn is_shared_mode(mode: &str) -> bool {
+    !mode.starts_with("ReadWriteOnce")
+}
+
+/// Returns a claim's first access mode for many nodes.
+pub(super) fn shared_mode(claim: &PersistentVolumeClaim) -> Option<&String> {
+    claim_access_modes(claim).iter().find(|mode| is_shared_mode(mode))
+}
+
+/// Returns the reason that a claim waits for a higher format level. An older leader would spread its pods over nodes.
+pub(super) fn missing_level(claim: &PersistentVolumeClaim, format_level: u32) -> Option<String> {
+    let mode = shared_mode(claim).filter(|_| format_level < STORAGE)?;
+    Some(format!(
+        "the access mode {mode} needs format level {STORAGE}; run `engenho upgrade finalize`"
+    ))
+}
 
 /// Returns the name of a claim's Volume and PersistentVolume.
 pub(super) fn volume_name_for(claim: &PersistentVolumeClaim) -> String {
@@ -18,13 +40,11 @@ pub(super) fn volume_name_for(claim: &PersistentVolumeClaim) -> String {
 /// Returns the spec of an empty volume for a claim, without its node, or the reason for an Event.
 pub(super) fn spec(claim: &PersistentVolumeClaim, class: &StorageClass) -> Result<VolumeSpec, String> {
     let asked = claim_spec(claim);
-    if let Some(mode) = claim_access_modes(claim)
-        .iter()
-        .find(|mode| !mode.starts_with("ReadWriteOnce"))
-    {
+    // Such a claim is meant for several nodes at once, as in the live migration of a virtual machine.
+    if let Some(mode) = shared_mode(claim).filter(|_| asked.volume_mode.as_deref() == Some("Block")) {
         return Err(format!(
-            "the access mode {mode} is not supported, because a volume is attached to one node at a time; \
-             use ReadWriteOnce, or NFS to share files between nodes"
+            "the access mode {mode} is not supported for a block volume, because it is attached to one node at a \
+             time; use ReadWriteOnce"
         ));
     }
     if asked.selector.is_some() {
@@ -75,7 +95,8 @@ pub(super) fn check_source(new: &VolumeSpec, source: &VolumeSpec, source_bytes: 
     }
 }
 
-/// Returns the scheduler's node if it fits. Without one, prefers `holders` of the source, and then the most space.
+/// Returns the scheduler's node if it fits. Without one, prefers `holders` of the source, then control members,
+/// and then the most space.
 pub(super) fn first_node(
     spec: &VolumeSpec,
     selected: Option<&str>,
@@ -89,10 +110,10 @@ pub(super) fn first_node(
     {
         match misfit(spec, node, selected.is_some()) {
             Some(reason) => reasons.push(format!("node {name} {reason}")),
-            None => fitting.push((holders.contains(name), node.available_bytes, name)),
+            None => fitting.push((holders.contains(name), node.is_control, node.available_bytes, name)),
         }
     }
-    if let Some((_, _, name)) = fitting.into_iter().max() {
+    if let Some((.., name)) = fitting.into_iter().max() {
         return Ok(name.clone());
     }
     Err(match (reasons.len(), selected) {
@@ -114,11 +135,33 @@ fn misfit(spec: &VolumeSpec, node: &StorageNode, is_selected: bool) -> Option<St
         format!("cannot run volumes: {problem:.200}")
     } else if !node.is_usable() {
         "is down".to_owned()
-    } else if node.is_cordoned() && !is_selected {
+    } else if node.cordon == Some(Cordon::Requested) && !is_selected {
         "is cordoned".to_owned()
+    } else if node.cordon == Some(Cordon::Unhealthy) && !is_selected {
+        "has a disk or network fault".to_owned()
     } else if node.available_bytes < spec.size_bytes {
         format!("does not have {} available for volumes", quantity(spec.size_bytes).0)
     } else {
         return None;
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_claims_for_many_nodes_wait_for_the_format_level() {
+        for (mode, level, waits) in [
+            ("ReadWriteMany", 5, true),
+            ("ReadOnlyMany", 5, true),
+            ("ReadWriteMany", 6, false),
+            ("ReadWriteOncePod", 5, false),
+        ] {
+            let claim = serde_json::from_value(json!({"spec": {"accessModes": ["ReadWriteOnce", mode]}})).unwrap();
+            assert_eq!(missing_level(&claim, level).is_some(), waits, "{mode} {level}");
+        }
+    }
 }

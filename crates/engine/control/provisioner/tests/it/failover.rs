@@ -41,6 +41,23 @@ async fn pod_of_a_dead_machine_is_replaced() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn pods_of_a_shared_claim_fail_over_together() {
+    let mut cluster = Cluster::new().await;
+    let shared = json!({"accessModes": ["ReadWriteMany"]});
+    let name = cluster.claim("c", "replicated", shared).await.unwrap();
+    cluster.assert_event("c", "run on one node").await;
+    cluster.pod("p", "n1", &["c"], |_| {}).await;
+    cluster.pod("q", "n1", &["c"], |_| {}).await;
+    cluster.set_in_use(&name, true).await;
+    cluster.pass(60).await;
+    cluster.stop("n1", true).await;
+    cluster.pass(1).await;
+    assert!(cluster.list(PODS).await.is_empty());
+    cluster.pod("p", "n2", &["c"], |_| {}).await;
+    assert_eq!(cluster.volume(&name).await.spec.attached_node.unwrap(), "n2");
+}
+
+#[tokio::test(start_paused = true)]
 async fn pod_leaves_a_faulty_disk_unless_the_fault_is_brief_or_shared() {
     let (cluster, name) = running().await;
     let members = &cluster.world.members;

@@ -73,7 +73,11 @@ async fn unsupported_claims_get_an_event_and_no_volume() {
         .unwrap();
     let raw = json!({"kind": "PersistentVolumeClaim", "name": "raw"});
     for (name, fields, text) in [
-        ("many", json!({"accessModes": ["ReadWriteMany"]}), "NFS"),
+        (
+            "many",
+            json!({"accessModes": ["ReadWriteMany"], "volumeMode": "Block"}),
+            "for a block volume",
+        ),
         ("huge", json!({"resources": size("1e30")}), "at most 8Ti"),
         ("large", json!({"resources": size("10Gi")}), "n1 does not have 10Gi"),
         ("converted", json!({"dataSource": raw}), "cannot be converted"),
