@@ -1,5 +1,7 @@
 //! The backups in a repository: their restic tags, the choice of one to restore, and retention.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Result, bail, ensure};
 use engenho_restic::{Repository, Retention, Snapshot};
 use serde::{Deserialize, Serialize};
@@ -12,6 +14,10 @@ const FILES: &str = "files";
 /// The content of a backup that is a raw block volume, in the file [`BLOCK_FILE`].
 const BLOCK: &str = "block";
 pub(crate) const BLOCK_FILE: &str = "volume.img";
+/// The tag of a backup for which a pod's required pre hook could not run.
+pub(crate) const WITHOUT_HOOKS: &str = "hooks=skipped";
+/// With the value `false` on a claim or a PersistentVolume, the schedule skips the volume.
+pub(crate) const BACKUP_ANNOTATION: &str = "engenho.io/backup";
 /// Tolerated difference between the clocks of two machines.
 const CLOCK_SKEW_MS_MAX: u64 = 3_600_000;
 
@@ -130,6 +136,16 @@ pub fn list_reporting(repository: &Repository, warn: impl Fn(&str)) -> Result<Ve
     Ok(snapshots.iter().filter_map(Backup::of).collect())
 }
 
+/// Returns the IDs of the backups that were made without their pre hooks. Blocks.
+pub(crate) fn without_hooks(repository: &Repository) -> Result<BTreeSet<String>> {
+    let snapshots = repository.list_reporting(drop)?.into_iter();
+    Ok(snapshots.filter(lacks_hooks).map(|snapshot| snapshot.id).collect())
+}
+
+fn lacks_hooks(snapshot: &Snapshot) -> bool {
+    snapshot.tags.iter().any(|tag| tag == WITHOUT_HOOKS)
+}
+
 /// Returns the backup whose ID starts with `prefix`.
 pub fn by_id<'a>(backups: &'a [Backup], prefix: &str) -> Result<&'a Backup> {
     let mut found = backups
@@ -220,7 +236,15 @@ pub(crate) fn expired(mut snapshots: Vec<Snapshot>, latest: &Backup, keep: Keep)
     }
     .expired(&snapshots);
     let last_with_data = snapshots.iter().rfind(|snapshot| snapshot.size_bytes > 0);
-    ids.retain(|id| *id != latest.id && last_with_data.is_none_or(|kept| kept.id != *id));
+    let last_with_hooks = snapshots.iter().rfind(|snapshot| !lacks_hooks(snapshot));
+    let mut kept = vec![&latest.id];
+    kept.extend(
+        last_with_data
+            .into_iter()
+            .chain(last_with_hooks)
+            .map(|snapshot| &snapshot.id),
+    );
+    ids.retain(|id| !kept.contains(&id));
     ids
 }
 
@@ -294,6 +318,12 @@ pub(crate) mod tests {
         }
         let emptied = vec![snapshot(1, 1, ""), snapshot(2, 0, ""), snapshot(3, 0, "")];
         assert_eq!(expired(emptied, &latest, keep), ["2"]);
+        let degraded = vec![
+            snapshot(1, 1, ""),
+            snapshot(2, 1, WITHOUT_HOOKS),
+            snapshot(3, 1, WITHOUT_HOOKS),
+        ];
+        assert_eq!(expired(degraded, &latest, keep), ["2"]);
     }
 
     #[test]

@@ -1,12 +1,15 @@
 //! The operator's settings: repository, schedule and retention.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use engenho_restic::{Bucket, Error, Location, Repository, Server};
 use engenho_snapshot::Passphrase;
 use serde::{Deserialize, Serialize};
+
+use crate::fstab;
+use crate::identity::Expected;
 
 /// Time that a backup waits for a prune. It is short, because the pre hooks have already run.
 const LOCK_WAIT: Duration = Duration::from_secs(120);
@@ -88,19 +91,39 @@ impl RepositoryConfig {
         Ok(Repository::open(self.parse_location()?, &self.passphrase()?)?)
     }
 
-    /// Opens the repository for backups. Blocks.
-    pub(crate) fn open_for_backups(&self, may_create: bool) -> Result<Repository> {
-        let open = if may_create {
-            Repository::open_or_create
-        } else {
-            Repository::open
-        };
-        match open(self.parse_location()?, &self.passphrase()?) {
-            Err(Error::NoRepository { location }) if !may_create => bail!(
-                "the backup repository {location} is gone: mount its disk, or create a new one with `engenho volume backup`"
-            ),
-            opened => Ok(opened?.with_lock_wait(LOCK_WAIT)),
+    /// Returns the location in the form that members compare.
+    pub(crate) fn address(&self) -> String {
+        if !self.location.starts_with("s3://") {
+            let path = std::path::absolute(&self.location).unwrap_or_default();
+            return PathBuf::from_iter(path.components()).display().to_string();
         }
+        let url = self.location.trim_end_matches('/');
+        match &self.s3_endpoint {
+            Some(endpoint) => format!("{url} at {}", endpoint.trim_end_matches('/')),
+            None => url.to_owned(),
+        }
+    }
+
+    /// Opens the repository for backups, if it is as `expected`. Blocks.
+    pub(crate) fn open_for_backups(&self, expected: &Expected, may_create: bool) -> Result<Repository> {
+        if let Location::Directory(path) = self.parse_location()? {
+            require_mounted(&path)?;
+        }
+        let passphrase = self.passphrase()?;
+        let repository = match Repository::open(self.parse_location()?, &passphrase) {
+            Err(Error::NoRepository { location }) => {
+                expected.check(None)?;
+                ensure!(
+                    may_create,
+                    "there is no backup repository at {location}, although other members make backups: \
+                     mount its disk, or create a new one with `engenho volume backup`"
+                );
+                Repository::open_or_create(self.parse_location()?, &passphrase)?
+            }
+            opened => opened?,
+        };
+        expected.check(Some(repository.id()))?;
+        Ok(repository.with_lock_wait(LOCK_WAIT))
     }
 
     /// restic ignores white space around the passphrase, and the same file must work there.
@@ -109,11 +132,21 @@ impl RepositoryConfig {
     }
 }
 
+fn require_mounted(path: &Path) -> Result<()> {
+    match fstab::unmounted_above(path) {
+        None => Ok(()),
+        Some(point) => bail!(
+            "the backup repository is below {}, which /etc/fstab lists, but which is not mounted: mount it",
+            point.display()
+        ),
+    }
+}
+
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    fn config_in(home: &tempfile::TempDir, passphrase: &str) -> RepositoryConfig {
+    pub(crate) fn config_in(home: &tempfile::TempDir, passphrase: &str) -> RepositoryConfig {
         let passphrase_file = home.path().join("passphrase");
         std::fs::write(&passphrase_file, passphrase).unwrap();
         RepositoryConfig {
@@ -135,9 +168,17 @@ mod tests {
     fn repository_on_an_unmounted_disk_is_not_created_again() {
         let home = tempfile::tempdir().unwrap();
         let config = config_in(&home, "secret");
-        let error = config.open_for_backups(false).err().unwrap();
-        assert!(error.to_string().contains("mount its disk"), "{error}");
-        assert!(!std::fs::exists(config.location).unwrap());
+        let nothing = Expected::default();
+        let known = [("n2", nothing.after_use(&config.address(), "other", 1))];
+        let other = Expected::of(&config.address(), "n1", &known);
+        for (expected, may_create) in [(&nothing, false), (&other, true)] {
+            let error = config.open_for_backups(expected, may_create).err().unwrap();
+            assert!(error.to_string().contains("mount its disk"), "{error}");
+            assert!(!std::fs::exists(&config.location).unwrap());
+        }
+        config.open_for_backups(&nothing, true).unwrap();
+        let error = config.open_for_backups(&other, true).err().unwrap();
+        assert!(error.to_string().contains("not other, which node n2 used"), "{error}");
     }
 
     #[test]

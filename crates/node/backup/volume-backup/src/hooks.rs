@@ -35,6 +35,15 @@ pub(crate) struct Hook {
     pub is_required: bool,
 }
 
+impl Hook {
+    /// Returns whether the command names a program that freezes or thaws a file system, also inside a shell script.
+    pub fn freezes(&self) -> bool {
+        let is_separator = |c: char| !c.is_ascii_alphanumeric() && !"_-.".contains(c);
+        let mut words = self.command.iter().flat_map(|argument| argument.split(is_separator));
+        words.any(|word| word == "fsfreeze" || word == "xfs_freeze")
+    }
+}
+
 /// The hooks of all pods that use a claim.
 #[derive(Debug, Default)]
 pub(crate) struct Hooks {

@@ -6,12 +6,13 @@ use std::path::PathBuf;
 use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
+use engenho_restic::Error;
 use foundation::helper::Helper;
 use foundation::task::Thread;
 use serde::{Deserialize, Serialize};
 
-use crate::transfer::{self, Transfer};
+use crate::transfer::{self, Mandate, Transfer};
 use crate::{ClaimName, Keep, RepositoryConfig, catalog};
 
 /// The hidden subcommand.
@@ -33,7 +34,8 @@ pub(crate) enum Job {
         keep: Keep,
         may_create: bool,
     },
-    Prune(RepositoryConfig),
+    /// Prunes the repository, if it has this ID. An empty one matches any.
+    Prune(RepositoryConfig, String),
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -41,6 +43,8 @@ pub(crate) struct Report {
     /// True if the job left unused data in the repository.
     pub needs_prune: bool,
     pub warnings: Vec<String>,
+    /// The reason why the repository keeps expired backups.
+    pub retention: Option<String>,
     /// The failure of a post hook.
     pub error: Option<String>,
 }
@@ -80,26 +84,41 @@ impl Job {
                 keep,
                 may_create,
             } => {
-                let transfer = Transfer::new(data_dir, repository, *may_create)?;
+                let transfer = Transfer::new(
+                    data_dir,
+                    repository,
+                    Mandate::Schedule {
+                        may_create: *may_create,
+                    },
+                )?;
                 let done = transfer.back_up(claim, true)?;
                 let expired = catalog::expired(transfer.repository.list()?, &done.backup, *keep);
-                let needs_prune = !expired.is_empty();
-                if needs_prune {
-                    transfer
-                        .repository
-                        .forget(&expired)
-                        .context("failed to delete expired backups")?;
+                let mut retention = None;
+                if !expired.is_empty() {
+                    match transfer.repository.forget(&expired) {
+                        Err(Error::DeletionRefused(reason)) => retention = Some(reason),
+                        forgotten => forgotten.context("failed to delete expired backups")?,
+                    }
                 }
                 Ok(Report {
-                    needs_prune,
+                    needs_prune: !expired.is_empty() && retention.is_none(),
                     warnings: done.warnings,
+                    retention,
                     error: done.error,
                 })
             }
-            Self::Prune(repository) => Ok(Report {
-                needs_prune: !transfer::prune(&repository.open()?)?,
-                ..Report::default()
-            }),
+            Self::Prune(config, id) => {
+                let repository = config.open()?;
+                ensure!(
+                    id.is_empty() || repository.id() == id,
+                    "{} has another repository than before: mount its disk",
+                    config.location
+                );
+                Ok(Report {
+                    needs_prune: !transfer::prune(&repository)?,
+                    ..Report::default()
+                })
+            }
         }
     }
 }

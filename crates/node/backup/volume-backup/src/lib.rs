@@ -9,19 +9,26 @@ pub mod catalog;
 mod claim;
 mod compat;
 mod config;
+mod fstab;
 mod hooks;
+mod identity;
 pub mod job;
 mod mount;
+mod notice;
+mod orphans;
 mod protocol;
 pub mod restore;
 mod service;
 pub mod transfer;
+mod tree;
+pub mod verify;
 
 pub use claim::ClaimName;
 #[allow(deprecated)]
 pub use compat::NodeAccess;
 pub use config::{BackupConfig, Keep, RepositoryConfig, Schedule};
-pub use service::{BackupSetup, VolumeBackups, saved_records};
+pub use notice::Verification;
+pub use service::{BackupSetup, VolumeBackups, saved_records, saved_verifications};
 
 fn unix_ms(time: jiff::Timestamp) -> u64 {
     u64::try_from(time.as_millisecond()).unwrap_or(0)

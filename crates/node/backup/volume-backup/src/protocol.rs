@@ -13,14 +13,18 @@ use engenho_admin::volumes::LastBackup;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::ClaimName;
 use crate::catalog::Source;
+use crate::identity::Identity;
+use crate::{ClaimName, Verification};
 
 /// The socket's name in the data directory.
 pub(crate) const SOCKET_NAME: &str = "volume-backup.sock";
 pub(crate) const LINE_BYTES_MAX: u64 = 1 << 20;
 /// Time that a session waits for another one in the same namespace.
 pub(crate) const QUEUE_DEADLINE: Duration = Duration::from_secs(3600);
+
+/// The error for a message of another release.
+pub(crate) const UNDECODABLE: &str = "failed to decode a message: use the same version of engenho as the member";
 
 /// The client's first message.
 #[derive(Serialize, Deserialize)]
@@ -32,6 +36,24 @@ pub(crate) enum Request {
         claim: ClaimName,
         is_scheduled: bool,
     },
+    /// Asks which repository the members expect at a location. This and the following are no sessions either.
+    Expect(String),
+    /// Names the repository that is about to be written. The reply is whether it is that of the member's schedule.
+    Use(Identity),
+    Checked(Findings),
+}
+
+/// The result of reading a repository back.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Findings {
+    pub location: String,
+    /// `None` if that is not known.
+    pub is_intact: Option<bool>,
+    /// Each with the id of its cluster.
+    pub verified: Vec<(String, Verification)>,
+    /// IDs of the backups that do not restore.
+    pub damaged: Vec<String>,
 }
 
 /// The pre hooks have run, and `data` may be read.
@@ -39,6 +61,9 @@ pub(crate) enum Request {
 pub(crate) struct Grant {
     pub source: Source,
     pub data: Data,
+    /// True if a required pre hook could not run, because its pod is on another node.
+    #[serde(default)]
+    pub lacks_hooks: bool,
 }
 
 /// The data of a volume.
@@ -71,7 +96,7 @@ pub(crate) fn encode(message: &impl Serialize) -> Result<Vec<u8>> {
 
 pub(crate) fn decode<T: DeserializeOwned>(line: &str) -> Result<T> {
     ensure!(line.ends_with('\n'), "the backup was interrupted: run it again");
-    serde_json::from_str(line).context("failed to decode a message: use the same version of engenho as the member")
+    serde_json::from_str(line).context(UNDECODABLE)
 }
 
 /// Returns [`Source::generation`] of a directory: its birth time, or else its inode. Blocks.

@@ -15,10 +15,11 @@ use foundation::task::Thread;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::catalog::{self, BLOCK_FILE, Backup};
+use crate::catalog::{self, BLOCK_FILE, Backup, WITHOUT_HOOKS};
+use crate::identity::Expected;
 use crate::mount::MountedImage;
-use crate::protocol::{self, Data, Grant, LINE_BYTES_MAX, Outcome, Request, SOCKET_NAME, Verdict};
-use crate::{ClaimName, RepositoryConfig};
+use crate::protocol::{self, Data, Grant, LINE_BYTES_MAX, Outcome, Request, SOCKET_NAME, UNDECODABLE, Verdict};
+use crate::{ClaimName, RepositoryConfig, now_ms};
 
 /// Guards against a member that hangs. Its own limits, for the queue, the hooks and a snapshot, are shorter.
 const REPLY_DEADLINE: Duration = Duration::from_secs(24 * 3600);
@@ -27,10 +28,21 @@ const REPLY_DEADLINE: Duration = Duration::from_secs(24 * 3600);
 pub struct Completed {
     /// The backup.
     pub backup: Backup,
-    /// Skipped mounts, files that changed meanwhile, and failures of optional hooks.
+    /// Damage to the repository, skipped mounts, files that changed meanwhile, and failures of optional hooks.
     pub warnings: Vec<String>,
     /// The failure of a post hook.
     pub error: Option<String>,
+}
+
+/// The caller's authority over the repository at a location.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mandate {
+    /// It uses only the repository that the members expect.
+    Schedule { may_create: bool },
+    /// It may replace a repository that only this member has used.
+    Manual,
+    /// It may replace any.
+    Replace,
 }
 
 /// Backs up the claims of the member in a data directory.
@@ -38,21 +50,59 @@ pub struct Transfer<'a> {
     data_dir: &'a Path,
     config: &'a RepositoryConfig,
     pub(crate) repository: Repository,
+    warning: Option<String>,
 }
 
 impl<'a> Transfer<'a> {
-    /// Checks that the member runs, and opens or creates the repository.
+    /// Checks that the member runs, and opens or creates the repository. It fails if the schedule of another member
+    /// has used a different repository at that location.
     pub fn open(data_dir: &'a Path, config: &'a RepositoryConfig) -> Result<Self> {
-        Self::new(data_dir, config, true)
+        Self::new(data_dir, config, Mandate::Manual)
     }
 
-    pub(crate) fn new(data_dir: &'a Path, config: &'a RepositoryConfig, may_create: bool) -> Result<Self> {
-        connect(data_dir)?;
+    /// Opens or creates the repository, and makes it the one that all schedules expect at its location.
+    pub fn replace_repository(data_dir: &'a Path, config: &'a RepositoryConfig) -> Result<Self> {
+        Self::new(data_dir, config, Mandate::Replace)
+    }
+
+    pub(crate) fn new(data_dir: &'a Path, config: &'a RepositoryConfig, mandate: Mandate) -> Result<Self> {
+        let location = config.address();
+        let expected = match ask::<Expected>(data_dir, &Request::Expect(location.clone())) {
+            // The member runs an older release.
+            Err(error) if error.to_string().starts_with(UNDECODABLE) => None,
+            answer => Some(answer?),
+        };
+        let binding = expected.clone().filter(|expected| match mandate {
+            Mandate::Schedule { .. } => true,
+            Mandate::Manual => expected.is_shared,
+            Mandate::Replace => false,
+        });
+        let may_create = mandate != Mandate::Schedule { may_create: false };
+        let repository = config.open_for_backups(&binding.unwrap_or_default(), may_create)?;
+        let mut warning = None;
+        if let Some(expected) = expected {
+            let identity = expected.after_use(&location, repository.id(), now_ms());
+            let is_recorded: bool = ask(data_dir, &Request::Use(identity))?;
+            warning = expected.check(Some(repository.id())).is_err().then(|| {
+                let effect = if is_recorded {
+                    "the schedules now use this one"
+                } else {
+                    "to make the schedules use this one, repeat the command on a member that has the schedule"
+                };
+                format!("scheduled backups went to another repository at {location}; {effect}")
+            });
+        }
         Ok(Self {
             data_dir,
             config,
-            repository: config.open_for_backups(may_create)?,
+            repository,
+            warning,
         })
+    }
+
+    /// Returns a warning if the repository is not the one that earlier backups went to.
+    pub fn warning(&self) -> Option<&str> {
+        self.warning.as_deref()
     }
 
     /// Backs up one claim between its hooks.
@@ -109,7 +159,7 @@ impl<'a> Transfer<'a> {
         is_scheduled: bool,
         is_cancelled: Arc<AtomicBool>,
     ) -> Result<(Backup, Vec<String>)> {
-        let Grant { source, data } = grant;
+        let Grant { source, data, .. } = grant;
         let mut request = BackupRequest {
             host: source.node.clone(),
             path: format!("/{}", source.claim),
@@ -118,6 +168,7 @@ impl<'a> Transfer<'a> {
             parent: None,
             is_cancelled,
         };
+        request.tags.extend(grant.lacks_hooks.then(|| WITHOUT_HOOKS.to_owned()));
         let saved = match data {
             Data::Directory(directory) => {
                 if let (Ok(repository), Ok(volume)) =
@@ -183,7 +234,12 @@ impl Session {
 
 /// Returns the bound claims that the member in `data_dir` backs up. With `only`, fails unless that is one.
 pub fn claims(data_dir: &Path, only: Option<ClaimName>) -> Result<Vec<ClaimName>> {
-    exchange(&mut connect(data_dir)?, &Request::List(only))
+    ask(data_dir, &Request::List(only))
+}
+
+/// Sends the member a request that has one reply.
+pub(crate) fn ask<T: DeserializeOwned>(data_dir: &Path, request: &Request) -> Result<T> {
+    exchange(&mut connect(data_dir)?, request)
 }
 
 /// Frees the space of deleted backups. Returns false if the repository is in use.
@@ -243,14 +299,22 @@ mod tests {
             ..RepositoryConfig::default()
         };
         let listener = UnixListener::bind(at(SOCKET_NAME)).unwrap();
-        let transfer = Transfer::open(home.path(), &config).unwrap();
-        listener.accept().unwrap();
+        let older_member = || {
+            let (client, _) = listener.accept().unwrap();
+            BufReader::new(&client).lines().next();
+            send(&client, &Err::<(), _>(format!("{UNDECODABLE}: unknown variant"))).unwrap();
+        };
+        let transfer = std::thread::scope(|scope| {
+            scope.spawn(older_member);
+            Transfer::open(home.path(), &config).unwrap()
+        });
         let grant = Grant {
             source: catalog::tests::source(),
             data: Data::Image {
                 path: at("image"),
                 fs_type: None,
             },
+            lacks_hooks: false,
         };
         // Reading the larger image would take hours.
         for (bytes, failure) in [(1, None), (8 << 40, Some("timed out"))] {

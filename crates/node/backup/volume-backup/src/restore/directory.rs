@@ -6,11 +6,11 @@ use anyhow::{Result, bail, ensure};
 use engenho_mounts::local_path::{Placement, VolumeState};
 use k8s_openapi::api::core::v1::Node;
 
-use super::{Binding, Condition, HAS_DATA, Recovery, in_use, refusal, unchanged};
+use super::filesystem::require_space;
+use super::{Binding, Condition, Content, HAS_DATA, LocalNode, blocking, in_use, refusal, unchanged};
 use crate::ClaimName;
-use crate::catalog::Backup;
 
-impl Recovery {
+impl LocalNode {
     pub(super) async fn directory_condition(&self, claim: &ClaimName) -> Result<Condition> {
         let target = Box::pin(self.restorer.locate(&claim.namespace, &claim.name)).await?;
         let mut volumes = self.inventory.list(&[]).into_iter();
@@ -40,7 +40,7 @@ impl Recovery {
     pub(super) async fn restore_directory(
         &self,
         binding: &mut Binding,
-        backup: &Backup,
+        content: Content<'_>,
         may_replace: bool,
     ) -> Result<String> {
         let claim = &binding.name;
@@ -50,9 +50,13 @@ impl Recovery {
         }
         let restore = Box::pin(self.restorer.begin(&claim.namespace, &claim.name, may_replace)).await?;
         let (volume, staging) = (restore.volume().to_owned(), restore.staging().to_owned());
-        let (repository, id) = (Arc::clone(&self.repository), backup.id.clone());
-        let copied = tokio::task::spawn_blocking(move || repository.restore(&id, &staging)).await?;
-        copied.map_err(unchanged)?;
+        let (repository, id) = (Arc::clone(content.repository), content.backup.id.clone());
+        let usage = content.usage().await?;
+        let copied = blocking(move || {
+            require_space(&staging, usage.bytes, 0)?;
+            Ok(repository.restore(&id, &staging)?)
+        });
+        copied.await.map_err(unchanged)?;
         Box::pin(restore.commit()).await?;
         Ok(volume)
     }
@@ -66,7 +70,7 @@ impl Recovery {
             _ if target.has_data && !may_replace => HAS_DATA.to_owned(),
             _ => return Ok(()),
         };
-        Err(refusal(claim, &reason))
+        Err(refusal("restore", claim, &reason))
     }
 }
 

@@ -3,24 +3,24 @@
 //! No replica is ever overwritten. The backup becomes a new Volume, the PersistentVolume is replaced by one that refers
 //! to it, and the old Volume is deleted last.
 
-use std::time::Duration;
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
 use engenho_apimachinery::quantity::Quantity;
-use engenho_client::Selector;
+use engenho_restic::Repository;
 use engenho_volume_api::{ClaimRef, NodeStorage, Parameters, Volume, VolumeSpec, handle_of, persistent_volume};
-use foundation::Wait;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use kube::ResourceExt;
 
-use super::{Binding, Condition, HAS_DATA, Recovery, in_use, refusal};
-use crate::catalog::Backup;
-use crate::{api, hooks};
+use super::filesystem::{self, Layout};
+use super::import::{ImportLock, Plan, Replaced};
+use super::{Binding, Condition, Content, HAS_DATA, LocalNode, has_ended, in_use, refusal, unchanged};
+use crate::catalog::{BLOCK_FILE, Backup};
+use crate::tree::Usage;
 
-/// Time for a node to report that it has closed the device of a deleted pod.
-const RELEASE_DEADLINE: Duration = Duration::from_secs(60);
-
-impl Recovery {
+impl LocalNode {
     pub(super) async fn image_condition(&self, binding: &Binding) -> Result<Condition> {
         match self.volume_of(binding).await? {
             None if binding.volume_name().is_none() => Ok(Condition::Empty),
@@ -42,33 +42,35 @@ impl Recovery {
 
     pub(super) async fn restore_image(
         &self,
+        lock: &ImportLock,
         binding: &mut Binding,
-        backup: &Backup,
+        content: Content<'_>,
         may_replace: bool,
     ) -> Result<String> {
-        let storage = self
-            .get::<Node>(&self.node)
-            .await?
-            .and_then(|node| NodeStorage::of(&node));
-        let storage =
-            storage.context("this node offers no storage for volumes: check `engenho status` and --disable")?;
-        if let Some(problem) = storage.problem {
-            bail!("this node cannot hold volumes: {problem}");
-        }
+        self.check_storage().await?;
         let name = format!("restored-{:032x}", fastrand::u128(..));
         if binding.claim.metadata.uid.is_none() {
-            // No provisioner serves a claim that names its volume, so its pods cannot start with an empty one.
-            binding.claim.spec.get_or_insert_default().volume_name = Some(name.clone());
-            let claims = self.claims(&binding.name);
-            *binding.claim = api::call("create the claim", claims.create(&binding.claim)).await?;
+            self.reserve(binding, &name).await?;
         }
-        let old = self.check_image(binding, may_replace).await?;
-        let new = Box::new(Volume::new(
-            &name,
-            new_spec(binding, old.as_deref(), backup, &self.node)?,
-        ));
-        let recheck = Box::pin(async { self.check_image(binding, may_replace).await.map(drop) });
-        Box::pin(self.import(&new, backup, recheck)).await?;
+        let old = self.check_image("restore", binding, may_replace).await?;
+        let mut new = Box::new(Volume::new(&name, new_spec(binding, old.as_deref(), &self.node)?));
+        let (backup, usage) = (content.backup.clone(), content.usage().await?);
+        let size_bytes_max = fit(&mut new.spec, &backup)?;
+        self.require_image_space(lock, usage.bytes.min(size_bytes_max))
+            .map_err(unchanged)?;
+        let (repository, spec) = (Arc::clone(content.repository), new.spec.clone());
+        let plan = Plan {
+            build: Box::new(move |work| build(&repository, &backup.id, &spec, size_bytes_max, usage, work)),
+            bytes: usage.bytes,
+            replaced: old.map(|old| Replaced {
+                volume: old.name().to_owned(),
+                may_have_data: may_replace,
+                changed_ns: None,
+            }),
+            adopted: None,
+        };
+        let recheck = Box::pin(async { self.check_image("restore", binding, may_replace).await.map(drop) });
+        Box::pin(self.import(lock, &mut new, plan, recheck)).await?;
 
         let bound = Box::pin(self.bind(binding, Box::new(successor(binding, &new)))).await;
         bound.with_context(|| {
@@ -77,13 +79,24 @@ impl Recovery {
                 binding.name
             )
         })?;
-        if let Some(old) = old {
-            Box::pin(self.retire(old.name(), may_replace)).await?;
+        if let Some(kept) = Box::pin(self.end_import(lock, None)).await? {
+            bail!("the claim is restored, but {kept}: restart the claim's pods");
         }
         Ok(new.spec.persistent_volume)
     }
 
-    async fn volume_of(&self, binding: &Binding) -> Result<Option<Box<Volume>>> {
+    /// Fails unless this node can take a replica.
+    pub(super) async fn check_storage(&self) -> Result<()> {
+        let storage = NodeStorage::of(&*self.own_node().await?);
+        let storage =
+            storage.context("this node offers no storage for volumes: check `engenho status` and --disable")?;
+        match storage.problem {
+            Some(problem) => bail!("this node cannot hold volumes: {problem}"),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) async fn volume_of(&self, binding: &Binding) -> Result<Option<Box<Volume>>> {
         let Some(volume) = &binding.volume else {
             return Ok(None);
         };
@@ -101,7 +114,7 @@ impl Recovery {
     }
 
     /// Returns whether a volume had data, and no node of the cluster has a replica of it, not even a stale one.
-    async fn is_lost(&self, volume: &Volume) -> Result<bool> {
+    pub(super) async fn is_lost(&self, volume: &Volume) -> Result<bool> {
         let here = self
             .store
             .inventory()?
@@ -119,9 +132,15 @@ impl Recovery {
     }
 
     /// Checks that the binding still holds and that its Volume may be replaced, and returns that Volume.
-    async fn check_image(&self, binding: &Binding, may_replace: bool) -> Result<Option<Box<Volume>>> {
+    pub(super) async fn check_image(
+        &self,
+        verb: &str,
+        binding: &Binding,
+        may_replace: bool,
+    ) -> Result<Option<Box<Volume>>> {
         let claim = &binding.name;
-        let now = Box::new(api::call("read the claim", self.claims(claim).get(&claim.name)).await?);
+        let now = self.claim(claim).await?;
+        let now = now.with_context(|| format!("{claim} was deleted meanwhile: repeat the command"))?;
         ensure!(
             now.metadata.deletion_timestamp.is_none(),
             "{claim} is being deleted: wait until it is gone"
@@ -136,48 +155,21 @@ impl Recovery {
         };
         ensure!(
             identity(&now) == identity(binding),
-            "{claim} has changed meanwhile: repeat the restore"
+            "{claim} has changed meanwhile: repeat the command"
         );
         let old = self.volume_of(binding).await?;
         if let Some(old) = &old
             && !self.is_lost(old).await?
         {
-            let pods = self.client.namespaced::<Pod>(&claim.namespace);
-            let pods = api::call("list the claim's pods", pods.list(&Selector::all())).await?;
-            if let Some(pod) = pods.iter().find(|pod| hooks::uses(pod, &claim.name) && !has_ended(pod)) {
-                return Err(refusal(claim, &in_use(&format!("pod {}", pod.name_any()))));
+            if let Some(pod) = self.pods_of(claim).await?.iter().find(|pod| !has_ended(pod)) {
+                return Err(refusal(verb, claim, &in_use(&format!("pod {}", pod.name_any()))));
             }
             if !may_replace {
-                return Err(refusal(claim, HAS_DATA));
+                return Err(refusal(verb, claim, HAS_DATA));
             }
         }
         Ok(old)
     }
-
-    /// Deletes the replaced Volume, unless a pod has started on it or a replica has returned since the last check.
-    async fn retire(&self, name: &str, may_replace: bool) -> Result<()> {
-        let wait = Wait::new("its release", RELEASE_DEADLINE).every(Duration::from_millis(500));
-        let released = wait.until(async || -> Result<()> {
-            if let Some(old) = self.volume(name).await?
-                && !self.is_lost(&old).await?
-            {
-                ensure!(may_replace, "a replica has returned");
-                ensure!(!old.status.nodes.values().any(|node| node.in_use), "a node uses it");
-            }
-            Ok(())
-        });
-        if let Err(error) = released.await {
-            bail!("the claim is restored, but its old Volume {name} is kept ({error}): restart the claim's pods");
-        }
-        self.delete_volume(name).await
-    }
-}
-
-fn has_ended(pod: &Pod) -> bool {
-    matches!(
-        pod.status.as_ref().and_then(|status| status.phase.as_deref()),
-        Some("Succeeded" | "Failed")
-    )
 }
 
 /// Returns the nodes that report a replica, or should have one and have not denied it.
@@ -191,12 +183,12 @@ fn possible_holders(volume: &Volume) -> Vec<&str> {
 }
 
 /// Returns the spec of the new Volume. It has the settings of the old one, or else those of the StorageClass.
-fn new_spec(binding: &Binding, old: Option<&Volume>, backup: &Backup, node: &str) -> Result<VolumeSpec> {
+pub(super) fn new_spec(binding: &Binding, old: Option<&Volume>, node: &str) -> Result<VolumeSpec> {
     let (replicas, fs_type, allowed_topologies) = match (old, &binding.class) {
         (Some(Volume { spec, .. }), _) => (spec.replicas, spec.fs_type.clone(), spec.allowed_topologies.clone()),
         (None, Some(class)) => {
             let parameters = Parameters::parse(class.parameters.as_ref())?;
-            let fs_type = (!backup.source.block).then_some(parameters.fs_type);
+            let fs_type = (!binding.is_block()).then_some(parameters.fs_type);
             (
                 parameters.replicas,
                 fs_type,
@@ -205,22 +197,11 @@ fn new_spec(binding: &Binding, old: Option<&Volume>, backup: &Backup, node: &str
         }
         (None, None) => bail!("the StorageClass of {} is missing: create it again", binding.name),
     };
-    let bytes = |text: &str| anyhow::Ok(u64::try_from(Quantity::parse(text)?.value())?);
-    let request = binding
-        .claim
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.resources.as_ref()?.requests.as_ref()?.get("storage"));
-    let mut size_bytes = request
-        .map_or(Ok(0), |request| bytes(&request.0))?
+    let size_bytes = binding
+        .request()
+        .map_or(Ok(0), parse_bytes)?
         .max(old.map_or(0, |old| old.spec.size_bytes));
     let uid = binding.claim.uid().unwrap_or_default();
-    if backup.source.block {
-        size_bytes = size_bytes.max(backup.bytes);
-    } else if backup.source.claim_uid == uid {
-        // The volume may have grown after the cluster's snapshot.
-        size_bytes = size_bytes.max(bytes(&backup.source.capacity)?);
-    }
     Ok(VolumeSpec {
         size_bytes: Parameters::size_for(size_bytes, fs_type.as_deref())?,
         replicas,
@@ -240,18 +221,71 @@ fn new_spec(binding: &Binding, old: Option<&Volume>, backup: &Backup, node: &str
     })
 }
 
+pub(super) fn parse_bytes(quantity: &str) -> Result<u64> {
+    Ok(u64::try_from(Quantity::parse(quantity)?.value())?)
+}
+
+/// Raises the size of a new Volume to that of its backup, and returns the size to which it may still be enlarged.
+fn fit(spec: &mut VolumeSpec, backup: &Backup) -> Result<u64> {
+    let source = &backup.source;
+    let capacity_bytes = parse_bytes(&source.capacity);
+    let is_same_claim = spec.claim.as_ref().is_some_and(|claim| claim.uid == source.claim_uid);
+    let needed_bytes = match &capacity_bytes {
+        _ if source.block => backup.bytes,
+        // The volume may have grown after the cluster's snapshot.
+        Ok(bytes) if is_same_claim => *bytes,
+        _ => 0,
+    };
+    spec.size_bytes = Parameters::size_for(spec.size_bytes.max(needed_bytes), spec.fs_type.as_deref())?;
+    // The generation of a directory is a number, and its capacity is no limit.
+    let was_image = source.generation.parse::<u128>().is_err();
+    let did_fit = was_image && capacity_bytes.is_ok_and(|bytes| bytes <= spec.size_bytes);
+    Ok(if did_fit && !source.block {
+        filesystem::size_for_any_history(spec.size_bytes)
+    } else {
+        spec.size_bytes
+    })
+}
+
+/// Writes a backup into a raw image in the empty directory `work`, and returns the image. Blocks.
+fn build(
+    repository: &Repository,
+    id: &str,
+    spec: &VolumeSpec,
+    size_bytes_max: u64,
+    usage: Usage,
+    work: &Path,
+) -> Result<PathBuf> {
+    let path = work.join(BLOCK_FILE);
+    let Some(fs_type) = &spec.fs_type else {
+        repository.restore(id, work)?;
+        let fits = path
+            .symlink_metadata()
+            .is_ok_and(|found| found.is_file() && found.len() <= spec.size_bytes);
+        ensure!(
+            fits,
+            "the backup has no {BLOCK_FILE} that fits into the volume: choose another with --backup"
+        );
+        let image = File::options().write(true).open(&path)?;
+        image.set_len(spec.size_bytes)?;
+        image.sync_all()?;
+        return Ok(path);
+    };
+    let layout = Layout {
+        fs_type,
+        size_bytes: spec.size_bytes,
+        size_bytes_max,
+        usage,
+        advice: "increase the claim's size, or create a larger one",
+    };
+    filesystem::create(&path, &layout, &|root| Ok(repository.restore(id, root).map(drop)?))?;
+    Ok(path)
+}
+
 /// Returns the PersistentVolume of the new Volume, with what an administrator may have changed in the old one.
-fn successor(binding: &Binding, volume: &Volume) -> PersistentVolume {
-    let modes = binding
-        .claim
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.access_modes.as_deref());
-    let mut new = persistent_volume(
-        volume,
-        &binding.class.clone().unwrap_or_default(),
-        modes.unwrap_or_default(),
-    );
+pub(super) fn successor(binding: &Binding, volume: &Volume) -> PersistentVolume {
+    let class = binding.class.clone().unwrap_or_default();
+    let mut new = persistent_volume(volume, &class, binding.access_modes());
     if let Some(old) = &binding.volume {
         new.labels_mut().extend(old.labels().clone());
         new.annotations_mut().extend(old.annotations().clone());
@@ -265,9 +299,61 @@ fn successor(binding: &Binding, volume: &Volume) -> PersistentVolume {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
+    use engenho_restic::{BackupRequest, Location};
     use serde_json::{from_value, json};
 
     use super::*;
+    use crate::mount::MountedImage;
+
+    #[test]
+    fn files_pass_through_an_image_and_its_block_backup() {
+        if File::options().write(true).open("/dev/loop-control").is_err() {
+            return println!("skipped: needs root and loop devices");
+        }
+        let home = tempfile::tempdir().unwrap();
+        let at = |name: &str| home.path().join(name);
+        let repository = Repository::open_or_create(Location::Directory(at("repository")), "secret").unwrap();
+        let request = BackupRequest {
+            path: "/shop/data".into(),
+            ..BackupRequest::default()
+        };
+        let image_of = |saved: engenho_restic::Backup, fs_type: Option<&str>, size_bytes: u64| {
+            let spec = VolumeSpec {
+                size_bytes,
+                fs_type: fs_type.map(str::to_owned),
+                ..VolumeSpec::default()
+            };
+            let work = at(&size_bytes.to_string());
+            fs::create_dir(&work).unwrap();
+            build(
+                &repository,
+                &saved.snapshot.id,
+                &spec,
+                size_bytes,
+                Usage::default(),
+                &work,
+            )
+        };
+        for name in ["in", "out"] {
+            fs::create_dir(at(name)).unwrap();
+        }
+        fs::write(at("in/file"), "data").unwrap();
+        let image = image_of(repository.backup(&at("in"), &request).unwrap(), Some("ext4"), 16 << 20).unwrap();
+        let blocks = repository.backup_file(&image, BLOCK_FILE, &request).unwrap();
+        image_of(blocks.clone(), None, 15 << 20).expect_err("it would be cut off");
+        let mounted = MountedImage::new(&image_of(blocks, None, 17 << 20).unwrap(), "ext4", &["ro"]).unwrap();
+        let files = repository.backup(&mounted.root(), &request).unwrap();
+        repository.restore(&files.snapshot.id, &at("out")).unwrap();
+        assert_eq!(fs::read(at("out/file")).unwrap(), b"data");
+
+        for index in 0..1100 {
+            fs::write(at(&format!("in/{index}")), "").unwrap();
+        }
+        let error = image_of(repository.backup(&at("in"), &request).unwrap(), Some("ext4"), 14 << 20).unwrap_err();
+        assert!(error.to_string().contains("increase the claim's size"), "{error}");
+    }
 
     #[test]
     fn replica_counts_until_its_node_denies_it() {
@@ -297,7 +383,7 @@ mod tests {
             class: from_value(json!({"reclaimPolicy": "Delete"})).unwrap(),
         };
         let old = json!({"metadata": {}, "spec": {"replicas": 3, "fsType": "xfs", "sizeBytes": 1, "blank": true}});
-        let backup = Backup {
+        let mut backup = Backup {
             id: String::new(),
             time_ms: 0,
             source,
@@ -305,7 +391,14 @@ mod tests {
             bytes: 1,
             unknown_format: None,
         };
-        let spec = new_spec(&binding, Some(&from_value(old).unwrap()), &backup, "n2").unwrap();
+        let mut spec = new_spec(&binding, Some(&from_value(old).unwrap()), "n2").unwrap();
+        assert_eq!(
+            fit(&mut spec, &backup).unwrap(),
+            1 << 30,
+            "a directory may never have fitted"
+        );
+        backup.source.generation = "pvc-u".into();
+        assert!(fit(&mut spec, &backup).unwrap() > 1 << 30);
         assert_eq!((spec.size_bytes, spec.replicas, spec.blank), (1 << 30, 3, false));
         let new = json!(successor(&binding, &Volume::new("new", spec)));
         assert_eq!(new["metadata"]["name"], "v");

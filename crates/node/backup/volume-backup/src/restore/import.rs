@@ -1,30 +1,31 @@
-//! Creation of a Volume with the content of a backup. The next import removes the leftovers of a killed one.
+//! Creation of a Volume from a raw image. The next import removes the leftovers of a killed one.
 
 use std::fs::{self, File};
-use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use engenho_client::{DeleteOptions, Selector};
-use engenho_restic::Repository;
+use engenho_replica_store::Entry;
 use engenho_versioned::Format;
-use engenho_volume_api::{Source, Volume, VolumeSpec, handle_of};
-use foundation::{Wait, file};
+use engenho_volume_api::{Source, Volume, handle_of};
+use foundation::Wait;
+use k8s_openapi::api::core::v1::PersistentVolume;
 use serde::{Deserialize, Serialize};
 
-use super::{Recovery, unchanged};
-use crate::api;
-use crate::catalog::{BLOCK_FILE, Backup};
-use crate::mount::MountedImage;
+use super::filesystem::{if_found, require_space};
+use super::{LocalNode, blocking, unchanged};
+use crate::{api, orphans};
 
-const JOURNAL: &str = "pending.json";
+const PENDING: &str = "pending.json";
+const BINDING: &str = "binding.json";
 const FORMAT: Format = Format { version: 1 };
 const WORK: &str = "work";
 /// The first replica gets this time, and that of a copy at [`BYTES_PER_SECOND_MIN`].
 const SEED_SECONDS: u64 = 180;
 const BYTES_PER_SECOND_MIN: u64 = 5 << 20;
+/// Time for a node to report that it has closed the device of a deleted pod.
+pub(super) const RELEASE_DEADLINE: Duration = Duration::from_secs(60);
 
 /// The journal of an import. It exists for as long as no PersistentVolume can refer to the new Volume.
 #[derive(Serialize, Deserialize)]
@@ -32,51 +33,122 @@ struct Pending {
     volume: String,
 }
 
-impl Recovery {
-    /// Creates `volume` with its first replica on this node. It is deleted again unless `check` then succeeds.
+/// The journal from then on, until the data that the new Volume supersedes is deleted.
+#[derive(Serialize, Deserialize)]
+struct Unsettled {
+    volume: String,
+    replaced: Option<Replaced>,
+    /// The orphan whose image the new Volume has.
+    adopted: Option<String>,
+}
+
+/// The Volume to delete once the claim has the new one.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Replaced {
+    pub volume: String,
+    /// False if it is to be kept should a replica return.
+    pub may_have_data: bool,
+    /// The last write to its image on this machine, if it is to be kept should there be a later one.
+    pub changed_ns: Option<u64>,
+}
+
+/// The content of a new Volume, and the data that it supersedes.
+pub(super) struct Plan {
+    /// Writes an image into an empty directory and returns its path. The Volume gets the size of that image.
+    pub build: Box<dyn FnOnce(&Path) -> Result<PathBuf> + Send>,
+    /// The amount of data.
+    pub bytes: u64,
+    pub replaced: Option<Replaced>,
+    pub adopted: Option<String>,
+}
+
+/// The exclusive right to the directory of restores, with its journals.
+pub(super) struct ImportLock {
+    pub directory: PathBuf,
+    file: File,
+}
+
+impl Drop for ImportLock {
+    fn drop(&mut self) {
+        // Closing is not enough while a forked child has the descriptor.
+        let _ = self.file.unlock();
+    }
+}
+
+impl LocalNode {
+    /// Takes the lock, and removes the leftovers of an interrupted import, except a replaced Volume named `spare`.
+    pub(super) async fn lock_imports(&self, spare: Option<&str>) -> Result<ImportLock> {
+        let directory = self.store.restore_directory()?;
+        let file = File::create(directory.join("lock"))?;
+        ensure!(
+            file.try_lock().is_ok(),
+            "another restore, adoption or move is running on this machine: wait for it to finish"
+        );
+        let lock = ImportLock { directory, file };
+        self.clean_up(&lock).await?;
+        if let Some(reason) = Box::pin(self.end_import(&lock, spare)).await? {
+            tracing::warn!(reason, "failed to remove the leftovers of a restore");
+        }
+        Ok(lock)
+    }
+
+    /// Fails unless the disk of the images can take this much data.
+    pub(super) fn require_image_space(&self, lock: &ImportLock, bytes: u64) -> Result<()> {
+        require_space(&lock.directory, bytes, self.store.space()?.reserve_bytes)
+    }
+
+    /// Creates `volume` with its first replica on this node. It is deleted again unless `check` then succeeds. The
+    /// caller binds it, and calls [`Self::end_import`].
     pub(super) async fn import(
         &self,
-        volume: &Volume,
-        backup: &Backup,
+        lock: &ImportLock,
+        volume: &mut Volume,
+        plan: Plan,
         check: impl Future<Output = Result<()>>,
     ) -> Result<()> {
-        let directory = self.store.restore_directory()?;
-        let lock = File::create(directory.join("lock"))?;
-        ensure!(
-            lock.try_lock().is_ok(),
-            "another restore is running on this machine: wait for it to finish"
-        );
-        self.clean_up(&directory).await?;
-        let pending = Pending {
-            volume: volume.name().to_owned(),
-        };
-        FORMAT.write(&directory.join(JOURNAL), &pending)?;
+        let name = volume.name().to_owned();
+        FORMAT.write(&lock.directory.join(PENDING), &Pending { volume: name.clone() })?;
         let imported = async {
-            let seeded = Box::pin(self.seed(volume.clone(), backup, directory.join(WORK))).await;
-            seeded.map_err(unchanged)?;
-            self.store.delete_import(volume.name())?;
+            let (store, id, work, build) = (self.store.clone(), name.clone(), lock.directory.join(WORK), plan.build);
+            let built = blocking(move || {
+                fs::create_dir(&work)?;
+                let image = build(&work)?;
+                let size_bytes = image.metadata()?.len();
+                store.import_snapshot(&id, &image)?;
+                Ok(size_bytes)
+            });
+            volume.spec.size_bytes = built.await.map_err(unchanged)?;
+            Box::pin(self.seed(volume.clone(), plan.bytes))
+                .await
+                .map_err(unchanged)?;
+            self.store.delete_import(&name)?;
             check.await?;
-            anyhow::Ok(engenho_versioned::remove(&directory.join(JOURNAL))?)
+            let unsettled = Unsettled {
+                volume: name.clone(),
+                replaced: plan.replaced,
+                adopted: plan.adopted,
+            };
+            FORMAT.write(&lock.directory.join(BINDING), &unsettled)?;
+            anyhow::Ok(engenho_versioned::remove(&lock.directory.join(PENDING))?)
         };
         let result = imported.await;
-        if let Err(error) = self.clean_up(&directory).await {
+        if let Err(error) = self.clean_up(lock).await {
             tracing::warn!(error = %format!("{error:#}"), "failed to remove the leftovers of a restore");
         }
         result
     }
 
-    async fn seed(&self, mut volume: Volume, backup: &Backup, work: PathBuf) -> Result<()> {
-        let (repository, store) = (Arc::clone(&self.repository), self.store.clone());
-        let (id, spec, snapshot) = (backup.id.clone(), volume.spec.clone(), volume.name().to_owned());
+    async fn seed(&self, mut volume: Volume, bytes: u64) -> Result<()> {
         volume.spec.source = Some(Source {
             volume: None,
-            snapshot: snapshot.clone(),
+            snapshot: volume.name().to_owned(),
         });
-        let import = move || anyhow::Ok(store.import_snapshot(&snapshot, &build(&repository, &id, &spec, &work)?)?);
-        tokio::task::spawn_blocking(import).await??;
+        // The volume controller sets this once the Volume is bound. One without it has never had a writer.
+        volume.spec.claim = None;
         let volumes = self.client.custom::<Volume>("");
         api::call("create the Volume", volumes.create(&volume)).await?;
-        let deadline = Duration::from_secs(SEED_SECONDS + backup.bytes / BYTES_PER_SECOND_MIN);
+        let deadline = Duration::from_secs(SEED_SECONDS + bytes / BYTES_PER_SECOND_MIN);
         let wait = Wait::new("the first replica", deadline).every(Duration::from_millis(500));
         let populated = wait.until(async || {
             let now = api::call("read the Volume", volumes.get(volume.name())).await?;
@@ -86,23 +158,97 @@ impl Recovery {
         Ok(populated.await?)
     }
 
-    async fn clean_up(&self, directory: &Path) -> Result<()> {
-        let (pending, work) = (FORMAT.read(&directory.join(JOURNAL))?, directory.join(WORK));
+    async fn clean_up(&self, lock: &ImportLock) -> Result<()> {
+        let (pending, work) = (FORMAT.read(&lock.directory.join(PENDING))?, lock.directory.join(WORK));
         if_found(fs::remove_dir_all(&work)).with_context(|| format!("failed to remove {}", work.display()))?;
         if let Some(Pending { volume }) = pending {
             self.delete_volume(&volume).await?;
             self.store.delete_import(&volume)?;
-            engenho_versioned::remove(&directory.join(JOURNAL))?;
+            engenho_versioned::remove(&lock.directory.join(PENDING))?;
         }
         Ok(())
     }
 
+    /// Deletes the new Volume if it was never bound, and otherwise the data that it supersedes. Returns the reason if
+    /// the replaced Volume is kept.
+    pub(super) async fn end_import(&self, lock: &ImportLock, spare: Option<&str>) -> Result<Option<String>> {
+        let journal = lock.directory.join(BINDING);
+        let Some(unsettled) = FORMAT.read::<Unsettled>(&journal)? else {
+            return Ok(None);
+        };
+        let new = self.volume(&unsettled.volume).await?;
+        let mut kept = None;
+        if self.is_referred_to(&unsettled.volume).await? || new.is_some_and(|new| new.spec.claim.is_some()) {
+            if let Some(orphan) = unsettled.adopted
+                && self.entry(&orphan).await?.is_some()
+            {
+                let store = self.store.clone();
+                blocking(move || Ok(store.delete(&orphan)?)).await?;
+            }
+            if let Some(old) = unsettled.replaced.filter(|old| Some(old.volume.as_str()) != spare) {
+                kept = Box::pin(self.retire(&old)).await?;
+            }
+        } else {
+            self.delete_volume(&unsettled.volume).await?;
+        }
+        engenho_versioned::remove(&journal)?;
+        Ok(kept)
+    }
+
+    /// Deletes the replaced Volume, unless a pod has started on it or a replica has returned since the last check.
+    pub(super) async fn retire(&self, old: &Replaced) -> Result<Option<String>> {
+        let name = &old.volume;
+        let wait = Wait::new("its release", RELEASE_DEADLINE).every(Duration::from_millis(500));
+        let released = wait.until(async || -> Result<Option<&str>> {
+            let Some(volume) = self.volume(name).await? else {
+                return Ok(None);
+            };
+            if self.is_lost(&volume).await? {
+                return Ok(None);
+            }
+            if !old.may_have_data {
+                return Ok(Some("a replica has returned"));
+            }
+            ensure!(!volume.status.nodes.values().any(|node| node.in_use), "a node uses it");
+            let is_written = old.changed_ns.is_some() && self.changed_ns(name).await? != old.changed_ns;
+            Ok(is_written.then_some("a pod has written to it"))
+        });
+        let reason = match released.await {
+            Ok(None) => return self.delete_volume(name).await.map(|()| None),
+            Ok(Some(reason)) => reason.to_owned(),
+            Err(error) => error.to_string(),
+        };
+        Ok(Some(format!("its old Volume {name} is kept ({reason})")))
+    }
+
+    /// Returns a volume's files on this machine.
+    pub(super) async fn entry(&self, name: &str) -> Result<Option<Entry>> {
+        let store = self.store.clone();
+        let entries = blocking(move || Ok(store.inventory()?)).await?;
+        Ok(entries.into_iter().find(|entry| entry.volume == name))
+    }
+
+    /// Returns the time of the last write to a volume's image on this machine.
+    pub(super) async fn changed_ns(&self, name: &str) -> Result<Option<u64>> {
+        let image = self.entry(name).await?.and_then(|entry| entry.image);
+        Ok(image.as_deref().and_then(orphans::changed_ns))
+    }
+
+    /// Returns the PersistentVolumes that refer to a Volume.
+    pub(super) async fn persistent_volumes_of(&self, name: &str) -> Result<Vec<PersistentVolume>> {
+        let all = self.client.all::<PersistentVolume>();
+        let mut all = api::call("list the PersistentVolumes", all.list(&Selector::all())).await?;
+        all.retain(|volume| handle_of(volume) == Some(name));
+        Ok(all)
+    }
+
+    async fn is_referred_to(&self, name: &str) -> Result<bool> {
+        Ok(!self.persistent_volumes_of(name).await?.is_empty())
+    }
+
     /// Deletes a Volume, unless an administrator has given it another PersistentVolume. Its snapshots stay.
     pub(super) async fn delete_volume(&self, name: &str) -> Result<()> {
-        let all = self.client.all();
-        let all = api::call("list the PersistentVolumes", all.list(&Selector::all())).await?;
-        let is_used = all.iter().any(|volume| handle_of(volume) == Some(name));
-        if !is_used && self.volume(name).await?.is_some() {
+        if !self.is_referred_to(name).await? && self.volume(name).await?.is_some() {
             let volumes = self.client.custom::<Volume>("");
             api::call(
                 "delete an unused Volume",
@@ -114,98 +260,13 @@ impl Recovery {
     }
 }
 
-/// Ignores the error for a missing file.
-fn if_found(result: io::Result<()>) -> io::Result<()> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        result => result,
-    }
-}
-
-/// Writes a backup into a raw image in the new directory `work`, and returns the image. Blocks.
-fn build(repository: &Repository, id: &str, spec: &VolumeSpec, work: &Path) -> Result<PathBuf> {
-    fs::create_dir(work)?;
-    let path = work.join(BLOCK_FILE);
-    let Some(fs_type) = &spec.fs_type else {
-        repository.restore(id, work)?;
-        let fits = path
-            .symlink_metadata()
-            .is_ok_and(|found| found.is_file() && found.len() <= spec.size_bytes);
-        ensure!(
-            fits,
-            "the backup has no {BLOCK_FILE} that fits into the volume: choose another with --backup"
-        );
-        let image = File::options().write(true).open(&path)?;
-        image.set_len(spec.size_bytes)?;
-        image.sync_all()?;
-        return Ok(path);
-    };
-    file::replace(&path, "", file::PRIVATE)?;
-    File::options().write(true).open(&path)?.set_len(spec.size_bytes)?;
-    engenho_volume_agent::mkfs(fs_type, &path)?;
-    let mounted = MountedImage::new(&path, fs_type, &[])?;
-    if_found(fs::remove_dir(mounted.root().join("lost+found")))?;
-    if let Err(error) = repository.restore(id, &mounted.root()) {
-        ensure!(
-            !mounted.is_full(),
-            "its {} MiB have too little space or too few inodes ({error}): increase the claim's size, or create a larger one",
-            spec.size_bytes >> 20
-        );
-        return Err(error.into());
-    }
-    mounted
-        .finish()
-        .context("failed to write the image: check the free space of the data directory")?;
-    Ok(path)
-}
-
 #[cfg(test)]
 mod tests {
-    use engenho_restic::{BackupRequest, Location};
-
     use super::*;
 
     #[test]
-    fn journal_of_version_1_is_read_in_full() {
+    fn journals_of_version_1_are_read_in_full() {
         FORMAT.assert_fixture::<Pending>(include_str!("../../fixtures/pending-1.json"));
-    }
-
-    #[test]
-    fn files_pass_through_an_image_and_its_block_backup() {
-        if File::options().write(true).open("/dev/loop-control").is_err() {
-            return println!("skipped: needs root and loop devices");
-        }
-        let home = tempfile::tempdir().unwrap();
-        let at = |name: &str| home.path().join(name);
-        let repository = Repository::open_or_create(Location::Directory(at("repository")), "secret").unwrap();
-        let request = BackupRequest {
-            path: "/shop/data".into(),
-            ..BackupRequest::default()
-        };
-        let image_of = |saved: engenho_restic::Backup, fs_type: Option<&str>, size_bytes: u64| {
-            let spec = VolumeSpec {
-                size_bytes,
-                fs_type: fs_type.map(str::to_owned),
-                ..VolumeSpec::default()
-            };
-            build(&repository, &saved.snapshot.id, &spec, &at(&size_bytes.to_string()))
-        };
-        for name in ["in", "out"] {
-            fs::create_dir(at(name)).unwrap();
-        }
-        fs::write(at("in/file"), "data").unwrap();
-        let image = image_of(repository.backup(&at("in"), &request).unwrap(), Some("ext4"), 16 << 20).unwrap();
-        let blocks = repository.backup_file(&image, BLOCK_FILE, &request).unwrap();
-        image_of(blocks.clone(), None, 15 << 20).expect_err("it would be cut off");
-        let mounted = MountedImage::new(&image_of(blocks, None, 17 << 20).unwrap(), "ext4", &["ro"]).unwrap();
-        let files = repository.backup(&mounted.root(), &request).unwrap();
-        repository.restore(&files.snapshot.id, &at("out")).unwrap();
-        assert_eq!(fs::read(at("out/file")).unwrap(), b"data");
-
-        for index in 0..1100 {
-            fs::write(at(&format!("in/{index}")), "").unwrap();
-        }
-        let error = image_of(repository.backup(&at("in"), &request).unwrap(), Some("ext4"), 14 << 20).unwrap_err();
-        assert!(error.to_string().contains("increase the claim's size"), "{error}");
+        FORMAT.assert_fixture::<Unsettled>(include_str!("../../fixtures/binding-1.json"));
     }
 }

@@ -1,29 +1,56 @@
-//! Restore of claims onto this machine. It runs in the command's process, with an administrator's credentials.
+//! Restore, adoption and move of claims on this machine. They run in the command's process, with an administrator's
+//! credentials.
 
+mod adopt;
 mod directory;
+mod filesystem;
 mod image;
 mod import;
+mod migrate;
+mod newer;
 mod rebind;
+#[cfg(test)]
+mod tests;
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Result, bail, ensure};
 use engenho_admin::remote::KubeContext;
 use engenho_client::{Api, Client, Kind as _, Selector};
-use engenho_mounts::local_path::{Inventory, PROVISIONERS, Restorer, directory_of};
+use engenho_mounts::local_path::{DEFAULT_ROOT, Inventory, LocalVolume, PROVISIONERS, Restorer, directory_of};
 use engenho_replica_store::Store;
 use engenho_restic::Repository;
 use engenho_volume_agent::Directories;
 use engenho_volume_api::{Volume, handle_of, is_ours};
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
+use serde::Serialize;
 use serde_json::json;
+use tokio::sync::OnceCell;
 
-use crate::ClaimName;
+pub use self::migrate::Destination;
 use crate::api::{self, ClaimEvents};
-use crate::catalog::{self, Backup, Source};
+use crate::catalog::{self, Backup};
+use crate::tree::{BLOCK_BYTES, Usage};
+use crate::{ClaimName, hooks};
+
+/// The result of an adoption or a move.
+#[derive(Debug, Clone, Serialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Rebound {
+    /// The claim.
+    pub claim: ClaimName,
+    /// Name of its PersistentVolume.
+    pub volume: String,
+    /// False if the claim was as requested already.
+    pub changed: bool,
+    /// Data that was kept, and other things that the user should know.
+    pub notes: Vec<String>,
+}
 
 /// The work of `restore --all`.
 #[derive(Default)]
@@ -45,12 +72,23 @@ enum Condition {
     Lost,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     /// A local-path volume.
     Directory,
     /// A volume of `engenho.io/volume`.
     Image,
     Foreign,
+}
+
+impl Kind {
+    fn of(class: &StorageClass) -> Self {
+        match class.provisioner.as_str() {
+            provisioner if PROVISIONERS.contains(&provisioner) => Self::Directory,
+            provisioner if is_ours(provisioner) => Self::Image,
+            _ => Self::Foreign,
+        }
+    }
 }
 
 /// A claim with its PersistentVolume and StorageClass, where they exist.
@@ -67,8 +105,7 @@ impl Binding {
         match (&self.volume, &self.class) {
             (Some(volume), _) if directory_of(volume).is_some() => Kind::Directory,
             (Some(volume), _) if handle_of(volume).is_some() => Kind::Image,
-            (None, Some(class)) if PROVISIONERS.contains(&class.provisioner.as_str()) => Kind::Directory,
-            (None, Some(class)) if is_ours(&class.provisioner) => Kind::Image,
+            (None, Some(class)) => Kind::of(class),
             _ => Kind::Foreign,
         }
     }
@@ -81,16 +118,50 @@ impl Binding {
             .as_deref()
             .filter(|name| !name.is_empty())
     }
+
+    fn is_block(&self) -> bool {
+        self.claim.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref()) == Some("Block")
+    }
+
+    fn access_modes(&self) -> &[String] {
+        let spec = self.claim.spec.as_ref();
+        spec.and_then(|spec| spec.access_modes.as_deref()).unwrap_or_default()
+    }
+
+    /// Returns the size that the claim requests, as a quantity.
+    fn request(&self) -> Option<&str> {
+        let requests = self.claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?;
+        Some(&requests.get("storage")?.0)
+    }
+
+    fn rebound(&self, volume: &str, changed: bool, notes: Vec<String>) -> Rebound {
+        Rebound {
+            claim: self.name.clone(),
+            volume: volume.to_owned(),
+            changed,
+            notes,
+        }
+    }
 }
 
-/// Restores backups onto one node.
-pub struct Recovery {
+/// The volumes of this machine, and the cluster's claims.
+pub struct LocalNode {
     client: Client,
     node: String,
     inventory: Inventory,
     restorer: Restorer,
     store: Store,
+    data_path: engenho_datapath::Client,
+}
+
+/// Restores backups onto one node.
+pub struct Recovery {
+    local: LocalNode,
     repository: Arc<Repository>,
+    is_backup_chosen: bool,
+    warn: fn(&str),
+    /// The IDs of the backups that were made without their pre hooks.
+    without_hooks: OnceCell<BTreeSet<String>>,
 }
 
 impl Recovery {
@@ -102,20 +173,28 @@ impl Recovery {
         inventory: Inventory,
         repository: Arc<Repository>,
     ) -> Result<Self> {
-        let client = Client::from(kube::Client::try_from(kubeconfig.load().await?)?);
-        let recovery = Self {
-            restorer: Restorer::on_node(inventory.clone(), client.clone(), node),
-            client,
-            node: node.to_owned(),
-            inventory,
-            store: Store::new(Directories::new(data_dir).store),
+        let local = LocalNode::new(kubeconfig, node, data_dir, inventory).await?;
+        Ok(Self::on(local, repository))
+    }
+
+    fn on(local: LocalNode, repository: Arc<Repository>) -> Self {
+        Self {
+            local,
             repository,
-        };
-        ensure!(
-            recovery.get::<Node>(node).await?.is_some(),
-            "{node} has no Node: run the command on a member that runs pods"
-        );
-        Ok(recovery)
+            is_backup_chosen: false,
+            warn: |warning| tracing::warn!(warning, "restoring a volume with a warning"),
+            without_hooks: OnceCell::new(),
+        }
+    }
+
+    /// Sets the receiver of warnings, which are otherwise logged.
+    pub fn set_warn(&mut self, warn: fn(&str)) {
+        self.warn = warn;
+    }
+
+    /// Declares that the user has named the backup, so that newer orphaned data is a warning and not an error.
+    pub fn set_backup_chosen(&mut self, is_chosen: bool) {
+        self.is_backup_chosen = is_chosen;
     }
 
     /// Returns the claims that lack their data. They are matched by UID, so a new claim never gets a namesake's data.
@@ -125,7 +204,11 @@ impl Recovery {
             from_node.is_none_or(|node| backups.iter().any(|backup| backup.source.node == node)),
             "the repository has no backup from that node: run `engenho volume backups` to list them"
         );
-        let claims = self.client.all::<PersistentVolumeClaim>();
+        // A claim may look intact after an interrupted restore, whose leftovers no import would then remove.
+        if let Err(error) = Box::pin(self.local.lock_imports(None)).await {
+            (self.warn)(&format!("failed to clean up after an earlier restore: {error:#}"));
+        }
+        let claims = self.local.client.all::<PersistentVolumeClaim>();
         let claims = api::call("list the claims", claims.list(&Selector::all())).await?;
         let mut lost = LostClaims::default();
         for object in claims.into_iter().map(Box::new) {
@@ -138,7 +221,7 @@ impl Recovery {
             if from_node.is_some() && from_node != own.last().map(|backup| backup.source.node.as_str()) {
                 continue;
             }
-            match Box::pin(self.condition(&claim, object)).await {
+            match Box::pin(self.local.condition(&claim, object)).await {
                 Ok(Condition::Intact(reason)) => lost.skipped.push((claim, reason)),
                 Ok(Condition::Empty) if own.last().is_none_or(|backup| backup.bytes == 0) => {
                     lost.skipped
@@ -154,6 +237,117 @@ impl Recovery {
         Ok(lost)
     }
 
+    /// Restores a backup into `claim`, which is created if it is missing. Returns the name of the PersistentVolume.
+    ///
+    /// It fails if an orphaned or retained volume of the claim is newer than the backup.
+    pub async fn restore(&self, claim: &ClaimName, backup: &Backup, may_replace: bool) -> Result<String> {
+        let (local, source) = (&self.local, &backup.source);
+        let object = match local.claim(claim).await? {
+            Some(object) => object,
+            None => new_claim(
+                claim,
+                &source.storage_class,
+                &source.capacity,
+                &source.access_mode,
+                source.block,
+            )?,
+        };
+        let mut binding = local.binding(claim, object).await?;
+        ensure!(
+            binding.is_block() == source.block,
+            "{claim} cannot hold this backup: use a claim with the volumeMode {}",
+            volume_mode(source.block)
+        );
+        let lock = match binding.kind() {
+            Kind::Directory => None,
+            Kind::Image => Some(Box::pin(local.lock_imports(None)).await?),
+            Kind::Foreign => return Err(foreign(&binding)),
+        };
+        Box::pin(self.check_backup(&binding, backup)).await?;
+        let content = Content {
+            repository: &self.repository,
+            backup,
+        };
+        let volume = match &lock {
+            None => Box::pin(local.restore_directory(&mut binding, content, may_replace)).await?,
+            Some(lock) => Box::pin(local.restore_image(lock, &mut binding, content, may_replace)).await?,
+        };
+        let message = format!("Restored backup {:.8} on node {}", backup.id, local.node);
+        local.record_event(&binding, "VolumeRestored", &message).await;
+        Ok(volume)
+    }
+
+    /// Fails or warns if the backup is not the best data that the claim can get.
+    async fn check_backup(&self, binding: &Binding, backup: &Backup) -> Result<()> {
+        let claim = &binding.name;
+        if let Some(newer) = Box::pin(self.local.newer_data(binding, backup)).await? {
+            ensure!(
+                self.is_backup_chosen,
+                "{}: run `engenho volume adopt {} {claim}` on its node, or restore {claim} by name with --backup {:.8}",
+                newer.description,
+                newer.name,
+                backup.id
+            );
+            (self.warn)(&format!("{claim}: {}; that data is kept", newer.description));
+        }
+        let repository = Arc::clone(&self.repository);
+        let list = || blocking(move || catalog::without_hooks(&repository));
+        if self.without_hooks.get_or_try_init(list).await?.contains(&backup.id) {
+            (self.warn)(&format!(
+                "{claim}: backup {:.8} was made without the pod's hooks, and is only crash consistent",
+                backup.id
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// A backup to restore.
+#[derive(Clone, Copy)]
+struct Content<'a> {
+    repository: &'a Arc<Repository>,
+    backup: &'a Backup,
+}
+
+impl Content<'_> {
+    async fn usage(self) -> Result<Usage> {
+        let (repository, id) = (Arc::clone(self.repository), self.backup.id.clone());
+        let size = blocking(move || Ok(repository.size(&id)?)).await.map_err(unchanged)?;
+        Ok(Usage {
+            bytes: size.allocated_bytes + size.directories * BLOCK_BYTES,
+            inodes: size.inodes,
+        })
+    }
+}
+
+impl LocalNode {
+    /// `node` is the name of the Node of the member in `data_dir`.
+    pub async fn new(kubeconfig: &KubeContext, node: &str, data_dir: &Path, inventory: Inventory) -> Result<Self> {
+        let client = Client::from(kube::Client::try_from(kubeconfig.load().await?)?);
+        let local = Self::with_client(client, node, data_dir, inventory);
+        local.own_node().await?;
+        Ok(local)
+    }
+
+    fn with_client(client: Client, node: &str, data_dir: &Path, inventory: Inventory) -> Self {
+        let directories = Directories::new(data_dir);
+        Self {
+            restorer: Restorer::on_node(inventory.clone(), client.clone(), node),
+            client,
+            node: node.to_owned(),
+            inventory,
+            data_path: directories.client(),
+            store: Store::new(directories.store),
+        }
+    }
+
+    async fn own_node(&self) -> Result<Box<Node>> {
+        match self.get(&self.node).await? {
+            Some(node) => Ok(node),
+            None => bail!("{} has no Node: run the command on a member that runs pods", self.node),
+        }
+    }
+
     async fn condition(&self, name: &ClaimName, claim: Box<PersistentVolumeClaim>) -> Result<Condition> {
         let binding = self.binding(name, claim).await?;
         match binding.kind() {
@@ -166,35 +360,33 @@ impl Recovery {
         }
     }
 
-    /// Restores a backup into `claim`, which is created if it is missing. Returns the name of the PersistentVolume.
-    pub async fn restore(&self, claim: &ClaimName, backup: &Backup, may_replace: bool) -> Result<String> {
-        let found = api::call("read the claim", self.claims(claim).get_opt(&claim.name))
-            .await?
-            .map(Box::new);
-        let object = found.map_or_else(|| new_claim(claim, &backup.source), Ok)?;
-        let (mode, spec) = (volume_mode(&backup.source), object.spec.clone().unwrap_or_default());
-        ensure!(
-            spec.volume_mode.as_deref() == Some(mode),
-            "{claim} cannot hold this backup: use a claim with the volumeMode {mode}"
-        );
-        let mut binding = self.binding(claim, object).await?;
-        let volume = match binding.kind() {
-            Kind::Directory => Box::pin(self.restore_directory(&mut binding, backup, may_replace)).await?,
-            Kind::Image => Box::pin(self.restore_image(&mut binding, backup, may_replace)).await?,
-            Kind::Foreign => bail!(
-                "the StorageClass {:?} of {claim} is missing or has no built-in provisioner: create the claim with another class",
-                spec.storage_class_name.unwrap_or_default()
-            ),
-        };
+    async fn record_event(&self, binding: &Binding, reason: &str, message: &str) {
         let events = ClaimEvents {
             client: &self.client,
             node: &self.node,
-            claim,
+            claim: &binding.name,
             uid: &binding.claim.uid().unwrap_or_default(),
         };
-        let message = format!("Restored backup {:.8} on node {}", backup.id, self.node);
-        events.record("Normal", "VolumeRestored", &message).await;
-        Ok(volume)
+        events.record("Normal", reason, message).await;
+    }
+
+    /// Returns the local-path volumes of this machine.
+    async fn directories(&self) -> Result<Vec<LocalVolume>> {
+        let inventory = self.inventory.clone();
+        blocking(move || Ok(inventory.list(&[DEFAULT_ROOT.into()]))).await
+    }
+
+    /// Returns the pods that refer to a claim, including those that have ended.
+    async fn pods_of(&self, claim: &ClaimName) -> Result<Vec<Pod>> {
+        let pods = self.client.namespaced::<Pod>(&claim.namespace);
+        let mut pods = api::call("list the claim's pods", pods.list(&Selector::all())).await?;
+        pods.retain(|pod| hooks::uses(pod, &claim.name));
+        Ok(pods)
+    }
+
+    async fn claim(&self, claim: &ClaimName) -> Result<Option<Box<PersistentVolumeClaim>>> {
+        let found = api::call("read the claim", self.claims(claim).get_opt(&claim.name)).await?;
+        Ok(found.map(Box::new))
     }
 
     async fn binding(&self, name: &ClaimName, claim: Box<PersistentVolumeClaim>) -> Result<Binding> {
@@ -232,34 +424,87 @@ async fn read<K: Send>(objects: Api<K>, name: &str) -> Result<Option<Box<K>>> {
         .map(Box::new))
 }
 
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    tokio::task::spawn_blocking(work).await?
+}
+
+fn has_ended(pod: &Pod) -> bool {
+    matches!(
+        pod.status.as_ref().and_then(|status| status.phase.as_deref()),
+        Some("Succeeded" | "Failed")
+    )
+}
+
+fn reclaim_policy(volume: &PersistentVolume) -> Option<&str> {
+    volume.spec.as_ref()?.persistent_volume_reclaim_policy.as_deref()
+}
+
+/// Returns whether a PersistentVolume keeps the data of a deleted claim.
+fn is_retained(volume: &PersistentVolume) -> bool {
+    let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
+    phase == Some("Released") && reclaim_policy(volume) == Some("Retain")
+}
+
+/// Returns a name of the form that the provisioners use.
+fn new_volume_name() -> String {
+    let id = format!("{:032x}", fastrand::u128(..));
+    format!(
+        "pvc-{}-{}-{}-{}-{}",
+        &id[..8],
+        &id[8..12],
+        &id[12..16],
+        &id[16..20],
+        &id[20..]
+    )
+}
+
 /// The reason to refuse a restore without `--yes`.
 const HAS_DATA: &str = "its volume has data; pass --yes to replace that data";
 
-fn refusal(claim: &ClaimName, reason: &str) -> anyhow::Error {
-    engenho_host::failure::refused(format!("refusing to restore {claim}: {reason}"))
+fn refusal(verb: &str, claim: &ClaimName, reason: &str) -> anyhow::Error {
+    engenho_host::failure::refused(format!("refusing to {verb} {claim}: {reason}"))
+}
+
+fn foreign(binding: &Binding) -> anyhow::Error {
+    let class = binding
+        .claim
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.storage_class_name.as_deref());
+    anyhow::anyhow!(
+        "the StorageClass {:?} of {} is missing or has no built-in provisioner: create the claim with another class",
+        class.unwrap_or_default(),
+        binding.name
+    )
 }
 
 /// Returns a single message, because only the advice of the outermost error becomes the command's hint.
 fn unchanged(cause: impl std::fmt::Display) -> anyhow::Error {
-    anyhow::anyhow!("failed to restore the claim, whose data is unchanged: {cause:#}")
+    anyhow::anyhow!("failed to write the new volume, so the data of the claim is unchanged: {cause:#}")
 }
 
 fn in_use(user: &str) -> String {
     format!("{user} uses its volume; stop the claim's pods, and pass --yes")
 }
 
-fn volume_mode(source: &Source) -> &'static str {
-    if source.block { "Block" } else { "Filesystem" }
+fn volume_mode(is_block: bool) -> &'static str {
+    if is_block { "Block" } else { "Filesystem" }
 }
 
-fn new_claim(claim: &ClaimName, source: &Source) -> Result<Box<PersistentVolumeClaim>> {
+fn new_claim(
+    claim: &ClaimName,
+    class: &str,
+    capacity: &str,
+    access_mode: &str,
+    is_block: bool,
+) -> Result<Box<PersistentVolumeClaim>> {
     let claim = json!({
         "metadata": {"namespace": claim.namespace, "name": claim.name},
         "spec": {
-            "accessModes": [source.access_mode],
-            "storageClassName": source.storage_class,
-            "volumeMode": volume_mode(source),
-            "resources": {"requests": {"storage": source.capacity}},
+            "accessModes": [access_mode],
+            "storageClassName": class,
+            "volumeMode": volume_mode(is_block),
+            "resources": {"requests": {"storage": capacity}},
         },
     });
     Ok(Box::new(PersistentVolumeClaim::from_exact_json(&serde_json::to_vec(

@@ -1,17 +1,42 @@
 //! Replacement of a claim's PersistentVolume. It takes several requests, so the old one is first saved in a journal.
 
-use std::path::PathBuf;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use anyhow::Result;
-use engenho_mounts::local_path::{recreate_volume, saved_volume};
-use engenho_volume_api::handle_of;
-use k8s_openapi::api::core::v1::PersistentVolume;
+use anyhow::{Context, Result, ensure};
+use engenho_client::{DeleteOptions, Kind as _, Patch, Preconditions};
+use engenho_mounts::local_path::{ADOPTED, PROVISIONERS, directory_of, recreate_volume, saved_volume};
+use engenho_volume_api::{TOPOLOGY_KEY, handle_of};
+use foundation::Wait;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use kube::ResourceExt;
+use serde_json::json;
 
-use super::{Binding, Recovery};
+use super::{Binding, LocalNode, reclaim_policy};
 use crate::api;
+use crate::claim::is_subdomain;
 
-impl Recovery {
+const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+/// Time for the leader's controllers to bind or remove an object.
+const CONTROLLER_DEADLINE: Duration = Duration::from_secs(60);
+
+pub(super) fn wait_for(what: String) -> Wait {
+    Wait::new(what, CONTROLLER_DEADLINE).every(Duration::from_millis(200))
+}
+
+/// Returns the options that delete only the object with this UID.
+pub(super) fn only(uid: Option<String>) -> DeleteOptions {
+    DeleteOptions {
+        preconditions: Some(Preconditions {
+            uid,
+            resource_version: None,
+        }),
+        ..DeleteOptions::default()
+    }
+}
+
+impl LocalNode {
     fn journal(&self, binding: &Binding) -> Result<PathBuf> {
         let uid = binding.claim.uid().unwrap_or_default();
         Ok(self.store.restore_directory()?.join(format!("replaced-{uid}.json")))
@@ -25,30 +50,143 @@ impl Recovery {
                 .await
                 .map(drop);
         };
-        Ok(Box::pin(recreate_volume(&self.client, old, &new, self.journal(binding)?)).await?)
+        // A restore of a local-path volume looks for its journal there.
+        let journal = match directory_of(old) {
+            Some(_) => self.inventory.journal_file(&old.name_any()),
+            None => self.journal(binding)?,
+        };
+        Ok(Box::pin(recreate_volume(&self.client, old, &new, journal)).await?)
     }
 
     /// Gives a binding the PersistentVolume that an interrupted [`Self::bind`] has changed or deleted.
     pub(super) async fn resume(&self, binding: &mut Binding) -> Result<()> {
+        let Some(name) = binding.volume_name().filter(|name| is_subdomain(name)) else {
+            return Ok(());
+        };
         let live = binding.volume.as_deref();
-        if binding.volume_name().is_some()
-            && live.is_none_or(|live| handle_of(live).is_some())
-            && let Some(saved) = saved_volume(self.journal(binding)?, live).await?
-        {
-            binding.volume = Some(saved);
+        let mut saved = saved_volume(self.inventory.journal_file(name), live).await?;
+        if saved.is_none() && live.is_none_or(|live| handle_of(live).is_some()) {
+            saved = saved_volume(self.journal(binding)?, live).await?;
+        }
+        if saved.is_some() {
+            binding.volume = saved;
+        }
+        Ok(())
+    }
+
+    /// Creates a missing claim, or gives an unbound one the `volumeName`. No provisioner serves a claim that names its
+    /// volume, so its pods cannot start with an empty one.
+    pub(super) async fn reserve(&self, binding: &mut Binding, volume: &str) -> Result<()> {
+        let claims = self.claims(&binding.name);
+        if binding.claim.metadata.uid.is_none() {
+            binding.claim.spec.get_or_insert_default().volume_name = Some(volume.to_owned());
+            *binding.claim = api::call("create the claim", claims.create(&binding.claim)).await?;
+        } else if binding.volume_name().is_none() {
+            // The API refuses this if the claim was bound meanwhile.
+            let patch = json!({"metadata": {"uid": binding.claim.uid()}, "spec": {"volumeName": volume}});
+            let patched = claims.patch(&binding.name.name, Patch::Merge(&patch));
+            *binding.claim = api::call("update the claim", patched).await?;
+        }
+        Ok(())
+    }
+
+    /// Binds a claim to existing data. The reclaim policy is `Retain` until [`Self::confirm`], because a binder that
+    /// has yet to see the claim would release the volume. Returns the policy of `new`.
+    pub(super) async fn bind_retained(&self, binding: &Binding, mut new: Box<PersistentVolume>) -> Result<String> {
+        let spec = new.spec.get_or_insert_default();
+        let policy = spec.persistent_volume_reclaim_policy.replace("Retain".to_owned());
+        self.bind(binding, new).await?;
+        Ok(policy.unwrap_or_else(|| "Retain".to_owned()))
+    }
+
+    /// Waits until the claim and its PersistentVolume are bound, and then sets the reclaim policy.
+    pub(super) async fn confirm(&self, binding: &Binding, policy: &str) -> Result<()> {
+        let name = binding.volume_name().unwrap_or_default();
+        let bound = wait_for(format!("{} to be bound", binding.name)).until(async || {
+            let claim = self.claim(&binding.name).await?.context("the claim is gone")?;
+            let volume = self.get::<PersistentVolume>(name).await?;
+            let volume = volume.context("its PersistentVolume is gone")?;
+            let phases = [
+                claim.status.as_ref().and_then(|status| status.phase.as_deref()),
+                volume.status.as_ref().and_then(|status| status.phase.as_deref()),
+            ];
+            ensure!(phases == [Some("Bound"); 2], "see the claim's Events");
+            Ok(volume)
+        });
+        self.set_policy(&*bound.await?, policy).await
+    }
+
+    /// Sets the reclaim policy of exactly this PersistentVolume, if it still exists.
+    pub(super) async fn set_policy(&self, volume: &PersistentVolume, policy: &str) -> Result<()> {
+        let name = volume.name_any();
+        let live = self.get::<PersistentVolume>(&name).await?;
+        if live.is_some_and(|live| live.uid() == volume.uid() && reclaim_policy(&live) != Some(policy)) {
+            let patch = json!({"metadata": {"uid": volume.uid()}, "spec": {"persistentVolumeReclaimPolicy": policy}});
+            let volumes = self.client.all::<PersistentVolume>();
+            api::call("set the reclaim policy", volumes.patch(&name, Patch::Merge(&patch))).await?;
         }
         Ok(())
     }
 }
 
+/// Returns a local-path PersistentVolume for a directory that has data, with the settings of the binding's own one.
+/// `is_local` selects the type `local` in place of `hostPath`.
+pub(super) fn directory_volume(
+    binding: &Binding,
+    name: &str,
+    path: &Path,
+    node: &Node,
+    is_local: bool,
+) -> Result<Box<PersistentVolume>> {
+    let hostname = node.labels().get(TOPOLOGY_KEY);
+    let hostname = hostname.with_context(|| format!("this Node has no label {TOPOLOGY_KEY}: add it"))?;
+    let path_text = path.to_str().context("the volume's path is not UTF-8")?;
+    let old = binding.volume.as_deref();
+    let mut annotations = old.map_or_else(BTreeMap::new, |old| old.annotations().clone());
+    annotations.retain(|key, _| key != ADOPTED && key != PROVISIONED_BY);
+    annotations.insert("engenho.io/local-path-directory".into(), "created".into());
+    let of_class = binding.class.as_ref().and_then(|class| class.reclaim_policy.as_deref());
+    let mut policy = old.and_then(reclaim_policy).or(of_class);
+    // A node deletes only a directory that has the name of its volume.
+    if path.ends_with(name) {
+        annotations.insert(PROVISIONED_BY.into(), PROVISIONERS[0].into());
+    } else {
+        annotations.insert(ADOPTED.into(), path_text.into());
+        policy = Some("Retain");
+    }
+    let on_node = json!({"matchExpressions": [{"key": TOPOLOGY_KEY, "operator": "In", "values": [hostname]}]});
+    let volume = json!({
+        "metadata": {"name": name, "annotations": annotations},
+        "spec": {
+            "accessModes": binding.access_modes(),
+            "capacity": {"storage": binding.request().unwrap_or("1Gi")},
+            "claimRef": {
+                "apiVersion": "v1", "kind": "PersistentVolumeClaim",
+                "namespace": binding.name.namespace, "name": binding.name.name,
+                "uid": binding.claim.uid().unwrap_or_default(),
+            },
+            if is_local { "local" } else { "hostPath" }: {"path": path_text},
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [on_node]}},
+            "persistentVolumeReclaimPolicy": policy.unwrap_or("Retain"),
+            "volumeMode": "Filesystem",
+        },
+    });
+    let mut volume = Box::new(PersistentVolume::from_exact_json(&serde_json::to_vec(&volume)?)?);
+    volume.metadata.labels = old.and_then(|old| old.metadata.labels.clone());
+    volume.spec.get_or_insert_default().storage_class_name = binding
+        .claim
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.storage_class_name.clone());
+    Ok(volume)
+}
+
 #[cfg(test)]
 mod tests {
     use std::convert::Infallible;
-    use std::path::Path;
     use std::sync::Arc;
 
-    use engenho_mounts::local_path::{Inventory, Restorer};
-    use engenho_restic::{Location, Repository};
+    use engenho_mounts::local_path::Inventory;
     use kube::client::Body;
     use parking_lot::Mutex;
     use serde_json::{Value, from_value, json};
@@ -63,7 +201,7 @@ mod tests {
         may_create: bool,
     }
 
-    fn recovery(home: &Path) -> (Recovery, Arc<Mutex<Server>>) {
+    fn recovery(home: &Path) -> (LocalNode, Arc<Mutex<Server>>) {
         let volume = from_value(FIXTURE.parse::<Value>().unwrap()["persistentVolume"].take()).unwrap();
         let server = Arc::new(Mutex::new(Server {
             volume,
@@ -87,17 +225,8 @@ mod tests {
             std::future::ready(Ok::<_, Infallible>(response.unwrap()))
         });
         let client = engenho_client::Client::from(kube::Client::new(service, "default"));
-        let inventory = Inventory::new(home, home);
-        let repository = Repository::open_or_create(Location::Directory(home.join("repository")), "secret");
-        let recovery = Recovery {
-            restorer: Restorer::on_node(inventory.clone(), client.clone(), "n1"),
-            client,
-            node: "n1".into(),
-            inventory,
-            store: engenho_replica_store::Store::new(engenho_volume_agent::Directories::new(home).store),
-            repository: Arc::new(repository.unwrap()),
-        };
-        (recovery, server)
+        let local = LocalNode::with_client(client, "n1", home, Inventory::new(home, home));
+        (local, server)
     }
 
     #[tokio::test]

@@ -46,7 +46,21 @@ impl HookFailure {
     /// Returns the failure of a hook whose pod runs on a node that cannot back the volume up.
     pub fn remote(hook: Hook, node: &str) -> Self {
         let message = format!(
-            "the backup ran without a hook of pod {}, whose node {node} has no replica in sync",
+            "the backup ran without a hook of pod {}, whose node {node} has no replica in sync or no schedule",
+            hook.pod
+        );
+        Self {
+            hook,
+            message,
+            is_transient: false,
+        }
+    }
+
+    /// Returns the refusal of a hook that would freeze the file system of a local-path volume.
+    pub fn freezing(hook: Hook) -> Self {
+        let message = format!(
+            "refusing to run the hook of pod {}, because fsfreeze on a local-path volume would freeze the host's file \
+             system; a sized volume needs no such hook",
             hook.pod
         );
         Self {

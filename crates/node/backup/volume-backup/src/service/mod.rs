@@ -1,6 +1,8 @@
 //! The member's side of volume backups. It needs only a node's credentials.
 
+mod duty;
 mod exec;
+mod peers;
 mod schedule;
 mod session;
 mod snapshot;
@@ -20,8 +22,9 @@ use engenho_client::{Client, Patch};
 use engenho_cri::Runtime;
 use engenho_host::warnings::Warnings;
 use engenho_mounts::local_path::Inventory;
-use futures_util::future::{BoxFuture, join3};
+use futures_util::future::{BoxFuture, join4};
 use k8s_openapi::api::core::v1::Node;
+use kube::ResourceExt;
 use parking_lot::Mutex;
 use serde_json::json;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
@@ -31,12 +34,15 @@ use tokio_util::sync::CancellationToken;
 use self::state::State;
 use crate::api::{self, ClaimEvents};
 use crate::catalog::Source;
-use crate::{BackupConfig, now_ms};
+use crate::orphans::Orphan;
+use crate::{BackupConfig, Verification, notice, now_ms};
 
 /// Period of the checks for new, deleted and due volumes.
 const PERIOD: Duration = Duration::from_secs(30);
 /// An unchanged annotation is written again after this time, because the Node may have been replaced.
 const REPUBLISH: Duration = Duration::from_secs(600);
+/// The annotations with the records and with the notice.
+const KEYS: [&str; 2] = [NODE_ANNOTATION, notice::ANNOTATION];
 
 /// The parts of a running member that backups use.
 #[non_exhaustive]
@@ -94,6 +100,11 @@ pub fn saved_records(data_dir: &Path) -> Vec<VolumeBackup> {
         .collect()
 }
 
+/// Returns the verifications that the member in `data_dir` has saved. It need not be running.
+pub fn saved_verifications(data_dir: &Path) -> Vec<Verification> {
+    State::load(data_dir).unwrap_or_default().verified
+}
+
 impl VolumeBackups {
     /// Loads the saved state.
     pub fn new(data_dir: &Path, config: BackupConfig) -> Self {
@@ -133,6 +144,7 @@ struct Service {
     saved: AsyncMutex<State>,
     changed: Notify,
     namespaces: Mutex<BTreeMap<String, Weak<AsyncMutex<()>>>>,
+    orphans: Mutex<Vec<Orphan>>,
 }
 
 impl Service {
@@ -146,6 +158,7 @@ impl Service {
             saved,
             changed: Notify::new(),
             namespaces: Mutex::default(),
+            orphans: Mutex::default(),
         })
     }
 
@@ -159,9 +172,10 @@ impl Service {
             for handle in self.with_state(|state| state.snapshots.clone()) {
                 self.stop.run_until_cancelled(self.drop_snapshot(&handle)).await;
             }
-            let loops = join3(
+            let loops = join4(
                 Box::pin(self.run_schedule()),
                 Box::pin(self.publish()),
+                Box::pin(self.find_orphans()),
                 Box::pin(self.resume_post_hooks()),
             );
             tokio::join!(Box::pin(self.listen()), self.stop.run_until_cancelled(loops));
@@ -211,6 +225,10 @@ impl Service {
             .map(|error| format!("{error:#}"))
             .collect();
         warnings.extend(self.backups.records().iter().filter_map(describe));
+        let damage = self.with_state(|state| state.damage.clone());
+        warnings.extend(damage.filter(|_| self.backups.config.schedule.is_some()).map(|damage| {
+            format!("volume backups: {damage}; run `engenho volume check --read-data --repair` on this member")
+        }));
         self.node.warnings.set("volume backups", warnings);
         self.changed.notify_one();
     }
@@ -245,20 +263,29 @@ impl Service {
         }
     }
 
-    /// Keeps the Node's annotation current. Each period's [`Self::update`] retries a failure.
+    /// Keeps the Node's annotations current. Each period's [`Self::update`] retries a failure.
     async fn publish(&self) {
         let nodes = self.node.client.all::<Node>();
-        let mut published = self.with_state(|state| state.annotation());
-        let mut stale_at = Instant::now();
+        let (mut published, mut stale_at) = (None, Instant::now());
         loop {
             self.changed.notified().await;
-            let value = self.with_state(|state| state.annotation());
-            if value == published && (value.is_none() || Instant::now() < stale_at) {
+            let values = [self.with_state(|state| state.annotation()), self.notice().encode()];
+            if published.is_none() {
+                // After a restore of the cluster, the Node has the values of that time.
+                let node = api::call("read the Node", nodes.get(&self.node.name)).await.ok();
+                published = node.map(|node| KEYS.map(|key| node.annotations().get(key).cloned()));
+            }
+            let is_empty = values == [None, None];
+            if published.as_ref().map_or(is_empty, |published| *published == values)
+                && (is_empty || Instant::now() < stale_at)
+            {
                 continue;
             }
-            let patch = json!({"metadata": {"annotations": {NODE_ANNOTATION: value}}});
+            let patch = json!({"metadata": {"annotations": {KEYS[0]: values[0], KEYS[1]: values[1]}}});
             match api::call("annotate the Node", nodes.patch(&self.node.name, Patch::Merge(&patch))).await {
-                Ok(_) => (published, stale_at) = (value, Instant::now() + REPUBLISH),
+                Ok(_) => (published, stale_at) = (Some(values), Instant::now() + REPUBLISH),
+                // The kubelet has yet to register the Node.
+                Err(_) if published.is_none() => {}
                 Err(error) => {
                     tracing::warn!(error = %format!("{error:#}"), "failed to publish the state of volume backups")
                 }

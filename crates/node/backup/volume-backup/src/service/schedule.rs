@@ -2,16 +2,36 @@
 
 use std::time::{Duration, Instant};
 
+use anyhow::Result;
 use engenho_admin::volumes::VolumeBackup;
 
+use super::duty::{Peer, scheduled_node};
 use super::state::FairQueue;
+use super::volumes::{Storage, holders};
 use super::{PERIOD, Service};
+use crate::catalog::Source;
 use crate::job::{Job, Report};
-use crate::{ClaimName, Schedule, now_ms};
+use crate::{ClaimName, Schedule, api, now_ms};
 
 const PRUNE_INTERVAL_MS: u64 = 24 * 3_600_000;
 /// Delay after a prune that failed or found the repository in use.
 const PRUNE_RETRY_MS: u64 = 3_600_000;
+
+/// The beginning of a backup's warning of damage, and the end of one about a file that a pod was writing.
+const DAMAGE: &str = "the repository has ";
+const CHANGED: &str = "changed while it was read";
+const UNATTENDED: &str = "no member with a backup schedule has a current copy of the volume: \
+    set --volume-backup-repository on the node of its pods";
+
+/// This member's part in the scheduled backups of a volume.
+pub(super) enum Duty {
+    /// It makes them. It may create the repository, unless an older release may have used the location.
+    Own { source: Source, may_create: bool },
+    /// Nobody makes them any more.
+    Unattended(Source),
+    /// Another member makes them, or the volume needs none.
+    Excluded,
+}
 
 impl Service {
     pub(super) async fn run_schedule(&self) {
@@ -45,10 +65,18 @@ impl Service {
         let Ok(volumes) = self.held().await else {
             return;
         };
+        // The record of a volume that has left this node stays until another member has taken its backups over.
+        let mut left = self.with_state(|state| state.volumes.clone());
+        left.retain(|name, _| volumes.iter().all(|held| held.volume != *name));
+        let mut dropped = Vec::new();
+        for (name, entry) in left {
+            let may_stay = interval.is_some() && entry.had_backups();
+            if !may_stay || matches!(Box::pin(self.duty_elsewhere(&entry.record)).await, Ok(Duty::Excluded)) {
+                dropped.push(name);
+            }
+        }
         self.update(|state| {
-            state
-                .volumes
-                .retain(|name, _| volumes.iter().any(|held| held.volume == *name));
+            state.volumes.retain(|name, _| !dropped.contains(name));
             for held in &volumes {
                 if (interval.is_some() && self.backs_up(held)) || state.volumes.contains_key(&held.volume) {
                     let record = &mut state
@@ -63,7 +91,7 @@ impl Service {
 
     async fn take_turn(&self, schedule: &Schedule, record: &VolumeBackup) {
         let started_ms = now_ms();
-        let is_saved = self.back_up(schedule, record).await.unwrap_or(false);
+        let is_saved = Box::pin(self.back_up(schedule, record)).await.unwrap_or(false);
         self.update(|state| {
             let entry = state.entry(&self.node.name, &record.volume, &record.claim, started_ms);
             entry.turn_ms = Some(if is_saved { started_ms } else { now_ms() });
@@ -75,13 +103,70 @@ impl Service {
         .await;
     }
 
+    pub(super) async fn duty(&self, record: &VolumeBackup, claim: &ClaimName) -> Result<Duty> {
+        let found = self.find(claim).await?;
+        let Some((held, bound)) = found.filter(|(held, _)| held.volume == record.volume) else {
+            return Box::pin(self.duty_elsewhere(record)).await;
+        };
+        let seen = self.claim_opts_out(claim).await;
+        let opts_out = self.with_state(|state| {
+            let entry = state.entry(&self.node.name, &record.volume, &record.claim, now_ms());
+            // An older release kept only whether it skipped the volume.
+            *entry
+                .opts_out
+                .insert(seen.or(entry.opts_out).unwrap_or(record.excluded))
+        });
+        if bound.opts_out || opts_out {
+            return Ok(Duty::Excluded);
+        }
+        let holders = match &held.storage {
+            Storage::Directory(_) => vec![self.node.name.as_str()],
+            Storage::Replica(volume) => holders(volume),
+        };
+        let peers = self.peers().await?;
+        Ok(match scheduled_node(&record.claim, Some(&holders), &peers) {
+            Some(node) if node == self.node.name => Duty::Own {
+                source: bound.source,
+                may_create: !peers.iter().any(Peer::has_unnamed_repository),
+            },
+            None if record.last.is_some() => Duty::Unattended(bound.source),
+            _ => Duty::Excluded,
+        })
+    }
+
+    /// Returns the duty for a volume of which this node has no copy.
+    async fn duty_elsewhere(&self, record: &VolumeBackup) -> Result<Duty> {
+        let claim = record
+            .claim
+            .parse()
+            .ok()
+            .filter(|_| record.last.is_some() && !record.excluded);
+        let volume = self.persistent_volume(&record.volume).await?;
+        let bound = volume
+            .zip(claim)
+            .and_then(|(volume, claim)| self.bound_to(&volume, &claim));
+        let Some(bound) = bound.filter(|bound| !bound.opts_out) else {
+            return Ok(Duty::Excluded);
+        };
+        let mut peers = self.peers().await?;
+        peers.retain(|peer| peer.name != self.node.name);
+        Ok(match scheduled_node(&record.claim, None, &peers) {
+            Some(_) => Duty::Excluded,
+            None => Duty::Unattended(bound.source),
+        })
+    }
+
     /// Returns whether a backup was saved, or `None` if the volume is excluded.
     async fn back_up(&self, schedule: &Schedule, record: &VolumeBackup) -> Option<bool> {
         let claim: ClaimName = record.claim.parse().ok()?;
-        let source = match self.find(&claim).await {
-            Ok(Some((held, bound))) if held.volume == record.volume && self.backs_up(&held) && !bound.opts_out => {
-                let opts_out = self.claim_opts_out(&claim).await.unwrap_or(record.excluded);
-                (!opts_out).then_some(bound.source)
+        let source = match Box::pin(self.duty(record, &claim)).await {
+            Ok(Duty::Own { source, may_create }) => Some((source, may_create)),
+            Ok(Duty::Unattended(source)) => {
+                self.record(&record.volume, &record.claim, Err(UNATTENDED.to_owned()))
+                    .await;
+                let message = format!("Scheduled backups have stopped, because {UNATTENDED}");
+                self.events(&source).record("Warning", "BackupFailed", &message).await;
+                return Some(false);
             }
             Err(error) if !record.excluded => {
                 let reason = format!("{error:#}");
@@ -98,22 +183,20 @@ impl Service {
             record.excluded = source.is_none();
             record.error.take_if(|_| source.is_none());
         });
-        let source = source?;
+        let (source, may_create) = source?;
         let job = Job::Backup {
             repository: schedule.repository.clone(),
             data_dir: self.backups.data_dir.clone(),
             claim,
             keep: schedule.keep,
-            may_create: self.with_state(|state| state.repository != schedule.repository.location),
+            may_create,
         };
         let report = job.run_in_child(self.backups.config.timeout).await;
         let report = report.unwrap_or_else(|error| Report {
             error: Some(format!("{error:#}")),
             ..Report::default()
         });
-        for warning in &report.warnings {
-            tracing::info!(claim = %record.claim, ?warning, "volume backup completed with a warning");
-        }
+        Box::pin(self.pass_on(&source, &report)).await;
         if let Some(reason) = report.error {
             self.record_failure(&source, reason).await;
         }
@@ -128,13 +211,39 @@ impl Service {
         }))
     }
 
+    /// Shows the warnings of a backup to those who can act on them.
+    async fn pass_on(&self, source: &Source, report: &Report) {
+        for warning in &report.warnings {
+            tracing::info!(claim = %source.claim, ?warning, "volume backup completed with a warning");
+        }
+        if let Some(damage) = report.warnings.first().filter(|warning| warning.starts_with(DAMAGE)) {
+            self.update(|state| state.damage = Some(api::shorten(damage))).await;
+        }
+        let retention = report.retention.iter();
+        let retention = retention.map(|reason| format!("expired volume backups are kept: {reason}"));
+        self.node.warnings.set("volume backup retention", retention.collect());
+        if report.warnings.iter().any(|warning| warning.ends_with(CHANGED))
+            && self
+                .hooks(source, &self.node.name)
+                .await
+                .is_ok_and(|hooks| hooks.pre.is_empty())
+        {
+            let message = "Files changed while they were read, so a database in this backup may be unusable. \
+                Dump it in a pre hook, or use the class sized, which is backed up from a snapshot";
+            self.events(source)
+                .record("Warning", "BackupInconsistent", message)
+                .await;
+        }
+    }
+
     async fn prune(&self, schedule: &Schedule) {
         // A longer wait means that the clock was set back.
         let waiting = now_ms()..=now_ms() + PRUNE_INTERVAL_MS;
         if self.with_state(|state| !state.needs_prune || waiting.contains(&state.next_prune_ms)) {
             return;
         }
-        let result = Job::Prune(schedule.repository.clone())
+        let id = self.with_state(|state| state.identity_of(&schedule.repository).id);
+        let result = Job::Prune(schedule.repository.clone(), id)
             .run_in_child(self.backups.config.timeout)
             .await;
         let is_pruned = result.as_ref().is_ok_and(|report| !report.needs_prune);

@@ -77,18 +77,35 @@ impl Service {
     pub(super) async fn serve(self: Arc<Self>, stream: UnixStream) {
         let mut connection = BufReader::new(stream);
         let line = match timeout(BEGIN_DEADLINE, receive(&mut connection)).await {
-            Ok(Ok(Request::List(Some(claim)))) => {
-                reply(Box::pin(self.find_own(&claim)).await.map(|(held, _)| [held.claim]))
-            }
+            Ok(Ok(Request::List(Some(claim)))) => reply(
+                Box::pin(self.find_own(&claim, false))
+                    .await
+                    .map(|(held, _)| [held.claim]),
+            ),
             Ok(Ok(Request::List(None))) => reply(Box::pin(self.own_claims()).await),
             Ok(Ok(Request::Begin { claim, is_scheduled })) => {
                 reply(Box::pin(self.session(&mut connection, claim, is_scheduled)).await)
+            }
+            Ok(Ok(Request::Expect(location))) => reply(Box::pin(self.expected(&location)).await),
+            Ok(Ok(Request::Use(identity))) => reply(Box::pin(self.unless_refused(self.remember(identity))).await),
+            Ok(Ok(Request::Checked(findings))) => {
+                let is_own = self.is_scheduled_at(&findings.location);
+                let update = self.update(|state| state.add_findings(&self.node.cluster, is_own, findings));
+                reply(Box::pin(self.unless_refused(update)).await)
             }
             Ok(Err(error)) => reply(Err::<(), _>(error)),
             Err(_) => return,
         };
         if let Ok(line) = line {
             let _ = timeout(BEGIN_DEADLINE, connection.write_all(&line)).await;
+        }
+    }
+
+    /// Changes the state, unless its file must be left alone.
+    async fn unless_refused<T>(&self, change: impl Future<Output = T>) -> Result<T> {
+        match &self.backups.refusal {
+            Some(refusal) => bail!("{refusal}"),
+            None => Ok(change.await),
         }
     }
 
@@ -101,7 +118,7 @@ impl Service {
             lock = queued => lock.context("another backup in this namespace is still running: try again later")?,
             _ = connection.fill_buf() => bail!("the backup was interrupted"),
         };
-        let (held, source) = self.find_own(&claim).await?;
+        let (held, source) = self.find_own(&claim, is_scheduled).await?;
         self.run_post_hooks(&claim.namespace).await;
 
         let mut failures = Vec::new();
@@ -156,9 +173,11 @@ impl Service {
                 let (inventory, volume) = (self.node.inventory.clone(), held.volume.clone());
                 let _restores_excluded = spawn_blocking(move || inventory.lock_for_backup(&volume)).await??;
                 source.generation = generation(directory).await?;
-                self.run_pre_hooks(&source, failures).await?;
+                self.run_pre_hooks(&source, true, failures).await?;
                 let last = self
-                    .grant(connection, &source, async { Ok(Data::Directory(directory.clone())) })
+                    .grant(connection, &source, false, async {
+                        Ok(Data::Directory(directory.clone()))
+                    })
                     .await?;
                 // A volume that was being removed looks like one with few files.
                 let is_released = matches!(self.bound(held).await, Ok(None));
@@ -171,13 +190,15 @@ impl Service {
             }
             Storage::Replica(volume) => {
                 source.generation = volume.name().to_owned();
-                self.run_pre_hooks(&source, failures).await?;
+                self.run_pre_hooks(&source, false, failures).await?;
                 self.take_snapshot(volume.name(), held.volume.clone()).await?;
                 failures.extend(self.run_post_hooks(&held.claim.namespace).await);
+                let mut lacks_hooks = false;
                 if let Some(node) = &volume.spec.attached_node
                     && *node != self.node.name
                 {
                     let Hooks { pre, post } = self.hooks(&source, node).await?;
+                    lacks_hooks = pre.iter().any(|hook| hook.is_required);
                     failures.extend(pre.into_iter().chain(post).map(|hook| HookFailure::remote(hook, node)));
                 }
                 let image = async {
@@ -187,7 +208,7 @@ impl Service {
                         fs_type: volume.spec.fs_type.clone(),
                     })
                 };
-                self.grant(connection, &source, Box::pin(image)).await
+                self.grant(connection, &source, lacks_hooks, Box::pin(image)).await
             }
         }
     }
@@ -197,6 +218,7 @@ impl Service {
         &self,
         connection: &mut Connection,
         source: &Source,
+        lacks_hooks: bool,
         data: impl Future<Output = Result<Data>>,
     ) -> Result<LastBackup> {
         let exchange = async {
@@ -208,6 +230,7 @@ impl Service {
                 .write_all(&reply(Ok(Grant {
                     source: source.clone(),
                     data,
+                    lacks_hooks,
                 }))?)
                 .await?;
             receive::<Outcome>(connection).await
@@ -219,7 +242,7 @@ impl Service {
     }
 
     /// Returns the hooks of the claim's pods on a node.
-    async fn hooks(&self, source: &Source, node: &str) -> Result<Hooks> {
+    pub(super) async fn hooks(&self, source: &Source, node: &str) -> Result<Hooks> {
         let hooks = Hooks::of(&self.pods(&source.claim.namespace, node).await?, &source.claim.name);
         if let Err(error) = &hooks {
             self.events(source)
@@ -230,9 +253,16 @@ impl Service {
     }
 
     /// Saves the post hooks, and then runs the pre hooks.
-    async fn run_pre_hooks(&self, source: &Source, failures: &mut Vec<HookFailure>) -> Result<()> {
+    async fn run_pre_hooks(&self, source: &Source, is_directory: bool, failures: &mut Vec<HookFailure>) -> Result<()> {
         let claim = &source.claim;
-        let Hooks { pre, post } = self.hooks(source, &self.node.name).await?;
+        let Hooks { mut pre, mut post } = self.hooks(source, &self.node.name).await?;
+        if is_directory {
+            failures.extend(pre.extract_if(.., |hook| hook.freezes()).map(HookFailure::freezing));
+            // The thaw of a refused freeze is no further failure.
+            post.retain(|hook| !hook.freezes() || failures.iter().all(|failure| failure.hook.pod != hook.pod));
+            failures.extend(post.extract_if(.., |hook| hook.freezes()).map(HookFailure::freezing));
+            require_success(failures)?;
+        }
         if !post.is_empty() {
             ensure!(
                 self.with_state(|state| !state.post_hooks.contains_key(&claim.namespace)),
@@ -241,10 +271,14 @@ impl Service {
             self.with_state(|state| state.post_hooks.insert(claim.namespace.clone(), post));
             self.save().await?;
         }
-        *failures = self.run_hooks("pre", &claim.namespace, pre).await;
-        if let Some(failure) = failures.iter().find(|failure| failure.hook.is_required) {
-            bail!("{}; fix the hook, or set its on-error to Continue", failure.message);
-        }
-        Ok(())
+        failures.extend(self.run_hooks("pre", &claim.namespace, pre).await);
+        require_success(failures)
+    }
+}
+
+fn require_success(failures: &[HookFailure]) -> Result<()> {
+    match failures.iter().find(|failure| failure.hook.is_required) {
+        Some(failure) => bail!("{}; fix the hook, or set its on-error to Continue", failure.message),
+        None => Ok(()),
     }
 }

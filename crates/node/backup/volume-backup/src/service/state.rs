@@ -9,6 +9,10 @@ use engenho_versioned::{Error, Format};
 use serde::{Deserialize, Serialize};
 
 use crate::hooks::Hook;
+use crate::identity::Identity;
+use crate::notice::VERIFIED_MAX;
+use crate::protocol::Findings;
+use crate::{RepositoryConfig, Verification};
 
 pub(super) const FILE_NAME: &str = "volume-backups.json";
 pub(super) const FORMAT: Format = Format { version: 1 };
@@ -33,6 +37,15 @@ pub(super) struct State {
     pub repository: String,
     pub needs_prune: bool,
     pub next_prune_ms: u64,
+    /// The repository of the schedule. Older releases ignore this and the following fields.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub identity: Option<Identity>,
+    /// Damage to that repository, until a check of all its data finds none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub damage: Option<String>,
+    /// The latest verification of each claim, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub verified: Vec<Verification>,
 }
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -43,6 +56,9 @@ pub(super) struct Entry {
     pub turn_ms: Option<u64>,
     /// True if that turn made no backup.
     pub needs_retry: bool,
+    /// Whether the claim had opted out when this node could last read it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub opts_out: Option<bool>,
 }
 
 /// The order of the namespaces. After a backup, its namespace yields to the others for as long as that took, so a
@@ -89,6 +105,38 @@ impl State {
         entry
     }
 
+    /// Returns this member's knowledge of the repository of its schedule.
+    pub fn identity_of(&self, config: &RepositoryConfig) -> Identity {
+        let location = config.address();
+        let known = self.identity.clone().filter(|known| known.location == location);
+        known.unwrap_or_else(|| Identity {
+            location,
+            // An older release has recorded only that it used the location.
+            since_ms: u64::from(self.repository == config.location),
+            ..Identity::default()
+        })
+    }
+
+    pub fn set_identity(&mut self, identity: Identity) {
+        if self.identity.as_ref().is_some_and(|known| known.id != identity.id) {
+            self.damage = None;
+        }
+        self.identity = Some(identity);
+    }
+
+    /// Records the result of a check or a rehearsal. `is_own` is true for the repository of the schedule.
+    pub fn add_findings(&mut self, cluster: &str, is_own: bool, findings: Findings) {
+        if let Some(is_intact) = findings.is_intact.filter(|_| is_own) {
+            self.damage = (!is_intact).then(|| "the repository had damaged data when it was last read".to_owned());
+        }
+        self.verified.retain(|known| !findings.damaged.contains(&known.backup));
+        for (_, verification) in findings.verified.into_iter().filter(|(of, _)| of == cluster) {
+            self.verified.retain(|known| known.claim != verification.claim);
+            self.verified.push(verification);
+        }
+        self.verified.drain(..self.verified.len().saturating_sub(VERIFIED_MAX));
+    }
+
     pub fn records(&self) -> Vec<VolumeBackup> {
         latest_by_claim(self.volumes.values().map(|entry| entry.record.clone()).collect())
     }
@@ -117,6 +165,11 @@ impl State {
 }
 
 impl Entry {
+    /// Returns whether this member's schedule has been backing the volume up.
+    pub fn had_backups(&self) -> bool {
+        self.turn_ms.is_some() && self.record.last.is_some() && !self.record.excluded
+    }
+
     fn is_due(&self, interval: Duration, now_ms: u64) -> bool {
         let (from_ms, delay) = match self.turn_ms {
             None => (self.record.since_ms, FIRST_DELAY),
@@ -137,6 +190,7 @@ mod tests {
     #[test]
     fn file_of_version_1_is_read_in_full() {
         FORMAT.assert_fixture::<State>(include_str!("../../fixtures/volume-backups-1.json"));
+        FORMAT.assert_fixture::<State>(include_str!("../../fixtures/volume-backups-1-identity.json"));
     }
 
     #[test]

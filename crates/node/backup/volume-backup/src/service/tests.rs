@@ -39,6 +39,7 @@ fn service_with(dir: &Path, pre: &str, commands: &Commands, annotations: &serde_
         let body = match request.uri().path().rsplit('/').next() {
             Some("pvc-u") => volume.clone(),
             Some("pods") => json!({"apiVersion": "v1", "kind": "PodList", "metadata": {}, "items": [pod]}),
+            Some("nodes") => json!({"apiVersion": "v1", "kind": "NodeList", "metadata": {}, "items": []}),
             _ => json!({"metadata": {"name": "n1", "labels": {"kubernetes.io/hostname": "n1"}}}),
         };
         let body = kube::client::Body::from(body.to_string().into_bytes());
@@ -108,6 +109,37 @@ async fn post_hook_runs_after_a_failed_pre_hook_or_a_killed_client() {
         session.await.unwrap();
         assert_eq!(*commands.lock(), [pre, "thaw"]);
         assert!(saved_records(dir.path())[0].error.as_ref().unwrap().contains(reason));
+    }
+}
+
+#[tokio::test]
+async fn hook_that_freezes_a_local_path_volume_never_runs() {
+    for pre in [
+        r#"["/sbin/fsfreeze", "--freeze", "/data"]"#,
+        r#"["sh", "-c", "sync;fsfreeze -f /data"]"#,
+    ] {
+        let (dir, commands) = (tempfile::tempdir().unwrap(), Commands::default());
+        let (_, _, grant) = begin(service(dir.path(), pre, &commands)).await;
+        assert!(grant.unwrap_err().contains("would freeze the host"));
+        assert!(commands.lock().is_empty());
+    }
+}
+
+#[tokio::test]
+async fn claim_whose_data_has_left_is_unattended_unless_it_opts_out() {
+    for (value, is_unattended) in [("true", true), ("false", false)] {
+        let dir = tempfile::tempdir().unwrap();
+        let service = service_with(
+            dir.path(),
+            "a",
+            &Commands::default(),
+            &json!({"engenho.io/backup": value}),
+        );
+        std::fs::remove_file(dir.path().join("records/pvc-u.json")).unwrap();
+        service.record("pvc-u", "shop/data", Ok(LastBackup::default())).await;
+        let (record, claim) = (service.backups.records().remove(0), "shop/data".parse().unwrap());
+        let duty = service.duty(&record, &claim).await.unwrap();
+        assert_eq!(matches!(duty, schedule::Duty::Unattended(_)), is_unattended);
     }
 }
 

@@ -6,15 +6,14 @@ use anyhow::{Result, bail};
 use engenho_client::Selector;
 use engenho_mounts::local_path::{VolumeState, is_on};
 use engenho_volume_api::{Volume, handle_of};
+use foundation::ordered::Order;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 
 use super::Service;
-use crate::catalog::Source;
+use crate::catalog::{BACKUP_ANNOTATION, Source};
 use crate::{ClaimName, api};
 
-/// With the value `false` on a claim or a PersistentVolume, the schedule skips the volume.
-const BACKUP_ANNOTATION: &str = "engenho.io/backup";
 /// Marks a PersistentVolume until its import finishes. The schedule skips it, because the source's pods may be writing,
 /// and their hooks cannot run.
 const IMPORT_PENDING: &str = "engenho.io/import-pending";
@@ -46,20 +45,28 @@ pub(super) struct Bound {
     pub opts_out: bool,
 }
 
-/// Returns the one node that backs up a volume. It is that of the pods if possible, because it can run their hooks.
-fn backup_node(volume: &Volume) -> Option<&str> {
-    let in_sync = volume.in_sync_nodes();
-    let primary = volume.spec.record.as_ref()?.primary.as_deref();
-    let mut preferred = [volume.spec.attached_node.as_deref(), primary, in_sync.first().copied()]
-        .into_iter()
-        .flatten();
+/// Returns the nodes that can back up a volume, best first. The node of the pods can run their hooks.
+pub(super) fn holders(volume: &Volume) -> Vec<&str> {
+    let mut nodes = volume.in_sync_nodes();
+    let primary = volume.spec.record.as_ref().and_then(|record| record.primary.as_deref());
+    nodes.order_by_key(|node| {
+        (
+            Some(*node) != volume.spec.attached_node.as_deref(),
+            Some(*node) != primary,
+        )
+    });
     let is_blank = volume.spec.fs_type.is_some() && volume.may_format();
-    preferred.find(|node| in_sync.contains(node) && !is_blank)
+    if is_blank { Vec::new() } else { nodes }
+}
+
+/// Returns the node that is in charge of a volume's backups.
+fn backup_node(volume: &Volume) -> Option<&str> {
+    holders(volume).first().copied()
 }
 
 impl Service {
     /// Returns the local-path volumes on this node.
-    async fn directories_held(&self) -> Result<Vec<Held>> {
+    pub(super) async fn directories_held(&self) -> Result<Vec<Held>> {
         let inventory = self.node.inventory.clone();
         let mut volumes = tokio::task::spawn_blocking(move || inventory.list(&[])).await?;
         volumes.retain(|volume| matches!(volume.state, VolumeState::Present | VolumeState::Missing));
@@ -105,11 +112,7 @@ impl Service {
 
     /// Returns a volume's PersistentVolume, if it is bound to the claim and still refers to the data here.
     pub(super) async fn bound(&self, held: &Held) -> Result<Option<Bound>> {
-        let volumes = self.node.reader.all::<PersistentVolume>();
-        let Some(volume) = api::call("read the PersistentVolume", volumes.get_opt(&held.volume))
-            .await?
-            .map(Box::new)
-        else {
+        let Some(volume) = self.persistent_volume(&held.volume).await? else {
             return Ok(None);
         };
         let nodes = self.node.reader.all::<Node>();
@@ -121,11 +124,21 @@ impl Service {
             }
             Storage::Replica(replica) => handle_of(&volume) == Some(replica.name()),
         };
-        let source = self.source(&volume, &held.claim).filter(|_| is_current);
-        Ok(source.map(|source| Bound {
-            source,
-            opts_out: opts_out(&*volume) || volume.annotations().contains_key(IMPORT_PENDING),
-        }))
+        Ok(self.bound_to(&volume, &held.claim).filter(|_| is_current))
+    }
+
+    pub(super) async fn persistent_volume(&self, name: &str) -> Result<Option<Box<PersistentVolume>>> {
+        let volumes = self.node.reader.all::<PersistentVolume>();
+        let found = api::call("read the PersistentVolume", volumes.get_opt(name)).await?;
+        Ok(found.map(Box::new))
+    }
+
+    /// Describes a PersistentVolume, wherever its data is, if it is bound to the claim.
+    pub(super) fn bound_to(&self, volume: &PersistentVolume, claim: &ClaimName) -> Option<Bound> {
+        Some(Bound {
+            source: self.source(volume, claim)?,
+            opts_out: opts_out(volume) || volume.annotations().contains_key(IMPORT_PENDING),
+        })
     }
 
     fn source(&self, volume: &PersistentVolume, claim: &ClaimName) -> Option<Source> {
@@ -160,13 +173,14 @@ impl Service {
         Ok(None)
     }
 
-    /// As [`Self::find`], but fails unless this node backs the volume up.
-    pub(super) async fn find_own(&self, claim: &ClaimName) -> Result<(Held, Source)> {
+    /// As [`Self::find`], but fails unless this node backs the volume up. The schedule may stand in for another.
+    pub(super) async fn find_own(&self, claim: &ClaimName, is_scheduled: bool) -> Result<(Held, Source)> {
         let Some((held, bound)) = self.find(claim).await? else {
             bail!("{claim} is not bound to a volume on this machine: run the command on the node of its pods");
         };
         if let Storage::Replica(volume) = &held.storage
             && !self.backs_up(&held)
+            && !(is_scheduled && holders(volume).contains(&self.node.name.as_str()))
         {
             match backup_node(volume) {
                 Some(node) => bail!("node {node} backs up {claim}: run the command there"),

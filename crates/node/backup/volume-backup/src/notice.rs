@@ -1,0 +1,70 @@
+//! The Node annotation in which a member tells the others of its repository, its orphans and its verified backups.
+
+use k8s_openapi::api::core::v1::Node;
+use kube::ResourceExt;
+use serde::{Deserialize, Serialize};
+
+use crate::identity::Identity;
+use crate::orphans::Orphan;
+
+/// Key of the annotation. Its value is a [`Notice`] as JSON. Older releases neither write nor read it.
+pub(crate) const ANNOTATION: &str = "engenho.io/volume-backup-state";
+/// Limits of the lists, which keep the annotation below 100 KiB.
+pub(crate) const ORPHANS_MAX: usize = 64;
+pub(crate) const VERIFIED_MAX: usize = 128;
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Notice {
+    /// The repository of the member's schedule, if it has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub repository: Option<Identity>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub orphans: Vec<Orphan>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub verified: Vec<Verification>,
+}
+
+impl Notice {
+    /// Reads a Node's annotation. A missing or invalid one is empty.
+    pub fn of(node: &Node) -> Self {
+        let text = node.annotations().get(ANNOTATION);
+        text.and_then(|text| serde_json::from_str(text).ok())
+            .unwrap_or_default()
+    }
+
+    /// Returns the value of the annotation, or `None` if there is nothing to tell.
+    pub fn encode(&self) -> Option<String> {
+        serde_json::to_string(self).ok().filter(|_| *self != Self::default())
+    }
+}
+
+/// The last time that all data of a claim's backup was read back and found intact.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+#[non_exhaustive]
+pub struct Verification {
+    /// The claim, as `NAMESPACE/NAME`.
+    pub claim: String,
+    /// ID of the backup.
+    pub backup: String,
+    /// End of the verification, in milliseconds since the Unix epoch.
+    pub time_ms: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+
+    #[test]
+    fn annotation_is_read_in_full() {
+        let fixture = include_str!("../fixtures/notice-1.json");
+        let mut node = Node::default();
+        assert_eq!(Notice::of(&node).encode(), None);
+        node.annotations_mut().insert(ANNOTATION.into(), fixture.into());
+        let encoded = Notice::of(&node).encode().unwrap();
+        assert_eq!(encoded.parse::<Value>().unwrap(), fixture.parse::<Value>().unwrap());
+    }
+}

@@ -1,0 +1,80 @@
+//! The images and directories on this machine that may hold a claim's data without being its volume. Everything here
+//! blocks.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use anyhow::ensure;
+use engenho_mounts::local_path::LocalVolume;
+use engenho_replica_store::Entry;
+use serde::{Deserialize, Serialize};
+
+use crate::tree;
+
+/// Number of entries after which the search for a directory's last change gives up.
+const ENTRIES_MAX: u64 = 1_000_000;
+/// The time of a change that may be later than any backup.
+pub(crate) const UNKNOWN_MS: u64 = u64::MAX;
+
+/// An image or a local-path directory with data.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Orphan {
+    /// The name in `engenho volume list`.
+    pub name: String,
+    /// Its last claim, as `NAMESPACE/NAME`.
+    pub claim: Option<String>,
+    pub is_image: bool,
+    /// Time of the last change, or [`UNKNOWN_MS`].
+    pub changed_ms: u64,
+}
+
+impl Orphan {
+    /// Returns `None` if there is no image, or one that a resync has left incomplete.
+    pub fn of_image(entry: &Entry) -> Option<Self> {
+        let image = entry.image.as_ref().filter(|_| !is_incomplete(entry))?;
+        Some(Self {
+            name: entry.volume.clone(),
+            claim: claim_of(entry),
+            is_image: true,
+            changed_ms: changed_ns(image).map_or(UNKNOWN_MS, |ns| ns / 1_000_000),
+        })
+    }
+
+    /// Returns `None` for an empty directory.
+    pub fn of_directory(volume: &LocalVolume) -> Option<Self> {
+        let (mut entries, mut changed_ms) = (0, 0);
+        let walked = tree::walk(&volume.path, &mut |_, metadata| {
+            // A program can set the modification time of a file, but not the time of its inode's change.
+            let ms = metadata.ctime().saturating_mul(1_000) + metadata.ctime_nsec() / 1_000_000;
+            changed_ms = changed_ms.max(u64::try_from(ms).unwrap_or(0));
+            entries += 1;
+            ensure!(entries <= ENTRIES_MAX, "too many entries");
+            Ok(())
+        });
+        (entries > 1 || walked.is_err()).then(|| Self {
+            name: volume.name.clone(),
+            claim: volume.claim.clone(),
+            is_image: false,
+            changed_ms: walked.map_or(UNKNOWN_MS, |()| changed_ms),
+        })
+    }
+}
+
+/// Returns the claim in an image's label.
+pub(crate) fn claim_of(entry: &Entry) -> Option<String> {
+    let label = entry.label.as_ref().filter(|label| !label.claim.is_empty())?;
+    Some(format!("{}/{}", label.namespace, label.claim))
+}
+
+/// Returns whether an image is known not to be a state that its volume once had.
+pub(crate) fn is_incomplete(entry: &Entry) -> bool {
+    let replica = entry.metadata.as_deref().map(engenho_replication::describe);
+    matches!(replica, Some(Ok(replica)) if !replica.complete)
+}
+
+/// Returns the time of the last write to an image, in nanoseconds since the Unix epoch.
+pub(crate) fn changed_ns(image: &Path) -> Option<u64> {
+    let since = image.metadata().ok()?.modified().ok()?;
+    u64::try_from(since.duration_since(std::time::UNIX_EPOCH).ok()?.as_nanos()).ok()
+}

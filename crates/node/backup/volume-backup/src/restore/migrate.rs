@@ -1,0 +1,713 @@
+//! Move of a claim to another StorageClass, or to another number of replicas.
+//!
+//! The data is copied and compared while no pod uses it. A claim's class is immutable, so for another class the claim
+//! is then deleted and created again. A journal has the old claim meanwhile, and the old PersistentVolume has the
+//! policy `Retain` until the new claim is bound.
+
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Component, Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use engenho_client::Patch;
+use engenho_mounts::local_path::{DEFAULT_ROOT, VolumeLock, directory_of, is_on};
+use engenho_versioned::Format;
+use engenho_volume_api::{Parameters, Volume, VolumeSpec};
+use foundation::{Wait, mountinfo};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::storage::v1::StorageClass;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::ResourceExt;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::filesystem::{self, Layout, if_found, require_space};
+use super::image::{new_spec, parse_bytes, successor};
+use super::import::{ImportLock, Plan, RELEASE_DEADLINE, Replaced};
+use super::rebind::{directory_volume, only, wait_for};
+use super::{
+    Binding, Kind, LocalNode, Rebound, blocking, has_ended, new_volume_name, reclaim_policy, refusal, unchanged,
+};
+use crate::catalog::BLOCK_FILE;
+use crate::mount::MountedImage;
+use crate::protocol::Data;
+use crate::{ClaimName, api, fstab, tree};
+
+const JOURNAL: &str = "move.json";
+const FORMAT: Format = Format { version: 1 };
+/// ID of the temporary snapshot from which an image is copied.
+const EXPORT: &str = "move";
+const EXPORT_DEADLINE: Duration = Duration::from_secs(24 * 3600);
+/// Prefixes of the annotations that describe a claim's binding.
+const BINDING_ANNOTATIONS: [&str; 3] = [
+    "pv.kubernetes.io/",
+    "volume.kubernetes.io/",
+    "volume.beta.kubernetes.io/",
+];
+
+/// The settings that a claim is to get. Those that are `None` stay, or follow from the class.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Destination {
+    /// Name of the StorageClass.
+    pub class: Option<String>,
+    /// Number of copies, from 1 to 3.
+    pub replicas: Option<u8>,
+    /// The size to request in another class, as a quantity.
+    pub size: Option<String>,
+}
+
+/// The journal of a move to another class, from before the old claim is deleted until the new one is bound.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Journal {
+    name: ClaimName,
+    #[serde(with = "engenho_typed::embedded")]
+    claim: PersistentVolumeClaim,
+    #[serde(with = "engenho_typed::embedded")]
+    persistent_volume: PersistentVolume,
+    /// Name of the new PersistentVolume.
+    successor: String,
+    /// Its reclaim policy.
+    policy: String,
+}
+
+/// The data to move.
+enum Origin {
+    /// The lock keeps pods from starting.
+    Directory { path: PathBuf, _lock: VolumeLock },
+    Image {
+        volume: Box<Volume>,
+        changed_ns: Option<u64>,
+    },
+}
+
+impl LocalNode {
+    /// Moves the data of a claim, which must be on this machine, to a new volume here.
+    pub async fn move_claim(&self, claim: &ClaimName, to: &Destination) -> Result<Rebound> {
+        ensure!(
+            to.replicas.is_none_or(|count| (1..=3).contains(&count)),
+            "invalid number of replicas: use 1, 2 or 3"
+        );
+        ensure!(
+            to.size
+                .as_deref()
+                .is_none_or(|size| parse_bytes(size).is_ok_and(|bytes| bytes > 0)),
+            "invalid size: use a quantity such as 10Gi"
+        );
+        let lock = Box::pin(self.lock_imports(None)).await?;
+        let path = lock.directory.join(JOURNAL);
+        let mut finished = None;
+        if let Some(journal) = FORMAT.read::<Box<Journal>>(&path)? {
+            let live = self.claim(&journal.name).await?;
+            let is_old = live.as_ref().is_some_and(|live| live.uid() == journal.claim.uid());
+            if is_old && live.iter().all(|live| live.metadata.deletion_timestamp.is_none()) {
+                self.restore_policy(&journal).await?;
+                engenho_versioned::remove(&path)?;
+            } else {
+                let is_new = |live: &PersistentVolumeClaim| {
+                    live.spec.as_ref().and_then(|spec| spec.volume_name.as_ref()) == Some(&journal.successor)
+                };
+                let (name, old) = (&journal.name, journal.persistent_volume.name_any());
+                let give_up = format!(
+                    "or remove {} and run `engenho volume adopt` for the data of {old}",
+                    path.display()
+                );
+                ensure!(
+                    name == claim,
+                    "the move of {name} was interrupted: repeat it, {give_up}"
+                );
+                ensure!(
+                    is_old || live.as_deref().is_none_or(is_new),
+                    "{name} was created again during its move: delete the new claim and repeat the command, {give_up}"
+                );
+                if self.get::<PersistentVolume>(&journal.successor).await?.is_none() {
+                    return Box::pin(self.resume_move(&lock, *journal, to)).await;
+                }
+                finished = Some(Box::pin(self.finish_move(&lock, &journal)).await?);
+            }
+        }
+        let object = self.claim(claim).await?;
+        let object = object.with_context(|| format!("the claim {claim} does not exist: check its name"))?;
+        let binding = self.binding(claim, object).await?;
+        ensure!(
+            binding.volume.is_some() && binding.kind() != Kind::Foreign,
+            "{claim} is not bound to a local-path, sized or replicated volume: see `kubectl describe pvc`"
+        );
+        ensure!(
+            binding.claim.metadata.deletion_timestamp.is_none(),
+            "{claim} is being deleted: keep its data with the reclaim policy Retain"
+        );
+        let current = binding
+            .claim
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.storage_class_name.as_ref());
+        match to.class.as_ref().filter(|class| Some(*class) != current) {
+            Some(class) => Box::pin(self.change_class(&lock, &binding, class, to, new_volume_name())).await,
+            None => {
+                let moved = Box::pin(self.change_replicas(&lock, &binding, to)).await?;
+                Ok(finished.filter(|_| !moved.changed).unwrap_or(moved))
+            }
+        }
+    }
+
+    /// Copies the data again, for a claim that is already deleted.
+    async fn resume_move(&self, lock: &ImportLock, journal: Journal, to: &Destination) -> Result<Rebound> {
+        let name = &journal.name;
+        let class = to.class.as_ref();
+        let class =
+            class.with_context(|| format!("the move of {name} was interrupted: repeat it with --storage-class"))?;
+        let binding = Binding {
+            name: journal.name,
+            claim: Box::new(journal.claim),
+            volume: Some(Box::new(journal.persistent_volume)),
+            class: None,
+        };
+        Box::pin(self.change_class(lock, &binding, class, to, journal.successor)).await
+    }
+
+    async fn change_replicas(&self, lock: &ImportLock, binding: &Binding, to: &Destination) -> Result<Rebound> {
+        let (claim, name) = (&binding.name, binding.volume_name().unwrap_or_default());
+        ensure!(
+            to.size
+                .as_deref()
+                .is_none_or(|size| parse_bytes(size).ok() == binding.request().and_then(|own| parse_bytes(own).ok())),
+            "--size applies only to another class: raise the claim's request to expand it"
+        );
+        let old = self.volume_of(binding).await?;
+        // After an interrupted switch, the PersistentVolume exists only in its journal.
+        let is_bound = self.get::<PersistentVolume>(name).await?.is_some();
+        let current = old.as_ref().map_or(1, |old| old.spec.replicas);
+        let replicas = to.replicas.unwrap_or(current);
+        if replicas == current && is_bound {
+            return Ok(binding.rebound(name, false, Vec::new()));
+        }
+        let old =
+            old.with_context(|| format!("{claim} has no volume with replicas: pass --storage-class replicated"))?;
+        let note = (replicas > current).then(|| MORE_REPLICAS.to_owned());
+        if replicas > 1 && current > 1 && is_bound {
+            let (volumes, patch) = (
+                self.client.custom::<Volume>(""),
+                json!({"spec": {"replicas": replicas}}),
+            );
+            api::call("update the Volume", volumes.patch(old.name(), Patch::Merge(&patch))).await?;
+            return Ok(binding.rebound(name, true, Vec::from_iter(note)));
+        }
+        self.check_storage().await?;
+        let origin = Box::pin(self.open_origin(binding, false)).await?;
+        let spec = VolumeSpec {
+            replicas,
+            size_bytes: old.spec.size_bytes,
+            ..new_spec(binding, Some(&old), &self.node)?
+        };
+        let mut new = Box::new(Volume::new(&new_volume_name(), spec));
+        let replaced = match &origin {
+            Origin::Directory { .. } => None,
+            Origin::Image { volume, changed_ns } => Some(Replaced {
+                volume: volume.name().to_owned(),
+                may_have_data: true,
+                changed_ns: *changed_ns,
+            }),
+        };
+        Box::pin(self.copy_to_image(lock, &origin, &mut new, replaced)).await?;
+        let switched = async {
+            self.check_unchanged(binding, &origin, false).await?;
+            self.check_image("move", binding, true).await.map(drop)
+        };
+        if let Err(error) = Box::pin(switched).await {
+            Box::pin(self.end_import(lock, None)).await?;
+            return Err(error);
+        }
+        let bound = Box::pin(self.bind(binding, Box::new(successor(binding, &new)))).await;
+        bound.context("failed to bind the claim: repeat the command")?;
+        if let Some(kept) = Box::pin(self.end_import(lock, None)).await? {
+            bail!("the claim has the new volume, but {kept}: stop its pods, and run `engenho volume adopt` to go back");
+        }
+        let policy = binding.volume.as_deref().and_then(reclaim_policy).unwrap_or("Retain");
+        Box::pin(self.confirm(binding, policy)).await?;
+        let message = format!("Moved to a volume with {replicas} replicas on node {}", self.node);
+        self.record_event(binding, "VolumeMoved", &message).await;
+        Ok(binding.rebound(name, true, Vec::from_iter(note)))
+    }
+
+    /// `name` is that of the new PersistentVolume.
+    async fn change_class(
+        &self,
+        lock: &ImportLock,
+        old: &Binding,
+        class: &str,
+        to: &Destination,
+        name: String,
+    ) -> Result<Rebound> {
+        let found = self.get::<StorageClass>(class).await?;
+        let found = found
+            .filter(|found| Kind::of(found) != Kind::Foreign)
+            .with_context(|| {
+                format!("the StorageClass {class:?} is missing or has no built-in provisioner: see `kubectl get sc`")
+            })?;
+        let mut new = Binding {
+            name: old.name.clone(),
+            claim: Box::new(next_claim(&old.claim, class, to.size.as_deref())),
+            volume: None,
+            class: Some(found),
+        };
+        let old_volume = old.volume.as_deref().context("the claim has no PersistentVolume")?;
+        let root = if new.kind() == Kind::Directory {
+            Some(directory_root(&new, to)?)
+        } else {
+            self.check_storage().await?;
+            None
+        };
+        let origin = Box::pin(self.open_origin(old, true)).await?;
+        let mut volume = None;
+        if let Some(root) = &root {
+            Box::pin(self.copy_to_directory(&origin, staging(root, old_volume))).await?;
+        } else {
+            let spec = image_spec(&new, &origin, to, &name, &self.node)?;
+            let created = volume.insert(Box::new(Volume::new(&new_volume_name(), spec)));
+            Box::pin(self.copy_to_image(lock, &origin, created, None)).await?;
+        }
+        // An administrator's wish to keep the data outlasts the class.
+        let of_class = new.class.as_ref().and_then(|class| class.reclaim_policy.as_deref());
+        let policy = reclaim_policy(old_volume)
+            .filter(|policy| *policy == "Retain")
+            .or(of_class);
+        let journal = Box::new(Journal {
+            name: old.name.clone(),
+            claim: (*old.claim).clone(),
+            persistent_volume: old_volume.clone(),
+            successor: name.clone(),
+            policy: policy.unwrap_or("Retain").to_owned(),
+        });
+        if let Err(error) = Box::pin(self.check_unchanged(old, &origin, true)).await {
+            Box::pin(self.end_import(lock, None)).await?;
+            if let Some(root) = &root {
+                if_found(fs::remove_dir_all(staging(root, old_volume)))?;
+            }
+            return Err(error);
+        }
+        FORMAT.write(&lock.directory.join(JOURNAL), &journal)?;
+        let switch = async {
+            self.set_policy(old_volume, "Retain").await?;
+            self.delete_claim(&journal).await?;
+            self.reserve(&mut new, &name).await?;
+            self.check_unchanged(old, &origin, true).await?;
+            let bound = match (&mut volume, &root) {
+                (Some(volume), _) => {
+                    volume.spec.claim = new_spec(&new, None, &self.node)?.claim;
+                    let mut bound = Box::new(successor(&new, volume));
+                    carry_over(old_volume, &mut bound);
+                    bound
+                }
+                (None, root) => {
+                    let path = root.as_deref().unwrap_or(Path::new(DEFAULT_ROOT)).join(&name);
+                    let is_local = wants_local_type(&new, old_volume);
+                    let mut bound = directory_volume(&new, &name, &path, &*self.own_node().await?, is_local)?;
+                    carry_over(old_volume, &mut bound);
+                    bound
+                }
+            };
+            self.bind_retained(&new, bound).await?;
+            drop(origin);
+            Box::pin(self.finish_move(lock, &journal)).await
+        };
+        let mut moved = Box::pin(switch).await.map_err(|error| {
+            anyhow::anyhow!("failed to switch the claim, whose old data is kept ({error:#}): repeat the command")
+        })?;
+        if volume.is_some_and(|volume| volume.spec.replicas > 1) {
+            moved.notes.push(MORE_REPLICAS.to_owned());
+        }
+        Ok(moved)
+    }
+
+    /// Deletes the old claim, or the unbound one of an interrupted move.
+    async fn delete_claim(&self, journal: &Journal) -> Result<()> {
+        let name = &journal.name;
+        let Some(live) = self.claim(name).await? else {
+            return Ok(());
+        };
+        let volume_name = live.spec.as_ref().and_then(|spec| spec.volume_name.as_ref());
+        ensure!(
+            live.uid() == journal.claim.uid() || volume_name == Some(&journal.successor),
+            "{name} was created again meanwhile"
+        );
+        api::call(
+            "delete the claim",
+            self.claims(name).delete(&name.name, &only(live.uid())),
+        )
+        .await?;
+        let gone = wait_for(format!("the deletion of {name}")).until(async || {
+            let now = self.claim(name).await?;
+            ensure!(
+                now.is_none_or(|now| now.uid() != live.uid()),
+                "a pod or a finalizer holds it"
+            );
+            Ok(())
+        });
+        Ok(gone.await?)
+    }
+
+    /// Takes the steps that follow the creation of the new PersistentVolume.
+    async fn finish_move(&self, lock: &ImportLock, journal: &Journal) -> Result<Rebound> {
+        let claim = self.claim(&journal.name).await?.with_context(|| {
+            format!(
+                "the new claim was deleted: remove {}, and run `engenho volume adopt`",
+                lock.directory.join(JOURNAL).display()
+            )
+        })?;
+        let binding = self.binding(&journal.name, claim).await?;
+        if let Some(volume) = &binding.volume
+            && let Some(path) = directory_of(volume)
+        {
+            if !path.try_exists()? {
+                let staged = staging(path.parent().unwrap_or(path), &journal.persistent_volume);
+                foundation::file::rename(&staged.join(STAGED), path).context("failed to rename the new directory")?;
+                let _ = fs::remove_dir(staged);
+            }
+            self.inventory.register(volume)?;
+        }
+        Box::pin(self.end_import(lock, None)).await?;
+        Box::pin(self.confirm(&binding, &journal.policy)).await?;
+        // With the policy Delete, this deletes the old data.
+        self.restore_policy(journal).await?;
+        engenho_versioned::remove(&lock.directory.join(JOURNAL))?;
+        let old = &journal.persistent_volume;
+        let kept = (reclaim_policy(old) != Some("Delete")).then(|| {
+            format!(
+                "PersistentVolume {} keeps the old data, by its reclaim policy",
+                old.name_any()
+            )
+        });
+        let message = format!("Moved from PersistentVolume {} on node {}", old.name_any(), self.node);
+        self.record_event(&binding, "VolumeMoved", &message).await;
+        Ok(binding.rebound(&journal.successor, true, Vec::from_iter(kept)))
+    }
+
+    async fn restore_policy(&self, journal: &Journal) -> Result<()> {
+        let old = &journal.persistent_volume;
+        self.set_policy(old, reclaim_policy(old).unwrap_or("Retain")).await
+    }
+
+    /// Refuses a claim that pods refer to. Those that have ended count if the claim is to be deleted, which they delay.
+    async fn check_pods(&self, binding: &Binding, will_delete: bool) -> Result<()> {
+        let claim = &binding.name;
+        // The pods of a claim that is already deleted wait for the new one.
+        if self
+            .claim(claim)
+            .await?
+            .is_none_or(|live| live.uid() != binding.claim.uid())
+        {
+            return Ok(());
+        }
+        let mut pods = self.pods_of(claim).await?;
+        pods.retain(|pod| will_delete || !has_ended(pod));
+        if pods.is_empty() {
+            return Ok(());
+        }
+        let mut names = Vec::from_iter(pods.iter().take(10).map(ResourceExt::name_any));
+        names.extend((pods.len() > names.len()).then(|| format!("and {} more", pods.len() - 10)));
+        let reason = format!("pods use it ({}); stop and delete them first", names.join(", "));
+        Err(refusal("move", claim, &reason))
+    }
+
+    /// Checks that this machine has the claim's current data, and that nobody writes to it.
+    async fn open_origin(&self, binding: &Binding, will_delete: bool) -> Result<Origin> {
+        let claim = &binding.name;
+        self.check_pods(binding, will_delete).await?;
+        if let Some(volume) = &binding.volume
+            && let Some(path) = directory_of(volume)
+        {
+            ensure!(
+                is_on(volume, &*self.own_node().await?),
+                "the data of {claim} is on another node: run the command on the node of PersistentVolume {}",
+                volume.name_any()
+            );
+            let resolved = path.canonicalize();
+            let path = resolved.with_context(|| format!("{claim} has no directory {}", path.display()))?;
+            let _lock = self.inventory.lock_for_writing(&volume.name_any())?;
+            let unused = wait_for(format!("the release of {claim}")).until(async || {
+                self.inventory
+                    .user_of(&volume.name_any())
+                    .map_or(Ok(()), |user| Err(format!("{user} uses it")))
+            });
+            unused.await?;
+            ensure!(
+                !mountinfo::read()?
+                    .iter()
+                    .any(|mount| mount.point != path && mount.point.starts_with(&path)),
+                "{} contains a mount point: remove the mount",
+                path.display()
+            );
+            return Ok(Origin::Directory { path, _lock });
+        }
+        let wait = Wait::new(format!("the release of {claim}"), RELEASE_DEADLINE).every(Duration::from_millis(200));
+        let released = wait.until(async || {
+            let volume = self.volume_of(binding).await?;
+            let is_used = volume
+                .iter()
+                .flat_map(|volume| volume.status.nodes.values())
+                .any(|node| node.in_use);
+            ensure!(!is_used, "a node uses it");
+            Ok(volume)
+        });
+        let volume = released.await?;
+        let volume =
+            volume.with_context(|| format!("the Volume of {claim} is missing: check `engenho volume list`"))?;
+        ensure!(
+            volume.in_sync_nodes().contains(&self.node.as_str()),
+            "this node has no replica of {claim} in sync: use one that `engenho volume status {claim}` shows"
+        );
+        ensure!(
+            volume.spec.fs_type.is_none() || !volume.may_format(),
+            "{claim} has no data yet: delete it, and create it with the new settings"
+        );
+        let changed_ns = self.changed_ns(volume.name()).await?;
+        Ok(Origin::Image { volume, changed_ns })
+    }
+
+    /// Fails if a pod uses the claim, or has written to it since the copy began.
+    async fn check_unchanged(&self, binding: &Binding, origin: &Origin, will_delete: bool) -> Result<()> {
+        self.check_pods(binding, will_delete).await?;
+        if let Origin::Image { volume, changed_ns } = origin {
+            let is_idle = self.volume(volume.name()).await?.is_some_and(|now| {
+                now.in_sync_nodes().contains(&self.node.as_str()) && !now.status.nodes.values().any(|node| node.in_use)
+            });
+            ensure!(
+                is_idle && self.changed_ns(volume.name()).await? == *changed_ns,
+                "{} was used during the copy: repeat the command",
+                binding.name
+            );
+        }
+        Ok(())
+    }
+
+    /// Runs `work` on data that it may mount. For an image, that is a temporary snapshot with verified checksums.
+    async fn with_data(&self, origin: &Origin, work: impl AsyncFnOnce(Data) -> Result<()>) -> Result<()> {
+        let volume = match origin {
+            Origin::Directory { path, .. } => return work(Data::Directory(path.clone())).await,
+            Origin::Image { volume, .. } => volume,
+        };
+        let name = volume.name();
+        let exported = async {
+            self.data_path.drop_export(name, EXPORT).await?;
+            self.data_path.take_export(name, EXPORT).await?;
+            let wait = Wait::new("the snapshot", EXPORT_DEADLINE).every(Duration::from_millis(250));
+            let done = wait.until_some(|| async { self.data_path.export(name, EXPORT).await.transpose() });
+            anyhow::Ok(done.await??)
+        };
+        let result = match Box::pin(exported).await {
+            Ok(path) => {
+                let fs_type = volume.spec.fs_type.clone();
+                work(Data::Image { path, fs_type }).await
+            }
+            Err(error) => Err(error.context("failed to take a snapshot of the volume")),
+        };
+        let dropped = self.data_path.drop_export(name, EXPORT).await;
+        result?;
+        dropped.context("failed to delete the temporary snapshot: repeat the command")
+    }
+
+    async fn copy_to_image(
+        &self,
+        lock: &ImportLock,
+        origin: &Origin,
+        new: &mut Volume,
+        replaced: Option<Replaced>,
+    ) -> Result<()> {
+        let bytes = match origin {
+            Origin::Directory { path, .. } => {
+                let path = path.clone();
+                blocking(move || tree::measure(&path)).await?.bytes
+            }
+            Origin::Image { volume, .. } => {
+                let image = self.entry(volume.name()).await?.and_then(|entry| entry.image);
+                image.context("this node's replica is missing")?.metadata()?.blocks() * 512
+            }
+        };
+        self.require_image_space(lock, bytes.min(new.spec.size_bytes))
+            .map_err(unchanged)?;
+        let copy = async |data: Data| {
+            let spec = new.spec.clone();
+            let plan = Plan {
+                build: Box::new(move |work| build_image(&data, &spec, work)),
+                bytes,
+                replaced,
+                adopted: None,
+            };
+            Box::pin(self.import(lock, new, plan, async { Ok(()) })).await
+        };
+        self.with_data(origin, copy).await
+    }
+
+    async fn copy_to_directory(&self, origin: &Origin, staged: PathBuf) -> Result<()> {
+        let copy = move |data: Data| {
+            blocking(move || {
+                if_found(fs::remove_dir_all(&staged))?;
+                let copied = with_files(&data, &|files| {
+                    fs::create_dir_all(staged.parent().unwrap_or(&staged))?;
+                    DirBuilder::new().mode(0o700).create(&staged)?;
+                    require_space(&staged, tree::measure(files)?.bytes, 0)?;
+                    let target = staged.join(STAGED);
+                    fs::create_dir(&target)?;
+                    tree::copy(files, &target)?;
+                    tree::compare(files, &target).context("the copy differs from the original")
+                });
+                if copied.is_err() {
+                    let _ = fs::remove_dir_all(&staged);
+                }
+                copied.map_err(unchanged)
+            })
+        };
+        self.with_data(origin, copy).await
+    }
+}
+
+const MORE_REPLICAS: &str = "the other replicas are being built: `engenho volume status` shows when they are in sync";
+/// The new volume's directory inside [`staging`].
+const STAGED: &str = "data";
+
+/// Returns the private directory in which the data of `old` is copied to the parent directory `root`.
+fn staging(root: &Path, old: &PersistentVolume) -> PathBuf {
+    root.join(format!(".{}.move", old.uid().unwrap_or_default()))
+}
+
+/// Returns the claim that replaces `old`.
+fn next_claim(old: &PersistentVolumeClaim, class: &str, size: Option<&str>) -> PersistentVolumeClaim {
+    let mut annotations = old.annotations().clone();
+    annotations.retain(|key, _| !BINDING_ANNOTATIONS.iter().any(|prefix| key.starts_with(prefix)));
+    let mut spec = old.spec.clone().unwrap_or_default();
+    spec.storage_class_name = Some(class.to_owned());
+    (spec.volume_name, spec.selector, spec.volume_attributes_class_name) = (None, None, None);
+    (spec.data_source, spec.data_source_ref) = (None, None);
+    if let Some(size) = size {
+        let requests = spec.resources.get_or_insert_default().requests.get_or_insert_default();
+        requests.insert("storage".to_owned(), Quantity(size.to_owned()));
+    }
+    PersistentVolumeClaim {
+        metadata: ObjectMeta {
+            namespace: old.metadata.namespace.clone(),
+            name: old.metadata.name.clone(),
+            labels: old.metadata.labels.clone(),
+            annotations: Some(annotations),
+            owner_references: old.metadata.owner_references.clone(),
+            ..ObjectMeta::default()
+        },
+        spec: Some(spec),
+        status: None,
+    }
+}
+
+/// Keeps an administrator's choice to leave the volume out of scheduled backups.
+fn carry_over(old: &PersistentVolume, new: &mut PersistentVolume) {
+    if let Some((key, value)) = old.annotations().get_key_value(crate::catalog::BACKUP_ANNOTATION) {
+        new.annotations_mut().insert(key.clone(), value.clone());
+    }
+}
+
+/// Returns the parent directory of a local-path class, if the claim can have that class.
+fn directory_root(new: &Binding, to: &Destination) -> Result<PathBuf> {
+    let is_single_node = |mode: &String| mode == "ReadWriteOnce" || mode == "ReadWriteOncePod";
+    ensure!(
+        !new.is_block() && new.access_modes().iter().all(is_single_node) && to.replicas.is_none_or(|count| count == 1),
+        "a local-path class has no raw block volumes, shared access or replicas: choose another class"
+    );
+    let mut root = PathBuf::from(DEFAULT_ROOT);
+    for (key, value) in new.class.iter().flat_map(|class| class.parameters.iter().flatten()) {
+        root = Path::new(value).components().collect();
+        ensure!(
+            key == "nodePath" && root.is_absolute() && root.components().all(|part| part != Component::ParentDir),
+            "the StorageClass has the unsupported parameter {key:?}, or an invalid value: choose another class"
+        );
+    }
+    if let Some(point) = fstab::unmounted_above(&root) {
+        bail!("{} is in /etc/fstab, but not mounted: mount it", point.display());
+    }
+    Ok(root)
+}
+
+/// Returns whether the new PersistentVolume gets the type `local`, as from the provisioner.
+fn wants_local_type(new: &Binding, old: &PersistentVolume) -> bool {
+    let of_class = new
+        .class
+        .as_ref()
+        .and_then(|class| class.annotations().get("defaultVolumeType"));
+    let wish = new.claim.annotations().get("volumeType").or(of_class);
+    // With an old `hostPath`, the cluster's format level may be too low.
+    old.spec.iter().all(|spec| spec.host_path.is_none()) && wish.is_none_or(|wish| wish.eq_ignore_ascii_case("local"))
+}
+
+/// Returns the spec of the Volume in the new class. It is no smaller than the old one, unless a size is given.
+fn image_spec(new: &Binding, origin: &Origin, to: &Destination, name: &str, node: &str) -> Result<VolumeSpec> {
+    let mut spec = new_spec(new, None, node)?;
+    spec.replicas = to.replicas.unwrap_or(spec.replicas);
+    name.clone_into(&mut spec.persistent_volume);
+    if let Origin::Image { volume, .. } = origin {
+        if to.size.is_none() {
+            spec.size_bytes =
+                Parameters::size_for(spec.size_bytes.max(volume.spec.size_bytes), spec.fs_type.as_deref())?;
+        }
+        ensure!(
+            spec.fs_type.is_some() || spec.size_bytes >= volume.spec.size_bytes,
+            "a raw block volume cannot shrink: omit --size"
+        );
+    }
+    Ok(spec)
+}
+
+/// Runs `work` on the root directory of a volume's files. Blocks.
+fn with_files(data: &Data, work: &dyn Fn(&Path) -> Result<()>) -> Result<()> {
+    match data {
+        Data::Directory(path) => work(path),
+        Data::Image { path, fs_type } => {
+            let fs_type = fs_type.as_deref().context("a raw block volume has no files")?;
+            work(&MountedImage::new(path, fs_type, &["ro"])?.root())
+        }
+    }
+}
+
+/// Writes a verified copy of the data into an image in `work`, and returns the image. Blocks.
+fn build_image(data: &Data, spec: &VolumeSpec, work: &Path) -> Result<PathBuf> {
+    let image = work.join(BLOCK_FILE);
+    if let Data::Image { path, fs_type } = data
+        && *fs_type == spec.fs_type
+        && path.metadata()?.len() <= spec.size_bytes
+    {
+        let file = tree::copy_file(path, &image)?;
+        file.sync_all()?;
+        tree::compare_files(path, &image).context("the copy differs from the original")?;
+        // The file system grows at its next mount.
+        file.set_len(spec.size_bytes)?;
+        file.sync_all()?;
+        return Ok(image);
+    }
+    let fs_type = spec
+        .fs_type
+        .as_deref()
+        .context("a raw block volume cannot hold files")?;
+    with_files(data, &|files| {
+        let layout = Layout {
+            fs_type,
+            size_bytes: spec.size_bytes,
+            size_bytes_max: spec.size_bytes,
+            usage: tree::measure(files)?,
+            advice: "pass a larger --size",
+        };
+        filesystem::create(&image, &layout, &|root| tree::copy(files, root))?;
+        let copy = MountedImage::new(&image, fs_type, &["ro"])?;
+        tree::compare(files, &copy.root()).context("the copy differs from the original")
+    })?;
+    Ok(image)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn journal_of_version_1_is_read_in_full() {
+        FORMAT.assert_fixture::<Journal>(include_str!("../../fixtures/move-1.json"));
+    }
+}

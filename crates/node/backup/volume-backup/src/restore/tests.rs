@@ -1,0 +1,243 @@
+//! Adoptions and moves of directories against an API in memory, which is interrupted at each write in turn.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::fs;
+use std::path::PathBuf;
+
+use kube::client::Body;
+use parking_lot::Mutex;
+use serde_json::Value;
+
+use super::*;
+
+const CLAIM: &str = "/api/v1/namespaces/shop/persistentvolumeclaims/data";
+const VOLUMES: &str = "/api/v1/persistentvolumes";
+
+/// Objects by their paths.
+#[derive(Default)]
+struct Server {
+    objects: BTreeMap<String, Value>,
+    /// The number of writes until the connection is lost, after the last has taken effect.
+    writes_left: Option<usize>,
+}
+
+fn merge(target: &mut Value, patch: Value) {
+    match patch {
+        Value::Object(fields) => fields
+            .into_iter()
+            .for_each(|(key, value)| merge(&mut target[key], value)),
+        value => *target = value,
+    }
+}
+
+impl Server {
+    fn handle(&mut self, method: &str, path: &str, mut body: Value) -> Result<Value, u16> {
+        if self.writes_left == Some(0) {
+            return Err(500);
+        }
+        let reply = match method {
+            "GET" if ["/nodes", "/pods", "volumes"].iter().any(|end| path.ends_with(end)) => {
+                let items = self.objects.iter().filter(|(key, _)| key.starts_with(path));
+                return Ok(json!({"metadata": {}, "items": Vec::from_iter(items.map(|(_, object)| object))}));
+            }
+            "GET" => return self.objects.get(path).cloned().ok_or(404),
+            "POST" if path.ends_with("/events") => return Ok(body),
+            "POST" => {
+                let key = format!("{path}/{}", body["metadata"]["name"].as_str().unwrap());
+                body["metadata"]["uid"] = new_volume_name().into();
+                assert!(self.objects.insert(key, body.clone()).is_none());
+                body
+            }
+            "PATCH" => {
+                let object = self.objects.get_mut(path).ok_or(404u16)?;
+                merge(object, body);
+                object.clone()
+            }
+            _ => self.objects.remove(path).ok_or(404u16)?,
+        };
+        self.bind();
+        self.writes_left = self.writes_left.map(|left| left - 1);
+        if self.writes_left == Some(0) {
+            Err(500)
+        } else {
+            Ok(reply)
+        }
+    }
+
+    /// Sets the phases, and deletes the data of released volumes whose policy is Delete.
+    fn bind(&mut self) {
+        let uid = self.objects.get(CLAIM).map(|claim| claim["metadata"]["uid"].clone());
+        self.objects.retain(|key, object| {
+            let is_released = key.starts_with(VOLUMES) && uid.as_ref() != Some(&object["spec"]["claimRef"]["uid"]);
+            object["status"] = json!({"phase": if is_released { "Released" } else { "Bound" }});
+            let is_deleted = is_released && object["spec"]["persistentVolumeReclaimPolicy"] == "Delete";
+            if is_deleted {
+                fs::remove_dir_all(object["spec"]["hostPath"]["path"].as_str().unwrap()).unwrap();
+            }
+            !is_deleted
+        });
+    }
+}
+
+/// A node on which the claim `shop/data` has the volume `pvc-now`, and the orphan `pvc-before`.
+struct World {
+    home: tempfile::TempDir,
+    server: Arc<Mutex<Server>>,
+    local: LocalNode,
+    claim: ClaimName,
+}
+
+impl World {
+    async fn new() -> Self {
+        let (home, server) = (tempfile::tempdir().unwrap(), Arc::<Mutex<Server>>::default());
+        let shared = Arc::clone(&server);
+        let service = tower::service_fn(move |request: http::Request<Body>| {
+            let (server, (head, body)) = (Arc::clone(&shared), request.into_parts());
+            async move {
+                let body = serde_json::from_slice(&body.collect_bytes().await.unwrap()).unwrap_or_default();
+                let (code, reply) = match server.lock().handle(head.method.as_str(), head.uri.path(), body) {
+                    Ok(reply) => (200, reply),
+                    Err(404) => (404, json!({"status": "Failure", "code": 404, "reason": "NotFound"})),
+                    Err(code) => (code, json!({"status": "Failure", "code": code})),
+                };
+                let body = Body::from(reply.to_string().into_bytes());
+                Ok::<_, Infallible>(http::Response::builder().status(code).body(body).unwrap())
+            }
+        });
+        let client = Client::from(kube::Client::new(service, "default"));
+        let inventory = Inventory::new(&home.path().join("kubelet"), &home.path().join("saved"));
+        let local = LocalNode::with_client(client, "n1", home.path(), inventory);
+        let class = |name: &str| {
+            let class = json!({"metadata": {"name": name}, "provisioner": PROVISIONERS[0], "reclaimPolicy": "Delete",
+                "parameters": {"nodePath": home.path().join(name)}});
+            (format!("/apis/storage.k8s.io/v1/storageclasses/{name}"), class)
+        };
+        let node = json!({"metadata": {"name": "n1", "labels": {"kubernetes.io/hostname": "n1"}}});
+        server.lock().objects = [class("first"), class("second"), ("/api/v1/nodes/n1".into(), node)].into();
+
+        let claim: ClaimName = "shop/data".parse().unwrap();
+        let object = new_claim(&claim, "first", "1Gi", "ReadWriteOnce", false).unwrap();
+        let mut binding = local.binding(&claim, object).await.unwrap();
+        binding.claim.labels_mut().insert("app".into(), "db".into());
+        local.reserve(&mut binding, "pvc-now").await.unwrap();
+        for name in ["pvc-before", "pvc-now"] {
+            let path = home.path().join("first").join(name);
+            fs::create_dir_all(&path).unwrap();
+            fs::write(path.join("rows"), name).unwrap();
+            let volume = rebind::directory_volume(&binding, name, &path, &local.own_node().await.unwrap(), false);
+            local.inventory.register(volume.as_ref().unwrap()).unwrap();
+            if name == "pvc-now" {
+                local.bind(&binding, volume.unwrap()).await.unwrap();
+            }
+        }
+        Self {
+            home,
+            server,
+            local,
+            claim,
+        }
+    }
+
+    fn directory(&self) -> PathBuf {
+        let server = self.server.lock();
+        let name = server.objects[CLAIM]["spec"]["volumeName"].as_str().unwrap();
+        let volume = &server.objects[&format!("{VOLUMES}/{name}")];
+        volume["spec"]["hostPath"]["path"].as_str().unwrap().into()
+    }
+
+    fn rows(&self) -> String {
+        fs::read_to_string(self.directory().join("rows")).unwrap()
+    }
+
+    /// Returns the sorted content of every file `rows` on the machine.
+    fn all_rows(&self) -> Vec<String> {
+        let mut found = Vec::new();
+        let visit = &mut |relative: &Path, _: &fs::Metadata| {
+            found.extend(fs::read_to_string(self.home.path().join(relative).join("rows")));
+            Ok(())
+        };
+        crate::tree::walk(self.home.path(), visit).unwrap();
+        found.sort();
+        found
+    }
+
+    /// Runs a command until it is interrupted, and then again. Returns false if it needed no more than `writes`.
+    async fn interrupt(&self, writes: usize, command: impl AsyncFn() -> Result<Rebound>) -> bool {
+        self.server.lock().writes_left = Some(writes);
+        let is_interrupted = command().await.is_err();
+        self.server.lock().writes_left = None;
+        if is_interrupted {
+            let repeated = command().await;
+            assert!(
+                repeated.is_ok() || self.rows() == "pvc-before",
+                "{writes}: {repeated:?}"
+            );
+        }
+        is_interrupted
+    }
+}
+
+fn second_class() -> Destination {
+    Destination {
+        class: Some("second".into()),
+        ..Destination::default()
+    }
+}
+
+#[tokio::test]
+async fn adoption_keeps_both_directories_wherever_it_is_interrupted() {
+    for writes in 1.. {
+        let world = Box::pin(World::new()).await;
+        let adopt = async |may_replace| Box::pin(world.local.adopt("pvc-before", None, None, may_replace)).await;
+        assert!(adopt(false).await.unwrap_err().to_string().contains("pass --yes"));
+        let is_interrupted = Box::pin(world.interrupt(writes, async || adopt(true).await)).await;
+        assert_eq!(world.rows(), "pvc-before");
+        assert_eq!(world.all_rows(), ["pvc-before", "pvc-now"]);
+        let mut kept = world.local.inventory.list(&[]);
+        kept.retain(|volume| volume.name != "pvc-now");
+        Box::pin(world.local.adopt(&kept[0].name, None, None, true))
+            .await
+            .unwrap();
+        assert_eq!(world.rows(), "pvc-now");
+        if !is_interrupted {
+            return assert!(writes > 4);
+        }
+    }
+}
+
+#[tokio::test]
+async fn move_leaves_one_copy_wherever_it_is_interrupted() {
+    for writes in 1.. {
+        let (world, to) = (Box::pin(World::new()).await, second_class());
+        let command = async || Box::pin(world.local.move_claim(&world.claim, &to)).await;
+        let is_interrupted = Box::pin(world.interrupt(writes, command)).await;
+        assert!(
+            world.directory().starts_with(world.home.path().join("second")),
+            "{writes}"
+        );
+        assert_eq!(world.rows(), "pvc-now");
+        assert_eq!(world.all_rows(), ["pvc-before", "pvc-now"], "{writes}");
+        assert_eq!(world.server.lock().objects[CLAIM]["metadata"]["labels"]["app"], "db");
+        assert!(!command().await.unwrap().changed);
+        if !is_interrupted {
+            return assert!(writes > 6);
+        }
+    }
+}
+
+#[tokio::test]
+async fn claim_with_a_pod_is_neither_moved_nor_replaced() {
+    let world = Box::pin(World::new()).await;
+    let pod = json!(crate::hooks::tests::pod(json!({})));
+    world
+        .server
+        .lock()
+        .objects
+        .insert("/api/v1/namespaces/shop/pods/db".into(), pod);
+    let moved = Box::pin(world.local.move_claim(&world.claim, &second_class())).await;
+    assert!(moved.unwrap_err().to_string().contains("pods use it (db)"));
+    let adopted = Box::pin(world.local.adopt("pvc-before", None, None, true)).await;
+    assert!(adopted.unwrap_err().to_string().contains("pod db uses"));
+    assert_eq!(world.rows(), "pvc-now");
+}

@@ -1,0 +1,274 @@
+//! The check of a repository, and the rehearsal of a restore. Neither needs a cluster. Everything here blocks.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Instant;
+
+use anyhow::Result;
+use engenho_host::text::{bytes, rfc3339};
+pub use engenho_restic::ReadData;
+use engenho_restic::{CheckOptions, CheckReport, Error, RepairReport};
+use serde::Serialize;
+
+use crate::catalog::{self, Backup};
+use crate::protocol::{Findings, Request};
+use crate::{ClaimName, RepositoryConfig, now_ms, transfer};
+
+/// Limit of each list in the message to the member.
+const FINDINGS_MAX: usize = 1024;
+/// A part of the data is chosen by one byte.
+const PARTS_MAX: u32 = 256;
+
+/// Parses `N/M` for the Nth of M parts of the data, or `P%` for a random part of at least that size.
+pub fn parse_subset(text: &str) -> Result<ReadData, String> {
+    let parsed = match (text.split_once('/'), text.strip_suffix('%')) {
+        (Some((number, of)), _) => number.parse().ok().zip(of.parse().ok()),
+        (None, Some(percent)) => {
+            let percent = percent
+                .parse::<u32>()
+                .ok()
+                .filter(|percent| (1..=100).contains(percent));
+            percent.map(|percent| (fastrand::u32(1..=100 / percent), 100 / percent))
+        }
+        (None, None) => None,
+    };
+    match parsed {
+        Some((1, 1)) => Ok(ReadData::All),
+        Some((number @ 1.., of @ ..=PARTS_MAX)) if number <= of => Ok(ReadData::Part { number, of }),
+        _ => Err("expected N/M with M up to 256, such as 1/7, or a percentage such as 10%".to_owned()),
+    }
+}
+
+/// The result of [`check`].
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Checked {
+    /// The repository's ID.
+    pub repository: String,
+    /// True if no damage was found, or is left after the repair.
+    pub intact: bool,
+    /// The scope and the findings; after a repair, those of the second check.
+    #[serde(flatten)]
+    pub report: CheckReport,
+    /// The backups among the damaged snapshots.
+    pub damaged_backups: Vec<Backup>,
+    /// The changes of the repair.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub repair: Option<RepairReport>,
+    /// True if a running member has recorded the result.
+    pub recorded: bool,
+}
+
+impl Checked {
+    /// Returns the result as lines of text.
+    pub fn lines(&self) -> Vec<String> {
+        let (report, mut lines) = (&self.report, Vec::new());
+        if let Some(repair) = &self.repair {
+            lines.push(format!(
+                "repaired the index: added {} packs, dropped {}, salvaged {} blobs and lost {}",
+                repair.added_packs,
+                repair.missing_packs.len() + repair.damaged_packs.len(),
+                repair.salvaged_blobs,
+                repair.lost_blobs
+            ));
+        }
+        lines.push(format!(
+            "checked the structure of {} backups and {} packs, and read {} of {}",
+            report.snapshots,
+            report.packs,
+            bytes(report.read_bytes),
+            bytes(report.pack_bytes)
+        ));
+        for (label, names) in [
+            ("missing", &report.missing_packs),
+            ("damaged", &report.damaged_packs),
+            ("unreadable", &report.unreadable_packs),
+            ("damaged", &report.damaged_files),
+        ] {
+            lines.extend(names.iter().map(|name| format!("{label}: {name}")));
+        }
+        for id in &report.damaged_snapshots {
+            let backup = self.damaged_backups.iter().find(|backup| backup.id == *id);
+            let origin = backup.map(|backup| format!(" of {}, {}", backup.source.claim, rfc3339(backup.time_ms)));
+            lines.push(format!("not restorable: backup {id:.8}{}", origin.unwrap_or_default()));
+        }
+        if self.intact && report.read_packs < report.packs {
+            lines.push("no damage found; --read-data also verifies the data that was not read".to_owned());
+        } else if self.intact {
+            lines.push("no damage found".to_owned());
+        }
+        lines
+    }
+}
+
+/// Checks a repository, and with `may_repair` repairs its index. A member in `data_dir` records the result.
+pub fn check(data_dir: &Path, config: &RepositoryConfig, read_data: ReadData, may_repair: bool) -> Result<Checked> {
+    let (repository, options) = (config.open()?, CheckOptions::new(read_data));
+    // A backup that arrives during the check may not be covered by it.
+    let backups = catalog::list_reporting(&repository, |_| ())?;
+    let (mut report, mut repair) = (repository.check(&options)?, None);
+    if may_repair {
+        repair = Some(repository.repair_index()?).filter(|repair| !repair.is_empty());
+    }
+    if repair.is_some() {
+        report = repository.check(&options)?;
+    }
+    let is_damaged = |backup: &&Backup| report.damaged_snapshots.contains(&backup.id);
+    let mut newest = BTreeMap::new();
+    if read_data == ReadData::All {
+        for backup in &backups {
+            newest.insert((&backup.source.cluster, &backup.source.claim), backup);
+        }
+    }
+    let verified = newest.into_values().filter(|backup| !is_damaged(backup));
+    let findings = Findings {
+        location: config.address(),
+        // Data that was not read may have the damage that an earlier check found.
+        is_intact: Some(report.is_intact()).filter(|is_intact| !is_intact || read_data == ReadData::All),
+        verified: verified.take(FINDINGS_MAX).map(proof).collect(),
+        damaged: report.damaged_snapshots.iter().take(FINDINGS_MAX).cloned().collect(),
+    };
+    Ok(Checked {
+        repository: repository.id().to_owned(),
+        intact: report.is_intact(),
+        damaged_backups: backups.iter().filter(is_damaged).cloned().collect(),
+        recorded: record(data_dir, findings),
+        report,
+        repair,
+    })
+}
+
+/// The result of [`rehearse`].
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Rehearsed {
+    /// The backup.
+    pub backup: Backup,
+    /// Number of entries other than directories.
+    pub files: u64,
+    /// Sum of the files' lengths.
+    pub bytes: u64,
+    /// The disk space that a restore needs for the data.
+    pub needed_bytes: u64,
+    /// Time that it took to read the backup.
+    pub duration_ms: u64,
+    /// True if a running member has recorded the result.
+    pub recorded: bool,
+}
+
+/// Reads, decrypts and verifies everything that a restore of `claim` would, and writes nothing. The backup is chosen as
+/// by [`catalog::choose`]. `warn` is told of backups that cannot be listed.
+pub fn rehearse(
+    data_dir: &Path,
+    config: &RepositoryConfig,
+    cluster: &str,
+    claim: &ClaimName,
+    id: Option<&str>,
+    warn: impl Fn(&str),
+) -> Result<Rehearsed> {
+    let repository = config.open()?;
+    let backups = catalog::list_reporting(&repository, warn)?;
+    let backup = catalog::choose(&backups, cluster, claim, id)?;
+    let (started, mut findings) = (Instant::now(), Findings::default());
+    findings.location = config.address();
+    let totals = match repository.verify(&backup.id) {
+        Ok(totals) => totals,
+        Err(error) => {
+            if matches!(error, Error::Format(_) | Error::LostPack { .. }) {
+                (findings.is_intact, findings.damaged) = (Some(false), vec![backup.id.clone()]);
+                record(data_dir, findings);
+            }
+            anyhow::bail!("backup {:.8} of {claim} does not restore: {error}", backup.id);
+        }
+    };
+    let duration_ms = started.elapsed().as_millis() as u64;
+    findings.verified.push(proof(backup));
+    Ok(Rehearsed {
+        backup: backup.clone(),
+        files: totals.files,
+        bytes: totals.size_bytes,
+        needed_bytes: repository.size(&backup.id)?.allocated_bytes,
+        duration_ms,
+        recorded: record(data_dir, findings),
+    })
+}
+
+fn proof(backup: &Backup) -> (String, crate::Verification) {
+    let verification = crate::Verification {
+        claim: backup.source.claim.to_string(),
+        backup: backup.id.clone(),
+        time_ms: now_ms(),
+    };
+    (backup.source.cluster.clone(), verification)
+}
+
+fn record(data_dir: &Path, findings: Findings) -> bool {
+    transfer::ask::<()>(data_dir, &Request::Checked(findings)).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::{FileExt, PermissionsExt};
+
+    use engenho_restic::BackupRequest;
+
+    use super::*;
+
+    #[test]
+    fn damaged_data_fails_the_rehearsal_and_is_named_by_the_check() {
+        let home = tempfile::tempdir().unwrap();
+        let at = |name: &str| home.path().join(name);
+        let (config, source) = (
+            crate::config::tests::config_in(&home, "secret"),
+            catalog::tests::source(),
+        );
+        fs::create_dir(at("in")).unwrap();
+        fs::write(at("in/file"), Vec::from_iter((0..1 << 16).map(|_| fastrand::u8(..)))).unwrap();
+        let request = BackupRequest {
+            path: "/shop/data".into(),
+            tags: source.tags(false),
+            ..BackupRequest::default()
+        };
+        config
+            .open_for_backups(&Default::default(), true)
+            .unwrap()
+            .backup(&at("in"), &request)
+            .unwrap();
+        let rehearsal = || rehearse(home.path(), &config, "c", &source.claim, None, |_| ());
+        let done = rehearsal().unwrap();
+        assert_eq!((done.files, done.bytes, done.recorded), (1, 1 << 16, false));
+
+        let damage = &mut |relative: &Path, metadata: &fs::Metadata| {
+            if metadata.len() > 1 << 16 {
+                let pack = at("repository/data").join(relative);
+                fs::set_permissions(&pack, fs::Permissions::from_mode(0o600))?;
+                fs::File::options()
+                    .write(true)
+                    .open(pack)?
+                    .write_all_at(b"damage", 100)?;
+            }
+            Ok(())
+        };
+        crate::tree::walk(&at("repository/data"), damage).unwrap();
+        assert!(rehearsal().unwrap_err().to_string().contains("does not restore"));
+        let checked = check(home.path(), &config, ReadData::All, true).unwrap();
+        assert!(!checked.intact && checked.repair.is_some());
+        assert!(checked.lines().concat().contains("of shop/data"), "{checked:?}");
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn subset_is_a_valid_part_that_is_no_smaller_than_asked(number in 0..300u32, of in 0..300u32) {
+            let is_valid = 1 <= number && number <= of && of <= 256;
+            assert_eq!(parse_subset(&format!("{number}/{of}")).is_ok(), is_valid);
+            match parse_subset(&format!("{of}%")) {
+                Ok(ReadData::Part { number, of: parts }) => assert!(number <= parts && parts * of <= 100),
+                Ok(all) => assert!(all == ReadData::All && of > 50),
+                Err(_) => assert!(of == 0 || of > 100),
+            }
+        }
+    }
+}
