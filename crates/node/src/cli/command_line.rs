@@ -2,7 +2,10 @@
 
 use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
-use super::{Command, Common, ConfigCommand, EffectiveConfig, NodeFlags, component_flags};
+use super::{
+    Command, Common, ConfigCommand, EffectiveConfig, NodeFlags, Output, OutputFlag, VolumeCommand, VolumeTask,
+    component_flags,
+};
 
 /// The parsed command line.
 #[derive(Debug)]
@@ -39,29 +42,45 @@ impl Args for Cli {
 
 impl FromArgMatches for Cli {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let CommandLine { common, mut command } = CommandLine::from_arg_matches(matches)?;
+        let mut effective = EffectiveConfig::default();
+        effective.volume_task = VolumeTask::of(matches)?;
+        let CommandLine { common, mut command } = match effective.volume_task {
+            Some(_) => CommandLine {
+                common: Common::from_arg_matches(matches)?,
+                command: Command::volume_task(),
+            },
+            None => CommandLine::from_arg_matches(matches)?,
+        };
         command.collect_disabled(matches);
         Ok(Self {
             common,
             command,
-            effective: EffectiveConfig::default(),
+            effective,
             invoked: String::new(),
         })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
         self.common.update_from_arg_matches(matches)?;
-        self.command.update_from_arg_matches(matches)?;
+        if matches.subcommand().is_some() {
+            self.effective.volume_task = VolumeTask::of(matches)?;
+        }
+        match self.effective.volume_task {
+            Some(_) => self.command = Command::volume_task(),
+            None => self.command.update_from_arg_matches(matches)?,
+        }
         self.command.collect_disabled(matches);
         Ok(())
     }
 }
 
-/// Adds the value `helm` to `--disable`. Other subcommands of a program that flattens [`Cli`] do not change.
+/// Adds the value `helm` to `--disable`, and the tasks to `volume`. Other subcommands of a program that flattens
+/// [`Cli`] do not change.
 fn with_helm(root: clap::Command) -> clap::Command {
     root.mut_subcommands(|command| match command.get_name() {
         // `mut_arg` moves the flag to the end, where the command reference lists it.
         "dev" => component_flags::accept_helm(command.mut_arg("disable", |arg| arg)),
+        "volume" => VolumeTask::augment_subcommands(command),
         name if Command::has_subcommand(name) => component_flags::accept_helm(command),
         _ => command,
     })
@@ -94,6 +113,12 @@ struct CommandLine {
 }
 
 impl Command {
+    /// Returns the command that stands for a [`VolumeTask`]. Run by itself, it changes nothing.
+    fn volume_task() -> Self {
+        let command = VolumeCommand::List(OutputFlag { output: Output::Table });
+        Self::Volume { command }
+    }
+
     pub(super) fn node_flags(&mut self) -> Option<&mut NodeFlags> {
         match self {
             Self::Up(args) => Some(&mut args.node),

@@ -7,6 +7,7 @@ use clap::parser::ValueSource;
 use clap::{ArgAction, ArgMatches, Command};
 
 use super::config_file::ConfigFile;
+use super::volume_task::VolumeTask;
 
 /// Keys that take effect without a restart. `crate::run::reload` applies them.
 const LIVE: [&str; 10] = [
@@ -134,6 +135,8 @@ pub struct EffectiveConfig {
     pub(super) file_keys: Vec<String>,
     /// Flags in front of the subcommand that it does not use.
     pub(super) stray: Vec<String>,
+    /// The subcommand of `volume`, if `VolumeCommand` has no variant for it.
+    pub(crate) volume_task: Option<Box<VolumeTask>>,
 }
 
 impl EffectiveConfig {
@@ -170,6 +173,7 @@ impl EffectiveConfig {
             command: names.join(" "),
             file_keys: settings.values.keys().cloned().collect(),
             stray: Vec::new(),
+            volume_task: None,
         }
     }
 

@@ -30,6 +30,7 @@ pub mod values;
 mod volume;
 mod volume_backup;
 mod volume_replicas;
+mod volume_task;
 
 use std::path::PathBuf;
 
@@ -57,6 +58,7 @@ use values::ReplicaCount;
 pub use volume::VolumeCommand;
 pub use volume_backup::{RepositoryFlags, VolumeBackupArgs, VolumeBackupsArgs, VolumeForgetArgs, VolumeRestoreArgs};
 pub use volume_replicas::ReplicaCommand;
+pub(crate) use volume_task::VolumeTask;
 
 #[allow(deprecated)]
 pub use crate::compat::{Effective, Key, Stop};
@@ -206,7 +208,7 @@ pub enum Command {
         #[command(subcommand)]
         command: ImageCommand,
     },
-    /// List, back up, restore and repair volumes
+    /// List, back up, restore, move and repair volumes
     #[command(after_help = "Examples:\n  engenho volume list")]
     Volume {
         #[command(subcommand)]

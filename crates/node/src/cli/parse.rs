@@ -159,7 +159,9 @@ fn parse_once(arguments: &[OsString], settings: &ConfigFile) -> Result<(Cli, Com
                 false => ParseError::Help(error),
             }
         })?;
+    let volume_task = cli.effective.volume_task.take();
     cli.effective = EffectiveConfig::new(&command, &matches, settings);
+    cli.effective.volume_task = volume_task;
     cli.invoked = format!("engenho {}", cli.effective.command());
     Ok((cli, command, matches))
 }

@@ -42,8 +42,8 @@ impl Scope {
             | ("image", "import" | "pull" | "list" | "rm")
             | ("keys", "passphrase")
             | ("snapshot", "save" | "list" | "inspect" | "restore")
-            | ("volume", "list" | "delete" | "backup") => Self::Member,
-            ("import", "" | "volumes" | "finish" | "uninstall-source") | ("volume", "restore") => {
+            | ("volume", "list" | "delete" | "backup" | "check" | "rehearse") => Self::Member,
+            ("import", "" | "volumes" | "finish" | "uninstall-source") | ("volume", "restore" | "adopt" | "move") => {
                 Self::MemberAndCluster
             }
             ("dev" | "doctor", "") | ("config", "show") => Self::Host,

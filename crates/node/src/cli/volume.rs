@@ -1,8 +1,15 @@
 //! Arguments of `engenho volume`.
 
-use clap::Subcommand;
+use clap::{Arg, ArgAction, Subcommand};
 
 use super::{OutputFlag, ReplicaCommand, VolumeBackupArgs, VolumeBackupsArgs, VolumeForgetArgs, VolumeRestoreArgs};
+
+/// Returns a flag of `volume backup`. `Cli::effective` has its value, because a new field would break struct literals.
+fn new_repository() -> Arg {
+    let help = "Make this the repository that all schedules expect at its location, in place of a lost one";
+    let flag = Arg::new("new_repository").long("new-repository");
+    flag.action(ArgAction::SetTrue).help(help)
+}
 
 /// Subcommands of `volume`.
 #[derive(Debug, Subcommand)]
@@ -29,6 +36,7 @@ pub enum VolumeCommand {
     #[command(after_help = "Examples:\n  \
         engenho volume backup shop/data --repository /mnt/backups --passphrase-file passphrase\n  \
         engenho volume backup --all --repository /mnt/backups --passphrase-file passphrase")]
+    #[command(arg = new_repository())]
     Backup(VolumeBackupArgs),
     /// List the backups in a repository
     #[command(after_help = "Examples:\n  \

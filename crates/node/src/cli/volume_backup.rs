@@ -13,7 +13,7 @@ use super::values::Seconds;
 use crate::output::CommandError;
 
 /// Flags that name a repository.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub struct RepositoryFlags {
     /// restic repository: a directory, or s3://BUCKET/FOLDER
     #[arg(long, value_name = "LOCATION")]
@@ -85,7 +85,7 @@ pub struct VolumeRestoreArgs {
     /// With --all, restore only the claims that were last backed up on this node
     #[arg(long, value_name = "NAME", conflicts_with = "claim")]
     pub from_node: Option<String>,
-    /// Backup to restore, as printed by `engenho volume backups` [default: the newest]
+    /// Backup to restore, as printed by `engenho volume backups`, even if an orphan is newer [default: the newest]
     #[arg(long, value_name = "ID")]
     pub backup: Option<String>,
     /// Restore a backup of this other claim

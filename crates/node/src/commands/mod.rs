@@ -39,6 +39,7 @@ mod volume;
 mod volume_backup;
 mod volume_images;
 mod volume_replicas;
+mod volume_task;
 
 use std::future::Future;
 use std::io::{BufRead, IsTerminal, Write};
@@ -100,7 +101,10 @@ fn dispatch(cli: Cli) -> Result<(), CommandError> {
         Command::Explain { command } => block_on(explain::explain(command, target)),
         Command::Binary { command } => block_on(binary::binary(command, target)),
         Command::Image { command } => block_on(image::image(command, target)),
-        Command::Volume { command } => volume::volume(command, data_dir, target),
+        Command::Volume { command } => match &cli.effective.volume_task {
+            Some(task) => volume_task::run(task, data_dir, target),
+            None => volume::volume(command, &cli.effective, data_dir, target),
+        },
         Command::Formation { command } => block_on(formation::formation(command, target)),
         Command::Promote(args) => block_on(role::promote(args, target)),
         Command::Demote(args) => block_on(role::demote(args, target)),

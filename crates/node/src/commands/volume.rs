@@ -1,41 +1,50 @@
 //! `engenho volume`: the volumes on this machine.
 
 use std::path::Path;
+use std::time::Duration;
 
 use engenho_admin::Target;
 use engenho_admin::volumes::VolumeBackup;
-use engenho_engine::volumes::local_path::{DEFAULT_ROOT, LocalVolume, VolumeState};
+use engenho_engine::volumes::local_path::{DEFAULT_ROOT, Inventory, LocalVolume, VolumeState};
 use engenho_host::failure::FailureKind;
 use engenho_host::paths::Paths;
+use foundation::task::Thread;
 use serde_json::json;
 
+use super::snapshot::note;
 use super::{block_on, confirm, print_json, volume_backup, volume_images, volume_replicas};
-use crate::cli::{Output, VolumeCommand};
+use crate::cli::{EffectiveConfig, Output, VolumeCommand};
 use crate::output::{CommandError, clean, print, table};
 
+/// Time to read the directories of volumes, which may be on a server that does not answer.
+const DISK_DEADLINE: Duration = Duration::from_secs(60);
+
 /// Runs a subcommand of `volume`.
-pub fn volume(command: VolumeCommand, data_dir: &Path, target: &Target) -> Result<(), CommandError> {
+pub fn volume(
+    command: VolumeCommand,
+    flags: &EffectiveConfig,
+    data_dir: &Path,
+    target: &Target,
+) -> Result<(), CommandError> {
     let is_local = !matches!(
         command,
         VolumeCommand::Backups(_) | VolumeCommand::Forget(_) | VolumeCommand::Replicas(_)
     );
-    if is_local && !rustix::process::geteuid().is_root() {
-        return Err(CommandError::usage(
-            "managing volumes requires root",
-            "run the command with sudo",
-        ));
+    if is_local {
+        require_root()?;
     }
     let inventory = engenho_pods::volume_inventory(&Paths::new(data_dir));
-    let volumes = || inventory.list(&[DEFAULT_ROOT.into()]);
     match command {
-        VolumeCommand::List(output) => list(&volumes(), data_dir, output.output),
-        VolumeCommand::Backup(args) => volume_backup::backup(&args, data_dir),
+        VolumeCommand::List(output) => list(&directories(&inventory)?, data_dir, output.output),
+        VolumeCommand::Backup(args) => {
+            volume_backup::backup(&args, flags.values("new-repository") == ["true"], data_dir)
+        }
         VolumeCommand::Backups(args) => volume_backup::backups(&args),
         VolumeCommand::Restore(args) => volume_backup::restore(&args, data_dir, target, inventory.clone()),
         VolumeCommand::Forget(args) => volume_backup::forget(&args),
         VolumeCommand::Replicas(command) => block_on(volume_replicas::run(command, target)),
         VolumeCommand::Delete { name, yes } => {
-            let (volumes, images) = (volumes(), volume_images::list(data_dir)?);
+            let (volumes, images) = (directories(&inventory)?, volume_images::list(data_dir)?);
             let image = images.iter().find(|image| image.volume.name == name);
             let volume = match image {
                 Some(image) => image.check_orphaned().map(|()| &image.volume)?,
@@ -55,8 +64,37 @@ pub fn volume(command: VolumeCommand, data_dir: &Path, target: &Target) -> Resul
     }
 }
 
+pub(super) fn require_root() -> Result<(), CommandError> {
+    if rustix::process::geteuid().is_root() {
+        return Ok(());
+    }
+    Err(CommandError::usage(
+        "managing volumes requires root",
+        "run the command with sudo",
+    ))
+}
+
+/// Returns the local-path volumes.
+fn directories(inventory: &Inventory) -> Result<Vec<LocalVolume>, CommandError> {
+    let (sender, listed) = std::sync::mpsc::sync_channel(1);
+    let inventory = inventory.clone();
+    let read = move || {
+        let _ = sender.send(inventory.list(&[DEFAULT_ROOT.into()]));
+    };
+    Thread::isolated("volume listing")
+        .spawn(read)
+        .map_err(anyhow::Error::from)?;
+    listed.recv_timeout(DISK_DEADLINE).map_err(|_| {
+        CommandError::failed(
+            "failed to read the directories of local-path volumes in time",
+            "check the disk or the server of each StorageClass's nodePath",
+        )
+    })
+}
+
 fn list(volumes: &[LocalVolume], data_dir: &Path, output: Output) -> Result<(), CommandError> {
     let records = engenho_volume_backup::saved_records(data_dir);
+    let verifications = engenho_volume_backup::saved_verifications(data_dir);
     let backup = |name: &str| records.iter().find(|record| record.volume == name);
     let images = volume_images::list(data_dir)?;
     let images = images
@@ -67,12 +105,21 @@ fn list(volumes: &[LocalVolume], data_dir: &Path, output: Output) -> Result<(), 
         .map(|volume| (volume, backup(&volume.name), None))
         .chain(images);
     if output != Output::Json {
+        let has_orphans = volumes
+            .clone()
+            .any(|(volume, ..)| volume.state == VolumeState::Orphaned);
         let rows = volumes.map(|(volume, record, _)| row(volume, record)).collect();
-        return print(&table(&["VOLUME", "STATE", "CLAIM", "PATH", "LAST BACKUP"], rows));
+        print(&table(&["VOLUME", "STATE", "CLAIM", "PATH", "LAST BACKUP"], rows))?;
+        if has_orphans {
+            note("`engenho volume adopt NAME` binds an orphan to a claim, and `engenho volume delete NAME` deletes it");
+        }
+        return Ok(());
     }
     let values = volumes.map(|(volume, record, image)| {
         let mut value = json!(volume);
         value["backup"] = json!(record);
+        let is_own = |claim: &String| Some(claim) == volume.claim.as_ref();
+        value["verification"] = json!(verifications.iter().find(|found| is_own(&found.claim)));
         if let Some(image) = image {
             value["image"] = image.details();
         }

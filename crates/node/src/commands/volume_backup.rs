@@ -20,10 +20,20 @@ use super::{block_on, confirm, now_ms, print_json};
 use crate::cli::{Output, VolumeBackupArgs, VolumeBackupsArgs, VolumeForgetArgs, VolumeRestoreArgs};
 use crate::output::{CommandError, bytes, clean, duration, plural, print, rfc3339, table};
 
-pub(super) fn backup(args: &VolumeBackupArgs, data_dir: &Path) -> Result<(), CommandError> {
+/// Delay after which a scheduled backup counts as overdue. It covers a retry, and the backups of other claims.
+const GRACE_MS_MIN: u64 = 3_600_000;
+
+pub(super) fn backup(args: &VolumeBackupArgs, is_new_repository: bool, data_dir: &Path) -> Result<(), CommandError> {
     let config = args.repository.config()?;
     let claims = transfer::claims(data_dir, args.claim.clone())?;
-    let transfer = Transfer::open(data_dir, &config)?;
+    let transfer = if is_new_repository {
+        Transfer::replace_repository(data_dir, &config)?
+    } else {
+        Transfer::open(data_dir, &config)?
+    };
+    if let Some(warning) = transfer.warning() {
+        note(&format!("warning: {}", clean(warning)));
+    }
     let (mut saved, mut failures) = (Vec::new(), Vec::new());
     for claim in claims {
         match transfer.back_up(&claim, false) {
@@ -70,6 +80,8 @@ pub(super) fn forget(args: &VolumeForgetArgs) -> Result<(), CommandError> {
     print(&format!("deleted {count}"))?;
     if !transfer::prune(&repository)? {
         note("the repository is in use, so the next prune will free the space");
+    } else if repository.keeps_deleted_data() {
+        note("the bucket keeps old versions, so the space is freed only when its lifecycle rules remove them");
     }
     Ok(())
 }
@@ -84,14 +96,12 @@ pub(super) fn restore(
     let repository = Arc::new(args.repository.config()?.open()?);
     let backups = catalog::list_reporting(&repository, note)?;
     block_on(Box::pin(async {
-        let status = Client::new(data_dir).status().await?.cluster;
-        let node = &status
-            .members
-            .first()
-            .context("this member has not joined a cluster")?
-            .name;
-        let cluster = status.cluster_id.to_string();
-        let recovery = Recovery::new(&kubeconfig(target)?, node, data_dir, inventory, Arc::clone(&repository)).await?;
+        let (cluster, node) = own_member(data_dir).await?;
+        let context = kubeconfig(target)?;
+        let mut recovery = Recovery::new(&context, &node, data_dir, inventory, Arc::clone(&repository)).await?;
+        recovery.set_warn(|warning| note(&format!("warning: {}", clean(warning))));
+        let is_of_other_claim = args.from.is_some() && args.from != args.claim;
+        recovery.set_backup_chosen(args.claim.is_some() && (args.backup.is_some() || is_of_other_claim));
         let (mut restored, mut failures) = (Vec::new(), Vec::new());
         for (claim, backup) in select(args, &recovery, &backups, &cluster, &mut failures).await? {
             match Box::pin(recovery.restore(&claim, &backup, args.yes && args.claim.is_some())).await {
@@ -144,13 +154,20 @@ async fn select(
         .collect())
 }
 
-fn kubeconfig(target: &Target) -> Result<KubeContext, CommandError> {
+/// Returns the cluster id and the name of the running member.
+pub(super) async fn own_member(data_dir: &Path) -> Result<(String, String), CommandError> {
+    let status = Client::new(data_dir).status().await?.cluster;
+    let member = status.members.first().context("this member has not joined a cluster")?;
+    Ok((status.cluster_id.to_string(), member.name.clone()))
+}
+
+pub(super) fn kubeconfig(target: &Target) -> Result<KubeContext, CommandError> {
     match target {
         Target::Cluster(context) => Ok(context.clone()),
         Target::Member(data_dir) => match data_dir.join("admin.kubeconfig") {
             path if path.exists() => Ok(KubeContext { path, name: None }),
             _ => Err(CommandError::usage(
-                "a restore needs an administrator's credentials, which this member does not have",
+                "this command needs an administrator's credentials, which this member does not have",
                 "pass --kubeconfig with a file from `engenho kubeconfig` on a control member",
             )),
         },
@@ -201,6 +218,13 @@ pub(super) fn age(record: Option<&VolumeBackup>) -> String {
     }
 }
 
+/// Returns whether a scheduled claim has missed a whole interval without a failure, as on a dead node.
+fn is_overdue(record: &VolumeBackup, now_ms: u64) -> bool {
+    let interval_ms = record.interval_seconds.saturating_mul(1_000);
+    let waited_ms = now_ms.saturating_sub(record.attempt_ms.max(record.since_ms));
+    waited_ms > interval_ms.saturating_add(interval_ms.max(GRACE_MS_MIN))
+}
+
 /// Returns the section of `engenho status` on volume backups.
 pub(super) fn status_table(records: &[VolumeBackup]) -> String {
     let row = |record: &VolumeBackup| {
@@ -208,6 +232,7 @@ pub(super) fn status_table(records: &[VolumeBackup]) -> String {
             Some(error) => format!("failed: {error}"),
             None if record.excluded => "excluded".to_owned(),
             None if record.interval_seconds == 0 => "not scheduled".to_owned(),
+            None if is_overdue(record, now_ms()) => format!("overdue: check node {}", record.node),
             None => format!("every {}", duration(record.interval_seconds.saturating_mul(1_000))),
         };
         vec![record.claim.clone(), record.node.clone(), age(Some(record)), state]

@@ -40,7 +40,11 @@ fn scenario(class: &str, claims: &[&str]) {
         with_deadline(back_up(world, claims)).await?;
         with_deadline(overwrite(world)).await?;
         with_deadline(replace_machines(world)).await?;
-        with_deadline(recover(world, claims)).await
+        with_deadline(recover(world, claims)).await?;
+        if class == "sized" {
+            with_deadline(move_to_directory(world)).await?;
+        }
+        Ok(())
     });
 }
 
@@ -128,6 +132,8 @@ async fn back_up(world: &World, claims: &[&str]) -> anyhow::Result<()> {
         ensure!(output.status.success(), "{output:?}");
     }
     ensure!(fs::read(path(world, "out/default/data/dump"))? == b"saved\n");
+    let rehearsal = volume(world, "n2", "rehearse default/data -o json").await?.ok()?;
+    ensure!(rehearsal.parse::<Value>()?["recorded"] == true, "{rehearsal}");
     until_backed_up(world, "n2", claims).await
 }
 
@@ -167,6 +173,17 @@ async fn overwrite(world: &World) -> anyhow::Result<()> {
     })
     .await?;
     volume(world, "n2", &forced).await?.ok()?;
+    scale(world, 1).await?;
+    expect_restored(world).await
+}
+
+async fn move_to_directory(world: &World) -> anyhow::Result<()> {
+    let line = ["volume", "move", "default/data", "--storage-class", "directory"];
+    let member = &world.cluster.members[0];
+    let refusal = member.cli(&line).await?.refused(4)?;
+    ensure!(refusal.contains("pods use it (db-"), "{refusal}");
+    scale(world, 0).await?;
+    engenho_harness::run(member.command(&line), 3 * SOON).await?.ok()?;
     scale(world, 1).await?;
     expect_restored(world).await
 }
