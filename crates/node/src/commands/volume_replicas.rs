@@ -35,17 +35,25 @@ pub async fn run(command: ReplicaCommand, target: &Target) -> Result<(), Command
             )
         }
         ReplicaCommand::Evacuate { member, cancel, output } => {
+            let node = member_name(&client, &member).await;
             let changed = client
                 .change_volumes(&VolumeRequest::Evacuate { member, cancel })
                 .await?;
             let count = plural(changed.len(), "replica");
-            let words = match cancel {
-                true => format!("cancelled the move of {count}"),
-                false => format!(
-                    "moving {count}, as `engenho volume status` shows; snapshots and volumes with one replica stay"
-                ),
-            };
-            (output, words, changed)
+            if !cancel {
+                let staying = staying(&rows, &node);
+                let mut words = format!("moving {count}, as `engenho volume status` shows");
+                for what in &staying {
+                    words += &format!("\nwarning: not moving {}", escape_line(what));
+                }
+                words += "\nlocal-path volumes do not move; `engenho leave` and `engenho expel` name them and refuse";
+                return print_result(
+                    output.output,
+                    &json!({ "volumes": changed, "staying": staying }),
+                    &words,
+                );
+            }
+            (output, format!("cancelled the move of {count}"), changed)
         }
         ReplicaCommand::Recover {
             volume,
@@ -74,6 +82,47 @@ pub async fn run(command: ReplicaCommand, target: &Target) -> Result<(), Command
         }
     };
     print_result(output.output, &json!({ "volumes": rows }), &words)
+}
+
+/// Resolves a member's ID or ID prefix to its name. The member itself reports one that is unknown or ambiguous.
+async fn member_name(client: &Client, wanted: &str) -> String {
+    // A remote user may have the right to evacuate, and not to read the status.
+    let Ok(status) = client.status().await else {
+        return wanted.to_owned();
+    };
+    let members = status.cluster.members;
+    let named = members.iter().find(|member| member.name == wanted);
+    let prefix = wanted.to_lowercase();
+    let found = named.or_else(|| members.iter().find(|member| member.id.to_string().starts_with(&prefix)));
+    found.map_or_else(|| wanted.to_owned(), |member| member.name.clone())
+}
+
+/// Returns the data that an evacuation leaves on a node, each with the way to save it.
+fn staying(rows: &[VolumeRow], node: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    for row in rows.iter().filter(|row| row.nodes.iter().any(|name| name == node)) {
+        let title = row.title();
+        let copy = row.copies.iter().find(|copy| copy.node == node && !row.is_deleted());
+        match copy {
+            Some(copy) if copy.state == "Diverged" => {
+                found.push(format!(
+                    "the diverged copy of {title}: choose a copy with `engenho volume recover`"
+                ));
+            }
+            Some(_) if row.replicas == 1 => {
+                found.push(format!(
+                    "the only copy of {title}: clone it into the class replicated, or back it up"
+                ));
+            }
+            _ => {}
+        }
+        if row.snapshots > 0 {
+            found.push(format!(
+                "copies of snapshots of {title}: restore those that you need into new claims"
+            ));
+        }
+    }
+    found
 }
 
 /// Finds a volume by its name or its claim. Retained volumes can share a claim's name with the current one.
@@ -170,6 +219,30 @@ fn details(row: &VolumeRow) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn evacuation_names_single_copies_and_snapshots_on_the_node() {
+        let row = |name: &str, node: &str, replicas, snapshots| VolumeRow {
+            name: name.into(),
+            replicas,
+            snapshots,
+            nodes: vec![node.into()],
+            copies: vec![CopyRow {
+                node: node.into(),
+                ..CopyRow::default()
+            }],
+            ..VolumeRow::default()
+        };
+        let rows = [
+            row("a", "n1", 1, 0),
+            row("b", "n1", 2, 0),
+            row("c", "n1", 2, 1),
+            row("d", "n2", 1, 1),
+        ];
+        let found = staying(&rows, "n1");
+        let subjects = Vec::from_iter(found.iter().filter_map(|text| text.split(':').next()));
+        assert_eq!(subjects, ["the only copy of a", "copies of snapshots of c"]);
+    }
 
     #[test]
     fn claim_must_name_exactly_one_volume_with_replicas() {

@@ -278,7 +278,11 @@ impl AdminService {
             Removal::Expel(member) => self.find(member)?,
             Removal::Leave => self.member.id(),
         };
-        links::guard_relay(&self.member, id, |ids| self.names(ids))
+        let checked = links::guard_relay(&self.member, id, |ids| self.names(ids));
+        if checked.is_err() {
+            self.cancel_departure(id).await;
+        }
+        checked
     }
 
     async fn explain(&self, pod: &str) -> Result<serde_json::Value, Failure> {
@@ -371,11 +375,9 @@ impl AdminService {
         let reason = access::reason();
         let hold = match request {
             RoleRequest::Drain => {
-                return self
-                    .member
-                    .drain(id, &reason)
-                    .await
-                    .map_err(|error| self.admin_failure(error));
+                let drained = self.member.drain(id, &reason).await;
+                self.end_drain(id).await;
+                return drained.map_err(|error| self.admin_failure(error));
             }
             RoleRequest::Promote if witness => Some(Hold::Pinned(Role::Witness)),
             RoleRequest::Promote => Some(Hold::Pinned(Role::Voter)),

@@ -1,21 +1,21 @@
 //! Volumes in the admin API: their status, operators' requests, and the guard of last copies.
 
 mod plan;
+mod removal;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_admin::api::{Failure, FailureKind};
-use engenho_admin::replicas::{Removal, VolumeRequest, VolumeRow};
+use engenho_admin::replicas::{VolumeRequest, VolumeRow};
 use engenho_apimachinery::storage_key;
 use engenho_apiserver::Identity;
-use engenho_client::{Api, Patch, Selector};
+use engenho_client::{Api, Client, Patch, Selector};
 use engenho_member::api::{ApiRouter, MeshApi, Stores, member_name};
 use engenho_store::{KeyRange, RangeRequest};
 use engenho_volume_api::{FORMAT_LEVEL, Volume};
 use revoada::Member;
-use revoada_core::Class;
 use revoada_core::consensus::ProposeError;
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
@@ -26,6 +26,7 @@ use crate::{AdminService, failed};
 /// Timeout of a request to the API server, and the time for which a list is retried, as during an election.
 const API_DEADLINE: Duration = Duration::from_secs(4);
 const RETRY: Duration = Duration::from_millis(200);
+const COMMANDS_USER: &str = "system:engenho:volume-commands";
 
 /// Returns the Volumes of the local replica, which needs no quorum; `None` if they cannot be read there.
 fn stored(stores: &Stores) -> Option<Vec<Volume>> {
@@ -69,14 +70,18 @@ async fn call<T>(request: impl Future<Output = engenho_client::Result<T>>) -> Re
 
 impl AdminService {
     /// Returns a client of any replica's API server, which limits a member of the class node to its kubelet's rights.
-    fn volume_api(&self) -> Api<Volume> {
+    fn api_client(&self, user: &str) -> Client {
         let router = ApiRouter::new(Arc::clone(&self.local), Arc::new(MeshApi::new(self.member.clone())));
         let user = Identity {
-            user: "system:engenho:volume-commands".into(),
+            user: user.into(),
             groups: vec!["system:masters".into()],
             ..Identity::default()
         };
-        Arc::new(router).client(user).custom("")
+        Arc::new(router).client(user)
+    }
+
+    fn volume_api(&self) -> Api<Volume> {
+        self.api_client(COMMANDS_USER).custom("")
     }
 
     /// Returns the Volumes by a linearizable read.
@@ -116,29 +121,6 @@ impl AdminService {
 
     pub(crate) async fn current_rows(&self) -> Result<Vec<VolumeRow>, Failure> {
         Ok(self.rows(&self.current_volumes().await?))
-    }
-
-    pub(crate) async fn guard_copies(&self, removal: Removal<'_>) -> Result<(), Failure> {
-        let id = match removal {
-            Removal::Drain(member) | Removal::Expel(member) => self.find(member)?,
-            Removal::Leave => self.member.id(),
-        };
-        // A witness holds no volume, and may remove no other member.
-        let is_witness = |id| self.member.membership_view().chain().class(&id) == Some(Class::Witness);
-        // A cluster without volumes must be repairable while its API server fails.
-        let has_none = || stored(&self.stores).is_some_and(|volumes| volumes.is_empty());
-        if is_witness(id) || is_witness(self.member.id()) || (!self.member.status().quorum && has_none()) {
-            return Ok(());
-        }
-        let name = member_name(&self.member, &id);
-        match self.current_volumes().await {
-            Ok(volumes) if volumes.iter().any(|volume| volume.concerns(&name)) => {}
-            Err(error) if !has_none() => return Err(error),
-            _ => return Ok(()),
-        }
-        self.member.wait_for_failure_detector().await;
-        let volumes = self.current_volumes().await?;
-        plan::check_removal(&volumes, &name, &alive(&self.member), removal).map_err(refused)
     }
 
     pub(crate) async fn request_change(&self, request: VolumeRequest) -> Result<Vec<VolumeRow>, Failure> {

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 
 use engenho_admin::replicas::{CopyRow, Removal, VolumeRow, describe_last_copies};
 use engenho_replication::{Decision, Fault, Phase, ReplicaState};
-use engenho_volume_api::Volume;
+use engenho_volume_api::{ALLOW_RESTART, TOPOLOGY_KEY, Volume};
 use serde_json::{Value, json};
 
-/// Annotation of a Volume that no upgrade waits for.
-const ALLOW_RESTART: &str = "storage.engenho.io/allow-restart";
+/// Node annotations that announce a `leave` or `expel`, and a `drain`, until a time in Unix milliseconds.
+pub const LEAVING_UNTIL: &str = "storage.engenho.io/leaving-until";
+pub const DRAINING_UNTIL: &str = "storage.engenho.io/draining-until";
 const WARNINGS_MAX: usize = 10;
 
 /// Names of the members that are alive.
@@ -90,19 +91,11 @@ pub fn warnings(rows: &[VolumeRow]) -> Vec<String> {
         .collect()
 }
 
-/// Returns the volumes that depend on `node` until another replica has caught up. A volume without another replica is
-/// left out, because waiting would not make it safer.
+/// Returns the volumes that depend on `node` until another replica has caught up.
 fn awaiting_resync(volumes: &[Volume], node: &str, alive: &Alive) -> Vec<String> {
-    let waits = |volume: &&Volume| {
-        let mut annotations = volume.metadata.annotations.iter().flatten();
-        volume.spec.replicas > 1
-            && volume.replica_nodes().len() > 1
-            && volume.holds_last_good_copy(node, |other| alive.contains(other))
-            && !annotations.any(|(key, value)| key == ALLOW_RESTART && value == "true")
-    };
     volumes
         .iter()
-        .filter(waits)
+        .filter(|volume| volume.awaits_second_copy(node, |other| alive.contains(other)))
         .map(|volume| row(volume, alive).title().to_owned())
         .collect()
 }
@@ -138,27 +131,97 @@ pub fn check_restart(volumes: &[Volume], node: &str, alive: &Alive) -> Result<()
     refuse(node, &awaiting_resync(volumes, node, alive), &advice)
 }
 
-pub fn check_removal(volumes: &[Volume], node: &str, alive: &Alive, removal: Removal<'_>) -> Result<(), String> {
-    if let Removal::Drain(_) = removal {
-        let advice = "wait until `engenho volume status` shows another copy in sync, or pass --force";
-        // A drain precedes an outage. A volume that asks for one replica accepts that.
-        let last = volumes.iter().filter(|volume| {
-            volume.spec.replicas > 1 && volume.holds_last_good_copy(node, |other| alive.contains(other))
-        });
-        let titles = Vec::from_iter(last.map(|volume| row(volume, alive).title().to_owned()));
-        return refuse(node, &titles, advice);
-    }
-    let advice = match alive.contains(node) {
-        true if volumes.iter().any(|volume| is_diverged(volume, node)) => {
-            "a diverged copy cannot move, so first choose a copy with `engenho volume recover`; --force gives up the data".to_owned()
-        }
-        true => format!(
-            "run `engenho volume evacuate {node}` and wait for the replicas to move, and clone or back up and then delete \
-             what cannot move; --force gives up the data"
-        ),
-        false => format!("start {node} again, or pass --force if the machine is gone for good or stolen"),
+/// Returns the claims of the PersistentVolumes whose directory is on a node. Those that are being deleted do not count.
+pub fn local_volumes(persistent_volumes: &[Value], name: &str, node: Option<&Value>) -> Vec<String> {
+    let hostname = node.and_then(|node| node["metadata"]["labels"][TOPOLOGY_KEY].as_str());
+    let only_here = json!([hostname.unwrap_or(name)]);
+    let is_here = |term: &Value| {
+        let mut required = term["matchExpressions"].as_array().into_iter().flatten();
+        required.any(|one| one["key"] == TOPOLOGY_KEY && one["operator"] == "In" && one["values"] == only_here)
     };
-    refuse(node, &last_copies(volumes, node, alive), &advice)
+    let title = |volume: &Value| {
+        let spec = &volume["spec"];
+        let terms = spec["nodeAffinity"]["required"]["nodeSelectorTerms"].as_array()?;
+        let is_local = spec["local"].is_object() || spec["hostPath"].is_object();
+        let is_given_up = spec["persistentVolumeReclaimPolicy"] == "Delete"
+            && matches!(volume["status"]["phase"].as_str(), Some("Released" | "Failed"));
+        let (namespace, claim) = (
+            spec["claimRef"]["namespace"].as_str()?,
+            spec["claimRef"]["name"].as_str()?,
+        );
+        (is_local && !is_given_up && terms.iter().all(is_here)).then(|| format!("{namespace}/{claim} (local-path)"))
+    };
+    persistent_volumes.iter().filter_map(title).collect()
+}
+
+/// The members as a removal sees them.
+pub struct Members {
+    alive: Alive,
+    /// The live members whose copies it cannot count on, because they are being taken out too.
+    departing: BTreeSet<String>,
+}
+
+impl Members {
+    /// A drained member is about to go down, but keeps its data. So it matters only to another drain.
+    pub fn new(alive: Alive, nodes: &[Value], drained: BTreeSet<String>, removal: Removal<'_>, now_ms: u64) -> Self {
+        let is_drain = matches!(removal, Removal::Drain(_));
+        let departs = |name: &&String| {
+            // The Node of a member that has just left can go before gossip says so.
+            let Some(node) = nodes.iter().find(|node| node["metadata"]["name"] == **name) else {
+                return true;
+            };
+            let announces = |key: &str| {
+                let until_ms = node["metadata"]["annotations"][key].as_str();
+                until_ms.is_some_and(|text| text.parse::<u64>().is_ok_and(|until_ms| until_ms > now_ms))
+            };
+            announces(LEAVING_UNTIL) || is_drain && (announces(DRAINING_UNTIL) || drained.contains(*name))
+        };
+        let departing = alive.iter().filter(departs).cloned().collect();
+        Self { alive, departing }
+    }
+}
+
+/// Checks the removal of `node`, which has the `local` volumes.
+pub fn check_removal(
+    volumes: &[Volume],
+    local: &[String],
+    node: &str,
+    members: &Members,
+    removal: Removal<'_>,
+) -> Result<(), String> {
+    let at_stake = |up: &Alive| match removal {
+        // A drain precedes an outage. A volume that asks for one replica accepts that.
+        Removal::Drain(_) => volumes
+            .iter()
+            .filter(|volume| volume.spec.replicas > 1 && volume.holds_last_good_copy(node, |other| up.contains(other)))
+            .map(|volume| row(volume, up).title().to_owned())
+            .collect(),
+        _ => [last_copies(volumes, node, up), local.to_vec()].concat(),
+    };
+    let Members { alive, departing } = members;
+    let advice = if matches!(removal, Removal::Drain(_)) {
+        "wait until `engenho volume status` shows another copy in sync, or pass --force".to_owned()
+    } else if !alive.contains(node) {
+        format!("start {node} again, or pass --force if the machine is gone for good or stolen")
+    } else if volumes.iter().any(|volume| is_diverged(volume, node)) {
+        "a diverged copy cannot move, so first choose a copy with `engenho volume recover`; \
+         --force gives up the data"
+            .to_owned()
+    } else {
+        format!(
+            "run `engenho volume evacuate {node}` and wait for the replicas to move, and clone or back up and then \
+             delete what cannot move; --force gives up the data"
+        )
+    };
+    refuse(node, &at_stake(alive), &advice)?;
+    let shares =
+        |other: &&String| *other != node && volumes.iter().any(|one| one.concerns(node) && one.concerns(other));
+    let others = Vec::from_iter(departing.iter().filter(shares).map(String::as_str)).join(", ");
+    let advice = format!(
+        "the other copy is on {others}, which is drained or being removed; take out one machine at a time, \
+         or pass --force"
+    );
+    refuse(node, &at_stake(&(alive - departing)), &advice)
 }
 
 pub fn scrub(volume: &Volume, now_ms: u64) -> Value {
@@ -235,6 +298,70 @@ mod tests {
         names.chars().map(String::from).collect()
     }
 
+    /// Checks a removal while no other is under way.
+    fn check_alone(volumes: &[Volume], node: &str, alive: &Alive, removal: Removal<'_>) -> Result<(), String> {
+        let members = Members {
+            alive: alive.clone(),
+            departing: BTreeSet::new(),
+        };
+        check_removal(volumes, &[], node, &members, removal)
+    }
+
+    #[test]
+    fn removal_does_not_count_on_a_member_that_is_being_taken_out() {
+        let named = |name: &str, annotations: Value| json!({"metadata": {"name": name, "annotations": annotations}});
+        for (other, drained, may_leave, may_drain) in [
+            (named("b", json!({})), "", true, true),
+            (named("b", json!({LEAVING_UNTIL: "11"})), "", false, false),
+            (
+                named("b", json!({LEAVING_UNTIL: "10", DRAINING_UNTIL: "soon"})),
+                "",
+                true,
+                true,
+            ),
+            (named("b", json!({DRAINING_UNTIL: "11"})), "", true, false),
+            (named("b", json!({})), "b", true, false),
+            (named("c", json!({})), "", false, false),
+        ] {
+            let nodes = [named("a", json!({LEAVING_UNTIL: "11"})), other];
+            for (removal, is_allowed) in [(Removal::Leave, may_leave), (Removal::Drain("a"), may_drain)] {
+                let members = Members::new(alive("ab"), &nodes, alive(drained), removal, 10);
+                let result = check_removal(&[volume(&["InSync", "InSync"])], &[], "a", &members, removal);
+                assert_eq!(result.is_ok(), is_allowed, "{nodes:?} {removal:?}");
+                assert!(
+                    result
+                        .err()
+                        .is_none_or(|why| why.contains("the other copy is on b, which"))
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn local_volume_blocks_a_removal_unless_it_is_given_up() {
+        let directory = |claim: &str, host: &str, phase: &str, policy: &str| {
+            let term = json!({"matchExpressions": [{"key": TOPOLOGY_KEY, "operator": "In", "values": [host]}]});
+            json!({"status": {"phase": phase}, "spec": {"local": {"path": "/v"},
+                "persistentVolumeReclaimPolicy": policy, "claimRef": {"namespace": "shop", "name": claim},
+                "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}}})
+        };
+        let all = [
+            directory("db", "a", "Bound", "Delete"),
+            directory("kept", "a", "Released", "Retain"),
+            directory("gone", "a", "Released", "Delete"),
+            directory("far", "b", "Bound", "Delete"),
+            json!({"spec": {"nfs": {}}}),
+        ];
+        let local = local_volumes(&all, "a", None);
+        assert_eq!(local, ["shop/db (local-path)", "shop/kept (local-path)"]);
+        let relabeled = json!({"metadata": {"labels": {TOPOLOGY_KEY: "b"}}});
+        assert_eq!(local_volumes(&all, "a", Some(&relabeled)), ["shop/far (local-path)"]);
+        let members = Members::new(alive("a"), &[], BTreeSet::new(), Removal::Leave, 0);
+        let refusal = check_removal(&[], &local, "a", &members, Removal::Leave).unwrap_err();
+        assert!(refusal.contains("shop/db") && refusal.contains("--force"), "{refusal}");
+        check_removal(&[], &local, "a", &members, Removal::Drain("a")).unwrap();
+    }
+
     #[test]
     fn last_copy_blocks_a_removal_and_blocks_a_restart_only_if_waiting_helps() {
         for (states, up, may_leave, may_restart) in [
@@ -248,12 +375,12 @@ mod tests {
             let (mut volumes, up) = ([volume(states)], alive(up));
             assert_eq!(check_restart(&volumes, "a", &up).is_ok(), may_restart, "{states:?}");
             assert_eq!(
-                check_removal(&volumes, "a", &up, Removal::Drain("a")).is_ok(),
+                check_alone(&volumes, "a", &up, Removal::Drain("a")).is_ok(),
                 may_leave || states.len() == 1
             );
             volumes[0].metadata.annotations = Some([(ALLOW_RESTART.into(), "true".into())].into());
             assert_eq!(check_restart(&volumes, "a", &up), Ok(()));
-            assert_eq!(check_removal(&volumes, "a", &up, Removal::Leave).is_ok(), may_leave);
+            assert_eq!(check_alone(&volumes, "a", &up, Removal::Leave).is_ok(), may_leave);
         }
     }
 
@@ -270,7 +397,7 @@ mod tests {
             .entry("s".into())
             .or_default()
             .holders = alive("a");
-        let error = check_removal(&[volume], "a", &alive("b"), Removal::Expel("a")).unwrap_err();
+        let error = check_alone(&[volume], "a", &alive("b"), Removal::Expel("a")).unwrap_err();
         assert!(
             error.starts_with("a has the last good copy of snapshots of shop/db; start a"),
             "{error}"
@@ -301,7 +428,7 @@ mod tests {
         let (diverged, up) = (volume(&["InSync", "Diverged"]), alive("ab"));
         recover(&diverged, "a", 7, &up).unwrap();
         recover(&diverged, "b", 7, &up).unwrap();
-        let refusal = check_removal(&[diverged], "b", &up, Removal::Leave).unwrap_err();
+        let refusal = check_alone(&[diverged], "b", &up, Removal::Leave).unwrap_err();
         assert!(refusal.contains("engenho volume recover"), "{refusal}");
         let mut old = json!(volume(&["InSync"]));
         old["spec"]["record"]["primary"] = "a".into();
