@@ -6,7 +6,6 @@ use std::sync::Arc;
 use engenho_controller_runtime::times;
 use engenho_lifecycle::{Misfit, Placer};
 use engenho_scheduler::{Cluster, Verdict, Volumes, explain, key_of};
-use engenho_volumes::users::claims;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::Scheduler;
@@ -26,10 +25,6 @@ impl Placer for Scheduler {
             let _ = self.assume_copy(&mut cluster, pod, &BTreeSet::new());
         }
         let results = leaving.iter().map(|pod| {
-            // A replacement could not mount a built-in volume while this pod has it, whatever the claim's access mode.
-            if claims(pod).any(|claim| cluster.storage.is_built_in(&claim.to_string())) {
-                return Err(Misfit::NoRoom);
-            }
             // A terminating pod still counts for anti-affinity, but not for topology spread.
             let mut terminating = Pod::clone(pod);
             terminating.metadata.deletion_timestamp = Some(times::typed(now_unix_ms));

@@ -15,7 +15,7 @@ use engenho_controller_runtime::{
 };
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolumeClaim, Pod, ReplicationController};
+use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use parking_lot::Mutex;
 use serde_json::json;
@@ -33,6 +33,9 @@ const RECHECK: Duration = Duration::from_secs(5);
 /// Longest time for which room is reserved for a replacement that has not been created.
 const RESERVATION_MS: u64 = 60_000;
 const BUDGET_REFUSED: &str = "its PodDisruptionBudget does not allow that";
+
+/// The built-in CSI driver. It attaches a volume to one node, whatever the claim's access mode.
+const ONE_NODE_DRIVER: &str = "volume.engenho.io";
 
 /// The scheduler, as pod failover uses it.
 pub trait Placer: Send + Sync + 'static {
@@ -195,6 +198,19 @@ impl PodFailover {
         siblings
     }
 
+    /// Returns whether several nodes can mount a claim at once.
+    fn is_shared(&self, claim: &Key) -> bool {
+        let cache = &self.context.cache;
+        let claim = cache.get::<PersistentVolumeClaim>(claim);
+        let Some(spec) = claim.as_ref().and_then(|claim| claim.spec.as_ref()) else {
+            return false;
+        };
+        let volume = cache.get::<PersistentVolume>(&Key::new("", spec.volume_name.as_deref().unwrap_or_default()));
+        let csi = volume.as_ref().and_then(|volume| volume.spec.as_ref()?.csi.as_ref());
+        spec.access_modes.iter().flatten().any(|mode| mode.ends_with("Many"))
+            && csi.is_none_or(|csi| csi.driver != ONE_NODE_DRIVER)
+    }
+
     /// Decides on the pods of the nodes that are due.
     fn steps(&self, due: &[(String, Failing)], unhealthy: &Unhealthy<'_>) -> Vec<Step> {
         let (cache, mut all) = (&*self.context.cache, Vec::new());
@@ -209,15 +225,7 @@ impl PodFailover {
         });
         let (mut steps, mut leaving, mut moving) = (Vec::new(), Vec::new(), BTreeSet::new());
         for (pod, failing) in all {
-            let is_shared = |claim: &str| {
-                let claim = cache.get::<PersistentVolumeClaim>(&Key::new(&Key::of(&*pod).namespace, claim));
-                let mut modes = claim
-                    .iter()
-                    .flat_map(|it| &it.spec)
-                    .flat_map(|it| &it.access_modes)
-                    .flatten();
-                modes.any(|mode| mode.ends_with("Many"))
-            };
+            let is_shared = |claim: &str| self.is_shared(&Key::new(&Key::of(&*pod).namespace, claim));
             let owner = owner_of(cache, &pod).filter(|_| plan::is_active(&pod));
             let siblings = owner
                 .as_ref()
@@ -345,7 +353,8 @@ impl Reconciler for PodFailover {
     const NAME: &'static str = "pod-failover";
 
     fn watch(self: Arc<Self>, on: &Watches) {
-        on.reads::<Node>().reads::<Namespace>().reads::<PersistentVolumeClaim>();
+        on.reads::<Node>().reads::<Namespace>();
+        on.reads::<PersistentVolumeClaim>().reads::<PersistentVolume>();
         on.reads::<ReplicaSet>().reads::<Deployment>();
         on.reads::<ReplicationController>().reads::<Job>();
         on.singleton().signal(self.context.deps.members.watch());

@@ -305,7 +305,7 @@ impl Storage {
     }
 
     /// Returns whether the built-in driver has or will provision a claim's volume. `claim` is `namespace/name`.
-    pub fn is_built_in(&self, claim: &str) -> bool {
+    pub(crate) fn is_built_in(&self, claim: &str) -> bool {
         let Some(claim) = self.claims.get(claim) else {
             return false;
         };
