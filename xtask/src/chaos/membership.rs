@@ -8,7 +8,7 @@ use engenho_harness::web::Browser;
 use super::hint;
 use super::workload::{self, HOST};
 use super::world::{DEADLINE, World, until};
-use crate::machine::run;
+use crate::machine::{Machine, run};
 
 /// Waits until a member has no replica.
 async fn drained(world: &World, index: usize) -> anyhow::Result<()> {
@@ -66,6 +66,15 @@ pub async fn class(world: &mut World, index: usize) -> anyhow::Result<()> {
     release(world, index).await
 }
 
+/// Runs `leave` or `expel`. The machine rejoins under its name, so a local-path volume there need not stop that.
+async fn remove(on: &Machine, args: &[&str]) -> anyhow::Result<()> {
+    match on.engenho(args).await {
+        Err(error) if format!("{error:#}").contains("(local-path)") => on.engenho(&[args, &["--force"]].concat()).await,
+        other => other,
+    }
+    .map(drop)
+}
+
 /// Expels a machine that is off. When it comes back, the operator follows its hint to join it again.
 pub async fn expel(world: &mut World, index: usize) -> anyhow::Result<()> {
     world.machines[index].power_off(&world.testbed).await?;
@@ -77,7 +86,7 @@ pub async fn expel(world: &mut World, index: usize) -> anyhow::Result<()> {
         Ok(())
     })
     .await?;
-    other.engenho(&["expel", name]).await?;
+    remove(other, &["expel", name]).await?;
     let machine = &mut world.machines[index];
     machine.power_on(&world.testbed)?;
     machine.member.up()?;
@@ -94,7 +103,7 @@ pub async fn leave(world: &mut World, index: usize) -> anyhow::Result<()> {
     fs::create_dir_all(&share)?;
     fs::write(&foreign, "another member's snapshot")?;
     let machine = &mut world.machines[index];
-    machine.engenho(&["leave"]).await?;
+    remove(machine, &["leave"]).await?;
     machine.member.exit(DEADLINE).await?;
     let mount_point = machine.member.data_dir().join("snapshots");
     fs::create_dir_all(&mount_point)?;
