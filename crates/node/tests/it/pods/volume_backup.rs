@@ -185,7 +185,9 @@ async fn move_to_directory(world: &World) -> anyhow::Result<()> {
     scale(world, 0).await?;
     engenho_harness::run(member.command(&line), 3 * SOON).await?.ok()?;
     scale(world, 1).await?;
-    expect_restored(world).await
+    let found = shell(world, "cat /data/file; stat -c %u:%g /data/file").await?;
+    ensure!(found.trim() == "saved\n7:8", "{found}");
+    Ok(())
 }
 
 /// Destroys both machines with their disks, and restores the cluster on a new `n1`.
