@@ -68,6 +68,9 @@ pub struct StatusReply {
     /// The backup state of claims.
     #[serde(rename = "volumeBackups", skip_serializing_if = "Vec::is_empty", default)]
     pub volume_backups: Vec<VolumeBackup>,
+    /// The latest verification of each claim's backups; empty on a member without a replica of the store.
+    #[serde(rename = "backupVerifications", skip_serializing_if = "Vec::is_empty", default)]
+    pub backup_verifications: Vec<crate::volumes::BackupVerification>,
     /// The sized and replicated volumes; empty on a member without a replica of the store.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub volumes: Vec<VolumeRow>,
@@ -392,6 +395,11 @@ pub trait AdminApi: Send + Sync + 'static {
 
     /// Returns the backup state of claims.
     fn volume_backups(&self) -> Vec<VolumeBackup> {
+        Vec::new()
+    }
+
+    /// Returns the latest verification of each claim's backups.
+    fn backup_verifications(&self) -> Vec<crate::volumes::BackupVerification> {
         Vec::new()
     }
 

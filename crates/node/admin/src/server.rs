@@ -286,6 +286,7 @@ pub(crate) async fn route(method: &Method, path: &str, body: &[u8], api: &dyn Ad
             status: api.status().await,
             kubernetes: api.kubernetes(),
             volume_backups: api.volume_backups(),
+            backup_verifications: api.backup_verifications(),
             volumes: api.stored_volumes(),
             links: api.links(),
             unhealthy: api.unhealthy(),

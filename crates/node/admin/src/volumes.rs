@@ -43,6 +43,22 @@ pub struct LastBackup {
     pub duration_ms: u64,
 }
 
+/// The Node annotation whose JSON field `verified` is an array of [`BackupVerification`].
+pub const STATE_ANNOTATION: &str = "engenho.io/volume-backup-state";
+
+/// The last time that all data of a claim's backup was read back and found intact.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+#[non_exhaustive]
+pub struct BackupVerification {
+    /// The claim, as `NAMESPACE/NAME`.
+    pub claim: String,
+    /// ID of the backup.
+    pub backup: String,
+    /// End of the verification, in milliseconds since the Unix epoch.
+    pub time_ms: u64,
+}
+
 /// Returns the most recent record of each claim, sorted by claim. Of equally recent ones, the first wins.
 pub fn latest_by_claim(mut records: Vec<VolumeBackup>) -> Vec<VolumeBackup> {
     let changed_ms = |record: &VolumeBackup| record.attempt_ms.max(record.since_ms);

@@ -85,7 +85,10 @@ fn as_table(reply: &StatusReply, wide: bool) -> String {
     let text = status_table_with(&status, reply.kubernetes.as_ref(), &reply.links, wide, now_ms());
     match reply.volume_backups.as_slice() {
         [] => text,
-        records => format!("{}\n\n{}", text.trim_end(), super::volume_backup::status_table(records)),
+        records => {
+            let backups = super::volume_backup::status_table(records, &reply.backup_verifications);
+            format!("{}\n\n{backups}", text.trim_end())
+        }
     }
 }
 
@@ -96,6 +99,9 @@ fn as_json(reply: &StatusReply) -> Result<Value, CommandError> {
     }
     if !reply.volume_backups.is_empty() {
         value["volumeBackups"] = json!(reply.volume_backups);
+    }
+    if !reply.backup_verifications.is_empty() {
+        value["backupVerifications"] = json!(reply.backup_verifications);
     }
     if !reply.volumes.is_empty() {
         value["volumes"] = json!(reply.volumes);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use engenho_admin::remote::KubeContext;
-use engenho_admin::volumes::VolumeBackup;
+use engenho_admin::volumes::{BackupVerification, VolumeBackup};
 use engenho_admin::{Client, Target};
 use engenho_engine::volumes::local_path::Inventory;
 use engenho_volume_backup::ClaimName;
@@ -226,7 +226,7 @@ fn is_overdue(record: &VolumeBackup, now_ms: u64) -> bool {
 }
 
 /// Returns the section of `engenho status` on volume backups.
-pub(super) fn status_table(records: &[VolumeBackup]) -> String {
+pub(super) fn status_table(records: &[VolumeBackup], verifications: &[BackupVerification]) -> String {
     let row = |record: &VolumeBackup| {
         let state = match &record.error {
             Some(error) => format!("failed: {error}"),
@@ -235,10 +235,15 @@ pub(super) fn status_table(records: &[VolumeBackup]) -> String {
             None if is_overdue(record, now_ms()) => format!("overdue: check node {}", record.node),
             None => format!("every {}", duration(record.interval_seconds.saturating_mul(1_000))),
         };
-        vec![record.claim.clone(), record.node.clone(), age(Some(record)), state]
+        let verified = match verifications.iter().find(|found| found.claim == record.claim) {
+            Some(found) => format!("{} ago", duration(now_ms().saturating_sub(found.time_ms))),
+            None => "never".to_owned(),
+        };
+        let (claim, node) = (record.claim.clone(), record.node.clone());
+        vec![claim, node, age(Some(record)), verified, state]
     };
     table(
-        &["CLAIM", "NODE", "LAST BACKUP", "STATE"],
+        &["CLAIM", "NODE", "LAST BACKUP", "VERIFIED", "STATE"],
         records.iter().map(row).collect(),
     )
 }

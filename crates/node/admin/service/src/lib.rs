@@ -573,6 +573,10 @@ impl AdminApi for AdminService {
         fn expel<'a, 'b>(member: &'a str, reason: &'b str) -> Result<(), Failure>;
     }
 
+    fn backup_verifications(&self) -> Vec<engenho_admin::volumes::BackupVerification> {
+        volume_backups::verifications(&self.member, &self.stores)
+    }
+
     fn volume_backups(&self) -> Vec<VolumeBackup> {
         let published = volume_backups::published(&self.member, &self.stores);
         latest_by_claim([(self.volume_backups)(), published].concat())

@@ -1,30 +1,45 @@
 //! The backup state of other members' claims, from the Nodes in the local replica. It needs no quorum.
 
-use engenho_admin::volumes::{NODE_ANNOTATION, VolumeBackup};
+use engenho_admin::volumes::{BackupVerification, NODE_ANNOTATION, STATE_ANNOTATION, VolumeBackup};
 use engenho_apimachinery::storage_key;
 use engenho_member::api::Stores;
 use revoada::Member;
+use serde_json::Value;
 
-/// Returns the records that the members have published; none without a replica.
-pub(super) fn published(member: &Member, stores: &Stores) -> Vec<VolumeBackup> {
+/// Returns each member's name with an annotation of its Node; none without a replica.
+fn annotations(member: &Member, stores: &Stores, key: &str) -> Vec<(String, String)> {
     let Some(store) = stores.current() else {
         return Vec::new();
     };
-    let of_node = |name: &str| -> Option<Vec<VolumeBackup>> {
+    let of_node = |name: &str| {
         let stored = store.get(storage_key::cluster_scoped(storage_key::NODES, name).as_bytes())?;
-        let text = str::from_utf8(&stored.value)
-            .ok()
-            .filter(|text| text.contains(NODE_ANNOTATION))?;
-        let annotations = engenho_typed::metadata(text.as_bytes()).ok()?.annotations?;
-        let mut records: Vec<VolumeBackup> = serde_json::from_str(annotations.get(NODE_ANNOTATION)?).ok()?;
-        records.retain(|record| record.node == name);
-        Some(records)
+        let text = str::from_utf8(&stored.value).ok().filter(|text| text.contains(key))?;
+        let mut annotations = engenho_typed::metadata(text.as_bytes()).ok()?.annotations?;
+        Some((name.to_owned(), annotations.remove(key)?))
     };
-    member
-        .status()
-        .members
-        .iter()
-        .filter_map(|peer| of_node(&peer.name))
-        .flatten()
-        .collect()
+    let status = member.status();
+    status.members.iter().filter_map(|peer| of_node(&peer.name)).collect()
+}
+
+/// Returns the records that the members have published.
+pub(super) fn published(member: &Member, stores: &Stores) -> Vec<VolumeBackup> {
+    let mut found = Vec::new();
+    for (name, text) in annotations(member, stores, NODE_ANNOTATION) {
+        let records: Vec<VolumeBackup> = serde_json::from_str(&text).unwrap_or_default();
+        found.extend(records.into_iter().filter(|record| record.node == name));
+    }
+    found
+}
+
+/// Returns the latest verification of each claim's backups that the members have published.
+pub(super) fn verifications(member: &Member, stores: &Stores) -> Vec<BackupVerification> {
+    let mut found: Vec<BackupVerification> = Vec::new();
+    for (_, text) in annotations(member, stores, STATE_ANNOTATION) {
+        let mut fields: serde_json::Map<String, Value> = serde_json::from_str(&text).unwrap_or_default();
+        let verified = fields.remove("verified").unwrap_or_default();
+        found.extend(serde_json::from_value::<Vec<BackupVerification>>(verified).unwrap_or_default());
+    }
+    found.sort_by(|a, b| a.claim.cmp(&b.claim).then(b.time_ms.cmp(&a.time_ms)));
+    found.dedup_by(|a, b| a.claim == b.claim);
+    found
 }
