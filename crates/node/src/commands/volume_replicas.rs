@@ -111,7 +111,7 @@ fn staying(rows: &[VolumeRow], node: &str) -> Vec<String> {
             }
             Some(_) if row.replicas == 1 => {
                 found.push(format!(
-                    "the only copy of {title}: clone it into the class replicated, or back it up"
+                    "the only copy of {title}: run `engenho volume move` to replicate it, or back it up"
                 ));
             }
             _ => {}

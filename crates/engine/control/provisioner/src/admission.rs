@@ -111,7 +111,7 @@ fn check(user: &str, object: &Value, old: Option<&Value>) -> Result<(), String> 
     )?;
     require(
         spec.replicas > 1 || spec.evict.is_empty(),
-        "the only replica of a volume cannot move; use a clone or a backup",
+        "the only replica of a volume cannot be evacuated; use `engenho volume move`",
     )?;
     let unset = VolumeSpec::default();
     let before = old.as_ref().map_or(&unset, |old| &old.spec);
@@ -128,7 +128,7 @@ fn check(user: &str, object: &Value, old: Option<&Value>) -> Result<(), String> 
     require(before.blank || !spec.blank, "spec.blank cannot be set again")?;
     require(
         (spec.replicas == 1) == (before.replicas == 1),
-        "spec.replicas cannot change from or to 1, because node affinity depends on it; use a clone in another class",
+        "spec.replicas cannot change from or to 1, because node affinity depends on it; use `engenho volume move`",
     )?;
     require(
         (&spec.fs_type, &spec.source, &spec.first_node) == (&before.fs_type, &before.source, &before.first_node),

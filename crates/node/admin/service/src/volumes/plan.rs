@@ -209,8 +209,8 @@ pub fn check_removal(
             .to_owned()
     } else {
         format!(
-            "run `engenho volume evacuate {node}` and wait for the replicas to move, and clone or back up and then \
-             delete what cannot move; --force gives up the data"
+            "run `engenho volume evacuate {node}` and wait for the replicas to move; replicate a single copy with \
+             `engenho volume move`, and back up and delete what else stays; --force gives up the data"
         )
     };
     refuse(node, &at_stake(alive), &advice)?;
