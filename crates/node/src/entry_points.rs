@@ -22,7 +22,7 @@ struct EntryPoint {
     main: Main,
 }
 
-static ENTRY_POINTS: [EntryPoint; 12] = [
+static ENTRY_POINTS: [EntryPoint; 13] = [
     EntryPoint {
         subcommand: "cni",
         accepts_arguments: false,
@@ -77,6 +77,11 @@ static ENTRY_POINTS: [EntryPoint; 12] = [
         subcommand: datapath::KEEPER_COMMAND,
         accepts_arguments: true,
         main: |arguments| datapath::keeper_main(&arguments[2..]),
+    },
+    EntryPoint {
+        subcommand: engenho_volume_agent::SHUTDOWN_COMMAND,
+        accepts_arguments: true,
+        main: |arguments| engenho_volume_agent::shutdown_main(&arguments[2..]),
     },
     EntryPoint {
         subcommand: demo::server::COMMAND,

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use engenho_host::runtime::Runtime;
 use engenho_host::text::bytes;
 use engenho_replica_store::Store;
-use engenho_volume_agent::{Directories, PORT, missing_programs};
+use engenho_volume_agent::{Directories, PORT, hung_devices, missing_disk, missing_programs};
 
 use super::{Check, CheckOptions, Level};
 
@@ -51,7 +51,18 @@ pub fn checks(options: &CheckOptions) -> Vec<Check> {
             "stop the program that uses the port",
         ));
     }
-    if directories.store.try_exists().unwrap_or(true) {
+    checks.extend(hung_devices(&directories).into_iter().flatten().map(|device| {
+        let found = format!(
+            "{} of volume {} hangs, because its data path was killed",
+            device.path.display(),
+            device.name
+        );
+        let advice = "start the member, or run `engenho reset`; either releases the processes that wait for it";
+        Check::new("volume devices", Level::Warn, found, advice)
+    }));
+    if let Ok(Some(missing)) = missing_disk(&directories) {
+        checks.push(Check::new("volume disk", Level::Warn, missing.problem, missing.advice));
+    } else if directories.store.try_exists().unwrap_or(true) {
         let found = images(&Store::new(directories.store));
         checks.extend(found.unwrap_or_else(|error| {
             vec![Check::new(

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Directories, Space, closing, csi, objects, offer, release, supervisor, worker};
+use crate::{Directories, Space, closing, csi, disk, objects, offer, release, shutdown_unit, supervisor, worker};
 
 /// The agent's view of the member and its kubelet.
 #[async_trait::async_trait]
@@ -89,6 +89,10 @@ pub struct Agent {
     pub(crate) info: watch::Sender<Option<Info>>,
     pub(crate) port: Mutex<Option<u16>>,
     pub(crate) space: Mutex<Option<Space>>,
+    /// Whether the disk of the images is in its place; `None` until the first check.
+    pub(crate) has_disk: watch::Sender<Option<bool>>,
+    /// Held while a volume is trimmed.
+    pub(crate) trimming: tokio::sync::Mutex<()>,
     /// Serialises the operations on a volume's device and mounts.
     pub(crate) locks: KeyedMutex<String>,
     /// Unstaged volumes whose devices are still to be closed.
@@ -141,6 +145,8 @@ impl Agent {
             info: watch::Sender::default(),
             port: Mutex::default(),
             space: Mutex::default(),
+            has_disk: watch::Sender::default(),
+            trimming: tokio::sync::Mutex::default(),
             locks: KeyedMutex::default(),
             closing: watch::Sender::new(closing),
             shutdown: CancellationToken::new(),
@@ -158,17 +164,32 @@ impl Agent {
             tokio::join!(
                 Box::pin(objects::watch(&self)),
                 Box::pin(supervisor::run(&self)),
+                Box::pin(supervisor::remember_devices(&self)),
                 Box::pin(worker::dispatch(&self)),
                 Box::pin(offer::run(&self)),
                 Box::pin(csi::serve(&self)),
+                Box::pin(disk::run(&self)),
+                Box::pin(shutdown_unit::run(&self)),
+                Box::pin(release::show_notice(&self)),
             );
         })
     }
 
-    /// Unmounts all volumes and stops the data path, within a minute. Call it when the host shuts down, after the pods
-    /// have stopped, and keep the agent running meanwhile.
+    /// Unmounts all volumes and stops the data path. It waits up to five minutes for volumes that are still being
+    /// written. Call it when the host shuts down, after the pods have stopped, and keep the agent running meanwhile.
     pub fn shut_down(&self) -> BoxFuture<'_, ()> {
         Box::pin(release::shut_down(self))
+    }
+
+    /// Logs a warning if a shutdown of the host would not release the open volumes. Call it when only the member stops.
+    pub fn warn_before_stop(&self) {
+        let status = self.status.borrow();
+        let mut volumes = status.iter().flat_map(|status| status.volumes.values());
+        if volumes.any(|volume| volume.device.is_some()) && shutdown_unit::is_unavailable() {
+            tracing::warn!(
+                "volumes stay mounted; start the member again before a shutdown, or they can lose unflushed writes"
+            );
+        }
     }
 
     /// Returns the metrics, or `None` if this node has no volumes.

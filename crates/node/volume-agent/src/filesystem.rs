@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use rustix::thread::{CapabilitySet, capabilities};
 
 use crate::program::{self, Program};
-use crate::superblock::{BLOCK_BYTES, Content, Kind, needs_recovery};
+use crate::superblock::{BLOCK_BYTES, Content, Kind, growth_in_place_max, needs_recovery};
 
 /// The lowest exit code with which e2fsck leaves a file system unrepaired or unchecked.
 const FSCK_UNCORRECTED: i32 = 4;
@@ -95,22 +95,27 @@ pub(crate) async fn mount(device: &Path, size_bytes: u64, kind: Kind, options: &
     let is_writable = !options.contains(&"ro");
     let mut must_grow = is_writable && is_smaller(device, size_bytes).await?;
     if kind == Kind::Ext4 && is_writable {
-        // The kernel keeps a journal that it fails to replay. e2fsck discards it, which corrupts a volume on a full disk.
+        // The kernel keeps a journal that it fails to replay. e2fsck discards it, which does harm on a full disk.
         if needs_recovery(&first_block(device).await?) {
-            run_mount(device, kind, &options, target).await.with_context(|| {
+            let advice = || {
                 format!(
-                    "failed to replay the journal; free space on the volume's nodes, and run `e2fsck {}` only if none is full",
+                    "failed to replay the journal; run `e2fsck {}` on the node",
                     device.display()
                 )
-            })?;
+            };
+            run_mount(device, kind, &options, target).await.with_context(advice)?;
             crate::mount::remove(target).await?;
+            // Writes can also begin to fail during the unmount.
+            let is_replayed = !needs_recovery(&first_block(device).await?);
+            ensure!(
+                is_replayed,
+                "failed to unmount the volume cleanly after the replay of its journal"
+            );
         }
-        check(device, "-p").await?;
+        check_grown(device, "-p", must_grow).await?;
         // Growing a mounted file system is preferred, because that is journaled.
         if must_grow && !can_grow_ext4_online() && program::find("resize2fs").is_some() {
-            check(device, "-pf").await?;
-            Program::new("resize2fs", &[])?.arg(device).run().await?;
-            must_grow = false;
+            must_grow = !grow_unmounted(device, size_bytes).await?;
         }
     }
     run_mount(device, kind, &options, target).await?;
@@ -143,11 +148,41 @@ pub(crate) async fn grow(device: &Path, size_bytes: u64, kind: Kind, mounted_at:
     match kind {
         Kind::Xfs => Program::new("xfs_growfs", &["-d"])?.arg(mounted_at).run().await,
         Kind::Ext4 => match Program::new("resize2fs", &[])?.arg(device).run().await {
-            Err(_) if !can_grow_ext4_online() => {
-                bail!("growing a mounted ext4 needs CAP_SYS_RESOURCE; restart the pod to grow it")
-            }
+            Err(_) if !can_grow_ext4_online() => match growth_in_place_max(&first_block(device).await?) {
+                bytes_max if bytes_max < size_bytes => bail!(
+                    "this ext4 grows beyond {} GiB only with CAP_SYS_RESOURCE; give engenho that capability, or copy \
+                     the files to a new claim",
+                    bytes_max >> 30
+                ),
+                _ => bail!("growing a mounted ext4 needs CAP_SYS_RESOURCE; restart the pod to grow it"),
+            },
             grown => grown,
         },
+    }
+}
+
+/// Grows an unmounted ext4 as far as no block has to move, so that a crash leaves every file intact. Returns whether it
+/// has reached `size_bytes`.
+async fn grow_unmounted(device: &Path, size_bytes: u64) -> Result<bool> {
+    let target_bytes = size_bytes.min(growth_in_place_max(&first_block(device).await?));
+    if is_smaller(device, target_bytes).await? {
+        check_grown(device, "-pf", true).await?;
+        let resize = Program::new("resize2fs", &[])?.arg(device);
+        resize.arg(format!("{}K", target_bytes >> 10)).run().await?;
+    }
+    Ok(target_bytes == size_bytes)
+}
+
+/// Like [`check`]. If the file system `is_growing`, it also repairs an interrupted [`grow_unmounted`]: that damages
+/// only the resize inode, number 7, which holds no data but which `e2fsck -p` does not create again.
+async fn check_grown(device: &Path, flags: &str, is_growing: bool) -> Result<()> {
+    let is_resize_inode = |text: String| text.contains(": Inode 7 ") || text.contains(": Resize inode not valid");
+    match check(device, flags).await {
+        Err(error) if is_growing && is_resize_inode(error.to_string()) => {
+            tracing::warn!(device = %device.display(), "repairing file system after interrupted growth");
+            check(device, "-fy").await
+        }
+        checked => checked,
     }
 }
 
@@ -159,7 +194,7 @@ fn can_grow_ext4_online() -> bool {
     capabilities(None).map_or(true, |sets| sets.effective.contains(CapabilitySet::SYS_RESOURCE))
 }
 
-/// Makes the repairs that need no decision.
+/// Runs e2fsck. With `-p`, it makes only the repairs that need no decision.
 async fn check(device: &Path, flags: &str) -> Result<()> {
     let exit = Program::new("e2fsck", &[flags])?.arg(device).exit().await?;
     match (exit.status.code(), exit.output()) {
@@ -178,6 +213,33 @@ mod tests {
     use std::os::unix::fs::FileExt;
 
     use super::*;
+
+    #[tokio::test]
+    async fn unmounted_growth_survives_an_interruption_and_moves_no_block() {
+        if !missing_programs("ext4").is_empty() {
+            return println!("skipped: e2fsprogs is not installed");
+        }
+        let image = tempfile::NamedTempFile::new().unwrap();
+        let (path, file) = (image.path(), image.as_file());
+        file.set_len(32 << 20).unwrap();
+        ensure(path, Kind::Ext4, true).await.unwrap();
+        let old = first_block(path).await.unwrap();
+        assert_eq!(growth_in_place_max(&old), 32 << 30);
+
+        // resize2fs writes the superblock last.
+        file.set_len(1 << 30).unwrap();
+        assert!(grow_unmounted(path, 1 << 30).await.unwrap());
+        file.write_all_at(&old, 0).unwrap();
+        assert!(check_grown(path, "-pf", false).await.is_err());
+        assert!(grow_unmounted(path, 1 << 30).await.unwrap());
+        assert!(!is_smaller(path, 1 << 30).await.unwrap());
+
+        file.set_len(40 << 30).unwrap();
+        assert!(!grow_unmounted(path, 40 << 30).await.unwrap());
+        let (kind, size_bytes) = (Kind::Ext4, 32 << 30);
+        assert_eq!(content(path).await.unwrap(), Content::FileSystem { kind, size_bytes });
+        Program::new("e2fsck", &["-fn"]).unwrap().arg(path).run().await.unwrap();
+    }
 
     #[tokio::test]
     async fn only_a_new_and_empty_volume_is_formatted() {

@@ -11,15 +11,21 @@
 //! | `closing` | Remembers the devices that were busy when their volumes were unstaged |
 //! | `revival` | Has a file system mounted again that stopped after I/O errors |
 //! | `release` | Unmounts everything for a shutdown or a reset |
+//! | `shutdown_unit`, `users` | Do so at a shutdown that finds the member stopped |
+//! | `abandoned` | Releases the hung devices of a data path that was killed |
+//! | `disk` | Notices that the disk of the images is not mounted |
+//! | `trim` | Returns free blocks to the host |
 //!
 //! A stalled volume may need this member to make progress. Its I/O therefore runs in child processes (`program`), and
 //! records and reports never wait for a mount.
 
+mod abandoned;
 mod agent;
 mod closing;
 mod compat;
 mod csi;
 mod directories;
+mod disk;
 mod filesystem;
 mod mount;
 mod objects;
@@ -28,20 +34,26 @@ mod port;
 mod program;
 mod release;
 mod revival;
+mod shutdown_unit;
 mod staging;
 mod superblock;
 mod supervisor;
+mod trim;
+mod users;
 mod worker;
 
+pub use abandoned::hung_devices;
 pub use agent::{Agent, AgentSetup, Host, Metrics, VolumeMetrics};
 #[allow(deprecated)]
 pub use compat::Options;
 pub use directories::Directories;
+pub use disk::{MissingDisk, missing_disk};
 pub use engenho_datapath as datapath;
 pub use engenho_volume_api::{DRIVER, FORMAT_LEVEL};
 pub use filesystem::{missing_programs, mkfs};
 pub use offer::Space;
-pub use release::Reset;
+pub use release::{Reset, shutdown_main};
+pub use shutdown_unit::{SHUTDOWN_COMMAND, is_host_shutting_down};
 
 /// Preferred TCP port of volume replication.
 pub const PORT: u16 = 10_271;

@@ -32,7 +32,8 @@ pub(crate) fn not_found(name: &str) -> String {
     let package = match name {
         "mkfs.ext4" | "e2fsck" | "resize2fs" => "e2fsprogs",
         "mkfs.xfs" | "xfs_growfs" => "xfsprogs",
-        "mount" | "umount" => "util-linux",
+        "mount" | "umount" | "fstrim" => "util-linux",
+        "systemctl" => "systemd",
         _ => "coreutils",
     };
     format!("{name} is not installed on the host; install {package}")

@@ -1,19 +1,35 @@
 //! Release of all volumes, for a shutdown of the host or a reset. The images stay.
 
-use std::sync::mpsc::{self, RecvTimeoutError};
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::mpsc::{self, TryRecvError};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use engenho_datapath::{Client, Device, Status};
 use foundation::task::Thread;
+use foundation::{file, input};
 use futures_util::future::join_all;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
-use crate::{Agent, Directories, mount, staging};
+use crate::shutdown_unit::{self, SHUTDOWN_COMMAND, is_host_shutting_down};
+use crate::{Agent, Directories, abandoned, mount, staging, users};
 
-/// Time for unmounting. The devices are then cut off, which loses only unflushed writes.
-const UNMOUNT_MAX: Duration = Duration::from_secs(30);
+/// Time without a write after which unmounting has stalled. The devices are then cut off, which loses only unflushed
+/// writes.
+const STALL_MAX: Duration = Duration::from_secs(30);
+/// Time for unmounting while writes go on.
+const UNMOUNT_MAX: Duration = Duration::from_secs(300);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for the data path to stop at a shutdown.
 const STOP_MAX: Duration = Duration::from_secs(25);
+/// Time for which the next member warns of volumes that were cut off.
+const NOTICE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+/// Source of that warning.
+const WARNINGS: &str = "volume cut-off";
 
 /// Unmounts the volumes while their peers can still be reached, and stops the data path.
 pub(crate) async fn shut_down(agent: &Agent) {
@@ -28,13 +44,12 @@ pub(crate) async fn shut_down(agent: &Agent) {
         }))
         .await
     };
-    if timeout(UNMOUNT_MAX, unmounting).await.is_err() {
-        tracing::warn!("timed out unmounting volumes before shutdown");
+    tokio::select! {
+        _ = unmounting => {}
+        () = stall(client) => {}
     }
-    match timeout(STOP_MAX, client.stop()).await {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::warn!(%error, "failed to stop the volume data path before shutdown"),
-        Err(_) => tracing::warn!("timed out stopping the volume data path before shutdown"),
+    for problem in stop(client, &agent.options.directories.state).await {
+        tracing::warn!("{problem}");
     }
 }
 
@@ -43,6 +58,12 @@ async fn release(agent: &Agent, name: &str) -> Result<()> {
     let Some(device) = agent.device(name).await? else {
         return Ok(());
     };
+    unmount(name, &device).await?;
+    staging::close(agent, name).await?;
+    staging::report_use(agent, name).await
+}
+
+async fn unmount(name: &str, device: &Device) -> Result<()> {
     // A pod that has not stopped keeps the file system mounted.
     if !device.failed
         && let Err(error) = mount::flush(&device.path).await
@@ -52,11 +73,142 @@ async fn release(agent: &Agent, name: &str) -> Result<()> {
     for point in mount::points_of(&device.path)?.iter().rev() {
         mount::unmount(point).await?;
     }
-    staging::close(agent, name).await?;
-    staging::report_use(agent, name).await
+    Ok(())
 }
 
-/// The volumes' part of a reset, around the removal of the pods and their mounts.
+/// Returns the open devices by volume.
+async fn devices(client: &Client) -> BTreeMap<String, Device> {
+    let volumes = client.watch(0).await.unwrap_or_default().volumes.into_iter();
+    volumes
+        .filter_map(|(name, volume)| Some((name, volume.device?)))
+        .collect()
+}
+
+/// Returns once no device has been written for [`STALL_MAX`], or after [`UNMOUNT_MAX`].
+async fn stall(client: &Client) {
+    let written = |status: Status| {
+        let counters = status.volumes.into_values().map(|volume| volume.statistics);
+        counters.map(|count| count.writes + count.flushes).sum::<u64>()
+    };
+    let began = Instant::now();
+    let (mut seen, mut progress_at) = (None, began);
+    while progress_at.elapsed() < STALL_MAX && began.elapsed() < UNMOUNT_MAX {
+        if let Ok(now) = client.watch(0).await.map(written)
+            && seen.replace(now) != Some(now)
+        {
+            progress_at = Instant::now();
+        }
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
+    }
+}
+
+/// Returns a warning for each device that a stop of the data path would now cut off.
+async fn cut_off_warnings(client: &Client, occasion: &str) -> Vec<String> {
+    let working = devices(client).await.into_iter().filter(|(_, device)| !device.failed);
+    let describe = |(name, _)| {
+        format!(
+            "volume {name} was cut off {occasion}, because it was in use or had stalled; writes that its pods had not \
+             flushed may be lost"
+        )
+    };
+    working.map(describe).collect()
+}
+
+fn notice(state: &Path) -> PathBuf {
+    state.join("cut-off")
+}
+
+/// Stops the data path at a shutdown. Returns the problems, and leaves a notice of lost writes for the next member.
+async fn stop(client: &Client, state: &Path) -> Vec<String> {
+    let mut problems = cut_off_warnings(client, "at the last shutdown").await;
+    if !problems.is_empty() {
+        let (path, text) = (notice(state), problems.join("\n"));
+        let writing = engenho_sync::run_blocking(move || file::replace(&path, text, file::PRIVATE));
+        // The log has the same text.
+        let _ = timeout(5 * PROGRESS_INTERVAL, writing).await;
+    }
+    match timeout(STOP_MAX, client.stop()).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => problems.push(format!("failed to stop the volume data path before shutdown: {error}")),
+        Err(_) => problems.push("timed out stopping the volume data path before shutdown".into()),
+    }
+    problems
+}
+
+/// Shows the notice of the last shutdown in this member's warnings.
+pub(crate) async fn show_notice(agent: &Agent) {
+    let path = notice(&agent.options.directories.state);
+    let take = move || {
+        let text = input::read_to_string(&path, input::MIB).ok()?;
+        let _ = std::fs::remove_file(path);
+        Some(text)
+    };
+    if let Some(text) = engenho_sync::run_blocking(take).await.flatten() {
+        let warnings = &agent.options.warnings;
+        warnings.set(WARNINGS, text.lines().map(str::to_owned).collect());
+        tokio::time::sleep(NOTICE_MAX).await;
+        warnings.set(WARNINGS, Vec::new());
+    }
+}
+
+/// Runs [`SHUTDOWN_COMMAND`], with the runtime, state and kubelet directories as its arguments. It does nothing unless
+/// the host is shutting down.
+pub fn shutdown_main(arguments: &[OsString]) -> ExitCode {
+    let [run, state, kubelet] = arguments else {
+        print(&format!(
+            "usage: engenho {SHUTDOWN_COMMAND} RUN_DIR STATE_DIR KUBELET_DIR"
+        ));
+        return ExitCode::from(2);
+    };
+    let releasing = async {
+        if !is_host_shutting_down().await {
+            return Vec::new();
+        }
+        Box::pin(release_without_member(run.as_ref(), state.as_ref(), kubelet.as_ref())).await
+    };
+    let problems = block_on(releasing).unwrap_or_else(|error| vec![error.to_string()]);
+    problems.iter().for_each(|problem| print(problem));
+    ExitCode::from(u8::from(!problems.is_empty()))
+}
+
+async fn release_without_member(run: &Path, state: &Path, kubelet: &Path) -> Vec<String> {
+    let client = &Client::new(run);
+    let (open, mut problems) = (devices(client).await, Vec::new());
+    let paths: Vec<&Path> = open.values().map(|device| &*device.path).collect();
+    if !paths.is_empty()
+        && let Err(error) = users::terminate(&paths, kubelet).await
+    {
+        problems.push(format!("failed to stop the pods of volumes: {error:#}"));
+    }
+    let unmounting = join_all(open.iter().map(|(name, device)| async move {
+        let closing = async {
+            unmount(name, device).await?;
+            anyhow::Ok(client.close_device(name).await?)
+        };
+        let error = closing.await.err()?;
+        Some(format!("failed to release volume {name}: {error:#}"))
+    }));
+    tokio::select! {
+        failures = unmounting => problems.extend(failures.into_iter().flatten()),
+        () = stall(client) => {}
+    }
+    problems.extend(stop(client, state).await);
+    problems
+}
+
+fn block_on<T>(future: impl Future<Output = T>) -> std::io::Result<T> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let result = runtime.block_on(future);
+    // A blocking call may wait for a hung disk.
+    runtime.shutdown_background();
+    Ok(result)
+}
+
+fn print(line: &str) {
+    let _ = writeln!(std::io::stderr(), "{line}");
+}
+
+/// The volumes' part of a reset, around the removal of the pods and their mounts. It prints warnings to standard error.
 ///
 /// A stalled volume would block that removal for ever, because no member is there to drop a lost replica. A thread
 /// therefore stops the data path if it takes too long.
@@ -67,21 +219,36 @@ pub struct Reset {
 }
 
 impl Reset {
-    /// Starts the time limit. Returns `None` if no data path has run since the host booted.
+    /// Releases [hung devices](crate::hung_devices), and starts the time limit. Returns `None` if no data path has run
+    /// since the host or the container started.
     ///
     /// # Errors
     /// The thread cannot be started.
     pub fn begin(directories: &Directories) -> Result<Option<Self>> {
+        release_hung(directories);
         if !directories.run.exists() {
             return Ok(None);
         }
-        let (client, (sender, ended)) = (directories.client(), mpsc::sync_channel(0));
-        let runtime = tokio::runtime::Builder::new_current_thread;
+        let (own, (sender, ended)) = (directories.clone(), mpsc::sync_channel(0));
         Thread::isolated("volume-reset").spawn(move || -> Result<()> {
-            if ended.recv_timeout(UNMOUNT_MAX) == Err(RecvTimeoutError::Timeout) {
-                runtime().enable_all().build()?.block_on(client.stop())?;
-            }
-            Ok(())
+            let client = own.client();
+            let cut_off = async {
+                let end = async {
+                    while ended.try_recv() == Err(TryRecvError::Empty) {
+                        tokio::time::sleep(PROGRESS_INTERVAL).await;
+                    }
+                };
+                tokio::select! {
+                    () = end => return Ok(()),
+                    () = stall(&client) => {}
+                }
+                for warning in cut_off_warnings(&client, "by the reset").await {
+                    print(&format!("warning: {warning}"));
+                }
+                release_hung(&own);
+                client.stop().await
+            };
+            Ok(block_on(cut_off)??)
         })?;
         Ok(Some(Self {
             directories: directories.clone(),
@@ -89,16 +256,25 @@ impl Reset {
         }))
     }
 
-    /// Stops the data path, and frees its loop devices.
+    /// Stops the data path, frees its loop devices, and removes the shutdown unit.
     ///
     /// # Errors
     /// The data path does not stop, or a device cannot be freed.
     pub async fn finish(self) -> Result<()> {
-        self.directories
-            .client()
-            .stop()
-            .await
-            .context("failed to stop the volume data path")?;
-        engenho_blockdev::release_orphans(&self.directories.run).context("failed to free the loop devices of volumes")
+        let stopped = self.directories.client().stop().await;
+        stopped.context("failed to stop the volume data path")?;
+        let freed = engenho_blockdev::release_orphans(&self.directories.run);
+        freed.context("failed to free the loop devices of volumes")?;
+        let removed = shutdown_unit::remove(&self.directories).await;
+        removed.context("failed to remove the shutdown unit of volumes")
+    }
+}
+
+fn release_hung(directories: &Directories) {
+    match abandoned::release(directories) {
+        Ok(volumes) => volumes
+            .iter()
+            .for_each(|name| print(&format!("released the hung device of volume {name}"))),
+        Err(error) => print(&format!("warning: {error:#}")),
     }
 }

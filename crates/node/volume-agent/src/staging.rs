@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use engenho_datapath::{Device, Refusal};
+use engenho_datapath::{Device, Refusal, Statistics};
 use engenho_volume_api::{SnapshotHandle, Volume};
 use tokio::time::Instant;
 
@@ -65,7 +65,30 @@ pub(crate) async fn stage(agent: &Agent, name: &str, path: &Path, access: &Acces
         })
         .await?;
     }
-    filesystem::mount(&device.path, device.size_bytes, *kind, options, path).await
+    let before = statistics(agent, name).await;
+    let mounted = filesystem::mount(&device.path, device.size_bytes, *kind, options, path).await;
+    // e2fsck would discard a journal that it cannot replay on a full disk, so it gets no device, except for bad blocks.
+    if mounted.is_err()
+        && let after = statistics(agent, name).await
+        && after.io_errors > before.io_errors
+        && after.checksum_errors == before.checksum_errors
+    {
+        unstage(agent, name, path).await?;
+        bail!(
+            "failed to replay the journal or to mount, because the volume's I/O fails; free space on its nodes, and \
+             see `engenho volume status {name}`"
+        );
+    }
+    mounted
+}
+
+async fn statistics(agent: &Agent, name: &str) -> Statistics {
+    let status = agent.options.data_path.watch(0).await.unwrap_or_default();
+    status
+        .volumes
+        .get(name)
+        .map(|volume| volume.statistics)
+        .unwrap_or_default()
 }
 
 /// Holds the attachment, and opens the device.

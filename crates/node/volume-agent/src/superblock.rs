@@ -5,9 +5,13 @@ pub(crate) const BLOCK_BYTES: usize = 4096;
 
 const EXT4_BLOCKS_LOW: usize = 0x404;
 const EXT4_LOG_BLOCK_SIZE: usize = 0x418;
+const EXT4_BLOCKS_PER_GROUP: usize = 0x420;
 const EXT4_MAGIC: usize = 0x438;
 const EXT4_INCOMPAT: usize = 0x460;
 const EXT4_INCOMPAT_RECOVER: u8 = 4;
+const EXT4_INCOMPAT_META_BG: u8 = 0x10;
+const EXT4_RESERVED_GDT_BLOCKS: usize = 0x4ce;
+const EXT4_DESCRIPTOR_SIZE: usize = 0x4fe;
 const EXT4_BLOCKS_HIGH: usize = 0x550;
 const XFS_BLOCK_SIZE: usize = 4;
 const XFS_BLOCKS: usize = 8;
@@ -63,6 +67,27 @@ pub(crate) fn needs_recovery(block: &[u8; BLOCK_BYTES]) -> bool {
     block[EXT4_INCOMPAT] & EXT4_INCOMPAT_RECOVER != 0
 }
 
+/// Returns the size up to which resize2fs grows an unmounted ext4 without moving any of its blocks. Beyond it, the
+/// group descriptors no longer fit into the blocks that mkfs reserved for them.
+pub(crate) fn growth_in_place_max(block: &[u8; BLOCK_BYTES]) -> u64 {
+    let Content::FileSystem { size_bytes, .. } = Content::of(block) else {
+        return 0;
+    };
+    if block[EXT4_INCOMPAT] & EXT4_INCOMPAT_META_BG != 0 {
+        return u64::MAX;
+    }
+    let short = |at: usize| u64::from(u16::from_le_bytes([block[at], block[at + 1]]));
+    let block_bytes = 1024 << short(EXT4_LOG_BLOCK_SIZE).min(6);
+    let group_blocks = short(EXT4_BLOCKS_PER_GROUP) | short(EXT4_BLOCKS_PER_GROUP + 2) << 16;
+    let groups = block_bytes / short(EXT4_DESCRIPTOR_SIZE).max(32);
+    // The part of the file system that one block of descriptors covers.
+    let span_bytes = (groups * group_blocks * block_bytes).max(1);
+    let spans = size_bytes.div_ceil(span_bytes);
+    spans
+        .saturating_add(short(EXT4_RESERVED_GDT_BLOCKS))
+        .saturating_mul(span_bytes)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -82,6 +107,15 @@ mod tests {
                 block[at..][..magic.len()].copy_from_slice(magic);
                 assert!(matches!(Content::of(&block), Content::FileSystem { .. }));
             }
+        }
+
+        #[test]
+        fn growth_limit_is_never_below_the_size(noise in proptest::collection::vec(0..=u8::MAX, 512)) {
+            let mut block = [0; BLOCK_BYTES];
+            block[0x400..0x600].copy_from_slice(&noise);
+            block[EXT4_MAGIC..][..2].copy_from_slice(&[0x53, 0xef]);
+            let limit = growth_in_place_max(&block);
+            assert!(matches!(Content::of(&block), Content::FileSystem { size_bytes, .. } if size_bytes <= limit));
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Supervision of the data path: it runs exactly while this node has volumes, with or without the API.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -8,17 +9,21 @@ use engenho_datapath::{Config, Status};
 use foundation::Backoff;
 use tokio::time::Instant;
 
-use crate::{Agent, port};
+use crate::{Agent, abandoned, disk, port};
 
 /// Source of the warnings.
 const WARNINGS: &str = "volume data path";
 const RESTART: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
 /// Time after which a data path's failure counts as the first.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
+/// Time that a start waits for each check of the host, whose disks may hang.
+const CHECK_MAX: Duration = Duration::from_secs(10);
 
 /// Runs until the host shuts down.
 pub(crate) async fn run(agent: &Agent) {
     let (mut volumes, mut restart) = (agent.volumes.subscribe(), RESTART);
+    let mut has_disk = agent.has_disk.subscribe();
+    let _ = tokio::time::timeout(CHECK_MAX, has_disk.wait_for(Option::is_some)).await;
     while !agent.shutdown.is_cancelled() {
         if agent.own_volumes().is_empty() && !agent.options.directories.has_assignments() {
             agent.options.warnings.set(WARNINGS, Vec::new());
@@ -49,19 +54,63 @@ async fn follow(agent: &Agent) -> Result<()> {
     let (client, started_with) = (&agent.options.data_path, config(agent));
     let mut wanted = started_with.clone();
     wanted.listen.set_port(port::acquire(agent, wanted.listen).await?);
+    release_hung_devices(agent).await;
     agent.info.send_replace(Some(client.ensure_running(&wanted).await?));
     let mut seen = 0;
+    let mut disk = agent.has_disk.subscribe();
     while config(agent) == started_with {
-        let status = client.watch(seen).await?;
+        let status = tokio::select! {
+            status = client.watch(seen) => status?,
+            _ = disk.changed() => continue,
+        };
         let is_unused = status.volumes.is_empty() && agent.own_volumes().is_empty();
         seen = status.revision;
-        agent.options.warnings.set(WARNINGS, problems(&status));
+        // A missing disk fails every replica, and has a warning of its own.
+        let has_disk = started_with.store == agent.options.directories.store;
+        let problems = if has_disk { problems(&status) } else { Vec::new() };
+        agent.options.warnings.set(WARNINGS, problems);
         agent.status.send_replace(Some(status));
         if is_unused && client.stop_if_unused().await? {
             break;
         }
     }
     Ok(())
+}
+
+/// Lets the processes of a killed data path exit. Until then, they hold its socket and its lock.
+async fn release_hung_devices(agent: &Agent) {
+    let directories = agent.options.directories.clone();
+    let releasing = engenho_sync::try_blocking(move || abandoned::release(&directories), Into::into);
+    match tokio::time::timeout(CHECK_MAX, releasing).await {
+        Ok(Ok(volumes)) => volumes
+            .iter()
+            .for_each(|volume| tracing::warn!(volume, "released the hung device of a killed data path")),
+        Ok(Err(error)) => tracing::warn!("{error:#}"),
+        Err(_) => tracing::warn!("timed out looking for hung devices of volumes"),
+    }
+}
+
+/// Keeps the list of devices current, by which a later member knows its own. Never returns.
+pub(crate) async fn remember_devices(agent: &Agent) {
+    let (mut status, mut known) = (agent.status.subscribe(), Vec::new());
+    loop {
+        let open: Vec<PathBuf> = {
+            let status = status.borrow_and_update();
+            let volumes = status.iter().flat_map(|status| status.volumes.values());
+            volumes
+                .filter_map(|volume| Some(volume.device.as_ref()?.path.clone()))
+                .collect()
+        };
+        if open.iter().any(|device| !known.contains(device)) {
+            let directories = agent.options.directories.clone();
+            if let Err(error) = engenho_sync::try_blocking(move || abandoned::remember(&directories), Into::into).await
+            {
+                tracing::debug!(%error, "failed to store the list of devices");
+            }
+        }
+        known = open;
+        let _ = status.changed().await;
+    }
 }
 
 fn config(agent: &Agent) -> Config {
@@ -72,7 +121,10 @@ fn config(agent: &Agent) -> Config {
     };
     Config {
         node: options.node.clone(),
-        store: options.directories.store.clone(),
+        store: match *agent.has_disk.borrow() {
+            Some(false) => disk::NO_STORE.into(),
+            _ => options.directories.store.clone(),
+        },
         state: options.directories.state.clone(),
         listen: SocketAddr::new(anywhere, options.port),
     }

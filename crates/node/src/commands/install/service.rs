@@ -42,8 +42,10 @@ impl Init {
             Self::Systemd => (include_str!("engenho.service"), 0o644),
             Self::Openrc => (include_str!("engenho.openrc"), 0o755),
         };
+        let images = engenho_volume_agent::Directories::new(data_dir).store;
         let text = template
             .replace("@BINARY@", binary)
+            .replace("@VOLUME_IMAGES@", &quoted(&images))
             .replace("@DATA_DIR@", &quoted(data_dir));
         let (definition, link) = self.paths();
         let has_changed = root.write(definition, text.as_bytes(), mode)?;

@@ -53,6 +53,7 @@ async fn mount_on_a_full_disk_keeps_the_journal() {
         node.unpublish("a").await;
         node.unstage().await;
         assert!(node.stage().await.unwrap_err().message().contains("failed to replay"));
+        until("the removal of the device that e2fsck could harm", || !node.is_in_use()).await;
         fs::remove_file(FILLER).unwrap();
         // The kernel may report the failed writes once more. The kubelet retries too.
         let _ = node.stage().await;

@@ -4,6 +4,7 @@
 
 mod cluster;
 mod full_disk;
+mod host;
 
 use std::fs;
 use std::io::{ErrorKind, Seek, SeekFrom, Write};
@@ -82,6 +83,11 @@ fn new_agent(dir: &Path, cluster: &Arc<Cluster>) -> Arc<Agent> {
     Agent::new(setup)
 }
 
+fn connect(dir: &Path) -> NodeClient<Channel> {
+    let socket = format!("unix://{}/plugins_registry/volume.engenho.io.sock", dir.display());
+    NodeClient::new(Endpoint::from_shared(socket).unwrap().connect_lazy())
+}
+
 async fn with_volume(access: AccessType, test: impl AsyncFnOnce(&mut Fixture)) {
     let Some(dir) = std::env::var_os(DIR_VARIABLE).map(PathBuf::from) else {
         return run_isolated();
@@ -101,8 +107,7 @@ async fn with_volume(access: AccessType, test: impl AsyncFnOnce(&mut Fixture)) {
     running.spawn(agent.clone().run());
     let testing = async {
         until("the replica", || cluster.volume.borrow().is_populated()).await;
-        let socket = format!("unix://{}/plugins_registry/volume.engenho.io.sock", dir.display());
-        let csi = NodeClient::new(Endpoint::from_shared(socket).unwrap().connect_lazy());
+        let csi = connect(&dir);
         let capability = Some(VolumeCapability {
             access_type: Some(access),
             access_mode: None,

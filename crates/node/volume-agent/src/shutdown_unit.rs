@@ -1,0 +1,183 @@
+//! The systemd unit that releases the volumes at a shutdown, if the member was stopped before it.
+//!
+//! systemd would unmount them after it has stopped the network. The member writes the unit to `/run` once it has
+//! volumes, so that every kind of installation gets it, also from an upgrade.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use foundation::{file, input};
+
+use crate::program::Program;
+use crate::{Agent, AgentSetup, Directories};
+
+/// The hidden subcommand that the unit runs.
+pub const SHUTDOWN_COMMAND: &str = "volume-shutdown";
+
+const UNITS: &str = "/run/systemd/system";
+/// Source of the warning.
+const WARNINGS: &str = "volume shutdown";
+const RETRY: Duration = Duration::from_secs(60);
+/// Timeout of a query to systemd.
+const QUERY_MAX: Duration = Duration::from_secs(3);
+/// Holds the name of OpenRC's current runlevel.
+const OPENRC_RUNLEVEL: &str = "/run/openrc/softlevel";
+
+/// Returns true if systemd or OpenRC has begun to halt or reboot the host. Always false with other init systems.
+pub async fn is_host_shutting_down() -> bool {
+    let runlevel = input::read_to_string(OPENRC_RUNLEVEL, input::FILE_BYTES_MAX).unwrap_or_default();
+    if matches!(runlevel.trim(), "shutdown" | "reboot") {
+        return true;
+    }
+    let asked = tokio::process::Command::new("systemctl")
+        .arg("is-system-running")
+        .stdin(std::process::Stdio::null())
+        .stderr(std::process::Stdio::null())
+        .kill_on_drop(true)
+        .output();
+    match tokio::time::timeout(QUERY_MAX, asked).await {
+        Ok(Ok(answer)) => answer.stdout.trim_ascii() == b"stopping",
+        _ => false,
+    }
+}
+
+/// Returns whether a shutdown would find no unit, because OpenRC runs the host.
+pub(crate) fn is_unavailable() -> bool {
+    Path::new(OPENRC_RUNLEVEL).exists()
+}
+
+/// Returns `engenho-volumes.service`, with the hash of the data directory if the runtime directory has it.
+fn name(directories: &Directories) -> String {
+    let member = directories.run.parent().and_then(Path::file_name).unwrap_or_default();
+    format!("{}-volumes.service", member.display())
+}
+
+/// Starts the unit once a data path runs, if this process is a systemd service.
+pub(crate) async fn run(agent: &Agent) {
+    let Some(service) = own_service() else { return };
+    let _ = agent.info.subscribe().wait_for(Option::is_some).await;
+    // The unit requires the disk's mount.
+    let _ = agent.has_disk.subscribe().wait_for(|has| *has == Some(true)).await;
+    while let Err(error) = start(&agent.options, &service).await {
+        let warning = format!(
+            "failed to start {} ({error:#}), so a shutdown while the member is stopped can lose unflushed writes of \
+             volumes: drain the node before you stop the member",
+            name(&agent.options.directories)
+        );
+        agent.options.warnings.set(WARNINGS, vec![warning]);
+        tokio::time::sleep(RETRY).await;
+    }
+    agent.options.warnings.set(WARNINGS, Vec::new());
+}
+
+/// Returns the system service whose main process this is.
+fn own_service() -> Option<String> {
+    let is_systemd = std::fs::read_to_string("/proc/1/comm").is_ok_and(|name| name.trim() == "systemd");
+    if !is_systemd || std::os::unix::process::parent_id() != 1 || !Path::new(UNITS).exists() {
+        return None;
+    }
+    service_of(&std::fs::read_to_string("/proc/self/cgroup").ok()?).map(str::to_owned)
+}
+
+fn service_of(cgroups: &str) -> Option<&str> {
+    let mut lines = cgroups.lines().filter(|line| !line.contains("/user.slice/"));
+    lines.find_map(|line| line.rsplit('/').find(|name| name.ends_with(".service")))
+}
+
+async fn start(options: &AgentSetup, service: &str) -> Result<()> {
+    let running = std::env::current_exe()?.to_string_lossy().into_owned();
+    let program = Path::new(running.trim_end_matches(" (deleted)"));
+    let text = render(program, service, &options.directories, &options.kubelet_dir)?;
+    let name = name(&options.directories);
+    let path = Path::new(UNITS).join(&name);
+    if !input::read_to_string(&path, input::MIB).is_ok_and(|old| old == text) {
+        let written = file::replace_volatile(&path, text, file::PUBLIC);
+        written.with_context(|| format!("failed to write {}", path.display()))?;
+        Program::new("systemctl", &["daemon-reload"])?.run().await?;
+    }
+    Program::new("systemctl", &["start", &name])?.run().await
+}
+
+/// Stops and removes the unit, if it exists.
+pub(crate) async fn remove(directories: &Directories) -> Result<()> {
+    let name = name(directories);
+    let path = Path::new(UNITS).join(&name);
+    if !path.exists() {
+        return Ok(());
+    }
+    Program::new("systemctl", &["stop", &name])?.run().await?;
+    std::fs::remove_file(&path).with_context(|| format!("failed to remove {}", path.display()))?;
+    Program::new("systemctl", &["daemon-reload"])?.run().await
+}
+
+fn render(program: &Path, service: &str, directories: &Directories, kubelet: &Path) -> Result<String> {
+    let Directories { store, state, run } = directories;
+    let program = quoted(program)?;
+    let [run, state, store, kubelet] = [quoted(run)?, quoted(state)?, quoted(store)?, quoted(kubelet)?];
+    let arguments = format!("{run} {state} {kubelet}").replace('$', "$$");
+    Ok(format!(
+        "# Written by the engenho member. It acts only when the host shuts down.
+[Unit]
+Description=engenho volumes
+After=network.target network-online.target
+Before={service}
+RequiresMountsFor={program} {state} {store} {kubelet}
+
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+ExecStop={program} {SHUTDOWN_COMMAND} {arguments}
+TimeoutStopSec=420
+"
+    ))
+}
+
+/// Quotes a path as one word of a unit file.
+fn quoted(path: &Path) -> Result<String> {
+    let path: PathBuf = std::path::absolute(path)?;
+    let text = path.to_str().unwrap_or("\0");
+    ensure!(!text.contains(char::is_control), "a unit cannot name the path {path:?}");
+    let text = text.replace('\\', "\\\\").replace('"', "\\\"").replace('%', "%%");
+    Ok(format!("\"{text}\""))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn service_is_found_only_in_the_system_manager() {
+        for cgroups in [
+            "0::/system.slice/k.service\n",
+            "2:cpu:/\n1:name=systemd:/system.slice/k.service/a\n",
+        ] {
+            assert_eq!(service_of(cgroups), Some("k.service"));
+        }
+        assert_eq!(
+            service_of("0::/user.slice/user-0.slice/user@0.service/app.slice/a.scope\n"),
+            None
+        );
+        assert_eq!(service_of("0::/init.scope\n"), None);
+    }
+
+    #[test]
+    fn unit_stops_between_the_member_and_the_network() {
+        let directories = Directories::new(Path::new("/var/lib/engenho"));
+        assert_eq!(name(&directories), "engenho-volumes.service");
+        let unit = |kubelet: &str| {
+            render(
+                Path::new("/bin/true"),
+                "engenho.service",
+                &directories,
+                Path::new(kubelet),
+            )
+        };
+        let text = unit("/a b/%h$X").unwrap();
+        assert!(text.contains("\nAfter=network.target network-online.target\nBefore=engenho.service\n"));
+        let stop =
+            r#""/bin/true" volume-shutdown "/run/engenho/volumes" "/var/lib/engenho/volume-state" "/a b/%%h$$X""#;
+        assert!(text.contains(&format!("\nExecStop={stop}\n")), "{text}");
+        assert!(unit("/a\nExecStart=/b").is_err());
+    }
+}
