@@ -44,6 +44,8 @@ pub trait Disk {
     fn is_doubtful(&mut self, _region: u64) -> bool {
         false
     }
+    /// Announces the offsets and lengths of queued changes, so that they can share the syncs that must precede them.
+    fn prepare(&mut self, _changes: &[(u64, u64)]) {}
     /// Writes a range in marked regions.
     fn write(&mut self, offset: u64, data: &[u8]) -> Result<(), DiskError>;
     /// Sets a range in marked regions to zeros, and frees its space.
@@ -52,6 +54,15 @@ pub trait Disk {
     fn replace(&mut self, offset: u64, data: &[u8]) -> Result<(), DiskError>;
     /// Makes all writes durable, including those of an earlier process.
     fn flush(&mut self) -> Result<(), DiskError>;
+    /// Returns true if the image refuses all I/O since a sync failed, and [`Self::reopen`] may end that.
+    fn has_failed(&mut self) -> bool {
+        false
+    }
+    /// Makes a failed image usable again, with the content that it would have after a power cut. It first passes the
+    /// metadata through `amend`, and saves the result.
+    fn reopen(&mut self, _amend: &dyn Fn(Vec<u8>) -> Vec<u8>) -> Result<(), DiskError> {
+        Ok(())
+    }
     /// Returns at least the regions that are not all zeros.
     fn allocated(&mut self) -> Result<Regions, DiskError>;
 
@@ -68,4 +79,22 @@ pub trait Disk {
     fn take_snapshot(&mut self, id: &str, cut: u64) -> Result<(), DiskError>;
     /// Deletes a snapshot, finished or not.
     fn delete_snapshot(&mut self, id: &str) -> Result<(), DiskError>;
+
+    /// Keeps the flushed image's content as its fallback, if the disk can. The disk may give that up for lack of space.
+    fn keep_fallback(&mut self) -> Result<(), DiskError> {
+        Ok(())
+    }
+    /// Returns true if the image has a fallback.
+    fn has_fallback(&mut self) -> bool {
+        false
+    }
+    /// Marks the regions that differ from the fallback, and writes and flushes its content. It is not atomic, but the
+    /// fallback stays.
+    fn revert(&mut self) -> Result<(), DiskError> {
+        Err(DiskError::Io("the image has no fallback".to_owned()))
+    }
+    /// Deletes the fallback, if any.
+    fn drop_fallback(&mut self) -> Result<(), DiskError> {
+        Ok(())
+    }
 }

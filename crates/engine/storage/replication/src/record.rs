@@ -18,7 +18,7 @@ pub struct Record {
     pub incarnation: String,
     /// The epoch of the last recovery or decision. Older bitmaps and devices are void.
     pub floor: u64,
-    /// The epoch of the operator's last decision, which gave up all earlier writes that the chosen copy lacked.
+    /// The epoch of the operator's last decision, which gave up the earlier writes of the copies that reported.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub decided: Option<u64>,
     /// An epoch in which every in-sync replica was active. One that knows only earlier epochs was rolled back.

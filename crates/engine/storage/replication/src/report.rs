@@ -38,7 +38,7 @@ pub struct Report {
 pub struct ReplicaReport {
     pub instance: u64,
     pub size_bytes: u64,
-    /// Whether the image is a state that the volume once had. False during a resync.
+    /// Whether the node has a state that the volume once had. During a resync, that is the image's fallback, if any.
     pub complete: bool,
     /// The highest epoch that opened the replica. Lower ones are refused.
     pub fence: u64,
@@ -60,7 +60,7 @@ pub struct SnapshotReport {
     pub id: String,
     pub cut: u64,
     pub size_bytes: u64,
-    /// Whether the copy is durable and independent of the replica.
+    /// Whether the copy is durable, and outlives the replica.
     pub finished: bool,
 }
 

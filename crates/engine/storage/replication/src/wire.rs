@@ -240,6 +240,22 @@ impl Response {
         result: Ok(Reply::Done),
     };
 
+    /// A replica's notice that its process is about to stop, so that the primary need not wait for its return.
+    ///
+    /// Like every response without a request, an earlier release takes it for [`Self::PROGRESS`].
+    pub const STOPPING: Self = Self {
+        id: 0,
+        result: Err(Refusal::Closed),
+    };
+
+    /// Returns a replica's notice of regions that failed a read outside the protocol. The primary scrubs them.
+    pub fn damage(regions: Regions) -> Self {
+        Self {
+            id: 0,
+            result: Ok(Reply::Regions(regions)),
+        }
+    }
+
     /// Returns the disk's error, if the request failed with one.
     pub fn disk_error(&self) -> Option<&DiskError> {
         match &self.result {

@@ -28,7 +28,7 @@ pub struct Wish {
     pub decision: Option<Decision>,
 }
 
-/// The operator's choice of the copy to continue from. All other copies are overwritten.
+/// The operator's choice of the copy to continue from. The other copies that report are overwritten.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Decision {

@@ -35,8 +35,8 @@ pub enum Obstacle {
     )]
     RolledBack(String),
     #[error(
-        "the volume runs on a copy that was rolled back, and the writes that it lost are kept on {}; choose the copy \
-         to continue from with `engenho volume recover --from NODE`, which overwrites the others",
+        "the volume runs on a copy that was rolled back or chosen, and the writes that it lost are kept on {}; choose \
+         the copy to continue from with `engenho volume recover --from NODE`, which overwrites the others",
         list(.0)
     )]
     Diverged(BTreeSet<String>),

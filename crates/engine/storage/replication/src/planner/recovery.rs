@@ -136,6 +136,7 @@ impl<'a> Planner<'a> {
         let Some((node, replica)) = chosen else { return false };
         if !self.discard_diverged(node) {
             self.continue_from(node, replica);
+            self.note_unseen();
         }
         self.next.epoch = self.next.revision;
         self.next.decided = Some(self.next.epoch);

@@ -113,7 +113,7 @@ impl Copies {
         self.locked.iter().any(|region| regions.contains(region))
     }
 
-    pub fn suspect(&mut self, regions: Range<u64>) {
+    pub fn suspect(&mut self, regions: impl Iterator<Item = u64>) {
         self.suspect.extend(regions);
     }
 
@@ -428,7 +428,7 @@ impl Primary {
 
     /// Pauses after a slow copy that held up I/O, which would otherwise get one round trip for each region.
     fn yield_slow_link(&mut self, copy_ms: u64) {
-        let is_io = |call: &super::Call| matches!(call.purpose, Purpose::Device { .. });
+        let is_io = |call: &super::Call| matches!(call.purpose, Purpose::Device { .. } | Purpose::Trailing { .. });
         self.copies.is_slow = copy_ms >= SLOW_COPY_MS;
         if self.copies.is_slow && self.calls.values().any(is_io) {
             let until_us = (self.now_ms + copy_ms.min(YIELD_MS_MAX)) * 1000;

@@ -10,13 +10,15 @@ mod rollback;
 mod session;
 #[cfg(test)]
 mod tests;
+mod trailing;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 
 use bytes::Bytes;
 
 use crate::wire::{Command, Opened, Refusal, Reply};
-use crate::{DiskError, Fault, Io, PrimaryReport, Record, Request, Response, Tuning};
+use crate::{DiskError, Fault, Io, PrimaryReport, Record, ReplicaState, Request, Response, Tuning};
 use checkpoint::Checkpoints;
 use copy::{Copies, Job};
 use device::{DeviceFailure, DeviceState, IoError};
@@ -57,6 +59,8 @@ struct Member {
     complete: bool,
     /// Whether it was told that its resync has ended.
     joining: bool,
+    /// Whether a message to or from it took long enough to show progress.
+    is_slow: bool,
     unanswered: usize,
     /// The time at which it last answered or made progress, or began to owe an answer.
     heard_ms: u64,
@@ -77,6 +81,11 @@ enum Purpose {
     Device {
         tag: u64,
         io: Io,
+    },
+    /// A device's change or flush that is acknowledged, and that only silent resync targets have yet to answer.
+    Trailing {
+        regions: Range<u64>,
+        bytes: u64,
     },
     CheckpointFlush,
     Survey,
@@ -109,6 +118,10 @@ pub struct Primary {
     /// The connections, each with the time since which it has owed a response, across sessions.
     connected: BTreeMap<String, Option<u64>>,
     absent_since_ms: BTreeMap<String, u64>,
+    /// The resync targets that have lost a connection in this epoch.
+    lost_targets: BTreeSet<String>,
+    /// The nodes that have announced their stop on their last connection.
+    stopping: BTreeSet<String>,
     faults: BTreeMap<String, Fault>,
     /// The end of the pause after a disk error.
     resume_at_ms: u64,
@@ -142,6 +155,8 @@ impl Primary {
             members: Vec::new(),
             connected: BTreeMap::new(),
             absent_since_ms: BTreeMap::new(),
+            lost_targets: BTreeSet::new(),
+            stopping: BTreeSet::new(),
             faults: BTreeMap::new(),
             resume_at_ms: 0,
             calls: BTreeMap::new(),
@@ -174,6 +189,9 @@ impl Primary {
             self.history = History::default();
         }
         self.faults.clear();
+        self.lost_targets.clear();
+        self.stopping
+            .retain(|node| record.is_primary(&self.node) && record.write_set().any(|other| other == node));
         self.resume_at_ms = 0;
         self.restart();
         self.absent_since_ms
@@ -187,12 +205,16 @@ impl Primary {
     /// Notes a new connection to a node. Responses from an earlier one may be dropped.
     pub fn connected(&mut self, node: &str) {
         self.disconnected(node);
+        self.stopping.remove(node);
         self.connected.insert(node.to_owned(), None);
     }
 
     /// Notes the loss of the connection to a node.
     pub fn disconnected(&mut self, node: &str) {
         if self.connected.remove(node).is_some() && self.index_of(node).is_some() {
+            if self.record.state_of(node) == Some(ReplicaState::Syncing) {
+                self.lost_targets.insert(node.to_owned());
+            }
             self.restart();
         }
     }
@@ -202,8 +224,17 @@ impl Primary {
         if let Some(silent_since_ms) = self.connected.get_mut(node) {
             *silent_since_ms = None;
         }
-        if let Some(member) = self.index_of(node) {
-            self.inbox.push((member, response));
+        let Some(member) = self.index_of(node) else { return };
+        match (response.id, &response.result) {
+            (0, Err(Refusal::Closed)) if !mutated!("ignore-stop") => _ = self.stopping.insert(node.to_owned()),
+            (0, Ok(Reply::Regions(damaged))) => {
+                let count = self.record.size_bytes.div_ceil(self.tuning.region_bytes);
+                self.copies.suspect(damaged.iter().take_while(|region| *region < count));
+            }
+            (id, _) => {
+                self.members[member].is_slow |= id == 0;
+                self.inbox.push((member, response));
+            }
         }
     }
 
@@ -224,6 +255,7 @@ impl Primary {
         if self.stage == Stage::Serving {
             // I/O comes first: the replicas are equal only behind the writes that the last session left unanswered.
             self.send_io();
+            self.leave_silent_targets_behind();
             self.take_snapshots();
             self.copy();
             self.checkpoint();
@@ -241,11 +273,16 @@ impl Primary {
     /// Returns the primary's part of the node's report.
     pub fn report(&self) -> Option<PrimaryReport> {
         let answering = self.members.iter().filter(|member| member.complete);
+        let mut faults = self.faults.clone();
+        for node in &self.stopping {
+            let fault = faults.entry(node.clone()).or_insert(Fault::Unreachable);
+            *fault = (*fault).max(Fault::Unreachable);
+        }
         self.record.is_primary(&self.node).then(|| PrimaryReport {
             epoch: self.record.epoch,
             serving: self.stage == Stage::Serving,
             answering: answering.map(|member| member.node.clone()).collect(),
-            faults: self.faults.clone(),
+            faults,
             departures: self.history.departures.clone(),
             verdict: self.copies.verdict(),
             unreadable_at: self
@@ -326,9 +363,10 @@ impl Primary {
         match (result, &call.purpose) {
             (result, Purpose::Open) => return self.opened(member, result),
             (Ok(Reply::Done), Purpose::Replace(_)) if self.members[member].complete => {}
-            (Ok(Reply::Done), Purpose::Activate | Purpose::Device { .. } | Purpose::Replace(_)) => {
-                self.history.note_answer(&self.members[member].node, id)
-            }
+            (
+                Ok(Reply::Done),
+                Purpose::Activate | Purpose::Device { .. } | Purpose::Trailing { .. } | Purpose::Replace(_),
+            ) => self.history.note_answer(&self.members[member].node, id),
             (Ok(Reply::Done), _) => {}
             (Ok(reply), _) => call.replies.push((member, reply)),
             // These change nothing, and their handlers notice the missing reply.
@@ -379,7 +417,7 @@ impl Primary {
             _ => None,
         };
         match purpose {
-            Purpose::Open | Purpose::Notice => {}
+            Purpose::Open | Purpose::Trailing { .. } | Purpose::Notice => {}
             Purpose::Activate => self.activated(),
             Purpose::Device { tag, io } => self.finish_io(last, tag, io, data),
             Purpose::CheckpointFlush => self.finish_checkpoint(),

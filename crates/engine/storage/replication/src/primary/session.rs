@@ -11,6 +11,8 @@ const REOPEN_MS: u64 = 200;
 const DISK_PAUSE_MS: u64 = 1_000;
 /// The multiple of `silent_ms` after which a connection is given up. A slow disk alone must not cause a reconnect.
 const RECONNECT_FACTOR: u64 = 4;
+/// The fraction of `absent_ms` that a resync target gets to reconnect. It is no copy that would be worth a longer pause.
+const TARGET_ABSENCE_DIVISOR: u64 = 10;
 
 impl Member {
     pub(super) fn is_intact(&self) -> bool {
@@ -25,6 +27,8 @@ impl Primary {
             match call.purpose {
                 Purpose::Device { .. } if mutated!("no-resend") => {}
                 Purpose::Device { tag, io } => self.queue.push_front((tag, io)),
+                Purpose::Trailing { .. } if mutated!("forget-trailing") => {}
+                Purpose::Trailing { regions, .. } => self.copies.copy_again(regions),
                 Purpose::Digest(job) | Purpose::Fetch(job) | Purpose::Replace(job) => self.copies.put_back(&job),
                 Purpose::Snapshot(id) => drop(self.snapshot_at_ms.remove(&id)),
                 _ => {}
@@ -77,6 +81,11 @@ impl Primary {
     fn open(&mut self, index: usize) {
         let node = self.members[index].node.clone();
         let since_ms = *self.absent_since_ms.entry(node.clone()).or_insert(self.now_ms);
+        let absent_ms = if self.lost_targets.contains(&node) {
+            self.tuning.absent_ms / TARGET_ABSENCE_DIVISOR
+        } else {
+            self.tuning.absent_ms
+        };
         if self.connected.contains_key(&node) && self.is_due(self.members[index].open_at_ms) {
             let record = &self.record;
             let open = Open {
@@ -91,7 +100,7 @@ impl Primary {
                     .collect(),
             };
             self.call(vec![index], Command::Open(open), Purpose::Open);
-        } else if self.is_due(since_ms + self.tuning.absent_ms) {
+        } else if self.is_due(since_ms + absent_ms) {
             self.faults.entry(node).or_insert(Fault::Unreachable);
         }
     }

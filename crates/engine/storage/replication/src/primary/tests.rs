@@ -157,3 +157,32 @@ fn slow_resync_leaves_time_for_io() {
     }
     assert!(world.completed > 20 * REGIONS, "{}", world.completed);
 }
+
+#[test]
+fn silent_target_holds_up_io_only_once_it_lacks_too_much() {
+    let mut world = World::resyncing();
+    world.primary.members[1].is_slow = false;
+    world.primary.inbox.clear();
+    for tag in 0..20 {
+        let data = vec![1; 1 << 20].into();
+        world.primary.submit(tag, Io::Write { offset: 0, data });
+    }
+    (0..5).for_each(|_| world.tick());
+    assert_eq!(world.completed, 16);
+
+    world.primary.disconnected("b");
+    (0..6).for_each(|_| world.tick());
+    assert_eq!(world.primary.faults.get("b"), Some(&Fault::Unreachable));
+}
+
+#[test]
+fn stopping_replica_is_reported_at_once_and_until_it_reconnects() {
+    let mut world = World::resyncing();
+    let fault = |world: &World| world.primary.report().unwrap().faults.get("b").copied();
+    world.primary.receive("b", Response::STOPPING);
+    world.transfer();
+    assert_eq!(fault(&world), Some(Fault::Unreachable));
+    assert!(world.primary.report().unwrap().serving);
+    world.primary.connected("b");
+    assert_eq!(fault(&world), None);
+}

@@ -8,11 +8,24 @@ pub(super) struct Image {
     pub marked: Regions,
     /// See [`wire::Opened::applied`].
     pub applied: u64,
+    /// Whether the disk has the content from before the running or interrupted resync.
+    pub has_fallback: bool,
     /// Whether the disk may hold other metadata, because a save failed.
     unsaved: bool,
 }
 
 impl Image {
+    /// Opens an image whose sync has failed. Like one on a rebooted host, it no longer has any writer's unflushed data.
+    pub fn reopen(disk: &mut impl Disk) -> Result<(), DiskError> {
+        disk.reopen(&|stored| match wire::decode(&stored) {
+            Ok(metadata) if !mutated!("reopen-intact") => wire::encode(&Metadata {
+                holds: None,
+                ..metadata
+            }),
+            _ => stored,
+        })
+    }
+
     pub fn load(disk: &mut impl Disk, boot_id: &str) -> Result<Option<Self>, DiskError> {
         let Some(bytes) = disk.load()? else { return Ok(None) };
         let mut metadata: Metadata = wire::decode(&bytes)
@@ -27,6 +40,7 @@ impl Image {
             metadata,
             marked,
             applied: 0,
+            has_fallback: false,
             unsaved: rebooted,
         }))
     }
@@ -62,6 +76,47 @@ impl Image {
             self.update(disk, |_| {})?;
         }
         result
+    }
+
+    /// Keeps the flushed content of a complete image. Call it before the image is saved as incomplete.
+    pub fn keep_fallback(&mut self, disk: &mut impl Disk) -> Result<(), DiskError> {
+        // After a failed save the disk may know the image as incomplete, and the old fallback as its only whole state.
+        self.update(disk, |_| {})?;
+        if !mutated!("reuse-fallback") {
+            disk.drop_fallback()?;
+        }
+        if !disk.has_fallback() && !mutated!("no-fallback") {
+            // Without space for it, redundancy matters more.
+            let _ = disk.keep_fallback();
+        }
+        self.has_fallback = disk.has_fallback();
+        Ok(())
+    }
+
+    /// Deletes the fallback of a complete image, and notes whether an incomplete one still has its own.
+    pub fn review_fallback(&mut self, disk: &mut impl Disk) -> Result<(), DiskError> {
+        self.has_fallback = disk.has_fallback();
+        if self.has_fallback && self.metadata.complete && !mutated!("reuse-fallback") {
+            self.update(disk, |_| {})?;
+            disk.drop_fallback()?;
+            self.has_fallback = false;
+        }
+        Ok(())
+    }
+
+    /// Undoes an unfinished resync. That has changed neither the stamp nor the write set of the last active epoch.
+    pub fn revert(&mut self, disk: &mut impl Disk) -> Result<(), DiskError> {
+        self.update(disk, |metadata| metadata.holds = None)?;
+        if !mutated!("skip-revert") {
+            let reverted = disk.revert();
+            self.marked = disk.marked()?;
+            reverted?;
+        }
+        self.applied = 0;
+        self.update(disk, |metadata| metadata.complete = true)?;
+        // The next record repeats it after a failure.
+        let _ = self.review_fallback(disk);
+        Ok(())
     }
 
     pub fn checkpoint(&mut self, disk: &mut impl Disk, keep: &Regions, degraded: bool) -> Result<(), DiskError> {

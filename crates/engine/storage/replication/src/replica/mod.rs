@@ -48,7 +48,7 @@ impl<D: Disk> Replica<D> {
 
     /// Carries out a record that the node has stored durably. An older one than before is ignored.
     ///
-    /// Call it again when a snapshot finishes, and every few seconds while the report has a problem.
+    /// Call it again when a snapshot finishes or the disk has failed, and every few seconds while the report has a problem.
     pub fn apply(&mut self, record: &Record) {
         if record.supersedes(&self.record) {
             self.record = record.clone();
@@ -63,6 +63,7 @@ impl<D: Disk> Replica<D> {
         let loaded = self.load();
         self.damaged = matches!(loaded, Err(DiskError::Damaged(_)));
         let result = self.prune_snapshots().and_then(|()| self.place(loaded));
+        let result = result.and_then(|()| self.review_fallback());
         self.problem = result.err().map(|error| error.to_string());
     }
 
@@ -75,6 +76,7 @@ impl<D: Disk> Replica<D> {
             incarnation: self.record.incarnation.clone(),
             replica: self.own_image().map(|image| ReplicaReport {
                 progress: (self.record.phase == Phase::Recovering).then_some((image.metadata.round, image.applied)),
+                complete: image.metadata.complete || image.has_fallback,
                 ..image.metadata.report()
             }),
             confirmed: resting.map(|image| image.metadata.confirmed),
@@ -117,11 +119,22 @@ impl<D: Disk> Replica<D> {
     }
 
     fn load(&mut self) -> Result<(), DiskError> {
+        if self.disk.has_failed() {
+            self.session = None;
+            self.image = None;
+            Image::reopen(&mut self.disk)?;
+        }
         // The operator may have deleted the image of an earlier volume meanwhile.
         if self.own_image().is_none() {
             self.image = Image::load(&mut self.disk, &self.boot_id)?;
         }
         Ok(())
+    }
+
+    fn review_fallback(&mut self) -> Result<(), DiskError> {
+        let origin = self.record.origin;
+        let own = self.image.as_mut().filter(|image| image.metadata.origin == origin);
+        own.map_or(Ok(()), |image| image.review_fallback(&mut self.disk))
     }
 
     fn prune_snapshots(&mut self) -> Result<(), DiskError> {

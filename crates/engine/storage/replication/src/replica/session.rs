@@ -49,7 +49,7 @@ impl<D: Disk> Replica<D> {
         Response { id: request.id, result }
     }
 
-    /// Marks the regions of queued writes with a single sync. Calling it is optional.
+    /// Marks the regions of queued writes with a single sync, and announces them to the disk. Calling it is optional.
     pub fn prepare<'a>(&mut self, connection: u64, queued: impl IntoIterator<Item = &'a Request>) {
         let owner = connection == self.connection && self.session.is_some();
         let Some(image) = self.image.as_mut().filter(|_| owner) else {
@@ -60,11 +60,13 @@ impl<D: Disk> Replica<D> {
             Command::Io(io) if io.fits(size_bytes) => io.changes(),
             _ => None,
         });
+        let changes: Vec<_> = ranges.collect();
+        let regions = changes
+            .iter()
+            .flat_map(|(offset, length)| touched(*offset, *length, self.region_bytes));
         // After a failure, each write tries again and reports the error.
-        let _ = image.mark(
-            &mut self.disk,
-            ranges.flat_map(|(offset, length)| touched(offset, length, self.region_bytes)),
-        );
+        let _ = image.mark(&mut self.disk, regions);
+        self.disk.prepare(&changes);
     }
 
     /// Checks a session against the node's record, which may be older or newer than the primary's.
@@ -102,6 +104,10 @@ impl<D: Disk> Replica<D> {
             return Err(Refusal::Invalid);
         }
         self.session = None;
+        // As the whole write set, it is the chosen copy, and no source is left that could finish its resync.
+        if open.write_set.len() == 1 && !image.metadata.complete && self.disk.has_fallback() {
+            image.revert(&mut self.disk)?;
+        }
         if open.size_bytes > image.metadata.size_bytes {
             self.disk.grow(open.size_bytes)?;
         }
@@ -163,6 +169,9 @@ impl<D: Disk> Replica<D> {
                 departures,
             } => {
                 image.flush(disk)?;
+                if image.metadata.complete && !complete {
+                    image.keep_fallback(disk)?;
+                }
                 image.update(disk, |metadata| {
                     metadata.holds = Some(session.open.token);
                     metadata.departures = departures;
@@ -210,6 +219,9 @@ impl<D: Disk> Replica<D> {
                 missed_since,
                 round,
             } => {
+                if mutated!("drop-fallback-early") {
+                    disk.drop_fallback()?;
+                }
                 if !mutated!("join-unflushed") {
                     image.flush(disk)?;
                 }
@@ -219,6 +231,8 @@ impl<D: Disk> Replica<D> {
                     metadata.missed.merge(&missed);
                     metadata.missed_since = missed_since;
                 })?;
+                // The next record repeats it after a failure.
+                let _ = image.review_fallback(disk);
             }
             Command::Snapshot { id, since, cut } => {
                 if !is_file_name(&id) {
