@@ -11,10 +11,10 @@ use engenho_replication::{REGION_BYTES, Regions};
 use crate::data_file::{Access, DataFile};
 use crate::error::{Error, Result};
 
-const FILE: &str = "bitmap";
-const SECTOR_BYTES: usize = 512;
-const BITS_BYTES: usize = SECTOR_BYTES - 4;
-const SECTOR_REGIONS: u64 = BITS_BYTES as u64 * 8;
+pub(crate) const FILE: &str = "bitmap";
+pub(crate) const SECTOR_BYTES: usize = 512;
+pub(crate) const BITS_BYTES: usize = SECTOR_BYTES - 4;
+pub(crate) const SECTOR_REGIONS: u64 = BITS_BYTES as u64 * 8;
 
 /// The marked regions. A region that is marked here is durably marked in the file.
 #[derive(Debug)]
@@ -24,12 +24,12 @@ pub(crate) struct Bitmap {
     regions: u64,
 }
 
-fn checksum(sector: usize, bits: &[u8]) -> [u8; 4] {
+pub(crate) fn checksum(sector: usize, bits: &[u8]) -> [u8; 4] {
     crc32c::crc32c_append(sector as u32, bits).to_le_bytes()
 }
 
 /// Returns the sector, byte and mask of a region's bit.
-fn position(region: u64) -> (usize, usize, u8) {
+pub(crate) fn position(region: u64) -> (usize, usize, u8) {
     (
         (region / SECTOR_REGIONS) as usize,
         (region % SECTOR_REGIONS / 8) as usize,

@@ -171,7 +171,7 @@ impl DataFile {
         let _ = rustix::fs::fadvise(&self.file, offset, Some(length), Advice::WillNeed);
     }
 
-    /// Drops the clean pages of a range from the page cache.
+    /// Drops the clean pages of a range from the page cache. An empty range reaches to the end of the file.
     pub fn evict(&self, range: Range<u64>) {
         let _ = rustix::fs::fadvise(
             &self.file,

@@ -13,15 +13,17 @@ pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 pub enum Error {
     #[error("the host's disk is full; free some space on it")]
     Full,
+    #[error("the free space of the host's disk is promised to volumes; free some space, or delete snapshots")]
+    Promised,
     #[error("the block at byte {offset} of {path} does not match its checksum; check the host's disk")]
     Corrupt { path: PathBuf, offset: u64 },
     #[error("{path} is damaged: {reason}")]
     Damaged { path: PathBuf, reason: &'static str },
     #[error("{path} has the format version {version}, which this release cannot read; upgrade engenho")]
     Version { path: PathBuf, version: u32 },
-    #[error("failed to sync {path}: {cause}; check the disk, then reboot the host")]
+    #[error("failed to sync {path}: {cause}; check the disk and its free space")]
     Sync { path: PathBuf, cause: io::Error },
-    #[error("an fsync in {0} failed, so unflushed writes may be lost; check the disk, then reboot the host")]
+    #[error("an fsync in {0} failed, so unflushed writes may be lost; check the disk and its free space")]
     Failed(PathBuf),
     #[error("{0} is in use by the volume data path")]
     InUse(PathBuf),
@@ -51,10 +53,22 @@ pub enum Error {
     },
 }
 
+impl Error {
+    /// Returns true if a file is missing or invalid, so that another attempt cannot succeed.
+    pub(crate) fn is_loss(&self) -> bool {
+        matches!(self, Self::Damaged { .. } | Self::NotFound(_))
+    }
+
+    /// Returns true if the disk failed to read or write a sector.
+    pub(crate) fn is_medium_error(&self) -> bool {
+        matches!(self, Self::Io { cause, .. } if cause.raw_os_error() == Some(libc::EIO))
+    }
+}
+
 impl From<Error> for DiskError {
     fn from(error: Error) -> Self {
         match error {
-            Error::Full => Self::Full,
+            Error::Full | Error::Promised => Self::Full,
             Error::Corrupt { .. } => Self::Corrupt,
             Error::Damaged { .. } => Self::Damaged(error.to_string()),
             other => Self::Io(other.to_string()),

@@ -12,8 +12,8 @@ use crate::data_file::{Access, DataFile, ZEROS, is_zero};
 use crate::error::{Error, Result};
 use crate::layout::{CHECKSUMS, IMAGE};
 
-const BLOCK_BYTES: u64 = 4096;
-const SUM_BYTES: u64 = 4;
+pub(crate) const BLOCK_BYTES: u64 = 4096;
+pub(crate) const SUM_BYTES: u64 = 4;
 const CRC_OF_ZEROS: u32 = 0x98f9_4189;
 /// Writeback starts after this much data, so that a later flush is short.
 const WRITEBACK_BYTES: u64 = 8 << 20;
@@ -32,11 +32,11 @@ pub(crate) fn check_size(size_bytes: u64) -> Result<()> {
     if is_valid { Ok(()) } else { Err(Error::Size(size_bytes)) }
 }
 
-fn checksum(block: &[u8]) -> [u8; 4] {
+pub(crate) fn checksum(block: &[u8]) -> [u8; 4] {
     (crc32c::crc32c(block) ^ CRC_OF_ZEROS).to_le_bytes()
 }
 
-fn checksums(blocks: &[u8]) -> Vec<u8> {
+pub(crate) fn checksums(blocks: &[u8]) -> Vec<u8> {
     Vec::from_iter(blocks.chunks(BLOCK_BYTES as usize).map(checksum)).into_flattened()
 }
 
@@ -46,7 +46,7 @@ fn blocks_of(range: &Range<u64>) -> Range<u64> {
 }
 
 /// Returns the place of whole blocks in the file of checksums.
-fn sums_of(blocks: &Range<u64>) -> Range<u64> {
+pub(crate) fn sums_of(blocks: &Range<u64>) -> Range<u64> {
     blocks.start / BLOCK_BYTES * SUM_BYTES..blocks.end / BLOCK_BYTES * SUM_BYTES
 }
 
@@ -91,6 +91,18 @@ impl Image {
             size_bytes,
             stale: Regions::default(),
             dirty_bytes: 0,
+        })
+    }
+
+    /// Opens existing files, and fails if the checksums are missing.
+    pub fn open_whole(directory: &Path, size_bytes: u64, access: Access) -> Result<Self> {
+        let image = Self::open(directory, size_bytes, access)?;
+        if image.has_checksums()? {
+            return Ok(image);
+        }
+        Err(Error::Damaged {
+            path: image.sums.path().into(),
+            reason: "it is shorter than the volume needs",
         })
     }
 
@@ -284,7 +296,7 @@ impl Image {
     }
 
     /// Writes whole blocks, with holes for zeros.
-    fn write_runs(&mut self, mut offset: u64, data: &[u8]) -> Result<()> {
+    pub fn write_runs(&mut self, mut offset: u64, data: &[u8]) -> Result<()> {
         for run in data
             .as_chunks::<{ BLOCK_BYTES as usize }>()
             .0

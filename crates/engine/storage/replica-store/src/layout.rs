@@ -10,6 +10,10 @@ use crate::error::{Context, Error, Result, optional};
 
 pub(crate) const REPLICA: &str = "replica";
 pub(crate) const SNAPSHOTS: &str = "snapshots";
+pub(crate) const LAYERS: &str = "layers";
+pub(crate) const EXTENTS: &str = "extents";
+/// The start of the name of a deleted replica that snapshots still need.
+pub(crate) const RETIRED: &str = "retired.";
 pub(crate) const SCRATCH: &str = "scratch";
 pub(crate) const LABEL: &str = "label.json";
 pub(crate) const IMAGE: &str = "image";
@@ -45,6 +49,25 @@ pub(crate) fn children(directory: &Path) -> Result<Vec<String>> {
     }
     names.sort();
     Ok(names)
+}
+
+/// Returns the directories of a volume's deleted replicas that snapshots still need.
+pub(crate) fn retired(volume: &Path) -> Result<Vec<PathBuf>> {
+    let is_retired = |name: &String| {
+        name.strip_prefix(RETIRED)
+            .is_some_and(|number| number.parse::<u64>().is_ok())
+    };
+    let names = children(volume)?.into_iter().filter(is_retired);
+    Ok(names.map(|name| volume.join(name)).collect())
+}
+
+/// Returns true if a volume has a replica, or snapshots in any form.
+pub(crate) fn has_data(volume: &Path) -> Result<bool> {
+    Ok(
+        exists(&volume.join(REPLICA))?
+            || !children(&volume.join(SNAPSHOTS))?.is_empty()
+            || !retired(volume)?.is_empty(),
+    )
 }
 
 pub(crate) fn exists(path: &Path) -> Result<bool> {
@@ -89,9 +112,20 @@ pub(crate) fn retire(directory: &Path, scratch: &Path) -> Result<()> {
         renamed => renamed?,
     }
     directory.parent().map_or(Ok(()), sync)?;
+    remove_image(&trash)
+}
+
+/// Removes the layers of the image in `directory`, durably.
+pub(crate) fn remove_layers(directory: &Path) -> Result<()> {
+    remove_all(&directory.join(LAYERS))?;
+    sync(directory)
+}
+
+/// Removes a directory with an image.
+pub(crate) fn remove_image(directory: &Path) -> Result<()> {
     // The last close frees the extents, which must not stall the volume's I/O.
-    let image = File::open(trash.join(IMAGE));
-    remove_all(&trash)?;
+    let image = File::open(directory.join(IMAGE));
+    remove_all(directory)?;
     let _ = Thread::isolated("volume image deletion").spawn(move || drop(image));
     Ok(())
 }

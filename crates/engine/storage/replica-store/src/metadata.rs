@@ -13,26 +13,38 @@ use engenho_replication::REGION_BYTES;
 use crate::data_file::{Access, DataFile};
 use crate::error::{Error, Result};
 
-const FILES: [&str; 2] = ["metadata.0", "metadata.1"];
+pub(crate) const FILES: [&str; 2] = ["metadata.0", "metadata.1"];
 const MAGIC: &[u8; 8] = b"ENGENVOL";
 const VERSION: u32 = 1;
+/// The version of a replica that has had layers. It differs in nothing else.
+const LAYERED_VERSION: u32 = 2;
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// The metadata of a replica or snapshot.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Metadata {
     pub size_bytes: u64,
-    /// The protocol's state for a replica, and the cut for a snapshot.
+    /// The protocol's state for a replica, the cut for a snapshot, and the manifest for layers.
     pub payload: Vec<u8>,
+    pub is_layered: bool,
 }
 
 impl Metadata {
+    pub fn new(size_bytes: u64, payload: Vec<u8>) -> Self {
+        Self {
+            size_bytes,
+            payload,
+            is_layered: false,
+        }
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         let length = (self.payload.len() as u32).to_le_bytes();
+        let version = if self.is_layered { LAYERED_VERSION } else { VERSION };
         let mut bytes = [
             &MAGIC[..],
             &length,
-            &VERSION.to_le_bytes(),
+            &version.to_le_bytes(),
             &self.size_bytes.to_le_bytes(),
             &self.payload,
         ]
@@ -51,6 +63,7 @@ impl Metadata {
         let metadata = Self {
             size_bytes: u64::from_le_bytes(*size),
             payload: payload.to_vec(),
+            is_layered: u32::from_le_bytes(*version) == LAYERED_VERSION,
         };
         is_valid.then_some((u32::from_le_bytes(*version), metadata))
     }
@@ -59,7 +72,7 @@ impl Metadata {
         let path = directory.join(name);
         let file = DataFile::open(path.clone(), Access::Read)?;
         match Self::decode(&file.read(0..file.length()?.min(FILE_BYTES_MAX))?) {
-            Some((VERSION, metadata)) => Ok(metadata),
+            Some((VERSION | LAYERED_VERSION, metadata)) => Ok(metadata),
             Some((version, _)) => Err(Error::Version { path, version }),
             None => Err(Error::Damaged {
                 path,

@@ -10,12 +10,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use engenho_replication::Regions;
 
-use crate::bitmap::Bitmap;
+use crate::bitmap::{self, Bitmap};
 use crate::data_file::{Access, DataFile, is_zero};
 use crate::error::{Context, Error, Result, optional};
+use crate::extent::Blocks;
 use crate::image::{Content, Image, regions_of};
-use crate::layout;
-use crate::metadata::Metadata;
+use crate::layout::{self, CHECKSUMS, IMAGE};
+use crate::metadata::{self, Metadata};
 
 const FAILURE: &str = "failure";
 const FAILURE_BYTES: u64 = 64;
@@ -30,7 +31,8 @@ const AHEAD_REGIONS_MAX: usize = 64;
 /// The record of a failed fsync.
 ///
 /// Linux reports a writeback error once and marks the pages clean, so a second fsync would succeed without the data.
-/// The replica is refused until the next boot, which the protocol treats as a loss of unflushed writes.
+/// The replica is refused until its files have left the page cache, by a reboot or by [`Failure::drop_cache`]. The
+/// protocol treats both as a loss of unflushed writes.
 #[derive(Debug)]
 pub(crate) struct Failure {
     directory: PathBuf,
@@ -57,6 +59,24 @@ impl Failure {
         } else {
             Ok(())
         }
+    }
+
+    /// Makes the replica's files read as they are on the medium.
+    pub fn drop_cache(&self) -> Result<()> {
+        for name in [IMAGE, CHECKSUMS, bitmap::FILE].into_iter().chain(metadata::FILES) {
+            if let Some(file) = optional(DataFile::open(self.directory.join(name), Access::Write))? {
+                // Dirty pages would stay.
+                file.sync()?;
+                file.evict(0..0);
+            }
+        }
+        Ok(())
+    }
+
+    pub fn clear(&mut self) -> Result<()> {
+        DataFile::open(self.directory.join(FAILURE), Access::Create)?.fill(0..FAILURE_BYTES)?;
+        self.is_set = false;
+        Ok(())
     }
 
     /// The file is not synced: it only has to last as long as the page cache.
@@ -100,6 +120,8 @@ impl Replica {
         let mut image = Image::open(&directory, metadata.size_bytes, Access::Write)?;
         let mut bitmap = Bitmap::open(&directory, metadata.size_bytes)?;
         if !image.has_checksums()? {
+            // The image may have been edited, and nothing could tell that from the content of its snapshots.
+            layout::remove_layers(&directory)?;
             bitmap.mark(&image.allocated()?)?;
             image.extend(metadata.size_bytes)?;
         }
@@ -171,15 +193,40 @@ impl Replica {
         }
     }
 
+    /// Makes the content and its checksums durable, and the replica one that earlier releases refuse.
+    pub fn prepare_layer(&mut self) -> Result<()> {
+        if !planted!("layer-unflushed") {
+            self.flush()?;
+            self.image.sums.sync()?;
+        }
+        if self.metadata()?.is_layered {
+            return Ok(());
+        }
+        self.update(|metadata| metadata.is_layered = true)
+    }
+
+    pub fn check_marked(&self, range: &Range<u64>) -> Result<()> {
+        if regions_of(range).all(|region| self.bitmap.contains(region) && !self.ahead.contains(region)) {
+            return Ok(());
+        }
+        Err(Error::Range {
+            offset: range.start,
+            length: range.end - range.start,
+            bounds: "the marked regions",
+        })
+    }
+
+    /// Writes blocks with the checksums that they once had. It may use the host's reserve.
+    pub fn restore(&mut self, blocks: &Blocks) -> Result<()> {
+        self.check_marked(&blocks.range)?;
+        self.keep_marks(regions_of(&blocks.range));
+        self.unflushed.extend(regions_of(&blocks.range));
+        self.image.store(blocks)
+    }
+
     pub fn write(&mut self, range: Range<u64>, content: Content) -> Result<()> {
         let length = range.end - range.start;
-        if !regions_of(&range).all(|region| self.bitmap.contains(region) && !self.ahead.contains(region)) {
-            return Err(Error::Range {
-                offset: range.start,
-                length,
-                bounds: "the marked regions",
-            });
-        }
+        self.check_marked(&range)?;
         let needs_space = match content {
             Content::Data(_) => true,
             Content::Sparse(data) => !is_zero(data),

@@ -1,4 +1,4 @@
-//! Point-in-time copies of an image: by reflink, or else region by region, each before it is overwritten.
+//! Full point-in-time copies of an image: by reflink, or else region by region, each before it is overwritten.
 
 use std::path::{Path, PathBuf};
 
@@ -72,11 +72,7 @@ impl ImageCopy {
 /// Makes a complete image a finished snapshot.
 pub(crate) fn publish(image: &Image, staging: Staging, cut: u64, target: &Path) -> Result<()> {
     image.sync()?;
-    Metadata {
-        size_bytes: image.size_bytes,
-        payload: cut.to_le_bytes().into(),
-    }
-    .save(staging.path())?;
+    Metadata::new(image.size_bytes, cut.to_le_bytes().into()).save(staging.path())?;
     staging.publish(target)
 }
 

@@ -5,11 +5,14 @@ use std::path::{Path, PathBuf};
 
 use engenho_replication::SnapshotReport;
 
+use crate::budget::Images;
+use crate::chain;
+use crate::chains::Registry;
 use crate::data_file::{Access, DataFile};
 use crate::error::{Context, Error, Result};
 use crate::image::{Image, check_size};
 use crate::label::Label;
-use crate::layout::{self, IMAGE, IMPORTS, REPLICA, RESTORE, SNAPSHOTS, Staging};
+use crate::layout::{self, IMAGE, IMPORTS, LAYERS, REPLICA, RESTORE, SNAPSHOTS, Staging};
 use crate::metadata::Metadata;
 use crate::replica::Failure;
 use crate::snapshot;
@@ -40,6 +43,15 @@ impl Entry {
         let (replica, snapshots) = (directory.join(REPLICA), directory.join(SNAPSHOTS));
         self.image = layout::exists(&replica)?.then(|| replica.join(IMAGE));
         self.snapshots = snapshot::list(directory)?;
+        let mut layered = Ok(());
+        for image in layout::retired(directory)?.iter().chain([&replica]) {
+            match chain::list(image) {
+                Ok(snapshots) => self.snapshots.extend(snapshots),
+                Err(Error::NotFound(_)) if *image == replica => {}
+                Err(error) => layered = Err(error),
+            }
+        }
+        self.snapshots.sort_by(|left, right| left.id.cmp(&right.id));
         if self.image.is_some() {
             let metadata = Metadata::read(&replica)?;
             (self.size_bytes, self.metadata) = (metadata.size_bytes, Some(metadata.payload));
@@ -48,7 +60,8 @@ impl Entry {
         }
         layout::children(&snapshots)?
             .iter()
-            .try_for_each(|id| snapshot::open(&snapshots.join(id)).map(drop))
+            .try_for_each(|id| snapshot::open(&snapshots.join(id)).map(drop))?;
+        layered
     }
 }
 
@@ -56,17 +69,21 @@ impl Entry {
 #[derive(Debug, Clone)]
 pub struct Store {
     root: PathBuf,
+    pub(crate) chains: Registry,
 }
 
 impl Store {
     /// Names the store, without touching the disk.
     pub fn new(root: impl Into<PathBuf>) -> Self {
-        Self { root: root.into() }
+        Self {
+            root: root.into(),
+            chains: Registry::default(),
+        }
     }
 
     /// Opens a volume's storage, which need not exist. Fails with [`Error::InUse`] if it is open already.
     pub fn open(&self, volume: &str) -> Result<VolumeDisk> {
-        VolumeDisk::open(&self.root, volume)
+        VolumeDisk::open(&self.root, volume, self.chains.clone())
     }
 
     /// Returns whether the image of a volume's replica exists.
@@ -83,6 +100,21 @@ impl Store {
             .unwrap_or(Path::new("."));
         let headroom = File::open(existing).and_then(|file| Headroom::of(&file));
         Ok(headroom.context("read the free space of", existing)?.space())
+    }
+
+    /// Returns the space that snapshots take, which is therefore no capacity for volumes.
+    pub fn snapshot_bytes(&self) -> Result<u64> {
+        let mut bytes = 0;
+        for volume in layout::children(&self.root)? {
+            let directory = self.root.join(volume);
+            let mut trees = layout::retired(&directory)?;
+            trees.extend([directory.join(SNAPSHOTS), directory.join(REPLICA).join(LAYERS)]);
+            bytes += trees.iter().map(|tree| layout::used_bytes(tree)).sum::<u64>();
+        }
+        // Reflinks count for each file, but cannot take more than the file system has in use beside the replicas.
+        let space = self.space()?;
+        let used_bytes = space.capacity_bytes.saturating_sub(space.free_bytes);
+        Ok(bytes.min(used_bytes.saturating_sub(Images::of(&self.root)?.used_bytes)))
     }
 
     /// Lists the volumes by name, including open and damaged ones. It changes nothing.
@@ -119,7 +151,7 @@ impl Store {
             return Ok(());
         }
         // A deletion may just have removed the label. A new one would keep the directory for good.
-        if !layout::exists(&directory.join(REPLICA))? && layout::children(&directory.join(SNAPSHOTS))?.is_empty() {
+        if !layout::has_data(&directory)? {
             return Ok(());
         }
         label.write(&directory)
@@ -137,6 +169,9 @@ impl Store {
     }
 
     /// Moves a raw image into the store, as the snapshot for a seed without a volume. A failure may delete the image.
+    ///
+    /// The volume that is named `id` takes the image over instead of copying it, and so does one for which a copy has no
+    /// room. The snapshot is then gone.
     pub fn import_snapshot(&self, id: &str, image: &Path) -> Result<()> {
         let imports = self.root.join(IMPORTS);
         let target = layout::child(&imports, id)?;

@@ -4,6 +4,8 @@ mod crashes;
 pub(crate) mod faults;
 mod format;
 mod full_disk;
+mod layer_crashes;
+mod layers;
 mod mark_ahead;
 mod snapshots;
 
@@ -43,6 +45,12 @@ impl Host {
 
     fn open(&self) -> VolumeDisk {
         self.store.open("v").unwrap()
+    }
+
+    fn open_layered(&self) -> VolumeDisk {
+        let mut disk = self.open();
+        disk.allow_layers(true);
+        disk
     }
 
     fn path(&self, file: &str) -> PathBuf {

@@ -1,18 +1,25 @@
 //! One volume's replica, snapshots and exports, as the protocol's [`Disk`].
 
+mod copy_on_write;
+
 use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use engenho_replication::{Disk, DiskError, Regions, Seed, SnapshotReport};
 
+use crate::budget::Budget;
+use crate::chains::{Registry, SharedChains};
 use crate::data_file::Access;
-use crate::error::{Error, Result, optional};
+use crate::error::{Context, Error, Result, optional};
 use crate::image::{Content, Image, check_size, regions_of};
-use crate::layout::{self, IMAGE, IMPORTS, Lock, REPLICA, SCRATCH, SNAPSHOTS, Staging};
+use crate::layer::Role;
+use crate::layout::{self, CHECKSUMS, IMAGE, IMPORTS, Lock, REPLICA, SCRATCH, SNAPSHOTS, Staging};
 use crate::metadata::Metadata;
 use crate::replica::{Failure, Replica};
 use crate::snapshot::{self, ImageCopy};
+use crate::view::View;
 
 /// An unfinished snapshot or export.
 #[derive(Debug)]
@@ -49,24 +56,49 @@ pub struct VolumeDisk {
     jobs_started: u64,
     /// Finished exports, and the reasons of failed ones.
     exports: BTreeMap<String, Result<Staging, String>>,
+    /// Views, and the reasons of those that were given up.
+    views: BTreeMap<String, Result<View, String>>,
+    chains: SharedChains,
+    registry: Registry,
+    budget: Budget,
+    allows_layers: bool,
+    is_merge_paused: bool,
+    /// Whether the replica was written since the last review.
+    has_changed: bool,
+    /// See [`Self::take_damage`].
+    damage: Regions,
     snapshot_problem: Option<String>,
+    lost_snapshots: Vec<(String, String)>,
+    merge_problem: Option<String>,
+    fallback_problem: Option<String>,
     has_news: bool,
     /// Last, so that it is released after the unfinished copies are deleted.
     lock: Option<Lock>,
 }
 
 impl VolumeDisk {
-    pub(crate) fn open(root: &Path, volume: &str) -> Result<Self> {
+    pub(crate) fn open(root: &Path, volume: &str, registry: Registry) -> Result<Self> {
         let directory = layout::child(root, volume)?;
         let mut disk = Self {
             root: root.into(),
             failure: Failure::new(directory.join(REPLICA))?,
+            chains: registry.of(&directory),
+            registry,
             directory,
             replica: None,
             jobs: Vec::new(),
             jobs_started: 0,
             exports: BTreeMap::new(),
+            views: BTreeMap::new(),
+            budget: Budget::new(root),
+            allows_layers: false,
+            is_merge_paused: false,
+            has_changed: false,
+            damage: Regions::default(),
             snapshot_problem: None,
+            lost_snapshots: Vec::new(),
+            merge_problem: None,
+            fallback_problem: None,
             has_news: false,
             lock: None,
         };
@@ -76,19 +108,32 @@ impl VolumeDisk {
 
     /// Returns true while [`Self::work`] should be called.
     pub fn has_work(&self) -> bool {
-        self.has_news || !self.jobs.is_empty() || self.replica.as_ref().is_some_and(Replica::has_work)
+        self.has_news
+            || !self.jobs.is_empty()
+            || self.replica.as_ref().is_some_and(Replica::has_work)
+            || self.has_merge_work()
     }
 
-    /// Copies or checksums one region. Returns true if a snapshot or export finished or failed since the last call.
+    /// Copies, merges or checksums a little. Returns true if a copy finished or failed since the last call.
     pub fn work(&mut self) -> bool {
         match (&self.replica, self.jobs.first_mut()) {
             (Some(replica), Some(job)) => match job.step(&replica.image) {
                 Ok(true) => {}
-                outcome => self.end_job(0, outcome.map(drop).map_err(|error| error.to_string())),
+                outcome => {
+                    if let Err(Error::Corrupt { offset, .. }) = outcome {
+                        self.damage.extend(regions_of(&(offset..offset + 1)));
+                    }
+                    self.end_job(0, outcome.map(drop).map_err(|error| error.to_string()));
+                }
             },
-            // A failure leaves a region marked, which is safe.
-            (Some(_), None) => drop(self.with_replica(Replica::work)),
-            (None, _) => {}
+            (Some(replica), None) if replica.has_work() => {
+                // A failure leaves a region marked, which is safe.
+                let _ = self.with_replica(Replica::work);
+                if let (Some(replica), Some(chain)) = (&self.replica, &mut self.chains.lock().live) {
+                    chain.base.stale = replica.image.stale.clone();
+                }
+            }
+            _ => self.merge(),
         }
         std::mem::take(&mut self.has_news)
     }
@@ -107,9 +152,9 @@ impl VolumeDisk {
         }
     }
 
-    /// Returns why the latest snapshot failed, if it did.
+    /// Returns why the latest snapshot failed, or why the space of a deleted one cannot be freed.
     pub fn snapshot_problem(&self) -> Option<&str> {
-        self.snapshot_problem.as_deref()
+        self.snapshot_problem.as_deref().or(self.merge_problem.as_deref())
     }
 
     /// Starts a temporary snapshot, unless one with this ID exists. It lasts no longer than the replica and this value.
@@ -171,19 +216,21 @@ impl VolumeDisk {
                         reason: "it does not exist",
                     },
                     other => other,
-                })?,
+                })
+                .and_then(|replica| self.chains.lock().reopen_live().map(|()| replica))?,
             None => return Err(Error::NotFound(self.directory.join(REPLICA))),
         };
         Ok(self.replica.insert(replica))
     }
 
-    /// Runs an operation on the replica, and closes it for good if an fsync fails.
+    /// Runs an operation on the replica, and closes it until [`Disk::reopen`] if an fsync fails.
     fn with_replica<T>(&mut self, operation: impl FnOnce(&mut Replica) -> Result<T>) -> Result<T> {
         let result = self.open_replica().and_then(operation);
         if let Err(error @ Error::Sync { .. }) = &result {
             self.failure.set();
             self.replica = None;
             self.abandon_jobs(error);
+            self.views.values_mut().for_each(|view| *view = Err(error.to_string()));
         }
         result
     }
@@ -232,9 +279,21 @@ impl VolumeDisk {
         }
     }
 
-    /// Changes the image. An unfinished copy that fails, or whose space the write needs, is abandoned.
+    /// Changes the image. A copy that fails is given up, and so is an unfinished or temporary one whose space is needed.
     fn change(&mut self, offset: u64, length: u64, content: Content) -> Result<()> {
         let range = self.with_replica(|replica| replica.image.range(offset, length))?;
+        self.has_changed = true;
+        if self.has_dependents() {
+            self.with_replica(|replica| replica.check_marked(&range))?;
+            let changed = match content {
+                // A resync or repair brings a whole region. Most of it is usually here already.
+                Content::Sparse(data) => self.mend(&range, data)?,
+                _ => vec![range.clone()],
+            };
+            if !(planted!("discard-unpreserved") && matches!(content, Content::Zeros)) {
+                self.preserve(&changed)?;
+            }
+        }
         for index in (0..self.jobs.len()).rev() {
             if let Some(replica) = &self.replica
                 && let Err(error) = self.jobs[index].copy.preserve(&replica.image, regions_of(&range))
@@ -243,7 +302,7 @@ impl VolumeDisk {
             }
         }
         match self.with_replica(|replica| replica.write(range.clone(), content)) {
-            Err(Error::Full) if !self.jobs.is_empty() => {
+            Err(Error::Full) if self.give_up_temporary_copies() || !self.jobs.is_empty() => {
                 self.abandon_jobs(&Error::Full);
                 self.with_replica(|replica| replica.write(range, content))
             }
@@ -251,43 +310,66 @@ impl VolumeDisk {
         }
     }
 
-    fn open_seed(&self, seed: &Seed) -> Result<Image> {
-        let parent = if seed.volume.is_empty() || self.root.join(&seed.volume) == self.directory {
-            self.root.join(IMPORTS)
+    /// Puts the content of a seed into a new directory. Returns the import that it shares its files with, if any.
+    fn copy_seed(&self, seed: &Seed, directory: PathBuf, size_bytes: u64) -> Result<(Image, Staging, Option<PathBuf>)> {
+        let is_import = seed.volume.is_empty() || self.root.join(&seed.volume) == self.directory;
+        let source = if is_import {
+            layout::child(&self.root.join(IMPORTS), &seed.snapshot)?
         } else {
-            layout::child(&self.root, &seed.volume)?.join(SNAPSHOTS)
+            let volume = layout::child(&self.root, &seed.volume)?;
+            let full_copy = layout::child(&volume.join(SNAPSHOTS), &seed.snapshot)?;
+            if !layout::exists(&full_copy)? {
+                let staging = Staging::new(directory)?;
+                let image = self
+                    .registry
+                    .of(&volume)
+                    .copy(&seed.snapshot, staging.path(), size_bytes)?;
+                return Ok((image, staging, None));
+            }
+            full_copy
         };
-        Ok(snapshot::open(&layout::child(&parent, &seed.snapshot)?)?.0)
+        let (image, _) = snapshot::open(&source)?;
+        if image.size_bytes > size_bytes {
+            return Err(Error::Size(size_bytes));
+        }
+        let status = std::fs::metadata(image.sums.path()).context("stat", &source)?;
+        if is_import && status.nlink() > 1 {
+            // A replica took it over, and its process died before it could delete the import.
+            return Err(Error::NotFound(source));
+        }
+        let fits = image.data.headroom()?.admits_copy(image.data.used_bytes()?);
+        if is_import && (!fits || self.root.join(&seed.snapshot) == self.directory) {
+            let staging = Staging::new(directory.clone())?;
+            let link = |name| std::fs::hard_link(source.join(name), staging.path().join(name));
+            if link(IMAGE).and_then(|()| link(CHECKSUMS)).is_ok() {
+                let image = Image::open_whole(staging.path(), image.size_bytes, Access::Write)?;
+                return Ok((image, staging, Some(source)));
+            }
+        }
+        let mut copy = ImageCopy::start(&image, directory)?;
+        while copy.step(&image)? {}
+        Ok((copy.image, copy.staging, None))
     }
 
     fn create_replica(&mut self, seed: Option<&Seed>, metadata: &Metadata) -> Result<()> {
         check_size(metadata.size_bytes)?;
-        let source = seed.map(|seed| self.open_seed(seed)).transpose()?;
-        if source
-            .as_ref()
-            .is_some_and(|source| source.size_bytes > metadata.size_bytes)
-        {
-            return Err(Error::Size(metadata.size_bytes));
-        }
         layout::create(&self.directory)?;
         let target = self.directory.join(REPLICA);
         if self.has_replica()? {
             return Err(Error::Exists(target));
         }
         let directory = self.directory.join(SCRATCH).join(REPLICA);
-        let (image, staging) = if let Some(source) = source {
-            let mut copy = ImageCopy::start(&source, directory)?;
-            while copy.step(&source)? {}
-            (copy.image, copy.staging)
+        let (image, staging, import) = if let Some(seed) = seed {
+            let copied = self.copy_seed(seed, directory, metadata.size_bytes);
+            copied.inspect_err(|_| drop(self.remove_if_empty()))?
         } else {
             let staging = Staging::new(directory)?;
-            (
-                Image::open(staging.path(), metadata.size_bytes, Access::Create)?,
-                staging,
-            )
+            let image = Image::open(staging.path(), metadata.size_bytes, Access::Create)?;
+            (image, staging, None)
         };
         Replica::format(staging.path(), &image, metadata)?;
-        staging.publish(&target)
+        staging.publish(&target)?;
+        import.map_or(Ok(()), |import| layout::remove_all(&import))
     }
 
     /// Deletes a replica or snapshot, and the volume's directory with the last of them.
@@ -296,7 +378,22 @@ impl VolumeDisk {
             return Ok(());
         }
         layout::retire(directory, &self.directory.join(SCRATCH))?;
-        if !self.has_replica()? && layout::children(&self.directory.join(SNAPSHOTS))?.is_empty() {
+        self.remove_if_empty()
+    }
+
+    /// Deletes the deleted replicas that no snapshot needs any more.
+    fn remove_unneeded_images(&mut self) -> Result<()> {
+        let unneeded = Vec::from_iter(self.chains.lock().retired.extract_if(.., |chain| chain.is_empty()));
+        for chain in unneeded {
+            let directory = chain.directory.clone();
+            drop(chain);
+            self.retire(&directory)?;
+        }
+        Ok(())
+    }
+
+    fn remove_if_empty(&mut self) -> Result<()> {
+        if self.replica.is_none() && !layout::has_data(&self.directory)? {
             // The directory may hold an operator's files, such as a rescued image. It then stays.
             layout::remove_all(&self.directory.join(SCRATCH))?;
             let _ = std::fs::remove_file(self.directory.join(layout::LABEL));
@@ -311,6 +408,9 @@ impl VolumeDisk {
     pub(crate) fn delete(mut self) -> Result<()> {
         if !self.lock()? {
             return Err(Error::NotFound(self.directory));
+        }
+        for directory in layout::retired(&self.directory)? {
+            self.retire(&directory)?;
         }
         self.retire(&self.directory.join(SNAPSHOTS))?;
         self.retire(&self.directory.join(REPLICA))
@@ -331,19 +431,17 @@ impl Disk for VolumeDisk {
     }
 
     fn create(&mut self, size_bytes: u64, seed: Option<&Seed>, metadata: &[u8]) -> Result<(), DiskError> {
-        Ok(self.create_replica(
-            seed,
-            &Metadata {
-                size_bytes,
-                payload: metadata.into(),
-            },
-        )?)
+        Ok(self.create_replica(seed, &Metadata::new(size_bytes, metadata.into()))?)
     }
 
     fn remove(&mut self) -> Result<(), DiskError> {
         self.jobs.clear();
         self.exports.clear();
+        self.views.clear();
         self.replica = None;
+        if self.lock()? {
+            self.chains.lock().retire_live()?;
+        }
         self.retire(&self.directory.join(REPLICA))?;
         self.failure.is_set = false;
         Ok(())
@@ -366,6 +464,16 @@ impl Disk for VolumeDisk {
             .unwrap_or(true)
     }
 
+    fn prepare(&mut self, changes: &[(u64, u64)]) {
+        if self.replica.is_some() && self.has_dependents() {
+            let ranges = changes
+                .iter()
+                .map(|(offset, length)| *offset..offset.saturating_add(*length));
+            // After a failure, each write tries again and reports the error.
+            let _ = self.preserve(&Vec::from_iter(ranges));
+        }
+    }
+
     fn write(&mut self, offset: u64, data: &[u8]) -> Result<(), DiskError> {
         Ok(self.change(offset, data.len() as u64, Content::Data(data))?)
     }
@@ -380,6 +488,23 @@ impl Disk for VolumeDisk {
 
     fn flush(&mut self) -> Result<(), DiskError> {
         Ok(self.with_replica(Replica::flush)?)
+    }
+
+    fn has_failed(&mut self) -> bool {
+        self.replica.is_none() && matches!(self.failure.check(), Err(Error::Failed(_)))
+    }
+
+    fn reopen(&mut self, amend: &dyn Fn(Vec<u8>) -> Vec<u8>) -> Result<(), DiskError> {
+        if self.has_replica()? {
+            self.failure.drop_cache()?;
+            let directory = self.directory.join(REPLICA);
+            let mut metadata = Metadata::recover(&directory)?;
+            metadata.payload = amend(metadata.payload);
+            metadata.save(&directory)?;
+            self.failure.clear()?;
+        }
+        self.failure.is_set = false;
+        Ok(())
     }
 
     fn allocated(&mut self) -> Result<Regions, DiskError> {
@@ -400,6 +525,12 @@ impl Disk for VolumeDisk {
 
     fn snapshots(&mut self) -> Result<Vec<SnapshotReport>, DiskError> {
         let mut reports = snapshot::list(&self.directory)?;
+        if self.lock()? {
+            self.chains.lock().discover()?;
+            self.note_losses();
+            self.remove_unneeded_images()?;
+            reports.extend(self.chains.lock().snapshots());
+        }
         reports.extend(self.jobs.iter().filter_map(|job| {
             Some(SnapshotReport {
                 id: job.id.clone(),
@@ -419,7 +550,11 @@ impl Disk for VolumeDisk {
             Some(snapshot) if snapshot.finished => return Err(Error::Exists(target).into()),
             _ => self.delete_snapshot(id)?,
         }
-        let started = self.start_job(id, Some(cut));
+        let started = if self.allows_layers {
+            self.add_layer(Role::Snapshot { id: id.into(), cut })
+        } else {
+            self.start_job(id, Some(cut))
+        };
         self.snapshot_problem = started
             .as_ref()
             .err()
@@ -430,6 +565,29 @@ impl Disk for VolumeDisk {
     fn delete_snapshot(&mut self, id: &str) -> Result<(), DiskError> {
         self.jobs.retain(|job| job.id != id || job.cut.is_none());
         self.snapshot_problem = None;
-        Ok(self.retire(&layout::child(&self.directory.join(SNAPSHOTS), id)?)?)
+        let full_copy = layout::child(&self.directory.join(SNAPSHOTS), id)?;
+        if self.lock()? {
+            let mut chains = self.chains.lock();
+            chains.discover()?;
+            chains.find(id).map_or(Ok(()), |(chain, index)| chain.delete(index))?;
+        }
+        self.remove_unneeded_images()?;
+        Ok(self.retire(&full_copy)?)
+    }
+
+    fn keep_fallback(&mut self) -> Result<(), DiskError> {
+        Ok(self.add_fallback()?)
+    }
+
+    fn has_fallback(&mut self) -> bool {
+        self.fallback_index().is_some()
+    }
+
+    fn revert(&mut self) -> Result<(), DiskError> {
+        Ok(self.revert_to_fallback()?)
+    }
+
+    fn drop_fallback(&mut self) -> Result<(), DiskError> {
+        Ok(self.delete_fallback()?)
     }
 }

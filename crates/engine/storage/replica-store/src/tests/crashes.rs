@@ -141,10 +141,31 @@ fn failed_fsync_fails_the_replica_until_a_reboot() {
     faults::heal();
     assert!(disk.flush().is_err() && disk.read(0, 4).is_err() && disk.unmark(&Regions::from_iter([0])).is_err());
     drop(disk);
-    assert!(host.open().flush().unwrap_err().to_string().contains("reboot"));
+    assert!(host.open().flush().unwrap_err().to_string().contains("an fsync"));
     assert!(host.store.inventory().unwrap()[0].problem.is_some());
     host.overwrite("replica/failure", 0, b"another boot");
     assert!(host.open().marked().unwrap().contains(0));
+}
+
+#[test]
+fn failed_replica_is_reopened_only_with_amended_metadata() {
+    for count in 0.. {
+        let (host, mut disk) = Host::with_volume(MIB);
+        put(&mut disk, 0, b"data").unwrap();
+        faults::inject(|path| path.ends_with("image"));
+        assert!(disk.flush().is_err() && disk.has_failed());
+        faults::stop_after(count);
+        let is_reopened = disk.reopen(&|stored| [&stored[..], b" amended"].concat()).is_ok();
+        faults::heal();
+        drop(disk);
+        let mut disk = host.open();
+        assert_eq!(disk.has_failed(), !is_reopened);
+        if is_reopened {
+            assert_eq!(disk.load().unwrap().unwrap(), b"first amended");
+            assert!(disk.marked().unwrap().contains(0) && disk.flush().is_ok());
+            break;
+        }
+    }
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Injected I/O errors and power cuts, for the files of the calling thread.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io;
@@ -8,9 +8,19 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
 thread_local! {
+    static PLANTED: Cell<Option<&'static str>> = const { Cell::new(None) };
     static FAULT: RefCell<Option<Box<dyn FnMut(&Path) -> bool>>> = const { RefCell::new(None) };
     /// The content of each inode at its last sync. The open file keeps the inode's number from being reused.
     static DURABLE: RefCell<Option<HashMap<u64, (File, Vec<u8>)>>> = const { RefCell::new(None) };
+}
+
+/// Plants one bug, or none.
+pub fn plant(name: Option<&'static str>) {
+    PLANTED.set(name);
+}
+
+pub fn is_planted(name: &str) -> bool {
+    PLANTED.get() == Some(name)
 }
 
 /// Fails each write, hole punch and sync for which `fault` returns true.
@@ -55,7 +65,7 @@ pub fn sync(file: &File) -> io::Result<()> {
     })
 }
 
-/// Loses a random part of the unsynced sectors under `directory`. Outside images, it also garbles some.
+/// Loses a random part of the unsynced sectors under `directory`. It also garbles some in the bitmap and the metadata.
 pub fn cut_power(directory: &Path, random: &mut fastrand::Rng) {
     for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
         let (path, status) = (entry.path(), entry.metadata().unwrap());
@@ -71,7 +81,9 @@ pub fn cut_power(directory: &Path, random: &mut fastrand::Rng) {
         }
         let new = fs::read(&path).unwrap();
         old.append(&mut vec![0; new.len() - old.len()]);
-        let tears = !path.ends_with("image") && !path.ends_with("checksums");
+        let tears = !["image", "checksums", "extents"]
+            .iter()
+            .any(|name| path.ends_with(name));
         for (sector, (old, new)) in old.chunks(512).zip(new.chunks(512)).enumerate() {
             if old != new && random.bool() {
                 let content = if tears && random.bool() {

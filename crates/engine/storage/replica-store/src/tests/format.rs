@@ -1,4 +1,4 @@
-//! The stored format. `fixtures/version-1.tar.gz` must open in every later release, so never write it again.
+//! The stored format. The archives in `fixtures` must open in every later release, so never write one again.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -22,11 +22,29 @@ fn sample() -> Host {
     host
 }
 
-#[test]
-fn version_1_is_read_and_written() {
-    let (host, written) = (Host::new(), sample());
-    let archive = include_bytes!("../../fixtures/version-1.tar.gz");
-    for entry in tar::Archive::new(flate2::read::GzDecoder::new(&archive[..]))
+/// A deleted replica with the snapshot `r`, and a replica with `s`, a deleted layer and a fallback.
+fn layered_sample() -> Host {
+    let (host, mut disk) = Host::with_volume(MIB);
+    disk.allow_layers(true);
+    put(&mut disk, 0, b"retired").unwrap();
+    disk.take_snapshot("r", 41).unwrap();
+    disk.remove().unwrap();
+    disk.create(MIB, None, b"second").unwrap();
+    put(&mut disk, 65_534, b"1111").unwrap();
+    disk.take_snapshot("s", 42).unwrap();
+    put(&mut disk, 65_534, b"22").unwrap();
+    disk.take_snapshot("t", 43).unwrap();
+    put(&mut disk, 65_536, b"33").unwrap();
+    disk.keep_fallback().unwrap();
+    put(&mut disk, 65_535, b"44").unwrap();
+    disk.delete_snapshot("t").unwrap();
+    host
+}
+
+/// Unpacks an archive, and checks that this release writes the same files.
+fn unpack(archive: &[u8], written: &Host) -> Host {
+    let host = Host::new();
+    for entry in tar::Archive::new(flate2::read::GzDecoder::new(archive))
         .entries()
         .unwrap()
     {
@@ -35,11 +53,42 @@ fn version_1_is_read_and_written() {
         let path = entry.path().unwrap();
         let read = |host: &Host| fs::read(host.directory.path().join(&path)).ok();
         assert!(
-            read(&host) == read(&written),
+            read(&host) == read(written),
             "{} changed; add a format version",
             path.display()
         );
     }
+    host
+}
+
+#[test]
+fn version_2_is_read_and_written() {
+    let host = unpack(include_bytes!("../../fixtures/version-2.tar.gz"), &layered_sample());
+    let metadata = fs::read(host.path("replica/metadata.0")).unwrap();
+    assert_eq!(Metadata::decode(&metadata).unwrap().0, 2, "0.3.0 must refuse it");
+    let mut disk = host.open();
+    assert_eq!(disk.read(65_534, 4).unwrap(), "2443");
+    assert_eq!(host.clone_of("r", MIB).read(0, 7).unwrap(), "retired");
+    disk.revert().unwrap();
+    finish(&mut disk);
+    assert_eq!(disk.read(65_534, 4).unwrap(), "2233");
+    assert_eq!(host.clone_of("s", MIB).read(65_534, 4).unwrap(), "1111");
+}
+
+#[test]
+fn snapshot_of_version_1_stays_whole_beside_layers() {
+    let host = unpack(include_bytes!("../../fixtures/version-1.tar.gz"), &sample());
+    let mut disk = host.open_layered();
+    disk.take_snapshot("t", 43).unwrap();
+    put(&mut disk, 4094, b"newer").unwrap();
+    disk.remove().unwrap();
+    assert_eq!(host.clone_of("s", 2 * MIB).read(4094, 5).unwrap(), "clean");
+    assert_eq!(host.clone_of("t", 2 * MIB).read(MIB, 5).unwrap(), "dirty");
+}
+
+#[test]
+fn version_1_is_read_and_written() {
+    let host = unpack(include_bytes!("../../fixtures/version-1.tar.gz"), &sample());
     assert_eq!(host.store.inventory().unwrap()[0].label.as_ref().unwrap().claim, "data");
     let mut disk = host.open();
     assert_eq!(disk.load().unwrap().unwrap(), b"second");
@@ -64,13 +113,8 @@ fn damaged_copy_of_the_metadata_is_repaired_without_going_back() {
 #[test]
 fn newer_version_is_refused_and_left_alone() {
     let host = sample();
-    let mut bytes = Metadata {
-        size_bytes: MIB,
-        payload: vec![],
-    }
-    .encode()[..24]
-        .to_vec();
-    bytes[12] = 2;
+    let mut bytes = Metadata::new(MIB, vec![]).encode()[..24].to_vec();
+    bytes[12] = 3;
     bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
     host.overwrite("replica/metadata.0", 0, &bytes);
     assert!(host.open().load().unwrap_err().to_string().contains("upgrade engenho"));
@@ -105,7 +149,7 @@ proptest! {
 
     #[test]
     fn metadata_round_trips_and_rejects_any_change(size_bytes: u64, payload: Vec<u8>, at: usize, flip in 1..=255u8) {
-        let metadata = Metadata { size_bytes, payload };
+        let metadata = Metadata::new(size_bytes, payload);
         let mut bytes = metadata.encode();
         prop_assert_eq!(Metadata::decode(&bytes), Some((1, metadata)));
         let at = at % bytes.len();

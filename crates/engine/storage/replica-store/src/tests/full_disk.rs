@@ -92,3 +92,64 @@ fn full_disk_refuses_only_new_data_and_leaves_a_reserve() {
     disk.discard(0, 8 * MIB).unwrap();
     put(&mut disk, 60 * MIB, b"new").unwrap();
 }
+
+#[test]
+fn snapshots_never_take_the_space_of_another_volume() {
+    if !is_on_small_disk() {
+        return;
+    }
+    let (host, mut disk) = Host::with_volume(4 * MIB);
+    disk.allow_layers(true);
+    let mut neighbour = host.store.open("neighbour").unwrap();
+    neighbour.create(16 * MIB, None, b"").unwrap();
+    for round in 1..=5 {
+        put(&mut disk, 0, &vec![round; 4 * MIB as usize]).unwrap();
+        disk.take_snapshot(&round.to_string(), 1).unwrap();
+    }
+    let ids = Vec::from_iter(disk.snapshots().unwrap().into_iter().map(|held| held.id));
+    assert_eq!(ids, ["3", "4", "5"], "the oldest are given up");
+    assert!(disk.work() && disk.lost_snapshots()[0].1.contains("promised"));
+    put(&mut neighbour, 0, &vec![1; 16 * MIB as usize]).unwrap();
+    neighbour.remove().unwrap();
+    assert!(host.clone_of("3", 4 * MIB).read(0, 4 * MIB).unwrap() == vec![3; 4 * MIB as usize]);
+
+    neighbour.create(16 * MIB, None, b"").unwrap();
+    assert_eq!(disk.take_snapshot("6", 1), Err(DiskError::Full));
+}
+
+#[test]
+fn volume_that_fills_most_of_its_disk_has_a_view_until_the_disk_is_full() {
+    if !is_on_small_disk() {
+        return;
+    }
+    let (host, mut disk) = Host::with_volume(30 * MIB);
+    put(&mut disk, 0, &vec![1; 26 * MIB as usize]).unwrap();
+    disk.take_view("backup").unwrap();
+    put(&mut disk, 0, &vec![2; 2 * MIB as usize]).unwrap();
+    disk.review();
+    assert!(disk.read_view("backup", MIB, 2 * MIB).unwrap() == vec![1; 2 * MIB as usize]);
+
+    fs::write(host.directory.path().join("other"), vec![1; 2 * MIB as usize]).unwrap();
+    disk.review();
+    assert!(disk.read_view("backup", 0, 1).unwrap_err().to_string().contains("full"));
+    put(&mut disk, 26 * MIB, &vec![2; MIB as usize]).unwrap();
+}
+
+#[test]
+fn fallback_yields_its_space_only_while_the_resync_goes_on() {
+    if !is_on_small_disk() {
+        return;
+    }
+    let (host, mut disk) = Host::with_volume(4 * MIB);
+    disk.allow_layers(true);
+    put(&mut disk, 0, b"old").unwrap();
+    disk.keep_fallback().unwrap();
+    put(&mut disk, 0, b"new").unwrap();
+    disk.review();
+    fs::write(host.directory.path().join("other"), vec![1; 30 * MIB as usize]).unwrap();
+    disk.review();
+    assert!(disk.has_fallback());
+    put(&mut disk, 0, b"newer").unwrap();
+    disk.review();
+    assert!(!disk.has_fallback() && disk.fallback_problem().is_some());
+}

@@ -1,0 +1,187 @@
+//! The chains of one volume: that of its replica, and those that outlived an earlier replica.
+//!
+//! A clone reads them on its own thread. It holds the lock for each read, and the volume holds it while it preserves
+//! extents, so an extent that the clone reads from the image cannot change meanwhile.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use engenho_replication::{REGION_BYTES, Regions, SnapshotReport};
+
+use crate::chain::{Chain, Loss};
+use crate::data_file::Access;
+use crate::error::{Context, Error, Result};
+use crate::extent::{EXTENT_BYTES, extents_of};
+use crate::image::Image;
+use crate::layout::{self, LAYERS, REPLICA, RETIRED, SNAPSHOTS};
+
+#[derive(Debug)]
+pub(crate) struct Chains {
+    /// The directory of the volume.
+    directory: PathBuf,
+    pub live: Option<Chain>,
+    pub retired: Vec<Chain>,
+}
+
+/// A handle to the chains of a volume.
+#[derive(Debug, Clone)]
+pub(crate) struct SharedChains(Arc<Mutex<Chains>>);
+
+/// The chains that are in use, by the directory of their volume.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Registry(Arc<Mutex<BTreeMap<PathBuf, Weak<Mutex<Chains>>>>>);
+
+impl Registry {
+    /// Does no I/O.
+    pub fn of(&self, directory: &Path) -> SharedChains {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|_, chains| chains.strong_count() > 0);
+        let chains = all.get(directory).and_then(Weak::upgrade).unwrap_or_else(|| {
+            Arc::new(Mutex::new(Chains {
+                directory: directory.into(),
+                live: None,
+                retired: Vec::new(),
+            }))
+        });
+        all.insert(directory.into(), Arc::downgrade(&chains));
+        SharedChains(chains)
+    }
+}
+
+/// Opens the chain of an image, unless it has none, or none that can be used.
+fn open(directory: PathBuf) -> Result<Option<Chain>> {
+    match Chain::open(directory) {
+        Err(error) if error.is_loss() => Ok(None),
+        opened => opened.map(Some),
+    }
+}
+
+impl Chains {
+    /// Opens the chains that are not open yet. Their disk may have been mounted only now.
+    pub fn discover(&mut self) -> Result<()> {
+        if self.live.is_none() {
+            self.live = open(self.directory.join(REPLICA))?;
+        }
+        self.retired.retain(Chain::is_in_place);
+        for directory in layout::retired(&self.directory)? {
+            if self.retired.iter().all(|chain| chain.directory != directory)
+                && let Some(mut chain) = open(directory)?
+            {
+                chain.retire();
+                self.retired.push(chain);
+            }
+        }
+        Ok(())
+    }
+
+    /// Opens the chain of a replica that was just opened, and deletes one that cannot follow its writes.
+    pub fn reopen_live(&mut self) -> Result<()> {
+        let losses = self.live.take().map(|chain| chain.losses).unwrap_or_default();
+        let replica = self.directory.join(REPLICA);
+        self.live = open(replica.clone())?;
+        match &mut self.live {
+            Some(chain) => chain.losses.extend(losses),
+            None if layout::exists(&replica.join(LAYERS))? => layout::remove_layers(&replica)?,
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Returns the chain of the open replica, and starts one if it has none.
+    pub fn live_or_new(&mut self) -> Result<&mut Chain> {
+        let chain = match self.live.take() {
+            Some(chain) => chain,
+            None => Chain::create(self.directory.join(REPLICA))?,
+        };
+        Ok(self.live.insert(chain))
+    }
+
+    /// Moves the replica's directory aside if snapshots need its image. Otherwise it closes the replica's chain.
+    pub fn retire_live(&mut self) -> Result<()> {
+        self.live.take_if(|chain| !chain.is_in_place());
+        self.discover()?;
+        let Some(mut chain) = self.live.take().filter(|chain| chain.snapshots().next().is_some()) else {
+            return Ok(());
+        };
+        if let Some(fallback) = chain.find_fallback() {
+            chain.delete(fallback)?;
+        }
+        chain.settle()?;
+        let taken = layout::retired(&self.directory)?;
+        let mut names = (1..=taken.len() + 1).map(|number| self.directory.join(format!("{RETIRED}{number}")));
+        let target = names.find(|name| !taken.contains(name)).unwrap_or_default();
+        foundation::file::rename(&chain.directory, &target).context("rename", &chain.directory)?;
+        drop(chain);
+        self.discover()
+    }
+
+    pub fn all(&mut self) -> impl Iterator<Item = &mut Chain> {
+        self.live.iter_mut().chain(&mut self.retired)
+    }
+
+    pub fn snapshots(&mut self) -> Vec<SnapshotReport> {
+        let usable = self.all().filter(|chain| chain.is_in_place());
+        usable.flat_map(|chain| Vec::from_iter(chain.snapshots())).collect()
+    }
+
+    /// Returns the chain and the index of a snapshot.
+    pub fn find(&mut self, id: &str) -> Option<(&mut Chain, usize)> {
+        self.all().find_map(|chain| {
+            let index = chain.find_snapshot(id)?;
+            Some((chain, index))
+        })
+    }
+
+    pub fn take_losses(&mut self) -> Vec<Loss> {
+        self.all().flat_map(|chain| std::mem::take(&mut chain.losses)).collect()
+    }
+}
+
+impl SharedChains {
+    pub fn lock(&self) -> MutexGuard<'_, Chains> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Runs an operation on a snapshot, which may have been deleted or given up since the last one.
+    fn with_snapshot<T>(&self, id: &str, operation: impl FnOnce(&Chain, usize) -> Result<T>) -> Result<T> {
+        let mut chains = self.lock();
+        let missing = Error::NotFound(chains.directory.join(SNAPSHOTS).join(id));
+        let (chain, index) = chains.find(id).ok_or(missing)?;
+        operation(chain, index)
+    }
+
+    /// Copies a snapshot of at most `size_bytes_max` into a new image in `directory`.
+    pub fn copy(&self, id: &str, directory: &Path, size_bytes_max: u64) -> Result<Image> {
+        self.lock().discover()?;
+        let size_bytes = self.with_snapshot(id, |chain, index| Ok(chain.size_bytes(index)))?;
+        if size_bytes > size_bytes_max {
+            return Err(Error::Size(size_bytes_max));
+        }
+        let mut image = Image::open(directory, size_bytes, Access::Create)?;
+        let regions = self.with_snapshot(id, |chain, index| {
+            let base = &chain.base;
+            if base.data.length()? != size_bytes
+                || !image.data.reflink(&base.data)?
+                || !image.sums.reflink(&base.sums)?
+            {
+                return chain.allocated(index);
+            }
+            let mut regions: Regions = base.stale.clone();
+            let changed = chain.changed_since(index);
+            regions.extend(changed.iter().map(|extent| extent * EXTENT_BYTES / REGION_BYTES));
+            Ok(regions)
+        })?;
+        image.extend(size_bytes)?;
+        for region in regions.iter() {
+            if !image.data.headroom()?.admits_copy(REGION_BYTES) {
+                return Err(Error::Full);
+            }
+            let extents = extents_of(&image.region(region), size_bytes);
+            for blocks in self.with_snapshot(id, |chain, index| chain.read(index, extents))? {
+                image.store(&blocks)?;
+            }
+        }
+        Ok(image)
+    }
+}
