@@ -10,6 +10,8 @@ use engenho_versioned::{Error, Format};
 use foundation::file;
 use serde::{Deserialize, Serialize};
 
+use crate::control::VolumeOptions;
+
 const DIRECTORY: &str = "assignments";
 const FORMAT: Format = Format { version: 1 };
 /// The longest name of a volume, which is also its device's.
@@ -21,6 +23,8 @@ const RESERVE_BYTES: usize = 256 << 10;
 #[derive(Serialize, Deserialize)]
 struct Stored<R> {
     record: R,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    options: Option<VolumeOptions>,
 }
 
 /// Returns whether the data path with this [state directory](crate::Config::state) has volumes to serve. Blocks.
@@ -35,7 +39,7 @@ pub fn has_assignments(state: &Path) -> bool {
 /// Returns the last record of a volume that the data path with this state directory received. Blocks.
 pub fn stored_record(state: &Path, volume: &str) -> io::Result<Record> {
     let dir = state.join(DIRECTORY);
-    Assignments { dir }.load(volume)
+    Ok(Assignments { dir }.load(volume)?.0)
 }
 
 /// Returns whether `name` can name a volume's files and device.
@@ -73,9 +77,9 @@ impl Assignments {
         Ok(names)
     }
 
-    pub fn load(&self, volume: &str) -> io::Result<Record> {
+    pub fn load(&self, volume: &str) -> io::Result<(Record, VolumeOptions)> {
         match FORMAT.read(&self.path(volume)) {
-            Ok(Some(Stored { record })) => Ok(record),
+            Ok(Some(Stored { record, options })) => Ok((record, options.unwrap_or_default())),
             Ok(None) => Err(ErrorKind::NotFound.into()),
             Err(Error::Io { cause, .. }) => Err(cause),
             // The usual advice to remove the file is unsafe: a replica without a record never counts as the last copy.
@@ -86,8 +90,9 @@ impl Assignments {
         }
     }
 
-    pub fn save(&self, volume: &str, record: &Record) -> io::Result<()> {
-        let content = FORMAT.encode(&Stored { record })?;
+    pub fn save(&self, volume: &str, record: &Record, options: VolumeOptions) -> io::Result<()> {
+        let options = Some(options).filter(|options| *options != VolumeOptions::default());
+        let content = FORMAT.encode(&Stored { record, options })?;
         let replace = || file::replace(&self.path(volume), &content, 0o600);
         let reserve = self.dir.join(RESERVE);
         let saved = replace().or_else(|error| match error.kind() {
@@ -131,7 +136,8 @@ mod tests {
         let state = tempfile::tempdir().unwrap();
         let assignments = Assignments::open(state.path()).unwrap();
         fs::write(assignments.path("v"), VERSION_1).unwrap();
-        let record = assignments.load("v").unwrap();
+        let (record, options) = assignments.load("v").unwrap();
+        assert_eq!(options, VolumeOptions::default());
         assert_eq!((record.revision, record.epoch, record.size_bytes), (7, 5, 4096));
         assert!(record.is_primary("a") && record.is_last_copy("a"));
         fs::write(assignments.path("v"), r#"{"version":2,"record":7}"#).unwrap();
@@ -142,11 +148,19 @@ mod tests {
     }
 
     #[test]
+    fn options_keep_their_encoding() {
+        let fixture = r#"{"version":1,"record":{},"options":{"allowsLayers":true,"hasFileSystem":true}}"#;
+        FORMAT.assert_fixture::<Stored<serde_json::Value>>(fixture);
+    }
+
+    #[test]
     fn only_saved_records_count_as_assignments() {
         let state = tempfile::tempdir().unwrap();
         assert!(!has_assignments(state.path()));
         let assignments = Assignments::open(state.path()).unwrap();
-        assignments.save("v", &Record::default()).unwrap();
+        assignments
+            .save("v", &Record::default(), VolumeOptions::default())
+            .unwrap();
         assert!(has_assignments(state.path()));
         assignments.remove("v").unwrap();
         assert!(!has_assignments(state.path()));

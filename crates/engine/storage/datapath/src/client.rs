@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 
 use crate::control::{
     CONFIG_FILE, Config, Device, Error, Info, PROCESSES, PROTOCOL, Refusal, Refused, Request, Response, SOCKET,
-    STOP_STEP_MAX, Status, WATCH_MAX,
+    STOP_STEP_MAX, Status, VolumeOptions, WATCH_MAX,
 };
 
 /// Time allowed for a request that may wait for a disk or a peer.
@@ -115,6 +115,15 @@ impl Client {
         .await
     }
 
+    /// Stores and applies the options of a volume that has a record. They last until it is forgotten.
+    pub async fn configure(&self, volume: &str, options: VolumeOptions) -> Result<(), Error> {
+        self.call(Request::Configure {
+            volume: volume.into(),
+            options,
+        })
+        .await
+    }
+
     /// Stops serving the volume, and keeps its data.
     /// An open device fails, and the request is refused until that is closed.
     pub async fn forget(&self, volume: &str) -> Result<(), Error> {
@@ -146,11 +155,25 @@ impl Client {
         self.call(Request::TakeExport {
             volume: volume.into(),
             id: id.into(),
+            may_be_device: false,
+        })
+        .await
+    }
+
+    /// [`Self::take_export`] for a reader that mounts the volume's file system, if it has one. The export is then a
+    /// block device, which is ready at once and takes space only for the blocks that change.
+    pub async fn take_view(&self, volume: &str, id: &str) -> Result<(), Error> {
+        self.call(Request::TakeExport {
+            volume: volume.into(),
+            id: id.into(),
+            may_be_device: true,
         })
         .await
     }
 
     /// Returns the raw image of a temporary snapshot, or `None` while it is being copied. The caller may write to it.
+    ///
+    /// If a view was given up, its reads fail, and another call returns the cause.
     pub async fn export(&self, volume: &str, id: &str) -> Result<Option<PathBuf>, Error> {
         self.call(Request::Export {
             volume: volume.into(),

@@ -59,6 +59,17 @@ pub struct Config {
     pub listen: SocketAddr,
 }
 
+/// The features that a volume may use. The default is what every release can take over.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+#[non_exhaustive]
+pub struct VolumeOptions {
+    /// Whether snapshots, and the state before a resync, are stored as copy-on-write layers.
+    pub allows_layers: bool,
+    /// Whether the volume has a file system, so that a [view](crate::Client::take_view) can be a block device.
+    pub has_file_system: bool,
+}
+
 /// The identity of a running helper.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -200,6 +211,10 @@ pub(crate) enum Request {
         volume: String,
         record: Record,
     },
+    Configure {
+        volume: String,
+        options: VolumeOptions,
+    },
     Forget {
         volume: String,
     },
@@ -215,6 +230,8 @@ pub(crate) enum Request {
     TakeExport {
         volume: String,
         id: String,
+        #[serde(default)]
+        may_be_device: bool,
     },
     Export {
         volume: String,

@@ -35,6 +35,8 @@ impl Host {
             identity: Identity::load_or_create(&config.state.join("key")).map_err(io::Error::other)?,
             links: engenho_peer_link::Config {
                 frame_bytes_max: MESSAGE_BYTES_MAX,
+                // A device's requests in flight, and those that a resync target trails by.
+                queue_bytes_max: 64 << 20,
                 ..Default::default()
             },
             assignments,

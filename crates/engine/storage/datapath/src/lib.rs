@@ -6,7 +6,8 @@
 //! | Thread | Count | Work |
 //! |---|---|---|
 //! | Device | One for an attached volume | Submits requests to the primary, and runs fast local reads |
-//! | Replica | One for a volume | Runs the replica's requests in order, and copies snapshots between them |
+//! | Replica | One for a volume | Runs the replica's requests in order, and copies or merges snapshots between them |
+//! | View | One for a running backup of a file system | Reads its temporary snapshot |
 //! | Timer | One for a volume | Drives the primary's timeouts, resyncs and scrubs |
 //! | Link | Two at each end, for a volume's remote replica | Read and write the connection |
 //! | Control | One for a request | Answers the member |
@@ -22,5 +23,7 @@ mod volume;
 
 pub use assignments::{has_assignments, stored_record};
 pub use client::Client;
-pub use control::{COMMAND, Config, Device, Error, Info, KEEPER_COMMAND, Refusal, Statistics, Status, VolumeStatus};
+pub use control::{
+    COMMAND, Config, Device, Error, Info, KEEPER_COMMAND, Refusal, Statistics, Status, VolumeOptions, VolumeStatus,
+};
 pub use server::{keeper_main, main};

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use crate::assignments::{NAME_BYTES_MAX, is_valid_name};
 use crate::control::{Refusal, Response, failed_to};
 use crate::host::Host;
-use crate::volume::Volume;
+use crate::volume::{Volume, export};
 
 pub(crate) struct Registry {
     host: Arc<Host>,
@@ -23,7 +23,11 @@ pub(crate) struct Registry {
 impl Registry {
     /// Starts every volume that has an assignment or a device.
     pub fn resume(host: Arc<Host>) -> io::Result<Self> {
-        let devices = host.frontend.devices();
+        let (views, devices): (Vec<_>, Vec<_>) = host.frontend.devices().into_iter().partition(export::is_view);
+        for view in views {
+            let host = host.clone();
+            Thread::isolated("volume view removal").spawn(move || drop(export::remove_view(&host, &view)))?;
+        }
         let mut names = BTreeSet::from_iter(host.assignments.names()?);
         names.extend(devices.iter().map(|device| device.name.clone()));
         let mut volumes = BTreeMap::new();

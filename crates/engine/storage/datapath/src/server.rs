@@ -197,6 +197,7 @@ impl Server {
             Request::Info => respond(stream, Ok(self.info())),
             Request::Watch { seen } => respond(stream, Ok(self.watch(seen))),
             Request::Assign { volume, record } => respond(stream, registry.assign(&volume, record)),
+            Request::Configure { volume, options } => respond(stream, registry.get(&volume)?.configure(options)),
             Request::Forget { volume } => respond(stream, registry.forget(&volume)),
             Request::OpenDevice { volume } => respond(stream, registry.get(&volume)?.open_device()),
             Request::FailDevice { volume } => {
@@ -208,7 +209,11 @@ impl Server {
                     registry.get(&volume).map_or(Ok(()), |volume| volume.close_device()),
                 );
             }
-            Request::TakeExport { volume, id } => respond(stream, registry.get(&volume)?.take_export(&id)),
+            Request::TakeExport {
+                volume,
+                id,
+                may_be_device,
+            } => respond(stream, registry.get(&volume)?.take_export(&id, may_be_device)),
             Request::Export { volume, id } => respond(stream, registry.get(&volume)?.export(&id)),
             Request::DropExport { volume, id } => {
                 respond(
@@ -229,7 +234,10 @@ impl Server {
             }
             Request::Stop => {
                 let _only_stop = self.stopping.lock();
-                registry.for_each_within(STOP_STEP_MAX, |volume| drop(volume.close_device()));
+                registry.for_each_within(STOP_STEP_MAX, |volume| {
+                    volume.announce_stop();
+                    let _ = volume.close_device();
+                });
                 registry.for_each_within(STOP_STEP_MAX, |volume| volume.shut_down());
                 self.exit();
             }

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use engenho_peer_link::{Link, PublicKey, Receiver, Sender, connect};
-use engenho_replication::{Peer, Request, Response, WireError};
-use foundation::Backoff;
+use engenho_replication::{Peer, Regions, Request, Response, WireError};
+use foundation::{Backoff, Wait};
 use parking_lot::Mutex;
 
 use super::Volume;
@@ -25,6 +25,8 @@ const START_GRACE: Duration = Duration::from_secs(8);
 const UNREAD_MAX: Duration = Duration::from_secs(15);
 /// The interval at which the primary learns that a long message is still arriving.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// The time for which a stopping replica goes on serving, so that the planner can drop it without a pause.
+const HANDOVER_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Debug, thiserror::Error)]
 enum DialError {
@@ -199,6 +201,31 @@ impl Volume {
         loop {
             let message = self.receive(&mut link.receiver, &|| deliver(Response::PROGRESS))?;
             deliver(Response::decode(&message)?);
+        }
+    }
+
+    /// Asks the primary to repair regions of the local replica from another one.
+    pub(super) fn report_damage(&self, regions: Regions) {
+        if regions.is_empty() {
+            return;
+        }
+        let (notice, caller) = (Response::damage(regions), self.incoming.lock().caller.clone());
+        match caller {
+            Some(caller) => self.send(&caller.sender, (notice.encode(), Bytes::new())),
+            None => self.drive(|driver| driver.machine.receive(&self.host.config.node, notice)),
+        }
+    }
+
+    /// Tells a remote primary that this process stops, and serves it until it has gone on without this replica.
+    pub fn announce_stop(&self) {
+        let Some(caller) = self.incoming.lock().caller.clone() else {
+            return;
+        };
+        self.send(&caller.sender, (Response::STOPPING.encode(), Bytes::new()));
+        let record = self.record();
+        if record.attached && !record.is_last_copy(&self.host.config.node) {
+            let wait = Wait::new("the end of the primary's link", HANDOVER_MAX);
+            let _ = wait.block_until_true(|| self.incoming.lock().caller.is_none());
         }
     }
 

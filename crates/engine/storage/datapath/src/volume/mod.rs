@@ -1,8 +1,9 @@
 //! One volume on this node: its record, its status and its life cycle.
 //!
-//! Locks are taken in the order of [`Volume`]'s fields. Only the first three are held during I/O.
+//! Locks are taken in the order of [`Volume`]'s fields. Only the first four are held during I/O.
 
 mod device;
+pub(crate) mod export;
 mod inbox;
 mod links;
 mod primary;
@@ -17,7 +18,7 @@ use engenho_replication::{Record, Report};
 use foundation::task::Thread;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-use crate::control::{Refusal, Response, Statistics, VolumeStatus, failed_to};
+use crate::control::{Refusal, Response, Statistics, VolumeOptions, VolumeStatus, failed_to};
 use crate::host::Host;
 
 /// The longest wait of a control request for an earlier operation on the same volume.
@@ -30,6 +31,7 @@ pub(crate) struct Volume {
     device_turn: Mutex<()>,
     /// Held while the assignment on disk changes.
     assignment_turn: Mutex<()>,
+    views: Mutex<export::Devices>,
     /// `None` until the store is open, and after the volume is retired.
     replica: Mutex<Option<replica::Machine>>,
     primary: Mutex<primary::Driver>,
@@ -39,6 +41,7 @@ pub(crate) struct Volume {
     inbox: inbox::Inbox,
     /// The newest record that is on disk.
     record: Mutex<Arc<Record>>,
+    options: Mutex<VolumeOptions>,
     replica_status: Mutex<replica::ReplicaStatus>,
     statistics: Mutex<Statistics>,
     /// Whether no small write has followed the last flush yet.
@@ -51,7 +54,7 @@ impl Volume {
     pub fn start(
         host: &Arc<Host>,
         name: &str,
-        record: Option<io::Result<Record>>,
+        assignment: Option<io::Result<(Record, VolumeOptions)>>,
         device: Option<&engenho_blockdev::Device>,
     ) -> io::Result<Arc<Self>> {
         let resumed = device.and_then(device::token_of);
@@ -60,12 +63,14 @@ impl Volume {
             host: host.clone(),
             device_turn: Mutex::default(),
             assignment_turn: Mutex::default(),
+            views: Mutex::default(),
             replica: Mutex::default(),
             primary: Mutex::new(primary::Driver::new(&host.config.node, resumed)?),
             primary_changed: Condvar::new(),
             incoming: Mutex::new(links::Incoming::new()),
             inbox: inbox::Inbox::default(),
             record: Mutex::default(),
+            options: Mutex::default(),
             replica_status: Mutex::default(),
             statistics: Mutex::default(),
             is_flushed: AtomicBool::new(false),
@@ -78,8 +83,11 @@ impl Volume {
         if let Some(device) = device {
             volume.serve_device(device).map_err(io::Error::other)?;
         }
-        match record {
-            Some(Ok(record)) => volume.apply(record),
+        match assignment {
+            Some(Ok((record, options))) => {
+                *volume.options.lock() = options;
+                volume.apply(record);
+            }
             Some(Err(error)) => {
                 let problem = format!("failed to read the stored record: {error}; I/O waits for the control plane");
                 volume.replica_status.lock().problem = Some(problem);
@@ -95,9 +103,25 @@ impl Volume {
         if record.supersedes(&self.record()) {
             self.host
                 .assignments
-                .save(&self.name, &record)
+                .save(&self.name, &record, self.options())
                 .map_err(failed_to("store the volume's record"))?;
             self.apply(record);
+        }
+        Ok(())
+    }
+
+    /// Stores and applies the options, beside the record.
+    pub fn configure(&self, options: VolumeOptions) -> Response<()> {
+        let _turn = self.turn(&self.assignment_turn)?;
+        let record = self.record();
+        if record.revision == 0 {
+            return Err(Refusal::NotReady.because(format!("volume {} has no record yet", self.name)));
+        }
+        if options != self.options() {
+            let saved = self.host.assignments.save(&self.name, &record, options);
+            saved.map_err(failed_to("store the volume's options"))?;
+            *self.options.lock() = options;
+            self.inbox.request_apply();
         }
         Ok(())
     }
@@ -138,6 +162,8 @@ impl Volume {
         if self.primary.lock().device.is_some() {
             return Err(Refusal::Busy.because(format!("volume {} has a block device; close it first", self.name)));
         }
+        let mut views = self.turn(&self.views)?;
+        self.close_views(&mut views);
         let mut replica = self.turn(&self.replica)?;
         self.host
             .assignments
@@ -152,6 +178,7 @@ impl Volume {
     pub fn shut_down(&self) {
         self.fail_device(&mut self.primary.lock());
         let _ = self.close_device();
+        self.close_views(&mut self.views.lock());
         self.end_threads();
         replica::close(&mut self.replica.lock());
     }
@@ -169,6 +196,10 @@ impl Volume {
 
     fn record(&self) -> Arc<Record> {
         self.record.lock().clone()
+    }
+
+    fn options(&self) -> VolumeOptions {
+        *self.options.lock()
     }
 
     /// Takes a lock for a control request.

@@ -1,7 +1,6 @@
-//! The thread that runs a volume's replica, and exports for backups.
+//! The thread that runs a volume's replica.
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
@@ -12,7 +11,6 @@ use parking_lot::MutexGuard;
 
 use super::Volume;
 use super::inbox::Job;
-use crate::control::{Refusal, Response, failed_to};
 use crate::host::random;
 
 pub(super) type Machine = Replica<VolumeDisk>;
@@ -21,6 +19,8 @@ pub(super) type Machine = Replica<VolumeDisk>;
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// The longest pause between two steps of background work.
 const WORK_PAUSE_MAX: Duration = Duration::from_millis(100);
+/// The interval at which temporary copies make sure that the disk is not nearly full.
+const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct ReplicaStatus {
@@ -37,10 +37,11 @@ pub(super) fn close(replica: &mut Option<Machine>) {
 
 impl Volume {
     pub(super) fn run_replica(&self) {
-        let (mut retry_at, mut work_at) = (None, None);
+        let (mut retry_at, mut work_at, mut review_at) = (None, None, None);
         let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= Instant::now());
         loop {
-            self.inbox.await_work(retry_at.into_iter().chain(work_at).min());
+            self.inbox
+                .await_work([retry_at, work_at, review_at].into_iter().flatten().min());
             let mut replica = self.replica.lock();
             if self.is_retired() {
                 return;
@@ -58,11 +59,17 @@ impl Volume {
                 }
             };
             let mut batch = self.inbox.take();
+            machine.disk_mut().allow_layers(self.options().allows_layers);
+            if is_due(review_at) {
+                machine.disk_mut().review();
+                review_at = None;
+            }
             if is_due(work_at) {
                 let started = Instant::now();
                 batch.apply |= machine.disk_mut().work();
                 // Requests get as much time as the step took.
                 work_at = Some(Instant::now() + started.elapsed().min(WORK_PAUSE_MAX));
+                self.report_damage(machine.disk_mut().take_damage());
             }
             if batch.apply || is_due(retry_at) {
                 machine.apply(&self.record());
@@ -73,6 +80,8 @@ impl Volume {
             }
             self.run_jobs(machine, batch.jobs);
             work_at = machine.disk().has_work().then(|| work_at.unwrap_or_else(Instant::now));
+            let next_review = || review_at.unwrap_or_else(|| Instant::now() + REVIEW_INTERVAL);
+            review_at = machine.disk().needs_review().then(next_review);
             MutexGuard::unlock_fair(replica);
         }
     }
@@ -144,6 +153,9 @@ impl Volume {
             if is_commit {
                 machine.disk().start_writeback();
             }
+            if machine.disk().has_news() {
+                self.inbox.request_apply();
+            }
             return;
         }
         self.inbox.wake();
@@ -161,6 +173,9 @@ impl Volume {
             Some(DiskError::Corrupt) => self.statistics.lock().checksum_errors += 1,
             _ => {}
         }
+        if response.disk_error().is_some() && machine.disk_mut().has_failed() {
+            self.inbox.request_apply();
+        }
         if !is_io || response.disk_error().is_some() {
             self.publish_replica(machine);
         }
@@ -175,11 +190,19 @@ impl Volume {
 
     fn publish_replica(&self, machine: &Machine) {
         let report = machine.report();
+        let record = self.record();
+        let is_wanted = |id: &String| record.snapshots.contains_key(id);
+        let is_target = record.state_of(&self.host.config.node) == Some(ReplicaState::Syncing);
         let problem = report
             .problem
             .as_deref()
+            .or(machine.disk().fallback_problem().filter(|_| is_target))
             .or(machine.disk().snapshot_problem())
-            .map(str::to_owned);
+            .map(str::to_owned)
+            .or_else(|| {
+                let (id, cause) = machine.disk().lost_snapshots().iter().find(|(id, _)| is_wanted(id))?;
+                Some(format!("this node gave up its copy of snapshot {id}: {cause}"))
+            });
         self.publish(
             &mut *self.replica_status.lock(),
             ReplicaStatus {
@@ -204,38 +227,5 @@ impl Volume {
                 problem,
             },
         );
-    }
-
-    pub fn take_export(&self, id: &str) -> Response<()> {
-        let mut replica = self.turn(&self.replica)?;
-        let Some(machine) = replica.as_mut().filter(|machine| machine.is_current()) else {
-            return Err(Refusal::NotReady.because(format!("this node has no in-sync replica of volume {}", self.name)));
-        };
-        // This wakes the replica's thread, which makes the copy.
-        self.inbox.request_apply();
-        machine
-            .disk_mut()
-            .take_export(id)
-            .map_err(failed_to("start a temporary snapshot"))
-    }
-
-    pub fn export(&self, id: &str) -> Response<Option<PathBuf>> {
-        match &*self.turn(&self.replica)? {
-            Some(machine) => machine
-                .disk()
-                .export(id)
-                .map_err(failed_to("take a temporary snapshot")),
-            None => Err(Refusal::Failed.because("the temporary snapshot was lost in a restart of the data path")),
-        }
-    }
-
-    pub fn drop_export(&self, id: &str) -> Response<()> {
-        match &mut *self.turn(&self.replica)? {
-            Some(machine) => machine
-                .disk_mut()
-                .drop_export(id)
-                .map_err(failed_to("delete a temporary snapshot")),
-            None => Ok(()),
-        }
     }
 }

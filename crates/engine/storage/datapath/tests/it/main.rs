@@ -4,6 +4,7 @@
 
 mod cluster;
 mod contents;
+mod copy_on_write;
 mod damage;
 mod failures;
 mod full_host;
