@@ -1,9 +1,11 @@
-//! The informer of Volumes, and writes of this node's status in them.
+//! The informer of Volumes, the data path's options that follow from them, and writes of this node's status in them.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use engenho_client::{Api, Error, Watch, WatchEvent};
+use engenho_datapath::VolumeOptions;
 use engenho_volume_api::{NodeStatus, Volume};
 use foundation::Backoff;
 
@@ -28,8 +30,56 @@ pub(crate) async fn request<T>(request: impl Future<Output = Result<T, Error>>) 
     Ok(answer.context("the API server did not answer")??)
 }
 
-/// Keeps the agent's Volumes current. Never returns.
+/// Keeps the agent's Volumes and their options in the data path current. Never returns.
 pub(crate) async fn watch(agent: &Agent) {
+    tokio::join!(Box::pin(inform(agent)), Box::pin(pass_options(agent)));
+}
+
+fn options_of(volume: &Volume) -> VolumeOptions {
+    let mut options = VolumeOptions::default();
+    options.allows_layers = volume.allows_layers();
+    // An earlier release would take the device of a backup for a volume's.
+    options.has_file_system = volume.allows_layers() && volume.spec.fs_type.is_some();
+    options
+}
+
+async fn pass_options(agent: &Agent) {
+    let (mut volumes, mut status) = (agent.volumes.subscribe(), agent.status.subscribe());
+    // With the revision of the record, because a volume that was forgotten in between has lost its options.
+    let (mut passed, mut retry) = (BTreeMap::new(), RETRY);
+    loop {
+        let (own, mut wanted) = (agent.own_volumes(), BTreeMap::new());
+        if let Some(status) = &*status.borrow_and_update() {
+            wanted.extend(own.iter().filter_map(|volume| {
+                let revision = status.volumes.get(volume.name())?.report.as_ref()?.revision;
+                Some((volume.name().to_owned(), (revision, options_of(volume))))
+            }));
+        }
+        passed.retain(|name, last| wanted.get(name) == Some(&*last));
+        wanted.retain(|name, _| !passed.contains_key(name));
+        let mut has_failed = false;
+        for (name, (revision, options)) in wanted {
+            match agent.options.data_path.configure(&name, options).await {
+                Ok(()) => _ = passed.insert(name, (revision, options)),
+                Err(error) => {
+                    tracing::debug!(volume = name, %error, "failed to pass volume options to the data path");
+                    has_failed = true;
+                }
+            }
+        }
+        if has_failed {
+            tokio::time::sleep(retry.next_delay()).await;
+            continue;
+        }
+        retry.reset();
+        tokio::select! {
+            _ = volumes.changed() => {}
+            _ = status.changed() => {}
+        }
+    }
+}
+
+async fn inform(agent: &Agent) {
     let mut events = api(agent).watch(Watch::all().paged().uncached().retrying(RETRY));
     let mut failures = 0_u32;
     loop {

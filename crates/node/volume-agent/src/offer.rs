@@ -76,8 +76,9 @@ async fn host_problem() -> Option<String> {
 
 async fn publish(agent: &Agent, problem: Option<String>) -> Result<()> {
     let (options, store) = (&agent.options, agent.options.directories.store.clone());
-    let measured = engenho_sync::try_blocking(move || Space::of(&store), Into::into).await;
-    let space = measured.as_ref().ok().copied();
+    let measure = move || anyhow::Ok((Space::of(&store)?, Store::new(store).snapshot_bytes()?));
+    let measured = engenho_sync::try_blocking(measure, Into::into).await;
+    let (space, snapshot_bytes) = measured.as_ref().ok().copied().unzip();
     *agent.space.lock() = space;
     let is_full = space.is_some_and(|space| space.is_full()) && options.directories.has_assignments();
     let store = options.directories.store.display();
@@ -99,7 +100,7 @@ async fn publish(agent: &Agent, problem: Option<String>) -> Result<()> {
     let before = published.as_ref().and_then(|published| Some(published.address?.ip()));
     let address = port.and_then(|_| options.host.overlay_address(before).or(options.host.address()));
     let offer = NodeStorage {
-        capacity_bytes,
+        capacity_bytes: capacity_bytes.saturating_sub(snapshot_bytes.unwrap_or(0)),
         free_bytes,
         key,
         address: address.zip(port).map(SocketAddr::from),

@@ -105,6 +105,10 @@ impl Contents {
                 "readyToUse": true,
                 "error": null,
             }),
+            (SnapshotState::Failed(why), _) if volume.allows_layers() && !volume.is_deleted() => {
+                let hint = "check `engenho status` on its nodes, which give up snapshots that outgrow their free space";
+                return self.fail(content, format!("{why}; {hint}")).await;
+            }
             (SnapshotState::Failed(why), _) => return self.fail(content, why).await,
             _ => {
                 return self

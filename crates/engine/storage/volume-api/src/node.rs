@@ -12,7 +12,7 @@ const BYTES_MAX: usize = 2048;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct NodeStorage {
-    /// Size of the file system that holds the images.
+    /// Size of the file system that holds the images, without the space that snapshots take.
     pub capacity_bytes: u64,
     /// Space on it that images may still take.
     pub free_bytes: u64,

@@ -72,6 +72,8 @@ pub(super) fn facts(
     incarnation: String,
 ) -> engenho_replication::Cluster {
     let (spec, offers) = (&volume.spec, cluster.storage_nodes(volume.name()));
+    // An imported image has its space already, and becomes the first replica without a copy.
+    let is_imported = !volume.is_populated() && spec.source.as_ref().is_some_and(|source| source.volume.is_none());
     let of_member = |name: String| {
         let mut facts = NodeFacts {
             alive: cluster.liveness.of(&name) == Presence::Up,
@@ -95,6 +97,9 @@ pub(super) fn facts(
                 .cloned()
                 .unwrap_or_default();
             facts.free_bytes = offer.available_bytes;
+            if is_imported && name == spec.first_node {
+                facts.free_bytes = facts.free_bytes.max(spec.size_bytes);
+            }
             if let (Some(key), Some(address)) = (&offer.storage.key, offer.storage.address) {
                 facts.peer = Peer {
                     key: key.clone(),

@@ -26,6 +26,8 @@ use crate::liveness::Presence;
 const RESYNC: Duration = Duration::from_secs(3600);
 /// Interval at which a volume with an obstacle is planned again, since other volumes may have freed space.
 const OBSTACLE_RETRY: Duration = Duration::from_secs(10);
+/// Interval between checks whether the cluster's format level has risen.
+const LEVEL_RETRY: Duration = Duration::from_secs(30);
 /// Interval between checks whether the membership is known.
 const MEMBERSHIP_RETRY: Duration = Duration::from_millis(500);
 
@@ -38,6 +40,7 @@ impl Volumes {
     /// Updates the parts of the spec that follow other objects and the reports.
     fn follow(&self, volume: &mut Volume, incarnation: &str) {
         let cluster = &*self.cluster;
+        volume.follow_format_level(cluster.context.deps.members.format_level());
         volume.spec.blank = volume.may_format();
         for bound in persistent_volumes_of(&cluster.cache, volume.name()) {
             volume.spec.provisioning = false;
@@ -212,6 +215,7 @@ impl Volumes {
             detach_after,
             plan.requeue_after_ms.map(Duration::from_millis),
             plan.obstacle.map(|_| OBSTACLE_RETRY),
+            (!next.allows_layers()).then_some(LEVEL_RETRY),
         ];
         Ok(Requeue::After(waits.into_iter().flatten().fold(RESYNC, Duration::min)))
     }
