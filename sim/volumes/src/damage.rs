@@ -69,6 +69,20 @@ impl World {
         self.verify_after_rollback()
     }
 
+    /// A flush fails on every copy. They are usable again without a reboot, but the device has lost its writes.
+    pub fn failed_sync_drill(&mut self) -> Checked {
+        self.control.no_quorum_until_ms = u64::MAX;
+        self.submit(self.primary(), Kind::Write, 0..8);
+        for node in self.good_copies() {
+            let mut medium = self.nodes[node].disk.medium();
+            (medium.strict, medium.failing_flush) = (true, Some(self.rng.fork()));
+        }
+        self.pause(6_000)?;
+        self.submit(self.primary(), Kind::Read, 0..8);
+        self.pause(1_000)?;
+        self.recover().map(drop)
+    }
+
     /// A secondary, in sync or the target of a resync, is rolled back so quickly that it stays in the write set.
     pub fn quick_rollback_drill(&mut self) -> Checked {
         let Some(node) = self.redundant_copy().filter(|node| *node != self.primary()) else {

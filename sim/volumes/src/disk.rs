@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use engenho_replication::{Disk, DiskError, Regions, Seed, SnapshotReport};
+use engenho_replication::{Disk, DiskError, Regions, Seed, SnapshotReport, describe};
 use fastrand::Rng;
 
 pub const BLOCK_BYTES: u64 = 4;
@@ -41,9 +41,34 @@ pub struct Image {
     pub marked: Regions,
     /// The last regions to be unmarked, which a power cut may mark again.
     pub unmarked: Regions,
+    pub fallback: Option<Vec<u32>>,
+    /// While the image is incomplete, the content that it had before, unless the disk could not keep that.
+    pub whole: Option<Vec<u32>>,
+    /// Whether the last attempt to keep a fallback failed.
+    is_excused: bool,
+    /// Whether the image became complete again without the end of a resync, and without its earlier content.
+    pub is_torn: bool,
+    /// Set whenever the image becomes complete.
+    pub has_joined: bool,
 }
 
 impl Image {
+    /// Notes the start and the end of a resync, for the checks.
+    fn note_metadata(&mut self, metadata: &[u8], keeps_fallbacks: bool) {
+        let (Ok(old), Ok(new)) = (describe(&self.metadata), describe(metadata)) else {
+            return;
+        };
+        self.has_joined |= new.complete && !old.complete;
+        if old.complete && !new.complete {
+            self.whole = (keeps_fallbacks && !self.is_excused).then(|| self.durable.clone());
+        } else if new.complete
+            && let Some(mut whole) = self.whole.take()
+        {
+            whole.resize(self.durable.len(), 0);
+            self.is_torn |= new.active == old.active && whole != self.durable;
+        }
+    }
+
     /// Keeps a random subset of the unsynced writes.
     fn lose_cache(&mut self, rng: &mut Rng) {
         self.doubtful
@@ -63,9 +88,11 @@ pub struct Medium {
     /// The content of the snapshot that the volume is created from.
     pub seed: Option<Vec<u32>>,
     pub full: bool,
+    /// Whether the disk may store copy-on-write layers. Its snapshots are then finished at once.
+    pub keeps_fallbacks: bool,
     /// Makes the next flush fail and lose writes.
     pub failing_flush: Option<Rng>,
-    /// Whether a failed flush disables the image until the next boot, as in the real store.
+    /// Whether a failed flush disables the image until it is reopened, as in the real store.
     pub strict: bool,
     pub disabled: bool,
     /// The image on a disk that is not mounted.
@@ -144,6 +171,8 @@ impl Disk for SimDisk {
     fn save(&mut self, metadata: &[u8]) -> Result<(), DiskError> {
         let grows = metadata.len() > self.image().metadata.len();
         self.begin_change(grows)?;
+        let keeps_fallbacks = self.medium().keeps_fallbacks;
+        self.image().note_metadata(metadata, keeps_fallbacks);
         self.image().metadata = metadata.to_vec();
         Ok(())
     }
@@ -211,7 +240,12 @@ impl Disk for SimDisk {
         for (block, value) in blocks(offset, data.len() as u64).zip(to_values(data)) {
             let fills_hole = value != 0 && self.image().cached[block] == 0;
             self.begin_change(fills_hole)?;
+            let is_full = self.medium().full;
             let mut image = self.image();
+            let is_unpreserved = |old: &Vec<u32>| old.get(block) == Some(&image.cached[block]);
+            if is_full && image.fallback.as_ref().is_some_and(is_unpreserved) {
+                (image.fallback, image.whole) = (None, None);
+            }
             image.cached[block] = value;
             image.corrupt.remove(&block);
             image.doubtful.remove(&block);
@@ -243,6 +277,23 @@ impl Disk for SimDisk {
         let mut image = self.image();
         image.unsynced.clear();
         image.durable = image.cached.clone();
+        Ok(())
+    }
+
+    fn has_failed(&mut self) -> bool {
+        self.medium().disabled
+    }
+
+    fn reopen(&mut self, amend: &dyn Fn(Vec<u8>) -> Vec<u8>) -> Result<(), DiskError> {
+        let mut medium = self.medium();
+        if medium.full || medium.changes_left.is_some() {
+            return Err(DiskError::Io("the sync failed again".to_owned()));
+        }
+        if let Some(image) = &mut medium.image {
+            image.metadata = amend(std::mem::take(&mut image.metadata));
+        }
+        medium.disabled = false;
+        medium.losses += 1;
         Ok(())
     }
 
@@ -284,12 +335,13 @@ impl Disk for SimDisk {
 
     fn take_snapshot(&mut self, id: &str, cut: u64) -> Result<(), DiskError> {
         self.begin_change(true)?;
+        let finished = self.medium().keeps_fallbacks;
         let content = self.image().cached.clone();
         let snapshot = SnapshotReport {
             id: id.to_owned(),
             cut,
             size_bytes: content.len() as u64 * BLOCK_BYTES,
-            finished: false,
+            finished,
         };
         self.medium().snapshots.insert(id.to_owned(), (snapshot, content));
         Ok(())
@@ -298,6 +350,45 @@ impl Disk for SimDisk {
     fn delete_snapshot(&mut self, id: &str) -> Result<(), DiskError> {
         self.begin_change(false)?;
         self.medium().snapshots.remove(id);
+        Ok(())
+    }
+
+    fn keep_fallback(&mut self) -> Result<(), DiskError> {
+        if self.medium().keeps_fallbacks {
+            self.image().is_excused = true;
+            self.begin_change(true)?;
+            let mut image = self.image();
+            (image.fallback, image.is_excused) = (Some(image.durable.clone()), false);
+        }
+        Ok(())
+    }
+
+    fn has_fallback(&mut self) -> bool {
+        let medium = self.medium();
+        medium.image.as_ref().is_some_and(|image| image.fallback.is_some())
+    }
+
+    fn revert(&mut self) -> Result<(), DiskError> {
+        let mut old = self
+            .image()
+            .fallback
+            .clone()
+            .expect("only an image with a fallback is reverted");
+        old.resize(self.image().cached.len(), 0);
+        for (block, value) in old.into_iter().enumerate() {
+            if self.image().cached[block] != value {
+                self.mark(&Regions::from_iter([(block / REGION_BLOCKS) as u64]))?;
+                self.write(block as u64 * BLOCK_BYTES, &value.to_le_bytes())?;
+            }
+        }
+        self.flush()
+    }
+
+    fn drop_fallback(&mut self) -> Result<(), DiskError> {
+        if self.has_fallback() {
+            self.begin_change(false)?;
+            self.image().fallback = None;
+        }
         Ok(())
     }
 }

@@ -94,7 +94,7 @@ impl World {
         Ok(())
     }
 
-    fn content_of(&self, node: usize) -> Option<Vec<u32>> {
+    pub fn content_of(&self, node: usize) -> Option<Vec<u32>> {
         Some(self.nodes[node].disk.medium().image.as_ref()?.cached.clone())
     }
 }

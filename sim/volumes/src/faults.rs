@@ -1,8 +1,8 @@
 //! Random faults, and random requests of users and operators.
 
-use engenho_replication::{Record, ReplicaState};
+use engenho_replication::{Record, ReplicaState, describe};
 
-use crate::disk::BLOCK_BYTES;
+use crate::disk::{BLOCK_BYTES, Image};
 use crate::history::BLOCKS_MAX;
 use crate::world::{Event, NAMES, World};
 
@@ -16,6 +16,22 @@ pub const FAULTS: &[Fault] = &[
         world.kill(node, down_ms);
     }),
     ("reboots", World::reboot),
+    ("planned stops", |world, node| {
+        world.announce_stop(node);
+        world.nodes[node].stop_at_ms = Some(world.now_ms + world.rng.u64(0..1_000));
+    }),
+    ("snapshots given up for space", |world, node| {
+        let machine = &mut world.nodes[node];
+        let mut medium = machine.disk.medium();
+        if medium.keeps_fallbacks
+            && let Some(process) = &mut machine.process
+        {
+            medium.snapshots.pop_first();
+            drop(medium);
+            process.replica.apply(&machine.record);
+            process.changed = true;
+        }
+    }),
     ("reboots of all machines", |world, _| {
         (0..world.nodes.len()).for_each(|node| world.reboot(node))
     }),
@@ -130,7 +146,13 @@ impl World {
             self.reboot(node);
             self.control.needs_operator |= present;
             let mut medium = disk.medium();
+            let instance = |image: &Image| describe(&image.metadata).ok().map(|replica| replica.instance);
+            let hidden = medium.image.as_ref().and_then(instance);
             medium.image = medium.unmounted.take();
+            // A backup of the same image may have been in use meanwhile.
+            if let Some(image) = &mut medium.image {
+                image.rolled_back |= hidden.is_some() && hidden == instance(image);
+            }
         } else if present && self.control.is_active() {
             self.reboot(node);
             self.control.forget_early_backups();
@@ -226,11 +248,11 @@ impl World {
             .for_each(|facts| facts.evacuate = false);
         self.control.cluster.nodes.append(&mut self.control.absent);
         for node in 0..self.nodes.len() {
+            if self.nodes[node].stop_at_ms.take().is_some() {
+                self.kill(node, 0);
+            }
             if self.nodes[node].disk.medium().unmounted.is_some() {
                 self.toggle_mount(node);
-            }
-            if self.nodes[node].disk.medium().disabled {
-                self.reboot(node);
             }
         }
         let spare = self.nodes.len() > self.control.object.wish.replicas;

@@ -25,6 +25,7 @@ mod control;
 mod damage;
 mod disk;
 mod divergence;
+mod fallback;
 mod faults;
 mod history;
 #[cfg(feature = "mutations")]
@@ -50,10 +51,13 @@ pub enum Invariant {
     Convergence,
     /// An in-sync replica always remains, and none is deleted before the others suffice.
     LastCopy,
-    /// A returning replica is kept for the operator exactly if it has writes that the others lost in a rollback.
+    /// A returning replica is kept for the operator exactly if it has writes that the others lost in a rollback or
+    /// by a choice in its absence.
     Divergence,
     /// A snapshot has the writes flushed before its request, and all its holders have the same content.
     Snapshot,
+    /// The target of a resync keeps its last whole state, and has exactly that once the operator chooses it.
+    Fallback,
     /// A scrub names the wrong copy and repairs it.
     Scrub,
     /// A short absence causes a small resync, copies keep to their rate, and an idle volume writes nothing.

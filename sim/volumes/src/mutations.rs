@@ -8,6 +8,43 @@ use crate::Invariant::{self, *};
 
 /// The name of each bug, the invariant that it must violate, and what it does.
 const MUTATIONS: &[(&str, Invariant, &str)] = &[
+    ("reopen-intact", Reads, "a replica counts as intact after a failed sync"),
+    (
+        "overwrite-unseen",
+        Divergence,
+        "the choice of a copy overwrites a newer one that was absent",
+    ),
+    (
+        "no-fallback",
+        Fallback,
+        "a resync overwrites its target's only whole state",
+    ),
+    (
+        "reuse-fallback",
+        Fallback,
+        "the state before an earlier resync stands in for the last one",
+    ),
+    (
+        "drop-fallback-early",
+        Fallback,
+        "the old state is deleted before the new one is durable",
+    ),
+    ("skip-revert", Fallback, "half of a resync is served as the chosen copy"),
+    (
+        "forget-trailing",
+        Durability,
+        "a target joins without writes that were acknowledged before it answered",
+    ),
+    (
+        "trail-joining",
+        Durability,
+        "writes do not wait for a target that may already be in sync",
+    ),
+    (
+        "ignore-stop",
+        Liveness,
+        "the primary waits for a replica that has announced its stop",
+    ),
     (
         "overwrite-diverged",
         Divergence,

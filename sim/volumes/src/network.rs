@@ -76,6 +76,17 @@ impl World {
             }
             let response = process.replica.handle(NAMES[from], connection as u64, request);
             process.changed = true;
+            // The planner then learns of the end of a resync long before the primary does.
+            let has_joined = self.nodes[to]
+                .disk
+                .medium()
+                .image
+                .as_mut()
+                .map(|image| std::mem::take(&mut image.has_joined));
+            if has_joined == Some(true) && self.stormy && self.rng.u8(0..4) == 0 {
+                let last_ms = &mut self.connections[connection].last_ms;
+                *last_ms = last_ms.map(|at_ms| at_ms.max(self.now_ms + 1_500));
+            }
             if !self.stop_if_due(to) {
                 self.transmit(connection, Event::Response(connection, response));
             }

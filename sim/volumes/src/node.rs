@@ -30,6 +30,8 @@ pub struct Node {
     /// The device, which outlives the process but not a power cut.
     pub device: Option<Device>,
     pub down_until_ms: u64,
+    /// The end of a process that has announced its stop.
+    pub stop_at_ms: Option<u64>,
     /// The time until which the node cannot reach the API.
     pub offline_until_ms: u64,
     /// [`World::losses`] before the latest device began to attach, or before its last acknowledged write.
@@ -100,6 +102,14 @@ impl World {
     }
 
     pub fn run_agent(&mut self, node: usize) -> Checked {
+        if self.nodes[node]
+            .stop_at_ms
+            .take_if(|at_ms| *at_ms <= self.now_ms)
+            .is_some()
+        {
+            let down_ms = self.outage_ms();
+            self.kill(node, down_ms);
+        }
         if self.nodes[node].down_until_ms > self.now_ms {
             return Ok(());
         }
@@ -128,7 +138,8 @@ impl World {
         let Some(process) = &mut machine.process else {
             return Ok(());
         };
-        if news || (self.rng.u8(0..10) == 0 && process.replica.report().problem.is_some()) {
+        let has_failed = machine.disk.medium().disabled;
+        if news || (self.rng.u8(0..10) == 0 && (has_failed || process.replica.report().problem.is_some())) {
             process.replica.apply(&machine.record);
             process.primary.apply(&machine.record);
             process.changed = true;

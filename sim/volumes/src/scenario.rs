@@ -6,6 +6,7 @@ use crate::Checked;
 use crate::control::Object;
 use crate::disk::{REGION_BYTES, blocks};
 use crate::faults::FAULTS;
+use crate::node::Node;
 use crate::workload::Kind;
 use crate::world::{NAMES, World, index_of};
 
@@ -26,7 +27,7 @@ impl World {
             }
         }
         self.idle_drill()?;
-        match self.rng.u8(0..14) {
+        match self.rng.u8(0..18) {
             0 => self.crash_drill()?,
             1 => self.absence_drill()?,
             2 => self.rebuild_drill()?,
@@ -38,6 +39,9 @@ impl World {
             9 => self.lone_rollback_drill()?,
             10 => self.unreadable_source_drill()?,
             11..13 => self.divergence_drill()?,
+            13..15 => self.lost_source_drill()?,
+            15 => self.planned_stop_drill()?,
+            16 => self.failed_sync_drill()?,
             // It may leave damage behind that cannot be repaired.
             _ => return self.scrub_drill(),
         }
@@ -154,13 +158,24 @@ impl World {
         self.settle()?;
         self.corrupted = false;
         self.nodes.iter().for_each(|node| node.disk.medium().was_full = false);
-        self.control.needs_operator = false;
+        // A restore can bring back a record that names a damaged leftover.
+        let is_damaged = |node: &Node| {
+            node.disk
+                .medium()
+                .image
+                .as_ref()
+                .is_some_and(|image| image.metadata.is_empty())
+        };
+        self.control.needs_operator = self.nodes.iter().any(is_damaged);
         self.control
             .edit()
             .wish
             .attached
             .get_or_insert_with(|| NAMES[0].to_owned());
         self.verify()?;
+        for node in self.good_copies() {
+            self.nodes[node].disk.image().rolled_back = false;
+        }
         Ok(true)
     }
 
@@ -175,8 +190,10 @@ impl World {
 
     fn newest_copy(&self) -> Option<String> {
         let copies = self.control.object.record.nodes.keys().filter_map(|name| {
-            let replica = describe(&self.nodes[index_of(name)].disk.medium().image.as_ref()?.metadata).ok()?;
-            replica.complete.then_some((replica.active, name))
+            let medium = self.nodes[index_of(name)].disk.medium();
+            let image = medium.image.as_ref()?;
+            let replica = describe(&image.metadata).ok()?;
+            (replica.complete || image.fallback.is_some()).then_some((replica.active, name))
         });
         copies.max().map(|(_, name)| name.clone())
     }
@@ -314,7 +331,9 @@ impl World {
     /// A replica on a node that stays down, or is expelled, is rebuilt on a spare node.
     fn rebuild_drill(&mut self) -> Checked {
         let wanted = self.control.object.wish.replicas;
-        if self.nodes.len() == wanted {
+        // A spare node with a later record, from a discarded restore, stops the volume until the absent one reports.
+        let is_ahead = |node: &Node| node.record.supersedes(&self.control.object.record);
+        if self.nodes.len() == wanted || self.nodes.iter().any(is_ahead) {
             return Ok(());
         }
         self.control

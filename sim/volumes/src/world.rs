@@ -61,6 +61,11 @@ impl World {
         let nodes: Vec<Node> = (0..rng.usize(replicas.max(2)..=replicas + 2))
             .map(|_| Node::default())
             .collect();
+        // A cluster below format level 6, or one that has just reached it.
+        let layered_quarters = rng.u8(0..8);
+        for node in &nodes {
+            node.disk.medium().keeps_fallbacks = rng.u8(0..4) < layered_quarters;
+        }
         let mut control = Control::new(nodes.len(), rng.usize(1..=3));
         let wish = &mut control.object.wish;
         wish.replicas = replicas;
@@ -137,6 +142,6 @@ impl World {
             }
         }
         self.now_ms = end_ms;
-        Ok(())
+        self.check_fallbacks()
     }
 }
