@@ -1,6 +1,7 @@
 //! Installation and control of the systemd unit or OpenRC service.
 
-use std::path::Path;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Component, Path};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail};
@@ -45,7 +46,7 @@ impl Init {
         let images = engenho_volume_agent::Directories::new(data_dir).store;
         let text = template
             .replace("@BINARY@", binary)
-            .replace("@VOLUME_IMAGES@", &quoted(&images))
+            .replace("@VOLUME_IMAGES_MOUNT@", &mount_unit(&images))
             .replace("@DATA_DIR@", &quoted(data_dir));
         let (definition, link) = self.paths();
         let has_changed = root.write(definition, text.as_bytes(), mode)?;
@@ -107,6 +108,23 @@ fn quoted(path: &Path) -> String {
     format!("\"{}\"", text.replace('%', "%%").replace(char::is_control, "?"))
 }
 
+/// Returns the name of the unit that mounts a directory, as `systemd-escape --path --suffix=mount` does.
+fn mount_unit(path: &Path) -> String {
+    let mut name = String::new();
+    for part in path.components().filter(|part| matches!(part, Component::Normal(_))) {
+        if !name.is_empty() {
+            name.push('-');
+        }
+        for &byte in part.as_os_str().as_bytes() {
+            match byte.is_ascii_alphanumeric() || b":_".contains(&byte) || (byte == b'.' && !name.is_empty()) {
+                true => name.push(byte.into()),
+                false => name.extend(format!("\\x{byte:02x}").chars()),
+            }
+        }
+    }
+    name + ".mount"
+}
+
 /// Runs a fixed command line and returns its output.
 pub fn run(line: &'static str) -> Result<String> {
     let mut words = line.split(' ');
@@ -126,6 +144,13 @@ pub fn run(line: &'static str) -> Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn mount_unit_is_named_as_by_systemd() {
+        let name = |path| mount_unit(Path::new(path));
+        assert_eq!(name("/var/lib//volume-images/"), r"var-lib-volume\x2dimages.mount");
+        assert_eq!(name("/.a b/.c%\n/é"), r"\x2ea\x20b-.c\x25\x0a-\xc3\xa9.mount");
+    }
 
     #[test]
     fn quoted_path_cannot_inject_unit_directives() {
