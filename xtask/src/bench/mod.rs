@@ -67,6 +67,9 @@ pub struct VolumesArgs {
     /// Duration of pgbench, and time limit of the random reads, in seconds
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=600))]
     seconds: u32,
+    /// Size of the file of the scattered writes in GiB; the disk must have that much free space
+    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    scattered_gib: u32,
     /// Number of volumes on one member in the memory measurement
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(2..=100))]
     volumes: u32,

@@ -1,8 +1,11 @@
-//! Volume benchmark: fio and pgbench beside a plain directory, memory, failover and resync.
+//! Volume benchmark: fio and pgbench beside a plain directory and a bare loop device, snapshots, memory, failover and resync.
 //!
 //! Two hosts run pods, and a third is a witness. Both replicas share this machine's disk and CPUs.
 
 use std::fs::File;
+use std::io::Write as _;
+use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
@@ -21,12 +24,16 @@ use crate::host_programs::{Programs, number_after};
 const DEADLINE: Duration = Duration::from_secs(900);
 const PLAIN: &str = "local-path";
 /// Each load's name and unit, and the share of a plain directory that two replicas should reach.
-const LOADS: [(&str, &str, f64); 3] = [
+const LOADS: [(&str, &str, f64); 4] = [
     ("sequential writes", "MB/s", 0.5),
     ("random 4 KiB reads", "IOPS", 0.5),
-    ("pgbench", "tps", 0.6),
+    ("pgbench", "tps", 0.7),
+    ("scattered 4 KiB writes", "IOPS", 0.5),
 ];
 const FIO: &str = "$FIO --name=load --filename=/data/file --size=1g --direct=1 --ioengine=libaio --output-format=json";
+const RANDOM_READS: &str = "--rw=randread --bs=4k --iodepth=16 --io_size=128m";
+/// The share of a bare loop device's random reads that a volume should reach.
+const LOOP_READS_AIM: f64 = 0.85;
 const CHANGED_MIB: u32 = 128;
 
 async fn until<T>(what: &str, ask: impl AsyncFnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
@@ -35,6 +42,41 @@ async fn until<T>(what: &str, ask: impl AsyncFnMut() -> anyhow::Result<T>) -> an
 
 fn pod_path(name: &str) -> String {
     format!("/api/v1/namespaces/{NAMESPACE}/pods/{name}")
+}
+
+fn fio_result(output: &str, direction: &str, result: &str) -> anyhow::Result<f64> {
+    let report: Option<Value> = output
+        .find('{')
+        .and_then(|start| serde_json::from_str(&output[start..]).ok());
+    report
+        .and_then(|report| report["jobs"][0][direction][result].as_f64())
+        .with_context(|| format!("fio printed no {result}: {output}"))
+}
+
+fn output_of(command: &mut Command) -> anyhow::Result<String> {
+    let output = command.output().with_context(|| format!("failed to run {command:?}"))?;
+    ensure!(output.status.success(), "{command:?}: {output:?}");
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
+
+/// Returns the random reads per second of a loop device on a file of 1 GiB in `directory`.
+fn bare_loop_reads(fio: &Path, directory: &Path, seconds: u32) -> anyhow::Result<f64> {
+    let (mut file, mebibyte) = (tempfile::NamedTempFile::new_in(directory)?, vec![1; 1 << 20]);
+    (0..1024).try_for_each(|_| file.write_all(&mebibyte))?;
+    file.as_file().sync_all()?;
+    fadvise(file.as_file(), 0, None, Advice::DontNeed)?;
+    let device = output_of(
+        Command::new("losetup")
+            .args(["--find", "--show", "--direct-io=on"])
+            .arg(file.path()),
+    )?;
+    let flags = format!(
+        "--name=load --filename={device} --direct=1 --ioengine=libaio --output-format=json {RANDOM_READS} \
+         --runtime={seconds}"
+    );
+    let output = output_of(Command::new(fio).args(flags.split(' ')));
+    output_of(Command::new("losetup").args(["--detach", &device]))?;
+    fio_result(&output?, "read", "iops")
 }
 
 struct Bench<'a> {
@@ -71,7 +113,7 @@ pub(super) async fn measure(
     Box::pin(bench.memory(rows)).await?;
     let mut plain = None;
     for class in [PLAIN, "sized", "replicated"] {
-        let speeds = Box::pin(bench.speeds(class)).await?;
+        let speeds = Box::pin(bench.speeds(class, rows)).await?;
         for (((load, unit, aim), speed), plain) in LOADS.into_iter().zip(speeds).zip(*plain.get_or_insert(speeds)) {
             rows.push(Row::single(&format!("{class}: {load}"), speed, unit, None));
             let what = format!("{class}: {load}, of a plain directory");
@@ -161,16 +203,47 @@ impl Bench<'_> {
 
     async fn fio(&self, name: &str, flags: &str, result: &str) -> anyhow::Result<f64> {
         let output = self.run(name, "data", &format!("{FIO} {flags}")).await?;
-        let report: Option<Value> = output
-            .find('{')
-            .and_then(|start| serde_json::from_str(&output[start..]).ok());
-        report
-            .and_then(|report| report["jobs"][0][name][result].as_f64())
-            .with_context(|| format!("fio printed no {result}: {output}"))
+        fio_result(&output, name, result)
     }
 
-    /// Returns the results of [`LOADS`].
-    async fn speeds(&self, class: &str) -> anyhow::Result<[f64; 3]> {
+    /// Returns the time from the request for a snapshot of the claim `data` until it is ready, and deletes it.
+    async fn snapshot_time(&self) -> anyhow::Result<Duration> {
+        let snapshot = serde_json::json!({
+            "apiVersion": "snapshot.storage.k8s.io/v1", "kind": "VolumeSnapshot", "metadata": {"name": "data"},
+            "spec": {"source": {"persistentVolumeClaimName": "data"}},
+        });
+        let (api, path, started) = (self.api()?, collection(NAMESPACE, &snapshot), Instant::now());
+        self.create(&snapshot).await?;
+        let is_ready = async || {
+            let status = api.get(&format!("{path}/data")).await?.want(200)?.json()?["status"].take();
+            ensure!(status["readyToUse"] == true, "{status}");
+            Ok(())
+        };
+        eventually_every("the snapshot is ready", DEADLINE, Duration::from_millis(20), is_ready).await?;
+        let elapsed = started.elapsed();
+        api.delete(&path).await?.want(200)?;
+        self.until_empty(&path).await?;
+        Ok(elapsed)
+    }
+
+    /// Returns the rate of writes that are spread over a large sparse file.
+    async fn scattered_writes(&self, class: &str) -> anyhow::Result<f64> {
+        let VolumesArgs {
+            seconds, scattered_gib, ..
+        } = self.args;
+        self.create(&claim("data", class, &format!("{}Gi", scattered_gib + 2)))
+            .await?;
+        let flags = format!(
+            "--rw=randwrite --bs=4k --iodepth=16 --size={scattered_gib}g --fallocate=none --io_size=512m --end_fsync=1 \
+             --runtime={seconds}"
+        );
+        let rate = self.fio("write", &flags, "iops").await?;
+        self.clean_up().await?;
+        Ok(rate)
+    }
+
+    /// Returns the results of [`LOADS`], and adds the rows that a plain directory lacks.
+    async fn speeds(&self, class: &str, rows: &mut Vec<Row>) -> anyhow::Result<[f64; 4]> {
         progress(&format!("running fio and pgbench on the class {class}"));
         let seconds = self.args.seconds;
         self.create(&claim("data", class, "3Gi")).await?;
@@ -193,12 +266,19 @@ impl Bench<'_> {
             )?;
         }
         let reads = self
-            .fio(
-                "read",
-                &format!("--rw=randread --bs=4k --iodepth=16 --io_size=128m --runtime={seconds}"),
-                "iops",
-            )
+            .fio("read", &format!("{RANDOM_READS} --runtime={seconds}"), "iops")
             .await?;
+        if let Some(volume) = &volume {
+            let image = volume.image(self.testbed.ground.host("n1")?);
+            let bare = bare_loop_reads(&self.programs.fio, image.parent().context("no directory")?, seconds)?;
+            let what = format!("{class}: random 4 KiB reads, of a bare loop device");
+            rows.push(Row::at_least(&what, reads / bare, "ratio", LOOP_READS_AIM));
+            let (what, time) = (
+                format!("{class}: snapshot of 1 GiB"),
+                Box::pin(self.snapshot_time()).await?,
+            );
+            rows.push(Row::single(&what, time.as_secs_f64(), "s", Some(1.0)));
+        }
         let script = format!(
             "rm /data/file; export PGDATA=/data/pg; initdb -A trust; pg_ctl start -t 600 -o '-k /tmp'
             pgbench -iq -s 10; psql -c checkpoint; pgbench -c 4 -T {seconds}; pg_ctl stop -m immediate"
@@ -214,7 +294,8 @@ impl Bench<'_> {
             );
         }
         self.clean_up().await?;
-        Ok([written / 1e6, reads, transactions])
+        let scattered = Box::pin(self.scattered_writes(class)).await?;
+        Ok([written / 1e6, reads, transactions, scattered])
     }
 
     async fn memory(&self, rows: &mut Vec<Row>) -> anyhow::Result<()> {
