@@ -1,4 +1,4 @@
-//! Volume benchmark: fio and pgbench beside a plain directory and a bare loop device, snapshots, memory, failover and resync.
+//! Volume benchmark: fio and pgbench beside a directory and a loop device, snapshots, memory, failover and resync.
 //!
 //! Two hosts run pods, and a third is a witness. Both replicas share this machine's disk and CPUs.
 

@@ -1,9 +1,9 @@
 //! One layer of a chain: the extents that were preserved while it was the newest.
 //!
-//! `image` and `checksums` have them at their usual offsets, and `extents` lists them. Each of its sectors has 508 bytes
-//! of bits, lowest first, and their CRC-32C seeded with the sector's number. A bit is set only after its extent is
-//! synced, and is never cleared. A sector that fails its checksum makes the layer unusable, because a missing bit would
-//! pass off newer data as the snapshot's.
+//! `image` and `checksums` have them at their usual offsets, and `extents` lists them. Each of its sectors has
+//! 508 bytes of bits, lowest first, and their CRC-32C seeded with the sector's number. A bit is set only after its
+//! extent is synced, and is never cleared. A sector that fails its checksum makes the layer unusable, because a missing
+//! bit would pass off newer data as the snapshot's.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -170,8 +170,8 @@ impl Store {
 
     /// Moves a raw image into the store, as the snapshot for a seed without a volume. A failure may delete the image.
     ///
-    /// The volume that is named `id` takes the image over instead of copying it, and so does one for which a copy has no
-    /// room. The snapshot is then gone.
+    /// The volume that is named `id` takes the image over instead of copying it, and so does one for which a copy has
+    /// no room. The snapshot is then gone.
     pub fn import_snapshot(&self, id: &str, image: &Path) -> Result<()> {
         let imports = self.root.join(IMPORTS);
         let target = layout::child(&imports, id)?;

@@ -279,7 +279,7 @@ impl VolumeDisk {
         }
     }
 
-    /// Changes the image. A copy that fails is given up, and so is an unfinished or temporary one whose space is needed.
+    /// Changes the image. A copy that fails is given up, as is an unfinished or temporary one whose space is needed.
     fn change(&mut self, offset: u64, length: u64, content: Content) -> Result<()> {
         let range = self.with_replica(|replica| replica.image.range(offset, length))?;
         self.has_changed = true;

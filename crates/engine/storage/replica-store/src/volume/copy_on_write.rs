@@ -39,7 +39,7 @@ impl VolumeDisk {
         self.fallback_problem.as_deref()
     }
 
-    /// Returns the IDs of the snapshots that were given up since the disk was opened, the latest first, with the causes.
+    /// Returns the ID and the cause of each snapshot that was given up since the disk was opened, the latest first.
     pub fn lost_snapshots(&self) -> &[(String, String)] {
         &self.lost_snapshots
     }
@@ -133,8 +133,8 @@ impl VolumeDisk {
         self.views.values().any(Result::is_ok) || self.chains.lock().live.as_ref().is_some_and(|live| !live.is_empty())
     }
 
-    /// Repairs the replica's damaged blocks, and the copies of them, from the data of another replica. Returns the parts
-    /// of the range that the data changes beyond that.
+    /// Repairs the replica's damaged blocks, and the copies of them, from the data of another replica. Returns the
+    /// parts of the range that the data changes beyond that.
     pub(super) fn mend(&mut self, range: &Range<u64>, data: &[u8]) -> Result<Vec<Range<u64>>> {
         let mended = self.with_replica(|replica| replica.image.mend(range, data))?;
         if mended.was_damaged {

@@ -11,7 +11,7 @@ const REOPEN_MS: u64 = 200;
 const DISK_PAUSE_MS: u64 = 1_000;
 /// The multiple of `silent_ms` after which a connection is given up. A slow disk alone must not cause a reconnect.
 const RECONNECT_FACTOR: u64 = 4;
-/// The fraction of `absent_ms` that a resync target gets to reconnect. It is no copy that would be worth a longer pause.
+/// The fraction of `absent_ms` that a resync target gets to reconnect. It is no copy yet, so I/O waits less for it.
 const TARGET_ABSENCE_DIVISOR: u64 = 10;
 
 impl Member {

@@ -48,7 +48,7 @@ impl<D: Disk> Replica<D> {
 
     /// Carries out a record that the node has stored durably. An older one than before is ignored.
     ///
-    /// Call it again when a snapshot finishes or the disk has failed, and every few seconds while the report has a problem.
+    /// Call it again when a snapshot finishes or a sync fails, and every few seconds while the report has a problem.
     pub fn apply(&mut self, record: &Record) {
         if record.supersedes(&self.record) {
             self.record = record.clone();
