@@ -41,7 +41,7 @@ impl Service {
         let take = async {
             data_path.drop_export(handle, ID).await?;
             timeout(FLUSH_DEADLINE, tokio::task::spawn_blocking(move || flush(&volume))).await???;
-            anyhow::Ok(data_path.take_export(handle, ID).await?)
+            anyhow::Ok(data_path.take_view(handle, ID).await?)
         };
         take.await.context("failed to take a snapshot of the volume")
     }
