@@ -20,7 +20,7 @@ use engenho_versioned::Format;
 use serde::{Deserialize, Serialize};
 
 use crate::bitmap::Bitmap;
-use crate::budget::{Budget, Lifetime};
+use crate::budget::{Lifetime, admit};
 use crate::data_file::Access;
 use crate::error::{Context, Error, Result};
 use crate::extent::{Blocks, EXTENT_BYTES, bytes_of, extents_of};
@@ -297,7 +297,7 @@ impl Chain {
     /// Preserves the extents of `live` that the ranges touch. It must precede their change, and must have succeeded.
     ///
     /// Layers that cannot be kept are given up. It fails only if that cannot be stored.
-    pub fn preserve(&mut self, live: &Image, ranges: &[Range<u64>], budget: &mut Budget) -> Result<()> {
+    pub fn preserve(&mut self, live: &Image, ranges: &[Range<u64>]) -> Result<()> {
         // Some file systems take a while to count freed space.
         let mut freed_bytes = 0;
         loop {
@@ -315,9 +315,9 @@ impl Chain {
             if missing.is_empty() {
                 return Ok(());
             }
-            match self.fill(newest, live, &missing, budget, freed_bytes) {
+            match self.fill(newest, live, &missing, freed_bytes) {
                 Ok(()) => return Ok(()),
-                Err(error @ (Error::Full | Error::Promised)) => {
+                Err(error @ Error::Full) => {
                     freed_bytes += layout::used_bytes(&self.layers[0].entry.directory(&self.layers_directory()));
                     self.give_up(1, &error);
                 }
@@ -326,16 +326,40 @@ impl Chain {
         }
     }
 
-    fn fill(&mut self, index: usize, live: &Image, extents: &Regions, budget: &mut Budget, freed: u64) -> Result<()> {
+    fn fill(&mut self, index: usize, live: &Image, extents: &Regions, freed: u64) -> Result<()> {
         self.base.data.check_in_place()?;
         let lifetime = match self.snapshots().next() {
             Some(_) => Lifetime::Lasting,
             None => Lifetime::Temporary,
         };
         let bytes = live.cost_of(extents.iter(), self.size_bytes(index))?;
-        budget.admit(&live.data, bytes.saturating_sub(freed), lifetime)?;
+        admit(&live.data, bytes.saturating_sub(freed), lifetime)?;
         let layers = self.layers_directory();
         self.layers[index].fill(&layers, live, extents)
+    }
+
+    /// Returns the space that [`Self::yield_oldest`] can free. A fallback stays, and so does the last snapshot of a
+    /// deleted replica, which takes no more than that did.
+    pub fn yieldable_bytes(&self) -> u64 {
+        let kept = self.dead.as_ref().and_then(|_| self.newest()).or(self.find_fallback());
+        let mut layers = &self.layers[..kept.unwrap_or(self.layers.len())];
+        // Giving up a snapshot after which nothing has changed would gain nothing.
+        while let [older @ .., newest] = layers
+            && newest.extents.is_empty()
+        {
+            layers = older;
+        }
+        let directory = self.layers_directory();
+        let used_bytes = |layer: &Layer| layout::used_bytes(&layer.entry.directory(&directory));
+        layers.iter().map(used_bytes).sum()
+    }
+
+    /// Gives up the oldest snapshot, because a volume needs its space.
+    pub fn yield_oldest(&mut self) -> Result<()> {
+        if self.yieldable_bytes() > 0 {
+            self.give_up(1, &Error::Full);
+        }
+        self.settle()
     }
 
     /// Repairs the blocks that were already damaged when they were preserved. See [`Image::mend`].

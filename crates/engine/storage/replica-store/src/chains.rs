@@ -47,6 +47,25 @@ impl Registry {
         all.insert(directory.into(), Arc::downgrade(&chains));
         SharedChains(chains)
     }
+
+    /// Gives up the oldest snapshot of the image whose snapshots take the most space. Returns false if it cannot, or if
+    /// all snapshots together take less than `needed_bytes`. The caller must hold no lock of a chain.
+    pub fn yield_snapshot(&self, needed_bytes: u64) -> bool {
+        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut sizes = Vec::new();
+        for chains in all.values().filter_map(Weak::upgrade).map(SharedChains) {
+            for chain in chains.lock().all().filter(|chain| chain.is_in_place()) {
+                sizes.push((chain.yieldable_bytes(), chain.directory.clone(), chains.clone()));
+            }
+        }
+        let is_enough = sizes.iter().map(|(bytes, ..)| bytes).sum::<u64>() >= needed_bytes.max(1);
+        let largest = sizes.iter().max_by_key(|(bytes, ..)| *bytes).filter(|_| is_enough);
+        largest.is_some_and(|(_, directory, chains)| {
+            let mut chains = chains.lock();
+            let chain = chains.all().find(|chain| chain.directory == *directory);
+            chain.is_none_or(|chain| chain.yield_oldest().is_ok())
+        })
+    }
 }
 
 /// Opens the chain of an image, unless it has none, or none that can be used.

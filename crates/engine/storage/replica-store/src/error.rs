@@ -13,8 +13,6 @@ pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 pub enum Error {
     #[error("the host's disk is full; free some space on it")]
     Full,
-    #[error("the free space of the host's disk is promised to volumes; free some space, or delete snapshots")]
-    Promised,
     #[error("the block at byte {offset} of {path} does not match its checksum; check the host's disk")]
     Corrupt { path: PathBuf, offset: u64 },
     #[error("{path} is damaged: {reason}")]
@@ -68,7 +66,7 @@ impl Error {
 impl From<Error> for DiskError {
     fn from(error: Error) -> Self {
         match error {
-            Error::Full | Error::Promised => Self::Full,
+            Error::Full => Self::Full,
             Error::Corrupt { .. } => Self::Corrupt,
             Error::Damaged { .. } => Self::Damaged(error.to_string()),
             other => Self::Io(other.to_string()),

@@ -68,7 +68,13 @@ impl Headroom {
 
     /// The last admitted write crosses the limit, so that [`Space::free_bytes`] is zero whenever one is refused.
     pub fn admits_allocation(self, bytes: u64) -> bool {
-        self.available_bytes > self.reserve_bytes() / if bytes <= SMALL_WRITE_BYTES_MAX { 2 } else { 1 }
+        self.shortfall_of_allocation(bytes) == 0
+    }
+
+    /// Returns the space that must be freed before an allocation is admitted.
+    pub fn shortfall_of_allocation(self, bytes: u64) -> u64 {
+        let limit_bytes = self.reserve_bytes() / if bytes <= SMALL_WRITE_BYTES_MAX { 2 } else { 1 };
+        (limit_bytes + 1).saturating_sub(self.available_bytes)
     }
 
     pub fn admits_overwrite(self) -> bool {

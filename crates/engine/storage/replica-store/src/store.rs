@@ -5,14 +5,15 @@ use std::path::{Path, PathBuf};
 
 use engenho_replication::SnapshotReport;
 
-use crate::budget::Images;
+use crate::bitmap::Bitmap;
+use crate::budget;
 use crate::chain;
 use crate::chains::Registry;
 use crate::data_file::{Access, DataFile};
 use crate::error::{Context, Error, Result};
 use crate::image::{Image, check_size};
 use crate::label::Label;
-use crate::layout::{self, IMAGE, IMPORTS, LAYERS, REPLICA, RESTORE, SNAPSHOTS, Staging};
+use crate::layout::{self, IMAGE, IMPORTS, LAYERS, Lock, REPLICA, RESTORE, SNAPSHOTS, Staging};
 use crate::metadata::Metadata;
 use crate::replica::Failure;
 use crate::snapshot;
@@ -114,7 +115,7 @@ impl Store {
         // Reflinks count for each file, but cannot take more than the file system has in use beside the replicas.
         let space = self.space()?;
         let used_bytes = space.capacity_bytes.saturating_sub(space.free_bytes);
-        Ok(bytes.min(used_bytes.saturating_sub(Images::of(&self.root)?.used_bytes)))
+        Ok(bytes.min(used_bytes.saturating_sub(budget::image_bytes(&self.root)?)))
     }
 
     /// Lists the volumes by name, including open and damaged ones. It changes nothing.
@@ -142,6 +143,22 @@ impl Store {
             }
         }
         Ok(entries)
+    }
+
+    /// Compares a replica with its checksums, except where a write was interrupted. Returns false if it has none.
+    /// Fails with [`Error::Corrupt`] at the first difference, and with [`Error::InUse`] while the volume is open.
+    pub fn verify(&self, volume: &str) -> Result<bool> {
+        let directory = layout::child(&self.root, volume)?;
+        let (_lock, replica) = (Lock::take(&directory)?, directory.join(REPLICA));
+        let mut image = Image::open(&replica, Metadata::read(&replica)?.size_bytes, Access::Read)?;
+        if !image.has_checksums()? {
+            return Ok(false);
+        }
+        image.stale = Bitmap::open(&replica, image.size_bytes)?.marked();
+        for region in image.allocated()?.iter() {
+            image.read(image.region(region))?;
+        }
+        Ok(true)
     }
 
     /// Stores a volume's label, unless it is unchanged or the volume has no replica or snapshot here.

@@ -190,6 +190,23 @@ fn corruption_is_reported_until_the_block_is_overwritten() {
 }
 
 #[test]
+fn closed_replica_is_verified_except_for_interrupted_writes() {
+    let (host, mut disk) = Host::with_volume(2 * MIB);
+    disk.mark(&Regions::from_iter([0])).unwrap();
+    assert!(matches!(host.store.verify("v"), Err(Error::InUse(_))));
+    drop(disk);
+    host.overwrite("replica/image", 0, b"!");
+    assert!(host.store.verify("v").unwrap());
+    host.overwrite("replica/image", MIB, b"!");
+    assert!(matches!(
+        host.store.verify("v"),
+        Err(Error::Corrupt { offset: MIB, .. })
+    ));
+    fs::write(host.path("replica/checksums"), "").unwrap();
+    assert!(!host.store.verify("v").unwrap());
+}
+
+#[test]
 fn deleted_checksums_are_rebuilt() {
     let (host, _) = Host::with_volume(MIB);
     host.overwrite("replica/image", 0, b"edited");

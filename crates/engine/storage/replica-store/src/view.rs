@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use engenho_replication::Regions;
 
-use crate::budget::{Budget, Lifetime};
+use crate::budget::{Lifetime, admit};
 use crate::data_file::{Access, is_zero};
 use crate::error::{Error, Result};
 use crate::extent::{bytes_of, extents_of};
@@ -49,11 +49,11 @@ impl View {
     }
 
     /// Copies the extents of `live` that the range touches. It must precede their change.
-    pub fn preserve(&mut self, live: &Image, range: &Range<u64>, budget: &mut Budget) -> Result<()> {
+    pub fn preserve(&mut self, live: &Image, range: &Range<u64>) -> Result<()> {
         for extent in extents_of(range, self.image.size_bytes) {
             let bytes = bytes_of(extent, self.image.size_bytes);
             if !self.extents.contains(extent) && !live.is_blank(&bytes)? {
-                budget.admit(&live.data, bytes.end - bytes.start, Lifetime::Temporary)?;
+                admit(&live.data, bytes.end - bytes.start, Lifetime::Temporary)?;
                 let blocks = live.salvage(bytes)?;
                 self.image.store(&blocks)?;
                 self.seals.extend(seal(&blocks.sums).map(|seal| (extent, seal)));
@@ -98,10 +98,10 @@ impl View {
     }
 
     /// Changes the view alone, as the replay of a journal does.
-    pub fn write(&mut self, live: &Image, range: Range<u64>, content: Content, budget: &mut Budget) -> Result<()> {
-        self.preserve(live, &range, budget)?;
+    pub fn write(&mut self, live: &Image, range: Range<u64>, content: Content) -> Result<()> {
+        self.preserve(live, &range)?;
         if !matches!(content, Content::Zeros) {
-            budget.admit(&live.data, range.end - range.start, Lifetime::Temporary)?;
+            admit(&live.data, range.end - range.start, Lifetime::Temporary)?;
         }
         let mut extents = extents_of(&range, self.image.size_bytes);
         extents

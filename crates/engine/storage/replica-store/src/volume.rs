@@ -7,9 +7,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use engenho_replication::{Disk, DiskError, Regions, Seed, SnapshotReport};
+use engenho_replication::{Disk, DiskError, IO_BYTES_MAX, Regions, Seed, SnapshotReport};
 
-use crate::budget::Budget;
 use crate::chains::{Registry, SharedChains};
 use crate::data_file::Access;
 use crate::error::{Context, Error, Result, optional};
@@ -60,7 +59,6 @@ pub struct VolumeDisk {
     views: BTreeMap<String, Result<View, String>>,
     chains: SharedChains,
     registry: Registry,
-    budget: Budget,
     allows_layers: bool,
     is_merge_paused: bool,
     /// Whether the replica was written since the last review.
@@ -90,7 +88,6 @@ impl VolumeDisk {
             jobs_started: 0,
             exports: BTreeMap::new(),
             views: BTreeMap::new(),
-            budget: Budget::new(root),
             allows_layers: false,
             is_merge_paused: false,
             has_changed: false,
@@ -140,7 +137,7 @@ impl VolumeDisk {
 
     /// Announces a read without waiting for it, so that the disk can work on several at once.
     pub fn prefetch(&self, offset: u64, length: u64) {
-        if let (Some(replica), Ok(length)) = (&self.replica, length.min(engenho_replication::IO_BYTES_MAX).try_into()) {
+        if let (Some(replica), Ok(length)) = (&self.replica, length.min(IO_BYTES_MAX).try_into()) {
             replica.image.data.prefetch(offset, length);
         }
     }
@@ -279,7 +276,7 @@ impl VolumeDisk {
         }
     }
 
-    /// Changes the image. A copy that fails is given up, as is an unfinished or temporary one whose space is needed.
+    /// Changes the image. A copy that fails is given up, as is one whose space is needed.
     fn change(&mut self, offset: u64, length: u64, content: Content) -> Result<()> {
         let range = self.with_replica(|replica| replica.image.range(offset, length))?;
         self.has_changed = true;
@@ -301,12 +298,11 @@ impl VolumeDisk {
                 self.end_job(index, Err(error.to_string()));
             }
         }
-        match self.with_replica(|replica| replica.write(range.clone(), content)) {
-            Err(Error::Full) if self.give_up_temporary_copies() || !self.jobs.is_empty() => {
-                self.abandon_jobs(&Error::Full);
-                self.with_replica(|replica| replica.write(range, content))
+        loop {
+            match self.with_replica(|replica| replica.write(range.clone(), content)) {
+                Err(Error::Full) if self.take_space_back(length) => {}
+                written => return written,
             }
-            written => written,
         }
     }
 
@@ -466,8 +462,10 @@ impl Disk for VolumeDisk {
 
     fn prepare(&mut self, changes: &[(u64, u64)]) {
         if self.replica.is_some() && self.has_dependents() {
+            // A trim queues gigabytes of discards. Copying for all before the first answer would pass for silence.
             let ranges = changes
                 .iter()
+                .filter(|(_, length)| *length <= IO_BYTES_MAX)
                 .map(|(offset, length)| *offset..offset.saturating_add(*length));
             // After a failure, each write tries again and reports the error.
             let _ = self.preserve(&Vec::from_iter(ranges));

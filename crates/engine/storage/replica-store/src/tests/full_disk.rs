@@ -93,28 +93,54 @@ fn full_disk_refuses_only_new_data_and_leaves_a_reserve() {
     put(&mut disk, 60 * MIB, b"new").unwrap();
 }
 
+fn snapshot_ids(disk: &mut VolumeDisk) -> Vec<String> {
+    disk.snapshots().unwrap().into_iter().map(|held| held.id).collect()
+}
+
 #[test]
-fn snapshots_never_take_the_space_of_another_volume() {
+fn snapshots_keep_their_space_until_a_volume_needs_it() {
     if !is_on_small_disk() {
         return;
     }
     let (host, mut disk) = Host::with_volume(4 * MIB);
     disk.allow_layers(true);
     let mut neighbour = host.store.open("neighbour").unwrap();
-    neighbour.create(16 * MIB, None, b"").unwrap();
+    neighbour.create(1024 * MIB, None, b"").unwrap();
+    neighbour.allow_layers(true);
+    put(&mut neighbour, 0, b"old").unwrap();
+    neighbour.take_snapshot("small", 1).unwrap();
     for round in 1..=5 {
         put(&mut disk, 0, &vec![round; 4 * MIB as usize]).unwrap();
         disk.take_snapshot(&round.to_string(), 1).unwrap();
     }
-    let ids = Vec::from_iter(disk.snapshots().unwrap().into_iter().map(|held| held.id));
-    assert_eq!(ids, ["3", "4", "5"], "the oldest are given up");
-    assert!(disk.work() && disk.lost_snapshots()[0].1.contains("promised"));
-    put(&mut neighbour, 0, &vec![1; 16 * MIB as usize]).unwrap();
-    neighbour.remove().unwrap();
-    assert!(host.clone_of("3", 4 * MIB).read(0, 4 * MIB).unwrap() == vec![3; 4 * MIB as usize]);
+    assert_eq!(snapshot_ids(&mut disk).len(), 5, "the empty neighbour needs no space");
 
-    neighbour.create(16 * MIB, None, b"").unwrap();
-    assert_eq!(disk.take_snapshot("6", 1), Err(DiskError::Full));
+    for offset in 0..17 {
+        put(&mut neighbour, offset * MIB, &vec![1; MIB as usize]).unwrap();
+    }
+    assert!(disk.needs_review());
+    disk.review();
+    assert!(disk.work() && disk.lost_snapshots()[0].1.contains("full"));
+    assert_eq!(snapshot_ids(&mut disk), ["3", "4", "5"], "the oldest are given up");
+    assert_eq!(snapshot_ids(&mut neighbour), ["small"]);
+    neighbour.delete_snapshot("small").unwrap();
+    neighbour.discard(0, 17 * MIB).unwrap();
+    assert!(host.clone_of("3", 4 * MIB).read(0, 4 * MIB).unwrap() == vec![3; 4 * MIB as usize]);
+}
+
+#[test]
+fn no_snapshot_is_given_up_for_a_write_that_would_still_fail() {
+    if !is_on_small_disk() {
+        return;
+    }
+    let (host, mut disk) = Host::with_volume(4 * MIB);
+    disk.allow_layers(true);
+    put(&mut disk, 0, b"old").unwrap();
+    disk.take_snapshot("s", 1).unwrap();
+    put(&mut disk, 0, b"new").unwrap();
+    fs::write(host.directory.path().join("other"), vec![1; 31 * MIB as usize]).unwrap();
+    assert_eq!(put(&mut disk, MIB, &vec![1; MIB as usize]), Err(DiskError::Full));
+    assert_eq!(snapshot_ids(&mut disk), ["s"]);
 }
 
 #[test]

@@ -83,6 +83,8 @@ fn announced_writes_share_three_syncs() {
         counter.set(counter.get() + u32::from(path.ends_with("extents")));
         false
     });
+    disk.prepare(&[(0, 256 * MIB)]);
+    assert_eq!(updates.get(), 0, "a large discard waits for its turn");
     disk.prepare(&writes);
     writes
         .iter()

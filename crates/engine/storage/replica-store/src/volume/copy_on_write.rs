@@ -1,23 +1,28 @@
 //! The copy-on-write copies of a replica: snapshots and the fallback in its chain, and views.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use bytes::Bytes;
 use engenho_replication::{IO_BYTES_MAX, REGION_BYTES, Regions};
+use foundation::Wait;
 
 use super::VolumeDisk;
-use crate::budget::Lifetime;
+use crate::budget::{Lifetime, admit};
 use crate::chain::Chain;
 use crate::error::{Error, Result};
 use crate::extent::{EXTENT_BYTES, extents_of};
 use crate::image::{Content, regions_of};
 use crate::layer::Role;
-use crate::layout::{REPLICA, SCRATCH};
+use crate::layout::{self, REPLICA, SCRATCH};
 use crate::replica::Replica;
+use crate::space::Headroom;
 use crate::view::View;
 
 /// The number of lost snapshots that are remembered.
 const LOSSES_MAX: usize = 64;
+/// The longest wait for a file system to count freed space.
+const FREEING_MAX: Duration = Duration::from_secs(1);
 
 fn unknown_view() -> Error {
     Error::Abandoned("the copy was cancelled, or the data path restarted".into())
@@ -51,15 +56,17 @@ impl VolumeDisk {
 
     /// Returns true while [`Self::review`] should be called about once a second.
     pub fn needs_review(&self) -> bool {
-        self.is_merge_paused || self.views.values().any(Result::is_ok) || self.fallback_index().is_some()
+        // Another volume may take the space of a snapshot at any time.
+        let has_layers = |chain: &mut Chain| !chain.is_empty() || !chain.losses.is_empty();
+        self.is_merge_paused || self.views.values().any(Result::is_ok) || self.chains.lock().all().any(has_layers)
     }
 
     /// Gives up the temporary copies if the disk is nearly full, because they may have borrowed the space of other
-    /// volumes. It also resumes background work that has failed.
+    /// volumes. It also resumes background work that has failed, and notices snapshots whose space was taken.
     pub fn review(&mut self) {
         self.is_merge_paused = false;
-        let headroom = self.replica.as_ref().map(|replica| replica.image.data.headroom());
-        if matches!(headroom, Some(Ok(headroom)) if !headroom.admits_copy(0)) {
+        self.note_losses();
+        if self.headroom().is_some_and(|headroom| !headroom.admits_copy(0)) {
             self.give_up_temporary_copies();
         }
         self.has_changed = false;
@@ -123,7 +130,7 @@ impl VolumeDisk {
     fn change_view(&mut self, id: &str, offset: u64, length: u64, content: Content) -> Result<()> {
         let range = self.view(id)?.image.range(offset, length)?;
         match (self.views.get_mut(id), &self.replica) {
-            (Some(Ok(view)), Some(replica)) => view.write(&replica.image, range, content, &mut self.budget),
+            (Some(Ok(view)), Some(replica)) => view.write(&replica.image, range, content),
             _ => Err(unknown_view()),
         }
     }
@@ -156,15 +163,13 @@ impl VolumeDisk {
         };
         for slot in self.views.values_mut() {
             if let Ok(view) = slot
-                && let Err(error) = ranges
-                    .iter()
-                    .try_for_each(|range| view.preserve(image, range, &mut self.budget))
+                && let Err(error) = ranges.iter().try_for_each(|range| view.preserve(image, range))
             {
                 *slot = Err(error.to_string());
             }
         }
         let preserved = match &mut self.chains.lock().live {
-            Some(chain) => chain.preserve(image, ranges, &mut self.budget),
+            Some(chain) => chain.preserve(image, ranges),
             None => return Ok(()),
         };
         self.note_losses();
@@ -191,8 +196,36 @@ impl VolumeDisk {
         ));
     }
 
+    fn headroom(&self) -> Option<Headroom> {
+        self.replica.as_ref()?.image.data.headroom().ok()
+    }
+
+    /// Frees space for a refused write of `bytes`: that of this volume's unfinished and temporary copies, or else that
+    /// of one snapshot of any volume. Returns false if there is nothing to gain.
+    pub(super) fn take_space_back(&mut self, bytes: u64) -> bool {
+        let Some(before) = self.headroom() else { return false };
+        let has_freed = self.give_up_temporary_copies() || !self.jobs.is_empty();
+        self.abandon_jobs(&Error::Full);
+        if !has_freed {
+            // No snapshot is lost for a write that lacks something other than free space, such as a quota.
+            let needed_bytes = before.shortfall_of_allocation(bytes);
+            if needed_bytes == 0 || !self.registry.yield_snapshot(needed_bytes) {
+                return false;
+            }
+            self.note_losses();
+        }
+        // Otherwise the next snapshot would go too. ext4 counts freed blocks at the commit of its journal.
+        let _ = layout::sync(&self.directory.join(REPLICA));
+        let has_risen = || {
+            self.headroom()
+                .is_none_or(|now| now.available_bytes > before.available_bytes)
+        };
+        let _ = Wait::new("freed space", FREEING_MAX).block_until_true(has_risen);
+        true
+    }
+
     /// Gives up the views and the fallback that take space. Returns true if there was one.
-    pub(super) fn give_up_temporary_copies(&mut self) -> bool {
+    fn give_up_temporary_copies(&mut self) -> bool {
         let mut has_freed = false;
         for slot in self.views.values_mut() {
             if slot.as_ref().is_ok_and(View::takes_space) {
@@ -222,7 +255,7 @@ impl VolumeDisk {
         };
         self.open_replica()?;
         if let Some(replica) = &self.replica {
-            self.budget.admit(&replica.image.data, EXTENT_BYTES, lifetime)?;
+            admit(&replica.image.data, EXTENT_BYTES, lifetime)?;
         }
         self.with_replica(Replica::prepare_layer)?;
         let Some(replica) = &self.replica else {
