@@ -83,6 +83,26 @@ impl Contents {
         Ok(Requeue::OnChange)
     }
 
+    /// Reports a copy-on-write snapshot that is not ready yet. It takes no time, so a long wait has a cause.
+    async fn await_layer(
+        &self,
+        content: &Content,
+        volume: &Volume,
+        request: &SnapshotRequest,
+    ) -> Result<Requeue, ControlError> {
+        let waited = Duration::from_millis(self.context.now_unix_ms().saturating_sub(request.requested_ms));
+        if let Some(left) = RETRY.checked_sub(waited).filter(|left| !left.is_zero()) {
+            let wanted = json!({"readyToUse": false, "error": null});
+            set_status(&self.client, content, &content.status, wanted).await?;
+            return Ok(Requeue::After(left));
+        }
+        let why = limits::obstacle(&self.context.cache, volume);
+        let reported = self
+            .fail(content, format!("the snapshot is not taken yet: {why}"))
+            .await;
+        reported.map(|_| Requeue::After(RETRY))
+    }
+
     async fn sync(&self, content: &Content) -> Result<Requeue, ControlError> {
         let Some(handle) = handle(content) else {
             let message = "spec.source is invalid; give a Volume's name, or a snapshotHandle of the form VOLUME/ID";
@@ -96,6 +116,9 @@ impl Contents {
         let is_new = content.given_handle().is_none() && content.status["snapshotHandle"].is_null();
         let wanted = match (volume.snapshot_state(&handle.id), volume.spec.snapshots.get(&handle.id)) {
             (SnapshotState::Absent, _) if is_new => return self.request(content, volume, &handle.id).await,
+            (SnapshotState::Pending, Some(request)) if volume.allows_layers() => {
+                return self.await_layer(content, &volume, request).await;
+            }
             // Backup tools let the application write again once they see a handle or a time, so neither is set early.
             (SnapshotState::Pending, _) => json!({"readyToUse": false, "error": null}),
             (SnapshotState::Ready { size_bytes, .. }, Some(request)) => json!({
@@ -106,7 +129,7 @@ impl Contents {
                 "error": null,
             }),
             (SnapshotState::Failed(why), _) if volume.allows_layers() && !volume.is_deleted() => {
-                let hint = "check `engenho status` on its nodes, which give up snapshots that outgrow their free space";
+                let hint = "nodes give up snapshots when their disk is nearly full, and `engenho status` there says so";
                 return self.fail(content, format!("{why}; {hint}")).await;
             }
             (SnapshotState::Failed(why), _) => return self.fail(content, why).await,

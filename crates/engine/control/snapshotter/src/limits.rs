@@ -9,6 +9,8 @@ use serde_json::Value;
 /// Namespace annotation that replaces [`NAMESPACE_SNAPSHOTS_MAX`].
 const LIMIT_ANNOTATION: &str = "storage.engenho.io/snapshots-max";
 const NAMESPACE_SNAPSHOTS_MAX: usize = 256;
+/// The free space above which no node refuses a copy-on-write snapshot.
+const LAYERS_ROOM_BYTES: u64 = 3 << 30;
 
 /// Checks that `volume` may get another snapshot. The count is taken from all `volumes`, which a tenant cannot edit.
 pub fn check(cache: &Cache, volume: &Volume, volumes: &[Value]) -> Result<(), String> {
@@ -34,11 +36,22 @@ pub fn check(cache: &Cache, volume: &Volume, volumes: &[Value]) -> Result<(), St
             ));
         }
     }
+    check_room(cache, volume, volume.spec.size_bytes)
+}
+
+/// Returns the likely reason why no node takes a requested snapshot.
+pub fn obstacle(cache: &Cache, volume: &Volume) -> String {
+    check_room(cache, volume, LAYERS_ROOM_BYTES)
+        .err()
+        .unwrap_or_else(|| "no replica has stored it; check `engenho volume status`".to_owned())
+}
+
+fn check_room(cache: &Cache, volume: &Volume, bytes: u64) -> Result<(), String> {
     for node in volume.in_sync_nodes() {
         let storage = cache
             .get::<Node>(&Key::new("", node))
             .and_then(|node| NodeStorage::of(&node));
-        if storage.is_some_and(|storage| !storage.has_room_for_snapshot(volume.spec.size_bytes)) {
+        if storage.is_some_and(|storage| !storage.has_room_for_snapshot(bytes)) {
             return Err(format!("the disk of the node {node} is nearly full; free some space"));
         }
     }

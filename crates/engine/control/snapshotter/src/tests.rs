@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use engenho_apiserver::extension::Extensions;
 use engenho_controller_runtime::testing::{Term, World, until};
-use engenho_volume_api::DRIVER;
+use engenho_volume_api::{DRIVER, Volume};
 use serde_json::{Value, json};
 
 use crate::api::{API_VERSION, BEING_DELETED, CLAIM_FINALIZER, GROUP, IS_DEFAULT, text};
@@ -371,6 +371,28 @@ async fn snapshot_over_the_namespace_limit_waits_for_a_deletion() {
     cluster.finish().await;
     let status = &cluster.get(SNAPSHOTS, "t").await["status"];
     assert!(status["readyToUse"] == true && status["error"].is_null(), "{status}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn snapshot_that_is_refused_or_given_up_says_why() {
+    let cluster = Cluster::new().await;
+    let layers = json!({Volume::LAYERS_ANNOTATION: "true"});
+    cluster
+        .edit(VOLUMES, "data", |volume| volume["metadata"]["annotations"] = layers)
+        .await;
+    assert!(cluster.snapshot("s", "data").await["status"]["error"].is_null());
+    cluster.pass_time().await;
+    assert_fails(&cluster.get(SNAPSHOTS, "s").await, "not taken yet");
+    cluster.finish().await;
+    let status = &cluster.get(SNAPSHOTS, "s").await["status"];
+    assert!(status["readyToUse"] == true && status["error"].is_null(), "{status}");
+    let id = cluster.requests().await.remove(0);
+    cluster
+        .edit(VOLUMES, "data", |volume| {
+            volume["spec"]["record"]["snapshots"][id]["holders"] = json!([])
+        })
+        .await;
+    assert_fails(&cluster.get(SNAPSHOTS, "s").await, "nearly full");
 }
 
 #[tokio::test(start_paused = true)]
