@@ -4,7 +4,6 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use engenho_s3::Deletion;
 pub use engenho_s3::{Bucket, Object, Page, Server, parse_listing, split_url};
 use futures_util::future::BoxFuture;
 use revoada_core::ClusterId;
@@ -102,12 +101,9 @@ impl S3 {
         self.0.delete(name).await
     }
 
-    /// Deletes an expired snapshot. One that the bucket protects stays until a later call.
-    pub(crate) async fn expire(&self, name: &str) -> Result<()> {
-        if let Deletion::Refused(error) = self.0.try_delete(name).await? {
-            tracing::warn!(%error, "failed to remove an expired snapshot");
-        }
-        Ok(())
+    /// Returns the reason while a request waits out an outage.
+    pub(crate) fn outage(&self) -> Option<String> {
+        self.0.outage()
     }
 
     /// Makes requests fail quickly again, until one succeeds.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, anyhow};
 use engenho_host::failure::refused;
 use engenho_member::api::{Stores, member_name};
 use engenho_member::keys::KeyStore;
@@ -118,6 +118,7 @@ impl Snapshots {
     pub fn last(&self) -> LastSnapshot {
         let mut results = self.results.lock().clone();
         results.error = results.error.or_else(|| self.unreadable.lock().clone());
+        results.error = results.error.or_else(|| self.config.s3.as_ref()?.outage());
         results
     }
 
@@ -197,10 +198,12 @@ impl Snapshots {
             s3.upload(&name, path).await?;
             tracing::info!(url = s3.url(&name), "uploaded a snapshot");
         }
-        for object in older.iter().rev().skip(self.config.keep - 1) {
+        // Oldest first, because those are the ones that a bucket no longer locks.
+        for object in older.iter().rev().skip(self.config.keep - 1).rev() {
             // The local retention has spared it, to undo an upgrade.
             if !self.config.dir.join(&object.name).exists() {
-                s3.expire(&object.name).await?;
+                let deleted = s3.delete(&object.name).await;
+                deleted.map_err(|error| anyhow!("the snapshot is uploaded, but expired ones remain ({error:#})"))?;
             }
         }
         Ok(())

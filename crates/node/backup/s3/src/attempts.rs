@@ -48,6 +48,8 @@ struct State {
     down_since: Option<Instant>,
     /// Number of requests that have used up their usual attempts, and still wait.
     waiting: usize,
+    /// The warning of the first of them.
+    outage: String,
 }
 
 impl Availability {
@@ -55,6 +57,11 @@ impl Availability {
         let mut state = self.0.lock();
         state.has_accepted = true;
         state.down_since = None;
+    }
+
+    pub fn outage(&self) -> Option<String> {
+        let state = self.0.lock();
+        (state.waiting > 0).then(|| state.outage.clone())
     }
 
     pub fn reset(&self) {
@@ -129,11 +136,11 @@ impl<'a> Attempts<'a> {
         if !std::mem::replace(&mut self.is_waiting, true) {
             state.waiting += 1;
             if state.waiting == 1 {
-                drop(state);
                 let minutes = OUTAGE_MAX.as_secs() / 60;
-                warn(&format!(
-                    "S3 is unavailable; retrying for up to {minutes} minutes ({error:#})"
-                ));
+                let outage = format!("S3 is unavailable; retrying for up to {minutes} minutes ({error:#})");
+                state.outage.clone_from(&outage);
+                drop(state);
+                warn(&outage);
             }
         }
         Some(pause)
@@ -171,6 +178,20 @@ mod tests {
             }
         }
         started.elapsed().as_secs()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn outage_is_reported_from_the_end_of_the_usual_attempts() {
+        let server = Availability::default();
+        server.record_success();
+        let mut attempts = Attempts::new(&server, None);
+        for _ in 0..ATTEMPTS {
+            assert_eq!(server.outage(), None);
+            assert!(attempts.wait(Fault::NETWORK, &anyhow::anyhow!("refused")).await);
+        }
+        assert!(server.outage().unwrap().contains("refused"));
+        drop(attempts);
+        assert_eq!(server.outage(), None);
     }
 
     #[tokio::test(start_paused = true)]

@@ -162,6 +162,11 @@ impl Bucket {
         self.availability.reset();
     }
 
+    /// Returns the reason while a request waits out an outage.
+    pub fn outage(&self) -> Option<String> {
+        self.availability.outage()
+    }
+
     fn attempts(&self) -> Attempts<'_> {
         Attempts::new(&self.availability, self.settings.attempts)
     }
