@@ -1,6 +1,5 @@
 //! `engenho volume backup`, `backups`, `restore` and `forget`.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -64,10 +63,7 @@ pub(super) fn backups(args: &VolumeBackupsArgs) -> Result<(), CommandError> {
 
 pub(super) fn forget(args: &VolumeForgetArgs) -> Result<(), CommandError> {
     let repository = args.repository.config()?.open()?;
-    let (backups, mut ids) = (catalog::list(&repository)?, BTreeSet::new());
-    for prefix in &args.ids {
-        ids.insert(catalog::by_id(&backups, prefix)?.id.clone());
-    }
+    let ids = catalog::full_ids(&repository, &args.ids)?;
     let count = plural(ids.len(), "backup");
     if !args.yes {
         confirm(

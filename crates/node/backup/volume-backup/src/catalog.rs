@@ -146,6 +146,22 @@ fn lacks_hooks(snapshot: &Snapshot) -> bool {
     snapshot.tags.iter().any(|tag| tag == WITHOUT_HOOKS)
 }
 
+/// Returns the full IDs that start with `prefixes`, also of backups too damaged to be listed. Blocks.
+pub fn full_ids(repository: &Repository, prefixes: &[String]) -> Result<BTreeSet<String>> {
+    let backups = list(repository)?;
+    let full_id = |prefix: &String| {
+        by_id(&backups, prefix)
+            .map(|backup| backup.id.clone())
+            .or_else(|error| {
+                let mut damaged = repository.list_damaged()?;
+                damaged.retain(|id| !prefix.is_empty() && id.starts_with(prefix));
+                let is_unique = damaged.len() == 1 && backups.iter().all(|backup| !backup.id.starts_with(prefix));
+                damaged.pop().filter(|_| is_unique).ok_or(error)
+            })
+    };
+    prefixes.iter().map(full_id).collect()
+}
+
 /// Returns the backup whose ID starts with `prefix`.
 pub fn by_id<'a>(backups: &'a [Backup], prefix: &str) -> Result<&'a Backup> {
     let mut found = backups

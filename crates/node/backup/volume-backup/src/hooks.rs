@@ -1,9 +1,10 @@
 //! Backup hooks: the commands that a pod's annotations name, in Velero's format.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod, Volume};
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
@@ -42,6 +43,27 @@ impl Hook {
         let mut words = self.command.iter().flat_map(|argument| argument.split(is_separator));
         words.any(|word| word == "fsfreeze" || word == "xfs_freeze")
     }
+
+    /// Returns false if the hook's container mounts none of the local-path claims `directories`, or if the command names
+    /// the path of another claim and none of theirs.
+    pub fn may_reach(&self, pod: &Pod, directories: &[&str]) -> bool {
+        let Some(spec) = &pod.spec else { return true };
+        let mut containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+        let container = containers.find(|container| container.name == self.container);
+        let (mut local, mut others) = (Vec::new(), Vec::new());
+        for mount in container.iter().flat_map(|own| own.volume_mounts.iter().flatten()) {
+            let volume = spec.volumes.iter().flatten().find(|volume| volume.name == mount.name);
+            match volume.and_then(|volume| claim_of(pod, volume)) {
+                Some(claim) if directories.contains(&claim.as_str()) => local.push(&mount.mount_path),
+                Some(_) => others.push(&mount.mount_path),
+                None => {}
+            }
+        }
+        let is_separator = |c: char| c.is_whitespace() || ";&|()'\"=".contains(c);
+        let words = self.command.iter().flat_map(|argument| argument.split(is_separator));
+        let is_named = |path: &&String| words.clone().any(|word| Path::new(word).starts_with(path));
+        !local.is_empty() && (local.iter().any(is_named) || !others.iter().any(is_named))
+    }
 }
 
 /// The hooks of all pods that use a claim.
@@ -69,10 +91,15 @@ impl Hooks {
 
 pub(crate) fn uses(pod: &Pod, claim: &str) -> bool {
     let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    volumes.any(|volume| match &volume.persistent_volume_claim {
-        Some(source) => source.claim_name == claim,
-        None => volume.ephemeral.is_some() && format!("{}-{}", pod.name_any(), volume.name) == claim,
-    })
+    volumes.any(|volume| claim_of(pod, volume).as_deref() == Some(claim))
+}
+
+fn claim_of(pod: &Pod, volume: &Volume) -> Option<String> {
+    match (&volume.persistent_volume_claim, &volume.ephemeral) {
+        (Some(source), _) => Some(source.claim_name.clone()),
+        (None, Some(_)) => Some(format!("{}-{}", pod.name_any(), volume.name)),
+        (None, None) => None,
+    }
 }
 
 fn running(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
@@ -184,6 +211,28 @@ pub(crate) mod tests {
         assert!(Hooks::of(&pods, "other").unwrap().pre.is_empty());
         pods[0].status = None;
         assert!(Hooks::of(&pods, "data").unwrap().pre.is_empty());
+    }
+
+    #[test]
+    fn hook_of_a_pod_with_a_local_path_claim_must_name_only_the_other_claim() {
+        let volume = |name: &str| json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
+        let mount = |name: &str| json!({"name": name, "mountPath": format!("/{name}")});
+        for (script, may_reach) in [
+            ("fsfreeze -f /data", false),
+            ("fsfreeze -f '/data/db'; ls /logs2", false),
+            ("fsfreeze -f /data;fsfreeze -f /logs/", true),
+            ("fsfreeze -f $DIR", true),
+        ] {
+            let mut pod = pod(json!({"pre.hook.backup.engenho.io/command": json!(["sh", "-c", script]).to_string()}));
+            let spec = json!({
+                "containers": [{"name": "main", "volumeMounts": [mount("data"), mount("logs")]}],
+                "volumes": [volume("data"), volume("logs")],
+            });
+            pod.spec = serde_json::from_value(spec).unwrap();
+            let hook = parse(&pod, PRE).unwrap().unwrap();
+            assert_eq!(hook.may_reach(&pod, &["logs"]), may_reach, "{script}");
+            assert!(!hook.may_reach(&pod, &["other"]));
+        }
     }
 
     #[test]

@@ -18,6 +18,8 @@ use crate::{ClaimName, Keep, RepositoryConfig, catalog};
 /// The hidden subcommand.
 pub const COMMAND: &str = "volume-backup-job";
 
+const WARNING: &str = "warning: ";
+
 const HELPER: Helper = Helper {
     subcommand: COMMAND,
     process_name: c"engenho-backup",
@@ -65,7 +67,12 @@ impl Job {
             bail!("the backup process timed out: check the repository, or raise --volume-backup-timeout");
         };
         let output = output?;
-        match String::from_utf8_lossy(&output.stderr).trim() {
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let (warnings, reason) = split_warnings(&stderr);
+        for warning in warnings {
+            tracing::warn!(warning, "the backup process printed a warning");
+        }
+        match reason.trim() {
             _ if output.status.success() => Ok(serde_json::from_slice(&output.stdout)?),
             "" => bail!(
                 "the backup process ended with {}: check the machine's free memory",
@@ -123,6 +130,13 @@ impl Job {
     }
 }
 
+/// Splits the child's standard error into its warnings and the reason of its failure.
+fn split_warnings(stderr: &str) -> (Vec<&str>, String) {
+    let warnings = stderr.lines().filter_map(|line| line.strip_prefix(WARNING));
+    let reason = Vec::from_iter(stderr.lines().filter(|line| !line.starts_with(WARNING)));
+    (warnings.collect(), reason.join("\n"))
+}
+
 /// Runs the job in `arguments`, which follow the subcommand.
 pub fn main(arguments: &[OsString]) -> ExitCode {
     let run = || -> Result<()> {
@@ -145,4 +159,13 @@ pub fn main(arguments: &[OsString]) -> ExitCode {
 fn exit_with_member() {
     let _ = io::copy(&mut io::stdin(), &mut io::sink());
     std::process::exit(1);
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn warnings_are_no_part_of_a_failure() {
+        let split = super::split_warnings("warning: S3 is unavailable\nthe disk is full\n");
+        assert_eq!(split, (vec!["S3 is unavailable"], "the disk is full".to_owned()));
+    }
 }

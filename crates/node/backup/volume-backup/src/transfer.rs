@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use engenho_admin::ShortPath;
 use engenho_admin::volumes::LastBackup;
 use engenho_restic::{BackupRequest, Repository};
@@ -247,6 +247,10 @@ pub fn prune(repository: &Repository) -> Result<bool> {
     match repository.prune() {
         Ok(()) => Ok(true),
         Err(engenho_restic::Error::Locked { .. }) => Ok(false),
+        Err(engenho_restic::Error::Format(cause) | engenho_restic::Error::LostPack { name: cause }) => bail!(
+            "no space is freed while the repository is damaged ({cause}): run \
+             `engenho volume check --read-data --repair`, and `engenho volume forget` for each backup that it names"
+        ),
         Err(error) => Err(error.into()),
     }
 }

@@ -257,6 +257,11 @@ mod tests {
         let checked = check(home.path(), &config, ReadData::All, true).unwrap();
         assert!(!checked.intact && checked.repair.is_some());
         assert!(checked.lines().concat().contains("of shop/data"), "{checked:?}");
+        let repository = config.open().unwrap();
+        let error = transfer::prune(&repository).unwrap_err().to_string();
+        assert!(error.contains("engenho volume forget"), "{error}");
+        repository.forget(&checked.report.damaged_snapshots).unwrap();
+        assert!(transfer::prune(&repository).unwrap());
     }
 
     proptest::proptest! {

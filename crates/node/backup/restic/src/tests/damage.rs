@@ -157,6 +157,10 @@ fn damaged_or_lost_index_is_rebuilt_from_the_packs() {
         fixture.edit(name, |content| content[20] ^= 1);
     }
     assert_eq!(fixture.check(ReadData::None).damaged_files, names);
+    assert_eq!(fixture.repository.list_damaged().unwrap(), [snapshot.id.as_str()]);
+    assert!(matches!(fixture.repository.prune(), Err(Error::Format(_))));
+    fixture.repository.forget(&[snapshot.id]).unwrap();
+    fixture.repository.prune().unwrap();
     // As on a disk that is no longer mounted.
     fs::remove_dir_all(fixture.home.path().join("repository")).unwrap();
     assert!(matches!(

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail, ensure};
 use engenho_client::Selector;
 use engenho_mounts::local_path::{LocalVolume, MOVED_TO, VolumeState, directory_of, is_on};
-use engenho_replica_store::Entry;
+use engenho_replica_store::{Entry, Error as StoreError};
 use engenho_volume_api::{Parameters, TOPOLOGY_KEY, Volume, handle_of, quantity};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use kube::ResourceExt;
@@ -20,8 +20,8 @@ use super::image::{new_spec, successor};
 use super::import::{ImportLock, Plan, Replaced};
 use super::rebind::{directory_volume, only, wait_for};
 use super::{
-    Binding, Kind, LocalNode, Rebound, foreign, has_ended, in_use, is_retained, new_claim, new_volume_name, refusal,
-    volume_mode,
+    Binding, Kind, LocalNode, Rebound, blocking, foreign, has_ended, in_use, is_retained, new_claim, new_volume_name,
+    refusal, volume_mode,
 };
 use crate::catalog::BLOCK_FILE;
 use crate::notice::Notice;
@@ -173,9 +173,10 @@ impl LocalNode {
             volume_mode(fs_type.is_none())
         );
         self.check_storage().await?;
-        let new_name = format!("adopted-{:032x}", fastrand::u128(..));
-        self.reserve(&mut binding, &new_name).await?;
-        let old = self.check_image(VERB, &binding, true).await?;
+        let old = match binding.claim.metadata.uid {
+            Some(_) => self.check_image(VERB, &binding, true).await?,
+            None => None,
+        };
         let (mut notes, mut replaced) = (Box::pin(self.newer_replicas(entry)).await?, None);
         match &old {
             Some(old) if self.is_lost(old).await? => {
@@ -193,6 +194,11 @@ impl LocalNode {
             )),
             None => {}
         }
+        if retained.is_none() {
+            notes.extend(self.verify_orphan(name, &image).await?);
+        }
+        let new_name = format!("adopted-{:032x}", fastrand::u128(..));
+        self.reserve(&mut binding, &new_name).await?;
         let mut spec = new_spec(&binding, old.as_deref(), &self.node)?;
         let new = if let Some(mut volume) = retained {
             self.release(&former).await?;
@@ -224,6 +230,22 @@ impl LocalNode {
             notes,
         )
         .await
+    }
+
+    /// Fails if an orphan is damaged, which the import's new checksums would hide. Returns a note if it has none.
+    async fn verify_orphan(&self, name: &str, image: &Path) -> Result<Option<String>> {
+        let (store, volume) = (self.store.clone(), name.to_owned());
+        match blocking(move || Ok(store.verify(&volume))).await? {
+            Ok(true) => Ok(None),
+            Ok(false) => Ok(Some("the image had no checksums, so it was not verified".to_owned())),
+            Err(StoreError::Corrupt { offset, .. }) => bail!(
+                "the image of {name} differs from its checksums, first at byte {offset}: use another node's replica or \
+                 a backup, or run `truncate -s 0 {}` to adopt it as it is",
+                image.with_file_name("checksums").display()
+            ),
+            Err(StoreError::InUse(_)) => bail!("the image of {name} is still open: stop the pods that use it"),
+            Err(error) => Err(error).context("failed to verify the image"),
+        }
     }
 
     /// Returns the plan that gives an orphan's image to a new Volume.

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use engenho_client::{DeleteOptions, Selector};
 use engenho_replica_store::Entry;
 use engenho_versioned::Format;
+use engenho_volume_agent::missing_disk;
 use engenho_volume_api::{Source, Volume, handle_of};
 use foundation::Wait;
 use k8s_openapi::api::core::v1::PersistentVolume;
@@ -79,6 +80,11 @@ impl Drop for ImportLock {
 impl LocalNode {
     /// Takes the lock, and removes the leftovers of an interrupted import, except a replaced Volume named `spare`.
     pub(super) async fn lock_imports(&self, spare: Option<&str>) -> Result<ImportLock> {
+        // The journals and the new image would land below the mount point, and vanish when the disk returns.
+        let directories = self.directories.clone();
+        if let Some(missing) = blocking(move || missing_disk(&directories)).await? {
+            return Err(engenho_host::failure::refused(missing.to_string()));
+        }
         let directory = self.store.restore_directory()?;
         let file = File::create(directory.join("lock"))?;
         ensure!(

@@ -150,6 +150,7 @@ pub struct LocalNode {
     node: String,
     inventory: Inventory,
     restorer: Restorer,
+    directories: Directories,
     store: Store,
     data_path: engenho_datapath::Client,
 }
@@ -337,7 +338,8 @@ impl LocalNode {
             node: node.to_owned(),
             inventory,
             data_path: directories.client(),
-            store: Store::new(directories.store),
+            store: Store::new(&directories.store),
+            directories,
         }
     }
 

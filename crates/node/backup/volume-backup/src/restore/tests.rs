@@ -241,3 +241,19 @@ async fn claim_with_a_pod_is_neither_moved_nor_replaced() {
     assert!(adopted.unwrap_err().to_string().contains("pod db uses"));
     assert_eq!(world.rows(), "pvc-now");
 }
+
+#[tokio::test]
+async fn nothing_is_imported_while_the_disk_of_the_images_is_missing() {
+    let world = Box::pin(World::new()).await;
+    fs::write(
+        world.home.path().join("volume-disk.json"),
+        r#"{"version": 1, "id": "a"}"#,
+    )
+    .unwrap();
+    let moved = Box::pin(world.local.move_claim(&world.claim, &second_class())).await;
+    let adopted = Box::pin(world.local.adopt("pvc-before", None, None, true)).await;
+    for result in [moved, adopted] {
+        assert!(result.unwrap_err().to_string().contains("is not mounted"));
+    }
+    assert!(!world.local.directories.store.exists());
+}

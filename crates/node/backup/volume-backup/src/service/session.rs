@@ -18,7 +18,7 @@ use super::volumes::{Held, Storage};
 use super::{PERIOD, Service};
 use crate::ClaimName;
 use crate::catalog::Source;
-use crate::hooks::Hooks;
+use crate::hooks::{Hook, Hooks};
 use crate::protocol::{self, Data, Grant, LINE_BYTES_MAX, Outcome, QUEUE_DEADLINE, Request, SOCKET_NAME, Verdict};
 
 const SESSIONS_MAX: usize = 64;
@@ -208,7 +208,11 @@ impl Service {
                         fs_type: volume.spec.fs_type.clone(),
                     })
                 };
-                self.grant(connection, &source, lacks_hooks, Box::pin(image)).await
+                let last = self.grant(connection, &source, lacks_hooks, Box::pin(image)).await;
+                if volume.allows_layers() && volume.spec.fs_type.is_some() {
+                    self.check_snapshot(volume.name()).await?;
+                }
+                last
             }
         }
     }
@@ -256,11 +260,22 @@ impl Service {
     async fn run_pre_hooks(&self, source: &Source, is_directory: bool, failures: &mut Vec<HookFailure>) -> Result<()> {
         let claim = &source.claim;
         let Hooks { mut pre, mut post } = self.hooks(source, &self.node.name).await?;
-        if is_directory {
-            failures.extend(pre.extract_if(.., |hook| hook.freezes()).map(HookFailure::freezing));
+        if pre.iter().chain(&post).any(Hook::freezes) {
+            let held = self.directories_held().await?;
+            let directories = held.iter().filter(|held| held.claim.namespace == claim.namespace);
+            let directories = Vec::from_iter(directories.map(|held| held.claim.name.as_str()));
+            let pods = self.pods(&claim.namespace, &self.node.name).await?;
+            let is_refused = |hook: &mut Hook| {
+                let pod = pods.iter().find(|pod| pod.metadata.uid.as_ref() == Some(&hook.pod_uid));
+                hook.freezes() && (is_directory || pod.is_none_or(|pod| hook.may_reach(pod, &directories)))
+            };
+            failures.extend(pre.extract_if(.., is_refused).map(HookFailure::freezing));
             // The thaw of a refused freeze is no further failure.
             post.retain(|hook| !hook.freezes() || failures.iter().all(|failure| failure.hook.pod != hook.pod));
-            failures.extend(post.extract_if(.., |hook| hook.freezes()).map(HookFailure::freezing));
+            // A freeze that runs must get its thaw.
+            let will_freeze = |pod: &str| pre.iter().any(|hook| hook.pod == pod && hook.freezes());
+            let refused = post.extract_if(.., |hook| is_refused(hook) && !will_freeze(&hook.pod));
+            failures.extend(refused.map(HookFailure::freezing));
             require_success(failures)?;
         }
         if !post.is_empty() {

@@ -61,6 +61,14 @@ impl Service {
         }
     }
 
+    /// Fails with the cause if the snapshot was given up. Its reader sees only I/O errors, which a file system may hide.
+    pub(super) async fn check_snapshot(&self, handle: &str) -> Result<()> {
+        let export = self.directories().client().export(handle, ID).await;
+        export
+            .map(drop)
+            .context("the volume's snapshot did not last for the backup")
+    }
+
     /// Deletes the snapshot. A data path that is not running does so when it starts.
     pub(super) async fn drop_snapshot(&self, handle: &str) {
         match self.directories().client().drop_export(handle, ID).await {

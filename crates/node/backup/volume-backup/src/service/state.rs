@@ -21,6 +21,8 @@ pub(super) const FORMAT: Format = Format { version: 1 };
 const FIRST_DELAY: Duration = Duration::from_secs(5 * 60);
 /// Delay after a failed or skipped backup, unless the interval is shorter.
 const RETRY_DELAY: Duration = Duration::from_secs(15 * 60);
+const NOT_RESTORABLE: &str =
+    "the last backup is damaged: run `engenho volume check --read-data --repair`, and then back the claim up again";
 /// Half of the size that all annotations of a Node may have.
 const ANNOTATION_BYTES_MAX: usize = 128 << 10;
 
@@ -129,6 +131,14 @@ impl State {
         if let Some(is_intact) = findings.is_intact.filter(|_| is_own) {
             self.damage = (!is_intact).then(|| "the repository had damaged data when it was last read".to_owned());
         }
+        for Entry { record, .. } in self.volumes.values_mut() {
+            let Some(last) = &record.last else { continue };
+            if findings.damaged.contains(&last.id) {
+                record.error = Some(NOT_RESTORABLE.to_owned());
+            } else if findings.verified.iter().any(|(_, proof)| proof.backup == last.id) {
+                record.error.take_if(|error| error == NOT_RESTORABLE);
+            }
+        }
         self.verified.retain(|known| !findings.damaged.contains(&known.backup));
         for (_, verification) in findings.verified.into_iter().filter(|(of, _)| of == cluster) {
             self.verified.retain(|known| known.claim != verification.claim);
@@ -191,6 +201,30 @@ mod tests {
     fn file_of_version_1_is_read_in_full() {
         FORMAT.assert_fixture::<State>(include_str!("../../fixtures/volume-backups-1.json"));
         FORMAT.assert_fixture::<State>(include_str!("../../fixtures/volume-backups-1-identity.json"));
+    }
+
+    #[test]
+    fn damaged_last_backup_is_a_failure_until_it_is_verified() {
+        let mut state = State::default();
+        state.entry("n1", "v", "shop/data", 0).record.last = Some(Default::default());
+        let damaged = Findings {
+            damaged: vec![String::new()],
+            ..Findings::default()
+        };
+        state.add_findings("c", false, damaged);
+        state.add_findings("c", false, Findings::default());
+        assert_eq!(state.records()[0].error.as_deref(), Some(NOT_RESTORABLE));
+        let proof = Verification {
+            claim: "shop/data".into(),
+            backup: String::new(),
+            time_ms: 1,
+        };
+        let verified = Findings {
+            verified: vec![("c".into(), proof)],
+            ..Findings::default()
+        };
+        state.add_findings("c", false, verified);
+        assert_eq!(state.records()[0].error, None);
     }
 
     #[test]
