@@ -40,7 +40,7 @@ const STATE_DIRS: [&str; 14] = [
 /// Directories that remain useful to the next member on this machine.
 const MACHINE_DIRS: [&str; 4] = ["addons", "images", "local-volumes", "manifests"];
 /// Files of the same kind.
-const MACHINE_FILES: [&str; 3] = [LOCK, "standard-paths", "uninstalled-config.toml"];
+const MACHINE_FILES: [&str; 4] = [LOCK, "standard-paths", "uninstalled-config.toml", "volume-disk.json"];
 /// Prefixes of the member's archives, of the states that restores replaced, and of temporary directories.
 const OWN_PREFIXES: [&str; 4] = [ARCHIVE_PREFIX, "replaced-", ".restore-", ".s3-"];
 /// Files of which a data directory has at least one.

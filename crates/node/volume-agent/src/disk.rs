@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use engenho_replication::Report;
 use engenho_versioned::{Error, Format};
 use serde::{Deserialize, Serialize};
 
@@ -72,6 +73,14 @@ pub fn missing_disk(directories: &Directories) -> Result<Option<MissingDisk>> {
         problem: format!("the disk of {store} is not mounted, so this node stores no volumes"),
         advice: format!("mount it, or delete {record} if the disk was replaced or is gone for good"),
     }))
+}
+
+/// Replaces the data path's errors about [`NO_STORE`] with their cause.
+pub(crate) fn explain(mut report: Report) -> Report {
+    if let Some(problem) = report.problem.as_mut().filter(|problem| problem.contains(NO_STORE)) {
+        *problem = "the disk of volume-images is not mounted; run `engenho doctor` there".into();
+    }
+    report
 }
 
 /// Records the disk, unless one is recorded or the images share the data directory's.

@@ -4,14 +4,14 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use engenho_client::Patch;
 use engenho_replica_store::Store;
 use engenho_volume_api::NodeStorage;
 use k8s_openapi::api::core::v1::Node;
 use serde_json::json;
 
-use crate::{Agent, missing_programs, objects};
+use crate::{Agent, Directories, missing_disk, missing_programs, objects};
 
 /// Interval between checks of the host.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -45,6 +45,7 @@ impl Space {
 /// Keeps the annotation and the warning current. Never returns.
 pub(crate) async fn run(agent: &Agent) {
     let (mut info, mut retry, mut problem) = (agent.info.subscribe(), objects::RETRY, host_problem().await);
+    let mut has_disk = agent.has_disk.subscribe();
     loop {
         let delay = match publish(agent, problem.clone()).await {
             Ok(()) => INTERVAL,
@@ -53,7 +54,11 @@ pub(crate) async fn run(agent: &Agent) {
                 retry.next_delay()
             }
         };
-        let _ = tokio::time::timeout(delay, info.changed()).await;
+        tokio::select! {
+            () = tokio::time::sleep(delay) => {}
+            _ = info.changed() => {}
+            _ = has_disk.changed() => {}
+        }
         if problem.is_some() {
             problem = host_problem().await;
         }
@@ -74,10 +79,22 @@ async fn host_problem() -> Option<String> {
     engenho_sync::run_blocking(find).await.flatten()
 }
 
+/// Returns the space for images, and the part of it that snapshots take. An error closes the node to volumes. Blocks.
+fn measure(directories: &Directories) -> Result<(Space, u64)> {
+    if let Ok(Some(missing)) = missing_disk(directories) {
+        bail!("{}", missing.problem);
+    }
+    // One unreadable volume must not keep the pods of the others from starting. The free space still limits new ones.
+    let snapshot_bytes = Store::new(&directories.store).snapshot_bytes().unwrap_or_else(|error| {
+        tracing::debug!(%error, "failed to measure the snapshots");
+        0
+    });
+    Ok((Space::of(&directories.store)?, snapshot_bytes))
+}
+
 async fn publish(agent: &Agent, problem: Option<String>) -> Result<()> {
-    let (options, store) = (&agent.options, agent.options.directories.store.clone());
-    let measure = move || anyhow::Ok((Space::of(&store)?, Store::new(store).snapshot_bytes()?));
-    let measured = engenho_sync::try_blocking(measure, Into::into).await;
+    let (options, directories) = (&agent.options, agent.options.directories.clone());
+    let measured = engenho_sync::try_blocking(move || measure(&directories), Into::into).await;
     let (space, snapshot_bytes) = measured.as_ref().ok().copied().unzip();
     *agent.space.lock() = space;
     let is_full = space.is_some_and(|space| space.is_full()) && options.directories.has_assignments();
@@ -112,4 +129,25 @@ async fn publish(agent: &Agent, problem: Option<String>) -> Result<()> {
         objects::request(nodes.patch(&options.node, Patch::Merge(&patch))).await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn missing_disk_closes_the_node_and_unreadable_snapshots_do_not() {
+        let root = tempfile::tempdir().unwrap();
+        let directories = Directories::new(root.path());
+        fs::write(&directories.store, "").unwrap();
+        assert!(Store::new(&directories.store).snapshot_bytes().is_err());
+        assert!(measure(&directories).unwrap().0.capacity_bytes > 0);
+
+        fs::remove_file(&directories.store).unwrap();
+        fs::write(root.path().join("volume-disk.json"), r#"{"version":1,"id":"a"}"#).unwrap();
+        let problem = measure(&directories).unwrap_err().to_string();
+        assert!(problem.contains("is not mounted"), "{problem}");
+    }
 }

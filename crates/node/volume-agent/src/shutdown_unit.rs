@@ -71,7 +71,7 @@ pub(crate) async fn run(agent: &Agent) {
     agent.options.warnings.set(WARNINGS, Vec::new());
 }
 
-/// Returns the system service whose main process this is.
+/// Returns the system service in which this process runs, if systemd is its parent.
 fn own_service() -> Option<String> {
     let is_systemd = std::fs::read_to_string("/proc/1/comm").is_ok_and(|name| name.trim() == "systemd");
     if !is_systemd || std::os::unix::process::parent_id() != 1 || !Path::new(UNITS).exists() {
@@ -85,7 +85,17 @@ fn service_of(cgroups: &str) -> Option<&str> {
     lines.find_map(|line| line.rsplit('/').find(|name| name.ends_with(".service")))
 }
 
+fn is_main_process(properties: &[u8], pid: u32) -> bool {
+    let (text, wanted) = (String::from_utf8_lossy(properties), format!("MainPID={pid}"));
+    text.lines().any(|line| line == wanted)
+}
+
 async fn start(options: &AgentSetup, service: &str) -> Result<()> {
+    // A member that was started in the background of another service, such as sshd or cron, is systemd's child too.
+    let asked = Program::new("systemctl", &["show", "--property=MainPID", "--", service])?;
+    if !is_main_process(&asked.exit().await?.output()?, std::process::id()) {
+        return Ok(());
+    }
     let running = std::env::current_exe()?.to_string_lossy().into_owned();
     let program = Path::new(running.trim_end_matches(" (deleted)"));
     let text = render(program, service, &options.directories, &options.kubelet_dir)?;
@@ -159,6 +169,7 @@ mod tests {
             None
         );
         assert_eq!(service_of("0::/init.scope\n"), None);
+        assert!(is_main_process(b"MainPID=12\n", 12) && !is_main_process(b"MainPID=123\n", 12));
     }
 
     #[test]

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::objects::FAILURES_UNTIL_WARNING;
-use crate::{Agent, mount, objects, revival, staging, trim};
+use crate::{Agent, disk, mount, objects, revival, staging, trim};
 
 /// Time for which a snapshot waits for the page cache to be written. It is crash consistent either way.
 const FLUSH_MAX: Duration = Duration::from_secs(10);
@@ -89,7 +89,7 @@ fn views(agent: &Agent) -> BTreeMap<String, View> {
             volume: volume.cloned(),
             is_own: volume.is_some_and(|volume| volume.concerns(&agent.options.node)),
             is_assigned: local.is_some(),
-            report: local.and_then(|local| local.report.clone()),
+            report: local.and_then(|local| local.report.clone()).map(disk::explain),
             device: local.and_then(|local| local.device.clone()),
             is_closing: agent.closing.borrow().contains(name),
         };

@@ -267,17 +267,21 @@ impl Reconciler for Rollouts {
             .map_or_else(Instant::now, |(_, since)| since);
         self.waits.lock().insert(key.clone(), (awaited, since));
         if since.elapsed() >= stall.patience {
-            match self.needs_move(&pod, &stall) {
-                Ok(true) => self.evict(&pod, &stall).await?,
-                Ok(false) => {}
-                Err(reason) => {
-                    let message = format!(
-                        "This pod must run beside the Deployment's pods on node {}, which are not moved, because \
-                         {reason}; make that node take it, or use the strategy Recreate",
-                        stall.node
-                    );
-                    self.cluster.event(&*pod, Warning, "VolumeMoveBlocked", message);
+            let obstacle = match self.needs_move(&pod, &stall) {
+                Ok(true) => {
+                    let refusal = self.evict(&pod, &stall).await.err();
+                    refusal.map(|error| format!("an eviction failed ({error})"))
                 }
+                Ok(false) => None,
+                Err(reason) => Some(reason),
+            };
+            if let Some(reason) = obstacle {
+                let message = format!(
+                    "This pod must run beside the Deployment's pods on node {}, which are not moved, because \
+                     {reason}; make that node take it, or use the strategy Recreate",
+                    stall.node
+                );
+                self.cluster.event(&*pod, Warning, "VolumeMoveBlocked", message);
             }
         }
         Ok(Requeue::After(PATIENCE))

@@ -138,7 +138,7 @@ async fn nothing_is_stored_while_the_disk_of_the_images_is_missing() {
             let report = node.cluster.volume.borrow().status.nodes[NODE].report.clone();
             report
                 .and_then(|report| report.problem)
-                .is_some_and(|problem| problem.contains("not-mounted"))
+                .is_some_and(|problem| problem.starts_with("the disk of volume-images is not mounted"))
         };
         until("the refusal", has_problem).await;
         shell(&node.dir, "rmdir store; ln -s /dev/shm store");

@@ -12,6 +12,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::plan;
+use crate::install::NAMESPACE;
 
 /// Reads an object from the local replica. One that cannot be decoded counts as absent.
 fn read<T: Kind>(server: &Loopback, key: &str) -> Result<Option<T>, Status> {
@@ -67,16 +68,19 @@ pub(crate) fn check_eviction(write: &Write<'_>, eviction: &Value) -> Result<(), 
     Err(refusal)
 }
 
-/// Warns whoever cordons a node of the last copies that waiting cannot help.
+/// Warns whoever cordons a node of the last copies that waiting cannot help, or that have no guard.
 pub(crate) fn warn_of_cordon(write: &Write<'_>, node: &Value) -> Result<(), Status> {
     let is_cordoned = |node: &Value| node["spec"]["unschedulable"] == true;
     if !is_cordoned(node) || write.old.is_none_or(is_cordoned) {
         return Ok(());
     }
     let (server, name) = (write.server(), object::name(node));
+    // A quota or a policy can refuse the guard, and an older leader creates none.
+    let guard = storage_key::namespaced(storage_key::PODS, NAMESPACE, &plan::guard_name(name));
+    let is_guarded = read::<Pod>(&server, &guard)?.is_some_and(|pod| pod.index_value() == Some(name));
     let exposed = volumes_where(&server, |volume| {
         volume.holds_last_good_copy(name, |other| readiness(&server, other) == Some(true))
-            && !plan::is_awaited(volume, name, |other| readiness(&server, other))
+            && !(is_guarded && plan::is_awaited(volume, name, |other| readiness(&server, other)))
     })?;
     if !exposed.is_empty() {
         write.warn(plan::warning(name, &exposed));

@@ -11,11 +11,12 @@ const GUARD_LABEL: &str = "storage.engenho.io/last-copy";
 /// Maximum number of claims that a message names.
 const NAMED_MAX: usize = 5;
 
-/// Returns the status of a Node's `Ready` condition; `None` if that is unknown.
+/// Returns whether a Node is ready and not cordoned, as it is for a drain; `None` if its readiness is unknown.
 pub(super) fn readiness(node: &Node) -> Option<bool> {
+    let is_cordoned = node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true));
     let mut conditions = node.status.as_ref()?.conditions.iter().flatten();
     match conditions.find(|condition| condition.type_ == "Ready")?.status.as_str() {
-        "True" => Some(true),
+        "True" => Some(!is_cordoned),
         "False" => Some(false),
         _ => None,
     }
@@ -74,16 +75,16 @@ fn titles(volumes: &[Volume]) -> String {
 /// Returns the reason for refusing an eviction.
 pub(super) fn refusal(node: &str, awaited: &[Volume]) -> String {
     format!(
-        "node {node} has the last good copy of {}; wait until `engenho volume status` shows another copy in sync, or \
-         annotate the Volume with {ALLOW_RESTART}=true",
+        "node {node} has the last good copy of {}; wait until `engenho volume status` shows a copy in sync on a node \
+         that is not cordoned, or annotate the Volume with {ALLOW_RESTART}=true",
         titles(awaited)
     )
 }
 
-/// Returns the warning about the last copies on a cordoned node that no drain waits for.
+/// Returns the warning about the last copies on a cordoned node that a drain may not wait for.
 pub(super) fn warning(node: &str, exposed: &[Volume]) -> String {
     format!(
-        "node {node} has the only good copy of {}, which a drain does not wait for; that data is unavailable while the \
+        "node {node} has the only good copy of {}, which a drain may not wait for; that data is unavailable while the \
          machine is down",
         titles(exposed)
     )

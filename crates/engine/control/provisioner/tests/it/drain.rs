@@ -93,8 +93,36 @@ async fn drain_waits_until_another_copy_is_in_sync() {
     assert_eq!(cluster.try_eviction(SYSTEM_PODS, GUARD).await.0, 429);
     cluster.stop("", false).await;
     cluster.set_ready("n2", "True").await;
-    assert_eq!(cluster.list(SYSTEM_PODS).await, Vec::<Value>::new());
+    assert!(!cluster.get(SYSTEM_PODS, GUARD).await.is_object());
     assert_eq!(cluster.try_eviction(PODS, "user").await.0, 201);
+}
+
+#[tokio::test(start_paused = true)]
+async fn second_drain_does_not_count_on_the_copy_of_the_first() {
+    let (mut cluster, _) = degraded().await;
+    cluster.stop("", false).await;
+    cluster.set_ready("n2", "True").await;
+    cluster.cordon("n2", true).await;
+    assert_eq!(cluster.list(SYSTEM_PODS).await.len(), 1);
+    cluster.cordon("n1", true).await;
+    assert_eq!(cluster.try_eviction(SYSTEM_PODS, GUARD).await.0, 429);
+    cluster.cordon("n2", false).await;
+    assert!(!cluster.get(SYSTEM_PODS, GUARD).await.is_object());
+}
+
+#[tokio::test(start_paused = true)]
+async fn cordon_warns_if_a_quota_refuses_the_guard() {
+    let (cluster, _) = degraded().await;
+    let path = "/api/v1/namespaces/kube-system/resourcequotas";
+    let none = json!({"pods": "0"});
+    let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": none}});
+    cluster.world.create(path, quota).await;
+    let status = json!({"status": {"hard": none, "used": none}});
+    cluster.patch(path, "q/status", status).await;
+    cluster.delete(SYSTEM_PODS, GUARD).await;
+    let cordon = json!({"spec": {"unschedulable": true}});
+    let warnings = cluster.warnings("PATCH", "/api/v1/nodes/n1", &cordon).await;
+    assert!(warnings.contains("default/c"), "{warnings}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -50,6 +50,8 @@ pub(super) struct Pods {
     by_key: BTreeMap<Arc<str>, u32>,
     /// Indexes of the pods that use each PersistentVolumeClaim.
     users: BTreeMap<Arc<str>, BTreeSet<u32>>,
+    /// Keys of the running pods among those, which therefore have their volumes.
+    running_users: BTreeSet<Arc<str>>,
     nominees: BTreeMap<String, Vec<NominatedPod>>,
     nominated: BTreeMap<String, String>,
 }
@@ -150,6 +152,7 @@ impl Cluster {
         let started = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
         let started_ms = started.map(|time| time.0.as_millisecond());
         let preempted = is_preempted(pod);
+        let is_running = pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Running");
         let at = self.pods.by_key.get(key.as_str()).copied();
         if let Some(row) = at.and_then(|at| self.pods.rows.get_mut(at as usize)?.as_mut()) {
             let on = self.nodes.get(row.node as usize).and_then(Option::as_ref);
@@ -158,6 +161,9 @@ impl Cluster {
                 && self.classes.get(row.class).is_some_and(|row| *row.class == class);
             if same {
                 (row.started_ms, row.preempted) = (started_ms, preempted);
+                if is_running && !row.claims.is_empty() {
+                    self.pods.running_users.insert(Arc::clone(&row.key));
+                }
                 return;
             }
             self.remove_pod(&key);
@@ -181,6 +187,9 @@ impl Cluster {
         self.pods.by_key.insert(Arc::clone(&resident.key), at);
         for claim in &resident.claims {
             self.pods.users.entry(Arc::clone(claim)).or_default().insert(at);
+        }
+        if is_running && !resident.claims.is_empty() {
+            self.pods.running_users.insert(Arc::clone(&resident.key));
         }
         if at as usize == self.pods.rows.len() {
             self.pods.rows.push(Some(resident));
@@ -209,6 +218,7 @@ impl Cluster {
             row.pods.retain(|other| *other != at);
         }
         self.classes.remove(resident.class, resident.node);
+        self.pods.running_users.remove(&resident.key);
         for claim in &resident.claims {
             if let Some(users) = self.pods.users.get_mut(claim) {
                 users.remove(&at);
@@ -299,6 +309,11 @@ impl Cluster {
     pub(crate) fn pods_of_claim(&self, claim: &str) -> impl Iterator<Item = &PodInfo> {
         let users = self.pods.users.get(claim).into_iter().flatten();
         users.filter_map(|at| self.resident(*at))
+    }
+
+    /// Returns whether a pod with claims has been running, and so has its volumes.
+    pub(crate) fn has_volumes(&self, pod: &PodInfo) -> bool {
+        self.pods.running_users.contains(&pod.key)
     }
 
     /// Returns the number of uses of a PersistentVolumeClaim. A pod can list a claim more than once.

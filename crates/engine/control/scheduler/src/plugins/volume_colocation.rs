@@ -51,7 +51,7 @@ impl Colocation {
     }
 }
 
-/// Returns the node of a claim's first live pod, or else the node on which one of its pods is preempting others.
+/// Returns the node of a claim's running pods, or else of its first live pod, or else of one that preempts others.
 fn node_of_claim<'a>(cluster: &'a Cluster, pod: &IncomingPod<'_>, key: &str) -> Option<&'a NodeInfo> {
     let claim = cluster.storage.claims.get(key)?;
     // Upstream's rule admits only one pod.
@@ -66,8 +66,10 @@ fn node_of_claim<'a>(cluster: &'a Cluster, pod: &IncomingPod<'_>, key: &str) -> 
     let first = cluster
         .pods_of_claim(key)
         .filter(|user| !is_terminating(cluster, user))
-        .filter_map(|user| Some((user.started_ms, cluster.node(user.node).filter(can_attach)?)))
-        .min_by_key(|(started_ms, _)| started_ms.unwrap_or(i64::MAX));
+        .filter_map(|user| Some((user, cluster.node(user.node)?)))
+        // A node that gets a problem keeps the volumes that it has attached.
+        .filter(|(user, node)| cluster.has_volumes(user) || can_attach(node))
+        .min_by_key(|(user, _)| (!cluster.has_volumes(user), user.started_ms.unwrap_or(i64::MAX)));
     first.map(|(_, node)| node).or_else(|| {
         let uid = pod.pod.metadata.uid.as_deref().unwrap_or_default();
         cluster

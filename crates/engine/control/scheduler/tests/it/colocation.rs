@@ -113,6 +113,18 @@ fn only_the_first_live_pod_that_can_attach_the_volume_pins_others() {
 }
 
 #[test]
+fn running_pod_pins_others_even_on_a_node_with_a_problem() {
+    let waiting = user("stuck", json!({"status": {"startTime": "2026-01-01T00:00:00Z"}}));
+    let mut world = built_in().run("b", waiting).run("a", user("old", json!({})));
+    let running = json!({"spec": {"nodeName": "a"}, "status": {"phase": "Running"}});
+    world.cluster.upsert_pod(&user("old", running));
+    world.cluster.upsert_node(&node("a", json!({})));
+    assert!(world.verdicts(&user("new", json!({})))["b"].contains(PINNED));
+    world.cluster.remove_pod("default/old");
+    assert_eq!(world.node_or_message(&user("new", json!({}))), "b");
+}
+
+#[test]
 fn node_without_volume_support_is_refused_only_for_the_built_in_driver() {
     let problem = json!({"metadata": {"annotations": {"storage.engenho.io/node": r#"{"problem": "no fuse"}"#}}});
     for (mut world, expected) in [(built_in(), "could not run sized"), (world("nfs.csi.k8s.io"), "ok")] {

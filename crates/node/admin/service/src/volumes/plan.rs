@@ -149,7 +149,11 @@ pub fn local_volumes(persistent_volumes: &[Value], name: &str, node: Option<&Val
             spec["claimRef"]["namespace"].as_str()?,
             spec["claimRef"]["name"].as_str()?,
         );
-        (is_local && !is_given_up && terms.iter().all(is_here)).then(|| format!("{namespace}/{claim} (local-path)"))
+        let title = match (volume["status"]["phase"].as_str(), volume["metadata"]["name"].as_str()) {
+            (Some("Released"), Some(name)) => format!("{namespace}/{claim} (retained PersistentVolume {name})"),
+            _ => format!("{namespace}/{claim} (local-path)"),
+        };
+        (is_local && !is_given_up && terms.iter().all(is_here)).then_some(title)
     };
     persistent_volumes.iter().filter_map(title).collect()
 }
@@ -206,6 +210,10 @@ pub fn check_removal(
     } else if volumes.iter().any(|volume| is_diverged(volume, node)) {
         "a diverged copy cannot move, so first choose a copy with `engenho volume recover`; \
          --force gives up the data"
+            .to_owned()
+    } else if last_copies(volumes, node, alive).is_empty() {
+        "local volumes do not move: delete each claim or retained PersistentVolume that you do not need, and replicate \
+         the others with `engenho volume move`; --force gives up the data"
             .to_owned()
     } else {
         format!(
@@ -341,7 +349,7 @@ mod tests {
     fn local_volume_blocks_a_removal_unless_it_is_given_up() {
         let directory = |claim: &str, host: &str, phase: &str, policy: &str| {
             let term = json!({"matchExpressions": [{"key": TOPOLOGY_KEY, "operator": "In", "values": [host]}]});
-            json!({"status": {"phase": phase}, "spec": {"local": {"path": "/v"},
+            json!({"metadata": {"name": "pv"}, "status": {"phase": phase}, "spec": {"local": {"path": "/v"},
                 "persistentVolumeReclaimPolicy": policy, "claimRef": {"namespace": "shop", "name": claim},
                 "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}}})
         };
@@ -353,12 +361,18 @@ mod tests {
             json!({"spec": {"nfs": {}}}),
         ];
         let local = local_volumes(&all, "a", None);
-        assert_eq!(local, ["shop/db (local-path)", "shop/kept (local-path)"]);
+        assert_eq!(
+            local,
+            ["shop/db (local-path)", "shop/kept (retained PersistentVolume pv)"]
+        );
         let relabeled = json!({"metadata": {"labels": {TOPOLOGY_KEY: "b"}}});
         assert_eq!(local_volumes(&all, "a", Some(&relabeled)), ["shop/far (local-path)"]);
         let members = Members::new(alive("a"), &[], BTreeSet::new(), Removal::Leave, 0);
         let refusal = check_removal(&[], &local, "a", &members, Removal::Leave).unwrap_err();
-        assert!(refusal.contains("shop/db") && refusal.contains("--force"), "{refusal}");
+        assert!(
+            refusal.contains("shop/db") && refusal.contains("delete each claim"),
+            "{refusal}"
+        );
         check_removal(&[], &local, "a", &members, Removal::Drain("a")).unwrap();
     }
 
