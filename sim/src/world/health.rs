@@ -95,6 +95,13 @@ impl World<'_> {
         Ok(())
     }
 
+    /// Returns whether two clocks are so far apart that the mesh refuses new connections between their machines.
+    fn has_refused_clocks(&self) -> bool {
+        let skews = self.hosts.iter().map(|host| host.skew_ms.load(Ordering::Relaxed));
+        let ends = skews.clone().min().zip(skews.max());
+        ends.is_some_and(|(least, most)| least.abs_diff(most) > revoada_mesh::CLOCK_SKEW_MS_MAX)
+    }
+
     /// Probes the pod network and takes a sample, if that is due.
     pub(super) fn sample_health(&mut self) {
         if !self.now_ms().is_multiple_of(SAMPLE_MS) {
@@ -106,7 +113,8 @@ impl World<'_> {
         let newest = newest.cloned().unwrap_or_default();
         let (network, mut sample) = (self.plan.network, Sample::default());
         sample.at = self.recorder.stamp_at(self.now_ms());
-        sample.is_partitioned = !self.held.is_empty() || !self.one_way.is_empty() || self.router.is_some();
+        sample.is_partitioned =
+            !self.held.is_empty() || !self.one_way.is_empty() || self.router.is_some() || self.has_refused_clocks();
         sample.is_slow = self.hosts.iter().any(|host| host.disk.is_slow())
             || self.loss.load(Ordering::Relaxed) > u64::from(network.loss_permille)
             || self.hosts[0].rtt_ms.load(Ordering::Relaxed)
