@@ -212,8 +212,8 @@ pub fn check_removal(
          --force gives up the data"
             .to_owned()
     } else if last_copies(volumes, node, alive).is_empty() {
-        "local volumes do not move: delete each claim or retained PersistentVolume that you do not need, and replicate \
-         the others with `engenho volume move`; --force gives up the data"
+        "run `engenho volume move` to replicate the claims that you need, and delete each claim or retained \
+         PersistentVolume that you do not; --force gives up the data"
             .to_owned()
     } else {
         format!(
