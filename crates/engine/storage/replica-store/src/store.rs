@@ -145,20 +145,23 @@ impl Store {
         Ok(entries)
     }
 
-    /// Compares a replica with its checksums, except where a write was interrupted. Returns false if it has none.
-    /// Fails with [`Error::Corrupt`] at the first difference, and with [`Error::InUse`] while the volume is open.
-    pub fn verify(&self, volume: &str) -> Result<bool> {
+    /// Compares a replica with its checksums. Returns the number of regions whose difference may come from an
+    /// interrupted write, or `None` without checksums. Fails with [`Error::Corrupt`] at any other difference, and with
+    /// [`Error::InUse`] while the volume is open.
+    pub fn verify(&self, volume: &str) -> Result<Option<u64>> {
         let directory = layout::child(&self.root, volume)?;
         let (_lock, replica) = (Lock::take(&directory)?, directory.join(REPLICA));
         let mut image = Image::open(&replica, Metadata::read(&replica)?.size_bytes, Access::Read)?;
         if !image.has_checksums()? {
-            return Ok(false);
+            return Ok(None);
         }
         image.stale = Bitmap::open(&replica, image.size_bytes)?.marked();
+        let mut doubtful = 0;
         for region in image.allocated()?.iter() {
             image.read(image.region(region))?;
+            doubtful += u64::from(image.is_doubtful(region)?);
         }
-        Ok(true)
+        Ok(Some(doubtful))
     }
 
     /// Stores a volume's label, unless it is unchanged or the volume has no replica or snapshot here.

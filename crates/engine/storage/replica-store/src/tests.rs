@@ -195,15 +195,16 @@ fn closed_replica_is_verified_except_for_interrupted_writes() {
     disk.mark(&Regions::from_iter([0])).unwrap();
     assert!(matches!(host.store.verify("v"), Err(Error::InUse(_))));
     drop(disk);
+    assert_eq!(host.store.verify("v").unwrap(), Some(0));
     host.overwrite("replica/image", 0, b"!");
-    assert!(host.store.verify("v").unwrap());
+    assert_eq!(host.store.verify("v").unwrap(), Some(1));
     host.overwrite("replica/image", MIB, b"!");
     assert!(matches!(
         host.store.verify("v"),
         Err(Error::Corrupt { offset: MIB, .. })
     ));
     fs::write(host.path("replica/checksums"), "").unwrap();
-    assert!(!host.store.verify("v").unwrap());
+    assert_eq!(host.store.verify("v").unwrap(), None);
 }
 
 #[test]

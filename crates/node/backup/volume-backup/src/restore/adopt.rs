@@ -232,12 +232,16 @@ impl LocalNode {
         .await
     }
 
-    /// Fails if an orphan is damaged, which the import's new checksums would hide. Returns a note if it has none.
+    /// Fails if an orphan is damaged, which the import's new checksums would hide. Returns a note on any doubt.
     async fn verify_orphan(&self, name: &str, image: &Path) -> Result<Option<String>> {
         let (store, volume) = (self.store.clone(), name.to_owned());
         match blocking(move || Ok(store.verify(&volume))).await? {
-            Ok(true) => Ok(None),
-            Ok(false) => Ok(Some("the image had no checksums, so it was not verified".to_owned())),
+            Ok(Some(0)) => Ok(None),
+            Ok(Some(regions)) => Ok(Some(format!(
+                "{regions} MiB of the image differ from their checksums where it was last written, as after a crash \
+                 or from damage: check the application's data"
+            ))),
+            Ok(None) => Ok(Some("the image had no checksums, so it was not verified".to_owned())),
             Err(StoreError::Corrupt { offset, .. }) => bail!(
                 "the image of {name} differs from its checksums, first at byte {offset}: use another node's replica or \
                  a backup, or run `truncate -s 0 {}` to adopt it as it is",
