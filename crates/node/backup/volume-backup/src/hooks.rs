@@ -44,8 +44,8 @@ impl Hook {
         words.any(|word| word == "fsfreeze" || word == "xfs_freeze")
     }
 
-    /// Returns false if the hook's container mounts none of the local-path claims `directories`, or if the command names
-    /// the path of another claim and none of theirs.
+    /// Returns false if the hook's container mounts none of the local-path claims `directories`, or if the command
+    /// names the path of another claim and none of theirs.
     pub fn may_reach(&self, pod: &Pod, directories: &[&str]) -> bool {
         let Some(spec) = &pod.spec else { return true };
         let mut containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
