@@ -18,7 +18,9 @@ use serde::de::DeserializeOwned;
 use crate::catalog::{self, BLOCK_FILE, Backup, WITHOUT_HOOKS};
 use crate::identity::Expected;
 use crate::mount::MountedImage;
-use crate::protocol::{self, Data, Grant, LINE_BYTES_MAX, Outcome, Request, SOCKET_NAME, UNDECODABLE, Verdict};
+use crate::protocol::{
+    self, Data, Grant, LINE_BYTES_MAX, Outcome, Request, SNAPSHOT_LOST, SOCKET_NAME, UNDECODABLE, Verdict,
+};
 use crate::{ClaimName, RepositoryConfig, now_ms};
 
 /// Guards against a member that hangs. Its own limits, for the queue, the hooks and a snapshot, are shorter.
@@ -129,8 +131,13 @@ impl<'a> Transfer<'a> {
             Err(error) => Err(format!("{error:#}")),
         };
         let verdict = session.finish(&outcome);
+        let is_snapshot_lost = verdict
+            .as_ref()
+            .is_err_and(|error| error.to_string().starts_with(SNAPSHOT_LOST));
         let (backup, warnings) = match copied {
-            Err(error) if matches!(error.downcast_ref(), Some(engenho_restic::Error::Cancelled)) => {
+            Err(error)
+                if is_snapshot_lost || matches!(error.downcast_ref(), Some(engenho_restic::Error::Cancelled)) =>
+            {
                 return Err(verdict.err().unwrap_or(error));
             }
             copied => copied?,
@@ -321,14 +328,17 @@ mod tests {
             lacks_hooks: false,
         };
         // Reading the larger image would take hours.
-        for (bytes, failure) in [(1, None), (8 << 40, Some("timed out"))] {
+        for (bytes, failure) in [(1, None), (8 << 40, Some("timed out")), (0, Some(SNAPSHOT_LOST))] {
             File::create(at("image")).unwrap().set_len(bytes).unwrap();
+            if bytes == 0 {
+                fs::remove_file(at("image")).unwrap();
+            }
             let member = || {
                 let (client, _) = listener.accept().unwrap();
                 let mut lines = BufReader::new(&client).lines();
                 lines.next();
                 send(&client, &Ok::<_, ()>(&grant)).unwrap();
-                if failure.is_none() {
+                if bytes <= 1 {
                     lines.next();
                 }
                 send(&client, &failure.map_or(Ok(Verdict::default()), Err)).unwrap();

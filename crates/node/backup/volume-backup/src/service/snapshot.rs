@@ -10,6 +10,7 @@ use engenho_volume_agent::Directories;
 use tokio::time::{sleep, timeout};
 
 use super::Service;
+use crate::protocol::SNAPSHOT_LOST;
 
 const ID: &str = "backup";
 const POLL: Duration = Duration::from_millis(250);
@@ -64,9 +65,7 @@ impl Service {
     /// Fails with the cause if the snapshot was given up. Its reader sees only I/O errors, which a file system may hide.
     pub(super) async fn check_snapshot(&self, handle: &str) -> Result<()> {
         let export = self.directories().client().export(handle, ID).await;
-        export
-            .map(drop)
-            .context("the volume's snapshot did not last for the backup")
+        export.map(drop).context(SNAPSHOT_LOST)
     }
 
     /// Deletes the snapshot. A data path that is not running does so when it starts.
