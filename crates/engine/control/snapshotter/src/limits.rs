@@ -43,7 +43,7 @@ pub fn check(cache: &Cache, volume: &Volume, volumes: &[Value]) -> Result<(), St
 pub fn obstacle(cache: &Cache, volume: &Volume) -> String {
     check_room(cache, volume, LAYERS_ROOM_BYTES)
         .err()
-        .unwrap_or_else(|| "no replica has stored it; check `engenho volume status`".to_owned())
+        .unwrap_or_else(|| "check the free space of its nodes, and `engenho volume status`".to_owned())
 }
 
 fn check_room(cache: &Cache, volume: &Volume, bytes: u64) -> Result<(), String> {
