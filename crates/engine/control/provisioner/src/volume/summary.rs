@@ -18,10 +18,9 @@ pub(super) fn status(
     presence: impl Fn(&str) -> Presence,
     is_full: impl Fn(&str) -> bool,
 ) -> VolumeStatus {
-    let (good, desired) = (
-        record.in_sync().filter(|node| presence(node) == Presence::Up).count(),
-        usize::from(volume.spec.replicas),
-    );
+    let is_good = |node: &&str| presence(node) == Presence::Up && !cannot_open(volume, node);
+    let good = record.in_sync().filter(is_good).count();
+    let desired = usize::from(volume.spec.replicas);
     let state = match record.phase {
         Phase::Creating => "Creating",
         Phase::Deleting if record.replicas.is_empty() && !volume.spec.snapshots.is_empty() => "SnapshotsOnly",
@@ -42,6 +41,12 @@ pub(super) fn status(
             "no in-sync replica is available: repair the disk of {node}, or reboot that machine; only if its data is \
              lost, choose an older copy with `engenho volume recover`, or restore a backup"
         )),
+        // The node's own problem comes first, because solving it loses nothing.
+        (Some(Obstacle::Unavailable(_)), None) if record.in_sync().any(|node| cannot_open(volume, node)) => Some(
+            "no in-sync replica is available: solve its node's problem; only if its data is lost, choose an older \
+             copy with `engenho volume recover`, or restore a backup"
+                .to_owned(),
+        ),
         _ => obstacle.map(Obstacle::to_string),
     });
     for node in record.nodes.keys() {
@@ -76,6 +81,12 @@ pub(super) fn status(
         size: quantity(volume.spec.size_bytes).0,
         nodes,
     }
+}
+
+/// Returns whether a node reports a problem instead of its replica, as it does while its disk is not mounted.
+fn cannot_open(volume: &Volume, node: &str) -> bool {
+    let report = volume.status.nodes.get(node).and_then(|status| status.report.as_ref());
+    report.is_some_and(|report| report.problem.is_some() && report.replica.is_none())
 }
 
 /// Returns the Event for a change of the summary.
@@ -133,6 +144,28 @@ pub(super) fn of_discarded_decision(node: &str) -> Notice {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn copy_that_cannot_be_opened_is_not_good() {
+        let mut record = Record {
+            phase: Phase::Active,
+            ..Record::default()
+        };
+        for node in ["a", "b"] {
+            record.nodes.entry(node.into()).or_default();
+            record.replicas.entry(node.into()).or_default().state = ReplicaState::InSync;
+        }
+        let mut volume = Volume::default();
+        volume.spec.replicas = 2;
+        volume.spec.record = Some(record.clone());
+        for (node, expected) in [("a", ["Degraded", "1/2"]), ("b", ["Unavailable", "0/2"])] {
+            let report = &mut volume.status.nodes.entry(node.into()).or_default().report;
+            report.get_or_insert_default().problem = Some("no disk".into());
+            let status = status(&volume, &record, None, |_| Presence::Up, |_| false);
+            assert_eq!([status.state, status.in_sync], expected);
+            assert!(status.message.contains(&format!("node {node}: no disk")));
+        }
+    }
 
     #[test]
     fn message_names_a_full_disk() {
