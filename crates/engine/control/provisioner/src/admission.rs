@@ -67,9 +67,8 @@ fn warn_of_shared_claim(write: &Write<'_>, claim: &Value) -> Result<(), Status> 
     let Some(class) = claim["spec"]["storageClassName"].as_str().filter(|_| is_shared) else {
         return Ok(());
     };
-    let class = write
-        .server()
-        .get(&storage_key::object("storage.k8s.io", "storageclasses", None, class))?;
+    let key = storage_key::object("storage.k8s.io", "storageclasses", None, class);
+    let class = write.server().get(&key)?;
     if class.is_some_and(|class| class["provisioner"].as_str().is_some_and(is_ours)) {
         write.warn(SHARED_ON_ONE_NODE.to_owned());
     }
