@@ -5,6 +5,7 @@ mod listing;
 mod objects;
 mod refusal;
 mod settings;
+pub mod variables;
 mod xml;
 
 use std::path::Path;
@@ -112,11 +113,7 @@ impl Bucket {
             !bucket.is_empty() && bucket.bytes().all(is_name),
             "{url:?} is not an S3 location: use the form s3://BUCKET/FOLDER"
         );
-        Self::with_settings(
-            bucket,
-            folder,
-            Settings::resolve(server, &|name| std::env::var(name).ok())?,
-        )
+        Self::with_settings(bucket, folder, Settings::resolve(server, &variables::lookup()?)?)
     }
 
     fn with_settings(bucket: &str, folder: &str, settings: Settings) -> Result<Self> {

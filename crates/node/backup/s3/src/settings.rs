@@ -14,7 +14,7 @@ const FILE_BYTES_MAX: u64 = 4 << 20;
 #[derive(Debug)]
 pub(super) struct Settings {
     /// `None` for AWS.
-    endpoint: Option<String>,
+    pub endpoint: Option<String>,
     /// True if `AWS_ENDPOINT_URL` hides another `AWS_ENDPOINT_URL_S3`, which AWS's own tools would use.
     pub has_overridden_endpoint: bool,
     /// True if the bucket's name always goes before the host of `endpoint`.

@@ -56,6 +56,7 @@ impl Job {
     pub(crate) async fn run_in_child(&self, timeout: Duration) -> Result<Report> {
         let mut command = tokio::process::Command::from(HELPER.command());
         command.arg(serde_json::to_string(self)?).kill_on_drop(true);
+        command.envs(engenho_s3::variables::for_child());
         command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
