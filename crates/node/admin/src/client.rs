@@ -295,6 +295,16 @@ impl Client {
         Box::pin(async move { self.post(wire::ACCESS, request).await })
     }
 
+    /// See [`super::settings::SettingsApi::view`].
+    pub async fn settings<T: DeserializeOwned>(&self) -> Result<T, ClientError> {
+        self.get(super::settings::PATH).await
+    }
+
+    /// See [`super::settings::SettingsApi::request`].
+    pub async fn request_settings<T: DeserializeOwned>(&self, request: &impl Serialize) -> Result<T, ClientError> {
+        self.post(super::settings::PATH, request).await
+    }
+
     /// See [`super::api::AdminApi::formation`].
     pub fn formation(&self) -> LocalBoxFuture<'_, Result<Formation, ClientError>> {
         Box::pin(async move { self.get(wire::FORMATION).await })

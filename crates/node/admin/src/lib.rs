@@ -13,11 +13,12 @@ pub mod kubernetes;
 pub mod remote;
 pub mod replicas;
 mod server;
+pub mod settings;
 mod socket;
 pub mod volumes;
 mod wire;
 
 pub use caller::caller;
 pub use client::{Client, ClientError, Target};
-pub use server::{ServeError, open as open_socket, serve};
+pub use server::{ServeError, Services, open as open_socket, serve};
 pub use socket::{SOCKET_NAME, ShortPath, is_answered};

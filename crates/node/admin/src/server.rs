@@ -26,6 +26,7 @@ use tokio_util::task::TaskTracker;
 use super::api::{AdminApi, Failure, FailureKind, ImageRequest, RoleRequest, StatusReply};
 use super::caller;
 use super::replicas::Removal;
+use super::settings::{self, SettingsApi};
 use super::socket::{SOCKET_NAME, ShortPath};
 use super::wire::{self, ExpelBody, ExplainBody, KubeconfigBody, LeaveBody, REQUEST_BYTES_MAX, RecoverBody, RoleBody};
 
@@ -58,11 +59,43 @@ pub enum ServeError {
     },
 }
 
+/// The services behind the admin socket.
+#[derive(Clone)]
+pub struct Services {
+    api: Arc<dyn AdminApi>,
+    settings: Option<Arc<dyn SettingsApi>>,
+}
+
+impl Services {
+    /// Combines the admin API with the service of the cluster's settings.
+    pub fn new(api: Arc<dyn AdminApi>, settings: Arc<dyn SettingsApi>) -> Self {
+        let settings = Some(settings);
+        Self { api, settings }
+    }
+
+    /// Like [`serve`], for all services.
+    pub fn serve(
+        self,
+        data_dir: &Path,
+        stop: CancellationToken,
+    ) -> BoxFuture<'_, Result<BoxFuture<'static, ()>, ServeError>> {
+        listen(data_dir, self, stop)
+    }
+}
+
 /// Opens the admin socket in `data_dir`, replacing a stale one. The returned future serves requests until `stop`,
 /// drains in-flight ones, and removes the socket.
 pub fn serve(
     data_dir: &Path,
     api: Arc<dyn AdminApi>,
+    stop: CancellationToken,
+) -> BoxFuture<'_, Result<BoxFuture<'static, ()>, ServeError>> {
+    listen(data_dir, Services { api, settings: None }, stop)
+}
+
+fn listen(
+    data_dir: &Path,
+    api: Services,
     stop: CancellationToken,
 ) -> BoxFuture<'_, Result<BoxFuture<'static, ()>, ServeError>> {
     Box::pin(async move {
@@ -113,7 +146,7 @@ pub async fn open(data_dir: &Path, name: &str) -> io::Result<(UnixListener, u64)
     }
 }
 
-async fn accept(listener: UnixListener, api: Arc<dyn AdminApi>, stop: CancellationToken) {
+async fn accept(listener: UnixListener, api: Services, stop: CancellationToken) {
     let free = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let connections = TaskTracker::new();
     loop {
@@ -127,7 +160,7 @@ async fn accept(listener: UnixListener, api: Arc<dyn AdminApi>, stop: Cancellati
         };
         match accepted {
             Ok((stream, _)) if is_trusted(&stream) => {
-                let (api, stop) = (Arc::clone(&api), stop.clone());
+                let (api, stop) = (api.clone(), stop.clone());
                 task::isolated("admin API connection", async move {
                     let _permit = permit;
                     serve_connection(stream, api, stop).await;
@@ -156,12 +189,12 @@ fn is_trusted(stream: &UnixStream) -> bool {
         .is_ok_and(|peer| peer.uid() == 0 || peer.uid() == own)
 }
 
-async fn serve_connection(stream: UnixStream, api: Arc<dyn AdminApi>, stop: CancellationToken) {
+async fn serve_connection(stream: UnixStream, api: Services, stop: CancellationToken) {
     let Ok(uid) = stream.peer_cred().map(|peer| peer.uid()) else {
         return;
     };
     let service = hyper::service::service_fn(move |request| {
-        let api = Arc::clone(&api);
+        let api = api.clone();
         async move { Ok::<_, Infallible>(respond(request, uid, api).await) }
     });
     let connection = hyper::server::conn::http1::Builder::new()
@@ -185,15 +218,20 @@ async fn serve_connection(stream: UnixStream, api: Arc<dyn AdminApi>, stop: Canc
 /// The body of a response.
 type ResponseBody = UnsyncBoxBody<Bytes, Infallible>;
 
-async fn respond(request: Request<Incoming>, uid: u32, api: Arc<dyn AdminApi>) -> Response<ResponseBody> {
+async fn respond(request: Request<Incoming>, uid: u32, services: Services) -> Response<ResponseBody> {
     let (head, body) = request.into_parts();
+    let api = services.api;
+    let settings = services.settings.filter(|_| head.uri.path() == settings::PATH);
+    let bytes_max = settings
+        .as_ref()
+        .map_or(REQUEST_BYTES_MAX, |_| settings::REQUEST_BYTES_MAX);
     let answer = async {
-        let body = Limited::new(body, REQUEST_BYTES_MAX);
+        let body = Limited::new(body, bytes_max);
         let body = match tokio::time::timeout(READ_DEADLINE, body.collect()).await {
             Ok(Ok(body)) => body.to_bytes(),
             Ok(Err(_)) => {
                 return Err(usage(format!(
-                    "the request body is incomplete or larger than {REQUEST_BYTES_MAX} bytes"
+                    "the request body is incomplete or larger than {bytes_max} bytes"
                 )));
             }
             Err(_) => return Err(usage("timed out reading the request".into())),
@@ -206,7 +244,12 @@ async fn respond(request: Request<Incoming>, uid: u32, api: Arc<dyn AdminApi>) -
             wire::SNAPSHOTS | wire::UPGRADE | wire::UPGRADE_KUBERNETES => wire::FILE_DEADLINE,
             _ => REQUEST_DEADLINE,
         };
-        let routed = route(&head.method, path, &body, api.as_ref());
+        let routed = async {
+            match &settings {
+                Some(service) => settings::route(service.as_ref(), &head.method, &body, true).await,
+                None => route(&head.method, path, &body, api.as_ref()).await,
+            }
+        };
         tokio::time::timeout(deadline, caller::scope(uid, &head.headers, routed))
             .await
             .unwrap_or_else(|_| {
