@@ -10,6 +10,7 @@ mod init;
 mod logging;
 pub mod output;
 pub mod run;
+mod settings;
 #[cfg(test)]
 mod small_crates;
 

@@ -3,8 +3,8 @@
 use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use super::{
-    Command, Common, ConfigCommand, EffectiveConfig, NodeFlags, Output, OutputFlag, VolumeCommand, VolumeTask,
-    component_flags,
+    Command, Common, ConfigCommand, ConfigTask, EffectiveConfig, NodeFlags, Output, OutputFlag, VolumeCommand,
+    VolumeTask, component_flags,
 };
 
 /// The parsed command line.
@@ -44,10 +44,11 @@ impl FromArgMatches for Cli {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let mut effective = EffectiveConfig::default();
         effective.volume_task = VolumeTask::of(matches)?;
-        let CommandLine { common, mut command } = match effective.volume_task {
-            Some(_) => CommandLine {
+        effective.config_task = ConfigTask::of(matches)?;
+        let CommandLine { common, mut command } = match Command::of_task(&effective) {
+            Some(command) => CommandLine {
                 common: Common::from_arg_matches(matches)?,
-                command: Command::volume_task(),
+                command,
             },
             None => CommandLine::from_arg_matches(matches)?,
         };
@@ -64,9 +65,10 @@ impl FromArgMatches for Cli {
         self.common.update_from_arg_matches(matches)?;
         if matches.subcommand().is_some() {
             self.effective.volume_task = VolumeTask::of(matches)?;
+            self.effective.config_task = ConfigTask::of(matches)?;
         }
-        match self.effective.volume_task {
-            Some(_) => self.command = Command::volume_task(),
+        match Command::of_task(&self.effective) {
+            Some(command) => self.command = command,
             None => self.command.update_from_arg_matches(matches)?,
         }
         self.command.collect_disabled(matches);
@@ -74,12 +76,13 @@ impl FromArgMatches for Cli {
     }
 }
 
-/// Adds the value `helm` to `--disable`, and the tasks to `volume`. Other subcommands of a program that flattens
+/// Adds the value `helm` to `--disable`, and the tasks to `volume` and `config`. Other subcommands of a program that flattens
 /// [`Cli`] do not change.
 fn with_helm(root: clap::Command) -> clap::Command {
     root.mut_subcommands(|command| match command.get_name() {
         // `mut_arg` moves the flag to the end, where the command reference lists it.
         "dev" => component_flags::accept_helm(command.mut_arg("disable", |arg| arg)),
+        "config" => ConfigTask::augment_subcommands(component_flags::accept_helm(command)),
         "volume" => VolumeTask::augment_subcommands(command),
         name if Command::has_subcommand(name) => component_flags::accept_helm(command),
         _ => command,
@@ -113,13 +116,17 @@ struct CommandLine {
 }
 
 impl Command {
-    /// Returns the command that stands for a [`VolumeTask`]. Run by itself, it changes nothing.
-    fn volume_task() -> Self {
+    /// Returns the command that stands for a [`VolumeTask`] or a [`ConfigTask`]. Run by itself, it changes nothing.
+    fn of_task(effective: &EffectiveConfig) -> Option<Self> {
+        if effective.config_task.is_some() {
+            let command = ConfigCommand::Schema;
+            return Some(Self::Config { command });
+        }
         let command = VolumeCommand::List(OutputFlag { output: Output::Table });
-        Self::Volume { command }
+        effective.volume_task.as_ref().map(|_| Self::Volume { command })
     }
 
-    pub(super) fn node_flags(&mut self) -> Option<&mut NodeFlags> {
+    pub(crate) fn node_flags(&mut self) -> Option<&mut NodeFlags> {
         match self {
             Self::Up(args) => Some(&mut args.node),
             Self::Join(args) => Some(&mut args.node),

@@ -7,6 +7,7 @@ use clap::parser::ValueSource;
 use clap::{ArgAction, ArgMatches, Command};
 
 use super::config_file::ConfigFile;
+use super::config_task::ConfigTask;
 use super::volume_task::VolumeTask;
 
 /// Keys that take effect without a restart. `crate::run::reload` applies them.
@@ -137,6 +138,8 @@ pub struct EffectiveConfig {
     pub(super) stray: Vec<String>,
     /// The subcommand of `volume`, if `VolumeCommand` has no variant for it.
     pub(crate) volume_task: Option<Box<VolumeTask>>,
+    /// The subcommand of `config`, if `ConfigCommand` has no variant for it.
+    pub(crate) config_task: Option<Box<ConfigTask>>,
 }
 
 impl EffectiveConfig {
@@ -174,7 +177,13 @@ impl EffectiveConfig {
             file_keys: settings.values.keys().cloned().collect(),
             stray: Vec::new(),
             volume_task: None,
+            config_task: None,
         }
+    }
+
+    /// Replaces the values of a flag, as if the command line had them.
+    pub(crate) fn replace(&mut self, key: &str, values: Vec<String>) {
+        self.values.insert(key.to_owned(), (values, Origin::Flag));
     }
 
     /// Returns the command's name with aliases resolved, such as `image list`.

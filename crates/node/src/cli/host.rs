@@ -54,7 +54,7 @@ pub struct UninstallArgs {
 /// Subcommands of `config`.
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
-    /// Show each setting of `engenho up` with its value, its origin, and whether a change needs a restart
+    /// Show this machine's value of each setting, its origin, its class, and whether a change needs a restart
     #[command(after_help = "Examples:\n  engenho config show\n  engenho config show --config ./config.toml -o json")]
     Show {
         #[command(flatten)]

@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use engenho_backup::s3::{S3, Server};
 use engenho_backup::{Passphrase, SnapshotConfig};
+use engenho_s3::variables;
 use revoada_core::format;
 
 use super::OutputFlag;
@@ -108,7 +109,8 @@ impl S3ServerFlags {
 /// `--snapshot-s3` and its server.
 #[derive(Debug, Clone, Args)]
 pub struct S3FolderFlags {
-    /// S3 location of automatic snapshots, as s3://BUCKET/FOLDER; requires AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
+    /// S3 location of automatic snapshots, as s3://BUCKET/FOLDER; requires S3 credentials, such as AWS_ACCESS_KEY_ID and
+    /// AWS_SECRET_ACCESS_KEY
     #[arg(long, value_name = "URL")]
     snapshot_s3: Option<String>,
     #[command(flatten)]
@@ -229,6 +231,11 @@ pub struct LifecycleFlags {
     #[command(flatten)]
     s3: S3FolderFlags,
 
+    /// File with the lines AWS_ACCESS_KEY_ID=ID and AWS_SECRET_ACCESS_KEY=KEY, for snapshots and volume backups in S3
+    /// [default: the AWS_* variables or profile]
+    #[arg(long, value_name = "FILE")]
+    s3_credentials_file: Option<PathBuf>,
+
     /// File that contains the passphrase of automatic snapshots [default: the one that `engenho keys passphrase` prints]
     #[arg(long, value_name = "FILE")]
     snapshot_passphrase_file: Option<PathBuf>,
@@ -254,7 +261,16 @@ pub struct LifecycleFlags {
 impl LifecycleFlags {
     /// Returns the settings of volume backups.
     pub fn volume_backups(&self) -> Result<engenho_volume_backup::BackupConfig, CommandError> {
-        self.volume_backup.config(&self.s3.server)
+        variables::scope(self.s3_credentials()?, || self.volume_backup.config(&self.s3.server))
+    }
+
+    fn s3_credentials(&self) -> Result<Option<&Path>, CommandError> {
+        let file = self.s3_credentials_file.as_deref();
+        let read = file.map(variables::read).transpose();
+        read.map_err(|error| {
+            CommandError::bad_file("--s3-credentials-file", "lines of the form AWS_NAME=VALUE", error)
+        })?;
+        Ok(file)
     }
 
     /// Returns the settings of automatic snapshots.
@@ -264,12 +280,13 @@ impl LifecycleFlags {
                 CommandError::bad_file("--snapshot-passphrase-file", "a non-empty passphrase", error)
             })?;
         }
+        let s3 = variables::scope(self.s3_credentials()?, || self.s3.open())?;
         Ok(SnapshotConfig {
             interval: self.snapshot_interval.0,
             keep: self.snapshot_keep.into(),
             dir: self.dir.resolve(data_dir),
             passphrase_file: self.snapshot_passphrase_file,
-            s3: self.s3.open()?.map(Arc::new),
+            s3: s3.map(Arc::new),
         })
     }
 }

@@ -11,6 +11,7 @@ mod cluster_flags;
 mod command_line;
 pub(crate) mod component_flags;
 mod config_file;
+mod config_task;
 mod data_flags;
 mod effective;
 mod host;
@@ -25,6 +26,7 @@ mod otlp_flags;
 mod parse;
 mod precedence;
 mod scope;
+mod setting_class;
 mod traffic_flags;
 pub mod values;
 mod volume;
@@ -40,6 +42,7 @@ pub use chain::{BundleFlag, ChainCommand, ChainExportArgs, ChainLogArgs, ChainSh
 use clap::{Arg, ArgAction, Args, Subcommand, ValueEnum};
 use clap_complete::Shell;
 pub use command_line::Cli;
+pub(crate) use config_task::{ChangeFlags, ConfigTask};
 pub use data_flags::registries;
 pub use effective::{ConfigKey, EffectiveConfig, Origin, member_keys};
 pub use host::{ConfigCommand, DevArgs, DoctorArgs, Init, InstallArgs, ResetArgs, SupportBundleArgs, UninstallArgs};
@@ -49,11 +52,12 @@ pub use import::{
 pub use inspect::{ComplianceCommand, ReportFormat, UiArgs};
 pub use keys::{KeyKind, KeysCommand, RotateArgs};
 pub use lifecycle::{SnapshotCommand, SnapshotFileArgs, UpgradeArgs, UpgradeCommand};
-pub(crate) use node_flags::kubelet_config;
 pub use node_flags::{Component, FakeFlags, LogFlags, LogFormat, NodeFlags, hostname_label};
+pub(crate) use node_flags::{FREE_TEXTS, kubelet_config};
 pub use otlp_flags::{OtlpFlags, SAMPLE_RATIO_KEY};
 pub use parse::{CONFIG_FILE, ParseError, command, parse, variable};
 pub(crate) use scope::Scope;
+pub use setting_class::SettingClass;
 use values::ReplicaCount;
 pub use volume::VolumeCommand;
 pub use volume_backup::{RepositoryFlags, VolumeBackupArgs, VolumeBackupsArgs, VolumeForgetArgs, VolumeRestoreArgs};
@@ -135,8 +139,12 @@ pub enum Command {
         To remove the member from a cluster that has other members, run `engenho leave` first.")]
     #[command(arg = force("With --data, continue"))]
     Uninstall(UninstallArgs),
-    /// Show or validate the configuration, or print its schema
-    #[command(after_help = "Examples:\n  engenho config show\n  engenho config check /etc/engenho/config.toml")]
+    /// Show or change the cluster's settings, and show or validate this machine's configuration
+    #[command(after_help = "Examples:\n  \
+        engenho config get\n  \
+        engenho config set audit-policy ./audit.yaml\n  \
+        engenho config show\n  \
+        engenho config check /etc/engenho/config.toml")]
     Config {
         #[command(subcommand)]
         command: ConfigCommand,

@@ -523,7 +523,7 @@ pub(crate) fn kubelet_config(path: Option<&Path>) -> Result<Arc<KubeletConfig>, 
 }
 
 /// The fields of the registry and credential provider files whose text may look like a number.
-const FREE_TEXTS: &[&str] = &[
+pub(crate) const FREE_TEXTS: &[&str] = &[
     "configs/*/auth/*",
     "mirrors/*/rewrite/*",
     "*/rewrite/*",

@@ -113,6 +113,8 @@ pub fn parse(arguments: &[OsString]) -> Result<Cli, ParseError> {
         parse_with(arguments, &settings)
     });
     match (parsed, &cli.command) {
+        // A setting of the cluster can be undone whatever the state of the file.
+        (parsed, _) if cli.effective.config_task.is_some() => Ok(parsed.unwrap_or(cli)),
         (Err(error), Parsed::Up(_) | Parsed::Join(_) | Parsed::Config { .. }) => Err(error),
         // These commands would act on the default data directory, which may be the wrong one.
         (Err(error), Parsed::Reset(_) | Parsed::Snapshot { .. } | Parsed::Volume { .. }) => Err(error),
@@ -132,7 +134,7 @@ fn uses_installed_file(cli: &Cli) -> bool {
                 command: ConfigCommand::Check { .. } | ConfigCommand::Schema
             }
     );
-    !is_independent
+    (!is_independent || cli.effective.config_task.is_some())
         && cli.effective.origin("data-dir") == Origin::Default
         && rustix::process::geteuid().is_root()
         && Path::new(CONFIG_FILE).exists()
@@ -160,8 +162,10 @@ fn parse_once(arguments: &[OsString], settings: &ConfigFile) -> Result<(Cli, Com
             }
         })?;
     let volume_task = cli.effective.volume_task.take();
+    let config_task = cli.effective.config_task.take();
     cli.effective = EffectiveConfig::new(&command, &matches, settings);
     cli.effective.volume_task = volume_task;
+    cli.effective.config_task = config_task;
     cli.invoked = format!("engenho {}", cli.effective.command());
     Ok((cli, command, matches))
 }

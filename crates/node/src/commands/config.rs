@@ -56,6 +56,7 @@ fn typed(key: &ConfigKey, values: &[String]) -> Value {
 
 fn show(effective: &EffectiveConfig, output: Output) -> Result<(), CommandError> {
     let keys = cli::member_keys();
+    super::snapshot::note("note: the cluster can override the keys of the class cluster; see `engenho config get`");
     if output == Output::Json {
         let entry = |key: &ConfigKey| {
             let value = typed(key, effective.values(&key.name));
@@ -73,11 +74,12 @@ fn show(effective: &EffectiveConfig, output: Output) -> Result<(), CommandError>
             &effective.values(&key.name).join(","),
             &effective.describe_origin(&key.name),
             takes_effect(key),
+            key.class().name(),
         ];
         cells.map(clean).into()
     };
     print(&table(
-        &["KEY", "VALUE", "ORIGIN", "CHANGE"],
+        &["KEY", "VALUE", "ORIGIN", "CHANGE", "CLASS"],
         keys.iter().map(row).collect(),
     ))
 }
@@ -96,6 +98,7 @@ fn schema() -> Value {
         };
         property["description"] = json!(key.help);
         property["x-engenho-change"] = json!(takes_effect(key));
+        property["x-engenho-class"] = json!(key.class().name());
         // The default data directory depends on the user.
         if !key.default.is_empty() && key.name != "data-dir" {
             property["default"] = typed(key, &key.default);

@@ -20,6 +20,7 @@ use crate::output::{CommandError, print};
 use crate::run::config::Mode;
 use crate::run::reload::ConfigSource;
 use crate::run::{ExitReason, Removed, run};
+use crate::settings::restart::{self, Restart};
 
 /// Maximum number of Tokio worker threads. More would only add work stealing.
 const WORKERS_MAX: usize = 16;
@@ -164,7 +165,7 @@ fn serve(
     if stop_with_stdin {
         follow_stdin(stop.clone())?;
     }
-    let mut is_removed = false;
+    let (mut is_removed, mut must_restart) = (false, false);
     let ended = runtime.block_on(async {
         task::critical("signal handler", follow_signals(Arc::clone(&progress), stop.clone())?).spawn();
         let source = ConfigSource {
@@ -175,12 +176,24 @@ fn serve(
         // Boxed: the future of a whole member is large.
         with_watchdog(Box::pin(run(config, source, progress, stop.clone())))
             .await
-            .inspect_err(|error| is_removed = error.is::<Removed>())
+            .inspect_err(|error| (is_removed, must_restart) = (error.is::<Removed>(), error.is::<Restart>()))
             .map_err(CommandError::from)
     });
     runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
     // Flushes spans now, because an upgrade replaces this process without running destructors.
     drop(exporter);
+    if must_restart {
+        if stop.is_cancelled() {
+            return Ok(());
+        }
+        return Err(CommandError::failed(
+            format!(
+                "failed to restart for the cluster's settings: {}",
+                restart::exec(piped_ticket)
+            ),
+            "start the member again",
+        ));
+    }
     // The gateway outlives its member and has private keys. A member that is refused at its start has not stopped it.
     if is_removed && let Err(error) = engenho_traffic::stop_helpers(data_dir) {
         tracing::warn!(%error, "failed to stop the gateway's processes; run `engenho reset`");

@@ -8,6 +8,7 @@ mod chain;
 mod chain_evidence;
 mod compliance;
 mod config;
+mod config_task;
 mod data_dir;
 pub(crate) mod dev;
 mod doctor;
@@ -88,7 +89,10 @@ fn dispatch(cli: Cli) -> Result<(), CommandError> {
         Command::Join(args) => member::join(args, data_dir, cli.effective),
         Command::Install(args) => install::install(args, &cli.effective),
         Command::Uninstall(args) => install::uninstall(&args, force, &cli.effective),
-        Command::Config { command } => config::config(command, &cli.effective),
+        Command::Config { command } => match &cli.effective.config_task {
+            Some(task) => block_on(config_task::run(task, target)),
+            None => config::config(command, &cli.effective),
+        },
         Command::SupportBundle(args) => block_on(support_bundle::write(&args.out, data_dir, &cli.effective)),
         Command::Man { dir } => clap_mangen::generate_to(command(), &dir).map_err(|error| {
             CommandError::failed(

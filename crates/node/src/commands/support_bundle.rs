@@ -22,7 +22,7 @@ const COMMAND_DEADLINE: Duration = Duration::from_secs(30);
 const OUTPUT_BYTES_MAX: u64 = 32 << 20;
 
 /// File names, and the arguments of engenho that produce them.
-const OWN: [(&str, &str); 7] = [
+const OWN: [(&str, &str); 8] = [
     ("version.json", "version -o json"),
     ("status.txt", "status -o wide"),
     ("status.json", "status -o json"),
@@ -30,6 +30,7 @@ const OWN: [(&str, &str); 7] = [
     ("chain-verify.txt", "chain verify"),
     ("doctor.txt", "doctor"),
     ("config.txt", "config show"),
+    ("cluster-settings.txt", "config get"),
 ];
 
 /// File names, and the host's commands that produce them.

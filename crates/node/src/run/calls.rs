@@ -12,6 +12,7 @@ use revoada::{CallHandler, Member};
 use revoada_core::MemberId;
 
 use super::VERSION;
+use crate::settings::{self, Settings};
 
 /// Dispatches calls by method.
 pub struct MeshCallHandler {
@@ -19,6 +20,7 @@ pub struct MeshCallHandler {
     pub local: OnceLock<Arc<LocalApi>>,
     pub key_store: Arc<KeyStore>,
     pub attestation: OnceLock<Arc<engenho_attest::Attestation>>,
+    pub settings: OnceLock<Arc<Settings>>,
     pub data_dir: PathBuf,
     pub traffic: Arc<engenho_traffic::Leader>,
     pub kubelet: OnceLock<Arc<engenho_pods::KubeletSlot>>,
@@ -31,6 +33,7 @@ impl CallHandler for MeshCallHandler {
             keys::METHOD_INFO,
             controllers::METHOD_CONTROLLERS,
             engenho_upgrade::METHOD_PART,
+            settings::METHOD_FOLLOW,
             engenho_traffic::METHOD_POLL,
             engenho_traffic::METHOD_REPORT,
             engenho_pods::METHOD_READINESS,
@@ -70,6 +73,10 @@ impl CallHandler for MeshCallHandler {
                     .map_err(|error| format!("{error:#}"))?
             }
             revoada::member::METHOD_SUPERSEDED => member.accept_superseded(&payload).map(|()| Vec::new())?,
+            settings::METHOD_FOLLOW | settings::METHOD_ADMIN | settings::METHOD_REPORT => {
+                let settings = self.settings.get().ok_or("this member is still starting")?;
+                settings.answer(peer, method, &payload).await?
+            }
             rotation::METHOD_KEY_VERSION => rotation::answer_version(&self.key_store)?,
             certificates::METHOD_SIGN => certificates::answer_sign(&self.key_store, member, peer, &payload)?,
             engenho_upgrade::METHOD_PART => engenho_upgrade::answer_part(&self.data_dir, &payload)

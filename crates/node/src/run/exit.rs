@@ -1,4 +1,4 @@
-//! The events that end a running member: a stop signal, `engenho leave`, a halt and an upgrade.
+//! The events that end a running member: a stop signal, `engenho leave`, a halt, an upgrade and a changed setting.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::ExitReason;
+use crate::settings::restart::Restart;
 
 /// Maximum time that a halted member waits for the result of its own leave.
 const LEAVE_DEADLINE: Duration = Duration::from_secs(12);
@@ -32,16 +33,18 @@ impl Removed {
 pub(super) struct ExitSignals {
     member: Member,
     stop: CancellationToken,
+    restart: CancellationToken,
     leave: Arc<LeaveState>,
     halted: watch::Receiver<Option<String>>,
 }
 
 impl ExitSignals {
-    pub fn new(member: &Member, stop: CancellationToken, leave: Arc<LeaveState>) -> Self {
+    pub fn new(member: &Member, stop: CancellationToken, restart: CancellationToken, leave: Arc<LeaveState>) -> Self {
         let halted = member.watch_halted();
         Self {
             member: member.clone(),
             stop,
+            restart,
             leave,
             halted,
         }
@@ -52,6 +55,7 @@ impl ExitSignals {
         tokio::select! {
             value = step => Ok(value),
             () = self.stop.cancelled() => Err(Ok(ExitReason::Stopped)),
+            () = self.restart.cancelled() => Err(Err(Restart.into())),
             reason = halt_reason(&mut self.halted) => Err(after_halt(reason, &self.member, &self.leave).await),
         }
     }
@@ -61,6 +65,7 @@ impl ExitSignals {
         tokio::select! {
             value = step => Ok(value),
             () = self.stop.cancelled() => Err(Ok(ExitReason::Stopped)),
+            () = self.restart.cancelled() => Err(Err(Restart.into())),
             () = self.leave.left() => Err(Ok(ExitReason::Left)),
             reason = halt_reason(&mut self.halted) => Err(after_halt(reason, &self.member, &self.leave).await),
         }

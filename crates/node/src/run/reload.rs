@@ -23,6 +23,9 @@ use super::host::HostMonitor;
 use crate::cli::{self, Command, ConfigKey, EffectiveConfig, ParseError};
 #[allow(deprecated)]
 pub use crate::compat::Source;
+use crate::settings::Settings;
+use crate::settings::document::without_memory_paths;
+use crate::settings::overlay::{Loaded, Overlay};
 
 /// Polling interval. A file is loaded only after two polls agree, so that a half-written file is skipped.
 const INTERVAL: Duration = Duration::from_millis(300);
@@ -45,9 +48,14 @@ pub struct ConfigSource {
 /// Validates the settings that `into_config` does not: the log filter, and the authentication, authorization, admission
 /// and audit files.
 pub fn check(config: &RunConfig) -> Result<()> {
+    crate::logging::set_level(&config.live.log_level)?;
+    check_files(config, engenho_member::keys::ISSUER)
+}
+
+/// Validates those files, for a cluster with this service account issuer.
+pub(crate) fn check_files(config: &RunConfig, issuer: &str) -> Result<()> {
     let (live, outbound) = (&config.live, Arc::new(Https::new()) as Arc<dyn Outbound>);
-    crate::logging::set_level(&live.log_level)?;
-    Authentication::read(&live.authentication, &outbound)?;
+    Authentication::read_for_issuer(&live.authentication, &outbound, issuer)?;
     authorization::read(live.authorization.as_deref(), &config.name, &outbound)?;
     admission::read(live.admission.as_deref())?;
     live.audit_policy
@@ -70,6 +78,20 @@ enum WatchedFile {
 }
 
 impl WatchedFile {
+    /// Returns the key that names the file.
+    fn key(self) -> &'static str {
+        match self {
+            Self::File => "config",
+            Self::Registries => "registries",
+            Self::Tokens => "token-auth-file",
+            Self::Providers => "authentication-config",
+            Self::Webhook => "authentication-token-webhook-config-file",
+            Self::Authorization => "authorization-config",
+            Self::Admission => "admission-control-config-file",
+            Self::Audit => "audit-policy",
+        }
+    }
+
     /// Returns whether this poll retries the file after a failed load, although it has not changed.
     fn is_retried_at(self, poll: u32) -> bool {
         match self {
@@ -99,7 +121,12 @@ type FileVersion = Option<(PathBuf, [Option<(u64, u64, i64, i64)>; 2])>;
 /// Applies changes to the parts of a running member.
 pub(super) struct Reloader {
     source: ConfigSource,
+    /// The member's own settings.
+    own: LiveConfig,
+    /// The cluster's values that `live` has.
+    overlay: Overlay,
     live: LiveConfig,
+    cluster: Arc<Settings>,
     api: ReloadableConfig,
     content: Arc<ImageService>,
     host: Arc<HostMonitor>,
@@ -111,7 +138,10 @@ impl Reloader {
     pub fn start(cx: &Context<'_>, source: ConfigSource, api: ReloadableConfig, pods: &Pods) {
         let reloader = Self {
             source,
+            own: cx.settings.started.own_live.clone(),
+            overlay: cx.settings.loaded.borrow().overlay.clone(),
             live: cx.config.live.clone(),
+            cluster: Arc::clone(&cx.settings),
             api,
             content: Arc::clone(&pods.images),
             host: Arc::clone(&cx.host),
@@ -132,19 +162,32 @@ impl Reloader {
             WATCHED_FILES.map(|part| self.version(part)),
         );
         let (mut errors, mut polls) = (BTreeMap::new(), 0_u32);
+        let mut overlays = self.cluster.overlay.subscribe();
+        overlays.mark_changed();
         loop {
             let has_files = seen.iter().any(Option::is_some);
             let is_hangup = tokio::select! {
                 () = tokio::time::sleep(INTERVAL), if has_files => false,
                 _ = self.source.hangups.recv() => true,
+                _ = overlays.changed() => false,
             };
             polls = polls.wrapping_add(1);
-            let mut has_loaded = false;
+            let before = WATCHED_FILES.map(|part| self.version(part));
+            let webhook_version = self.live.authentication.webhook_version.clone();
+            let overlay = overlays.borrow_and_update().clone();
+            let mut has_loaded = overlay != self.overlay;
+            if has_loaded {
+                self.live = overlay.apply(self.own.clone(), &current);
+                self.overlay = overlay;
+            }
             for (at, part) in WATCHED_FILES.into_iter().enumerate() {
                 let now = self.version(part);
                 let is_settled = std::mem::replace(&mut seen[at], now.clone()) == now;
                 let is_retry = errors.contains_key(&part) && is_settled && part.is_retried_at(polls);
+                let is_replaced = path_of(&now) != path_of(&before[at])
+                    || part == WatchedFile::Webhook && self.live.authentication.webhook_version != webhook_version;
                 if !(is_hangup
+                    || is_replaced
                     || is_retry
                     || now != loaded[at] && (is_settled || has_loaded && path_of(&now) != path_of(&loaded[at])))
                 {
@@ -160,7 +203,8 @@ impl Reloader {
                         }
                     }
                     Err(error) => {
-                        drop(errors.insert(part, format!("{error:#}; the last valid configuration stays in effect")))
+                        let error = without_memory_paths(&format!("{error:#}"));
+                        errors.insert(part, format!("{error}; the last valid configuration stays in effect"));
                     }
                 }
             }
@@ -170,6 +214,11 @@ impl Reloader {
                 let pending = self.needs_restart(&keys, &current);
                 self.warnings
                     .set("configuration", errors.values().cloned().chain(pending).collect());
+                self.cluster.loaded.send_replace(Loaded {
+                    overlay: self.overlay.clone(),
+                    own: current.clone(),
+                    errors: errors.iter().map(|(part, error)| (part.key(), error.clone())).collect(),
+                });
             }
         }
     }
@@ -214,7 +263,7 @@ impl Reloader {
                 if let Some(path) = live
                     .authorization
                     .as_ref()
-                    .filter(|_| self.started_with("authorization-config"))
+                    .filter(|_| !self.cluster.started.effective.values("authorization-config").is_empty())
                 {
                     authorization::reload(&self.api.authorizers, path)?;
                 }
@@ -249,10 +298,8 @@ impl Reloader {
         let live = flags.into_config(Mode::Up, &cli.common.data_dir)?.live;
         crate::logging::set_level(&live.log_level)?;
         self.host.set_tls_san(&live.tls_san);
-        if live.authentication.webhook_version != self.live.authentication.webhook_version {
-            self.api.authentication.load_webhook(&live.authentication)?;
-        }
-        self.live = live;
+        self.live = self.overlay.apply(live.clone(), &cli.effective);
+        self.own = live;
         Ok(cli.effective)
     }
 
@@ -263,6 +310,7 @@ impl Reloader {
     /// Returns a warning if keys have changed that are not applied. Audit and authorization cannot be switched on or off.
     fn needs_restart(&self, keys: &[ConfigKey], current: &EffectiveConfig) -> Option<String> {
         let is_pending = |key: &&ConfigKey| match key.name.as_str() {
+            name if self.cluster.is_overridden(name) => false,
             name @ ("audit-policy" | "authorization-config") => {
                 self.started_with(name) == current.values(name).is_empty()
             }
@@ -281,7 +329,11 @@ impl Reloader {
         wanted: impl Fn(&ConfigKey) -> bool,
     ) {
         for key in keys.iter().filter(|key| key.is_shared() && wanted(key)) {
-            match digest(key, settings.values(&key.name)) {
+            let digest = match self.overlay.get(&key.name, settings) {
+                Some(value) => value.digest.clone(),
+                None => digest(key, settings.values(&key.name)),
+            };
+            match digest {
                 Some(digest) => digests.insert(key.name.clone(), digest),
                 None => digests.remove(&key.name),
             };
@@ -297,7 +349,7 @@ fn path_of(version: &FileVersion) -> Option<&PathBuf> {
 }
 
 /// Returns a short digest of a non-default value. For a file, the digest covers its content and not its path.
-fn digest(key: &ConfigKey, values: &[String]) -> Option<String> {
+pub(crate) fn digest(key: &ConfigKey, values: &[String]) -> Option<String> {
     if values == key.default {
         return None;
     }

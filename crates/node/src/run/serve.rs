@@ -46,10 +46,11 @@ pub(super) async fn serve(
     let cx = &context;
     // An early return stops every component that has started.
     let _guard = cx.ending.clone().drop_guard();
+    cx.supervise("cluster settings", Arc::clone(&cx.settings).run());
     Pods::reserve_ports(cx, &sockets.mesh);
     Pods::probe_paths(cx);
     let pods = Pods::start(cx, sockets.images, sockets.image_threads);
-    let helm = crate::cli::component_flags::helm_options(&source.effective);
+    let helm = crate::cli::component_flags::helm_options(&cx.settings.started.effective);
     let (control_plane, reloadable) = ControlPlane::start(cx, sockets.api.local_addr()?.port(), &pods, calls, helm)?;
     housekeeping::start(cx, sockets.mesh);
     attestation::start(cx, &control_plane, &reloadable, &source.effective);
@@ -60,12 +61,17 @@ pub(super) async fn serve(
     let admin = AdminSocket::start(cx, &control_plane, &credentials, &pods, &maintenance, &metrics).await?;
     metrics.start(cx).await;
 
-    let mut exit = ExitSignals::new(&cx.member, stop, admin.leave);
+    let mut exit = ExitSignals::new(&cx.member, stop, cx.settings.must_restart.clone(), admin.leave);
+    cx.progress.step("waiting for the cluster's settings");
+    if let Err(ended) = exit.unless_ended(cx.settings.may_serve.cancelled()).await {
+        return ended;
+    }
     if cx.is_witness {
         drop((sockets.api, sockets.etcd));
         if let Err(ended) = exit.unless_ended(cx.member.wait_for_admission()).await {
             return ended;
         }
+        cx.settings.is_ready.cancel();
         cx.progress
             .ready("a witness, which votes and serves no API", started.elapsed());
         return exit.wait(maintenance.upgrade_restart()).await;
@@ -89,6 +95,7 @@ pub(super) async fn serve(
     let ended = match exit.unless_ended(ready).await {
         Ok(readiness) => {
             readiness.start(cx, started);
+            cx.settings.is_ready.cancel();
             exit.wait(maintenance.upgrade_restart()).await
         }
         Err(ended) => ended,

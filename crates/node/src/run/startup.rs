@@ -45,6 +45,7 @@ use super::serve::{Sockets, serve};
 use super::{COMMIT, ExitReason, VERSION, announce, bootstrap, fixed_settings, ip_family};
 use crate::cli::{EffectiveConfig, ignored};
 use crate::output::progress::Progress;
+use crate::settings::{Settings, Started};
 
 /// File in the data directory with the peers' addresses.
 pub(super) const ADDRESS_BOOK: &str = "peers.json";
@@ -74,6 +75,8 @@ pub async fn run(
     let initial = bootstrap::bootstrap(&config, &requested, &key, stored, &key_store, progress.as_ref()).await?;
 
     let founding = initial.founding_settings(&config, &requested)?;
+    let loading = Started::load(&mut config, &source, &key, &initial.known, &key_store);
+    let at_start = Box::pin(loading).await?;
     let minor = founding
         .as_ref()
         .map_or(minor_version(&initial.known), |new| new.features.version().minor());
@@ -113,7 +116,10 @@ pub async fn run(
     let _halt_guard = HaltGuard::install(&member, stop.clone()).context("failed to start the halt watchdog")?;
     // This is the only place that sets it.
     let _ = calls.member.set(member.clone());
-    Box::pin(startup.prepare_cluster(&member, &trust, founding)).await?;
+    let warnings = Arc::default();
+    let settings = Settings::new(at_start, &member, &stores, &key_store, &warnings);
+    Box::pin(startup.prepare_cluster(&member, &trust, founding, &settings)).await?;
+    let _ = calls.settings.set(Arc::clone(&settings));
     serve_joins(&member, Arc::clone(&mesh), VERSION);
 
     let announcer = Announcer::new(member.clone(), announcement);
@@ -128,7 +134,8 @@ pub async fn run(
         key_store,
         stores,
         kubelet: Arc::default(),
-        warnings: Arc::default(),
+        warnings,
+        settings,
         progress,
         ending: member.stop_token().child_token(),
     };
@@ -343,6 +350,7 @@ impl Startup<'_> {
             traffic: Arc::default(),
             kubelet: OnceLock::new(),
             attestation: OnceLock::new(),
+            settings: OnceLock::new(),
         })
     }
 
@@ -383,6 +391,7 @@ impl Startup<'_> {
         member: &Member,
         trust: &MemberTrust,
         founding: Option<ClusterSettings>,
+        stored: &Settings,
     ) -> Result<()> {
         if let Some(settings) = founding {
             let raised = member.set_initial_level(self.config.format_level).await;
@@ -395,6 +404,10 @@ impl Startup<'_> {
                 // The next start compares its flags with the member file.
                 trust.save()?;
             }
+        }
+        if self.data_dir.join(bootstrap::FOUNDING_FILE).exists() && member.membership_view().members().len() == 1 {
+            let shared = stored.share_as_founder().await;
+            shared.context("failed to store the settings of the new cluster")?;
         }
         match std::fs::remove_file(self.data_dir.join(bootstrap::FOUNDING_FILE)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {

@@ -12,7 +12,7 @@ use super::{Cli, Command, ConfigCommand, EffectiveConfig, Origin, Scope, Snapsho
 
 /// The commands for which `-o wide` shows more than `-o table`.
 const WIDE: [&str; 5] = ["compliance scan", "explain pod", "image list", "image peers", "status"];
-const S3_SERVER: &str = "s3-endpoint s3-region";
+const S3_SERVER: &str = "s3-credentials-file s3-endpoint s3-region";
 const BACKUP_SCHEDULE: &str = "volume-backup-passphrase-file volume-backup-keep volume-backup-keep-daily \
     volume-backup-keep-weekly volume-backup-keep-monthly";
 /// Flags that only a member with pods uses, besides [`BACKUP_SCHEDULE`].

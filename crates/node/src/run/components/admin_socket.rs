@@ -50,7 +50,8 @@ impl AdminSocket {
         };
         let service: Arc<dyn AdminApi> = Arc::new(service);
         control_plane.remote_admin.connect(&service);
-        let serving = engenho_admin::serve(&cx.config.data_dir, service, cx.ending.clone()).await?;
+        let services = engenho_admin::Services::new(service, Arc::clone(&cx.settings) as _);
+        let serving = services.serve(&cx.config.data_dir, cx.ending.clone()).await?;
         let (member, ending) = (cx.member.clone(), cx.ending.clone());
         cx.member.supervise("admin socket", async move {
             // Until then, a command would take live members for dead. Clients wait in the backlog.

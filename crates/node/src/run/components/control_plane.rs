@@ -26,6 +26,7 @@ use super::attestation::MemberImages;
 use super::{Context, Pods};
 use crate::run::calls::MeshCallHandler;
 use crate::run::{COMMIT, VERSION};
+use crate::settings::RemoteSettings;
 
 /// Maximum time to flush the audit log at shutdown, so that a hung disk cannot keep the process from exiting.
 const AUDIT_CLOSE_DEADLINE: Duration = Duration::from_secs(2);
@@ -89,6 +90,9 @@ impl ControlPlane {
             Arc::new(RemoteAdmin::default()),
         );
         engenho_import_target::install(&mut extensions, import_facts(cx));
+        extensions
+            .handlers
+            .push(Arc::new(RemoteSettings(Arc::clone(&cx.settings))));
         extensions.handlers.push(remote_admin.clone());
         if config.is_hardened {
             extensions.admitters.push(Arc::new(hardened::DenyServiceExternalIps));
@@ -141,11 +145,14 @@ impl ControlPlane {
             &cx.member,
             &cx.stores,
             &cx.key_store,
-            (!cx.is_witness).then_some(shared),
+            None,
             (controllers, Some(held_controllers(cx, calls))),
             Some(dialer.clone()),
             &cx.ending,
         );
+        if !cx.is_witness {
+            start_api_server(cx, &local, shared);
+        }
         cx.supervise("crash reports", Box::pin(publish_crash_reports(Arc::clone(&local))));
         let announcing = announce_version(cx.member.clone(), Arc::clone(&local), Arc::clone(&cx.host.announcer));
         cx.supervise("Kubernetes version", Box::pin(announcing));
@@ -181,6 +188,25 @@ impl ControlPlane {
             }
         }
     }
+}
+
+/// Starts the API server, and with it the controllers, once this member has applied the cluster's settings.
+fn start_api_server(cx: &Context<'_>, local: &Arc<api::LocalApi>, config: api::ApiServerConfig) {
+    let (may_serve, ending) = (cx.settings.may_serve.clone(), cx.ending.clone());
+    let serving = api::run_local(
+        cx.member.clone(),
+        Arc::clone(&cx.stores),
+        Arc::clone(&cx.key_store),
+        Arc::clone(local),
+        config,
+        ending.clone(),
+    );
+    let serving = Box::pin(serving);
+    cx.member.supervise("API server", async move {
+        if ending.run_until_cancelled(may_serve.cancelled()).await.is_some() {
+            serving.await;
+        }
+    });
 }
 
 /// Returns the source of the cluster's properties for imports.

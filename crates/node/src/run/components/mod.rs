@@ -38,6 +38,7 @@ pub use self::readiness::Readiness;
 use super::config::RunConfig;
 use super::host::HostMonitor;
 use crate::output::progress::Progress;
+use crate::settings::Settings;
 
 /// The state that exists before any component starts, and that all of them share.
 pub struct Context<'a> {
@@ -53,6 +54,7 @@ pub struct Context<'a> {
     pub stores: Arc<Stores>,
     pub kubelet: Arc<KubeletSlot>,
     pub warnings: Arc<Warnings>,
+    pub settings: Arc<Settings>,
     pub progress: Arc<dyn Progress>,
     /// Cancelled to stop the components.
     pub ending: CancellationToken,

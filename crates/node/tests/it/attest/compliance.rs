@@ -47,7 +47,9 @@ fn hardened_profile_passes_until_a_member_or_namespace_is_weakened() {
         );
         assert_eq!(cli(member, "compliance scan --strict").await?.code, Some(1));
 
-        cluster.add(&["--token-auth-file", &shell.path("tokens")]).await?;
+        cluster
+            .add(&["--profile=default", "--token-auth-file", &shell.path("tokens")])
+            .await?;
         let member = &cluster.members[1];
         assert_contains(
             &failing(member).await?,

@@ -108,6 +108,40 @@ fn files_are_reloaded_and_an_invalid_one_keeps_the_last_valid_content() {
 }
 
 #[test]
+fn member_with_only_a_ticket_follows_the_settings_of_the_cluster() {
+    side_by_side(async || {
+        let mut cluster = Cluster::empty(binary())?;
+        let (first, second) = (cluster.root().join("first.csv"), cluster.root().join("second.csv"));
+        fs::write(&first, "first-token,ana,1")?;
+        fs::write(&second, "second-token,bo,2")?;
+        cluster.add(&["--token-auth-file", &first.to_string_lossy()]).await?;
+        cluster.add(&[]).await?;
+        let joined = cluster.member("n2")?;
+        let holder = |token: &str| joined.api_as(Access::Token(token.to_owned()));
+        holder("first-token")?.get("/api").await?.want(200)?;
+
+        // The first setting is reloaded, and the second restarts both members.
+        let tokens = format!("token-auth-file={}", second.display());
+        let set = ["config", "set", &tokens, "disable=metrics-api"];
+        joined.cli(&set).await?.ok()?;
+        for member in &cluster.members {
+            let status = async |token: &str| member.api_as(Access::Token(token.to_owned()))?.get("/api").await;
+            status("first-token").await?.want(401)?;
+            status("second-token").await?.want(200)?;
+            member.api()?.get("/apis/metrics.k8s.io/v1beta1").await?.want(404)?;
+        }
+        until_warning(cluster.member("n1")?, "overrides the different value", true).await?;
+        joined
+            .cli(&["config", "set", "store-quota", "much"])
+            .await?
+            .refused(2)?;
+        let shown = joined.cli(&["config", "get", "-o", "json"]).await?.ok()?;
+        ensure!(!shown.contains("second-token") && !shown.contains("much"), "{shown}");
+        cluster.finish().await
+    });
+}
+
+#[test]
 fn disabled_components_leave_their_objects_to_add_ons() {
     side_by_side(async || {
         let paths = [

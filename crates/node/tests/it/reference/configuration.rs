@@ -12,6 +12,8 @@ These are the keys of a member's TOML configuration file. Each is also a flag of
 `--node-ip`. A flag overrides the environment variable, which overrides the file. See
 [Configure a member](../CONFIGURATION.md). The file also accepts the long flags of [other commands](commands.md), as their defaults.
 
+- The **class** says who owns a setting. A *machine* setting is each member's own. The cluster [stores](../CLUSTER-SETTINGS.md) a *cluster*
+  setting, and `engenho config set` overrides the members' values. It gets one *at creation* from its first member, and one *by flag* from any member.
 - A **duration** is a string such as `\"90s\"`, `\"1h30m\"` or `\"30d\"`. The units are `s`, `m`, `h`, `d` and `w`.
 - A **size** is a Kubernetes quantity of at least `\"1Mi\"`, such as `\"20Gi\"`.
 - A **list** is a TOML array, or a string with comma-separated values.
@@ -27,6 +29,7 @@ pub fn page() -> Vec<String> {
         let (description, default) = split_default(&key.name, &key.help, &key.default);
         [
             format!("`{}`", key.name),
+            key.class().name().to_owned(),
             type_of(key, up),
             if key.is_switch { "`false`".to_owned() } else { default },
             format!("`{}`", variable(&key.name)),
@@ -36,6 +39,7 @@ pub fn page() -> Vec<String> {
     });
     let header = [
         "Key",
+        "Class",
         "Type",
         "Default",
         "Environment variable",

@@ -1,0 +1,88 @@
+//! Arguments of `engenho config get`, `set`, `unset` and `adopt`.
+//!
+//! The released enum [`ConfigCommand`](super::ConfigCommand) cannot get new variants, so [`Cli`](super::Cli) adds these
+//! subcommands, and its field `effective` has their arguments.
+
+use clap::{ArgMatches, Args, FromArgMatches, Subcommand};
+
+use super::OutputFlag;
+
+// A doc comment here would replace the help text of `config`.
+#[derive(Debug, Clone, Subcommand)]
+pub(crate) enum ConfigTask {
+    /// Show the cluster's settings, who changed them, and their state on each member
+    #[command(after_help = "Examples:\n  \
+        engenho config get\n  \
+        engenho config get audit-policy\n  \
+        engenho config get audit-policy --raw > audit.yaml\n  \
+        engenho config get --history")]
+    Get {
+        /// Setting to show for each member [default: all that are set]
+        #[arg(value_name = "KEY")]
+        key: Option<String>,
+        /// List the latest changes
+        #[arg(long)]
+        history: bool,
+        /// Print only the stored value or file, unless it is a secret
+        #[arg(long, requires = "key", conflicts_with = "history")]
+        raw: bool,
+        #[command(flatten)]
+        output: OutputFlag,
+    },
+    /// Store settings in the cluster, and wait until the members have applied them
+    #[command(after_help = "Examples:\n  \
+        engenho config set authentication-config ./oidc.yaml\n  \
+        engenho config set disable gateway,helm\n  \
+        engenho config set snapshot-s3=s3://backups/cluster s3-credentials-file=./s3.env\n\n\
+        A file is read here and stored with the files that it names. A stored setting overrides the members' own.\n\
+        Where a setting needs it, the members restart one at a time. Pods keep running.")]
+    Set {
+        /// KEY VALUE, or any number of KEY=VALUE
+        #[arg(value_name = "SETTING", required = true)]
+        settings: Vec<String>,
+        #[command(flatten)]
+        change: ChangeFlags,
+    },
+    /// Remove settings from the cluster, so that each member uses its own value or the default
+    #[command(after_help = "Examples:\n  engenho config unset authorization-config")]
+    Unset {
+        /// Settings to remove
+        #[arg(value_name = "KEY", required = true)]
+        keys: Vec<String>,
+        #[command(flatten)]
+        change: ChangeFlags,
+    },
+    /// Store this member's own values of the cluster's settings in the cluster
+    #[command(after_help = "Examples:\n  engenho config adopt --dry-run\n  engenho config adopt audit-policy")]
+    Adopt {
+        /// Settings to store [default: all that this member sets]
+        #[arg(value_name = "KEY")]
+        keys: Vec<String>,
+        #[command(flatten)]
+        change: ChangeFlags,
+    },
+}
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct ChangeFlags {
+    /// Only validate, and list the settings that would change
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not wait for the members to apply the change
+    #[arg(long, conflicts_with = "dry_run")]
+    pub no_wait: bool,
+    #[command(flatten)]
+    pub output: OutputFlag,
+}
+
+impl ConfigTask {
+    /// Returns the task that the matches of the whole command line name, if they do.
+    pub(super) fn of(matches: &ArgMatches) -> Result<Option<Box<Self>>, clap::Error> {
+        match matches.subcommand() {
+            Some(("config", inner)) if inner.subcommand_name().is_some_and(Self::has_subcommand) => {
+                Ok(Some(Box::new(Self::from_arg_matches(inner)?)))
+            }
+            _ => Ok(None),
+        }
+    }
+}

@@ -1,0 +1,339 @@
+//! `engenho config get`, `set`, `unset` and `adopt`: the settings that the cluster stores.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use engenho_admin::{Client, ClientError, Target};
+use engenho_host::failure::FailureKind;
+use revoada_core::Class;
+use serde_json::json;
+
+use super::print_json;
+use super::snapshot::note;
+use crate::cli::{ChangeFlags, ConfigTask, Output};
+use crate::output::{CommandError, clean, print, rfc3339, table};
+use crate::settings::keys;
+use crate::settings::record::{Edits, Stamp, Value};
+use crate::settings::wire::{Effective, Request, State, View, Written};
+
+const POLL: Duration = Duration::from_millis(250);
+/// Time without any member's progress after which the wait ends.
+const STALL: Duration = Duration::from_secs(60);
+
+/// A key's state on a member, as (key, member, state).
+type Row = (String, String, Effective);
+
+/// Runs the command.
+pub(super) async fn run(task: &ConfigTask, target: &Target) -> Result<(), CommandError> {
+    let client = Client::open(target).await?;
+    let (request, flags) = match task {
+        ConfigTask::Get {
+            key: Some(key),
+            raw: true,
+            ..
+        } => {
+            let text: String = client.request_settings(&Request::Raw { key: key.clone() }).await?;
+            return print(&text.replace("\r\n", "\n"));
+        }
+        ConfigTask::Get {
+            key, history, output, ..
+        } => return get(client.settings().await?, key.as_deref(), *history, output.output),
+        ConfigTask::Set { settings, change } => {
+            let (edits, dry_run) = (edits(settings)?, change.dry_run);
+            (Request::Edit { edits, dry_run }, change)
+        }
+        ConfigTask::Unset { keys, change } => {
+            let (edits, dry_run) = (keys.iter().map(|key| (key.clone(), None)).collect(), change.dry_run);
+            (Request::Edit { edits, dry_run }, change)
+        }
+        ConfigTask::Adopt { keys, change } => {
+            let (keys, dry_run) = (keys.clone(), change.dry_run);
+            (Request::Adopt { keys, dry_run }, change)
+        }
+    };
+    let written: Written = client.request_settings(&request).await?;
+    report(&client, &written, flags).await
+}
+
+/// Parses `KEY VALUE` or `KEY=VALUE...`, and reads the files.
+fn edits(words: &[String]) -> Result<Edits, CommandError> {
+    let pairs = match words {
+        [key, value] if !key.contains('=') => Some(vec![(key.as_str(), value.as_str())]),
+        _ => words.iter().map(|word| word.split_once('=')).collect(),
+    };
+    let pairs = pairs.ok_or_else(|| CommandError::usage("a setting has no value", "pass KEY VALUE, or KEY=VALUE"))?;
+    let mut edits = Edits::new();
+    for (name, text) in pairs {
+        let key = keys::require(name)?;
+        let values = match key.is_list {
+            true => Vec::from_iter(text.split(',').filter(|item| !item.is_empty()).map(str::to_owned)),
+            false if text.is_empty() => {
+                let hint = format!("run `engenho config unset {name}` to remove it");
+                return Err(CommandError::usage(format!("the value of {name} is empty"), hint));
+            }
+            false => vec![text.to_owned()],
+        };
+        let value = Value::read(key, &values).map_err(|error| {
+            CommandError::usage(
+                format!("failed to load {name}: {error:#}"),
+                "pass the path of a valid file on this machine",
+            )
+        })?;
+        if edits.insert(name.to_owned(), Some(value)).is_some() {
+            let hint = "pass each key once, and separate the items of a list with commas";
+            return Err(CommandError::usage(format!("{name} is given twice"), hint));
+        }
+    }
+    Ok(edits)
+}
+
+fn rows<'a>(view: &View, keys: impl IntoIterator<Item = &'a String>, revision: u64) -> Vec<Row> {
+    let of_key = |key: &String| {
+        let members = view.members.iter();
+        Vec::from_iter(
+            members.filter_map(|member| Some((key.clone(), member.name.clone(), member.effective(key, revision)?))),
+        )
+    };
+    keys.into_iter().flat_map(of_key).collect()
+}
+
+/// Formats the rows, with one line for the members on which a key is alike.
+fn state_table(rows: &[Row]) -> String {
+    let mut groups: BTreeMap<[String; 4], Vec<&str>> = BTreeMap::new();
+    for (key, member, effective) in rows {
+        let state = match &effective.reason {
+            Some(reason) => format!("{}: {reason}", effective.state.name()),
+            None => effective.state.name().to_owned(),
+        };
+        let cells = [key.clone(), effective.value.clone(), effective.source.clone(), state];
+        groups.entry(cells).or_default().push(member);
+    }
+    let lines = groups
+        .into_iter()
+        .map(|([key, value, source, state], members)| vec![key, members.join(","), value, source, state]);
+    table(&["KEY", "MEMBERS", "VALUE", "SOURCE", "STATE"], lines.collect())
+}
+
+fn author(stamp: &Stamp) -> String {
+    format!("{} at {}", stamp.user, stamp.member)
+}
+
+fn get(mut view: View, key: Option<&str>, history: bool, output: Output) -> Result<(), CommandError> {
+    if let Some(key) = key {
+        if !view.settings.contains_key(key) {
+            keys::require(key)?;
+        }
+        view.settings.retain(|name, _| name == key);
+        view.history.retain(|change| change.key == key);
+        for report in view.members.iter_mut().filter_map(|member| member.report.as_mut()) {
+            report.settings.retain(|name, _| name == key);
+        }
+    }
+    if let Some(reason) = &view.unconfirmed {
+        note(&clean(&format!(
+            "warning: this is the member's own copy, which may be outdated and has no history: {reason}"
+        )));
+    }
+    if output == Output::Json {
+        return print_json(&json!(view));
+    }
+    if history {
+        let lines = view.history.iter().map(|change| {
+            vec![
+                change.changed.revision.to_string(),
+                rfc3339(change.changed.time_ms),
+                author(&change.changed),
+                change.key.clone(),
+                change.value.clone().unwrap_or_else(|| "(removed)".to_owned()),
+            ]
+        });
+        return print(&table(&["REVISION", "TIME", "BY", "KEY", "VALUE"], lines.collect()));
+    }
+    let stored = view.settings.iter().map(|(key, stored)| {
+        vec![
+            key.clone(),
+            stored.value.clone(),
+            rfc3339(stored.changed.time_ms),
+            match &stored.follows {
+                Some(member) => format!("the configuration of {member}"),
+                None => author(&stored.changed),
+            },
+        ]
+    });
+    let mut text = match (view.settings.is_empty(), key) {
+        (true, Some(key)) => format!("the cluster does not store {key}"),
+        (true, None) => "the cluster stores no settings".to_owned(),
+        (false, _) => table(&["KEY", "STORED", "CHANGED", "BY"], stored.collect()),
+    };
+    let reports = view.members.iter().filter_map(|member| member.report.as_ref());
+    let mut shown = BTreeSet::from_iter(view.settings.keys().cloned().chain(key.map(str::to_owned)));
+    for (name, effective) in reports.flat_map(|report| &report.settings) {
+        if effective.source != "default" || effective.state == State::Failed {
+            shown.insert(name.clone());
+        }
+    }
+    let last_removed = view.history.last().filter(|change| change.value.is_none());
+    shown.extend(last_removed.map(|change| change.key.clone()));
+    if !shown.is_empty() {
+        text = format!("{text}\n\n{}", state_table(&rows(&view, &shown, view.revision)));
+    }
+    print(&text)
+}
+
+/// Prints the result of a write, after waiting for the members unless a flag says otherwise.
+async fn report(client: &Client, written: &Written, flags: &ChangeFlags) -> Result<(), CommandError> {
+    let is_json = flags.output.output == Output::Json;
+    let changed = written.changed.join(", ");
+    if !is_json {
+        print(&match (changed.is_empty(), flags.dry_run) {
+            (true, _) => "the cluster's settings are unchanged".to_owned(),
+            (false, true) => format!("valid; this would change {changed}"),
+            (false, false) => format!("changed {changed} in revision {}", written.revision),
+        })?;
+    }
+    let (rows, outcome) = match flags.dry_run || flags.no_wait {
+        true => (Vec::new(), Ok(())),
+        false => wait(client, written).await,
+    };
+    if is_json {
+        let members = rows.iter().map(|(key, member, effective)| {
+            let mut row = json!(effective);
+            if let Some(fields) = row.as_object_mut() {
+                fields.extend([("key".to_owned(), json!(key)), ("member".to_owned(), json!(member))]);
+            }
+            row
+        });
+        print_json(&json!({
+            "revision": written.revision,
+            "changed": written.changed,
+            "dryRun": flags.dry_run,
+            "members": Vec::from_iter(members),
+        }))?;
+    } else if !rows.is_empty() {
+        print(&state_table(&rows))?;
+    } else if flags.no_wait {
+        print("see `engenho config get` for whether the members have applied it")?;
+    }
+    outcome
+}
+
+/// Waits until no member is pending, or none makes progress. Returns the last states, and the verdict on them.
+async fn wait(client: &Client, written: &Written) -> (Vec<Row>, Result<(), CommandError>) {
+    let (mut last, mut pending_min, mut since) = (Vec::new(), usize::MAX, Instant::now());
+    let unchecked = |error: &dyn std::fmt::Display| {
+        CommandError::failed(
+            format!("the change is stored, but its state on the members is unknown: {error}"),
+            "run `engenho config get` on a member, where `engenho config unset` also works without the API",
+        )
+    };
+    loop {
+        // A member that restarts for the change does not answer for a moment.
+        let error = match client.settings::<View>().await {
+            Ok(view) if view.unconfirmed.is_none() => {
+                last = rows(&view, &written.keys, written.revision);
+                let pending = last.iter().filter(|row| row.2.state == State::Pending).count();
+                if pending == 0 {
+                    warn_about_nodes(&view, &last);
+                    break;
+                }
+                if pending < pending_min {
+                    if pending_min == usize::MAX {
+                        note("waiting for the members to apply it");
+                    }
+                    (pending_min, since) = (pending, Instant::now());
+                }
+                None
+            }
+            Ok(view) => view.unconfirmed,
+            Err(ClientError::Failed(failure)) if failure.kind == FailureKind::Refused => {
+                return (Vec::new(), Err(unchecked(&failure)));
+            }
+            Err(error) => Some(error.to_string()),
+        };
+        if since.elapsed() > STALL {
+            match error {
+                Some(error) => return (last, Err(unchecked(&error))),
+                None => break,
+            }
+        }
+        tokio::time::sleep(POLL).await;
+    }
+    let outcome = verdict(&last);
+    (last, outcome)
+}
+
+fn names(rows: &[Row], wanted: impl Fn(&Row) -> bool) -> String {
+    let members = BTreeSet::from_iter(rows.iter().filter(|row| wanted(row)).map(|row| row.1.as_str()));
+    Vec::from_iter(members).join(", ")
+}
+
+fn verdict(rows: &[Row]) -> Result<(), CommandError> {
+    let [failed, pending, down] =
+        [State::Failed, State::Pending, State::Unknown].map(|state| names(rows, |row| row.2.state == state));
+    if !down.is_empty() {
+        note(&clean(&format!(
+            "warning: not checked on the members that are down: {down}"
+        )));
+    }
+    if !failed.is_empty() {
+        return Err(CommandError::failed(
+            format!("the change is stored, but failed on {failed}"),
+            "fix the cause, or undo the change with `engenho config set` or `engenho config unset`",
+        ));
+    }
+    if !pending.is_empty() {
+        return Err(CommandError::failed(
+            format!("the change is stored, but not yet applied on {pending}"),
+            "remove the cause, or restart those members yourself; `engenho config get` shows the progress",
+        ));
+    }
+    Ok(())
+}
+
+fn warn_about_nodes(view: &View, rows: &[Row]) {
+    let is_node = |name: &str| {
+        let mut members = view.members.iter();
+        members.any(|member| member.name == name && member.class == Class::Node)
+    };
+    let nodes = names(rows, |(key, member, effective)| {
+        keys::is_secret(key) && effective.source == "cluster" && is_node(member)
+    });
+    if !nodes.is_empty() {
+        note(&clean(&format!(
+            "warning: members of the class node have received a secret, which their pods or backups need: {nodes}"
+        )));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parsed(line: &str) -> Result<Edits, CommandError> {
+        edits(&Vec::from_iter(line.split(' ').map(str::to_owned)))
+    }
+
+    #[test]
+    fn both_forms_of_a_setting_are_parsed() {
+        let edits = parsed("disable helm,dns").unwrap();
+        assert_eq!(edits, parsed("disable=dns,helm").unwrap());
+        assert_eq!(parsed("disable= profile=hardened").unwrap().len(), 2);
+    }
+
+    #[test]
+    fn bad_settings_are_usage_errors_that_name_the_cause() {
+        for (line, expected) in [
+            ("profile", "has no value"),
+            ("profile=", "is empty"),
+            ("profile=a profile=b", "given twice"),
+            ("zone a", "of each machine"),
+            ("pod-cidr 10.0.0.0/16", "is fixed"),
+            ("colour red", "no setting colour"),
+            ("audit-policy /nonexistent", "/nonexistent"),
+        ] {
+            let error = parsed(line).unwrap_err();
+            assert!(error.message.contains(expected), "{line}: {error}");
+            assert_eq!(error.exit_code(), 2);
+        }
+    }
+}

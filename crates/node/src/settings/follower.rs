@@ -1,0 +1,458 @@
+//! A member's side of the settings: it receives them, applies them, and holds the API back until it has done so.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use engenho_host::warnings::Warnings;
+use engenho_member::api::Stores;
+use engenho_member::keys::KeyStore;
+use futures_util::future::{BoxFuture, join3};
+use parking_lot::Mutex;
+use revoada::Member;
+use revoada_core::{Class, format};
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::document::MemoryFiles;
+use super::overlay::{Loaded, Overlay, Override};
+use super::plan::{self, Values};
+use super::record::{Record, Value};
+use super::replica::Replicas;
+use super::start::Started;
+use super::wire::{Effective, Report, State};
+use super::{keys, local, merge};
+use crate::cli::{self, ConfigKey, Origin};
+use crate::run::config::Mode;
+
+/// Time that a start waits for the current settings, before it trusts its cache.
+const FRESH_WAIT: Duration = Duration::from_secs(2);
+/// Time after which a member without any settings warns.
+const WARN_AFTER: Duration = Duration::from_secs(10);
+/// Delay between attempts to fetch, while the start waits and afterwards.
+const START_PAUSE: Duration = Duration::from_millis(50);
+const PAUSE: Duration = Duration::from_millis(500);
+/// Time for which a check that the member would start again stays valid.
+const CHECK_VALIDITY: Duration = Duration::from_secs(5);
+
+/// The settings that a member has.
+#[derive(Clone, Default, PartialEq)]
+pub(super) struct Received {
+    pub record: Option<Arc<Record>>,
+    /// False for the cache of an earlier process.
+    pub is_fresh: bool,
+    /// The reason that the cache does not have `record`.
+    cache_error: Option<String>,
+}
+
+/// The state of keys that are not applied, with the reason.
+type Problems = BTreeMap<String, (State, String)>;
+
+/// The cluster's values that would fail after a restart, or the reason that the member would not start at all.
+type Check = Result<BTreeMap<String, String>, String>;
+
+/// The cluster's settings on one member.
+pub struct Settings {
+    pub started: Started,
+    /// The values for the configuration reload.
+    pub overlay: watch::Sender<Overlay>,
+    /// The results of the configuration reload.
+    pub loaded: watch::Sender<Loaded>,
+    /// Cancelled once the member may serve.
+    pub may_serve: CancellationToken,
+    /// Cancelled by the member once it is ready.
+    pub is_ready: CancellationToken,
+    /// Cancelled when the member must restart.
+    pub must_restart: CancellationToken,
+    pub(super) member: Member,
+    pub(super) replicas: Replicas,
+    pub(super) warnings: Arc<Warnings>,
+    pub(super) received: watch::Sender<Received>,
+    pub(super) report: Mutex<Report>,
+    /// Ends a poll, whose replica may be cut off.
+    pub(super) refetch: Notify,
+}
+
+impl Settings {
+    pub fn new(
+        started: Started,
+        member: &Member,
+        stores: &Arc<Stores>,
+        key_store: &Arc<KeyStore>,
+        warnings: &Arc<Warnings>,
+    ) -> Arc<Self> {
+        let mut overlay = Overlay::default();
+        for (key, value) in started
+            .supplied
+            .iter()
+            .filter(|(key, _)| !started.failed.contains_key(*key))
+        {
+            let values = started.effective.values(key).to_vec();
+            overlay.0.insert(key.clone(), forced(values, value));
+        }
+        let loaded = Loaded {
+            overlay: overlay.clone(),
+            own: started.own.clone(),
+            errors: BTreeMap::new(),
+        };
+        let received = Received {
+            record: started.cached.as_ref().map(|(record, _)| Arc::new(record.clone())),
+            ..Received::default()
+        };
+        Arc::new(Self {
+            replicas: Replicas {
+                member: member.clone(),
+                stores: Arc::clone(stores),
+                key_store: Arc::clone(key_store),
+                base: started.base.clone(),
+            },
+            started,
+            overlay: watch::Sender::new(overlay),
+            loaded: watch::Sender::new(loaded),
+            may_serve: CancellationToken::new(),
+            is_ready: CancellationToken::new(),
+            must_restart: CancellationToken::new(),
+            member: member.clone(),
+            warnings: Arc::clone(warnings),
+            received: watch::Sender::new(received),
+            report: Mutex::default(),
+            refetch: Notify::new(),
+        })
+    }
+
+    /// Returns whether the cluster has a value that wins over any of the member's own.
+    pub fn is_overridden(&self, key: &str) -> bool {
+        let received = self.received.borrow();
+        let entry = received.record.as_ref().and_then(|record| record.entries.get(key));
+        entry.is_some_and(|entry| entry.follows.is_none())
+    }
+
+    /// Follows the cluster's settings. Never returns.
+    pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let applier = Applier {
+                settings: Arc::clone(&self),
+                since: Instant::now(),
+                check: None,
+                may_have_turn: true,
+                class: None,
+            };
+            join3(self.receive(), applier.run(), Arc::clone(&self).compare_own()).await;
+        })
+    }
+
+    async fn receive(&self) {
+        let mut views = self.member.watch_membership_view();
+        let is_stored = || self.member.membership_view().state().level() >= format::STORAGE;
+        if self.started.cached.is_none() && !is_stored() {
+            self.received.send_replace(Received {
+                record: Some(Arc::default()),
+                is_fresh: true,
+                cache_error: None,
+            });
+            while !is_stored() && views.changed().await.is_ok() {}
+        }
+        let mut saved = self.started.cached.clone().filter(|(_, is_protected)| *is_protected);
+        let mut current: Option<Record> = None;
+        loop {
+            let fetched = tokio::select! {
+                fetched = self.replicas.fetch(current.as_ref()) => fetched,
+                () = self.refetch.notified(), if current.is_some() => self.replicas.fetch(None).await,
+            };
+            match fetched {
+                Ok(record) => current = record.or(current),
+                Err(error) => {
+                    tracing::debug!(%error, "failed to fetch the cluster's settings");
+                    let is_early = current.is_none() && !self.may_serve.is_cancelled();
+                    tokio::time::sleep(if is_early { START_PAUSE } else { PAUSE }).await;
+                    continue;
+                }
+            }
+            let Some(record) = &current else { continue };
+            let mut cache_error = None;
+            if saved.as_ref().is_none_or(|(saved, _)| saved != record) {
+                let result = self.started.cache.save(record).await;
+                cache_error = result.err().map(|error| format!("{error:#}"));
+                saved = cache_error.is_none().then(|| (record.clone(), true));
+            }
+            let next = Received {
+                record: Some(Arc::new(record.clone())),
+                is_fresh: true,
+                cache_error,
+            };
+            if *self.received.borrow() != next {
+                self.received.send_replace(next);
+            }
+        }
+    }
+
+    /// Returns the values for the reload. The keys in `kept` stay as they are until a restart.
+    fn overlay_of(&self, record: &Record, kept: &BTreeSet<String>, problems: &mut Problems) -> Overlay {
+        let mut overlay = self.overlay.borrow().clone();
+        let mut before = std::mem::take(&mut overlay.0);
+        for key in keys::storable() {
+            let name = &key.name;
+            let entry = record
+                .entries
+                .get(name)
+                .filter(|_| key.is_live() && !kept.contains(name));
+            let entry = entry.filter(|entry| plan::wins(entry, self.member.id(), false));
+            let mut next = before
+                .remove(name)
+                .filter(|_| !key.is_live() || kept.contains(name) || entry.is_some());
+            if let Some((entry, value)) = entry.and_then(|entry| Some((entry, entry.value.as_ref()?))) {
+                match merge::texts(value, &self.started.files) {
+                    Ok(values) => {
+                        next = Some(Override {
+                            is_forced: entry.follows.is_none(),
+                            ..forced(values, value)
+                        });
+                    }
+                    Err(error) => drop(problems.insert(name.clone(), (State::Failed, format!("{error:#}")))),
+                }
+            }
+            overlay.0.extend(next.map(|next| (name.clone(), next)));
+        }
+        overlay
+    }
+
+    /// Returns the value of a key that wins on this member, and its state.
+    fn effective(&self, key: &ConfigKey, record: &Record, loaded: &Loaded, problems: &Problems) -> Effective {
+        let (name, own) = (key.name.as_str(), self.own_config(key, &loaded.own));
+        let has_own = match key.is_live() {
+            true => own.origin(name) != Origin::Default,
+            false => self.started.own_values.contains_key(name),
+        };
+        let entry = record.entries.get(name);
+        let entry = entry.filter(|entry| plan::wins(entry, self.member.id(), has_own));
+        let (value, source) = match entry.and_then(|entry| entry.value.as_ref()) {
+            Some(value) => (value.describe(name), "cluster".to_owned()),
+            None if has_own => (own.values(name).join(","), local::describe_origin(name, own)),
+            None => (key.default.join(","), "default".to_owned()),
+        };
+        // The version is loaded with the webhook's file.
+        let file = match name {
+            "authentication-token-webhook-version" => "authentication-token-webhook-config-file",
+            _ => name,
+        };
+        let is_switched = matches!(name, "audit-policy" | "authorization-config")
+            && (entry.is_some() || has_own) == self.started.effective.values(name).is_empty();
+        let pending = |reason: &str| (State::Pending, Some(reason.to_owned()));
+        let (state, reason) = match (problems.get(name), loaded.errors.get(file)) {
+            (Some((state, reason)), _) => (*state, Some(reason.clone())),
+            _ if loaded.overlay.0.get(name) != self.overlay.borrow().0.get(name) => pending("it is being loaded"),
+            (_, Some(error)) => (State::Failed, Some(error.clone())),
+            _ if is_switched => pending("restart the member to apply its own change"),
+            _ if !self.is_ready.is_cancelled() => pending("the member is starting"),
+            _ => (State::Applied, None),
+        };
+        Effective {
+            value,
+            source,
+            state,
+            reason,
+        }
+    }
+
+    fn publish(&self, record: &Record, problems: &Problems, cache_error: Option<&String>) {
+        let loaded = self.loaded.borrow().clone();
+        let class = self.member.class().unwrap_or_default();
+        let used = keys::storable().filter(|key| record.is_needed(&key.name, class));
+        let mut settings: BTreeMap<String, Effective> = used
+            .map(|key| (key.name.clone(), self.effective(key, record, &loaded, problems)))
+            .collect();
+        let mut warnings = Vec::new();
+        for (key, (state, reason)) in problems {
+            warnings.push(format!("the cluster's setting of {key} is not applied: {reason}"));
+            settings.entry(key.clone()).or_insert_with(|| Effective {
+                state: *state,
+                reason: Some(reason.clone()),
+                ..Effective::default()
+            });
+        }
+        if let Some(error) = cache_error {
+            warnings.push(format!("this member cannot start without a quorum: {error}"));
+        }
+        if !self.may_serve.is_cancelled() && !problems.is_empty() {
+            let warning = "this member serves no API and starts no pods until it can apply the cluster's settings: \
+                           see `engenho config get`";
+            warnings.push(warning.to_owned());
+        }
+        *self.report.lock() = Report {
+            revision: Some(record.revision),
+            settings,
+        };
+        if !self.must_restart.is_cancelled() {
+            self.warnings.set("cluster settings", warnings);
+        }
+    }
+
+    /// Validates the configuration that a restart would find. Blocks.
+    fn check_restart(&self, record: &Record) -> Check {
+        let invalid = |error: &str| format!("the member would not start again: {error}");
+        let mut cli = cli::parse(&self.started.arguments).map_err(|stop| match stop {
+            cli::ParseError::Usage(error) => invalid(&error.message),
+            cli::ParseError::Help(_) => invalid("its command line is invalid"),
+        })?;
+        let base = &self.started.base;
+        let flags = cli.command.node_flags().ok_or_else(|| invalid("it has no flags"))?;
+        let own_config = flags.clone().into_config(Mode::Up, &base.data_dir);
+        own_config.map_err(|error| invalid(&error.message))?;
+        let supplied = plan::supplied(record, self.member.id(), &local::read_all(&cli.effective));
+        let merged = base.merge(&cli.effective, &supplied, &MemoryFiles::default());
+        merged.map(|merged| merged.failed).map_err(|error| invalid(&error))
+    }
+}
+
+fn forced(values: Vec<String>, value: &Value) -> Override {
+    Override {
+        values,
+        digest: value.digest.clone(),
+        is_forced: true,
+    }
+}
+
+/// The loop that brings the member in line with the received settings.
+struct Applier {
+    settings: Arc<Settings>,
+    since: Instant,
+    check: Option<(Arc<Record>, Instant, Check)>,
+    /// True until the turn that an earlier process may have taken is ended.
+    may_have_turn: bool,
+    /// The class whose settings the member has applied.
+    class: Option<Class>,
+}
+
+impl Applier {
+    async fn run(mut self) {
+        let settings = Arc::clone(&self.settings);
+        let (mut received, mut loaded) = (settings.received.subscribe(), settings.loaded.subscribe());
+        let mut views = settings.member.watch_membership_view();
+        while !settings.must_restart.is_cancelled() {
+            let now = received.borrow_and_update().clone();
+            loaded.mark_unchanged();
+            let was_ready = settings.is_ready.is_cancelled();
+            let is_settled = self.step(now).await;
+            tokio::select! {
+                _ = received.changed() => {}
+                _ = loaded.changed() => {}
+                Ok(()) = views.changed() => {}
+                () = settings.is_ready.cancelled(), if !was_ready => {}
+                () = tokio::time::sleep(PAUSE), if !is_settled => {}
+            }
+        }
+    }
+
+    /// Returns false if it must be repeated although nothing changes.
+    async fn step(&mut self, received: Received) -> bool {
+        let settings = Arc::clone(&self.settings);
+        let started = &settings.started;
+        let (class, is_serving) = (settings.member.class(), settings.may_serve.is_cancelled());
+        let is_empty = received.record.as_ref().is_some_and(|record| record.revision == 0);
+        if is_serving && !is_empty && class == Some(Class::Control) && self.class != class {
+            // From now on it would authenticate requests itself, without the settings for that.
+            tracing::info!("restarting to apply the cluster's settings for a control member");
+            settings.must_restart.cancel();
+            return true;
+        }
+        self.class = class;
+        let fits = is_empty || received.record.as_ref().is_some_and(|record| record.class == class);
+        if received.is_fresh && !fits {
+            settings.refetch.notify_one();
+        }
+        let is_usable = is_serving || fits && (received.is_fresh || self.since.elapsed() >= FRESH_WAIT);
+        let Some(record) = received.record.as_ref().filter(|_| is_usable) else {
+            if self.since.elapsed() >= WARN_AFTER {
+                let warning = "this member has not got the cluster's settings, so it serves no API and starts no pods; \
+                               start a quorum of voters, or check the connection to them";
+                settings.warnings.set("cluster settings", vec![warning.to_owned()]);
+            }
+            return false;
+        };
+        let wanted: Values = plan::supplied(record, settings.member.id(), &started.own_values);
+        let differing = plan::differing(&started.own_values, &started.supplied, &wanted);
+        // Before the member serves, a restart is the one way that applies every value without a gap.
+        let mut kept = differing.clone();
+        kept.retain(|key| !is_serving || plan::needs_restart(key, &started.own_values, &started.supplied, &wanted));
+
+        let mut problems = Problems::new();
+        for (key, error) in started.failed.iter().filter(|(key, _)| !differing.contains(*key)) {
+            problems.insert(key.clone(), (State::Failed, error.clone()));
+        }
+        for key in record.entries.keys().filter(|key| keys::find(key).is_none()) {
+            let reason = "this member's release does not know it".to_owned();
+            problems.insert(key.clone(), (State::Failed, reason));
+        }
+        let overlay = settings.overlay_of(record, &kept, &mut problems);
+        if *settings.overlay.borrow() != overlay {
+            settings.overlay.send_replace(overlay);
+        }
+        if !kept.is_empty() {
+            problems.extend(self.restart(record, &kept, received.cache_error.as_ref()).await);
+        }
+        if !settings.must_restart.is_cancelled() && !problems.keys().any(|key| keys::guards_access(key)) {
+            settings.may_serve.cancel();
+        }
+        settings.publish(record, &problems, received.cache_error.as_ref());
+
+        let ends_turn = self.may_have_turn && record.revision > 0 && settings.is_ready.is_cancelled();
+        if ends_turn && !settings.must_restart.is_cancelled() {
+            self.may_have_turn = settings.replicas.end_turn().await.is_err();
+        }
+        kept.is_empty() && !(ends_turn && self.may_have_turn)
+    }
+
+    /// Restarts the member for the keys if it can, and returns their state.
+    async fn restart(
+        &mut self,
+        record: &Arc<Record>,
+        keys: &BTreeSet<String>,
+        cache_error: Option<&String>,
+    ) -> Problems {
+        let settings = Arc::clone(&self.settings);
+        let all = |state: State, reason: &str| {
+            Problems::from_iter(keys.iter().map(|key| (key.clone(), (state, reason.to_owned()))))
+        };
+        if let Some(error) = cache_error {
+            return all(State::Failed, error);
+        }
+        let failing = match self.check(record).await {
+            Ok(failing) => failing,
+            Err(error) => return all(State::Failed, &error),
+        };
+        if settings.may_serve.is_cancelled() {
+            let is_useless = keys.iter().all(|key| failing.contains_key(key));
+            if is_useless || failing.keys().any(|key| keys::guards_access(key)) {
+                let mut problems = all(State::Failed, "another setting of the cluster fails on this member");
+                problems.extend(failing.into_iter().map(|(key, error)| (key, (State::Failed, error))));
+                return problems;
+            }
+            // A turn can be granted although its answer is lost.
+            self.may_have_turn = true;
+            match settings.replicas.take_turn().await {
+                Ok(None) => {}
+                Ok(Some(reason)) => return all(State::Pending, &format!("the member waits to restart: {reason}")),
+                Err(error) => return all(State::Pending, &format!("the member waits to restart: {error}")),
+            }
+        }
+        let names = Vec::from_iter(keys.iter().cloned()).join(", ");
+        tracing::info!(keys = names, "restarting to apply the cluster's settings");
+        settings.must_restart.cancel();
+        all(State::Pending, "the member is restarting")
+    }
+
+    async fn check(&mut self, record: &Arc<Record>) -> Check {
+        if let Some((checked, at, result)) = &self.check
+            && checked == record
+            && at.elapsed() < CHECK_VALIDITY
+        {
+            return result.clone();
+        }
+        let (settings, checked) = (Arc::clone(&self.settings), Arc::clone(record));
+        let checking = tokio::task::spawn_blocking(move || settings.check_restart(&checked));
+        let result = checking.await.unwrap_or_else(|error| Err(error.to_string()));
+        self.check = Some((Arc::clone(record), Instant::now(), result.clone()));
+        result
+    }
+}

@@ -1,0 +1,134 @@
+//! Properties of the cluster's settings: which are secret, which guard the API, and which members need them.
+
+use std::sync::LazyLock;
+
+use engenho_host::failure::{Failure, FailureKind};
+use revoada_core::Class;
+
+use super::failure;
+use crate::cli::{ConfigKey, SettingClass, member_keys};
+
+pub const S3_CREDENTIALS: &str = "s3-credentials-file";
+pub const REPOSITORY: &str = "volume-backup-repository";
+
+/// Settings whose files are never shown.
+const SECRET: [&str; 6] = [
+    "authentication-token-webhook-config-file",
+    "registries",
+    S3_CREDENTIALS,
+    "snapshot-passphrase-file",
+    "token-auth-file",
+    "volume-backup-passphrase-file",
+];
+
+/// Settings without which a member would serve the API under other rules.
+const ACCESS: [&str; 11] = [
+    "admission-control-config-file",
+    "audit-policy",
+    "authentication-config",
+    "authentication-token-webhook-config-file",
+    "authorization-config",
+    "encrypt-resources",
+    "etcd-registry-writes",
+    "profile",
+    "requestheader-allowed-names",
+    "requestheader-client-ca-file",
+    "token-auth-file",
+];
+
+/// Settings that a member of the class node uses, besides those of volume backups.
+const OF_NODES: [&str; 7] = [
+    "certificate-lifetime",
+    "direct-routes",
+    "disable",
+    "election-timeout-ms",
+    "pod-encryption",
+    "profile",
+    "registries",
+];
+
+static KEYS: LazyLock<Vec<ConfigKey>> = LazyLock::new(member_keys);
+
+/// Returns the keys of all classes.
+pub fn all() -> &'static [ConfigKey] {
+    &KEYS
+}
+
+/// Returns the keys that the cluster can store.
+pub fn storable() -> impl Iterator<Item = &'static ConfigKey> {
+    all().iter().filter(|key| key.class() == SettingClass::Cluster)
+}
+
+/// Returns the storable key of this name.
+pub fn find(name: &str) -> Option<&'static ConfigKey> {
+    all()
+        .iter()
+        .find(|key| key.name == name && key.class() == SettingClass::Cluster)
+}
+
+/// Like [`find`], with the reason that the cluster cannot store the key.
+pub fn require(name: &str) -> Result<&'static ConfigKey, Failure> {
+    find(name).ok_or_else(|| {
+        let message = match SettingClass::of(name) {
+            Some(SettingClass::Machine) => {
+                format!("{name} is a setting of each machine: set it in that member's flags or configuration file")
+            }
+            Some(SettingClass::Creation) if name == "kubernetes-version" => {
+                format!("{name} changes only by an upgrade: run `engenho upgrade kubernetes`")
+            }
+            Some(SettingClass::Creation) => {
+                format!("{name} is fixed when the cluster is created: see `engenho status -o json`")
+            }
+            Some(SettingClass::Announced) => {
+                format!("the cluster takes {name} from a member's flag: set --{name} on a control member")
+            }
+            _ => format!("there is no setting {name:.64}: see `engenho config show` for the keys and their classes"),
+        };
+        failure(FailureKind::Usage, message)
+    })
+}
+
+/// A key of a later release counts as secret.
+pub fn is_secret(name: &str) -> bool {
+    SECRET.contains(&name) || SettingClass::of(name).is_none()
+}
+
+pub fn guards_access(name: &str) -> bool {
+    ACCESS.contains(&name)
+}
+
+/// Returns whether a member of `class` needs a setting. `repository` is the cluster's for volume backups.
+pub fn is_needed(name: &str, class: Class, repository: Option<&str>) -> bool {
+    match class {
+        Class::Control => true,
+        Class::Witness => name == "election-timeout-ms",
+        Class::Node if name.starts_with("s3-") => repository.is_some_and(|location| location.starts_with("s3://")),
+        Class::Node if name == "volume-backup-passphrase-file" => repository.is_some(),
+        Class::Node => name.starts_with("volume-backup-") || OF_NODES.contains(&name),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn listed_keys_are_storable() {
+        for name in SECRET.iter().chain(&ACCESS).chain(&OF_NODES) {
+            assert!(find(name).is_some(), "{name}");
+        }
+    }
+
+    #[test]
+    fn node_gets_only_the_secrets_of_its_images_and_backups() {
+        let secrets =
+            |class, repository| Vec::from_iter(SECRET.into_iter().filter(|name| is_needed(name, class, repository)));
+        assert_eq!(secrets(Class::Witness, Some("s3://b")), [""; 0]);
+        assert_eq!(secrets(Class::Node, None), ["registries"]);
+        assert_eq!(
+            secrets(Class::Node, Some("/mnt")),
+            ["registries", "volume-backup-passphrase-file"]
+        );
+        assert!(secrets(Class::Node, Some("s3://b")).contains(&S3_CREDENTIALS));
+    }
+}

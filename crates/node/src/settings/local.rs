@@ -1,0 +1,181 @@
+//! A member's own values of the cluster's settings: reading them, sharing the first member's, and warning about those
+//! that the cluster overrides.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Result, anyhow};
+use engenho_host::failure::FailureKind;
+use revoada_core::format;
+use tokio::time::Instant;
+
+use super::document::Document;
+use super::follower::Settings;
+use super::keys::{self, REPOSITORY, S3_CREDENTIALS};
+use super::plan::OwnValues;
+use super::record::{Author, Edits, Record, Value};
+use crate::cli::{ConfigKey, EffectiveConfig, Origin};
+
+/// Interval between reads of the files. A change counts once two reads agree, so that a half-written file is skipped.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Delay before edits that failed are sent again.
+const RETRY: Duration = Duration::from_secs(10);
+
+/// The user that the history names for the first member's values.
+const USER: &str = "its configuration";
+
+/// Returns a member's own value of a key, if it has one.
+fn read(key: &ConfigKey, own: &EffectiveConfig) -> Option<Result<Value, String>> {
+    let values = own.values(&key.name);
+    let value = if own.origin(&key.name) != Origin::Default {
+        // A second read of a pipe would find it empty.
+        match values.iter().find(|path| key.is_path && !Path::new(path).is_file()) {
+            Some(path) => Err(anyhow!("{path} is not a regular file")),
+            None => Value::read(key, values),
+        }
+    } else {
+        let mut locations = ["snapshot-s3", REPOSITORY].into_iter().flat_map(|key| own.values(key));
+        if key.name != S3_CREDENTIALS || !locations.any(|location| location.starts_with("s3://")) {
+            return None;
+        }
+        Document::of_s3_environment().map(|file| Value {
+            file: Some(file),
+            ..Value::default()
+        })
+    };
+    Some(value.map_err(|error| format!("{error:#}")))
+}
+
+/// Returns all of a member's own values.
+pub fn read_all(own: &EffectiveConfig) -> OwnValues {
+    let values = keys::storable().filter_map(|key| Some((key.name.clone(), read(key, own)?)));
+    values.collect()
+}
+
+/// Returns the source of an own value, for display.
+pub fn describe_origin(key: &str, own: &EffectiveConfig) -> String {
+    match own.origin(key) {
+        Origin::Default if key == S3_CREDENTIALS => "the AWS_* variables or profile".to_owned(),
+        _ => own.describe_origin(key),
+    }
+}
+
+impl Settings {
+    /// Returns the own configuration that is in effect for a key: the reloaded one, or else that of the start.
+    pub(super) fn own_config<'a>(&'a self, key: &ConfigKey, reloaded: &'a EffectiveConfig) -> &'a EffectiveConfig {
+        if key.is_live() { reloaded } else { &self.started.own }
+    }
+
+    /// Returns the own values that this member uses now, or would use. Blocks.
+    pub(super) fn own_now(&self) -> OwnValues {
+        let reloaded = self.loaded.borrow().own.clone();
+        let value = |key: &ConfigKey| match key.is_live() || keys::is_secret(&key.name) {
+            true => read(key, self.own_config(key, &reloaded)),
+            false => self.started.own_values.get(&key.name).cloned(),
+        };
+        let values = keys::storable().filter_map(|key| Some((key.name.clone(), value(key)?)));
+        values.collect()
+    }
+
+    /// Stores this member's values in the cluster that it is creating, before any other member can ask for them.
+    pub async fn share_as_founder(&self) -> Result<()> {
+        let own = &self.started.own_values;
+        if own.is_empty() || self.member.membership_view().state().level() < format::STORAGE {
+            return Ok(());
+        }
+        let edits = Edits::from_iter(own.iter().map(|(key, value)| (key.clone(), value.clone().ok())));
+        let mut written = self.replicas.write(edits, Author::Founder, USER, false).await;
+        if written
+            .as_ref()
+            .is_err_and(|failure| failure.kind == FailureKind::Usage)
+        {
+            // The values follow once they are corrected.
+            let marks = Edits::from_iter(own.keys().map(|key| (key.clone(), None)));
+            written = self.replicas.write(marks, Author::Founder, USER, false).await;
+        }
+        let keys = written?.changed.join(", ");
+        tracing::info!(keys, "stored settings for the members that join");
+        Ok(())
+    }
+
+    /// Compares the member's own values with the cluster's, and updates those that follow it. Never returns.
+    pub(super) async fn compare_own(self: std::sync::Arc<Self>) {
+        let (mut received, mut loaded) = (self.received.subscribe(), self.loaded.subscribe());
+        let mut seen = self.started.own_values.clone();
+        let mut refused: Option<(Edits, Instant, String)> = None;
+        loop {
+            let now = received.borrow_and_update().clone();
+            let record = now.record.filter(|_| now.is_fresh).unwrap_or_default();
+            loaded.mark_unchanged();
+            let mut is_watching = false;
+            if record.entries.is_empty() {
+                self.warnings.set("own settings", Vec::new());
+            } else {
+                let this = std::sync::Arc::clone(&self);
+                let read = tokio::task::spawn_blocking(move || this.own_now()).await;
+                let own = read.unwrap_or_else(|_| seen.clone());
+                is_watching = own != seen
+                    || own
+                        .keys()
+                        .any(|key| record.entries.contains_key(key) && names_file(key));
+                if std::mem::replace(&mut seen, own) == seen {
+                    let (edits, mut warnings) = self.compare(&record, &seen);
+                    refused = refused.filter(|(old, at, _)| *old == edits && at.elapsed() < RETRY);
+                    if !edits.is_empty() && refused.is_none() {
+                        let written = self.replicas.write(edits.clone(), Author::Follower, USER, false).await;
+                        refused = written.err().map(|failure| (edits, Instant::now(), failure.message));
+                    }
+                    if let Some((edits, _, error)) = &refused {
+                        warnings.push(not_shared(&Vec::from_iter(edits.keys().cloned()).join(", "), error));
+                        is_watching = true;
+                    }
+                    self.warnings.set("own settings", warnings);
+                }
+            }
+            if is_watching {
+                tokio::time::sleep(INTERVAL).await;
+            } else {
+                tokio::select! {
+                    _ = received.changed() => {}
+                    _ = loaded.changed() => {}
+                }
+            }
+        }
+    }
+
+    /// Returns the edits for the entries that follow this member, and the warnings.
+    fn compare(&self, record: &Record, own: &OwnValues) -> (Edits, Vec<String>) {
+        let loaded = self.loaded.borrow();
+        let (mut edits, mut warnings) = (Edits::new(), Vec::new());
+        for (key, entry) in record.entries.iter().filter(|(key, _)| keys::find(key).is_some()) {
+            let is_mine = entry.follows == Some(self.member.id());
+            match own.get(key).cloned().transpose() {
+                Ok(value) if value == entry.value => {}
+                // The reload has refused the file, and warns.
+                Ok(_) if is_mine && loaded.errors.contains_key(key.as_str()) => {}
+                Ok(value) if is_mine => drop(edits.insert(key.clone(), value)),
+                Err(error) if is_mine => warnings.push(not_shared(key, &error)),
+                Ok(Some(_)) | Err(_) if entry.follows.is_none() => warnings.push(format!(
+                    "the cluster's {key} overrides the different value from {}: remove that, or store it with \
+                     `engenho config adopt {key}`",
+                    describe_origin(key, &loaded.own)
+                )),
+                Ok(Some(_)) if entry.value.is_some() => warnings.push(format!(
+                    "the value of {key} from {} differs from the cluster's, and wins on this member: remove it, or \
+                     choose one value with `engenho config set`",
+                    describe_origin(key, &loaded.own)
+                )),
+                _ => {}
+            }
+        }
+        (edits, warnings)
+    }
+}
+
+fn names_file(key: &str) -> bool {
+    keys::find(key).is_some_and(|key| key.is_path)
+}
+
+fn not_shared(keys: &str, error: &str) -> String {
+    format!("the other members do not have this member's current {keys}: {error}")
+}

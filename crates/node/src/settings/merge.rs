@@ -1,0 +1,175 @@
+//! A member's configuration with the cluster's values, validated by the readers of a start.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use anyhow::Result;
+use clap::Parser;
+
+use super::document::{MemoryFiles, without_memory_paths};
+use super::keys;
+use super::plan::Values;
+use super::record::Value;
+use crate::cli::{Cli, Command, EffectiveConfig, Origin};
+use crate::output::CommandError;
+use crate::run::config::{Mode, RunConfig};
+use crate::run::reload;
+
+/// The inputs of a configuration that are no settings.
+#[derive(Clone)]
+pub struct Base {
+    pub data_dir: PathBuf,
+    /// The issuer of service account tokens, which no OIDC provider may have.
+    pub issuer: String,
+}
+
+/// A valid configuration.
+pub struct Merged {
+    pub config: RunConfig,
+    pub effective: EffectiveConfig,
+    /// The cluster's values that are left out, with the reason.
+    pub failed: BTreeMap<String, String>,
+}
+
+/// Returns the texts that the flag would have.
+pub fn texts(value: &Value, files: &MemoryFiles) -> Result<Vec<String>> {
+    match &value.file {
+        Some(file) => Ok(vec![files.path(file)?.display().to_string()]),
+        None => Ok(value.values.clone()),
+    }
+}
+
+fn describe(error: &CommandError) -> String {
+    let text = format!("{}; {}", error.message, error.hint);
+    without_memory_paths(text.trim_end_matches("; "))
+}
+
+impl Base {
+    /// Returns the configuration with all of `supplied`, or the reason that it is invalid.
+    pub fn build(&self, own: &EffectiveConfig, supplied: &Values, files: &MemoryFiles) -> Result<Merged, String> {
+        let mut effective = own.clone();
+        for (key, value) in supplied {
+            effective.replace(key, texts(value, files).map_err(|error| format!("{error:#}"))?);
+        }
+        let mut line = vec!["engenho".to_owned(), "up".to_owned()];
+        for key in keys::all() {
+            let name = key.name.as_str();
+            // A configuration file may have the names without a CA, but a command line may not.
+            let is_unused = name == "requestheader-allowed-names"
+                && !supplied.contains_key(name)
+                && effective.values("requestheader-client-ca-file").is_empty();
+            if effective.origin(name) == Origin::Default || is_unused {
+                continue;
+            }
+            line.extend(effective.values(name).iter().filter_map(|value| match key.is_switch {
+                true => (value == "true").then(|| format!("--{name}")),
+                false => Some(format!("--{name}={value}")),
+            }));
+        }
+        let cli = Cli::try_parse_from(line).map_err(|error| {
+            let text = error.render().to_string();
+            let first = text.split("\n\n").next().unwrap_or_default();
+            Vec::from_iter(first.trim_start_matches("error: ").split_whitespace()).join(" ")
+        })?;
+        let Command::Up(up) = cli.command else {
+            return Err("the settings are no flags of `engenho up`".to_owned());
+        };
+        let config = up.node.into_config(Mode::Up, &self.data_dir);
+        let config = config.map_err(|error| describe(&error))?;
+        reload::check_files(&config, &self.issuer).map_err(|error| describe(&error.into()))?;
+        let failed = BTreeMap::new();
+        Ok(Merged {
+            config,
+            effective,
+            failed,
+        })
+    }
+
+    /// Like [`Self::build`], but leaves out the values that do not work on this member, so that it can start.
+    pub fn merge(&self, own: &EffectiveConfig, supplied: &Values, files: &MemoryFiles) -> Result<Merged, String> {
+        let error = match self.build(own, supplied, files) {
+            Ok(merged) => return Ok(merged),
+            Err(error) => error,
+        };
+        let mut accepted = Values::new();
+        let mut best = self.build(own, &accepted, files).map_err(|_| error)?;
+        // A value can depend on a later one, such as a repository on its passphrase.
+        loop {
+            let (count, mut failed) = (accepted.len(), BTreeMap::new());
+            for (key, value) in supplied {
+                if accepted.insert(key.clone(), value.clone()).is_some() {
+                    continue;
+                }
+                match self.build(own, &accepted, files) {
+                    Ok(merged) => best = merged,
+                    Err(error) => {
+                        accepted.remove(key);
+                        failed.insert(key.clone(), error);
+                    }
+                }
+            }
+            if accepted.len() == count {
+                return Ok(Merged { failed, ..best });
+            }
+        }
+    }
+
+    /// Checks the values as a member without settings of its own would use them.
+    pub fn validate(&self, values: &Values) -> Result<(), String> {
+        self.build(&EffectiveConfig::default(), values, &MemoryFiles::default())
+            .map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::record::tests::{file, text};
+    use super::*;
+
+    fn base() -> Base {
+        Base {
+            data_dir: "/d".into(),
+            issuer: "https://issuer.test".to_owned(),
+        }
+    }
+
+    fn values<const N: usize>(all: [(&str, Value); N]) -> Values {
+        all.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
+    }
+
+    #[test]
+    fn invalid_values_are_refused_by_the_readers_of_a_start() {
+        for (key, value, expected) in [
+            ("store-quota", text("much"), "expected a size"),
+            ("disable", text("all"), "possible values"),
+            ("token-auth-file", file("hunter2"), "(cluster setting)"),
+            ("audit-policy", file("kind: Pod"), "audit policy"),
+            ("volume-backup-repository", text("/mnt"), "requires a passphrase"),
+            ("s3-credentials-file", file("hunter2"), "line 1"),
+        ] {
+            let error = base().validate(&values([(key, value)])).unwrap_err();
+            assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
+        }
+    }
+
+    #[test]
+    fn value_that_conflicts_with_the_machine_is_left_out() {
+        let line = ["engenho", "up", "--data-dir=/d", "--cni=/c", "--store-quota=1Gi"].map(Into::into);
+        let own = crate::cli::parse(&line).unwrap().effective;
+        let supplied = values([
+            ("pod-encryption", text("on")),
+            ("requestheader-allowed-names", text("proxy")),
+            (
+                "s3-credentials-file",
+                file("AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=b"),
+            ),
+            ("snapshot-s3", text("s3://bucket")),
+            ("store-quota", text("2Gi")),
+        ]);
+        let files = MemoryFiles::default();
+        let Merged { config, failed, .. } = base().merge(&own, &supplied, &files).unwrap();
+        assert!(failed.keys().eq(["pod-encryption", "requestheader-allowed-names"]));
+        assert_eq!(config.store_quota, Some(2 << 30));
+        assert!(config.snapshots.s3.is_some() && config.network.cni.is_some());
+    }
+}

@@ -1,0 +1,262 @@
+//! The stored form of the cluster's settings, with their history.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+use revoada_core::{Class, MemberId};
+use serde::{Deserialize, Serialize};
+
+use super::document::Document;
+use super::keys;
+use crate::cli::ConfigKey;
+
+/// Number of changes that the history keeps.
+const HISTORY_MAX: usize = 200;
+const VALUES_BYTES_MAX: usize = 2048;
+
+/// The value of a setting.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Value {
+    /// The texts of the flag, unless it names a file.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub values: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub file: Option<Document>,
+    /// The digest that members gossip, which is also that of the original file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub digest: Option<String>,
+}
+
+impl Value {
+    /// Returns the value of a flag with these texts. Reads the file, if it names one.
+    pub fn read(key: &ConfigKey, values: &[String]) -> Result<Self> {
+        let mut value = Self::default();
+        match values {
+            [path] if key.is_path => value.file = Some(Document::read(&key.name, Path::new(path))?),
+            _ => value.values = values.to_vec(),
+        }
+        // In a list of names, an escaped comma joins neighbours.
+        if !key.choices.is_empty() {
+            value.values.sort();
+            value.values.dedup();
+        }
+        if key.is_shared() {
+            value.digest = crate::run::reload::digest(key, values);
+        }
+        Ok(value)
+    }
+
+    /// Checks that a received value has the form of its key.
+    pub fn check(&self, key: &ConfigKey) -> Result<()> {
+        ensure!(
+            self.file.is_some() == key.is_path && (key.is_list || self.values.len() == usize::from(!key.is_path)),
+            "it has the wrong type: use the engenho version of the members"
+        );
+        ensure!(
+            !key.is_switch || self.values == ["true"] || self.values == ["false"],
+            "it is a switch: use true or false"
+        );
+        let bytes: usize = self.values.iter().chain(&self.digest).map(|text| text.len() + 1).sum();
+        ensure!(bytes <= VALUES_BYTES_MAX, "it is longer than {VALUES_BYTES_MAX} bytes");
+        self.file.as_ref().map_or(Ok(()), |file| file.check(&key.name))
+    }
+
+    /// Returns a text for display, which reveals nothing of a secret.
+    pub fn describe(&self, key: &str) -> String {
+        match &self.file {
+            _ if keys::is_secret(key) => "(secret)".to_owned(),
+            Some(file) => format!("(file {})", &blake3::hash(file.text.as_bytes()).to_hex()[..8]),
+            None if self.values.is_empty() => "(none)".to_owned(),
+            None => self.values.join(","),
+        }
+    }
+}
+
+/// The circumstances of a change.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Stamp {
+    pub revision: u64,
+    pub time_ms: u64,
+    pub user: String,
+    /// Name of the member that took the request.
+    pub member: String,
+}
+
+/// A stored setting.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Entry {
+    /// `None` while the member in `follows` does not set the key.
+    pub value: Option<Value>,
+    /// The first member, if it created the cluster with this key and the entry still follows its configuration.
+    pub follows: Option<MemberId>,
+    pub changed: Stamp,
+}
+
+/// An item of the history.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Change {
+    pub key: String,
+    /// The description of the new value; `None` for a removal.
+    pub value: Option<String>,
+    pub changed: Stamp,
+}
+
+/// The source of an edit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Author {
+    /// An administrator's command.
+    Command,
+    /// The first member, while it creates the cluster.
+    Founder,
+    /// The first member, after its configuration has changed.
+    Follower,
+}
+
+/// New values by key. `None` removes the value.
+pub type Edits = BTreeMap<String, Option<Value>>;
+
+/// All settings of a cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Record {
+    /// Number of writes so far.
+    pub revision: u64,
+    pub entries: BTreeMap<String, Entry>,
+    /// Oldest first.
+    pub history: Vec<Change>,
+    /// Set in the part for a member of this class.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub class: Option<Class>,
+}
+
+impl Record {
+    pub fn value(&self, key: &str) -> Option<&Value> {
+        self.entries.get(key)?.value.as_ref()
+    }
+
+    /// Applies the edits that `member` sends, and returns the keys that changed.
+    pub fn edit(&mut self, edits: &Edits, author: Author, member: MemberId, mut stamp: Stamp) -> Vec<String> {
+        stamp.revision = self.revision + 1;
+        let follows = (author != Author::Command).then_some(member);
+        let mut changed = Vec::new();
+        for (key, value) in edits {
+            let before = self.entries.get(key);
+            let is_allowed = match author {
+                Author::Command => before.is_some() || value.is_some(),
+                Author::Founder => before.is_none(),
+                Author::Follower => before.is_some_and(|entry| entry.follows == follows),
+            };
+            if !is_allowed || before.is_some_and(|entry| entry.value == *value && entry.follows == follows) {
+                continue;
+            }
+            let entry = Entry {
+                value: value.clone(),
+                follows,
+                changed: stamp.clone(),
+            };
+            match (value, follows) {
+                (None, None) => self.entries.remove(key),
+                _ => self.entries.insert(key.clone(), entry),
+            };
+            self.history.push(Change {
+                key: key.clone(),
+                value: value.as_ref().map(|value| value.describe(key)),
+                changed: stamp.clone(),
+            });
+            changed.push(key.clone());
+        }
+        self.history.drain(..self.history.len().saturating_sub(HISTORY_MAX));
+        self.revision += u64::from(!changed.is_empty());
+        changed
+    }
+
+    /// Returns whether a member of `class` needs a setting.
+    pub fn is_needed(&self, key: &str, class: Class) -> bool {
+        let repository = self.value(keys::REPOSITORY).and_then(|value| value.values.first());
+        keys::is_needed(key, class, repository.map(String::as_str))
+    }
+
+    /// Returns the part that a member of `class` gets.
+    pub fn for_class(&self, class: Class) -> Self {
+        let mut entries = self.entries.clone();
+        entries.retain(|key, _| self.is_needed(key, class));
+        Self {
+            revision: self.revision,
+            entries,
+            history: Vec::new(),
+            class: Some(class),
+        }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    pub const FOUNDER: MemberId = MemberId([1; 32]);
+
+    pub fn text(text: &str) -> Value {
+        Value {
+            values: vec![text.to_owned()],
+            ..Value::default()
+        }
+    }
+
+    pub fn file(text: &str) -> Value {
+        let (text, includes) = (text.to_owned(), Vec::new());
+        Value {
+            file: Some(Document { text, includes }),
+            ..Value::default()
+        }
+    }
+
+    pub fn edit(record: &mut Record, author: Author, key: &str, value: Option<Value>) -> bool {
+        let edits = Edits::from([(key.to_owned(), value)]);
+        !record.edit(&edits, author, FOUNDER, Stamp::default()).is_empty()
+    }
+
+    #[test]
+    fn entry_follows_the_founder_until_a_command_changes_it() {
+        let mut record = Record::default();
+        assert!(!edit(&mut record, Author::Follower, "profile", Some(text("a"))));
+        assert!(edit(&mut record, Author::Founder, "profile", Some(text("a"))));
+        assert!(edit(&mut record, Author::Follower, "profile", None));
+        assert!(edit(&mut record, Author::Follower, "profile", Some(text("b"))));
+        assert!(edit(&mut record, Author::Command, "profile", Some(text("b"))));
+        assert!(!edit(&mut record, Author::Command, "profile", Some(text("b"))));
+        assert!(!edit(&mut record, Author::Follower, "profile", Some(text("c"))));
+        assert!(edit(&mut record, Author::Command, "profile", None));
+        assert!(!edit(&mut record, Author::Command, "profile", None));
+        assert_eq!((record.revision, record.entries.len(), record.history.len()), (5, 0, 5));
+    }
+
+    #[test]
+    fn history_is_bounded_and_has_no_secret() {
+        let mut record = Record::default();
+        for number in 0..=HISTORY_MAX {
+            let value = file(&format!("hunter{number}"));
+            edit(&mut record, Author::Command, "token-auth-file", Some(value));
+        }
+        assert_eq!(record.history.len(), HISTORY_MAX);
+        assert_eq!(record.history[0].value.as_deref(), Some("(secret)"));
+        assert!(record.for_class(Class::Node).entries.is_empty());
+    }
+
+    #[test]
+    fn fixture_of_level_6_is_read_and_written_unchanged() {
+        let fixture = include_str!("record-v1.json");
+        let record: Record = serde_json::from_str(fixture).unwrap();
+        assert_eq!(record.entries["registries"].follows, Some(FOUNDER));
+        let registries = record.value("registries").unwrap();
+        registries.check(keys::find("registries").unwrap()).unwrap();
+        assert_eq!(
+            serde_json::to_value(&record).unwrap(),
+            serde_json::from_str::<serde_json::Value>(fixture).unwrap()
+        );
+    }
+}

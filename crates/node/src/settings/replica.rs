@@ -1,0 +1,446 @@
+//! Reads and writes of the settings on a replica, and the mesh calls that reach one.
+//!
+//! They use the store directly, so no setting that breaks the API server can prevent its own removal.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use engenho_engine::apimachinery::storage_key;
+use engenho_engine::apiserver::storage::Storage;
+use engenho_engine::apiserver::{EncryptionError, EncryptionPolicy, Encryptor, object};
+use engenho_engine::catalog::{Catalog, KubernetesVersion};
+use engenho_engine::pki::SecretEncryptor;
+use engenho_engine::store::{Compare, KeyRange, Op, StoreClient, Txn, WriteError};
+use engenho_host::failure::{Failure, FailureKind};
+use engenho_member::api::{Stores, member_name};
+use engenho_member::keys::{KeyStore, replicas};
+use engenho_member::os::OsEntropy;
+use futures_util::future::{BoxFuture, select_ok};
+use revoada::{Member, ReplicaPhase};
+use revoada_core::consensus::{ProposeError, ReadError};
+use revoada_core::env::Entropy;
+use revoada_core::{MemberId, format};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::merge::Base;
+use super::plan::Values;
+use super::record::{Author, Edits, Record, Stamp};
+use super::wire::Written;
+use super::{failed, failure, keys, restart};
+
+/// Mesh RPC with which any member follows the settings.
+pub const METHOD_FOLLOW: &str = "settings-follow";
+/// Mesh RPC with which a control member reads and writes them all.
+pub const METHOD_ADMIN: &str = "settings-admin";
+
+/// Keys below the store's root. They have no further slash, so that no CRD can make them objects of the API.
+const RECORD_KEY: &str = "config.engenho.io/settings";
+const TURN_KEY: &str = "config.engenho.io/restart";
+
+const RECORD_BYTES_MAX: usize = 2 << 20;
+const READ_DEADLINE: Duration = Duration::from_secs(3);
+const WRITE_DEADLINE: Duration = Duration::from_secs(10);
+/// Maximum time that a poll waits for a change.
+const POLL_WAIT: Duration = Duration::from_secs(20);
+/// Number of attempts of a write that races with others.
+const ATTEMPTS_MAX: usize = 5;
+/// Time after which the turn of a member that has not come back passes to the next, in milliseconds.
+const TURN_MS_MAX: u64 = 120_000;
+
+#[derive(Serialize, Deserialize)]
+enum Call {
+    /// Returns the caller's part of the record. With a digest, it waits for another one, or returns null.
+    Fetch {
+        known: Option<String>,
+    },
+    /// Asks for the turn to restart. Returns null, or the reason to wait.
+    TakeTurn,
+    EndTurn,
+    /// Returns the record, and the member that is restarting.
+    Read,
+    Write {
+        edits: Edits,
+        author: Author,
+        user: String,
+        dry_run: bool,
+    },
+}
+
+impl Call {
+    fn method(&self) -> &'static str {
+        match self {
+            Self::Fetch { .. } | Self::TakeTurn | Self::EndTurn => METHOD_FOLLOW,
+            Self::Read | Self::Write { .. } => METHOD_ADMIN,
+        }
+    }
+
+    fn deadline(&self) -> Duration {
+        let work = match self {
+            Self::Fetch { known: Some(_) } => POLL_WAIT,
+            Self::Fetch { known: None } | Self::Read => Duration::ZERO,
+            Self::TakeTurn | Self::EndTurn | Self::Write { .. } => WRITE_DEADLINE,
+        };
+        work + READ_DEADLINE + Duration::from_secs(1)
+    }
+}
+
+/// The stored object. Key rotation re-encrypts it like any other.
+#[derive(Deserialize)]
+struct Object {
+    spec: Record,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Turn {
+    member: MemberId,
+    since_ms: u64,
+}
+
+struct CurrentKeys(Arc<KeyStore>);
+
+impl CurrentKeys {
+    fn cipher(&self) -> SecretEncryptor {
+        let keys = self.0.keys().map(|keys| Arc::clone(&keys.sealing_keys));
+        SecretEncryptor::new(keys.unwrap_or_default(), Arc::new(|out: &mut [u8]| OsEntropy.fill(out)))
+    }
+}
+
+impl Encryptor for CurrentKeys {
+    fn seal(&self, key: &[u8], plaintext: &[u8]) -> Result<Vec<u8>, EncryptionError> {
+        let sealed = self.cipher().encrypt(key, plaintext);
+        sealed.map_err(|error| EncryptionError::NoKey {
+            reason: error.to_string(),
+        })
+    }
+
+    fn open(&self, key: &[u8], ciphertext: &[u8]) -> Result<Vec<u8>, EncryptionError> {
+        let opened = self.cipher().decrypt(key, ciphertext);
+        opened.map_err(|error| EncryptionError::Damaged {
+            reason: error.to_string(),
+        })
+    }
+}
+
+fn store_key(name: &str) -> String {
+    storage_key::cluster_scoped(storage_key::ROOT, name)
+}
+
+fn digest(record: &Record) -> String {
+    let json = serde_json::to_vec(record).unwrap_or_default();
+    blake3::hash(&json).to_hex().to_string()
+}
+
+fn no_quorum(error: impl std::fmt::Display) -> Failure {
+    failure(FailureKind::NoQuorum, error.to_string())
+}
+
+fn values(record: &Record) -> Values {
+    let known = record.entries.iter().filter(|(key, _)| keys::find(key).is_some());
+    known
+        .filter_map(|(key, entry)| Some((key.clone(), entry.value.clone()?)))
+        .collect()
+}
+
+/// Access to the replicas, starting with this member's own.
+pub struct Replicas {
+    pub member: Member,
+    pub stores: Arc<Stores>,
+    pub key_store: Arc<KeyStore>,
+    pub base: Base,
+}
+
+/// The client.
+impl Replicas {
+    /// Returns this member's part of the record. With `known`, waits for a while, and returns `None` if nothing changes.
+    pub async fn fetch(&self, known: Option<&Record>) -> Result<Option<Record>, Failure> {
+        self.call(Call::Fetch {
+            known: known.map(digest),
+        })
+        .await
+    }
+
+    /// Returns the reason that this member must not restart yet, or `None` if it is its turn.
+    pub async fn take_turn(&self) -> Result<Option<String>, Failure> {
+        self.call(Call::TakeTurn).await
+    }
+
+    pub async fn end_turn(&self) -> Result<(), Failure> {
+        self.call(Call::EndTurn).await
+    }
+
+    /// Returns the whole record, and the member that is restarting.
+    pub async fn read(&self) -> Result<(Record, Option<MemberId>), Failure> {
+        self.call(Call::Read).await
+    }
+
+    pub async fn write(&self, edits: Edits, author: Author, user: &str, dry_run: bool) -> Result<Written, Failure> {
+        let user = user.to_owned();
+        self.call(Call::Write {
+            edits,
+            author,
+            user,
+            dry_run,
+        })
+        .await
+    }
+
+    async fn call<T: DeserializeOwned>(&self, call: Call) -> Result<T, Failure> {
+        serde_json::from_value(self.call_any(&call).await?).map_err(|_| failed("a replica sent a malformed answer"))
+    }
+
+    /// Every call is idempotent, so another replica may repeat it.
+    fn call_any<'a>(&'a self, call: &'a Call) -> BoxFuture<'a, Result<serde_json::Value, Failure>> {
+        Box::pin(async move {
+            let mut targets = replicas(&self.member);
+            if self.key_store.keys().is_some() && self.stores.current().is_some() {
+                let is_ready = *self.member.watch_phase().borrow() == ReplicaPhase::Ready;
+                targets.insert(if is_ready { 0 } else { targets.len() }, self.member.id());
+            }
+            let unreachable = no_quorum("no replica with a quorum is reachable");
+            if targets.is_empty() {
+                return Err(unreachable);
+            }
+            let calls = Vec::from_iter(targets.into_iter().map(|target| self.call_one(target, call)));
+            // A start waits for these, and does not know yet which replicas are dead.
+            if matches!(call, Call::Fetch { known: None } | Call::Read) {
+                return select_ok(calls).await.map(|(answer, _)| answer).or(Err(unreachable));
+            }
+            let mut first = None;
+            for answer in calls {
+                match answer.await {
+                    Err(error) if matches!(error.kind, FailureKind::Failed | FailureKind::NoQuorum) => {
+                        first.get_or_insert(error);
+                    }
+                    decided => return decided,
+                }
+            }
+            Err(first.unwrap_or(unreachable))
+        })
+    }
+
+    fn call_one<'a>(&'a self, target: MemberId, call: &'a Call) -> BoxFuture<'a, Result<serde_json::Value, Failure>> {
+        Box::pin(async move {
+            if target == self.member.id() {
+                return self.serve(target, call).await;
+            }
+            let payload = Bytes::from(serde_json::to_vec(call).map_err(failed)?);
+            let answer = self.member.call(target, call.method(), payload, call.deadline()).await;
+            serde_json::from_slice::<Result<_, Failure>>(&answer.map_err(failed)?).map_err(failed)?
+        })
+    }
+}
+
+/// The server.
+impl Replicas {
+    /// Handles [`METHOD_FOLLOW`] and [`METHOD_ADMIN`]. The mesh admits only control members to the latter.
+    pub async fn answer(&self, peer: MemberId, method: &str, payload: &[u8]) -> Result<Vec<u8>, String> {
+        let call = serde_json::from_slice::<Call>(payload).ok();
+        let call = call.filter(|call| call.method() == method).ok_or("malformed request")?;
+        serde_json::to_vec(&self.serve(peer, &call).await).map_err(|error| error.to_string())
+    }
+
+    async fn serve(&self, peer: MemberId, call: &Call) -> Result<serde_json::Value, Failure> {
+        let storage = self.storage().await?;
+        Ok(match call {
+            Call::Fetch { known } => json!(self.poll(&storage, peer, known.as_deref()).await?),
+            Call::TakeTurn => json!(self.grant_turn(&storage, peer).await?),
+            Call::EndTurn => {
+                if let (Some(holder), revision) = self.turn(&storage)
+                    && holder == peer
+                {
+                    commit(&storage, TURN_KEY, revision, Op::delete(store_key(TURN_KEY))).await?;
+                }
+                json!(null)
+            }
+            Call::Read => json!((load(&storage)?.0, self.turn(&storage).0)),
+            Call::Write {
+                edits,
+                author,
+                user,
+                dry_run,
+            } => json!(self.store(peer, edits, *author, user, *dry_run).await?),
+        })
+    }
+
+    /// Returns the local replica, once it has all committed writes.
+    async fn storage(&self) -> Result<Storage, Failure> {
+        let store = self.stores.current().filter(|_| self.key_store.keys().is_some());
+        let store = store.ok_or_else(|| failed("the member has no replica"))?;
+        let storage = Storage::new(
+            StoreClient::new(store, self.member.consensus()),
+            EncryptionPolicy::secrets(Arc::new(CurrentKeys(Arc::clone(&self.key_store)))),
+            READ_DEADLINE,
+            Arc::new(MemberId::short),
+        );
+        storage.linearize().await.map_err(|error| match error {
+            ReadError::NoQuorum { .. } => no_quorum(error),
+            ReadError::Timeout { .. } => failed(error),
+        })?;
+        Ok(storage)
+    }
+
+    async fn poll(&self, storage: &Storage, peer: MemberId, known: Option<&str>) -> Result<Option<Record>, Failure> {
+        let changed = || {
+            let class = self.member.membership_view().chain().class(&peer);
+            let part = load(storage)?.0.for_class(class.ok_or_else(|| failed("not a member"))?);
+            Ok::<_, Failure>(Some(part).filter(|part| known != Some(digest(part).as_str())))
+        };
+        let store = &storage.client().store;
+        let watch = store.watch(KeyRange::key(store_key(RECORD_KEY)), store.revision());
+        if let Some(part) = changed()? {
+            return Ok(Some(part));
+        }
+        let mut watch = watch.map_err(failed)?;
+        let (stop, mut phase) = (self.member.stop_token(), self.member.watch_phase());
+        tokio::select! {
+            _ = watch.next() => {}
+            () = tokio::time::sleep(POLL_WAIT) => {}
+            _ = phase.changed() => return Err(failed("the replica has changed its state")),
+            () = stop.cancelled() => return Err(failed("the member is stopping")),
+        }
+        changed()
+    }
+
+    /// Returns the member whose turn it is, and the revision of the key.
+    fn turn(&self, storage: &Storage) -> (Option<MemberId>, u64) {
+        let Some(stored) = storage.client().store.get(store_key(TURN_KEY).as_bytes()) else {
+            return (None, 0);
+        };
+        let turn = serde_json::from_slice::<Turn>(&stored.value).ok();
+        let now_ms = self.member.clock().unix_ms();
+        let turn = turn.filter(|turn| now_ms.abs_diff(turn.since_ms) < TURN_MS_MAX);
+        (turn.map(|turn| turn.member), stored.mod_revision)
+    }
+
+    async fn grant_turn(&self, storage: &Storage, peer: MemberId) -> Result<Option<String>, Failure> {
+        let (holder, revision) = self.turn(storage);
+        match holder {
+            Some(holder) if holder != peer => {
+                return Ok(Some(format!("{} is restarting", member_name(&self.member, &holder))));
+            }
+            _ if load(storage)?.0.revision == 0 => return Ok(Some("the cluster has no settings".to_owned())),
+            _ => {}
+        }
+        if let Some(reason) = restart::obstacle(&self.member, &self.stores, peer) {
+            return Ok(Some(reason));
+        }
+        if holder.is_some() {
+            return Ok(None);
+        }
+        let turn = Turn {
+            member: peer,
+            since_ms: self.member.clock().unix_ms(),
+        };
+        let put = Op::put(store_key(TURN_KEY), serde_json::to_vec(&turn).map_err(failed)?);
+        let is_granted = commit(storage, TURN_KEY, revision, put).await?;
+        Ok((!is_granted).then(|| "another member is restarting".to_owned()))
+    }
+
+    async fn store(
+        &self,
+        peer: MemberId,
+        edits: &Edits,
+        author: Author,
+        user: &str,
+        dry_run: bool,
+    ) -> Result<Written, Failure> {
+        if self.member.membership_view().state().level() < format::STORAGE {
+            let message = format!(
+                "the cluster stores settings from format level {}: run `engenho upgrade finalize` first",
+                format::STORAGE
+            );
+            return Err(failure(FailureKind::Refused, message));
+        }
+        for _ in 0..ATTEMPTS_MAX {
+            let storage = self.storage().await?;
+            let (before, revision) = load(&storage)?;
+            let stamp = Stamp {
+                revision: 0,
+                time_ms: self.member.clock().unix_ms(),
+                user: user.to_owned(),
+                member: member_name(&self.member, &peer),
+            };
+            let mut after = before.clone();
+            let changed = after.edit(edits, author, peer, stamp);
+            let written = Written {
+                revision: if dry_run { before.revision } else { after.revision },
+                keys: edits.keys().cloned().collect(),
+                changed,
+            };
+            let encoded = object::encode(
+                &json!({"metadata": {}, "spec": after}),
+                "Settings",
+                "config.engenho.io/v1",
+            );
+            if encoded.bytes.len() > RECORD_BYTES_MAX {
+                let message =
+                    format!("the cluster's settings would exceed {RECORD_BYTES_MAX} bytes: use smaller files");
+                return Err(failure(FailureKind::Usage, message));
+            }
+            let (base, edits) = (self.base.clone(), edits.clone());
+            let checking = tokio::task::spawn_blocking(move || validate(&base, &edits, &before, &after));
+            checking.await.map_err(failed)??;
+            if dry_run || written.changed.is_empty() {
+                return Ok(written);
+            }
+            let secrets = Catalog::for_version(KubernetesVersion::DEFAULT).resource("", "v1", "secrets");
+            let secrets = secrets.ok_or_else(|| failed("the catalog has no Secrets"))?;
+            let put = storage.put(secrets, &store_key(RECORD_KEY), &encoded).map_err(failed)?;
+            if commit(&storage, RECORD_KEY, revision, put).await? {
+                let keys = written.changed.join(", ");
+                tracing::info!(
+                    keys,
+                    user,
+                    revision = written.revision,
+                    "changed the cluster's settings"
+                );
+                return Ok(written);
+            }
+        }
+        Err(failed("other writes keep changing the cluster's settings: try again"))
+    }
+}
+
+/// Returns the record, and the revision of its key.
+fn load(storage: &Storage) -> Result<(Record, u64), Failure> {
+    let Some(stored) = storage.get(&store_key(RECORD_KEY)).map_err(failed)? else {
+        return Ok((Record::default(), 0));
+    };
+    let object = serde_json::from_slice::<Object>(&stored.bytes);
+    let object = object.map_err(|_| failed("the cluster's stored settings are malformed"))?;
+    Ok((object.spec, stored.revision))
+}
+
+/// Runs `op` if the key is still at `revision`, and returns whether it was.
+async fn commit(storage: &Storage, name: &str, revision: u64, op: Op) -> Result<bool, Failure> {
+    let txn = Txn {
+        compares: vec![Compare::mod_revision(store_key(name), revision)],
+        success: vec![op],
+        ..Txn::default()
+    };
+    match storage.client().txn(txn, None, WRITE_DEADLINE).await {
+        Ok(response) => Ok(response.succeeded),
+        Err(error @ WriteError::Propose(ProposeError::NoQuorum { .. })) => Err(no_quorum(error)),
+        Err(error) => Err(failed(error)),
+    }
+}
+
+/// Checks the settings that result from `edits`. Removals from settings that are invalid already are always allowed.
+fn validate(base: &Base, edits: &Edits, before: &Record, after: &Record) -> Result<(), Failure> {
+    let invalid = |message: String| failure(FailureKind::Usage, message);
+    for (name, value) in edits {
+        if value.is_some() || !before.entries.contains_key(name) {
+            let key = keys::require(name)?;
+            let checked = value.as_ref().map_or(Ok(()), |value| value.check(key));
+            checked.map_err(|error| invalid(format!("invalid {name}: {error:#}")))?;
+        }
+    }
+    match base.validate(&values(after)) {
+        Err(_) if edits.values().all(Option::is_none) && base.validate(&values(before)).is_err() => Ok(()),
+        result => result.map_err(|error| invalid(format!("the settings would be invalid: {error}"))),
+    }
+}

@@ -1,0 +1,229 @@
+//! The requests of `engenho config`, from the member's socket and through the API server.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use engenho_admin::remote::PREFIX;
+use engenho_admin::settings::{PATH, REQUEST_BYTES_MAX, SettingsApi, answer};
+use engenho_engine::apiserver::extension::{Handler, Loopback, RequestInfo};
+use engenho_engine::apiserver::{Body, Identity, Status, body};
+use engenho_host::failure::{Failure, FailureKind};
+use engenho_member::api::member_name;
+use foundation::ordered::Order;
+use futures_util::future::{BoxFuture, join_all};
+use http::{Method, Response, StatusCode, header};
+use revoada_core::{MemberId, format};
+use serde::Serialize;
+
+use super::follower::Settings;
+use super::record::{Author, Edits, Record};
+use super::wire::{MemberView, Report, Request, Stored, View};
+use super::{failed, failure, keys};
+
+/// Mesh RPC that returns a member's [`Report`]. Its payload is the current revision.
+pub const METHOD_REPORT: &str = "settings-report";
+
+const REPORT_DEADLINE: Duration = Duration::from_secs(2);
+
+fn encode(value: &impl Serialize) -> Result<Bytes, Failure> {
+    serde_json::to_vec(value).map(Bytes::from).map_err(failed)
+}
+
+impl Settings {
+    /// Handles the mesh RPCs of the settings.
+    pub fn answer<'a>(
+        &'a self,
+        peer: MemberId,
+        method: &'a str,
+        payload: &'a [u8],
+    ) -> BoxFuture<'a, Result<Vec<u8>, String>> {
+        Box::pin(async move {
+            if method != METHOD_REPORT {
+                return self.replicas.answer(peer, method, payload).await;
+            }
+            let report = self.own_report(serde_json::from_slice(payload).unwrap_or_default());
+            serde_json::to_vec(&report).map_err(|error| error.to_string())
+        })
+    }
+
+    fn own_report(&self, revision: u64) -> Report {
+        let report = self.report.lock().clone();
+        if report.revision < Some(revision) {
+            self.refetch.notify_one();
+        }
+        report
+    }
+
+    fn require_control(&self) -> Result<(), Failure> {
+        let checked = self.member.require_control();
+        checked.map_err(|error| failure(FailureKind::Refused, error.to_string()))
+    }
+
+    async fn read(&self) -> Result<(Record, Option<MemberId>), Failure> {
+        self.require_control()?;
+        match self.member.membership_view().state().level() < format::STORAGE {
+            true => Ok((Record::default(), None)),
+            false => self.replicas.read().await,
+        }
+    }
+
+    async fn member_view(&self, id: MemberId, revision: u64, restarting: Option<MemberId>) -> MemberView {
+        let is_alive = {
+            let peers = self.member.watch_peer_states().borrow().clone();
+            peers.get(&id).is_some_and(|peer| peer.liveness.is_alive())
+        };
+        let report = if id == self.member.id() {
+            Ok(self.own_report(revision))
+        } else {
+            let payload = Bytes::from(revision.to_string());
+            let answer = self.member.call(id, METHOD_REPORT, payload, REPORT_DEADLINE).await;
+            let answer = answer.map_err(|error| error.to_string());
+            answer.and_then(|answer| serde_json::from_slice(&answer).map_err(|_| "its answer is malformed".to_owned()))
+        };
+        let down = report.is_err() && !is_alive && restarting != Some(id);
+        MemberView {
+            name: member_name(&self.member, &id),
+            class: self.member.membership_view().chain().class(&id).unwrap_or_default(),
+            error: report.as_ref().err().map(|error| match restarting == Some(id) {
+                true => "the member is restarting".to_owned(),
+                false if down => "the member is down, and gets the settings when it returns".to_owned(),
+                false => error.clone(),
+            }),
+            report: report.ok(),
+            down,
+        }
+    }
+
+    async fn whole_view(&self) -> View {
+        let (record, restarting, unconfirmed) = match self.read().await {
+            Ok((record, restarting)) => (record, restarting, None),
+            Err(error) => {
+                let own = self.received.borrow().record.as_deref().cloned();
+                (own.unwrap_or_default(), None, Some(error.message))
+            }
+        };
+        let ids = match self.require_control() {
+            Ok(()) => self.member.membership_view().members(),
+            Err(_) => vec![self.member.id()],
+        };
+        let asking = ids
+            .into_iter()
+            .map(|id| self.member_view(id, record.revision, restarting));
+        let mut members = join_all(asking).await;
+        members.order_by(|one, other| one.name.cmp(&other.name));
+        let stored = record.entries.iter().filter_map(|(key, entry)| {
+            let stored = Stored {
+                value: entry.value.as_ref()?.describe(key),
+                follows: entry.follows.map(|id| member_name(&self.member, &id)),
+                changed: entry.changed.clone(),
+            };
+            Some((key.clone(), stored))
+        });
+        View {
+            revision: record.revision,
+            unconfirmed,
+            settings: stored.collect(),
+            members,
+            history: record.history,
+        }
+    }
+
+    /// Returns this member's own values of `names`, or of all keys.
+    fn adopted(&self, names: &[String]) -> Result<Edits, Failure> {
+        let usage = |message: String| failure(FailureKind::Usage, message);
+        let mut own = self.own_now();
+        for name in names {
+            keys::require(name)?;
+            if !own.contains_key(name) {
+                return Err(usage(format!(
+                    "this member does not set {name}: use `engenho config set`"
+                )));
+            }
+        }
+        own.retain(|name, _| names.is_empty() || names.contains(name));
+        if own.is_empty() {
+            let message = "this member sets none of the cluster's settings: run the command on one that does";
+            return Err(usage(message.to_owned()));
+        }
+        let edit = |(name, value): (String, Result<_, String>)| match value {
+            Ok(value) => Ok((name, Some(value))),
+            Err(error) => Err(usage(format!("failed to read this member's {name}: {error}"))),
+        };
+        own.into_iter().map(edit).collect()
+    }
+
+    async fn raw(&self, key: &str) -> Result<String, Failure> {
+        keys::require(key)?;
+        if keys::is_secret(key) {
+            let message = format!("{key} is a secret, which cannot be read back: use your own copy");
+            return Err(failure(FailureKind::Refused, message));
+        }
+        let (record, _) = self.read().await?;
+        let value = record.value(key);
+        let value =
+            value.ok_or_else(|| failed(format!("the cluster does not store {key}: see `engenho config get`")))?;
+        let file = value.file.as_ref();
+        Ok(file.map_or_else(|| value.values.join(","), |file| file.text.clone()))
+    }
+}
+
+impl SettingsApi for Settings {
+    fn view(&self) -> BoxFuture<'_, Result<Bytes, Failure>> {
+        Box::pin(async move { encode(&self.whole_view().await) })
+    }
+
+    fn request<'a>(&'a self, body: &'a [u8], is_local: bool) -> BoxFuture<'a, Result<Bytes, Failure>> {
+        Box::pin(async move {
+            self.require_control()?;
+            let usage = |message: &str| failure(FailureKind::Usage, message);
+            let request = serde_json::from_slice(body)
+                .map_err(|_| usage("failed to decode the request: use the same version of engenho as the member"))?;
+            let (edits, dry_run) = match request {
+                Request::Raw { key } => return encode(&self.raw(&key).await?),
+                Request::Edit { edits, dry_run } => (edits, dry_run),
+                Request::Adopt { keys, dry_run } if is_local => (self.adopted(&keys)?, dry_run),
+                Request::Adopt { .. } => return Err(usage("only a member's own socket adopts: run the command there")),
+            };
+            let user = engenho_admin::caller();
+            encode(&self.replicas.write(edits, Author::Command, &user, dry_run).await?)
+        })
+    }
+}
+
+/// The API server's handler of the settings' route.
+pub struct RemoteSettings(pub Arc<Settings>);
+
+#[async_trait::async_trait]
+impl Handler for RemoteSettings {
+    fn handles(&self, info: &RequestInfo) -> bool {
+        info.path.strip_prefix(PREFIX) == Some(PATH)
+    }
+
+    async fn serve(
+        &self,
+        server: &Loopback,
+        _: &RequestInfo,
+        user: &Identity,
+        request: http::Request<Body>,
+    ) -> Result<Response<Body>, Status> {
+        let (head, sent) = request.into_parts();
+        // The settings decide who is an administrator, so access to the URL alone must not suffice.
+        let (status, json) = if head.method == Method::GET || server.is_administrator(user).await {
+            let sent = body::read(sent, REQUEST_BYTES_MAX).await;
+            let sent = sent.map_err(|error| Status::bad_request(error.to_string()))?;
+            answer(&*self.0, &user.user, &head.method, &sent).await
+        } else {
+            let message = format!(
+                "{:?} may not change or export the cluster's settings: ask for the ClusterRole cluster-admin",
+                user.user
+            );
+            let refusal = encode(&failure(FailureKind::Refused, message));
+            (StatusCode::FORBIDDEN, refusal.map_err(Status::internal)?)
+        };
+        let response = Response::builder()
+            .status(status)
+            .header(header::CONTENT_TYPE, "application/json");
+        response.body(body::full(json)).map_err(Status::internal)
+    }
+}
