@@ -30,3 +30,21 @@ metadata:
   annotations: {stage: before-edit}
 spec:
   source: {volumeSnapshotContentName: verbs-snapshotcontent}
+---
+apiVersion: storage.engenho.io/v1alpha1
+kind: SnapshotSchedule
+metadata:
+  name: verbs-snapshotschedule
+  namespace: verbs
+  labels: {verbs: test}
+  annotations: {stage: before-edit}
+spec: {claimName: absent, schedule: "@daily", keep: 1}
+---
+apiVersion: storage.engenho.io/v1alpha1
+kind: VolumeRevert
+metadata:
+  name: verbs-volumerevert
+  namespace: verbs
+  labels: {verbs: test}
+  annotations: {stage: before-edit}
+spec: {claimName: absent, snapshotName: absent}

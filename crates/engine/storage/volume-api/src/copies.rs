@@ -64,9 +64,10 @@ impl Volume {
         }
     }
 
-    /// Returns whether the volume would have no good copy on a node that is up, if it lost the one on `node`.
+    /// Returns whether the volume would have no good copy on a node that is up, if it lost the one on `node`. The
+    /// kept data of a deleted claim does not count.
     pub fn holds_last_good_copy(&self, node: &str, is_up: impl Fn(&str) -> bool) -> bool {
-        let Some(record) = self.record().filter(|_| !self.is_deleted()) else {
+        let Some(record) = self.record().filter(|_| !self.is_deleted() && !self.is_kept()) else {
             return false;
         };
         // The primary may know of a fault that the record does not show yet.
@@ -101,8 +102,10 @@ impl Volume {
     /// Returns the IDs of the desired snapshots that `node` has, and no other node that is up.
     pub fn last_snapshot_copies(&self, node: &str, is_up: impl Fn(&str) -> bool) -> Vec<&str> {
         let stored = self.record().into_iter().flat_map(|record| &record.snapshots);
+        let kept = self.kept_snapshots();
         let last = stored.filter(|(id, snapshot)| {
             self.spec.snapshots.contains_key(*id)
+                && !kept.contains_key(*id)
                 && snapshot.holders.contains(node)
                 && !snapshot.holders.iter().any(|other| other != node && is_up(other))
         });

@@ -54,7 +54,7 @@
         x-kubernetes-preserve-unknown-fields: true
         x-kubernetes-map-type: atomic
   status:
-    state: {type: string, description: "Creating, Healthy, Degraded, Unavailable, Deleting or SnapshotsOnly."}
+    state: {type: string, description: "Creating, Healthy, Degraded, Unavailable, Kept, Deleting or SnapshotsOnly."}
     message: {type: string, description: The cause of a state other than Healthy.}
     inSync: {type: string, description: The reachable in-sync replicas out of the desired ones.}
     size: {type: string, description: The size as a quantity.}
@@ -62,3 +62,95 @@
       type: object
       description: The report of each node. A node can change only its own.
       additionalProperties: {type: object, x-kubernetes-preserve-unknown-fields: true, x-kubernetes-map-type: atomic}
+
+- group: storage.engenho.io
+  kind: DeletedClaim
+  plural: deletedclaims
+  scope: Cluster
+  description: The data of a deleted claim, which is kept for a time. Deleting this object erases the data.
+  columns:
+    - {name: Namespace, type: string, jsonPath: .spec.claim.namespace}
+    - {name: Claim, type: string, jsonPath: .spec.claim.name}
+    - {name: State, type: string, jsonPath: .status.state}
+    - {name: Expires, type: string, jsonPath: .spec.expires}
+    - {name: Message, type: string, jsonPath: .status.message, priority: 1}
+  spec:
+    type: object
+    description: The data, and the objects to create for it. Only expires and restore can be changed.
+    properties:
+      claim:
+        type: object
+        description: The claim that had the data.
+        properties: {namespace: {type: string}, name: {type: string}, uid: {type: string}}
+      path: {type: string, description: "The directory of a local-path volume. Without it, the data is the Volume of this name."}
+      nodes: {type: array, items: {type: string}, description: The nodes that have the data.}
+      deletedMs: {type: integer, format: int64, description: The Unix time in milliseconds of the deletion.}
+      expires: {type: string, format: date-time, description: The time at which the data is erased.}
+      incarnation: {type: string, description: Identifies the cluster between two restores or recoveries.}
+      persistentVolume: {type: object, x-kubernetes-preserve-unknown-fields: true, description: The former PersistentVolume.}
+      template: {type: object, x-kubernetes-preserve-unknown-fields: true, description: The former claim.}
+      restore:
+        type: object
+        description: The request to give the data to a claim. It is removed if it is refused.
+        required: [namespace, name]
+        properties:
+          namespace: {type: string, maxLength: 63, pattern: '^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'}
+          name: {type: string, maxLength: 253, pattern: '^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$'}
+          replaces: {type: string, description: The UID of a bound claim of that name that may be deleted. Its data is kept.}
+          deletePods: {type: boolean, description: Whether the pods of that claim may be deleted.}
+  status:
+    state: {type: string, description: "Kept, Restoring or Erasing."}
+    message: {type: string, description: The cause of a wait or of a refusal.}
+    nodes:
+      type: object
+      description: The report of each node. A node can change only its own.
+      additionalProperties: {type: object, x-kubernetes-preserve-unknown-fields: true, x-kubernetes-map-type: atomic}
+
+- group: storage.engenho.io
+  kind: VolumeRevert
+  plural: volumereverts
+  scope: Namespaced
+  description: A request to revert a claim to one of its snapshots. It is carried out once.
+  columns:
+    - {name: Claim, type: string, jsonPath: .spec.claimName}
+    - {name: Snapshot, type: string, jsonPath: .spec.snapshotName}
+    - {name: Phase, type: string, jsonPath: .status.phase}
+    - {name: Message, type: string, jsonPath: .status.message, priority: 1}
+  spec:
+    type: object
+    description: The claim and the snapshot. It is immutable.
+    required: [claimName, snapshotName]
+    properties:
+      claimName: {type: string, minLength: 1, maxLength: 253, description: The claim. No pod may use it.}
+      snapshotName: {type: string, minLength: 1, maxLength: 253, description: A VolumeSnapshot of that claim.}
+    x-kubernetes-validations:
+      - {rule: self == oldSelf, message: spec is immutable}
+  status:
+    phase: {type: string, description: "Copying, Switching, Succeeded or Failed."}
+    message: {type: string, description: "The progress, the result or the cause of a failure."}
+
+- group: storage.engenho.io
+  kind: SnapshotSchedule
+  plural: snapshotschedules
+  scope: Namespaced
+  description: Recurring VolumeSnapshots of a claim.
+  conditions: true
+  columns:
+    - {name: Claim, type: string, jsonPath: .spec.claimName}
+    - {name: Schedule, type: string, jsonPath: .spec.schedule}
+    - {name: Keep, type: integer, jsonPath: .spec.keep}
+    - {name: Last, type: date, jsonPath: .status.lastSuccessfulTime}
+  spec:
+    type: object
+    description: The claim, the times and the retention.
+    required: [claimName, schedule, keep]
+    properties:
+      claimName: {type: string, minLength: 1, maxLength: 253, description: A claim of the provisioner engenho.io/volume.}
+      schedule: {type: string, maxLength: 200, description: "The times as in a CronJob, in UTC unless it begins with TZ=ZONE."}
+      keep: {type: integer, minimum: 1, maximum: 63, description: The number of snapshots to keep.}
+      suspend: {type: boolean, description: Stops taking and deleting snapshots.}
+      volumeSnapshotClassName: {type: string, minLength: 1, description: The class. Defaults to the driver's default class.}
+  status:
+    lastScheduleTime: {type: string, format: date-time, description: The time at which the last snapshot was requested.}
+    lastSuccessfulTime: {type: string, format: date-time, description: The time of the newest snapshot that is ready.}
+    nextScheduleTime: {type: string, format: date-time, description: The time of the next snapshot.}

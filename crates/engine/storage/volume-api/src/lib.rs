@@ -13,14 +13,19 @@
 
 mod class;
 mod copies;
+mod deleted;
 mod node;
+mod object;
 mod persistent_volume;
+mod revert;
 mod snapshot;
 mod volume;
 
 pub use class::{ParameterError, Parameters, SIZE_BYTES_MAX};
+pub use deleted::{DeletedClaim, DeletedClaimSpec, DeletedClaimStatus, KeptCopy, KeptSnapshot, Undeletion};
 pub use node::NodeStorage;
 pub use persistent_volume::{handle_of, persistent_volume, quantity};
+pub use revert::{RevertSpec, RevertStatus, VolumeRevert};
 pub use snapshot::{SnapshotHandle, SnapshotRequest, SnapshotState};
 pub use volume::{ClaimRef, NodeStatus, Source, Volume, VolumeSpec, VolumeStatus};
 
@@ -32,7 +37,8 @@ pub const DRIVER: &str = "volume.engenho.io";
 pub const GROUP: &str = "storage.engenho.io";
 /// API path of the collection of Volumes.
 pub const PATH: &str = "/apis/storage.engenho.io/v1alpha1/volumes";
-/// The definition of [`Volume`], as a bundled kind of the API server.
+/// The definitions of [`Volume`], [`DeletedClaim`], [`VolumeRevert`] and SnapshotSchedule, as bundled kinds
+/// of the API server.
 pub const KINDS: &str = include_str!("kinds.yaml");
 /// Format level from which Volumes may exist.
 pub const FORMAT_LEVEL: u32 = 5;

@@ -102,7 +102,7 @@ pub struct Source {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct VolumeStatus {
-    /// `Creating`, `Healthy`, `Degraded`, `Unavailable`, `Deleting` or `SnapshotsOnly`.
+    /// `Creating`, `Healthy`, `Degraded`, `Unavailable`, `Kept`, `Deleting` or `SnapshotsOnly`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub state: String,
     /// Cause of a state other than `Healthy`.

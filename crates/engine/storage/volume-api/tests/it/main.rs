@@ -2,6 +2,7 @@
 
 mod class;
 mod copies;
+mod deleted;
 mod snapshot;
 
 use engenho_volume_api::Volume;

@@ -1,0 +1,47 @@
+//! The period for which deleted claims are kept, and the stored form of a DeletedClaim.
+
+use engenho_volume_api::DeletedClaim;
+use serde_json::json;
+
+#[test]
+fn period_is_a_duration_days_or_a_switch() {
+    for (text, hours) in [
+        ("24h", 24),
+        ("7d", 168),
+        (" True", 24),
+        ("off", 0),
+        ("0", 0),
+        ("120m", 2),
+    ] {
+        assert_eq!(DeletedClaim::parse_period(text), Some(hours * 3_600_000), "{text}");
+    }
+    for text in ["", "24", "-1h", "366d", "1w", "d", "99999999999999999d"] {
+        assert_eq!(DeletedClaim::parse_period(text), None, "{text}");
+    }
+}
+
+proptest::proptest! {
+    #[test]
+    fn period_is_at_most_a_year(text in "[-+0-9.]{0,22}[dhms]?|\\PC{0,12}") {
+        assert!(DeletedClaim::parse_period(&text).is_none_or(|ms| ms <= 365 * 86_400_000));
+    }
+}
+
+/// Later releases must read this object, so only add to it.
+#[test]
+fn stored_deleted_claim_loses_no_field() {
+    let copy = json!({"isPresent": true, "isAbsent": true, "usedBytes": 1, "isBesideImages": true, "mustYield": true,
+        "problem": "p"});
+    let stored = json!({
+        "metadata": {"name": "pvc-1"},
+        "spec": {
+            "claim": {"namespace": "shop", "name": "data", "uid": "u"}, "path": "/v/pvc-1", "nodes": ["n1"],
+            "deletedMs": 1, "expires": "2027-01-01T00:00:00Z", "incarnation": "i",
+            "persistentVolume": {"spec": {"local": {"path": "/v/pvc-1"}}}, "template": {"spec": {"volumeMode": "Block"}},
+            "restore": {"namespace": "shop", "name": "data", "replaces": "v", "deletePods": true},
+        },
+        "status": {"state": "Kept", "message": "m", "nodes": {"n1": copy}},
+    });
+    let deleted: DeletedClaim = serde_json::from_value(stored.clone()).unwrap();
+    super::assert_kept(&stored, &json!(deleted), "");
+}
