@@ -17,6 +17,8 @@ mod it;
 
 use engenho_controller_runtime::Manager;
 
+pub use cron::schedule::Schedule as CronSchedule;
+
 /// Adds all controllers of this crate.
 pub fn add(manager: &mut Manager) {
     let context = manager.context().clone();

@@ -4,6 +4,7 @@
 
 use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::{ControlError, ControllerContext, Key, Kind, TypedClient, times};
+use engenho_volume_api::Volume;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::{ClusterResourceScope, Metadata, NamespaceResourceScope, Resource};
 use serde::{Deserialize, Serialize};
@@ -24,7 +25,13 @@ pub const BUILT_IN_CLASS: &str = "engenho";
 pub const VOLUMES: &str = storage_key::VOLUMES;
 
 macro_rules! kind {
-    ($name:ident, $kind:literal, $plural:literal, $scope:ty, [$($field:ident),*] $(, $index:ident)?) => {
+    ($name:ident, $($rest:tt)*) => {
+        kind!($name in (GROUP, "v1", API_VERSION), $($rest)*);
+    };
+    (
+        $name:ident in ($group:expr, $version:expr, $api_version:expr),
+        $kind:literal, $plural:literal, $scope:ty, [$($field:ident),*] $(, $index:ident)?
+    ) => {
         #[derive(Debug, Clone, Default, Serialize, Deserialize)]
         #[serde(rename_all = "camelCase", default)]
         pub struct $name {
@@ -33,10 +40,10 @@ macro_rules! kind {
         }
 
         impl Resource for $name {
-            const API_VERSION: &'static str = API_VERSION;
-            const GROUP: &'static str = GROUP;
+            const API_VERSION: &'static str = $api_version;
+            const GROUP: &'static str = $group;
             const KIND: &'static str = $kind;
-            const VERSION: &'static str = "v1";
+            const VERSION: &'static str = $version;
             const URL_PATH_SEGMENT: &'static str = $plural;
             type Scope = $scope;
         }
@@ -66,7 +73,7 @@ macro_rules! kind {
 
             fn to_json(&self) -> serde_json::Result<String> {
                 let mut object = serde_json::to_value(self)?;
-                (object["apiVersion"], object["kind"]) = (API_VERSION.into(), $kind.into());
+                (object["apiVersion"], object["kind"]) = (Self::API_VERSION.into(), $kind.into());
                 Ok(object.to_string())
             }
         }
@@ -95,6 +102,13 @@ kind!(
     "volumesnapshotclasses",
     ClusterResourceScope,
     [driver, deletion_policy]
+);
+kind!(
+    Schedule in (Volume::GROUP, Volume::VERSION, Volume::API_VERSION),
+    "SnapshotSchedule",
+    "snapshotschedules",
+    NamespaceResourceScope,
+    [spec, status]
 );
 
 impl Snapshot {

@@ -4,16 +4,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_controller_runtime::{ControlError, ControllerContext, Key, Reconciler, Requeue, TypedClient, Watches};
-use engenho_volume_api::{PATH, SnapshotHandle, SnapshotRequest, SnapshotState, Volume};
+use engenho_volume_api::{DeletedClaim, KeptSnapshot, PATH, SnapshotHandle, SnapshotRequest, SnapshotState, Volume};
 use engenho_volumes::storage::{annotation, is_terminating, uid};
 use k8s_openapi::api::core::v1::{Namespace, Node};
 use serde_json::json;
 
 use crate::api::{BEING_DELETED, CONTENT_FINALIZER, Content, Failure, Snapshot, VOLUMES, protect, release, set_status};
-use crate::limits;
+use crate::{limits, schedules};
 
 /// Interval at which a snapshot that a limit refused is tried again.
 const RETRY: Duration = Duration::from_secs(30);
+/// Maximum size of the labels of a kept snapshot. Those of 64 must fit into one annotation.
+const KEPT_LABELS_BYTES_MAX: usize = 2048;
 
 pub struct Contents {
     context: ControllerContext,
@@ -153,6 +155,37 @@ impl Contents {
             })
     }
 
+    /// Returns the record of a snapshot that is deleted only because its namespace is. The controller of deleted claims
+    /// decides how long it stays.
+    fn to_keep(&self, content: &Content, volume: &Volume, id: &str) -> Option<KeptSnapshot> {
+        let (cache, key) = (&self.context.cache, content.snapshot_key());
+        let namespace = cache.get::<Namespace>(&Key::new("", &key.namespace))?;
+        let labels = cache
+            .get::<Snapshot>(&key)
+            .and_then(|snapshot| snapshot.metadata.labels.clone());
+        let mut kept = KeptSnapshot::default();
+        kept.name = key.name.to_string();
+        kept.labels = labels.unwrap_or_default();
+        if json!(kept.labels).to_string().len() > KEPT_LABELS_BYTES_MAX {
+            kept.labels.retain(|key, _| key == schedules::LABEL);
+        }
+        let is_kept = self.context.deps.members.format_level() >= DeletedClaim::FORMAT_LEVEL
+            && is_terminating(&namespace.metadata)
+            && !is_terminating(&volume.metadata)
+            && matches!(volume.snapshot_state(id), SnapshotState::Ready { .. });
+        is_kept.then_some(kept)
+    }
+
+    async fn keep(&self, volume: &Volume, id: &str, snapshot: KeptSnapshot) -> Result<(), ControlError> {
+        let mut all = volume.kept_snapshots();
+        all.insert(id.to_owned(), snapshot);
+        let annotations = json!({Volume::KEPT_SNAPSHOTS_ANNOTATION: json!(all).to_string()});
+        let patch =
+            json!({"metadata": {"resourceVersion": volume.metadata.resource_version, "annotations": annotations}});
+        let path = format!("{PATH}/{}", volume.name());
+        self.client.client().merge(&path, &patch).await.map(drop)
+    }
+
     /// Applies the deletion policy. The Volume tracks the deletion from here, so a node that is down delays nothing.
     async fn finalize(&self, content: &Content) -> Result<Requeue, ControlError> {
         if content.deletes_data()
@@ -160,7 +193,10 @@ impl Contents {
             && let Some(volume) = self.volume(&handle.volume)?
             && volume.spec.snapshots.contains_key(&handle.id)
         {
-            self.set_request(&volume, &handle.id, None).await?;
+            match self.to_keep(content, &volume, &handle.id) {
+                Some(snapshot) => self.keep(&volume, &handle.id, snapshot).await?,
+                None => self.set_request(&volume, &handle.id, None).await?,
+            }
         }
         release(&self.client, content, &[CONTENT_FINALIZER]).await?;
         Ok(Requeue::OnChange)

@@ -10,7 +10,7 @@ use engenho_controller_runtime::{ControlError, ControllerContext, Key, Reconcile
 use engenho_volume_api::{DRIVER, FORMAT_LEVEL, is_ours};
 use engenho_volumes::storage::annotate;
 use parking_lot::Mutex;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::api::{BUILT_IN_CLASS, Class, GROUP, IS_DEFAULT, VOLUMES, text};
 use crate::external;
@@ -55,12 +55,17 @@ impl Defaults {
         self.client.create(&class).await.map(drop)
     }
 
-    /// Adds verbs on VolumeSnapshots to the ClusterRole `target`. An administrator's changes are kept.
-    async fn create_role(&self, target: &str, verbs: &[&str]) -> Result<(), ControlError> {
-        let (client, name) = (
-            self.client.client(),
-            format!("system:engenho:volume-snapshots-{target}"),
-        );
+    /// Adds the resources to the ClusterRoles `view` and `edit`. An administrator's changes are kept.
+    async fn create_roles(&self, subject: &str, group: &str, resources: &[&str]) -> Result<(), ControlError> {
+        let rule = |verbs: &[&str]| json!({"apiGroups": [group], "resources": resources, "verbs": verbs});
+        self.create_role(subject, "view", rule(&["get", "list", "watch"]))
+            .await?;
+        let writes = rule(&["create", "delete", "deletecollection", "patch", "update"]);
+        self.create_role(subject, "edit", writes).await
+    }
+
+    async fn create_role(&self, subject: &str, target: &str, rule: Value) -> Result<(), ControlError> {
+        let (client, name) = (self.client.client(), format!("system:engenho:{subject}-{target}"));
         if client
             .revision_of(&storage_key::cluster_scoped(storage_key::CLUSTER_ROLES, &name))
             .is_none()
@@ -69,7 +74,7 @@ impl Defaults {
                 "apiVersion": format!("{RBAC}/v1"),
                 "kind": "ClusterRole",
                 "metadata": {"name": name, "labels": {format!("{RBAC}/aggregate-to-{target}"): "true"}},
-                "rules": [{"apiGroups": [GROUP], "resources": ["volumesnapshots"], "verbs": verbs}],
+                "rules": [rule],
             });
             client.create(&format!("/apis/{RBAC}/v1/clusterroles"), &role).await?;
         }
@@ -108,10 +113,12 @@ impl Reconciler for Defaults {
         }
         // The roles would also cover that setup's drivers, and any tenant can cause the first Volume.
         if !external::has_crds(client) {
-            self.create_role("view", &["get", "list", "watch"]).await?;
-            self.create_role("edit", &["create", "delete", "deletecollection", "patch", "update"])
+            self.create_roles("volume-snapshots", GROUP, &["volumesnapshots"])
                 .await?;
         }
+        let own = ["snapshotschedules", "volumereverts"];
+        self.create_roles("snapshot-tasks", engenho_volume_api::GROUP, &own)
+            .await?;
         *self.had_crd.lock() = Some(has_crd);
         Ok(Requeue::OnChange)
     }

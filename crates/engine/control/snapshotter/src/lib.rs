@@ -7,6 +7,7 @@
 //! |---|---|---|
 //! | `snapshots`, `claims` | snapshot-controller | Writes nothing |
 //! | `contents` | The sidecar csi-snapshotter | Unchanged |
+//! | `schedules` | None | Unchanged |
 
 mod api;
 mod claims;
@@ -14,12 +15,15 @@ mod contents;
 mod defaults;
 mod external;
 mod limits;
+mod schedules;
 mod snapshots;
 mod source;
 #[cfg(test)]
 mod tests;
 
 use engenho_controller_runtime::Manager;
+
+pub use schedules::{ScheduleError, check_schedule};
 
 /// The kinds of `snapshot.storage.k8s.io/v1`, as bundled kinds of the API server. A user's CRDs replace them.
 pub const KINDS: &str = include_str!("kinds.yaml");
@@ -31,4 +35,5 @@ pub fn add(manager: &mut Manager) {
     manager.add_reconciler(snapshots::Snapshots::new(&context));
     manager.add_reconciler(claims::SourceProtection::new(&context));
     manager.add_reconciler(contents::Contents::new(&context));
+    manager.add_reconciler(schedules::Schedules::new(&context));
 }

@@ -24,7 +24,9 @@ pub fn check(cache: &Cache, volume: &Volume, volumes: &[Value]) -> Result<(), St
             .map_err(|_| format!("the annotation {LIMIT_ANNOTATION} of the namespace {namespace} is not a number"))?;
         let own = volumes
             .iter()
-            .filter(|volume| volume["spec"]["claim"]["namespace"] == namespace);
+            .filter(|volume| volume["spec"]["claim"]["namespace"] == namespace)
+            // Those of a deleted namespace do not count against its successor.
+            .filter(|volume| volume["metadata"]["annotations"][Volume::KEPT_SNAPSHOTS_ANNOTATION].is_null());
         if own
             .filter_map(|volume| volume["spec"]["snapshots"].as_object())
             .flatten()

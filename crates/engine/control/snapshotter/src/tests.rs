@@ -495,3 +495,40 @@ async fn refused_snapshot_does_not_hold_its_claim() {
     let claim = cluster.get(CLAIMS, "data").await;
     assert!(!claim["metadata"]["finalizers"].to_string().contains(CLAIM_FINALIZER));
 }
+
+#[tokio::test(start_paused = true)]
+async fn schedule_keeps_its_newest_snapshots_and_reports_a_limit() {
+    const SCHEDULES: &str = "/apis/storage.engenho.io/v1alpha1/namespaces/shop/snapshotschedules";
+    let cluster = Cluster::new().await;
+    let mut schedule = object(
+        "SnapshotSchedule",
+        "often",
+        json!({"claimName": "data", "schedule": "@every 3m", "keep": 2}),
+    );
+    schedule["apiVersion"] = "storage.engenho.io/v1alpha1".into();
+    cluster.create(SCHEDULES, schedule).await;
+    let round = async || {
+        cluster.pass_time().await;
+        cluster.finish().await;
+        let ready = cluster.get(SCHEDULES, "often").await["status"]["conditions"][0].take();
+        (cluster.requests().await.len(), ready)
+    };
+    for expected in [1, 2, 2] {
+        let (count, ready) = round().await;
+        assert_eq!((count, text(&ready["status"])), (expected, "True"), "{ready}");
+    }
+    let limit =
+        |namespace: &mut Value| namespace["metadata"]["annotations"] = json!({"storage.engenho.io/snapshots-max": "2"});
+    cluster.edit("/api/v1/namespaces", "shop", limit).await;
+    for _ in 0..2 {
+        let (count, ready) = round().await;
+        assert!(count == 2 && text(&ready["message"]).contains("limit of 2"), "{ready}");
+    }
+    assert_eq!(
+        cluster.world.get(SNAPSHOTS).await.unwrap()["items"]
+            .as_array()
+            .unwrap()
+            .len(),
+        3
+    );
+}

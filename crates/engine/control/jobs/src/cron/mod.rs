@@ -4,7 +4,7 @@
 //! therefore never causes two Jobs for one time.
 
 mod plan;
-mod schedule;
+pub(crate) mod schedule;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -13,7 +13,7 @@ const YEARS_MAX: i16 = 5;
 
 /// A cron schedule with its time zone.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Schedule {
+pub struct Schedule {
     rule: Rule,
     zone: TimeZone,
 }
