@@ -86,7 +86,7 @@ pub fn authorize_node_for_version(
             ("coordination.k8s.io", "leases") => return lease(node, attributes),
             ("storage.k8s.io", "csinodes") => return csi_node(node, attributes),
             ("resource.k8s.io", "resourceslices") => return resource_slice(node, attributes, related),
-            ("storage.engenho.io", "volumes") => return built_in_volume(attributes),
+            ("storage.engenho.io", "volumes" | "deletedclaims") => return built_in_volume(attributes),
             ("", "nodes") => return own_node(node, attributes),
             ("", "pods") => return pod(node, attributes, related),
             _ => {}
@@ -205,7 +205,7 @@ fn built_in_volume(attributes: &Attributes) -> Decision {
     match (attributes.subresource.as_str(), attributes.verb.as_str()) {
         // The kind's admission plugin limits a node to its own report.
         ("", "get" | "list" | "watch") | ("status", "get" | "update" | "patch") => Decision::allow(""),
-        _ => no("can only read Volumes and update their status"),
+        _ => no("can only read Volumes and DeletedClaims, and update their status"),
     }
 }
 

@@ -21,6 +21,8 @@ use crate::strategy::{convert, fields, services};
 const MANAGER: &str = "kube-apiserver";
 /// Annotation that turns pod failover on. It is set only when `kube-system` is created, so an upgrade does not add it.
 const POD_FAILOVER: &str = "engenho.io/pod-failover";
+/// Annotation with the period for which the data of a deleted claim is kept. An upgrade does not add it either.
+const KEEP_DELETED_CLAIMS: &str = "storage.engenho.io/keep-deleted-claims";
 /// Maximum number of objects per transaction, below etcd's limit.
 const OBJECTS_MAX: usize = 100;
 /// Maximum number of attempts to reconcile an object that others write at the same time.
@@ -72,6 +74,7 @@ async fn create_missing(api: &ApiServer, objects: Vec<Value>, fence: Option<u64>
         }
         if object["kind"] == "Namespace" && object::name(&object) == "kube-system" {
             object["metadata"]["annotations"][POD_FAILOVER] = "true".into();
+            object["metadata"]["annotations"][KEEP_DELETED_CLAIMS] = "24h".into();
         }
         complete(api, &mut object);
         let object = with_managed_fields(api, resource, object);

@@ -1,6 +1,7 @@
 //! Admission of Volumes: only the leader writes a record, and a node writes only its own report.
 //!
-//! The plugin also sees new claims, cordons and evictions, for the warnings and the drain guard.
+//! The plugin also sees new claims, cordons and evictions, for the warnings and the drain guard, and the other objects
+//! that `deleted::admission` and `snapshot_admission` check.
 
 use async_trait::async_trait;
 use engenho_apimachinery::storage_key;
@@ -12,10 +13,11 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::claims::{SHARED_ON_ONE_NODE, is_shared_mode};
-use crate::drain;
+use crate::{deleted, drain, snapshot_admission};
 
 /// User of the leader's privileged client.
-const CONTROLLER: &str = "system:engenho:control";
+pub(crate) const CONTROLLER: &str = "system:engenho:control";
+const CRDS: &str = "customresourcedefinitions";
 /// Maximum size of one node's report, so that the record always has room.
 const REPORT_BYTES_MAX: usize = 64 << 10;
 
@@ -28,7 +30,14 @@ impl Admitter for Admission {
         group == GROUP
             || matches!(
                 (group, plural, subresource),
-                ("", "pods", "eviction") | ("", "nodes" | "persistentvolumeclaims", "")
+                ("", "pods", "eviction")
+                    | (
+                        "",
+                        "nodes" | "persistentvolumeclaims" | "persistentvolumes" | "namespaces",
+                        ""
+                    )
+                    | ("storage.k8s.io", "storageclasses", "")
+                    | ("apiextensions.k8s.io", CRDS, "")
             )
     }
 
@@ -41,7 +50,22 @@ impl Admitter for Admission {
             "pods" => drain::admission::check_eviction(write, object)?,
             "nodes" => drain::admission::warn_of_cordon(write, object)?,
             "persistentvolumeclaims" => warn_of_shared_claim(write, object)?,
-            _ => self.check_volume(write, object)?,
+            "persistentvolumes" | "namespaces" | "storageclasses" => deleted::admission::warn_of_period(write, object),
+            "deletedclaims" => deleted::admission::validate(write, object).await?,
+            "volumereverts" => snapshot_admission::check_level(write, object, self.0())?,
+            "snapshotschedules" => {
+                snapshot_admission::check_level(write, object, self.0())?;
+                snapshot_admission::check_schedule(write, object).await?;
+            }
+            "volumes" => self.check_volume(write, object)?,
+            _ => {}
+        }
+        Ok(TxnExtras::default())
+    }
+
+    async fn validate_deletion(&self, write: &Write<'_>, object: &Value) -> Result<TxnExtras, Status> {
+        if &*write.resource().plural == CRDS {
+            snapshot_admission::check_crd_deletion(write, object)?;
         }
         Ok(TxnExtras::default())
     }
@@ -75,7 +99,7 @@ fn warn_of_shared_claim(write: &Write<'_>, claim: &Value) -> Result<(), Status> 
     Ok(())
 }
 
-fn require(holds: bool, otherwise: &str) -> Result<(), String> {
+pub(crate) fn require(holds: bool, otherwise: &str) -> Result<(), String> {
     if holds { Ok(()) } else { Err(otherwise.to_owned()) }
 }
 

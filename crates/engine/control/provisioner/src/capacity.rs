@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use engenho_controller_runtime::{ControlError, Key, Reconciler, Requeue, Watches};
-use engenho_volume_api::{DRIVER, SIZE_BYTES_MAX, TOPOLOGY_KEY, is_ours, quantity};
+use engenho_volume_api::{DRIVER, DeletedClaim, SIZE_BYTES_MAX, TOPOLOGY_KEY, is_ours, quantity};
 use engenho_volumes::storage::{claim_class, name};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::{CSIStorageCapacity, StorageClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 
-use crate::cached::CachedVolume;
+use crate::cached::{Cached, CachedVolume};
 use crate::cluster::{Cluster, named};
 use crate::install::{CLASSES, NAMESPACE};
 
@@ -82,8 +82,10 @@ impl Reconciler for Capacity {
         self.0.watch_nodes(on, |_| key_if(true));
         on.watches::<StorageClass>(|_, _| key_if(true));
         on.watches::<CachedVolume>(|change, _| {
-            key_if(change.before.as_ref().map(|old| &old.spec) != change.after.as_ref().map(|new| &new.spec))
+            let (before, after) = (change.before.as_ref(), change.after.as_ref());
+            key_if(before.map(|old| (&old.spec, old.is_kept())) != after.map(|new| (&new.spec, new.is_kept())))
         });
+        on.watches::<Cached<DeletedClaim>>(|_, _| key_if(true));
         on.watches::<CSIStorageCapacity>(|change, _| key_if(change.states().any(|found| is_managed(found))));
         on.watches::<PersistentVolumeClaim>(|change, _| {
             key_if(change.states().any(|claim| claim_class(claim).is_some_and(is_initial)))

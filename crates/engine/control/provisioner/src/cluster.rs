@@ -9,19 +9,24 @@ use engenho_controller_runtime::{
 };
 use engenho_replication::ReplicaState;
 use engenho_scheduler::StorageClassInfo;
-use engenho_volume_api::{ClaimRef, FINALIZER, FORMAT_LEVEL, NodeStorage, SIZE_BYTES_MAX, Volume, handle_of};
+use engenho_volume_api::{
+    ClaimRef, DeletedClaim, FINALIZER, FORMAT_LEVEL, NodeStorage, SIZE_BYTES_MAX, Volume, handle_of,
+};
 use engenho_volumes::events::{DedupRecorder, PlannedEvent};
-use engenho_volumes::storage::{claim_ref, name, referred, uid, volume_name};
+use engenho_volumes::storage::{annotation, claim_ref, name, referred, uid, volume_name};
 use engenho_volumes::users::{ClaimUsers, claim_of, is_terminated, volumes};
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, TopologySelectorTerm};
+use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, TopologySelectorTerm};
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-use crate::cached::CachedVolume;
+use crate::cached::{Cached, CachedVolume};
+use crate::deleted::keep::RecentClaims;
 use crate::liveness::{Liveness, Presence};
 
 /// Source of Events, and field manager.
 const COMPONENT: &str = "volume-controller";
+
+type Incarnation = Box<dyn Fn() -> Option<String> + Send + Sync>;
 
 /// The cache, client and recorder of all controllers of this crate.
 pub(crate) struct Cluster {
@@ -29,6 +34,8 @@ pub(crate) struct Cluster {
     pub cache: Arc<Cache>,
     pub objects: TypedClient,
     pub liveness: Arc<Liveness>,
+    pub recent: RecentClaims,
+    incarnation: Incarnation,
     recorder: DedupRecorder,
     users: Arc<ClaimUsers>,
 }
@@ -177,16 +184,21 @@ pub(crate) fn set_finalizer(metadata: &mut ObjectMeta, is_wanted: bool) {
 }
 
 impl Cluster {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub fn new(context: &ControllerContext, incarnation: Incarnation) -> Self {
         let cache = context.cache.clone();
         cache.register::<CachedVolume>();
+        cache.register::<Cached<DeletedClaim>>();
+        cache.register::<Namespace>();
         cache.register::<Node>();
+        cache.register::<StorageClass>();
         cache.register::<PersistentVolume>();
         cache.register::<PersistentVolumeClaim>();
         Self {
             context: context.clone(),
             objects: context.privileged_client(COMPONENT),
             liveness: Arc::new(Liveness::new(context.deps.members.clone())),
+            recent: RecentClaims::default(),
+            incarnation,
             recorder: DedupRecorder::new(context.privileged_recorder(COMPONENT)),
             users: ClaimUsers::follow(&cache),
             cache,
@@ -195,6 +207,27 @@ impl Cluster {
 
     pub fn has_format_level(&self) -> bool {
         self.context.deps.members.format_level() >= FORMAT_LEVEL
+    }
+
+    /// Returns whether every member knows DeletedClaims.
+    pub fn keeps_claims(&self) -> bool {
+        self.context.deps.members.format_level() >= DeletedClaim::FORMAT_LEVEL
+    }
+
+    /// Returns a text that changes with each restore or recovery; `None` while it or the membership is not known.
+    pub fn incarnation(&self) -> Option<String> {
+        (self.incarnation)().filter(|_| !self.liveness.members().is_empty())
+    }
+
+    pub fn deleted_claim(&self, name: &str) -> Option<Arc<Cached<DeletedClaim>>> {
+        self.cache.get(&named(name))
+    }
+
+    /// Returns the pods that keep a claim from being deleted.
+    pub fn scheduled_pods(&self, claim: &Key) -> Vec<Arc<Pod>> {
+        let mut pods = self.users.of(claim, &self.cache);
+        pods.retain(|pod| pod.index_value().is_some());
+        pods
     }
 
     pub fn volume(&self, name: &str) -> Option<Arc<CachedVolume>> {
@@ -235,13 +268,29 @@ impl Cluster {
     }
 
     /// Returns the nodes that offer storage. With the name of a Volume, they are as that one sees them: it does not
-    /// count against their space, and has its own [cordons](Cordon).
+    /// count against their space, and has its own [cordons](Cordon). The kept data of deleted claims counts as free.
     pub fn storage_nodes(&self, except: &str) -> StorageNodes {
         let all = self.cache.all::<CachedVolume>();
+        let own = self.volume(except);
+        let replaced = own
+            .as_ref()
+            .and_then(|own| annotation(&own.metadata, crate::revert::REPLACES));
+        let deleted = self.cache.all::<Cached<DeletedClaim>>();
+        let mut kept: BTreeMap<&str, u64> = BTreeMap::new();
+        // Kept data takes no space from other kept data.
+        for one in deleted.iter().filter(|_| own.as_ref().is_none_or(|own| !own.is_kept())) {
+            for (node, copy) in &one.status.nodes {
+                if copy.is_beside_images && one.spec.nodes.contains(node) {
+                    let bytes = kept.entry(node).or_default();
+                    *bytes = bytes.saturating_add(copy.used_bytes);
+                }
+            }
+        }
         let mut promised: BTreeMap<&str, u64> = BTreeMap::new();
         for volume in all
             .iter()
-            .filter(|volume| volume.name() != except && !volume.is_deleted())
+            .filter(|volume| volume.name() != except && Some(volume.name()) != replaced)
+            .filter(|volume| !volume.is_deleted() && !volume.is_kept())
         {
             let mut nodes = volume.replica_nodes();
             // A single replica that is seeded on its source's node has yet to move to its own.
@@ -257,7 +306,10 @@ impl Cluster {
             let unpromised = storage
                 .capacity_bytes
                 .saturating_sub(promised.get(&*name).copied().unwrap_or(0));
-            let (presence, available_bytes) = (self.liveness.of(&name), unpromised.min(storage.free_bytes));
+            let free_bytes = storage
+                .free_bytes
+                .saturating_add(kept.get(&*name).copied().unwrap_or(0));
+            let (presence, available_bytes) = (self.liveness.of(&name), unpromised.min(free_bytes));
             let standing = self.liveness.standing(&name);
             let is_unschedulable = node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true));
             let cordon = is_unschedulable.then_some(Cordon::Requested);
@@ -274,8 +326,8 @@ impl Cluster {
             ))
         };
         let mut nodes: StorageNodes = self.cache.all::<Node>().into_iter().filter_map(offer).collect();
-        if let Some(volume) = self.volume(except) {
-            prefer_control_members(&mut nodes, &volume);
+        if let Some(volume) = &own {
+            prefer_control_members(&mut nodes, volume);
         }
         nodes
     }

@@ -2,25 +2,33 @@
 //!
 //! A PersistentVolume with the policy Delete has a finalizer, so that the policy also applies if it is deleted before
 //! its claim. A PersistentVolume that is merely missing never causes a deletion.
+//!
+//! It also marks the local-path volumes whose data is to be kept.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_controller_runtime::EventKind::{Normal, Warning};
-use engenho_controller_runtime::{ControlError, Key, Reconciler, Requeue, Watches, times};
+use engenho_controller_runtime::{Cache, ControlError, Key, Reconciler, Requeue, Watches, times};
 use engenho_scheduler::REPLICA_LABEL_PREFIX;
 use engenho_volume_api::{FINALIZER, Parameters, Volume, handle_of, quantity};
 use engenho_volumes::storage::{
-    STORAGE, amount, capacity, claim_phase, claim_ref, is_terminating, referred, requested, volume_name, volume_phase,
+    STORAGE, amount, annotate, annotation, capacity, claim_phase, claim_ref, is_terminating, referred, requested,
+    volume_name, volume_phase,
 };
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::json;
 
 use crate::cached::CachedVolume;
 use crate::cluster::{Cluster, claim_of_volume, named, persistent_volumes_of, requested_bytes, set_finalizer};
+use crate::deleted::keep;
+use crate::install::NAMESPACE;
 
 /// Interval between attempts at an expansion that lacks space.
 const EXPANSION_RETRY: Duration = Duration::from_secs(60);
+/// Interval between checks whether the format level has risen.
+const LEVEL_RETRY: Duration = Duration::from_secs(10);
 
 pub(crate) struct PersistentVolumes(pub Arc<Cluster>);
 
@@ -31,12 +39,28 @@ const INFEASIBLE: Step = ("ControllerResizeInfeasible", "ControllerResizeError")
 const NODE_PENDING: Step = ("NodeResizePending", "FileSystemResizePending");
 
 impl PersistentVolumes {
-    /// Deletes the Volume of a released and terminating PersistentVolume, unless another one refers to it.
-    async fn reclaim(&self, volume: &CachedVolume) -> Result<(), ControlError> {
+    /// Keeps or deletes the Volume of a released and terminating PersistentVolume, unless another one refers to it.
+    async fn reclaim(&self, released: &PersistentVolume, volume: &CachedVolume) -> Result<(), ControlError> {
         if is_terminating(&volume.metadata) || persistent_volumes_of(&self.0.cache, volume.name()).len() > 1 {
             return Ok(());
         }
-        self.0.delete(volume).await
+        match keep::period_ms(&self.0, released) {
+            0 => self.0.delete(volume).await,
+            period_ms => keep::keep(&self.0, released, period_ms).await,
+        }
+    }
+
+    /// Tells the node of a local-path volume that its data is to outlive its claim.
+    async fn mark_directory(&self, stored: &PersistentVolume) -> Result<Requeue, ControlError> {
+        if !lacks_mark(stored) || keep::configured_period_ms(&self.0, stored) == 0 {
+            return Ok(Requeue::OnChange);
+        }
+        if !self.0.keeps_claims() {
+            return Ok(Requeue::After(LEVEL_RETRY));
+        }
+        let mut next = stored.clone();
+        annotate(&mut next.metadata, keep::MARK, "true");
+        self.0.objects.replace(&next).await.map(|_| Requeue::OnChange)
     }
 
     /// Returns the size that satisfies a claim, if every replica has room for it.
@@ -145,6 +169,19 @@ impl PersistentVolumes {
     }
 }
 
+fn lacks_mark(volume: &PersistentVolume) -> bool {
+    keep::directory_of(volume).is_some() && annotation(&volume.metadata, keep::MARK).is_none()
+}
+
+fn unmarked(cache: &Cache) -> Vec<Key> {
+    let all = cache.all::<PersistentVolume>();
+    Vec::from_iter(
+        all.iter()
+            .filter(|found| lacks_mark(found))
+            .map(|found| Key::of(&**found)),
+    )
+}
+
 fn label_replicas(bound: &mut PersistentVolume, volume: &Volume) {
     let mut labels = bound.metadata.labels.take().unwrap_or_default();
     labels.retain(|key, _| !key.starts_with(REPLICA_LABEL_PREFIX));
@@ -159,6 +196,11 @@ impl Reconciler for PersistentVolumes {
 
     fn watch(self: Arc<Self>, on: &Watches) {
         on.for_kind::<PersistentVolume>();
+        on.watches::<StorageClass>(|_, cache| unmarked(cache));
+        on.watches::<Namespace>(|change, cache| match &*change.key.name {
+            NAMESPACE => unmarked(cache),
+            _ => Vec::new(),
+        });
         on.watches::<PersistentVolumeClaim>(|change, _| {
             Vec::from_iter(change.latest().map(|claim| named(volume_name(claim))))
         });
@@ -176,7 +218,7 @@ impl Reconciler for PersistentVolumes {
             return Ok(Requeue::OnChange);
         };
         let Some(handle) = handle_of(&stored) else {
-            return Ok(Requeue::OnChange);
+            return Box::pin(self.mark_directory(&stored)).await;
         };
         cluster.cache.check_readable::<CachedVolume>(&named(handle))?;
         if let Some(claim) = claim_ref(&stored) {
@@ -204,7 +246,7 @@ impl Reconciler for PersistentVolumes {
                 .flatten()
                 .any(|name| name == FINALIZER);
             if let Some(volume) = volume.as_ref().filter(|_| is_due && is_held) {
-                self.reclaim(volume).await?;
+                Box::pin(self.reclaim(&stored, volume)).await?;
             }
             set_finalizer(&mut next.metadata, false);
         }

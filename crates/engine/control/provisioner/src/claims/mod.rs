@@ -9,7 +9,7 @@ use std::time::Duration;
 use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::EventKind::{Normal, Warning};
 use engenho_controller_runtime::{Cache, ControlError, Key, Reconciler, Requeue, Watches};
-use engenho_volume_api::{DRIVER, FORMAT_LEVEL, Volume, is_ours, persistent_volume};
+use engenho_volume_api::{DRIVER, DeletedClaim, FORMAT_LEVEL, Volume, is_ours, persistent_volume};
 use engenho_volumes::storage::{
     SELECTED_NODE, STORAGE_PROVISIONER, annotation, claim_access_modes, claim_class, is_terminating, name,
     remove_annotation, volume_name, waits_for_consumer,
@@ -17,9 +17,10 @@ use engenho_volumes::storage::{
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::{CSIDriver, StorageClass};
 
-pub(crate) use self::plan::{SHARED_ON_ONE_NODE, is_shared_mode};
+pub(crate) use self::plan::{SHARED_ON_ONE_NODE, check_source, first_node, is_shared_mode};
 use self::source::DataSource;
-use crate::cached::CachedVolume;
+pub(crate) use self::source::bound_snapshot;
+use crate::cached::{Cached, CachedVolume};
 use crate::cluster::{Cluster, named};
 
 /// Interval at which a pending claim is tried again. Changes that it waits for also trigger that.
@@ -30,7 +31,7 @@ const LEVEL_RETRY: Duration = Duration::from_secs(5);
 pub(crate) struct Claims(pub Arc<Cluster>);
 
 /// Reason that a claim gets no volume now.
-enum Stop {
+pub(crate) enum Stop {
     Waiting(String),
     Refused(String),
     NeedsLevel(String),
@@ -160,6 +161,7 @@ impl Reconciler for Claims {
         on.watches::<StorageClass>(|_, cache| pending(cache));
         on.watches::<CSIDriver>(|_, cache| pending(cache));
         on.watches::<CachedVolume>(|_, cache| pending(cache));
+        on.watches::<Cached<DeletedClaim>>(|_, cache| pending(cache));
         self.0.watch_nodes(on, pending);
         let queue = on.queue().clone();
         on.cache().subscribe_raw(move |change, cache| {

@@ -78,7 +78,7 @@ pub(super) fn spec(claim: &PersistentVolumeClaim, class: &StorageClass) -> Resul
 }
 
 /// Checks that a new volume can hold `source_bytes` of the volume `source`.
-pub(super) fn check_source(new: &VolumeSpec, source: &VolumeSpec, source_bytes: u64) -> Result<(), String> {
+pub(crate) fn check_source(new: &VolumeSpec, source: &VolumeSpec, source_bytes: u64) -> Result<(), String> {
     match (&new.fs_type, &source.fs_type) {
         // A user could otherwise make the host's kernel mount bytes of their choice.
         (Some(_), None) | (None, Some(_)) => {
@@ -97,7 +97,7 @@ pub(super) fn check_source(new: &VolumeSpec, source: &VolumeSpec, source_bytes: 
 
 /// Returns the scheduler's node if it fits. Without one, prefers `holders` of the source, then control members,
 /// and then the most space.
-pub(super) fn first_node(
+pub(crate) fn first_node(
     spec: &VolumeSpec,
     selected: Option<&str>,
     holders: &[String],

@@ -82,7 +82,7 @@ pub(super) async fn resolve(
 }
 
 /// Returns the handle of a VolumeSnapshot whose VolumeSnapshotContent refers back to it.
-fn bound_snapshot(cluster: &Cluster, key: &Key) -> Result<SnapshotHandle, Stop> {
+pub(crate) fn bound_snapshot(cluster: &Cluster, key: &Key) -> Result<SnapshotHandle, Stop> {
     let waiting = || Stop::Waiting(format!("Waiting for VolumeSnapshot {key} to exist and be ready"));
     let read = |path: String| -> Result<Value, Stop> {
         let stored = cluster

@@ -33,7 +33,6 @@ const MEMBERSHIP_RETRY: Duration = Duration::from_millis(500);
 
 pub(crate) struct Volumes {
     pub cluster: Arc<Cluster>,
-    pub incarnation: Box<dyn Fn() -> Option<String> + Send + Sync>,
 }
 
 impl Volumes {
@@ -122,6 +121,7 @@ impl Volumes {
         let (spec, offers) = (&volume.spec, self.cluster.storage_nodes(""));
         let reason = match offers.get(node) {
             _ if volume.is_deleted() => "it was deleted",
+            _ if crate::revert::is_replaced(volume) => "its claim is being reverted to a snapshot",
             None => "the node does not support these volumes",
             Some(offer) if matches!(offer.presence, Presence::DiskFaulty(_)) => "the node has a faulty disk",
             Some(offer) if offer.presence != Presence::Up => "the node is down",
@@ -272,7 +272,7 @@ impl Reconciler for Volumes {
             return Ok(Requeue::OnChange);
         };
         // The planner gives up the replicas of a node that is not a member.
-        match (self.incarnation)().filter(|_| !self.cluster.liveness.members().is_empty()) {
+        match self.cluster.incarnation() {
             Some(incarnation) => Box::pin(self.sync(&stored, incarnation)).await,
             None => Ok(Requeue::After(MEMBERSHIP_RETRY)),
         }

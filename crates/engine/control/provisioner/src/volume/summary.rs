@@ -2,7 +2,7 @@
 
 use engenho_controller_runtime::EventKind::{self, Normal, Warning};
 use engenho_replication::{Obstacle, Phase, Record, ReplicaState};
-use engenho_volume_api::{Volume, VolumeStatus, quantity};
+use engenho_volume_api::{DeletedClaim, Volume, VolumeStatus, quantity};
 use engenho_volumes::storage::is_terminating;
 
 use crate::liveness::Presence;
@@ -26,6 +26,7 @@ pub(super) fn status(
         Phase::Deleting if record.replicas.is_empty() && !volume.spec.snapshots.is_empty() => "SnapshotsOnly",
         Phase::Deleting => "Deleting",
         Phase::Recovering => "Unavailable",
+        Phase::Active if volume.is_kept() && !is_terminating(&volume.metadata) => DeletedClaim::KEPT,
         Phase::Active if good == 0 || matches!(obstacle, Some(Obstacle::Unavailable(_) | Obstacle::RolledBack(_))) => {
             "Unavailable"
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use engenho_apiserver::extension::Extensions;
 use engenho_controller_runtime::testing::{Term, World, member};
 use engenho_replication::{PrimaryReport, Record, ReplicaReport, ReplicaState, Report, SnapshotReport, SnapshotState};
-use engenho_volume_api::{KINDS, NodeStorage, PATH, Volume};
+use engenho_volume_api::{DeletedClaim, KINDS, NodeStorage, PATH, Volume};
 use revoada_core::Role;
 use serde_json::{Value, json};
 
@@ -25,6 +25,7 @@ pub struct Cluster {
     is_machine_down: bool,
     /// The size of images that grew after the restored cluster snapshot was taken.
     pub grown_bytes: u64,
+    has_snapshotter: bool,
 }
 
 fn report(record: &Record, node: &str, hears_primary: bool) -> Report {
@@ -72,8 +73,27 @@ fn report(record: &Record, node: &str, hears_primary: bool) -> Report {
 impl Cluster {
     /// Creates a cluster whose controllers do not run yet.
     pub async fn stopped(format_level: u32) -> Self {
+        let cluster = Box::pin(Self::build(format_level, false)).await;
+        let off = json!({"metadata": {"annotations": {DeletedClaim::PERIOD_ANNOTATION: null}}});
+        cluster.world.send("PATCH", "/api/v1/namespaces/kube-system", off).await;
+        cluster
+    }
+
+    /// Starts a new cluster, which keeps deleted claims, with the snapshot controllers.
+    pub async fn keeping() -> Self {
+        let mut cluster = Box::pin(Self::build(DeletedClaim::FORMAT_LEVEL, true)).await;
+        cluster.restart().await;
+        cluster
+    }
+
+    async fn build(format_level: u32, has_snapshotter: bool) -> Self {
+        let snapshots = if has_snapshotter {
+            engenho_snapshotter::KINDS
+        } else {
+            include_str!("snapshots.yaml")
+        };
         let extensions = Extensions {
-            kinds: vec![KINDS, include_str!("snapshots.yaml")],
+            kinds: vec![KINDS, snapshots],
             admitters: vec![Arc::new(engenho_provisioner::Admission(Box::new(move || format_level)))],
             ..Extensions::default()
         };
@@ -111,6 +131,7 @@ impl Cluster {
             down: "",
             is_machine_down: false,
             grown_bytes: 0,
+            has_snapshotter,
         }
     }
 
@@ -125,9 +146,12 @@ impl Cluster {
         if let Some(term) = self.term.take() {
             term.stop().await;
         }
-        let incarnation = self.incarnation;
+        let (incarnation, has_snapshotter) = (self.incarnation, self.has_snapshotter);
         self.term = Some(self.world.run(1, move |manager| {
             engenho_volumes::add_binding(manager);
+            if has_snapshotter {
+                engenho_snapshotter::add(manager);
+            }
             engenho_provisioner::add(manager, move || Some(incarnation.to_owned()));
         }));
         self.settle().await;

@@ -1,0 +1,249 @@
+//! The controller of VolumeReverts.
+//!
+//! No replica is overwritten. The snapshot is copied into a new Volume, the claim's PersistentVolume is replaced by one
+//! that refers to it, and the old Volume gets a DeletedClaim. Until one write to the old Volume commits the revert,
+//! a failure only deletes the copy. From then on `switch` completes it, also without the VolumeRevert.
+//!
+//! Keys with a namespace are VolumeReverts. The others are Volumes.
+
+mod switch;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use engenho_controller_runtime::EventKind::{Normal, Warning};
+use engenho_controller_runtime::{ControlError, Key, Reconciler, Requeue, Watches};
+use engenho_volume_api::{SnapshotState, Source, Volume, VolumeRevert, VolumeSpec};
+use engenho_volumes::storage::{annotate, annotation, is_terminating, name, remove_annotation, uid};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+
+pub(crate) use self::switch::is_replaced;
+use crate::cached::{Cached, CachedVolume};
+use crate::claims::{Stop, bound_snapshot, check_source, first_node};
+use crate::cluster::{Cluster, named, persistent_volumes_of, volume_of_claim};
+
+/// Annotations of the new Volume until the revert is complete: the old Volume, and the request as `NAMESPACE/NAME`.
+pub(crate) const REPLACES: &str = "storage.engenho.io/replaces";
+const REQUEST: &str = "storage.engenho.io/revert";
+/// Interval between the steps of a revert. They wait for pods and PersistentVolumes, which are not watched.
+const RETRY: Duration = Duration::from_millis(500);
+const COPYING: &str = "Copying";
+const SWITCHING: &str = "Switching";
+
+type Request = Cached<VolumeRevert>;
+
+pub(crate) struct Reverts(pub Arc<Cluster>);
+
+fn copy_name(request: &Request) -> String {
+    format!("reverted-{}", uid(&request.metadata))
+}
+
+fn claim_key(request: &Request) -> Key {
+    Key::new(&Key::of(request).namespace, &request.spec.claim_name)
+}
+
+impl Reverts {
+    /// Returns the Volume of the request's claim, and its PersistentVolume, if nothing uses or changes them.
+    fn idle_volume(&self, request: &Request) -> Result<(Arc<CachedVolume>, Arc<PersistentVolume>), String> {
+        let (cluster, key) = (&*self.0, claim_key(request));
+        match cluster.cache.get::<PersistentVolumeClaim>(&key) {
+            None => return Err(format!("the claim {key} does not exist")),
+            Some(claim) if is_terminating(&claim.metadata) => return Err(format!("the claim {key} is being deleted")),
+            Some(_) => {}
+        }
+        let volume = volume_of_claim(&cluster.cache, &key);
+        let volume = volume.ok_or_else(|| format!("the claim {key} has no sized or replicated volume"))?;
+        if let Some(pod) = cluster.pods_of(&volume).first() {
+            let pod = name(&pod.metadata);
+            return Err(format!("pod {pod} uses the claim {key}; stop its pods first"));
+        }
+        match &persistent_volumes_of(&cluster.cache, volume.name())[..] {
+            [bound]
+                if !is_terminating(&bound.metadata) && !is_terminating(&volume.metadata) && !is_replaced(&volume) =>
+            {
+                Ok((volume, bound.clone()))
+            }
+            _ => Err(format!("the volume of the claim {key} is being deleted or replaced")),
+        }
+    }
+
+    /// Creates the new Volume.
+    async fn begin(&self, request: &Request) -> Result<(), Stop> {
+        let (cluster, claim) = (&*self.0, claim_key(request));
+        let (old, _) = self.idle_volume(request)?;
+        let snapshot = Key::new(&claim.namespace, &request.spec.snapshot_name);
+        let unready = || format!("the VolumeSnapshot {snapshot} does not exist or is not ready");
+        let handle = bound_snapshot(cluster, &snapshot).map_err(|stop| match stop {
+            Stop::Waiting(_) => Stop::Refused(unready()),
+            stop => stop,
+        })?;
+        let source = cluster.volume(&handle.volume).ok_or_else(unready)?;
+        let SnapshotState::Ready { size_bytes, nodes } = source.snapshot_state(&handle.id) else {
+            return Err(unready().into());
+        };
+        let owner = source.spec.claim.as_ref();
+        if owner.is_none_or(|owner| Key::new(&owner.namespace, &owner.name) != claim) {
+            return Err(format!("{snapshot} is no snapshot of {claim}; restore it into a new claim instead").into());
+        }
+        let mut spec = VolumeSpec {
+            size_bytes: old.spec.size_bytes,
+            replicas: old.spec.replicas,
+            fs_type: old.spec.fs_type.clone(),
+            blank: source.spec.snapshots.get(&handle.id).is_some_and(|taken| taken.blank),
+            persistent_volume: old.spec.persistent_volume.clone(),
+            claim: old.spec.claim.clone(),
+            allowed_topologies: old.spec.allowed_topologies.clone(),
+            source: Some(Source {
+                volume: Some(handle.volume),
+                snapshot: handle.id,
+            }),
+            ..VolumeSpec::default()
+        };
+        check_source(&spec, &source.spec, size_bytes)?;
+        // The PersistentVolume's node affinity stays.
+        let pinned = (spec.replicas == 1).then_some(old.spec.first_node.as_str());
+        spec.first_node = first_node(&spec, pinned, &nodes, &cluster.storage_nodes(old.name()))
+            .map_err(|reason| format!("the snapshot cannot be copied: {reason}"))?;
+        let mut new = Volume::new(&copy_name(request), spec);
+        annotate(&mut new.metadata, REPLACES, old.name());
+        annotate(&mut new.metadata, REQUEST, &Key::of(request).to_string());
+        cluster.objects.create(&CachedVolume(new)).await?;
+        Ok(())
+    }
+
+    /// Takes the next step, and returns the phase and the message.
+    async fn step(&self, request: &Request) -> Result<(&'static str, String), Stop> {
+        let cluster = &*self.0;
+        let Some(new) = cluster
+            .volume(&copy_name(request))
+            .filter(|new| !is_terminating(&new.metadata))
+        else {
+            if !request.status.phase.is_empty() {
+                return Err("the copy of the snapshot was deleted".to_owned().into());
+            }
+            return self.begin(request).await.map(|()| (COPYING, String::new()));
+        };
+        let Some(old_name) = annotation(&new.metadata, REPLACES) else {
+            let message = format!("the claim has the data of the snapshot {}", request.spec.snapshot_name);
+            return Ok((VolumeRevert::SUCCEEDED, message));
+        };
+        if self.is_committed(&new) {
+            return Ok((SWITCHING, String::new()));
+        }
+        let (old, bound) = self.idle_volume(request)?;
+        if old.name() != old_name || old.spec.size_bytes > new.spec.size_bytes {
+            return Err("the claim's volume was replaced or has grown meanwhile"
+                .to_owned()
+                .into());
+        }
+        // The claim must not end with fewer copies than it has.
+        let copies = old.in_sync_nodes().len().min(new.spec.replicas.into());
+        let is_complete = new.is_populated()
+            && matches!(new.status.state.as_str(), "Healthy" | "Degraded")
+            && new.in_sync_nodes().len() >= copies;
+        if !is_complete {
+            return Ok((COPYING, new.status.message.clone()));
+        }
+        if let Some(node) = &old.spec.attached_node {
+            return Ok((COPYING, format!("waiting for node {node} to unmount the volume")));
+        }
+        switch::commit(cluster, &old, &bound, new.name()).await?;
+        Ok((SWITCHING, String::new()))
+    }
+
+    fn is_committed(&self, new: &Volume) -> bool {
+        let old = annotation(&new.metadata, REPLACES).and_then(|old| self.0.volume(old));
+        old.is_some_and(|old| switch::successor(&old).as_deref() == Some(new.name()))
+            || !persistent_volumes_of(&self.0.cache, new.name()).is_empty()
+    }
+
+    async fn sync_request(&self, request: &Request) -> Result<Requeue, ControlError> {
+        let cluster = &*self.0;
+        let (phase, message) = match Box::pin(self.step(request)).await {
+            Ok(progress) => progress,
+            Err(Stop::Failed(error)) => return Err(error),
+            Err(Stop::Waiting(reason) | Stop::Refused(reason) | Stop::NeedsLevel(reason)) => {
+                (VolumeRevert::FAILED, reason)
+            }
+        };
+        let mut next = request.clone();
+        next.status.phase = phase.to_owned();
+        next.status.message.clone_from(&message);
+        if next != *request {
+            cluster.objects.set_status(&next).await?;
+        }
+        if !next.has_ended() {
+            return Ok(Requeue::After(RETRY));
+        }
+        if let Some(claim) = cluster.cache.get::<PersistentVolumeClaim>(&claim_key(request)) {
+            match phase {
+                VolumeRevert::FAILED => cluster.event(&*claim, Warning, "VolumeRevertFailed", message),
+                _ => cluster.event(&*claim, Normal, "VolumeReverted", message),
+            }
+        }
+        Ok(Requeue::OnChange)
+    }
+
+    /// Completes or deletes the new Volume of a revert.
+    async fn sync_copy(&self, new: &CachedVolume, old_name: &str) -> Result<Requeue, ControlError> {
+        let cluster = &*self.0;
+        cluster.cache.check_readable::<CachedVolume>(&named(old_name))?;
+        if let Some(old) = cluster.volume(old_name)
+            && switch::successor(&old).as_deref() == Some(new.name())
+        {
+            Box::pin(switch::proceed(cluster, &old, new)).await?;
+            return Ok(Requeue::After(RETRY / 10));
+        }
+        if self.is_committed(new) || cluster.deleted_claim(new.name()).is_some() {
+            let mut next = new.clone();
+            remove_annotation(&mut next.metadata, REPLACES);
+            remove_annotation(&mut next.metadata, REQUEST);
+            return cluster.objects.replace(&next).await.map(|_| Requeue::OnChange);
+        }
+        let text = annotation(&new.metadata, REQUEST).unwrap_or_default();
+        let (namespace, name) = text.split_once('/').unwrap_or_default();
+        let key = Key::new(namespace, name);
+        cluster.cache.check_readable::<Request>(&key)?;
+        let request = cluster.cache.get::<Request>(&key);
+        if !is_terminating(&new.metadata)
+            && request.is_none_or(|found| found.has_ended() || copy_name(&found) != new.name())
+        {
+            cluster.delete(new).await?;
+        }
+        Ok(Requeue::OnChange)
+    }
+}
+
+impl Reconciler for Reverts {
+    const NAME: &'static str = "volume-revert";
+    /// One, so that a copy is not deleted while its revert is committed.
+    const WORKERS: usize = 1;
+
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.for_kind::<Request>();
+        on.watches::<Request>(|change, _| Vec::from_iter(change.states().map(|request| named(&copy_name(request)))));
+        on.watches::<CachedVolume>(|change, _| {
+            let Some(volume) = &change.after else {
+                return Vec::new();
+            };
+            let own = annotation(&volume.metadata, REPLACES).map(|_| change.key.clone());
+            Vec::from_iter(own.into_iter().chain(switch::successor(volume).map(|new| named(&new))))
+        });
+    }
+
+    async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
+        if !key.namespace.is_empty() {
+            return match self.0.cache.get::<Request>(key).filter(|request| !request.has_ended()) {
+                Some(request) => Box::pin(self.sync_request(&request)).await,
+                None => Ok(Requeue::OnChange),
+            };
+        }
+        let Some(new) = self.0.volume(&key.name) else {
+            return Ok(Requeue::OnChange);
+        };
+        match annotation(&new.metadata, REPLACES) {
+            Some(old_name) => Box::pin(self.sync_copy(&new, old_name)).await,
+            None => Ok(Requeue::OnChange),
+        }
+    }
+}

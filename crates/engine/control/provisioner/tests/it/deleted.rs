@@ -1,0 +1,261 @@
+//! Deleted claims and reverts.
+
+use engenho_controller_runtime::Client;
+use engenho_volume_api::{DeletedClaim, PATH};
+use serde_json::{Value, json};
+
+use crate::it::world::{CLAIMS, Cluster, PODS, PVS, size};
+
+const DELETED: &str = "/apis/storage.engenho.io/v1alpha1/deletedclaims";
+const REVERTS: &str = "/apis/storage.engenho.io/v1alpha1/namespaces/default/volumereverts";
+const SNAPSHOTS: &str = "/apis/snapshot.storage.k8s.io/v1/namespaces/default/volumesnapshots";
+const NAMESPACES: &str = "/api/v1/namespaces";
+
+impl Cluster {
+    /// Lets some seconds pass, while it plays the protection controllers and the nodes with kept data.
+    async fn run(&self) {
+        for _ in 0..8 {
+            for mut object in [self.list(PVS).await, self.list("/api/v1/persistentvolumeclaims").await].concat() {
+                let (name, namespace) = (&object["metadata"]["name"], &object["metadata"]["namespace"]);
+                let path = match (namespace.as_str(), name.as_str().unwrap()) {
+                    (Some(namespace), name) => format!("{NAMESPACES}/{namespace}/persistentvolumeclaims/{name}"),
+                    (None, _) if object["status"]["phase"] == "Bound" => continue,
+                    (None, name) => format!("{PVS}/{name}"),
+                };
+                if !object["metadata"]["deletionTimestamp"].is_null() {
+                    let finalizers = object["metadata"]["finalizers"].as_array_mut().unwrap();
+                    finalizers.retain(|name| !name.as_str().unwrap().starts_with("kubernetes.io/"));
+                    self.world.send("PUT", &path, object).await;
+                }
+            }
+            for deleted in self.deleted().await {
+                for node in deleted
+                    .spec
+                    .nodes
+                    .iter()
+                    .filter(|node| !deleted.status.nodes.contains_key(*node))
+                {
+                    let copy = json!({"isPresent": true, "usedBytes": 1 << 30, "isBesideImages": true});
+                    self.report(deleted.name(), node, copy).await;
+                }
+            }
+            self.pass(1).await;
+        }
+    }
+
+    async fn report(&self, name: &str, node: &str, copy: Value) {
+        let patch = json!({"status": {"nodes": {node: copy}}});
+        let path = format!("{DELETED}/{name}/status");
+        let client = Client::control(self.world.api.clone(), 1, "test");
+        client.merge(&path, &patch).await.unwrap();
+    }
+
+    async fn deleted(&self) -> Vec<DeletedClaim> {
+        serde_json::from_value(self.list(DELETED).await.into()).unwrap()
+    }
+
+    async fn remove(&self, path: &str, name: &str) {
+        self.world.send("DELETE", &format!("{path}/{name}"), Value::Null).await;
+        self.run().await;
+    }
+
+    async fn restore(&self, name: &str, request: Value) {
+        self.patch(DELETED, name, json!({"spec": {"restore": request}})).await;
+        self.run().await;
+    }
+
+    /// Returns the PersistentVolume of a claim, which must be bound.
+    async fn bound(&self, claims: &str, name: &str) -> Value {
+        let claim = self.get(claims, name).await;
+        assert_eq!(claim["status"]["phase"], "Bound", "{claim} {:?}", self.deleted().await);
+        self.get(PVS, claim["spec"]["volumeName"].as_str().unwrap()).await
+    }
+
+    async fn snapshot(&self, path: &str, name: &str, claim: &str) {
+        let snapshot = json!({"apiVersion": "snapshot.storage.k8s.io/v1", "kind": "VolumeSnapshot",
+            "metadata": {"name": name}, "spec": {"source": {"persistentVolumeClaimName": claim}}});
+        self.world.create(path, snapshot).await;
+        self.run().await;
+        assert_eq!(self.get(path, name).await["status"]["readyToUse"], true);
+    }
+
+    async fn revert(&self, name: &str, claim: &str) -> Value {
+        let request = json!({"apiVersion": "storage.engenho.io/v1alpha1", "kind": "VolumeRevert",
+            "metadata": {"name": name}, "spec": {"claimName": claim, "snapshotName": "monday"}});
+        self.world.create(REVERTS, request).await;
+        self.run().await;
+        self.get(REVERTS, name).await["status"].take()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn deleted_claim_replaces_its_namesake_and_the_namesake_expires() {
+    let cluster = Cluster::keeping().await;
+    let first = cluster.claim("c", "replicated", json!({})).await.unwrap();
+    cluster
+        .patch(CLAIMS, "c", json!({"metadata": {"labels": {"app": "db"}}}))
+        .await;
+    cluster.remove(CLAIMS, "c").await;
+    assert!(cluster.list(PVS).await.is_empty());
+    let kept = cluster.volume(&first).await;
+    assert_eq!(kept.status.state, "Kept");
+    assert!(!kept.holds_last_good_copy("n1", |_| false));
+
+    let second = cluster.claim("c", "replicated", json!({})).await.unwrap();
+    cluster.pod("p", "n1", &["c"], |_| ()).await;
+    let mut request = json!({"namespace": "default", "name": "c"});
+    cluster.restore(&first, request.clone()).await;
+    cluster.assert_event(&first, "has another volume").await;
+    request["replaces"] = cluster.get(CLAIMS, "c").await["metadata"]["uid"].take();
+    cluster.restore(&first, request.clone()).await;
+    cluster.assert_event(&first, "pod p uses").await;
+    cluster.remove(PODS, "p?gracePeriodSeconds=0").await;
+    cluster.restore(&first, request).await;
+    let bound = cluster.bound(CLAIMS, "c").await;
+    assert_eq!(bound["spec"]["csi"]["volumeHandle"], first);
+    assert_eq!(bound["spec"]["persistentVolumeReclaimPolicy"], "Delete");
+    assert_eq!(cluster.get(CLAIMS, "c").await["metadata"]["labels"]["app"], "db");
+    assert_eq!(
+        Vec::from_iter(cluster.deleted().await.iter().map(DeletedClaim::name)),
+        [&second]
+    );
+
+    let before = cluster.revision();
+    cluster.pass(23 * 3600).await;
+    assert_eq!(cluster.revision(), before);
+    cluster.pass(3600).await;
+    assert!(cluster.deleted().await.is_empty() && cluster.get(PATH, &second).await.is_null());
+    assert_eq!(cluster.volume(&first).await.status.state, "Healthy");
+}
+
+#[tokio::test(start_paused = true)]
+async fn snapshots_of_a_deleted_namespace_return_with_their_claim() {
+    let cluster = Cluster::keeping().await;
+    let claims = |namespace| format!("{NAMESPACES}/{namespace}/persistentvolumeclaims");
+    let snapshots = |namespace| SNAPSHOTS.replace("default", namespace);
+    cluster
+        .world
+        .create(NAMESPACES, json!({"metadata": {"name": "shop"}}))
+        .await;
+    let claim = json!({"metadata": {"name": "c", "annotations": {"volume.kubernetes.io/selected-node": "n1"}},
+        "spec": {"accessModes": ["ReadWriteOnce"], "storageClassName": "sized", "resources": size("1Gi")}});
+    cluster.world.create(&claims("shop"), claim).await;
+    cluster.run().await;
+    for name in ["unwanted", "monday"] {
+        cluster.snapshot(&snapshots("shop"), name, "c").await;
+    }
+    cluster.remove(&snapshots("shop"), "unwanted").await;
+    cluster.remove(NAMESPACES, "shop").await;
+    cluster.remove(&snapshots("shop"), "monday").await;
+    cluster.remove(&claims("shop"), "c").await;
+    let name = cluster.deleted().await[0].name().to_owned();
+    cluster
+        .restore(&name, json!({"namespace": "rescue", "name": "d"}))
+        .await;
+    cluster.bound(&claims("rescue"), "d").await;
+    assert_eq!(
+        cluster.get(&snapshots("rescue"), "monday").await["status"]["readyToUse"],
+        true
+    );
+    let volume = cluster.volume(&name).await;
+    assert!(volume.spec.snapshots.len() == 1 && volume.kept_snapshots().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn kept_data_gives_way_oldest_first_but_not_after_a_restore_of_the_cluster() {
+    let mut cluster = Cluster::keeping().await;
+    let mut names = Vec::new();
+    for claim in ["a", "b", "c"] {
+        names.push(cluster.claim(claim, "sized", json!({})).await.unwrap());
+        cluster.remove(CLAIMS, claim).await;
+    }
+    cluster
+        .claim("large", "sized", json!({"resources": size("8Gi")}))
+        .await
+        .unwrap();
+    cluster.run().await;
+    cluster
+        .assert_event(&names[0], "claims on node n1 need the space")
+        .await;
+    assert_eq!(cluster.deleted().await.len(), 2);
+    cluster.report(&names[1], "n1", json!({"mustYield": true})).await;
+    cluster.run().await;
+    cluster.assert_event(&names[1], "disk of node n1").await;
+    cluster.restore_without("n3").await;
+    cluster.pass(25 * 3600).await;
+    let left = cluster.volume(&names[2]).await;
+    assert!(cluster.deleted().await.is_empty() && !left.is_kept() && !left.is_deleted());
+    assert_eq!(cluster.volumes().await.len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn directory_is_kept_and_its_erasure_waits_for_the_node() {
+    let cluster = Cluster::keeping().await;
+    let on_node = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["n2"]}]});
+    let volume = json!({
+        "metadata": {"name": "pvc-1", "annotations": {"pv.kubernetes.io/provisioned-by": "engenho.io/local-path"}},
+        "spec": {"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "local": {"path": "/v/pvc-1"},
+            "storageClassName": "local-path", "persistentVolumeReclaimPolicy": "Delete",
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [on_node]}}},
+    });
+    cluster.world.create(PVS, volume).await;
+    cluster.claim("c", "local-path", json!({"volumeName": "pvc-1"})).await;
+    for is_wanted_back in [true, false] {
+        cluster.run().await;
+        let bound = cluster.bound(CLAIMS, "c").await;
+        assert_eq!(bound["metadata"]["annotations"]["engenho.io/local-path-kept"], "true");
+        assert!(cluster.deleted().await.is_empty());
+        cluster.remove(PVS, "pvc-1").await;
+        cluster.remove(CLAIMS, "c").await;
+        if is_wanted_back {
+            cluster
+                .restore("pvc-1", json!({"namespace": "default", "name": "c"}))
+                .await;
+        }
+    }
+    cluster.remove(DELETED, "pvc-1").await;
+    assert_eq!(cluster.deleted().await[0].status.message, "waiting for node n2");
+    cluster.report("pvc-1", "n2", json!({"isAbsent": true})).await;
+    cluster.run().await;
+    assert!(cluster.deleted().await.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn revert_keeps_the_claim_its_snapshots_and_its_former_data() {
+    let mut cluster = Cluster::keeping().await;
+    let old = cluster.claim("c", "replicated", json!({})).await.unwrap();
+    cluster.claim("other", "replicated", json!({})).await.unwrap();
+    let uid = cluster.get(CLAIMS, "c").await["metadata"]["uid"].take();
+    cluster.snapshot(SNAPSHOTS, "monday", "c").await;
+    cluster.pod("p", "n1", &["c"], |_| ()).await;
+    for (name, claim, cause) in [("used", "c", "pod p uses"), ("foreign", "other", "is no snapshot of")] {
+        assert_eq!(cluster.revert(name, claim).await["phase"], "Failed");
+        cluster.assert_event(claim, cause).await;
+    }
+    cluster.remove(PODS, "p?gracePeriodSeconds=0").await;
+
+    // A finalizer holds the switch, during which the request is deleted and the leader changes.
+    cluster
+        .patch(PVS, &old, json!({"metadata": {"finalizers": ["a.test/hold"]}}))
+        .await;
+    assert_eq!(cluster.revert("held", "c").await["phase"], "Switching");
+    cluster.remove(REVERTS, "held").await;
+    cluster.restart().await;
+    cluster
+        .patch(PVS, &old, json!({"metadata": {"finalizers": null}}))
+        .await;
+    cluster.run().await;
+    let bound = cluster.bound(CLAIMS, "c").await;
+    assert_eq!(bound["spec"]["claimRef"]["uid"], uid);
+    assert_eq!(bound["spec"]["persistentVolumeReclaimPolicy"], "Delete");
+    let new = cluster
+        .volume(bound["spec"]["csi"]["volumeHandle"].as_str().unwrap())
+        .await;
+    assert_eq!(new.spec.source.unwrap().volume.unwrap(), old);
+    assert_eq!(new.status.in_sync, "2/2");
+    assert_eq!(cluster.deleted().await[0].name(), old);
+
+    cluster.remove(DELETED, &old).await;
+    assert_eq!(cluster.volume(&old).await.status.state, "SnapshotsOnly");
+    assert_eq!(cluster.revert("again", "c").await["phase"], "Succeeded");
+}
