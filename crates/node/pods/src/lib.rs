@@ -10,6 +10,7 @@ mod compat;
 mod condition;
 mod config;
 pub mod cri_socket;
+mod deleted_claims;
 mod dialer;
 pub mod dns;
 mod encryption;

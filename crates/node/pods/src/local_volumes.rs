@@ -33,8 +33,9 @@ pub fn protected_paths(paths: &Paths) -> Result<Protected> {
     Ok(Protected::new(volume_inventory(paths).directories()?)?)
 }
 
-/// Starts the task that removes the data of deleted volumes, and warns of orphaned and missing data.
-pub(super) fn start(deps: &KubeletDeps, client: Client, stop: CancellationToken) -> Result<()> {
+/// Starts the tasks that keep and remove the data of deleted volumes, and warn of orphaned and missing data. `client` may
+/// watch PersistentVolumes, and `node` has the node's identity.
+pub(super) fn start(deps: &KubeletDeps, client: Client, node: Client, stop: CancellationToken) -> Result<()> {
     let restored = volume_inventory(&deps.paths).restore();
     restored.context("failed to restore the records of local-path volumes")?;
     let guard = guard_uninstallers(
@@ -44,6 +45,10 @@ pub(super) fn start(deps: &KubeletDeps, client: Client, stop: CancellationToken)
         stop.clone(),
     );
     deps.member.run(task::critical("uninstaller guard", guard));
+    let (keeper, ended) = (Box::pin(crate::deleted_claims::run(deps.clone(), node)), stop.clone());
+    deps.member.run(task::critical("deleted claim keeper", async move {
+        ended.run_until_cancelled(keeper).await;
+    }));
     let (dir, warnings) = (deps.paths.kubelet.clone(), Arc::clone(&deps.warnings));
     let report = Box::new(move |found| warnings.set("volumes", found));
     deps.member.run(task::critical("local volume reclaimer", async move {

@@ -58,7 +58,7 @@ pub(super) async fn start(deps: &KubeletDeps, stop: &CancellationToken) -> Resul
         .watching_through::<Node>(&reader);
     follow_cluster(deps, &network, &reader, stop);
     let claims = Claims::start(deps, &network, &reader, stop);
-    local_volumes::start(deps, reader.clone(), stop.clone())?;
+    local_volumes::start(deps, reader.clone(), client.clone(), stop.clone())?;
     network
         .bind_service_addresses(served_dns.as_slice())
         .await

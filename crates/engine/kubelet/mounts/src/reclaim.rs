@@ -2,7 +2,7 @@
 //!
 //! Data is removed only when the node sees the deletion of a PV that is `Released` and has the policy `Delete`. A PV
 //! can also vanish through a restore, a recovery, or while the node is down. Its data is then kept and reported as
-//! orphaned.
+//! orphaned. The data of a PV with the annotation [`KEPT`] stays too, until the leader has it erased.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ use crate::files::{Change, change};
 use crate::layout::Layout;
 use crate::local_path::records::{Record, Records, discover, is_absent};
 use crate::local_path::set_up::missing_data;
-use crate::local_path::{claim_of, directory_of, has_delete_policy, moved_to, remove_data};
+use crate::local_path::{KEPT, claim_of, directory_of, has_delete_policy, moved_to, remove_data};
 use crate::mountinfo::{self, Mount};
 use crate::mounting::{GROUP_MAY_ENTER, make_dir};
 use crate::plan::is_provisioned_directory;
@@ -88,7 +88,9 @@ fn is_superseded(volume: &PersistentVolume, record: &Record) -> bool {
 /// Returns whether the deletion of this PV is a request to remove the data in `path`.
 fn requests_removal(volume: &PersistentVolume, path: &Path) -> bool {
     let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
+    let annotations = volume.metadata.annotations.as_ref();
     phase == Some("Released")
+        && annotations.is_none_or(|all| !all.contains_key(KEPT))
         && has_delete_policy(volume)
         && has_directory(volume, path)
         && is_provisioned_directory(volume, path)
@@ -128,7 +130,7 @@ fn reconcile(
         State::Present(volume) if is_missing && has_directory(volume, &record.path) => {
             Some(missing_data(name, &record.path))
         }
-        State::Missing(_) if !is_missing => {
+        State::Missing(_) if !is_missing && !records.kept_file(name).exists() => {
             let claim = record.claim.as_ref().map(|claim| format!(" of claim {claim}"));
             Some(format!(
                 "local-path volume {name}{} has no PersistentVolume, and its data is kept in {path}: bind it again, or \
@@ -290,7 +292,13 @@ mod tests {
         let mut adopted = Arc::unwrap_or_clone(at("/v/pvc-1", "Delete", "Released"));
         adopted.metadata.annotations = Some([(crate::local_path::ADOPTED.into(), "/v/pvc-1".into())].into());
         assert!(has_directory(&adopted, Path::new("/v/pvc-1")));
+        let mut kept = Arc::unwrap_or_clone(at("/v/pvc-1", "Delete", "Released"));
+        kept.metadata
+            .annotations
+            .get_or_insert_default()
+            .insert(KEPT.into(), "true".into());
         let cases = [
+            (record(true, None), State::Missing(Some(Arc::new(kept))), orphaned()),
             (record(true, None), State::Missing(Some(Arc::new(adopted))), orphaned()),
             (record(true, None), State::Unknown(None), Keep),
             (record(true, None), present("Delete"), Keep),

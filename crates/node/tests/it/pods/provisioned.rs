@@ -185,6 +185,7 @@ async fn deletion(world: &World) -> Result<()> {
     ensure!(image.exists(), "there is no {}", image.display());
     session.ok("delete pods,pvc,volumesnapshots --all --wait=false").await?;
     eventually("the Volumes are deleted", SOON, async || {
+        session.ok("delete deletedclaims --all --wait=false").await?;
         let list = session.get(volumes::PATH).await?;
         ensure!(list["items"][0].is_null(), "{list}");
         Ok(())

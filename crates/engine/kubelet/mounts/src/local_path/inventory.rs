@@ -1,6 +1,6 @@
 //! The local-path volumes of a node, for commands. It works from the disk, whether or not the kubelet runs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -14,7 +14,7 @@ use super::set_up::LocalPath;
 use super::staging::work_dir;
 use super::users::{container_of, find_process};
 use crate::layout::{Layout, is_component};
-use crate::tree::remove_tree;
+use crate::tree::{remove_tree, usage_of};
 use crate::{VolumeError, mountinfo};
 
 /// The state of a volume, as last seen by the node.
@@ -88,6 +88,25 @@ impl Inventory {
         known
             .chain(found.map(|(name, record)| LocalVolume::new(name, record, false)))
             .collect()
+    }
+
+    /// Returns a volume that has a record.
+    pub fn recorded(&self, volume: &str) -> Option<LocalVolume> {
+        let record = self.live.get(volume).filter(|_| is_component(volume))?;
+        Some(LocalVolume::new(volume.to_owned(), record, true))
+    }
+
+    /// Records the directories and images that the cluster keeps for deleted claims. They get no warning as orphans.
+    ///
+    /// # Errors
+    /// A file cannot be written or removed.
+    pub fn set_kept(&self, volumes: &BTreeSet<&str>) -> Result<(), VolumeError> {
+        self.live.set_kept(volumes)
+    }
+
+    /// Returns whether a volume was in the last call of [`Self::set_kept`].
+    pub fn is_kept(&self, volume: &str) -> bool {
+        self.live.kept_file(volume).exists()
     }
 
     /// Returns the directories that a reset must keep. A network file system is not accessed, because its server may be
@@ -204,6 +223,14 @@ impl Inventory {
         let _ = fs::remove_dir(&self.saved.dir);
         Ok(())
     }
+}
+
+/// Returns the disk space that a directory takes.
+///
+/// # Errors
+/// The directory cannot be read.
+pub fn used_bytes(path: &Path) -> Result<u64, VolumeError> {
+    Ok(usage_of(path)?.bytes)
 }
 
 fn move_records(from: &Records, to: &Records) -> Result<(), VolumeError> {

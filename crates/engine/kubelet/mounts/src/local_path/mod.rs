@@ -10,7 +10,7 @@ mod staging;
 mod users;
 
 pub(crate) use inventory::remove_data;
-pub use inventory::{Inventory, LocalVolume, VolumeState};
+pub use inventory::{Inventory, LocalVolume, VolumeState, used_bytes};
 pub use lock::VolumeLock;
 pub(crate) use relocate::moved_to;
 pub use relocate::{MOVED_TO, is_on, recreate_volume, saved_volume};
@@ -30,6 +30,9 @@ pub const DEFAULT_ROOT: &str = "/var/lib/engenho/volumes";
 
 /// PV annotation that makes an existing directory of any name a local-path volume. Its value is the PV's path.
 pub const ADOPTED: &str = "engenho.io/local-path-adopted";
+
+/// PV annotation that leaves the directory of a deleted PV to the leader, which keeps it for a time.
+pub(crate) const KEPT: &str = "engenho.io/local-path-kept";
 
 /// Returns the directory of a local-path volume of either type, or `None` for any other PV.
 pub fn directory_of(volume: &PersistentVolume) -> Option<&Path> {

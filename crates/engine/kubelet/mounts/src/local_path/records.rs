@@ -9,11 +9,12 @@ use foundation::input;
 use serde::{Deserialize, Serialize};
 
 use crate::VolumeError;
-use crate::layout::Layout;
+use crate::layout::{Layout, is_component};
 use crate::mountinfo::{self, Mount};
 use crate::mounting::{GROUP_MAY_ENTER, make_dir};
 
 const EXTENSION: &str = "json";
+const KEPT_SUFFIX: &str = ".kept";
 
 /// Serialises the writes of volume setup and of the reclaim loop, so that [`Records::replace`] loses no update.
 static WRITING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
@@ -76,6 +77,30 @@ impl Records {
 
     pub fn hold_file(&self, name: &str) -> PathBuf {
         self.dir.join(format!("{name}.hold"))
+    }
+
+    /// Returns the file that exists while the cluster keeps a volume for a deleted claim.
+    pub fn kept_file(&self, name: &str) -> PathBuf {
+        self.dir.join(format!("{name}{KEPT_SUFFIX}"))
+    }
+
+    /// Makes exactly these volumes have their [`Self::kept_file`].
+    pub fn set_kept(&self, names: &BTreeSet<&str>) -> Result<(), VolumeError> {
+        let mut missing = names.clone();
+        for file in names_in(&self.dir) {
+            if let Some(name) = file.strip_suffix(KEPT_SUFFIX).filter(|name| !missing.remove(*name)) {
+                let file = self.kept_file(name);
+                fs::remove_file(&file).map_err(VolumeError::io("remove", &file))?;
+            }
+        }
+        for file in missing
+            .into_iter()
+            .filter(|name| is_component(name))
+            .map(|name| self.kept_file(name))
+        {
+            fs::write(&file, "").map_err(VolumeError::io("write", &file))?;
+        }
+        Ok(())
     }
 
     /// Keeps the kubelet from creating an empty directory for a new volume, even after its restore has crashed.

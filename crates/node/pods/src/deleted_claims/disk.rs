@@ -1,0 +1,165 @@
+//! The kept directories and images on this node's disks. Everything here blocks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use engenho_engine::volumes::local_path::{Inventory, VolumeState, used_bytes};
+use engenho_volume_api::{DeletedClaim, KeptCopy};
+
+use super::plan::{self, Disk, Kept};
+
+/// Time for which the size of an image is remembered. It changes with a resync, or when a snapshot is deleted.
+const IMAGE_SIZE_AGE_MAX: Duration = Duration::from_secs(30);
+/// Time for a file system to show the space of erased data as free.
+const SETTLING: Duration = Duration::from_secs(2);
+
+/// Measures and erases kept data.
+pub(super) struct Keeper {
+    inventory: Inventory,
+    /// Root of the replica store.
+    images: PathBuf,
+    /// The size of each entry that was present at the last pass, and the time of its measurement.
+    sizes: BTreeMap<String, (u64, Instant)>,
+    last_erased: Option<Instant>,
+}
+
+fn device_of(path: &Path) -> Option<u64> {
+    Some(path.metadata().ok()?.dev())
+}
+
+fn read_disk(path: &Path) -> Option<Disk> {
+    let status = rustix::fs::statvfs(path).ok()?;
+    Some(Disk {
+        total_bytes: status.f_blocks.saturating_mul(status.f_frsize),
+        available_bytes: status.f_bavail.saturating_mul(status.f_frsize),
+        total_inodes: status.f_files,
+        available_inodes: status.f_favail,
+    })
+}
+
+impl Keeper {
+    pub fn new(inventory: Inventory, images: PathBuf) -> Self {
+        Self {
+            inventory,
+            images,
+            sizes: BTreeMap::new(),
+            last_erased: None,
+        }
+    }
+
+    /// Erases a directory if that is due. Returns the report, and the path of data that is present.
+    ///
+    /// The path to erase comes from this node's own record, which must also show that the PersistentVolume is gone.
+    fn visit(&self, deleted: &DeletedClaim) -> (KeptCopy, Option<PathBuf>) {
+        let (name, mut copy) = (deleted.name(), KeptCopy::default());
+        let Some(path) = &deleted.spec.path else {
+            let directory = self.images.join(name);
+            return (copy, directory.join("replica").exists().then_some(directory));
+        };
+        let Some(volume) = self.inventory.recorded(name) else {
+            copy.is_absent = matches!(Path::new(path).try_exists(), Ok(false));
+            return (copy, None);
+        };
+        if deleted.is_erasing() && volume.state == VolumeState::Orphaned {
+            match self.inventory.delete(&volume) {
+                Ok(()) => {
+                    tracing::info!(
+                        volume = name,
+                        claim = deleted.title(),
+                        "erased the data of a deleted claim"
+                    );
+                    copy.is_absent = true;
+                    return (copy, None);
+                }
+                Err(error) => copy.problem = Some(format!("{:.500}", error.to_string())),
+            }
+        }
+        (copy, (volume.state != VolumeState::Missing).then_some(volume.path))
+    }
+
+    /// Returns the report on each entry. They are given from the oldest to the newest.
+    pub fn pass(&mut self, own: &[Arc<DeletedClaim>]) -> Vec<KeptCopy> {
+        let names = BTreeSet::from_iter(own.iter().map(|deleted| deleted.name()));
+        if let Err(error) = self.inventory.set_kept(&names) {
+            tracing::debug!(%error, "failed to mark the volumes of deleted claims");
+        }
+        let images_device = device_of(&self.images);
+        let (mut copies, mut sizes) = (Vec::new(), BTreeMap::new());
+        let mut by_device: BTreeMap<u64, (PathBuf, Vec<usize>)> = BTreeMap::new();
+        for (index, deleted) in own.iter().enumerate() {
+            let (mut copy, path) = self.visit(deleted);
+            if let Some((device, path)) = path.and_then(|path| Some((device_of(&path)?, path))) {
+                let known = self.sizes.get(deleted.name()).copied();
+                let known = known.filter(|(_, at)| deleted.spec.path.is_some() || at.elapsed() < IMAGE_SIZE_AGE_MAX);
+                let size = known.unwrap_or_else(|| (used_bytes(&path).unwrap_or(0), Instant::now()));
+                sizes.insert(deleted.name().to_owned(), size);
+                copy.is_present = true;
+                copy.used_bytes = size.0;
+                copy.is_beside_images = images_device == Some(device);
+                if copy.problem.is_none() {
+                    by_device.entry(device).or_insert((path, Vec::new())).1.push(index);
+                }
+            }
+            copies.push(copy);
+        }
+        if self.sizes.keys().any(|name| !sizes.contains_key(name)) {
+            self.last_erased = Some(Instant::now());
+        }
+        self.sizes = sizes;
+        if self.last_erased.is_some_and(|at| at.elapsed() < SETTLING) {
+            return copies;
+        }
+        for (path, indexes) in by_device.into_values() {
+            let Some(disk) = read_disk(&path) else { continue };
+            let entries = Vec::from_iter(indexes.iter().map(|&index| Kept {
+                used_bytes: copies[index].used_bytes,
+                is_directory: own[index].spec.path.is_some(),
+                is_erasing: own[index].is_erasing(),
+            }));
+            for (index, must_yield) in indexes.into_iter().zip(plan::must_yield(disk, &entries)) {
+                copies[index].must_yield = must_yield;
+            }
+        }
+        copies
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn directory_is_erased_only_when_the_leader_says_so_and_it_has_no_persistent_volume() {
+        let home = tempfile::tempdir().unwrap();
+        let (inventory, path) = (
+            Inventory::new(home.path(), &home.path().join("saved")),
+            home.path().join("pvc-kept"),
+        );
+        fs::create_dir(&path).unwrap();
+        fs::write(path.join("file"), [1; 8192]).unwrap();
+        let mut keeper = Keeper::new(inventory.clone(), home.path().join("images"));
+        let mut pass = |state: &str, missed: Option<u64>| {
+            let record = inventory.journal_file("pvc-kept").with_extension("json");
+            fs::create_dir_all(record.parent().unwrap()).unwrap();
+            fs::write(
+                record,
+                json!({"path": path, "isDeleted": false, "missedUnixS": missed}).to_string(),
+            )
+            .unwrap();
+            let deleted = json!({"metadata": {"name": "pvc-kept"}, "spec": {"path": path}, "status": {"state": state}});
+            keeper.pass(&[Arc::new(from_value(deleted).unwrap())]).remove(0)
+        };
+        assert!(pass("Kept", Some(1)).used_bytes > 0 && inventory.is_kept("pvc-kept"));
+        assert!(pass("Erasing", None).is_present && path.exists());
+        assert!(pass("Erasing", Some(1)).is_absent && !path.exists());
+        keeper.pass(&[]);
+        assert!(!inventory.is_kept("pvc-kept"));
+    }
+}

@@ -1,0 +1,88 @@
+//! The node's side of DeletedClaims: it reports on the kept data, says when its disk needs the space, and erases
+//! local-path directories. The leader decides what is erased.
+
+mod disk;
+mod plan;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use engenho_client::{Api, Client, Key, Watch};
+use engenho_volume_agent::Directories;
+use engenho_volume_api::{DeletedClaim, KeptCopy};
+use foundation::ordered::Order;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use self::disk::Keeper;
+use crate::{KubeletDeps, volume_inventory};
+
+/// Interval between looks at the disks, while this node keeps data.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Timeout of an API request.
+const REQUEST_MAX: Duration = Duration::from_secs(5);
+
+/// All DeletedClaims; `None` until they are first listed.
+type Known = watch::Sender<Option<BTreeMap<Key, Arc<DeletedClaim>>>>;
+
+/// Runs until the future is dropped. `client` has the node's identity.
+pub(crate) async fn run(deps: KubeletDeps, client: Client) {
+    let mut views = deps.member.watch_membership_view();
+    // The member holds the sender, so this cannot fail.
+    let _ = views
+        .wait_for(|view| view.state().level() >= DeletedClaim::FORMAT_LEVEL)
+        .await;
+    let (api, known) = (client.custom::<DeletedClaim>(""), Known::default());
+    tokio::join!(Box::pin(inform(&api, &known)), Box::pin(tend(&deps, &api, &known)));
+}
+
+async fn inform(api: &Api<DeletedClaim>, known: &Known) {
+    let mut events = api.watch(Watch::all().paged().uncached());
+    loop {
+        match events.next().await {
+            engenho_client::WatchEvent::Failed(error) => {
+                tracing::debug!(%error, "failed to watch DeletedClaims; retrying");
+            }
+            change => known.send_modify(|all| _ = change.apply_to(all.get_or_insert_default())),
+        }
+    }
+}
+
+async fn tend(deps: &KubeletDeps, api: &Api<DeletedClaim>, known: &Known) {
+    let keeper = Keeper::new(volume_inventory(&deps.paths), Directories::of(&deps.paths).store);
+    let keeper = Arc::new(Mutex::new(keeper));
+    let mut changes = known.subscribe();
+    loop {
+        let own = changes.borrow_and_update().as_ref().map(|all| {
+            let own = all.values().filter(|deleted| deleted.spec.nodes.contains(&deps.name));
+            Vec::from_iter(own.cloned())
+        });
+        let mut delay = Duration::MAX;
+        if let Some(mut own) = own {
+            own.order_by(|a, b| a.spec.deleted_ms.cmp(&b.spec.deleted_ms));
+            let (keeper, entries) = (keeper.clone(), own.clone());
+            let copies = engenho_sync::run_blocking(move || keeper.lock().pass(&entries)).await;
+            for (deleted, copy) in own.iter().zip(copies.unwrap_or_default()) {
+                Box::pin(report(api, &deps.name, deleted, copy)).await;
+            }
+            if !own.is_empty() {
+                delay = INTERVAL;
+            }
+        }
+        let _ = tokio::time::timeout(delay, changes.changed()).await;
+    }
+}
+
+/// Writes a report that differs from the stored one. The next pass repeats a write that fails.
+async fn report(api: &Api<DeletedClaim>, node: &str, deleted: &DeletedClaim, copy: KeptCopy) {
+    if deleted.status.nodes.get(node) == Some(&copy) {
+        return;
+    }
+    let mut next = deleted.clone();
+    next.status.nodes.insert(node.to_owned(), copy);
+    let written = tokio::time::timeout(REQUEST_MAX, Box::pin(api.replace_status(deleted.name(), &next))).await;
+    if let Ok(Err(error)) = written {
+        tracing::debug!(volume = deleted.name(), %error, "failed to report on the data of a deleted claim");
+    }
+}

@@ -1,0 +1,83 @@
+//! The kept data that gives way when a disk fills.
+
+const GIB: u64 = 1 << 30;
+/// Maximum number of deleted claims that one file system keeps.
+const KEPT_MAX: usize = 500;
+
+/// One reading of a file system.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Disk {
+    pub total_bytes: u64,
+    pub available_bytes: u64,
+    /// Zero if the file system has no limit.
+    pub total_inodes: u64,
+    pub available_inodes: u64,
+}
+
+impl Disk {
+    /// Returns the space that must stay free. It is above the levels at which the kubelet evicts pods and snapshots are
+    /// given up, and leaves a fast writer some seconds.
+    fn margin_bytes(self) -> u64 {
+        let percent = self.total_bytes / 100;
+        let above_thresholds = (15 * percent).min(5 * percent + 8 * GIB);
+        above_thresholds.max(GIB.min(self.total_bytes / 2))
+    }
+}
+
+/// The data of one deleted claim.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Kept {
+    pub used_bytes: u64,
+    pub is_directory: bool,
+    pub is_erasing: bool,
+}
+
+/// Returns for each of a disk's entries, which are given from the oldest to the newest, whether it must go.
+pub(super) fn must_yield(disk: Disk, entries: &[Kept]) -> Vec<bool> {
+    let erasing = || entries.iter().filter(|entry| entry.is_erasing);
+    let mut free_bytes = erasing().fold(disk.available_bytes, |sum, entry| sum.saturating_add(entry.used_bytes));
+    let mut count = entries.len() - erasing().count();
+    // Inodes are not counted, so one directory goes at a time.
+    let mut lacks_inodes = disk.available_inodes < disk.total_inodes / 10 && erasing().next().is_none();
+    let decide = |entry: &Kept| {
+        let is_needed = free_bytes < disk.margin_bytes() || count > KEPT_MAX || lacks_inodes && entry.is_directory;
+        if entry.is_erasing || !is_needed {
+            return false;
+        }
+        free_bytes = free_bytes.saturating_add(entry.used_bytes);
+        count -= 1;
+        lacks_inodes &= !entry.is_directory;
+        true
+    };
+    Vec::from_iter(entries.iter().map(decide))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn oldest_entries_cover_the_shortfall_and_no_more() {
+        let kept = |is_erasing| Kept {
+            used_bytes: 2 * GIB,
+            is_directory: true,
+            is_erasing,
+        };
+        let disk = |available_gib: u64, available_inodes| Disk {
+            total_bytes: 100 * GIB,
+            available_bytes: available_gib * GIB,
+            total_inodes: 100,
+            available_inodes,
+        };
+        let idle = [kept(false); 3];
+        assert_eq!(must_yield(disk(13, 50), &idle), [false; 3]);
+        assert_eq!(must_yield(disk(10, 50), &idle), [true, true, false]);
+        assert_eq!(must_yield(disk(50, 9), &idle), [true, false, false]);
+        let busy = [kept(false), kept(false), kept(true)];
+        assert_eq!(must_yield(disk(10, 9), &busy), [true, false, false]);
+        assert_eq!(
+            must_yield(disk(50, 50), &[kept(false); KEPT_MAX + 1])[..2],
+            [true, false]
+        );
+    }
+}
