@@ -255,6 +255,7 @@ impl AdminService {
                 self.virtual_ip_warnings(),
                 self.node_warnings(),
                 volumes::warnings(&self.stored_rows()),
+                self.snapshot_warnings(),
             ]
             .concat(),
             pod_encryption: pod_encryption::summary(&self.member),

@@ -2,6 +2,7 @@
 
 mod plan;
 mod removal;
+mod snapshots;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

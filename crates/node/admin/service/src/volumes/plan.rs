@@ -108,7 +108,7 @@ fn is_diverged(volume: &Volume, node: &str) -> bool {
 fn last_copies(volumes: &[Volume], node: &str, alive: &Alive) -> Vec<String> {
     let is_up = |other: &str| alive.contains(other);
     let lost = |volume: &Volume| {
-        if is_diverged(volume, node) || volume.holds_last_good_copy(node, is_up) {
+        if is_diverged(volume, node) && !volume.is_kept() || volume.holds_last_good_copy(node, is_up) {
             return Some(row(volume, alive).title().to_owned());
         }
         let has_snapshots = !volume.last_snapshot_copies(node, is_up).is_empty();

@@ -1,0 +1,111 @@
+//! Warnings about snapshots: those that have lost copies, and schedules that fail.
+
+use std::collections::BTreeSet;
+
+use engenho_apimachinery::storage_key;
+use engenho_store::{KeyRange, RangeRequest};
+use engenho_volume_api::{GROUP, SnapshotState, Volume};
+use serde_json::Value;
+
+use crate::AdminService;
+
+const WARNINGS_MAX: usize = 10;
+/// Time for all replicas to report a new snapshot.
+const SETTLING_MS: u64 = 60_000;
+
+/// Returns the warnings about a volume's snapshots. The copy of a member that is only down counts.
+fn of_volume(volume: &Volume, members: &BTreeSet<String>, now_ms: u64) -> Vec<String> {
+    let (kept, mut lost, mut single) = (volume.kept_snapshots(), 0, 0);
+    for (id, request) in &volume.spec.snapshots {
+        if kept.contains_key(id) || now_ms.saturating_sub(request.requested_ms) < SETTLING_MS {
+            continue;
+        }
+        match volume.snapshot_state(id) {
+            SnapshotState::Failed(_) => lost += 1,
+            SnapshotState::Ready { nodes, .. } if volume.spec.replicas > 1 && volume.status.state != "Degraded" => {
+                single += usize::from(nodes.iter().filter(|node| members.contains(*node)).count() == 1);
+            }
+            _ => {}
+        }
+    }
+    let claim = volume.spec.claim.as_ref();
+    let title = claim.map_or_else(
+        || volume.name().to_owned(),
+        |claim| format!("{}/{}", claim.namespace, claim.name),
+    );
+    let lost = (lost > 0).then(|| {
+        format!("volume {title} has lost snapshots ({lost}); delete the VolumeSnapshots that are not ready to use")
+    });
+    let single = (single > 0).then(|| {
+        format!(
+            "volume {title} has snapshots with only one copy ({single}), which are not replicated again; take a new \
+             snapshot, or restore them into new claims"
+        )
+    });
+    Vec::from_iter(lost.into_iter().chain(single))
+}
+
+fn of_schedule(schedule: &Value) -> Option<String> {
+    let mut conditions = schedule["status"]["conditions"].as_array()?.iter();
+    let ready = conditions.find(|condition| condition["type"] == "Ready")?;
+    let (namespace, name) = (
+        schedule["metadata"]["namespace"].as_str()?,
+        schedule["metadata"]["name"].as_str()?,
+    );
+    let message = ready["message"].as_str()?;
+    (ready["status"] == "False" && ready["reason"] != "Suspended")
+        .then(|| format!("snapshot schedule {namespace}/{name} is failing: {message:.400}"))
+}
+
+impl AdminService {
+    /// Returns the warnings that the local replica shows.
+    pub(crate) fn snapshot_warnings(&self) -> Vec<String> {
+        let range = RangeRequest::new(KeyRange::prefix(storage_key::resource(GROUP, "snapshotschedules")));
+        let read = self.stores.current().and_then(|store| store.range(&range).ok());
+        let schedules = read.iter().flat_map(|read| &read.kvs);
+        let mut found =
+            Vec::from_iter(schedules.filter_map(|kv| of_schedule(&serde_json::from_slice(&kv.value).ok()?)));
+        let volumes = super::stored(&self.stores).unwrap_or_default();
+        if !volumes.is_empty() {
+            let members = BTreeSet::from_iter(self.member.status().members.into_iter().map(|peer| peer.name));
+            let now_ms = self.member.clock().unix_ms();
+            found.extend(volumes.iter().flat_map(|volume| of_volume(volume, &members, now_ms)));
+        }
+        if found.len() > WARNINGS_MAX {
+            found.truncate(WARNINGS_MAX);
+            found.push(
+                "more snapshots have problems; see `kubectl get snapshotschedules,volumesnapshots -A`".to_owned(),
+            );
+        }
+        found
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn snapshot_of_a_replicated_volume_needs_two_members() {
+        let members = BTreeSet::from(["a", "b"].map(str::to_owned));
+        for (replicas, holders, expected) in [
+            (2, json!(["a", "b"]), None),
+            (2, json!(["a", "left"]), Some("only one copy")),
+            (1, json!(["a"]), None),
+            (1, json!([]), Some("lost")),
+        ] {
+            let record = json!({"snapshots": {"s": {"state": "Ready", "holders": holders}}});
+            let volume =
+                json!({"metadata": {}, "spec": {"replicas": replicas, "snapshots": {"s": {}}, "record": record}});
+            let volume: Volume = serde_json::from_value(volume).unwrap();
+            let found = of_volume(&volume, &members, SETTLING_MS).concat();
+            assert!(
+                expected.map_or(found.is_empty(), |text| found.contains(text)),
+                "{found}"
+            );
+            assert!(of_volume(&volume, &members, 0).is_empty());
+        }
+    }
+}
