@@ -31,6 +31,7 @@ mod traffic_flags;
 pub mod values;
 mod volume;
 mod volume_backup;
+mod volume_claims;
 mod volume_replicas;
 mod volume_task;
 
@@ -61,6 +62,7 @@ pub use setting_class::SettingClass;
 use values::ReplicaCount;
 pub use volume::VolumeCommand;
 pub use volume_backup::{RepositoryFlags, VolumeBackupArgs, VolumeBackupsArgs, VolumeForgetArgs, VolumeRestoreArgs};
+pub(crate) use volume_claims::ClaimTask;
 pub use volume_replicas::ReplicaCommand;
 pub(crate) use volume_task::VolumeTask;
 

@@ -36,6 +36,7 @@ impl Scope {
             | ("image", "peers")
             | ("keys", "status" | "finish")
             | ("upgrade", "status" | "abort" | "finalize" | "kubernetes")
+            | ("volume", "deleted" | "undelete" | "erase" | "revert")
             | ("volume", "status" | "scrub" | "evacuate" | "recover") => Self::Cluster,
             ("up" | "join" | "install" | "uninstall" | "reset" | "leave" | "recover" | "support-bundle", "")
             | ("upgrade", "")

@@ -7,8 +7,8 @@ use clap::{ArgMatches, FromArgMatches, Subcommand};
 use engenho_volume_backup::ClaimName;
 use engenho_volume_backup::verify::{ReadData, parse_subset};
 
-use super::OutputFlag;
 use super::volume_backup::RepositoryFlags;
+use super::{ClaimTask, OutputFlag};
 
 // A doc comment here would replace the help text of `volume`.
 #[derive(Debug, Clone, Subcommand)]
@@ -53,6 +53,8 @@ pub(crate) enum VolumeTask {
         #[command(flatten)]
         output: OutputFlag,
     },
+    #[command(flatten)]
+    Claims(ClaimTask),
     /// Check a backup repository for damage
     #[command(after_help = "Examples:\n  \
         engenho volume check --repository /mnt/backups --passphrase-file passphrase\n  \

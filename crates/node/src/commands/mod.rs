@@ -38,6 +38,7 @@ mod upgrade;
 mod upgrade_kubernetes;
 mod volume;
 mod volume_backup;
+mod volume_claims;
 mod volume_images;
 mod volume_replicas;
 mod volume_task;

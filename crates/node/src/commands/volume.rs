@@ -104,11 +104,15 @@ fn list(volumes: &[LocalVolume], data_dir: &Path, output: Output) -> Result<(), 
         .iter()
         .map(|volume| (volume, backup(&volume.name), None))
         .chain(images);
+    let inventory = engenho_pods::volume_inventory(&Paths::new(data_dir));
+    let is_kept = |volume: &LocalVolume| volume.state != VolumeState::Missing && inventory.is_kept(&volume.name);
     if output != Output::Json {
         let has_orphans = volumes
             .clone()
-            .any(|(volume, ..)| volume.state == VolumeState::Orphaned);
-        let rows = volumes.map(|(volume, record, _)| row(volume, record)).collect();
+            .any(|(volume, ..)| volume.state == VolumeState::Orphaned && !is_kept(volume));
+        let rows = volumes
+            .map(|(volume, record, _)| row(volume, is_kept(volume), record))
+            .collect();
         print(&table(&["VOLUME", "STATE", "CLAIM", "PATH", "LAST BACKUP"], rows))?;
         if has_orphans {
             note("`engenho volume adopt NAME` binds an orphan to a claim, and `engenho volume delete NAME` deletes it");
@@ -118,6 +122,7 @@ fn list(volumes: &[LocalVolume], data_dir: &Path, output: Output) -> Result<(), 
     let values = volumes.map(|(volume, record, image)| {
         let mut value = json!(volume);
         value["backup"] = json!(record);
+        value["kept"] = json!(is_kept(volume));
         let is_own = |claim: &String| Some(claim) == volume.claim.as_ref();
         value["verification"] = json!(verifications.iter().find(|found| is_own(&found.claim)));
         if let Some(image) = image {
@@ -128,10 +133,14 @@ fn list(volumes: &[LocalVolume], data_dir: &Path, output: Output) -> Result<(), 
     print_json(&json!({ "volumes": Vec::from_iter(values) }))
 }
 
-fn row(volume: &LocalVolume, backup: Option<&VolumeBackup>) -> Vec<String> {
+fn row(volume: &LocalVolume, is_kept: bool, backup: Option<&VolumeBackup>) -> Vec<String> {
     vec![
         clean(&volume.name),
-        format!("{:?}", volume.state),
+        if is_kept {
+            "Kept".to_owned()
+        } else {
+            format!("{:?}", volume.state)
+        },
         clean(volume.claim.as_deref().unwrap_or("-")),
         clean(&volume.path.to_string_lossy()),
         volume_backup::age(backup),

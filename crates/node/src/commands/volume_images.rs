@@ -7,6 +7,7 @@ use engenho_admin::replicas::{VolumeRow, describe_last_copies};
 use engenho_admin::{Client, Target};
 use engenho_engine::volumes::local_path::{LocalVolume, VolumeState};
 use engenho_host::failure::FailureKind;
+use engenho_host::paths::Paths;
 use engenho_replica_store::{Entry, Store};
 use engenho_replication::{Phase, Record, ReplicaState, SnapshotState};
 use engenho_volume_agent::{Directories, datapath};
@@ -146,7 +147,11 @@ fn is_last_copy(entry: &Entry, instance: Option<u64>, record: &Record) -> bool {
 /// Fails if the stopped member has the last good copy of a volume, by the last records that it received.
 pub fn check_reset(data_dir: &Path) -> Result<(), CommandError> {
     let (directories, mut titles) = (Directories::new(data_dir), Vec::new());
+    let local = engenho_pods::volume_inventory(&Paths::new(data_dir));
     for entry in inventory(&directories)? {
+        if local.is_kept(&entry.volume) && entry.snapshots.is_empty() {
+            continue;
+        }
         let replica = entry
             .metadata
             .as_deref()

@@ -9,6 +9,9 @@ use super::role::print_result;
 use crate::cli::ReplicaCommand;
 use crate::output::{CommandError, bytes, clean, escape_line, plural, rfc3339, table};
 
+/// The state of a volume that only a deleted claim keeps.
+const KEPT: &str = "Kept";
+
 /// Runs the command.
 pub async fn run(command: ReplicaCommand, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
@@ -100,7 +103,10 @@ async fn member_name(client: &Client, wanted: &str) -> String {
 /// Returns the data that an evacuation leaves on a node, each with the way to save it.
 fn staying(rows: &[VolumeRow], node: &str) -> Vec<String> {
     let mut found = Vec::new();
-    for row in rows.iter().filter(|row| row.nodes.iter().any(|name| name == node)) {
+    for row in rows
+        .iter()
+        .filter(|row| row.state != KEPT && row.nodes.iter().any(|name| name == node))
+    {
         let title = row.title();
         let copy = row.copies.iter().find(|copy| copy.node == node && !row.is_deleted());
         match copy {
@@ -129,7 +135,7 @@ fn staying(rows: &[VolumeRow], node: &str) -> Vec<String> {
 fn find<'a>(rows: &'a [VolumeRow], wanted: &str) -> Result<&'a VolumeRow, CommandError> {
     let matching = rows
         .iter()
-        .filter(|row| row.name == wanted || (row.title() == wanted && !row.is_deleted()));
+        .filter(|row| row.name == wanted || (row.title() == wanted && !row.is_deleted() && row.state != KEPT));
     match Vec::from_iter(matching)[..] {
         [row] => Ok(row),
         [] => Err(CommandError::usage(

@@ -50,6 +50,7 @@ pub(super) fn run(task: &VolumeTask, data_dir: &Path, target: &Target) -> Result
                 print_rebound(&done, "has the requested class and replicas", output.output)
             }))
         }
+        VolumeTask::Claims(task) => block_on(Box::pin(super::volume_claims::run(task, target))),
         VolumeTask::Check {
             read_data,
             read_data_subset,

@@ -13,6 +13,7 @@ mod fstab;
 mod hooks;
 mod identity;
 pub mod job;
+pub mod lifecycle;
 mod mount;
 mod notice;
 mod orphans;

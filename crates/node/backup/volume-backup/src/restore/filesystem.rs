@@ -98,7 +98,8 @@ pub(super) fn require_space(directory: &Path, needed_bytes: u64, reserve_bytes: 
     let may_compress = COMPRESSING.contains(&(status.f_type as u32));
     ensure!(
         free_bytes >= needed_bytes / if may_compress { COMPRESSION_RATIO_MAX } else { 1 },
-        "the data needs {}, but the disk of {} has {} left: free some space, or use another node",
+        "the data needs {}, but the disk of {} has {} left: free some space, erase what `engenho volume deleted` \
+         lists, or use another node",
         bytes(needed_bytes),
         directory.display(),
         bytes(free_bytes)

@@ -291,6 +291,16 @@ impl Recovery {
             );
             (self.warn)(&format!("{claim}: {}; that data is kept", newer.description));
         }
+        for kept in crate::lifecycle::list(&self.local.client).await? {
+            if kept.title() == claim.to_string() && kept.spec.deleted_ms > backup.time_ms && !kept.is_erasing() {
+                (self.warn)(&format!(
+                    "{claim}: the data of the deleted claim is newer than the backup, and `engenho volume undelete {}` \
+                     brings it back until {}",
+                    kept.name(),
+                    kept.spec.expires
+                ));
+            }
+        }
         let repository = Arc::clone(&self.repository);
         let list = || blocking(move || catalog::without_hooks(&repository));
         if self.without_hooks.get_or_try_init(list).await?.contains(&backup.id) {

@@ -14,7 +14,7 @@ use super::{Binding, LocalNode, blocking, is_retained};
 use crate::catalog::Backup;
 use crate::notice::Notice;
 use crate::orphans::{Orphan, UNKNOWN_MS};
-use crate::{api, unix_ms};
+use crate::{api, lifecycle, unix_ms};
 
 /// The objects that decide whether the cluster uses an image or a directory.
 struct Objects {
@@ -191,7 +191,10 @@ impl LocalNode {
             local.extend(directories.iter().filter_map(Orphan::of_directory));
             Ok(local)
         });
-        let found = objects.newer(&self.node, &local.await?, &subject);
+        let mut found = objects.newer(&self.node, &local.await?, &subject);
+        // Its owner has given that data up, and the restore leaves it where it is.
+        let deleted = lifecycle::list(&self.client).await?;
+        found.retain(|(_, copy)| deleted.iter().all(|kept| kept.name() != copy.name));
         let describe = |(node, copy): &(String, Orphan)| {
             let kind = if copy.is_image { "image" } else { "directory" };
             let time = match copy.changed_ms {

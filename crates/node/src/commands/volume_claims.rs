@@ -1,0 +1,183 @@
+//! `engenho volume deleted`, `undelete`, `erase` and `revert`.
+
+use engenho_admin::Target;
+use engenho_host::failure::FailureKind;
+use engenho_volume_backup::ClaimName;
+use engenho_volume_backup::lifecycle::{Claims, DeletedClaim, Occupant, find};
+use serde_json::{Value, json};
+
+use super::confirm;
+use super::role::print_result;
+use super::snapshot::note;
+use super::volume_backup::kubeconfig;
+use crate::cli::ClaimTask;
+use crate::output::{CommandError, bytes, clean, escape_line, print, rfc3339, table};
+
+fn progress(message: &str) {
+    note(&escape_line(message));
+}
+
+pub(super) async fn run(task: &ClaimTask, target: &Target) -> Result<(), CommandError> {
+    let claims = Box::pin(Claims::new(&kubeconfig(target)?)).await?;
+    match task {
+        ClaimTask::Deleted(output) => {
+            let all = claims.deleted().await?;
+            let values = Vec::from_iter(all.iter().map(value));
+            print_result(output.output, &json!({ "deletedClaims": values }), &overview(&all))
+        }
+        ClaimTask::Undelete {
+            volume,
+            to,
+            delete_pods,
+            yes,
+            output,
+        } => {
+            let all = claims.deleted().await?;
+            let deleted = find(&all, volume)?;
+            let claim = match to {
+                Some(claim) => claim.clone(),
+                None => deleted
+                    .title()
+                    .parse()
+                    .map_err(|why: String| CommandError::usage(why, "pass --to"))?,
+            };
+            let occupant = Box::pin(claims.occupant(deleted, &claim)).await?;
+            if let Some(occupant) = &occupant {
+                confirm_replacement(&claim, occupant, *delete_pods, *yes)?;
+            }
+            let volume = Box::pin(claims.undelete(deleted, &claim, occupant.as_ref(), &progress)).await?;
+            let mut words = format!(
+                "{claim} now has the data that was deleted at {}",
+                rfc3339(deleted.spec.deleted_ms)
+            );
+            if occupant.is_some() {
+                words += "\nthe claim that it replaced is deleted; `engenho volume deleted` shows if its data is kept";
+            }
+            print_result(output.output, &json!({"claim": claim, "volume": volume}), &words)
+        }
+        ClaimTask::Erase { volume, yes } => {
+            let all = claims.deleted().await?;
+            let deleted = find(&all, volume)?;
+            let title = clean(&deleted.title());
+            if !yes {
+                let question = format!("This permanently erases the data of the deleted claim {title}.");
+                confirm("erasing a volume", &question, "type `yes` to erase it")?;
+            }
+            Box::pin(claims.erase(deleted, &progress)).await?;
+            print(&format!("erased the data of the deleted claim {title}"))
+        }
+        ClaimTask::Revert {
+            claim,
+            snapshot,
+            yes,
+            output,
+        } => {
+            if !yes {
+                let question = format!(
+                    "{claim} loses all writes since the snapshot {snapshot}. Its present data is kept like that of a \
+                     deleted claim, and all its snapshots stay."
+                );
+                confirm("reverting a claim", &question, "type `yes` to revert it")?;
+            }
+            let former = Box::pin(claims.volume_name(claim)).await;
+            Box::pin(claims.revert(claim, snapshot, &progress)).await?;
+            let mut words = format!(
+                "{claim} now has the data of the snapshot {}; its other snapshots stay, also the newer ones",
+                clean(snapshot)
+            );
+            // Only an administrator can see the kept data.
+            let all = claims.deleted().await.unwrap_or_default();
+            let kept = all
+                .iter()
+                .find(|one| Some(one.name()) == former.as_deref() && !one.is_erasing());
+            if let Some(kept) = kept {
+                words += &format!(
+                    "\nwhile there is room, until {}, `engenho volume undelete {}` undoes this",
+                    clean(&kept.spec.expires),
+                    clean(kept.name())
+                );
+            }
+            let value = json!({"claim": claim, "snapshot": snapshot, "kept": kept.map(value)});
+            print_result(output.output, &value, &words)
+        }
+    }
+}
+
+fn confirm_replacement(
+    claim: &ClaimName,
+    occupant: &Occupant,
+    delete_pods: bool,
+    yes: bool,
+) -> Result<(), CommandError> {
+    let pods = escape_line(&occupant.pods.join(", "));
+    if !pods.is_empty() && !delete_pods {
+        return Err(CommandError::new(
+            FailureKind::Refused,
+            format!("refusing to replace the present claim {claim}: pods use it ({pods})"),
+            "stop and delete them, pass --delete-pods, or pass another claim with --to",
+        ));
+    }
+    if yes {
+        return Ok(());
+    }
+    let mut question =
+        format!("{claim} exists again. It is deleted, and its data is kept in turn while there is room.");
+    if !pods.is_empty() {
+        question += &format!(" These pods are deleted: {pods}.");
+    }
+    confirm("replacing a claim", &question, "type `yes` to replace it, or pass --to")
+}
+
+fn used_bytes(deleted: &DeletedClaim) -> Option<u64> {
+    let copies = deleted.status.nodes.values().filter(|copy| copy.is_present);
+    copies.map(|copy| copy.used_bytes).max()
+}
+
+fn class(deleted: &DeletedClaim) -> &str {
+    let class = deleted.spec.persistent_volume["spec"]["storageClassName"].as_str();
+    class.unwrap_or_default()
+}
+
+fn value(deleted: &DeletedClaim) -> Value {
+    json!({
+        "name": deleted.name(),
+        "claim": deleted.title(),
+        "storageClass": class(deleted),
+        "state": deleted.status.state,
+        "message": deleted.status.message,
+        "nodes": deleted.spec.nodes,
+        "usedBytes": used_bytes(deleted),
+        "deleted": rfc3339(deleted.spec.deleted_ms),
+        "expires": deleted.spec.expires,
+    })
+}
+
+fn overview(all: &[DeletedClaim]) -> String {
+    if all.is_empty() {
+        return "no data of deleted claims is kept".to_owned();
+    }
+    let cells = |deleted: &DeletedClaim| {
+        let state = format!("{}: {}", deleted.status.state, deleted.status.message);
+        vec![
+            clean(deleted.name()),
+            clean(&deleted.title()),
+            clean(class(deleted)),
+            used_bytes(deleted).map_or_else(|| "unconfirmed".to_owned(), bytes),
+            clean(&Vec::from_iter(deleted.spec.nodes.iter().map(String::as_str)).join(",")),
+            rfc3339(deleted.spec.deleted_ms),
+            clean(&deleted.spec.expires),
+            escape_line(state.trim_end_matches(": ")),
+        ]
+    };
+    let header = [
+        "VOLUME",
+        "CLAIM",
+        "CLASS",
+        "USED",
+        "NODES",
+        "DELETED",
+        "KEPT UNTIL",
+        "STATE",
+    ];
+    table(&header, all.iter().map(cells).collect())
+}
