@@ -20,6 +20,7 @@ use engenho_images::ImageService;
 use engenho_member::api::{LocalApi, Stores};
 use engenho_member::certificates::Certificates;
 use engenho_pods::KubeletSlot;
+use engenho_volume_backup::cluster::Report;
 use foundation::task;
 use revoada::Member;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -104,7 +105,20 @@ impl Metrics {
         if let Some(controllers) = self.local.controllers() {
             control::collect(&mut out, &controllers);
         }
-        lifecycle::collect(&mut out, &status, &self.snapshots.last(), &self.attestation.alarms());
+        let level = self.member.membership_view().state().level();
+        let backups = self
+            .local
+            .server()
+            .map(|server| Report::read(&server.loopback(), level));
+        let (backups, mut alarms) = (backups.unwrap_or_default(), self.attestation.alarms());
+        alarms.extend(
+            backups
+                .alarms()
+                .into_iter()
+                .map(|(kind, message)| revoada::Alarm::new(kind, message)),
+        );
+        lifecycle::collect(&mut out, &status, &self.snapshots.last(), &alarms);
+        volumes::collect_deadlines(&mut out, &backups);
         lifecycle::collect_task_panics(&mut out);
         volumes::collect(&mut out, &self.volume_backups.records());
         if let Some(metrics) = self.kubelet.volume_agent().and_then(|agent| agent.metrics()) {

@@ -226,6 +226,10 @@ impl AdminService {
             |error| revoada::Alarm::new("SnapshotFailed", format!("the latest snapshot failed: {error}"));
         cluster.alarms.extend(snapshot.error.as_ref().map(failed_snapshot));
         cluster.alarms.extend(self.attestation.alarms());
+        let backups = volume_backups::report(&self.member, &self.local).alarms().into_iter();
+        cluster
+            .alarms
+            .extend(backups.map(|(kind, message)| revoada::Alarm::new(kind, message)));
         let missing = if cluster.quorum {
             Vec::new()
         } else {
@@ -575,12 +579,14 @@ impl AdminApi for AdminService {
     }
 
     fn backup_verifications(&self) -> Vec<engenho_admin::volumes::BackupVerification> {
-        volume_backups::verifications(&self.member, &self.stores)
+        volume_backups::verifications(&self.member, &self.stores, &self.local)
     }
 
     fn volume_backups(&self) -> Vec<VolumeBackup> {
         let published = volume_backups::published(&self.member, &self.stores);
-        latest_by_claim([(self.volume_backups)(), published].concat())
+        let mut records = latest_by_claim([(self.volume_backups)(), published].concat());
+        volume_backups::report(&self.member, &self.local).amend(&mut records);
+        records
     }
 
     fn stored_volumes(&self) -> Vec<VolumeRow> {

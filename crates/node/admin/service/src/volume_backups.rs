@@ -2,7 +2,8 @@
 
 use engenho_admin::volumes::{BackupVerification, NODE_ANNOTATION, STATE_ANNOTATION, VolumeBackup};
 use engenho_apimachinery::storage_key;
-use engenho_member::api::Stores;
+use engenho_member::api::{LocalApi, Stores};
+use engenho_volume_backup::cluster::Report;
 use revoada::Member;
 use serde_json::Value;
 
@@ -21,6 +22,15 @@ fn annotations(member: &Member, stores: &Stores, key: &str) -> Vec<(String, Stri
     status.members.iter().filter_map(|peer| of_node(&peer.name)).collect()
 }
 
+/// Returns the leader's knowledge of the scheduled backups; none without a replica.
+pub(super) fn report(member: &Member, local: &LocalApi) -> Report {
+    let level = member.membership_view().state().level();
+    local
+        .server()
+        .map(|server| Report::read(&server.loopback(), level))
+        .unwrap_or_default()
+}
+
 /// Returns the records that the members have published.
 pub(super) fn published(member: &Member, stores: &Stores) -> Vec<VolumeBackup> {
     let mut found = Vec::new();
@@ -32,8 +42,8 @@ pub(super) fn published(member: &Member, stores: &Stores) -> Vec<VolumeBackup> {
 }
 
 /// Returns the latest verification of each claim's backups that the members have published.
-pub(super) fn verifications(member: &Member, stores: &Stores) -> Vec<BackupVerification> {
-    let mut found: Vec<BackupVerification> = Vec::new();
+pub(super) fn verifications(member: &Member, stores: &Stores, local: &LocalApi) -> Vec<BackupVerification> {
+    let mut found = Vec::from_iter(report(member, local).verifications().cloned());
     for (_, text) in annotations(member, stores, STATE_ANNOTATION) {
         let mut fields: serde_json::Map<String, Value> = serde_json::from_str(&text).unwrap_or_default();
         let verified = fields.remove("verified").unwrap_or_default();

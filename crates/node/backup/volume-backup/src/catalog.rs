@@ -16,6 +16,9 @@ const BLOCK: &str = "block";
 pub(crate) const BLOCK_FILE: &str = "volume.img";
 /// The tag of a backup for which a pod's required pre hook could not run.
 pub(crate) const WITHOUT_HOOKS: &str = "hooks=skipped";
+/// The start of the tag that names a backup's BackupSchedule. Such a backup has `scheduled=false`, so that the retention of
+/// an older release leaves it alone.
+pub(crate) const SCHEDULE: &str = "schedule=";
 /// With the value `false` on a claim or a PersistentVolume, the schedule skips the volume.
 pub(crate) const BACKUP_ANNOTATION: &str = "engenho.io/backup";
 /// Tolerated difference between the clocks of two machines.
@@ -71,7 +74,7 @@ impl Source {
 }
 
 /// One backup of a claim.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Backup {
     /// ID of the restic snapshot.
@@ -118,7 +121,7 @@ impl Backup {
                 access_mode: tag("access-mode")?,
                 block: content == BLOCK,
             },
-            scheduled: tag("scheduled").as_deref() == Some("true"),
+            scheduled: tag("scheduled").as_deref() == Some("true") || schedule_of(snapshot).is_some(),
             bytes: snapshot.size_bytes,
             unknown_format: is_unknown.then_some(content),
         })
@@ -140,6 +143,10 @@ pub fn list_reporting(repository: &Repository, warn: impl Fn(&str)) -> Result<Ve
 pub(crate) fn without_hooks(repository: &Repository) -> Result<BTreeSet<String>> {
     let snapshots = repository.list_reporting(drop)?.into_iter();
     Ok(snapshots.filter(lacks_hooks).map(|snapshot| snapshot.id).collect())
+}
+
+fn schedule_of(snapshot: &Snapshot) -> Option<&str> {
+    snapshot.tags.iter().find_map(|tag| tag.strip_prefix(SCHEDULE))
 }
 
 fn lacks_hooks(snapshot: &Snapshot) -> bool {
@@ -227,8 +234,19 @@ fn find<'a>(backups: &'a [Backup], cluster: &str, claim: &ClaimName, id: Option<
     Ok(newest)
 }
 
-/// Returns the IDs of the scheduled backups that `latest` makes obsolete.
-pub(crate) fn expired(mut snapshots: Vec<Snapshot>, latest: &Backup, keep: Keep) -> Vec<String> {
+/// Returns the IDs of the backups of the members' schedules that `latest` makes obsolete.
+pub(crate) fn expired(snapshots: Vec<Snapshot>, latest: &Backup, keep: Keep) -> Vec<String> {
+    expired_of(snapshots, latest, keep, None)
+}
+
+/// As [`expired`], for the backups of a BackupSchedule.
+pub(crate) fn expired_of(
+    mut snapshots: Vec<Snapshot>,
+    latest: &Backup,
+    keep: Keep,
+    schedule: Option<&str>,
+) -> Vec<String> {
+    snapshots.retain(|snapshot| schedule_of(snapshot) == schedule);
     // Backups from the future, after a clock was set back, must not take the places of current ones.
     let counts = |backup: Backup| {
         backup.scheduled
@@ -322,6 +340,7 @@ pub(crate) mod tests {
             "volume=v",
             "generation=2",
             "scheduled=false",
+            "schedule=daily",
             "engenho=image",
         ] {
             let all = vec![
@@ -332,6 +351,9 @@ pub(crate) mod tests {
             ];
             assert_eq!(expired(all, &latest, keep), ["2"], "{tag}");
         }
+        let named = ["schedule=a", "schedule=b", "", "schedule=a"].into_iter().zip(0..);
+        let named = named.map(|(tag, second)| snapshot(second, 1, tag)).collect();
+        assert_eq!(expired_of(named, &latest, keep, Some("a")), ["0"]);
         let emptied = vec![snapshot(1, 1, ""), snapshot(2, 0, ""), snapshot(3, 0, "")];
         assert_eq!(expired(emptied, &latest, keep), ["2"]);
         let degraded = vec![

@@ -12,7 +12,7 @@ use crate::fstab;
 use crate::identity::Expected;
 
 /// Time that a backup waits for a prune. It is short, because the pre hooks have already run.
-const LOCK_WAIT: Duration = Duration::from_secs(120);
+pub(crate) const LOCK_WAIT: Duration = Duration::from_secs(120);
 
 /// A member's settings for volume backups.
 #[derive(Debug, Clone)]
@@ -36,6 +36,7 @@ pub struct Schedule {
 
 /// Numbers of scheduled backups to keep of each volume, as with `restic forget`.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Keep {
     /// The most recent backups.
     pub last: u32,
@@ -132,7 +133,7 @@ impl RepositoryConfig {
     }
 }
 
-fn require_mounted(path: &Path) -> Result<()> {
+pub(crate) fn require_mounted(path: &Path) -> Result<()> {
     match fstab::unmounted_above(path) {
         None => Ok(()),
         Some(point) => bail!(

@@ -7,17 +7,23 @@ use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use engenho_restic::Error;
+use engenho_restic::{Error, Repository};
+use foundation::file;
 use foundation::helper::Helper;
 use foundation::task::Thread;
 use serde::{Deserialize, Serialize};
+use tokio::io::AsyncWriteExt;
 
+use crate::task::{Outcome, Step};
 use crate::transfer::{self, Mandate, Transfer};
+use crate::verify::{self, ReadBack};
 use crate::{ClaimName, Keep, RepositoryConfig, catalog};
 
 /// The hidden subcommand.
 pub const COMMAND: &str = "volume-backup-job";
 
+/// The file in the data directory with the CA certificates of the running task's S3 server.
+const CA_BUNDLE: &str = "volume-backup-ca.pem";
 const WARNING: &str = "warning: ";
 
 const HELPER: Helper = Helper {
@@ -38,6 +44,10 @@ pub(crate) enum Job {
     },
     /// Prunes the repository, if it has this ID. An empty one matches any.
     Prune(RepositoryConfig, String),
+    /// Reads a part of the repository with this ID back.
+    Check(RepositoryConfig, String, ReadBack),
+    /// Runs the [`Step`] in the first line of standard input, because it has credentials.
+    Task,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -49,12 +59,40 @@ pub(crate) struct Report {
     pub retention: Option<String>,
     /// The failure of a post hook.
     pub error: Option<String>,
+    /// The result of a check or a task.
+    pub outcome: Outcome,
 }
 
 impl Job {
     /// Runs the job in a child, which inherits the S3 credentials in the environment. Dropping the future kills it.
     pub(crate) async fn run_in_child(&self, timeout: Duration) -> Result<Report> {
-        let mut command = tokio::process::Command::from(HELPER.command());
+        self.run_command(HELPER.command().into(), &[], timeout).await
+    }
+
+    /// Runs a step of a task in a child, which has only that task's S3 settings.
+    pub(crate) async fn run_step(step: &Step, timeout: Duration) -> Result<Outcome> {
+        let mut command = HELPER.command();
+        for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"AWS_")) {
+            command.env_remove(name);
+        }
+        command.envs(&step.access.environment);
+        if let Some(pem) = step.access.ca_bundle.clone() {
+            let path = step.data_dir.join(CA_BUNDLE);
+            command.env("AWS_CA_BUNDLE", &path);
+            tokio::task::spawn_blocking(move || file::replace_volatile(&path, pem, file::PRIVATE)).await??;
+        }
+        let input = crate::protocol::encode(step)?;
+        Ok(Box::pin(Self::Task.run_command(command.into(), &input, timeout))
+            .await?
+            .outcome)
+    }
+
+    async fn run_command(
+        &self,
+        mut command: tokio::process::Command,
+        input: &[u8],
+        timeout: Duration,
+    ) -> Result<Report> {
         command.arg(serde_json::to_string(self)?).kill_on_drop(true);
         command.envs(engenho_s3::variables::for_child());
         command
@@ -63,8 +101,13 @@ impl Job {
             .stderr(Stdio::piped());
         let mut child = command.spawn().context("failed to start the backup process")?;
         // The child exits when this pipe closes.
-        let _stdin = child.stdin.take();
-        let Ok(output) = tokio::time::timeout(timeout, child.wait_with_output()).await else {
+        let mut stdin = child.stdin.take().context("the backup process has no input")?;
+        let exchange = async {
+            // A child that does not read has ended, and its output says why.
+            let _ = stdin.write_all(input).await;
+            child.wait_with_output().await
+        };
+        let Ok(output) = tokio::time::timeout(timeout, exchange).await else {
             bail!("the backup process timed out: check the repository, or raise --volume-backup-timeout");
         };
         let output = output?;
@@ -83,7 +126,7 @@ impl Job {
         }
     }
 
-    pub(crate) fn run(&self) -> Result<Report> {
+    fn run(&self, input: &str) -> Result<Report> {
         match self {
             Self::Backup {
                 repository,
@@ -113,22 +156,37 @@ impl Job {
                     warnings: done.warnings,
                     retention,
                     error: done.error,
+                    ..Report::default()
                 })
             }
-            Self::Prune(config, id) => {
-                let repository = config.open()?;
-                ensure!(
-                    id.is_empty() || repository.id() == id,
-                    "{} has another repository than before: mount its disk",
-                    config.location
-                );
+            Self::Prune(config, id) => Ok(Report {
+                needs_prune: !transfer::prune(&open_known(config, id)?)?,
+                ..Report::default()
+            }),
+            Self::Check(config, id, scope) => {
+                let mut report = Report::default();
+                report.outcome.findings = Some(verify::read_back(&open_known(config, id)?, scope)?);
+                Ok(report)
+            }
+            Self::Task => {
+                let step: Step = serde_json::from_str(input).ok().context("failed to decode the task")?;
                 Ok(Report {
-                    needs_prune: !transfer::prune(&repository)?,
+                    outcome: step.run()?,
                     ..Report::default()
                 })
             }
         }
     }
+}
+
+fn open_known(config: &RepositoryConfig, id: &str) -> Result<Repository> {
+    let repository = config.open()?;
+    ensure!(
+        id.is_empty() || repository.id() == id,
+        "{} has another repository than before: mount its disk",
+        config.location
+    );
+    Ok(repository)
 }
 
 /// Splits the child's standard error into its warnings and the reason of its failure.
@@ -148,8 +206,12 @@ pub fn main(arguments: &[OsString]) -> ExitCode {
         // Pods come first, for memory and for the CPU.
         let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
         let _ = rustix::process::nice(10);
+        let mut input = String::new();
+        if matches!(job, Job::Task) {
+            io::stdin().read_line(&mut input)?;
+        }
         Thread::isolated("member watch").spawn(exit_with_member)?;
-        Ok(writeln!(io::stdout(), "{}", serde_json::to_string(&job.run()?)?)?)
+        Ok(writeln!(io::stdout(), "{}", serde_json::to_string(&job.run(&input)?)?)?)
     };
     HELPER.main(
         || run().map_err(|error| io::Error::other(format!("{error:#}"))),

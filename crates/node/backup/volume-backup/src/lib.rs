@@ -2,11 +2,13 @@
 //!
 //! The member never transfers data. A command, or a [`job`] of the schedule, opens a session with the member's
 //! [`VolumeBackups`], which runs the pods' hooks, names the directory or snapshot to read, and records the result.
+//! [`cluster`] has the API objects, whose tasks members run in the same way, and the alarms.
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 mod api;
 pub mod catalog;
 mod claim;
+pub mod cluster;
 mod compat;
 mod config;
 mod fstab;
@@ -20,6 +22,7 @@ mod orphans;
 mod protocol;
 pub mod restore;
 mod service;
+mod task;
 pub mod transfer;
 mod tree;
 pub mod verify;

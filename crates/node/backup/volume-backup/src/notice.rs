@@ -12,6 +12,7 @@ pub(crate) const ANNOTATION: &str = "engenho.io/volume-backup-state";
 /// Limits of the lists, which keep the annotation below 100 KiB.
 pub(crate) const ORPHANS_MAX: usize = 64;
 pub(crate) const VERIFIED_MAX: usize = 128;
+pub(crate) const DAMAGED_MAX: usize = 128;
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -23,6 +24,33 @@ pub(crate) struct Notice {
     pub orphans: Vec<Orphan>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub verified: Vec<Verification>,
+    /// The interval of the member's schedule, or 0.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub interval_seconds: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub check: Option<Check>,
+    /// Damage to the repository of the schedule.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub damage: Option<String>,
+    /// IDs of the backups that this member has found damaged, in any repository.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub damaged: Vec<String>,
+}
+
+/// A member's last scheduled check of its repository.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Check {
+    /// End of the last one that finished, or 0.
+    pub time_ms: u64,
+    /// The part of the data that it read.
+    pub part: u32,
+    /// The reason why a later one did not finish.
+    pub error: Option<String>,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 impl Notice {
@@ -60,11 +88,15 @@ mod tests {
 
     #[test]
     fn annotation_is_read_in_full() {
-        let fixture = include_str!("../fixtures/notice-1.json");
         let mut node = Node::default();
         assert_eq!(Notice::of(&node).encode(), None);
-        node.annotations_mut().insert(ANNOTATION.into(), fixture.into());
-        let encoded = Notice::of(&node).encode().unwrap();
-        assert_eq!(encoded.parse::<Value>().unwrap(), fixture.parse::<Value>().unwrap());
+        for fixture in [
+            include_str!("../fixtures/notice-1.json"),
+            include_str!("../fixtures/notice-1-checks.json"),
+        ] {
+            node.annotations_mut().insert(ANNOTATION.into(), fixture.into());
+            let encoded = Notice::of(&node).encode().unwrap();
+            assert_eq!(encoded.parse::<Value>().unwrap(), fixture.parse::<Value>().unwrap());
+        }
     }
 }

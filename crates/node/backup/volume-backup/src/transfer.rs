@@ -53,6 +53,8 @@ pub struct Transfer<'a> {
     config: &'a RepositoryConfig,
     pub(crate) repository: Repository,
     warning: Option<String>,
+    /// For a Backup object, the tags that take the place of `scheduled=true`.
+    object_tags: Option<Vec<String>>,
 }
 
 impl<'a> Transfer<'a> {
@@ -99,7 +101,26 @@ impl<'a> Transfer<'a> {
             config,
             repository,
             warning,
+            object_tags: None,
         })
+    }
+
+    /// Returns the transfer for a Backup object, whose repository the caller has identified.
+    pub(crate) fn for_object(
+        data_dir: &'a Path,
+        config: &'a RepositoryConfig,
+        repository: Repository,
+        schedule: Option<String>,
+    ) -> Self {
+        Self {
+            data_dir,
+            config,
+            repository,
+            warning: None,
+            object_tags: Some(Vec::from_iter(
+                schedule.map(|name| format!("{}{name}", catalog::SCHEDULE)),
+            )),
+        }
     }
 
     /// Returns a warning if the repository is not the one that earlier backups went to.
@@ -170,11 +191,12 @@ impl<'a> Transfer<'a> {
         let mut request = BackupRequest {
             host: source.node.clone(),
             path: format!("/{}", source.claim),
-            tags: source.tags(is_scheduled),
+            tags: source.tags(is_scheduled && self.object_tags.is_none()),
             // In a snapshot, a file can have the times of a write whose data it lacks, so times prove nothing.
             parent: None,
             is_cancelled,
         };
+        request.tags.extend(self.object_tags.iter().flatten().cloned());
         request.tags.extend(grant.lacks_hooks.then(|| WITHOUT_HOOKS.to_owned()));
         let saved = match data {
             Data::Directory(directory) => {

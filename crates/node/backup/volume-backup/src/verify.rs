@@ -1,17 +1,18 @@
 //! The check of a repository, and the rehearsal of a restore. Neither needs a cluster. Everything here blocks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Instant;
 
 use anyhow::Result;
 use engenho_host::text::{bytes, rfc3339};
 pub use engenho_restic::ReadData;
-use engenho_restic::{CheckOptions, CheckReport, Error, RepairReport};
-use serde::Serialize;
+use engenho_restic::{CheckOptions, CheckReport, Error, RepairReport, Repository};
+use foundation::ordered::Order;
+use serde::{Deserialize, Serialize};
 
 use crate::catalog::{self, Backup};
-use crate::protocol::{Findings, Request};
+use crate::protocol::{self, Request};
 use crate::{ClaimName, RepositoryConfig, now_ms, transfer};
 
 /// Limit of each list in the message to the member.
@@ -122,7 +123,7 @@ pub fn check(data_dir: &Path, config: &RepositoryConfig, read_data: ReadData, ma
         }
     }
     let verified = newest.into_values().filter(|backup| !is_damaged(backup));
-    let findings = Findings {
+    let findings = protocol::Findings {
         location: config.address(),
         // Data that was not read may have the damage that an earlier check found.
         is_intact: Some(report.is_intact()).filter(|is_intact| !is_intact || read_data == ReadData::All),
@@ -137,6 +138,105 @@ pub fn check(data_dir: &Path, config: &RepositoryConfig, read_data: ReadData, ma
         report,
         repair,
     })
+}
+
+/// The scope of a scheduled check.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ReadBack {
+    /// The part of the data to read, from 1 to `parts`.
+    pub part: u32,
+    pub parts: u32,
+    /// IDs of the backups to read whole.
+    pub rehearse: Vec<String>,
+    /// IDs of the backups that should be there.
+    pub known: Vec<String>,
+}
+
+impl ReadBack {
+    /// Returns the check that follows the one of part `done`. `newest` has each claim's time of verification and newest
+    /// backup, of which as large a share is rehearsed, the longest unverified first.
+    pub fn after(done: u32, parts: u32, mut newest: Vec<(u64, String)>) -> Self {
+        let parts = parts.clamp(1, PARTS_MAX);
+        newest.order();
+        newest.truncate(newest.len().div_ceil(parts as usize).min(FINDINGS_MAX));
+        Self {
+            part: done % parts + 1,
+            parts,
+            rehearse: newest.into_iter().map(|(_, id)| id).collect(),
+            known: Vec::new(),
+        }
+    }
+}
+
+/// The result of a scheduled check. Each list has IDs of backups.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Findings {
+    /// The last part that is done with. One whose repair failed is read again.
+    pub part: u32,
+    pub verified: Vec<String>,
+    pub damaged: Vec<String>,
+    pub missing: Vec<String>,
+    /// The damage that is left after the repair.
+    pub damage: Option<String>,
+    /// A remark on a repository without damage.
+    pub note: Option<String>,
+}
+
+impl Findings {
+    pub fn lists_all_damage(&self) -> bool {
+        self.damaged.len() < FINDINGS_MAX
+    }
+}
+
+/// Checks a part of a repository, rehearses some backups, and repairs the index if it finds damage.
+pub(crate) fn read_back(repository: &Repository, scope: &ReadBack) -> Result<Findings> {
+    let (number, of) = (scope.part, scope.parts);
+    let listed = BTreeSet::from_iter(repository.list_reporting(drop)?.into_iter().map(|snapshot| snapshot.id));
+    let mut report = repository.check(&CheckOptions::new(ReadData::Part { number, of }))?;
+    let (mut findings, mut damaged) = (Findings::default(), BTreeSet::new());
+    for id in scope.rehearse.iter().filter(|id| listed.contains(*id)) {
+        match repository.verify(id) {
+            Ok(_) => findings.verified.push(id.clone()),
+            Err(Error::Format(_) | Error::LostPack { .. }) => drop(damaged.insert(id.clone())),
+            // A retention has deleted it meanwhile.
+            Err(Error::NoSnapshot { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    findings.part = number;
+    if !report.is_intact() || !damaged.is_empty() {
+        match repository.repair_index() {
+            Ok(_) => {
+                let unreadable = std::mem::take(&mut report.unreadable_packs);
+                report = repository.check(&CheckOptions::new(ReadData::None))?;
+                // A repair leaves such packs alone, and this check has not read them.
+                findings.part -= u32::from(!unreadable.is_empty());
+                report.unreadable_packs.extend(unreadable);
+                findings.note = Some("the latest check found damage and repaired it; no backup was lost".to_owned());
+            }
+            Err(error) => {
+                findings.part -= 1;
+                findings.damage = Some(format!("the repository is damaged, and its repair failed ({error})"));
+            }
+        }
+    }
+    damaged.extend(report.damaged_snapshots.iter().cloned());
+    if findings.damage.is_none() && !(report.is_intact() && damaged.is_empty()) {
+        findings.damage = Some(match damaged.len() {
+            0 => "the repository has damaged files, although no backup has lost data".to_owned(),
+            count => format!("the repository has lost data, so {count} of its backups cannot be restored"),
+        });
+    }
+    let missing = scope
+        .known
+        .iter()
+        .filter(|id| !listed.contains(*id) && !damaged.contains(*id));
+    findings.missing = missing.take(FINDINGS_MAX).cloned().collect();
+    findings.verified.retain(|id| !damaged.contains(id));
+    findings.damaged = damaged.into_iter().take(FINDINGS_MAX).collect();
+    Ok(findings)
 }
 
 /// The result of [`rehearse`].
@@ -171,7 +271,7 @@ pub fn rehearse(
     let repository = config.open()?;
     let backups = catalog::list_reporting(&repository, warn)?;
     let backup = catalog::choose(&backups, cluster, claim, id)?;
-    let (started, mut findings) = (Instant::now(), Findings::default());
+    let (started, mut findings) = (Instant::now(), protocol::Findings::default());
     findings.location = config.address();
     let totals = match repository.verify(&backup.id) {
         Ok(totals) => totals,
@@ -204,7 +304,7 @@ fn proof(backup: &Backup) -> (String, crate::Verification) {
     (backup.source.cluster.clone(), verification)
 }
 
-fn record(data_dir: &Path, findings: Findings) -> bool {
+fn record(data_dir: &Path, findings: protocol::Findings) -> bool {
     transfer::ask::<()>(data_dir, &Request::Checked(findings)).is_ok()
 }
 
@@ -253,6 +353,27 @@ mod tests {
             Ok(())
         };
         crate::tree::walk(&at("repository/data"), damage).unwrap();
+        let copy = RepositoryConfig {
+            location: at("copy").display().to_string(),
+            ..config.clone()
+        };
+        let mut cp = std::process::Command::new("cp");
+        assert!(
+            cp.args(["-a", &config.location, &copy.location])
+                .status()
+                .unwrap()
+                .success()
+        );
+        let mut scope = ReadBack::after(256, 256, vec![(2, "later".into()), (1, done.backup.id.clone())]);
+        scope.known = vec![done.backup.id.clone(), "gone".into()];
+        let found = read_back(&copy.open().unwrap(), &scope).unwrap();
+        assert_eq!((found.part, found.verified.len()), (1, 0));
+        assert_eq!(
+            (found.damaged, found.missing),
+            (vec![done.backup.id], vec!["gone".to_owned()])
+        );
+        assert!(found.damage.unwrap().contains("1 of its backups"));
+
         assert!(rehearsal().unwrap_err().to_string().contains("does not restore"));
         let checked = check(home.path(), &config, ReadData::All, true).unwrap();
         assert!(!checked.intact && checked.repair.is_some());

@@ -93,6 +93,9 @@ impl ControlPlane {
         extensions
             .handlers
             .push(Arc::new(RemoteSettings(Arc::clone(&cx.settings))));
+        let member = cx.member.clone();
+        let format_level = Box::new(move || member.membership_view().state().level());
+        engenho_volume_backup::cluster::install(&mut extensions, format_level);
         extensions.handlers.push(remote_admin.clone());
         if config.is_hardened {
             extensions.admitters.push(Arc::new(hardened::DenyServiceExternalIps));
@@ -123,15 +126,16 @@ impl ControlPlane {
         );
         let own = (!controllers.without_core_controllers).then(|| Arc::clone(&attestation));
         let has_volumes = !config.without_volumes && !controllers.without_controllers;
-        let has_helm = !controllers.without_controllers;
+        let has_controllers = !controllers.without_controllers;
         let volumes = has_volumes.then(|| cx.member.clone());
         controllers.extension = Extension(Some(Arc::new(move |manager| {
             traffic.0.iter().for_each(|add| add(manager));
             engenho_import_target::add_webhook_controller(manager);
             manager.add_reconciler(engenho_pods::runtime_classes::reconciler(manager.context().clone()));
             own.iter().for_each(|own| own.add_controllers(manager));
-            if has_helm {
+            if has_controllers {
                 helm.add_controller(manager);
+                engenho_volume_backup::cluster::add_controller(manager);
             }
             if let Some(member) = volumes.clone() {
                 engenho_provisioner::add(manager, move || member.incarnation());

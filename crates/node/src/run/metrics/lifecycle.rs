@@ -12,8 +12,8 @@ use super::Families;
 const SNAPSHOT_FAILED: &str = "SnapshotFailed";
 const WITNESS_REFUSED: &str = "WitnessRefused";
 
-/// `witnesses` are the alarms of the chain's outside witnesses.
-pub(super) fn collect(out: &mut Families, status: &Status, snapshot: &LastSnapshot, witnesses: &[Alarm]) {
+/// `others` are the alarms of the chain's outside witnesses and of volume backups.
+pub(super) fn collect(out: &mut Families, status: &Status, snapshot: &LastSnapshot, others: &[Alarm]) {
     out.gauge(
         "engenho_format_level",
         "Data format level of the cluster.",
@@ -24,7 +24,7 @@ pub(super) fn collect(out: &mut Families, status: &Status, snapshot: &LastSnapsh
         "Number of active alarms, by kind, as shown by `engenho status`.",
         MetricType::GAUGE,
         "kind",
-        count_alarms(status.alarms.iter().chain(witnesses), snapshot),
+        count_alarms(status.alarms.iter().chain(others), snapshot),
     );
     out.gauge(
         "engenho_snapshot_last_success_timestamp_seconds",
@@ -41,7 +41,10 @@ pub(super) fn collect(out: &mut Families, status: &Status, snapshot: &LastSnapsh
 /// Returns the number of alarms by kind. A known kind has an entry even while its count is zero.
 fn count_alarms<'a>(alarms: impl Iterator<Item = &'a Alarm>, snapshot: &LastSnapshot) -> BTreeMap<&'a str, f64> {
     let mut counts: BTreeMap<&'a str, f64> = BTreeMap::new();
-    for kind in Alarm::kinds().chain([WITNESS_REFUSED]) {
+    for kind in Alarm::kinds()
+        .chain([WITNESS_REFUSED])
+        .chain(engenho_volume_backup::cluster::ALARM_KINDS)
+    {
         counts.insert(kind, 0.0);
     }
     counts.insert(SNAPSHOT_FAILED, f64::from(snapshot.error.is_some()));

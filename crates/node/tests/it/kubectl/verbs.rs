@@ -10,13 +10,14 @@ use engenho_harness::{Cluster, Kubectl, eventually};
 use crate::support::{SETTLED, binary, side_by_side};
 
 const NAMESPACE: &str = "verbs";
-/// One object of each kind: the built-in ones, and the custom resources of Gateway API, volume snapshots and Helm.
-const KINDS: [&str; 5] = [
+/// One object of each kind: the built-in ones, and the custom resources of Gateway API, volume snapshots, Helm and backups.
+const KINDS: [&str; 6] = [
     include_str!("../kinds.yaml"),
     include_str!("../newer_kinds.yaml"),
     include_str!("../gateway_kinds.yaml"),
     include_str!("../snapshot_kinds.yaml"),
     include_str!("../helm_kinds.yaml"),
+    include_str!("../backup_kinds.yaml"),
 ];
 /// Kinds that need `kubectl replace --force`, because fields that the server filled in are immutable.
 const REPLACED_BY_FORCE: [&str; 3] = ["Job", "Pod", "Volume"];

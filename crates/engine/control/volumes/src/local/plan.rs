@@ -82,6 +82,13 @@ pub(super) fn needs_provisioning(claim: &PersistentVolumeClaim) -> bool {
     ) && annotation(&claim.metadata, BIND_COMPLETED).is_none()
         && volume_name(claim).is_empty()
         && !is_terminating(&claim.metadata)
+        && !is_restored(claim)
+}
+
+/// Returns whether a claim's source is a Restore, whose controller creates the volume.
+fn is_restored(claim: &PersistentVolumeClaim) -> bool {
+    let source = claim.spec.as_ref().and_then(|spec| spec.data_source_ref.as_ref());
+    source.is_some_and(|source| source.api_group.as_deref() == Some("backup.engenho.io") && source.kind == "Restore")
 }
 
 /// Returns the name of the volume provisioned for a claim.

@@ -226,7 +226,7 @@ pub(super) fn parse_bytes(quantity: &str) -> Result<u64> {
 }
 
 /// Raises the size of a new Volume to that of its backup, and returns the size to which it may still be enlarged.
-fn fit(spec: &mut VolumeSpec, backup: &Backup) -> Result<u64> {
+pub(super) fn fit(spec: &mut VolumeSpec, backup: &Backup) -> Result<u64> {
     let source = &backup.source;
     let capacity_bytes = parse_bytes(&source.capacity);
     let is_same_claim = spec.claim.as_ref().is_some_and(|claim| claim.uid == source.claim_uid);
@@ -248,7 +248,7 @@ fn fit(spec: &mut VolumeSpec, backup: &Backup) -> Result<u64> {
 }
 
 /// Writes a backup into a raw image in the empty directory `work`, and returns the image. Blocks.
-fn build(
+pub(super) fn build(
     repository: &Repository,
     id: &str,
     spec: &VolumeSpec,

@@ -8,6 +8,7 @@ mod image;
 mod import;
 mod migrate;
 mod newer;
+pub(crate) mod populate;
 mod rebind;
 #[cfg(test)]
 mod tests;
@@ -21,7 +22,7 @@ use engenho_admin::remote::KubeContext;
 use engenho_client::{Api, Client, Kind as _, Selector};
 use engenho_mounts::local_path::{DEFAULT_ROOT, Inventory, LocalVolume, PROVISIONERS, Restorer, directory_of};
 use engenho_replica_store::Store;
-use engenho_restic::Repository;
+use engenho_restic::{Repository, SnapshotSize};
 use engenho_volume_agent::Directories;
 use engenho_volume_api::{Volume, handle_of, is_ours};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
@@ -324,10 +325,14 @@ impl Content<'_> {
     async fn usage(self) -> Result<Usage> {
         let (repository, id) = (Arc::clone(self.repository), self.backup.id.clone());
         let size = blocking(move || Ok(repository.size(&id)?)).await.map_err(unchanged)?;
-        Ok(Usage {
-            bytes: size.allocated_bytes + size.directories * BLOCK_BYTES,
-            inodes: size.inodes,
-        })
+        Ok(usage_of(&size))
+    }
+}
+
+fn usage_of(size: &SnapshotSize) -> Usage {
+    Usage {
+        bytes: size.allocated_bytes + size.directories * BLOCK_BYTES,
+        inodes: size.inodes,
     }
 }
 

@@ -8,7 +8,7 @@ use crate::notice::Notice;
 
 /// A member, as its Node describes it.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Peer {
+pub(crate) struct Peer {
     pub name: String,
     pub is_ready: bool,
     pub notice: Notice,
@@ -34,6 +34,16 @@ impl Peer {
         self.notice.repository.is_some() || self.records.iter().any(|record| record.interval_seconds > 0)
     }
 
+    /// Returns the interval of the member's schedule, if it has one.
+    pub fn interval_seconds(&self) -> Option<u64> {
+        let of_records = self.records.iter().map(|record| record.interval_seconds).max();
+        let interval = match self.notice.interval_seconds {
+            0 => of_records?,
+            interval => interval,
+        };
+        (interval > 0).then_some(interval)
+    }
+
     /// Returns whether it runs an older release, whose schedule has used a repository at an unknown location.
     pub fn has_unnamed_repository(&self) -> bool {
         let is_used = |record: &VolumeBackup| record.interval_seconds > 0 && record.last.is_some();
@@ -46,7 +56,7 @@ impl Peer {
 /// `holders` are the nodes with a current copy, best first. The first does it if it has a schedule. Otherwise a later
 /// one goes on if it has been in charge before, because only such a member knows whether the claim has opted out. If
 /// the holders are not known, any member that lists the claim as scheduled counts.
-pub(super) fn scheduled_node<'a>(claim: &str, holders: Option<&[&str]>, peers: &'a [Peer]) -> Option<&'a str> {
+pub(crate) fn scheduled_node<'a>(claim: &str, holders: Option<&[&str]>, peers: &'a [Peer]) -> Option<&'a str> {
     let record = |peer: &'a Peer| peer.records.iter().find(|record| record.claim == claim);
     let mut ready = peers.iter().filter(|peer| peer.is_ready);
     let found = match holders {

@@ -1,15 +1,17 @@
 //! The member's side of volume backups. It needs only a node's credentials.
 
-mod duty;
+mod checks;
+pub(crate) mod duty;
 mod exec;
 mod peers;
 mod schedule;
 mod session;
 mod snapshot;
 mod state;
+mod tasks;
 #[cfg(test)]
 mod tests;
-mod volumes;
+pub(crate) mod volumes;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -22,7 +24,7 @@ use engenho_client::{Client, Patch};
 use engenho_cri::Runtime;
 use engenho_host::warnings::Warnings;
 use engenho_mounts::local_path::Inventory;
-use futures_util::future::{BoxFuture, join4};
+use futures_util::future::{BoxFuture, join_all};
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 use parking_lot::Mutex;
@@ -167,18 +169,23 @@ impl Service {
             if let Some(refusal) = &self.backups.refusal {
                 tracing::error!(error = %refusal, "failed to load the state of volume backups");
                 self.node.warnings.set("volume backups", vec![refusal.clone()]);
-                return Box::pin(self.listen()).await;
+                // Its tasks fail with that reason.
+                let tasks = self.stop.run_until_cancelled(Box::pin(self.run_tasks()));
+                tokio::join!(Box::pin(self.listen()), tasks);
+                return;
             }
             for handle in self.with_state(|state| state.snapshots.clone()) {
                 self.stop.run_until_cancelled(self.drop_snapshot(&handle)).await;
             }
-            let loops = join4(
+            let loops: [BoxFuture<'_, ()>; 6] = [
                 Box::pin(self.run_schedule()),
+                Box::pin(self.run_checks()),
+                Box::pin(self.run_tasks()),
                 Box::pin(self.publish()),
                 Box::pin(self.find_orphans()),
                 Box::pin(self.resume_post_hooks()),
-            );
-            tokio::join!(Box::pin(self.listen()), self.stop.run_until_cancelled(loops));
+            ];
+            tokio::join!(Box::pin(self.listen()), self.stop.run_until_cancelled(join_all(loops)));
         })
     }
 

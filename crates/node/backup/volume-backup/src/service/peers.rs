@@ -32,6 +32,10 @@ impl Service {
             repository: schedule.map(|schedule| state.identity_of(&schedule.repository)),
             orphans,
             verified: state.verified.clone(),
+            interval_seconds: schedule.map_or(0, |schedule| schedule.interval.as_secs().max(1)),
+            check: schedule.and(state.check.clone()),
+            damage: schedule.and(state.damage.clone()),
+            damaged: state.damaged.clone(),
         })
     }
 

@@ -217,7 +217,8 @@ impl Service {
             tracing::info!(claim = %source.claim, ?warning, "volume backup completed with a warning");
         }
         if let Some(damage) = report.warnings.first().filter(|warning| warning.starts_with(DAMAGE)) {
-            self.update(|state| state.damage = Some(api::shorten(damage))).await;
+            self.update(|state| (state.damage, state.is_suspect) = (Some(api::shorten(damage)), true))
+                .await;
         }
         let retention = report.retention.iter();
         let retention = retention.map(|reason| format!("expired volume backups are kept: {reason}"));

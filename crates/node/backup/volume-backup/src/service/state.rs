@@ -1,7 +1,7 @@
 //! The member's saved state of volume backups, and the order of its schedule.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use engenho_admin::volumes::{VolumeBackup, latest_by_claim};
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::hooks::Hook;
 use crate::identity::Identity;
-use crate::notice::VERIFIED_MAX;
+use crate::notice::{Check, DAMAGED_MAX, VERIFIED_MAX};
 use crate::protocol::Findings;
 use crate::{RepositoryConfig, Verification};
 
@@ -48,6 +48,27 @@ pub(super) struct State {
     /// The latest verification of each claim, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub verified: Vec<Verification>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub check: Option<Check>,
+    /// True if the damage is not yet located, so that the next scheduled check reads all data.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_suspect: bool,
+    /// IDs of the backups that do not restore.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub damaged: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub leftovers: Vec<Leftovers>,
+}
+
+/// The files that the task of a Restore may leave behind.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Leftovers {
+    pub work: PathBuf,
+    /// The name of the imported image.
+    pub import: Option<String>,
+    /// Time at which the task was first seen to be over, or 0.
+    pub ended_ms: u64,
 }
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -121,7 +142,7 @@ impl State {
 
     pub fn set_identity(&mut self, identity: Identity) {
         if self.identity.as_ref().is_some_and(|known| known.id != identity.id) {
-            self.damage = None;
+            (self.damage, self.check, self.is_suspect) = (None, None, false);
         }
         self.identity = Some(identity);
     }
@@ -130,7 +151,14 @@ impl State {
     pub fn add_findings(&mut self, cluster: &str, is_own: bool, findings: Findings) {
         if let Some(is_intact) = findings.is_intact.filter(|_| is_own) {
             self.damage = (!is_intact).then(|| "the repository had damaged data when it was last read".to_owned());
+            self.is_suspect = !is_intact;
+            self.damaged.retain(|_| !is_intact);
         }
+        let is_verified = |id: &String| findings.verified.iter().any(|(_, proof)| proof.backup == *id);
+        self.damaged
+            .retain(|id| !findings.damaged.contains(id) && !is_verified(id));
+        self.damaged.extend(findings.damaged.iter().cloned());
+        self.damaged.drain(..self.damaged.len().saturating_sub(DAMAGED_MAX));
         for Entry { record, .. } in self.volumes.values_mut() {
             let Some(last) = &record.last else { continue };
             if findings.damaged.contains(&last.id) {
@@ -201,6 +229,7 @@ mod tests {
     fn file_of_version_1_is_read_in_full() {
         FORMAT.assert_fixture::<State>(include_str!("../../fixtures/volume-backups-1.json"));
         FORMAT.assert_fixture::<State>(include_str!("../../fixtures/volume-backups-1-identity.json"));
+        FORMAT.assert_fixture::<State>(include_str!("../../fixtures/volume-backups-1-checks.json"));
     }
 
     #[test]

@@ -16,9 +16,9 @@ use crate::{ClaimName, api};
 
 /// Marks a PersistentVolume until its import finishes. The schedule skips it, because the source's pods may be writing,
 /// and their hooks cannot run.
-const IMPORT_PENDING: &str = "engenho.io/import-pending";
+pub(crate) const IMPORT_PENDING: &str = "engenho.io/import-pending";
 
-fn opts_out(object: &impl ResourceExt) -> bool {
+pub(crate) fn opts_out(object: &impl ResourceExt) -> bool {
     object
         .annotations()
         .get(BACKUP_ANNOTATION)
@@ -46,7 +46,7 @@ pub(super) struct Bound {
 }
 
 /// Returns the nodes that can back up a volume, best first. The node of the pods can run their hooks.
-pub(super) fn holders(volume: &Volume) -> Vec<&str> {
+pub(crate) fn holders(volume: &Volume) -> Vec<&str> {
     let mut nodes = volume.in_sync_nodes();
     let primary = volume.spec.record.as_ref().and_then(|record| record.primary.as_deref());
     nodes.order_by_key(|node| {

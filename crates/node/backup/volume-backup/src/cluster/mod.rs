@@ -1,0 +1,46 @@
+//! The cluster's side of volume backups: the kinds of `backup.engenho.io`, and the deadline of each claim's next backup.
+//!
+//! | Module | Runs on | Purpose |
+//! |---|---|---|
+//! | `admission`, `dispatch` | Every API server | Validation; a node's access to its task and that task's credentials |
+//! | `controller`, `planner` | The leader | Statuses, tasks for the nodes, new Backups, and each claim's [`Ledger`] |
+//! | `report` | Every replica | Alarms from the stored ledgers. They need neither a leader nor a quorum |
+
+mod admission;
+mod controller;
+mod dispatch;
+mod ledger;
+mod objects;
+mod planner;
+mod report;
+mod roles;
+mod view;
+
+use std::sync::Arc;
+
+use engenho_apiserver::extension::Extensions;
+use engenho_controller_runtime::Manager;
+
+pub use self::ledger::Ledger;
+pub use self::report::{ALARM_KINDS, Report};
+
+/// The API group of the kinds.
+pub const GROUP: &str = "backup.engenho.io";
+const API_VERSION: &str = "backup.engenho.io/v1alpha1";
+/// The Node annotation that names the node's task, as `PLURAL.NAMESPACE.NAME.ID`. It grants nothing.
+pub(crate) const TASK_ANNOTATION: &str = "engenho.io/backup-task";
+/// The path below which a node gets its task, and puts the outcome.
+pub(crate) const TASKS_PATH: &str = "/apis/backup.engenho.io/v1alpha1/tasks";
+
+/// Adds the kinds to an API server. `format_level` returns the cluster's format level.
+pub fn install(extensions: &mut Extensions, format_level: Box<dyn Fn() -> u32 + Send + Sync>) {
+    extensions.kinds.push(include_str!("kinds.yaml"));
+    extensions.admitters.push(Arc::new(admission::Admission(format_level)));
+    extensions.handlers.push(Arc::new(dispatch::Dispatch));
+}
+
+/// Adds the leader's controller.
+pub fn add_controller(manager: &mut Manager) {
+    let controller = controller::Controller::new(manager.context());
+    manager.add_reconciler(controller);
+}

@@ -1,0 +1,198 @@
+//! The ledger of each claim, from its BackupSchedules and from the members' own schedules.
+
+use std::collections::BTreeMap;
+
+use engenho_admin::volumes::{BackupVerification, LastBackup};
+use engenho_controller_runtime::reference;
+use kube::ResourceExt;
+use serde_json::json;
+
+use super::super::ledger::{ANNOTATION, Ledger, deadline_ms};
+use super::super::view::Bound;
+use super::{Plan, View, Write, has_passed};
+use crate::service::duty::{Peer, scheduled_node};
+use crate::{ClaimName, api};
+
+/// Events expire after an hour, so a warning is repeated.
+const REPEAT_MS: u64 = 50 * 60_000;
+
+/// What one schedule expects of a claim.
+pub(super) struct Expectation {
+    pub ledger: Ledger,
+    /// The reason why the next backup has not arrived, for the claim's users.
+    pub cause: String,
+    /// More of it, for administrators.
+    pub detail: Option<String>,
+}
+
+/// Returns the time since which backups of a claim are expected.
+pub(super) fn since_ms(view: &View, bound: &Bound<'_>) -> u64 {
+    Ledger::of(bound.volume).map_or(view.now_ms, |known| known.since_ms.min(view.now_ms))
+}
+
+pub(super) fn verification(claim: &str, backup: &str, time_ms: u64) -> BackupVerification {
+    let mut verification = BackupVerification::default();
+    (verification.claim, verification.backup) = (claim.to_owned(), backup.to_owned());
+    verification.time_ms = time_ms;
+    verification
+}
+
+pub(super) fn plan(view: &View, mut expectations: BTreeMap<ClaimName, Expectation>, plan: &mut Plan) {
+    for name in view.claims.keys() {
+        let Some(bound) = view.bound(name) else { continue };
+        let (known, of_object) = (Ledger::of(bound.volume), expectations.remove(name));
+        let of_members = of_members(view, name, &bound, known.as_ref(), of_object.is_some());
+        let earliest = of_object
+            .into_iter()
+            .chain(of_members)
+            .min_by_key(|it| it.ledger.deadline_ms);
+        if earliest.is_none() && view.is_partial {
+            continue;
+        }
+        let ledger = earliest.map(|expectation| judge(view, &bound, expectation, known.as_ref(), plan));
+        if ledger != known {
+            let value = ledger.map(|ledger| json!(ledger).to_string());
+            let patch = json!({"metadata": {"uid": bound.volume.uid(), "annotations": {ANNOTATION: value}}});
+            let path = format!("/api/v1/persistentvolumes/{}", bound.volume.name_any());
+            plan.writes.push(Write::Patch(path, patch));
+        }
+    }
+}
+
+/// Completes a ledger, and warns the claim's users of an overdue or damaged backup.
+fn judge(view: &View, bound: &Bound<'_>, expectation: Expectation, known: Option<&Ledger>, plan: &mut Plan) -> Ledger {
+    let Expectation {
+        mut ledger,
+        cause,
+        detail,
+    } = expectation;
+    let verified = ledger
+        .verified
+        .take()
+        .into_iter()
+        .chain(known.and_then(|known| known.verified.clone()));
+    let is_void =
+        |it: &BackupVerification| ledger.is_damaged && ledger.last.as_ref().is_some_and(|last| last.id == it.backup);
+    let verified = verified.filter(|it| !is_void(it)).max_by_key(|it| it.time_ms);
+    ledger.verified = verified;
+    let (reason, message) = if view.now_ms > ledger.deadline_ms {
+        ledger.cause = detail.map_or_else(|| cause.clone(), |detail| format!("{cause}: {detail}"));
+        ("BackupOverdue", format!("The {}: {cause}", ledger.describe_delay()))
+    } else if ledger.is_damaged {
+        (
+            "BackupDamaged",
+            "The last backup is damaged, and cannot be restored".to_owned(),
+        )
+    } else {
+        return ledger;
+    };
+    let warned = known.filter(|known| known.cause.is_empty() == ledger.cause.is_empty());
+    ledger.warned_ms = warned.map_or(0, |known| known.warned_ms);
+    if ledger.warned_ms == 0 || has_passed(view, ledger.warned_ms, REPEAT_MS) {
+        ledger.warned_ms = view.now_ms;
+        plan.warn(reference(bound.claim), reason, message);
+    }
+    ledger
+}
+
+/// Returns what the schedules in the members' configurations expect of a claim.
+///
+/// Once any member has one, every claim that no BackupSchedule covers is expected to be backed up. That lasts when the
+/// schedule disappears, because a lost configuration looks no different from a removed one.
+fn of_members(
+    view: &View,
+    name: &ClaimName,
+    bound: &Bound<'_>,
+    known: Option<&Ledger>,
+    is_covered: bool,
+) -> Option<Expectation> {
+    let holders = bound.holders.as_deref().filter(|_| !bound.opts_out())?;
+    let claim = name.to_string();
+    let in_charge = scheduled_node(&claim, Some(holders), &view.peers);
+    let in_charge = view.peers.iter().find(|peer| Some(peer.name.as_str()) == in_charge);
+    if is_covered && in_charge.is_none() {
+        return None;
+    }
+    let remembered = known.filter(|known| known.schedule.is_empty());
+    let longest = view.peers.iter().filter_map(Peer::interval_seconds).max();
+    let interval_seconds = in_charge.and_then(Peer::interval_seconds);
+    let interval_seconds = interval_seconds
+        .or(remembered.map(|known| known.interval_seconds))
+        .or(longest)?;
+    let mut ledger = Ledger {
+        claim_uid: bound.claim.uid().unwrap_or_default(),
+        interval_seconds,
+        since_ms: since_ms(view, bound),
+        node: known
+            .map_or(holders.first().copied().unwrap_or_default(), |known| {
+                known.node.as_str()
+            })
+            .to_owned(),
+        last: known.and_then(|known| known.last.clone()),
+        ..Ledger::default()
+    };
+    let (volume, mut failure) = (bound.volume.name_any(), None);
+    // A node without the volume has no say, so that it cannot hide a missing backup.
+    for peer in view.peers.iter().filter(|peer| holders.contains(&peer.name.as_str())) {
+        let Some(record) = peer.records.iter().find(|it| it.claim == claim && it.volume == volume) else {
+            continue;
+        };
+        if let Some(error) = record
+            .error
+            .as_ref()
+            .filter(|_| in_charge.is_some_and(|it| it.name == peer.name))
+        {
+            failure = Some(api::shorten(error));
+        }
+        // A time in the future would put the deadline off. It counts once it has come.
+        let is_newer = |last: &&LastBackup| {
+            last.time_ms <= view.now_ms.saturating_add(60_000)
+                && ledger.last.as_ref().is_none_or(|it| it.time_ms < last.time_ms)
+        };
+        if let Some(last) = record.last.as_ref().filter(is_newer).cloned() {
+            let id = format!("{:.64}", last.id);
+            (ledger.node, ledger.last) = (peer.name.clone(), Some(LastBackup { id, ..last }));
+        }
+    }
+    let notices = || view.peers.iter().map(|peer| &peer.notice);
+    let verified = notices().flat_map(|notice| &notice.verified);
+    let verified = verified
+        .filter(|it| it.claim == claim && it.time_ms <= view.now_ms)
+        .max_by_key(|it| it.time_ms);
+    ledger.verified = verified.map(|it| verification(&claim, &format!("{:.64}", it.backup), it.time_ms));
+    if let Some(last) = &ledger.last {
+        let was_damaged = known.filter(|known| known.is_damaged && known.last.as_ref() == Some(last));
+        let is_cleared =
+            |known: &Ledger| verified.is_some_and(|it| it.backup == last.id && it.time_ms > known.warned_ms);
+        let is_reported = notices().any(|notice| notice.damaged.contains(&last.id));
+        ledger.is_damaged = is_reported || was_damaged.is_some_and(|known| !is_cleared(known));
+    }
+    ledger.deadline_ms = deadline_ms(
+        interval_seconds.saturating_mul(1_000),
+        ledger.since_ms,
+        ledger.last.as_ref(),
+    );
+    ledger.claim = claim;
+    let cause = match (
+        in_charge,
+        holders.iter().find(|node| view.is_ready(node)),
+        holders.first(),
+    ) {
+        (Some(peer), ..) if failure.is_some() => format!("the latest attempt on node {} failed", peer.name),
+        (Some(peer), ..) => format!("node {} has not finished one", peer.name),
+        (_, Some(_), _) if longest.is_none() => format!(
+            "no member has a backup schedule any more; if that is intended, run `kubectl annotate pv --all {ANNOTATION}-`"
+        ),
+        (_, Some(node), _) => format!(
+            "node {node}, which has the volume, has no backup schedule; create a BackupSchedule, or annotate the claim \
+             with engenho.io/backup=false"
+        ),
+        (_, _, Some(node)) => format!("node {node}, which has the volume, is not ready"),
+        _ => "no node has a current copy of the volume".to_owned(),
+    };
+    Some(Expectation {
+        ledger,
+        cause,
+        detail: failure,
+    })
+}

@@ -1,0 +1,297 @@
+//! Restores, which populate new claims. A node writes the data, and the leader creates the objects that refer to it.
+
+use engenho_controller_runtime::{EventKind, reference};
+use engenho_host::text::rfc3339;
+use engenho_volume_api::{NodeStorage, Source, Volume, persistent_volume};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::storage::v1::StorageClass;
+use kube::ResourceExt;
+use serde_json::json;
+
+use super::super::GROUP;
+use super::super::objects::{Backup, Phase, Repository, Restore, RestoreStatus, time, unix_ms};
+use super::{
+    Objects, Obstacle, Plan, RETRY_MS, Subject, View, Write, has_passed, may_run, take_ended, usable, without_address,
+};
+use crate::restore::populate::{self, Target};
+use crate::task::{Choice, Work};
+
+const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+
+pub(super) fn plan(view: &View, objects: &mut Objects, plan: &mut Plan) {
+    let (repositories, backups) = (&objects.repositories, &objects.backups);
+    for (index, restore) in objects.restores.iter_mut().enumerate() {
+        let claim = view.claims.get(&restore.claim(&restore.spec.claim_name));
+        let claim = claim.filter(|claim| claim.metadata.deletion_timestamp.is_none());
+        let uid = claim.and_then(|claim| claim.uid()).unwrap_or_default();
+        if restore.status.own.claim_uid != uid {
+            restore.status.task = None;
+            restore.status.own = RestoreStatus {
+                claim_uid: uid,
+                ..RestoreStatus::default()
+            };
+        }
+        let state = match claim {
+            Some(claim) => advance(view, (index, &mut *restore), claim, repositories, backups, plan),
+            None => {
+                let message = format!(
+                    "create the claim {} with this Restore as its dataSourceRef",
+                    restore.spec.claim_name
+                );
+                Err(("ClaimNotFound", message))
+            }
+        };
+        let phase = restore.status.own.phase;
+        plan.awaits_claim |= claim.is_some() && matches!(phase, Phase::Pending | Phase::Binding);
+        if let Err((reason, message)) = state {
+            restore.set_ready(false, reason, &message, view.now_ms);
+        }
+    }
+}
+
+/// Takes the next step. Fails with what the restore waits for, unless it has set the condition itself.
+fn advance(
+    view: &View,
+    (index, restore): (usize, &mut Restore),
+    claim: &PersistentVolumeClaim,
+    repositories: &[Repository],
+    backups: &[Backup],
+    plan: &mut Plan,
+) -> Result<(), Obstacle> {
+    if restore.status.own.phase == Phase::Completed {
+        return Ok(());
+    }
+    let spec = claim.spec.clone().unwrap_or_default();
+    let is_source = spec.data_source_ref.is_some_and(|source| {
+        (source.api_group.as_deref(), source.kind.as_str()) == (Some(GROUP), "Restore")
+            && source.name == restore.name()
+            && source
+                .namespace
+                .is_none_or(|namespace| namespace == restore.namespace())
+    });
+    if let Some(volume) = spec.volume_name.filter(|name| !name.is_empty()) {
+        restore.status.task = None;
+        return conclude(
+            view,
+            restore,
+            claim,
+            is_source && volume == populate::volume_name(claim),
+            plan,
+        );
+    }
+    if !is_source {
+        let message = "the claim does not name this Restore in dataSourceRef: create it again with that field";
+        return Err(("NotDataSource", message.to_owned()));
+    }
+    let Some(class) = spec.storage_class_name.and_then(|name| view.classes.get(&name)) else {
+        return Err(("ClassNotFound", "the claim has no StorageClass that exists".to_owned()));
+    };
+    if let Some((task, outcome)) = take_ended(view, &mut restore.status.task) {
+        let status = &mut restore.status.own;
+        status.ended_at = Some(time(view.now_ms));
+        let Some(backup) = outcome.backup else {
+            status.phase = Phase::Failed;
+            let error = without_address(&outcome.error.unwrap_or_default(), repositories, &task.repository);
+            plan.warn(reference(claim), "RestoreFailed", error.clone());
+            return Err(("Failed", error));
+        };
+        (status.phase, status.image_bytes) = (Phase::Binding, outcome.image_bytes);
+        (status.snapshot_id, status.backup_time) = (backup.id, Some(time(backup.time_ms)));
+        if let Some(warning) = outcome.warning {
+            plan.warn(reference(claim), "RestoreWarning", warning);
+        }
+        // The volume is created only once this phase is stored, so that a bound claim is known to have the backup.
+        return Err(("Binding", "the data is written".to_owned()));
+    }
+    let status = &restore.status.own;
+    match status.phase {
+        Phase::Running => Ok(()),
+        Phase::Binding if view.nodes.contains_key(&status.node) => bind(view, restore, claim, class, plan),
+        Phase::Failed if !has_passed(view, unix_ms(status.ended_at.as_ref()), RETRY_MS) => Ok(()),
+        _ => {
+            restore.status.own.phase = Phase::Pending;
+            let (repository, choice) = source(view, restore, repositories, backups)?;
+            let node = node_for(view, claim, class, repository, plan)?;
+            let work = Work::Restore {
+                claim: restore.claim(&restore.spec.claim_name),
+                choice,
+                target: target(claim, class, node)?,
+            };
+            plan.wish(view, Subject::Restore(index), node, repository.name(), work);
+            Err((
+                "Queued",
+                format!("node {node} is busy with another backup, restore or check"),
+            ))
+        }
+    }
+}
+
+/// Sets the phase of a restore whose claim has a volume. `is_own` is true if a Restore of this name made that volume.
+fn conclude(
+    view: &View,
+    restore: &mut Restore,
+    claim: &PersistentVolumeClaim,
+    is_own: bool,
+    plan: &mut Plan,
+) -> Result<(), Obstacle> {
+    let status = &mut restore.status.own;
+    if !is_own || status.phase != Phase::Binding {
+        status.phase = Phase::Skipped;
+        if !is_own {
+            let message = "nothing was restored, because the claim already has a volume: restore into a new claim";
+            return Err(("ClaimHasVolume", message.to_owned()));
+        }
+        let message = "the claim was restored before, and its data is left as it is";
+        restore.set_ready(true, "AlreadyRestored", message, view.now_ms);
+        return Ok(());
+    }
+    if claim.status.as_ref().and_then(|status| status.phase.as_deref()) != Some("Bound") {
+        return Err(("Binding", "the claim is being bound".to_owned()));
+    }
+    status.phase = Phase::Completed;
+    let made = rfc3339(unix_ms(status.backup_time.as_ref()));
+    let message = format!(
+        "Restored backup {:.8} of {made} on node {}",
+        status.snapshot_id, status.node
+    );
+    restore.set_ready(true, "Completed", &message, view.now_ms);
+    plan.writes.push(Write::Event(
+        reference(claim),
+        EventKind::Normal,
+        "VolumeRestored",
+        message,
+    ));
+    Ok(())
+}
+
+fn source<'a>(
+    view: &View,
+    restore: &Restore,
+    repositories: &'a [Repository],
+    backups: &[Backup],
+) -> Result<(&'a Repository, Choice), Obstacle> {
+    let spec = &restore.spec;
+    let (name, claim, snapshot) = match &spec.backup_name {
+        None => {
+            let claim = spec.source_claim_name.as_ref().unwrap_or(&spec.claim_name);
+            (
+                spec.repository_name.as_deref().unwrap_or_default(),
+                claim,
+                spec.snapshot_id.clone(),
+            )
+        }
+        Some(name) => {
+            let mut all = backups
+                .iter()
+                .filter(|backup| backup.status.own.phase == Phase::Completed);
+            let Some(backup) =
+                all.find(|backup| (backup.namespace(), backup.name()) == (restore.namespace(), name.as_str()))
+            else {
+                return Err((
+                    "BackupNotReady",
+                    format!("there is no completed Backup {name} in this namespace"),
+                ));
+            };
+            let snapshot = Some(backup.status.own.snapshot_id.clone());
+            (backup.spec.repository_name.as_str(), &backup.spec.claim_name, snapshot)
+        }
+    };
+    let repository = usable(view, repositories, name, restore.namespace())?;
+    let choice = Choice {
+        source: restore.claim(claim),
+        snapshot,
+        allows_other_clusters: repository.spec.allow_other_clusters,
+    };
+    Ok((repository, choice))
+}
+
+/// Returns the node that the scheduler has chosen for the claim's pod, or else any that can hold the volume.
+fn node_for<'a>(
+    view: &'a View,
+    claim: &'a PersistentVolumeClaim,
+    class: &StorageClass,
+    repository: &Repository,
+    plan: &mut Plan,
+) -> Result<&'a str, Obstacle> {
+    let Some(selected) = claim.annotations().get(SELECTED_NODE) else {
+        target(claim, class, "")?;
+        if class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer") {
+            return Err((
+                "WaitForFirstConsumer",
+                "the restore starts when a pod uses the claim".to_owned(),
+            ));
+        }
+        let has_storage = |node| NodeStorage::of(node).is_some_and(|storage| storage.problem.is_none());
+        let mut nodes = view.nodes.iter();
+        let found = nodes.find(|(name, node)| may_run(view, repository, name) && has_storage(node));
+        let found = found.map(|(name, _)| name.as_str());
+        return found.ok_or_else(|| ("NoNode", "no node with storage may use the repository".to_owned()));
+    };
+    if !view.is_ready(selected) {
+        // The scheduler then chooses again.
+        let patch = json!({"metadata": {"uid": claim.uid(), "annotations": {SELECTED_NODE: null}}});
+        let namespace = claim.namespace().unwrap_or_default();
+        let path = format!(
+            "/api/v1/namespaces/{namespace}/persistentvolumeclaims/{}",
+            claim.name_any()
+        );
+        plan.writes.push(Write::Patch(path, patch));
+    }
+    if !may_run(view, repository, selected) {
+        return Err((
+            "NoNode",
+            format!("node {selected} is not ready, or may not use the repository"),
+        ));
+    }
+    Ok(selected)
+}
+
+fn unsupported(error: anyhow::Error) -> Obstacle {
+    ("UnsupportedClaim", format!("{error:#}"))
+}
+
+fn target(claim: &PersistentVolumeClaim, class: &StorageClass, node: &str) -> Result<Target, Obstacle> {
+    populate::target(claim, class, node).map_err(unsupported)
+}
+
+/// Creates the objects for the data that a node has written.
+fn bind(
+    view: &View,
+    restore: &Restore,
+    claim: &PersistentVolumeClaim,
+    class: &StorageClass,
+    plan: &mut Plan,
+) -> Result<(), Obstacle> {
+    let (status, name) = (&restore.status.own, populate::volume_name(claim));
+    let waiting = |message: &str| Err(("Binding", message.to_owned()));
+    if view.persistent_volumes.contains_key(&name) {
+        return waiting("the claim is being bound");
+    }
+    let volume = match (target(claim, class, &status.node)?, view.volumes.get(&name)) {
+        (Target::Directory { path }, _) => {
+            *populate::directory_volume(claim, class, &path, &view.nodes[&status.node]).map_err(unsupported)?
+        }
+        (Target::Image(mut spec), None) => {
+            spec.size_bytes = status.image_bytes.unwrap_or(spec.size_bytes);
+            spec.source = Some(Source {
+                volume: None,
+                snapshot: name.clone(),
+            });
+            // The volume controller deletes it if the claim goes away first.
+            spec.provisioning = true;
+            let path = engenho_volume_api::PATH.to_owned();
+            plan.writes.push(Write::Create(path, json!(Volume::new(&name, *spec))));
+            return waiting("the volume is being created");
+        }
+        (Target::Image(_), Some(volume)) if volume.is_populated() && volume.metadata.deletion_timestamp.is_none() => {
+            let modes = claim.spec.as_ref().and_then(|spec| spec.access_modes.as_deref());
+            persistent_volume(volume, class, modes.unwrap_or_default())
+        }
+        (Target::Image(_), Some(volume)) => {
+            return waiting(format!("the volume is being created: {}", volume.status.message).trim_end_matches(": "));
+        }
+    };
+    plan.writes
+        .push(Write::Create("/api/v1/persistentvolumes".to_owned(), json!(volume)));
+    waiting("the claim is being bound")
+}

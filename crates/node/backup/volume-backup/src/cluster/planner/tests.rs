@@ -1,0 +1,418 @@
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Node, PersistentVolume};
+use serde::de::DeserializeOwned;
+
+use super::super::ledger::ANNOTATION;
+use super::super::objects::{BACKUPS, REPOSITORIES, RESTORES, SCHEDULES};
+use super::super::{GROUP, Report};
+use super::*;
+use crate::catalog;
+use crate::service::duty::Peer;
+use crate::verify::Findings;
+
+const HOUR_MS: u64 = 3_600_000;
+
+/// Nodes n1 and n2, and the claim shop/data on n2. It applies the planner's writes.
+struct World {
+    view: View,
+    /// The objects of the group, by path.
+    stored: BTreeMap<String, Value>,
+    /// The reasons of the Events, and the paths of other new objects.
+    log: Vec<String>,
+}
+
+fn typed<T: DeserializeOwned>(value: Value) -> Arc<T> {
+    Arc::new(serde_json::from_value(value).unwrap())
+}
+
+fn claim(name: &str, mut spec: Value) -> Value {
+    (spec["storageClassName"], spec["accessModes"]) = ("local-path".into(), json!(["ReadWriteOnce"]));
+    let annotations = json!({"volume.kubernetes.io/selected-node": "n1"});
+    json!({"metadata": {"namespace": "shop", "name": name, "uid": name, "annotations": annotations}, "spec": spec})
+}
+
+impl World {
+    fn new() -> Self {
+        let mut view = View {
+            now_ms: 1_000 * HOUR_MS,
+            control: vec!["n1".into()],
+            namespaces: [("shop".to_owned(), json!({}))].into(),
+            secrets: [("r".to_owned(), Ok(1))].into(),
+            ..View::default()
+        };
+        for name in ["n1", "n2"] {
+            let metadata = json!({"name": name, "labels": {"kubernetes.io/hostname": name}});
+            let node: Arc<Node> =
+                typed(json!({"metadata": metadata, "status": {"conditions": [{"type": "Ready", "status": "True"}]}}));
+            view.peers.push(Peer::of(&node));
+            view.nodes.insert(name.into(), node);
+        }
+        let class = json!({"metadata": {"name": "local-path"}, "provisioner": "engenho.io/local-path"});
+        view.classes.insert("local-path".into(), typed(class));
+        let bound = claim("data", json!({"volumeName": "pvc-data"}));
+        let path = std::path::Path::new("/v/pvc-data");
+        let volume = crate::restore::populate::directory_volume(
+            &typed(bound.clone()),
+            &view.classes["local-path"],
+            path,
+            &view.nodes["n2"],
+        );
+        view.persistent_volumes
+            .insert("pvc-data".into(), volume.unwrap().into());
+        view.claims.insert("shop/data".parse().unwrap(), typed(bound));
+        Self {
+            view,
+            stored: BTreeMap::new(),
+            log: Vec::new(),
+        }
+    }
+
+    /// Returns a world with the opened repository r.
+    fn with_repository(spec: Value) -> Self {
+        let mut world = Self::new();
+        world.add(REPOSITORIES, "", "r", spec);
+        assert_eq!(
+            world.task("n2"),
+            None,
+            "a member of the class node needs no credentials"
+        );
+        world.check(Findings::default());
+        assert_eq!(world.reason("r"), "Checked");
+        world
+    }
+
+    fn add(&mut self, plural: &str, namespace: &str, name: &str, spec: Value) {
+        let metadata =
+            json!({"namespace": namespace, "name": name, "generation": 1, "creationTimestamp": time(self.view.now_ms)});
+        let path = format!("{}/{name}", super::super::objects::collection(plural, namespace));
+        self.stored.insert(path, json!({"metadata": metadata, "spec": spec}));
+        self.pass(0);
+    }
+
+    fn all<T>(&self, plural: &'static str, parse: fn(&'static str, Value) -> serde_json::Result<T>) -> Vec<T> {
+        let of_kind = self
+            .stored
+            .iter()
+            .filter(|(path, _)| path.rsplit('/').nth(1) == Some(plural));
+        of_kind
+            .map(|(_, object)| parse(plural, object.clone()).unwrap())
+            .collect()
+    }
+
+    /// Lets time pass, and reconciles until nothing is written.
+    fn pass(&mut self, ms: u64) {
+        self.view.now_ms += ms;
+        for _ in 0..10 {
+            let objects = Objects {
+                repositories: self.all(REPOSITORIES, Repository::parse),
+                schedules: self.all(SCHEDULES, Schedule::parse),
+                backups: self.all(BACKUPS, Backup::parse),
+                restores: self.all(RESTORES, Restore::parse),
+            };
+            let writes = plan(&self.view, objects).writes;
+            if writes.is_empty() {
+                return;
+            }
+            writes.into_iter().for_each(|write| self.apply(write));
+        }
+        panic!("the planner keeps writing");
+    }
+
+    fn apply(&mut self, write: Write) {
+        match write {
+            Write::Event(_, _, reason, _) => self.log.push(reason.to_owned()),
+            Write::Delete(path, _) => drop(self.stored.remove(&path)),
+            Write::Status(path, object) => drop(self.stored.entry(path).and_modify(|stored| *stored = object)),
+            Write::Create(path, mut object) if path.contains(GROUP) => {
+                let name = format!("b{}", self.view.now_ms);
+                object["metadata"] =
+                    json!({"namespace": "shop", "name": name, "creationTimestamp": time(self.view.now_ms)});
+                assert!(self.stored.insert(format!("{path}/{name}"), object).is_none());
+            }
+            Write::Create(path, object) => {
+                let volume: Arc<PersistentVolume> = typed(object);
+                self.view.persistent_volumes.insert(volume.name_any(), volume);
+                self.log.push(path);
+            }
+            Write::Patch(path, patch) => {
+                let name = path.rsplit('/').next().unwrap();
+                let annotations = match self.view.nodes.get_mut(name) {
+                    Some(node) => Arc::make_mut(node).annotations_mut(),
+                    None => Arc::make_mut(self.view.persistent_volumes.get_mut(name).unwrap()).annotations_mut(),
+                };
+                for (key, value) in patch["metadata"]["annotations"].as_object().unwrap() {
+                    annotations.remove(key);
+                    annotations.extend(value.as_str().map(|value| (key.clone(), value.to_owned())));
+                }
+            }
+        }
+    }
+
+    fn task(&self, node: &str) -> Option<&String> {
+        self.view.nodes[node].annotations().get(TASK_ANNOTATION)
+    }
+
+    fn finish(&mut self, node: &str, mut outcome: Outcome) {
+        assert!(self.task(node).is_some(), "{:#?}", self.stored);
+        outcome.repository_id = "id".into();
+        let object = self
+            .stored
+            .values_mut()
+            .find(|object| object["status"]["task"]["node"] == node);
+        object.unwrap()["status"]["task"]["outcome"] = json!(outcome);
+        self.pass(1_000);
+    }
+
+    fn check(&mut self, findings: Findings) {
+        let outcome = Outcome {
+            findings: Some(findings),
+            ..Outcome::default()
+        };
+        self.finish("n1", outcome);
+    }
+
+    fn status(&self, name: &str) -> &Value {
+        &self
+            .stored
+            .values()
+            .find(|object| object["metadata"]["name"] == name)
+            .unwrap()["status"]
+    }
+
+    fn reason(&self, name: &str) -> &str {
+        self.status(name)["conditions"][0]["reason"].as_str().unwrap()
+    }
+
+    fn phases(&self) -> Vec<Phase> {
+        self.all(BACKUPS, Backup::parse)
+            .iter()
+            .map(|backup| backup.status.own.phase)
+            .collect()
+    }
+
+    fn alarms(&self) -> String {
+        let volumes = Vec::from_iter(self.view.persistent_volumes.values().map(|volume| (**volume).clone()));
+        let repositories = self.all(REPOSITORIES, Repository::parse);
+        let report = Report::of(&volumes, &self.view.peers, &repositories, self.view.now_ms, 6);
+        report
+            .alarms()
+            .iter()
+            .map(|(kind, message)| format!("{kind}: {message}\n"))
+            .collect()
+    }
+
+    /// Has a member's own schedule report a backup.
+    fn publish(&mut self, peer: usize) {
+        let record = json!({"claim": "shop/data", "volume": "pvc-data", "intervalSeconds": 3600, "last": {"id": "1", "timeMs": self.view.now_ms}});
+        self.view.peers[peer].records = vec![serde_json::from_value(record).unwrap()];
+        self.pass(0);
+    }
+}
+
+fn saved(id: &str, forgotten: &[&str]) -> Outcome {
+    let mut backup = json!(catalog::tests::source());
+    (backup["id"], backup["claimUid"]) = (id.into(), "data".into());
+    (backup["timeMs"], backup["bytes"], backup["scheduled"]) = (1.into(), 1.into(), true.into());
+    serde_json::from_value(json!({"backup": backup, "forgotten": forgotten})).unwrap()
+}
+
+#[test]
+fn missing_backup_of_a_members_schedule_raises_an_alarm_whatever_the_reason() {
+    let faults: [(fn(&mut World), &str); 4] = [
+        (|_| (), "node n2 has not finished"),
+        (|world| world.view.peers[1].is_ready = false, "is not ready"),
+        (
+            |world| world.view.peers[1].records.clear(),
+            "no member has a backup schedule",
+        ),
+        (
+            |world| drop((world.view.peers.pop(), world.view.nodes.remove("n2"))),
+            "no node has a current copy",
+        ),
+    ];
+    for (fault, cause) in faults {
+        let mut world = World::new();
+        world.publish(1);
+        fault(&mut world);
+        world.pass(2 * HOUR_MS);
+        assert_eq!(world.alarms(), "");
+        world.view.now_ms += HOUR_MS;
+        assert!(
+            world.alarms().starts_with("BackupOverdue: claim shop/data"),
+            "it needs no leader"
+        );
+        world.pass(0);
+        world.pass(60_000);
+        assert!(world.alarms().contains(cause), "{}", world.alarms());
+        assert_eq!(world.log, ["BackupOverdue"]);
+    }
+}
+
+#[test]
+fn claim_on_a_member_without_a_schedule_is_overdue_until_it_opts_out() {
+    let mut world = World::new();
+    world.pass(0);
+    assert!(
+        !world.view.persistent_volumes["pvc-data"]
+            .annotations()
+            .contains_key(ANNOTATION)
+    );
+    world.publish(0);
+    world.pass(2 * HOUR_MS);
+    world.publish(0);
+    assert!(
+        world
+            .alarms()
+            .contains("node n2, which has the volume, has no backup schedule")
+    );
+    let claim = world.view.claims.values_mut().next().unwrap();
+    Arc::make_mut(claim)
+        .annotations_mut()
+        .insert(catalog::BACKUP_ANNOTATION.into(), "false".into());
+    world.pass(0);
+    assert_eq!(world.alarms(), "");
+}
+
+#[test]
+fn damage_that_another_member_found_lasts_until_the_next_backup() {
+    let mut world = World::new();
+    world.publish(1);
+    world.view.peers[0].notice.damaged.push("1".into());
+    world.pass(0);
+    world.view.peers[0].notice.damaged.clear();
+    world.pass(1_000);
+    assert!(world.alarms().starts_with("BackupDamaged: claim shop/data"));
+    world.publish(1);
+    assert_eq!(world.alarms(), "");
+}
+
+#[test]
+fn schedule_retries_expires_and_replaces_damaged_backups() {
+    let mut world = World::with_repository(json!({"location": "/share", "checkInterval": "4h"}));
+    world.add(SCHEDULES, "shop", "s", json!({"repositoryName": "r", "interval": "1h"}));
+    world.finish("n2", Outcome::failed("/share is full".into()));
+    assert!(world.status("s").to_string().contains("<r> is full"));
+    assert_eq!((world.reason("s"), world.task("n2")), ("Waiting", None));
+    world.pass(60_000);
+    world.finish("n2", saved("1", &[]));
+    assert_eq!(world.reason("s"), "BackedUp");
+
+    world.pass(3 * HOUR_MS);
+    assert!(world.alarms().contains("has not finished") && world.reason("s") == "Overdue");
+    world.finish("n2", saved("2", &["1"]));
+    assert_eq!(
+        (world.phases(), world.alarms().as_str()),
+        (vec![Phase::Failed, Phase::Completed], "")
+    );
+
+    world.pass(HOUR_MS - 30_000);
+    world.check(Findings {
+        damaged: vec!["2".into()],
+        damage: Some("lost data".into()),
+        ..Findings::default()
+    });
+    assert_eq!(world.phases(), [Phase::Failed, Phase::Damaged, Phase::Running]);
+    assert!(world.alarms().starts_with("BackupDamaged: BackupRepository r"));
+}
+
+#[test]
+fn task_ends_with_its_node_and_only_forget_deletes_data() {
+    let mut world = World::with_repository(json!({}));
+    let spec = json!({"repositoryName": "r", "claimName": "data"});
+    world.add(BACKUPS, "shop", "a", spec.clone());
+    world.add(BACKUPS, "shop", "b", spec);
+    world.view.peers[1].is_ready = false;
+    world.pass(0);
+    assert_eq!(
+        (world.reason("a"), world.reason("b"), world.task("n2")),
+        ("Failed", "NoNode", None)
+    );
+    world.view.peers[1].is_ready = true;
+    world.pass(0);
+    world.finish("n2", saved("1", &[]));
+    for backup in world
+        .stored
+        .values_mut()
+        .filter(|object| object["spec"]["claimName"] == "data")
+    {
+        backup["spec"]["forget"] = true.into();
+    }
+    world.pass(0);
+    assert_eq!(world.phases(), [Phase::Completed]);
+    world.finish("n1", Outcome::default());
+    assert_eq!(world.phases(), []);
+}
+
+#[test]
+fn repository_serves_only_its_namespaces_and_nodes() {
+    for (spec, reason) in [
+        (
+            json!({"namespaceSelector": {"matchLabels": {"team": "a"}}}),
+            "RepositoryNotFound",
+        ),
+        (json!({"nodeSelector": {"kubernetes.io/hostname": "n1"}}), "NoNode"),
+    ] {
+        let mut world = World::with_repository(spec);
+        world.add(
+            BACKUPS,
+            "shop",
+            "b",
+            json!({"repositoryName": "r", "claimName": "data"}),
+        );
+        assert_eq!((world.reason("b"), world.task("n2")), (reason, None));
+    }
+}
+
+#[test]
+fn restore_fills_only_an_unbound_claim_that_names_it() {
+    let mut world = World::with_repository(json!({}));
+    world.add(
+        RESTORES,
+        "shop",
+        "over",
+        json!({"repositoryName": "r", "claimName": "data"}),
+    );
+    world.add(
+        RESTORES,
+        "shop",
+        "new",
+        json!({"repositoryName": "r", "claimName": "copy"}),
+    );
+    assert_eq!(
+        (world.reason("over"), world.reason("new")),
+        ("ClaimHasVolume", "ClaimNotFound")
+    );
+    let put = |world: &mut World, claim: &Value| {
+        world
+            .view
+            .claims
+            .insert("shop/copy".parse().unwrap(), typed(claim.clone()));
+        world.pass(0);
+    };
+    put(&mut world, &claim("copy", json!({})));
+    assert_eq!((world.reason("new"), world.task("n1")), ("NotDataSource", None));
+
+    let mut copy = claim(
+        "copy",
+        json!({"dataSourceRef": {"apiGroup": GROUP, "kind": "Restore", "name": "new"}}),
+    );
+    put(&mut world, &copy);
+    assert!(world.log.is_empty(), "pods get no volume before the data is whole");
+    world.finish("n1", saved("1", &[]));
+    assert_eq!(
+        (world.reason("new"), world.log[0].as_str()),
+        ("Binding", "/api/v1/persistentvolumes")
+    );
+    (copy["spec"]["volumeName"], copy["status"]) = ("pvc-copy".into(), json!({"phase": "Bound"}));
+    put(&mut world, &copy);
+    assert_eq!(world.reason("new"), "Completed");
+
+    world.add(
+        RESTORES,
+        "shop",
+        "new",
+        json!({"repositoryName": "r", "claimName": "copy"}),
+    );
+    assert_eq!((world.reason("new"), world.task("n1")), ("AlreadyRestored", None));
+}

@@ -1,0 +1,201 @@
+//! Restore into a claim that has no volume yet, for the kind Restore. It replaces nothing.
+//!
+//! The leader plans the target and creates the API objects. The node only writes the data, so it needs no more rights
+//! than a kubelet has.
+
+use std::fs::{self, File};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::path::{Component, Path, PathBuf};
+
+use anyhow::{Context, Result, bail, ensure};
+use engenho_client::Client;
+use engenho_mounts::local_path::{DEFAULT_ROOT, Inventory};
+use engenho_replica_store::Store;
+use engenho_restic::Repository;
+use engenho_volume_agent::{Directories, missing_disk};
+use engenho_volume_api::VolumeSpec;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::storage::v1::StorageClass;
+use kube::ResourceExt;
+use serde::{Deserialize, Serialize};
+
+use super::filesystem::{if_found, require_space};
+use super::{Binding, Kind, LocalNode, image, rebind, usage_of, volume_mode};
+use crate::catalog::Backup;
+use crate::{ClaimName, fstab};
+
+/// The place of the restored data.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Target {
+    /// The directory of a local-path volume.
+    Directory { path: PathBuf },
+    /// An imported image, with the name of the spec's PersistentVolume.
+    Image(Box<VolumeSpec>),
+}
+
+impl Target {
+    /// Returns the directory in which the data is put together. Blocks.
+    pub fn work_directory(&self, data_dir: &Path) -> Result<PathBuf> {
+        Ok(match self {
+            Self::Directory { path } => {
+                let name = path.file_name().context("the volume's path has no name")?;
+                path.with_file_name(format!(".{}.populate", name.display()))
+            }
+            Self::Image(_) => {
+                let directories = Directories::new(data_dir);
+                if let Some(missing) = missing_disk(&directories)? {
+                    bail!("{missing}");
+                }
+                Store::new(&directories.store).restore_directory()?.join("populate")
+            }
+        })
+    }
+}
+
+/// Returns the name of a claim's PersistentVolume and Volume.
+pub(crate) fn volume_name(claim: &PersistentVolumeClaim) -> String {
+    format!("pvc-{}", claim.uid().unwrap_or_default())
+}
+
+fn binding(claim: &PersistentVolumeClaim, class: &StorageClass) -> Binding {
+    Binding {
+        name: ClaimName {
+            namespace: claim.namespace().unwrap_or_default(),
+            name: claim.name_any(),
+        },
+        claim: Box::new(claim.clone()),
+        volume: None,
+        class: Some(Box::new(class.clone())),
+    }
+}
+
+/// Returns the target of an unbound claim on a node. It refuses what the claim's provisioner would.
+pub(crate) fn target(claim: &PersistentVolumeClaim, class: &StorageClass, node: &str) -> Result<Target> {
+    let binding = binding(claim, class);
+    let is_shared = binding
+        .access_modes()
+        .iter()
+        .any(|mode| !mode.starts_with("ReadWriteOnce"));
+    match binding.kind() {
+        Kind::Foreign => Err(super::foreign(&binding)),
+        Kind::Image => {
+            ensure!(
+                !(is_shared && binding.is_block()),
+                "a block volume needs the access mode ReadWriteOnce"
+            );
+            Ok(Target::Image(Box::new(image::new_spec(&binding, None, node)?)))
+        }
+        Kind::Directory => {
+            ensure!(
+                !is_shared && !binding.is_block(),
+                "a local-path volume needs the volumeMode Filesystem and the access mode ReadWriteOnce"
+            );
+            let root = class
+                .parameters
+                .as_ref()
+                .and_then(|parameters| parameters.get("nodePath"));
+            let root = Path::new(root.map_or(DEFAULT_ROOT, String::as_str));
+            ensure!(
+                root.is_absolute() && root.components().all(|part| part != Component::ParentDir),
+                "the parameter nodePath of the StorageClass must be an absolute, normalized path"
+            );
+            Ok(Target::Directory {
+                path: root.join(volume_name(claim)),
+            })
+        }
+    }
+}
+
+/// Returns the PersistentVolume of a restored directory.
+pub(crate) fn directory_volume(
+    claim: &PersistentVolumeClaim,
+    class: &StorageClass,
+    path: &Path,
+    node: &Node,
+) -> Result<Box<PersistentVolume>> {
+    let asked = claim
+        .annotations()
+        .get("volumeType")
+        .or(class.annotations().get("defaultVolumeType"));
+    let is_local = asked.is_none_or(|asked| !asked.eq_ignore_ascii_case("hostPath"));
+    rebind::directory_volume(&binding(claim, class), &volume_name(claim), path, node, is_local)
+}
+
+/// Fails if an orphaned or retained volume of a claim is newer than its backup. `client` needs only to read.
+pub(crate) async fn refuse_newer_data(
+    client: Client,
+    (node, data_dir, inventory): (&str, &Path, Inventory),
+    claim: &ClaimName,
+    backup: &Backup,
+) -> Result<()> {
+    let binding = Binding {
+        name: claim.clone(),
+        claim: Box::default(),
+        volume: None,
+        class: None,
+    };
+    let local = LocalNode::with_client(client, node, data_dir, inventory);
+    match Box::pin(local.newer_data(&binding, backup)).await? {
+        None => Ok(()),
+        Some(newer) => bail!(
+            "newer data exists: create the Restore again with the snapshotId {:.8}, or have an administrator run \
+             `engenho volume adopt`; {}",
+            backup.id,
+            newer.description
+        ),
+    }
+}
+
+/// Writes a backup to its target, and returns the size of an image. The caller removes the work directory. Blocks.
+pub(crate) fn write(repository: &Repository, backup: &Backup, target: &Target, data_dir: &Path) -> Result<Option<u64>> {
+    let is_block = matches!(target, Target::Image(spec) if spec.fs_type.is_none());
+    ensure!(
+        is_block == backup.source.block,
+        "the claim cannot hold this backup: use the volumeMode {}",
+        volume_mode(backup.source.block)
+    );
+    let (usage, work) = (
+        usage_of(&repository.size(&backup.id)?),
+        target.work_directory(data_dir)?,
+    );
+    let exists =
+        "this node already has a volume of the claim: have an administrator run `engenho volume adopt` or `delete`";
+    if let Some(point) = fstab::unmounted_above(&work) {
+        bail!("{} is in /etc/fstab, but is not mounted: mount it", point.display());
+    }
+    if_found(fs::remove_dir_all(&work))?;
+    fs::create_dir_all(work.parent().unwrap_or(&work))?;
+    fs::DirBuilder::new().mode(0o700).create(&work)?;
+    match target {
+        Target::Directory { path } => {
+            ensure!(path.symlink_metadata().is_err(), exists);
+            require_space(&work, usage.bytes, 0)?;
+            let data = work.join("data");
+            fs::create_dir(&data)?;
+            fs::set_permissions(&data, fs::Permissions::from_mode(0o777))?;
+            repository.restore(&backup.id, &data)?;
+            rustix::fs::syncfs(File::open(&data)?)?;
+            foundation::file::rename(&data, path)?;
+            Ok(None)
+        }
+        Target::Image(spec) => {
+            let (store, mut spec) = (Store::new(&Directories::new(data_dir).store), (**spec).clone());
+            let name = spec.persistent_volume.clone();
+            ensure!(store.inventory()?.iter().all(|entry| entry.volume != name), exists);
+            // The claim's request is what its namespace's quota has counted.
+            ensure!(
+                !is_block || backup.bytes <= spec.size_bytes,
+                "the claim is smaller than the backup: request at least {}",
+                backup.source.capacity
+            );
+            let size_bytes_max = image::fit(&mut spec, backup)?;
+            require_space(&work, usage.bytes.min(size_bytes_max), store.space()?.reserve_bytes)?;
+            let image = image::build(repository, &backup.id, &spec, size_bytes_max, usage, &work)?;
+            let size_bytes = image.metadata()?.len();
+            store.delete_import(&name)?;
+            store.import_snapshot(&name, &image)?;
+            Ok(Some(size_bytes))
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! The tasks that the leader gives this node for the objects of `backup.engenho.io`.
+
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use anyhow::{Result, anyhow, bail};
+use engenho_client::{Client, Payload, Selector, Watch, WatchEvent};
+use engenho_replica_store::Store;
+use engenho_volume_api::Volume;
+use http::Method;
+use k8s_openapi::api::core::v1::Node;
+use kube::ResourceExt;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use super::Service;
+use super::state::Leftovers;
+use crate::cluster::{TASK_ANNOTATION, TASKS_PATH};
+use crate::job::Job;
+use crate::restore::populate::{self, Target};
+use crate::task::{Assignment, Outcome, Step, Work};
+use crate::{api, now_ms};
+
+/// Delay after a failed request. The leader ends the attempts, by taking the task back.
+const RETRY: Duration = Duration::from_secs(5);
+/// Period of the search for the leftovers of restores.
+const SWEEP: Duration = Duration::from_secs(600);
+/// Time for the leader to create the Volume of an imported image.
+const IMPORT_MS_MAX: u64 = 3_600_000;
+
+impl Service {
+    /// Runs the task that the Node's annotation names. A task that is taken back is stopped.
+    pub(super) async fn run_tasks(&self) {
+        let (sender, mut assigned) = watch::channel(None::<String>);
+        let work = async {
+            loop {
+                Box::pin(self.remove_leftovers()).await;
+                let task = assigned.borrow_and_update().clone();
+                let run = async {
+                    if let Some(name) = &task {
+                        Box::pin(self.run_task(name)).await;
+                    }
+                    sleep(SWEEP).await;
+                };
+                tokio::select! {
+                    () = run => {}
+                    _ = assigned.changed() => {}
+                }
+            }
+        };
+        tokio::join!(Box::pin(self.follow_node(sender)), Box::pin(work));
+    }
+
+    async fn follow_node(&self, assigned: watch::Sender<Option<String>>) {
+        // This is the kubelet's watch, so it costs no request.
+        let own = Watch::new(Selector::name(&self.node.name)).paged();
+        let mut events = self.node.client.all::<Node>().watch(own);
+        let task_of = |node: &Node| node.annotations().get(TASK_ANNOTATION).cloned();
+        loop {
+            let task = match events.next().await {
+                WatchEvent::Listed(list) => list.objects().last().as_ref().and_then(task_of),
+                WatchEvent::Applied(node) => task_of(&node),
+                WatchEvent::Deleted(_) => None,
+                WatchEvent::Failed(_) => continue,
+            };
+            assigned.send_if_modified(|known| std::mem::replace(known, task.clone()) != task);
+        }
+    }
+
+    async fn run_task(&self, name: &str) {
+        let path = format!("{TASKS_PATH}/{}", engenho_controller_runtime::segment(name));
+        let assignment = self.insist(Method::GET, &path, None).await;
+        let outcome = match serde_json::from_slice::<Result<Assignment, String>>(&assignment) {
+            Ok(Ok(assignment)) => Box::pin(self.carry_out(assignment)).await,
+            Ok(Err(reason)) => Err(anyhow!(reason)),
+            // The error could quote a credential.
+            Err(_) => Err(anyhow!(
+                "node {} does not understand the task: upgrade it",
+                self.node.name
+            )),
+        };
+        let outcome = outcome.unwrap_or_else(|error| {
+            let error = format!("{error:#}");
+            tracing::warn!(task = name, error, "failed to run a task of volume backups");
+            Outcome::failed(api::shorten(&error))
+        });
+        let body = Payload::Json(serde_json::json!(outcome).to_string());
+        self.insist(Method::PUT, &path, Some(body)).await;
+    }
+
+    /// Repeats a request until it succeeds, and returns the response.
+    async fn insist(&self, method: Method, path: &str, body: Option<Payload>) -> Vec<u8> {
+        let mut failures = 0_u32;
+        loop {
+            let request = self.node.client.request(method.clone(), path, body.clone());
+            match api::call("exchange a task of volume backups", request).await {
+                Ok(response) => return response.to_vec(),
+                Err(error) => {
+                    failures = failures.saturating_add(1);
+                    if failures > 2 && failures.is_power_of_two() {
+                        tracing::warn!(error = %format!("{error:#}"), "failed to reach the API; retrying");
+                    }
+                }
+            }
+            sleep(RETRY).await;
+        }
+    }
+
+    async fn carry_out(&self, Assignment { access, work }: Assignment) -> Result<Outcome> {
+        if let Some(refusal) = &self.backups.refusal {
+            bail!("{refusal}");
+        }
+        let (data_dir, timeout) = (&self.backups.data_dir, self.backups.config.timeout);
+        let mut step = Step {
+            access,
+            work,
+            cluster: self.node.cluster.clone(),
+            data_dir: data_dir.clone(),
+            chosen: None,
+        };
+        let first = Job::run_step(&step, timeout).await?;
+        let (Work::Restore { choice, target, .. }, Some(backup)) = (&step.work, &first.backup) else {
+            return Ok(first);
+        };
+        if choice.snapshot.is_none() {
+            let here = (self.node.name.as_str(), data_dir.as_path(), self.node.inventory.clone());
+            Box::pin(populate::refuse_newer_data(
+                self.volume_reader(),
+                here,
+                &choice.source,
+                backup,
+            ))
+            .await?;
+        }
+        let (target, data_dir) = (target.clone(), data_dir.clone());
+        let leftovers = spawn_blocking(move || {
+            anyhow::Ok(Leftovers {
+                work: target.work_directory(&data_dir)?,
+                import: match target {
+                    Target::Image(spec) => Some(spec.persistent_volume),
+                    Target::Directory { .. } => None,
+                },
+                ended_ms: 0,
+            })
+        });
+        let leftovers = leftovers.await??;
+        self.with_state(|state| {
+            state
+                .leftovers
+                .retain(|known| (&known.work, &known.import) != (&leftovers.work, &leftovers.import));
+            state.leftovers.push(leftovers);
+        });
+        self.save().await?;
+        step.chosen = first.backup;
+        Ok(Outcome {
+            warning: first.warning,
+            ..Job::run_step(&step, timeout).await?
+        })
+    }
+
+    /// Returns a client that lists Volumes as the kubelet, and Nodes and PersistentVolumes as the reader.
+    fn volume_reader(&self) -> Client {
+        let (kubelet, reader) = (self.node.client.clone(), self.node.reader.clone());
+        Client::new(move |request| {
+            let is_volume = request.uri().path().starts_with(engenho_volume_api::PATH);
+            let client = if is_volume { kubelet.clone() } else { reader.clone() };
+            async move { client.send(request).await }
+        })
+    }
+
+    /// Removes the work directories of restores, and the imported images that no Volume is going to take.
+    async fn remove_leftovers(&self) {
+        let mut kept = Vec::new();
+        let all = self.with_state(|state| state.leftovers.clone());
+        if all.is_empty() {
+            return;
+        }
+        for mut leftovers in all {
+            match Box::pin(self.remove(&mut leftovers)).await {
+                Ok(true) => continue,
+                Ok(false) => {}
+                Err(error) => {
+                    tracing::warn!(error = %format!("{error:#}"), "failed to remove the leftovers of a restore")
+                }
+            }
+            kept.push(leftovers);
+        }
+        self.update(|state| state.leftovers = kept).await;
+    }
+
+    /// Returns false if an image has to stay for now.
+    async fn remove(&self, leftovers: &mut Leftovers) -> Result<bool> {
+        let work = leftovers.work.clone();
+        match spawn_blocking(move || std::fs::remove_dir_all(work)).await? {
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error.into()),
+            _ => {}
+        }
+        let Some(name) = leftovers.import.clone() else {
+            return Ok(true);
+        };
+        if leftovers.ended_ms == 0 {
+            leftovers.ended_ms = now_ms();
+        }
+        let volumes = self.node.client.custom::<Volume>("");
+        let is_unneeded = match api::call("read the Volume", volumes.get_opt(&name)).await? {
+            Some(volume) => volume.is_populated(),
+            None => now_ms().abs_diff(leftovers.ended_ms) > IMPORT_MS_MAX,
+        };
+        if is_unneeded {
+            let store = Store::new(&self.directories().store);
+            spawn_blocking(move || store.delete_import(&name)).await??;
+        }
+        Ok(is_unneeded)
+    }
+}

@@ -1,0 +1,334 @@
+//! The work that the leader gives a node for an object of `backup.engenho.io`, and its steps in the child process.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Write;
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, bail, ensure};
+use engenho_restic::{Error, Location, Repository};
+use rustix::fs::{MemfdFlags, memfd_create};
+use serde::{Deserialize, Serialize};
+
+use crate::catalog::{self, Backup};
+use crate::config::{LOCK_WAIT, require_mounted};
+use crate::restore::populate::{self, Target};
+use crate::transfer::{self, Transfer};
+use crate::verify::{self, Findings, ReadBack};
+use crate::{ClaimName, Keep, RepositoryConfig};
+
+/// The keys of a Secret that become the child's environment: the access key, its secret, and an optional token.
+pub(crate) const S3_KEYS: [&str; 3] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
+/// Number of backups that one retention deletes, which bounds its outcome.
+const EXPIRED_MAX: usize = 1024;
+
+/// A task. It is stored in its object's status.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Work {
+    Backup {
+        claim: ClaimName,
+        /// The BackupSchedule whose earlier backups `keep` applies to.
+        schedule: Option<String>,
+        keep: Keep,
+    },
+    Forget {
+        claim: ClaimName,
+        snapshot: String,
+    },
+    /// Also creates the repository if it has no ID yet, and prunes it.
+    Check {
+        scope: ReadBack,
+        /// The versions of the BackupRepository and its Secret.
+        version: String,
+    },
+    Restore {
+        claim: ClaimName,
+        choice: Choice,
+        target: Target,
+    },
+}
+
+/// The backup to restore.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Choice {
+    /// The claim that it was made of.
+    pub source: ClaimName,
+    /// The start of its ID; `None` for the newest.
+    pub snapshot: Option<String>,
+    pub allows_other_clusters: bool,
+}
+
+/// A repository with its credentials. It has no `Debug`, so that it cannot reach a log.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Access {
+    pub location: String,
+    /// The repository's ID; empty until it has been opened once.
+    pub id: String,
+    pub endpoint: Option<String>,
+    pub region: Option<String>,
+    pub ca_bundle: Option<String>,
+    pub passphrase: String,
+    /// The values of [`S3_KEYS`].
+    pub environment: BTreeMap<String, String>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Assignment {
+    pub access: Access,
+    pub work: Work,
+}
+
+/// The result of a task.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Outcome {
+    pub error: Option<String>,
+    /// A fault that did not prevent the result.
+    pub warning: Option<String>,
+    pub repository_id: String,
+    /// The backup that was made, chosen or restored.
+    pub backup: Option<Backup>,
+    /// IDs of the backups that the retention deleted.
+    pub forgotten: Vec<String>,
+    pub findings: Option<Findings>,
+    /// Size of the restored image.
+    pub image_bytes: Option<u64>,
+}
+
+impl Outcome {
+    pub fn failed(error: String) -> Self {
+        Self {
+            error: Some(error),
+            ..Self::default()
+        }
+    }
+}
+
+/// The input of the child process.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Step {
+    pub access: Access,
+    pub work: Work,
+    /// The cluster id.
+    pub cluster: String,
+    pub data_dir: PathBuf,
+    /// A restore first only chooses its backup, so that the member can look for newer data. It then gets that backup.
+    pub chosen: Option<Backup>,
+}
+
+impl Step {
+    /// Blocks.
+    pub fn run(&self) -> Result<Outcome> {
+        // The passphrase never reaches a disk.
+        let mut passphrase = File::from(memfd_create("passphrase", MemfdFlags::CLOEXEC)?);
+        passphrase.write_all(self.access.passphrase.as_bytes())?;
+        let config = RepositoryConfig {
+            location: self.access.location.clone(),
+            passphrase_file: format!("/proc/self/fd/{}", passphrase.as_raw_fd()).into(),
+            s3_endpoint: self.access.endpoint.clone(),
+            s3_region: self.access.region.clone(),
+        };
+        let repository = self.open(&config)?;
+        let mut outcome = Outcome {
+            repository_id: repository.id().to_owned(),
+            ..Outcome::default()
+        };
+        match (&self.work, &self.chosen) {
+            (Work::Backup { claim, schedule, keep }, _) => {
+                let transfer = Transfer::for_object(&self.data_dir, &config, repository, schedule.clone());
+                back_up(
+                    &transfer,
+                    claim,
+                    schedule.as_deref().map(|name| (name, *keep)),
+                    &mut outcome,
+                )?;
+            }
+            (Work::Forget { claim, snapshot }, _) => {
+                let backups = catalog::list(&repository)?;
+                let found = backups.iter().find(|backup| backup.id == *snapshot);
+                ensure!(
+                    found.is_none_or(|backup| backup.source.claim == *claim),
+                    "backup {snapshot:.8} is not of the claim {claim}"
+                );
+                repository.forget(std::slice::from_ref(snapshot))?;
+            }
+            (Work::Check { scope, .. }, _) => {
+                let mut findings = verify::read_back(&repository, scope)?;
+                if findings.damage.is_none() && !self.access.id.is_empty() {
+                    let failure = match transfer::prune(&repository) {
+                        Ok(true) => None,
+                        Ok(false) => Some("it was in use".to_owned()),
+                        Err(error) => Some(format!("{error:#}")),
+                    };
+                    let note = failure.map(|reason| format!("no damage was found, but no space was freed: {reason}"));
+                    findings.note = findings.note.or(note);
+                }
+                outcome.findings = Some(findings);
+            }
+            (Work::Restore { choice, .. }, None) => {
+                let backup = choose(catalog::list(&repository)?, &self.cluster, choice)?;
+                let lacks_hooks = catalog::without_hooks(&repository)?.contains(&backup.id);
+                let warning = "the backup was made without the pod's hooks, and is only crash consistent";
+                outcome.warning = lacks_hooks.then(|| warning.to_owned());
+                outcome.backup = Some(backup);
+            }
+            (Work::Restore { target, .. }, Some(backup)) => {
+                outcome.image_bytes = populate::write(&repository, backup, target, &self.data_dir)?;
+                outcome.backup = Some(backup.clone());
+            }
+        }
+        Ok(outcome)
+    }
+
+    /// Opens the repository that the cluster expects. Only the first check may create one.
+    fn open(&self, config: &RepositoryConfig) -> Result<Repository> {
+        let Access { location, id, .. } = &self.access;
+        if let Location::Directory(path) = config.parse_location()? {
+            require_mounted(&path)?;
+            // A share that is not mounted lacks the folder.
+            ensure!(
+                Path::is_dir(&path),
+                "the directory {location} does not exist on this node: create it, or mount its share"
+            );
+        }
+        let repository = match Repository::open(config.parse_location()?, &self.access.passphrase) {
+            Err(Error::NoRepository { .. }) if id.is_empty() && matches!(self.work, Work::Check { .. }) => {
+                Repository::open_or_create(config.parse_location()?, &self.access.passphrase)?
+            }
+            Err(Error::NoRepository { .. }) => bail!(
+                "this node finds no repository at {location}: mount its disk, or create the BackupRepository again if it is lost"
+            ),
+            opened => opened?,
+        };
+        ensure!(
+            id.is_empty() || repository.id() == id,
+            "this node finds the repository {:.8} at {location}, and not {id:.8}: mount the right disk",
+            repository.id()
+        );
+        Ok(repository.with_lock_wait(LOCK_WAIT))
+    }
+}
+
+fn back_up(
+    transfer: &Transfer<'_>,
+    claim: &ClaimName,
+    schedule: Option<(&str, Keep)>,
+    outcome: &mut Outcome,
+) -> Result<()> {
+    let (done, repository) = (transfer.back_up(claim, true)?, &transfer.repository);
+    // This reads every directory of the backup, and finds each file's data in the index.
+    repository
+        .size(&done.backup.id)
+        .context("the new backup cannot be read back")?;
+    let mut warnings = Vec::from_iter(done.error.into_iter().chain(done.warnings));
+    if let Some((name, keep)) = schedule {
+        let expire = || {
+            let mut expired = catalog::expired_of(repository.list()?, &done.backup, keep, Some(name));
+            expired.truncate(EXPIRED_MAX);
+            repository.forget(&expired).map(|()| expired)
+        };
+        match expire() {
+            Ok(expired) => outcome.forgotten = expired,
+            Err(error) => warnings.push(format!("expired backups are kept: {error}")),
+        }
+    }
+    outcome.warning = (!warnings.is_empty()).then(|| crate::api::shorten(&warnings.join("; ")));
+    outcome.backup = Some(done.backup);
+    Ok(())
+}
+
+/// Returns the backup to restore. Those of other claims are not even named in an error.
+fn choose(mut backups: Vec<Backup>, cluster: &str, choice: &Choice) -> Result<Backup> {
+    let (claim, id) = (&choice.source, choice.snapshot.as_deref());
+    backups.retain(|backup| backup.source.claim == *claim);
+    let of_all_clusters = backups.len();
+    backups.retain(|backup| choice.allows_other_clusters || backup.source.cluster == cluster);
+    if backups.is_empty() {
+        ensure!(
+            of_all_clusters == 0,
+            "only other clusters have backups of {claim}: set allowOtherClusters in the BackupRepository"
+        );
+        bail!("the repository has no backup of {claim}");
+    }
+    let chosen = catalog::choose(&backups, cluster, claim, id);
+    let chosen = chosen.map_err(|error| anyhow::Error::msg(error.to_string().replace("--backup", "spec.snapshotId")));
+    chosen.cloned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restore_sees_only_the_backups_of_its_claim_and_cluster() {
+        let backup = |id: &str, claim: &str, cluster: &str| Backup {
+            id: id.to_owned(),
+            time_ms: 0,
+            source: catalog::Source {
+                claim: claim.parse().unwrap(),
+                cluster: cluster.to_owned(),
+                ..catalog::tests::source()
+            },
+            scheduled: false,
+            bytes: 1,
+            unknown_format: None,
+        };
+        let all = [
+            backup("1", "shop/data", "c"),
+            backup("2", "bank/data", "c"),
+            backup("3", "shop/data", "d"),
+        ];
+        for (cluster, snapshot, allows_other_clusters, expected) in [
+            ("c", None, true, Some("1")),
+            ("c", Some("2"), true, None),
+            ("c", Some("3"), false, None),
+            ("c", Some("3"), true, Some("3")),
+            ("new", None, false, None),
+        ] {
+            let choice = Choice {
+                source: "shop/data".parse().unwrap(),
+                snapshot: snapshot.map(str::to_owned),
+                allows_other_clusters,
+            };
+            match choose(all.to_vec(), cluster, &choice) {
+                Ok(chosen) => assert_eq!(Some(chosen.id.as_str()), expected),
+                Err(error) => assert!(expected.is_none() && !error.to_string().contains("bank"), "{error}"),
+            }
+        }
+    }
+
+    #[test]
+    fn only_the_first_check_creates_a_repository_and_never_its_directory() {
+        let home = tempfile::tempdir().unwrap();
+        let share = home.path().join("share");
+        let check = |id: &str| {
+            let step = Step {
+                access: Access {
+                    location: share.display().to_string(),
+                    id: id.to_owned(),
+                    passphrase: "secret".into(),
+                    ..Access::default()
+                },
+                work: Work::Check {
+                    scope: ReadBack::after(0, 7, Vec::new()),
+                    version: String::new(),
+                },
+                cluster: "c".into(),
+                data_dir: home.path().into(),
+                chosen: None,
+            };
+            step.run()
+                .map(|outcome| outcome.repository_id)
+                .map_err(|error| error.to_string())
+        };
+        assert!(check("").unwrap_err().contains("does not exist"));
+        std::fs::create_dir(&share).unwrap();
+        assert!(check("known").unwrap_err().contains("finds no repository"));
+        assert_eq!(check("").unwrap().len(), 64);
+        assert!(check("known").unwrap_err().contains("and not known"));
+    }
+}
