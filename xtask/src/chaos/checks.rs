@@ -12,7 +12,7 @@ use engenho_harness::web::Browser;
 use super::workload::{self, RARE_IMAGE, REPLICATED};
 use super::world::{API_VIP, World, until};
 use super::writer::{Database, SECRETS};
-use super::{addon, resources};
+use super::{addon, backups, resources};
 
 /// Runs all checks.
 pub async fn all(world: &mut World) -> anyhow::Result<()> {
@@ -27,6 +27,9 @@ pub async fn all(world: &mut World) -> anyhow::Result<()> {
     }
     for database in world.writer.record().databases {
         records_are_kept(world, &database).await?;
+    }
+    if world.has_backups {
+        backups::are_recent(world, true).await?;
     }
     addon::is_applied(world).await?;
     site_is_served(world).await?;

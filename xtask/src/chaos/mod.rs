@@ -5,6 +5,7 @@
 //! each.
 
 mod addon;
+mod backups;
 mod checks;
 mod failovers;
 mod hint;
@@ -228,6 +229,9 @@ async fn play(args: &Args, plan: &mut Plan, world: &mut World) -> anyhow::Result
         println!("[{:4} s] step {done}: {step}", started.elapsed().as_secs());
         Box::pin(step::run(world, &step)).await?;
         checks::all(world).await?;
+    }
+    if world.has_backups {
+        backups::are_recent(world, false).await.context("after the last step")?;
     }
     resources::return_to(world, &baseline).await?;
     println!("{done} steps, {}", world.acknowledged());

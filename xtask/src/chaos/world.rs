@@ -11,6 +11,7 @@ use engenho_harness::{ApiClient, NetnsTestbed, StatusReport, eventually_every};
 use serde_json::Value;
 
 use super::addon::Addon;
+use super::backups;
 use super::operator::{Kubeconfig, Snapshot};
 use super::plan::Layout;
 use super::workload::{self, Site};
@@ -48,6 +49,8 @@ pub struct World {
     pub previous: Option<PathBuf>,
     /// False if the previous release holds the cluster at a format level without replicated volumes.
     pub has_volumes: bool,
+    /// The same for the API of volume backups.
+    pub has_backups: bool,
     pub images: Images,
     pub writer: Writer,
     pub site: Site,
@@ -117,6 +120,7 @@ impl World {
             binary: binary.to_owned(),
             previous: previous.map(Path::to_owned),
             has_volumes: level.is_none_or(|level| level >= VOLUMES_FORMAT_LEVEL),
+            has_backups: level.is_none_or(|level| level >= backups::FORMAT_LEVEL),
             faulty: None,
             snapshot: None,
             revoked: Vec::new(),
@@ -129,7 +133,11 @@ impl World {
     pub async fn start(&mut self) -> anyhow::Result<()> {
         self.form().await?;
         self.keep_passphrase().await?;
-        workload::deploy(self).await
+        workload::deploy(self).await?;
+        if self.has_backups {
+            backups::schedule(self).await?;
+        }
+        Ok(())
     }
 
     /// Forms the cluster and imports the images.
