@@ -47,6 +47,14 @@ pub(crate) fn space(path: &Path) -> io::Result<FsSpace> {
     })
 }
 
+/// Returns true if both paths take their space from one file system.
+pub(crate) fn is_shared(one: &Path, other: &Path) -> bool {
+    let device = |path: &Path| std::fs::metadata(path).ok().map(|metadata| metadata.dev());
+    // Each subvolume of Btrfs, which has no inode limit, is a device of its own.
+    let pool = |path: &Path| Some(space(path).ok().filter(|space| space.inodes == 0)?.capacity);
+    device(one).is_some_and(|one| Some(one) == device(other)) || pool(one).is_some_and(|one| Some(one) == pool(other))
+}
+
 /// Returns the disk usage of a directory tree, without crossing mount points. Files deleted meanwhile are skipped.
 pub(crate) fn usage(path: &Path) -> Usage {
     let mut usage = Usage::default();

@@ -14,6 +14,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::cgroups::Cgroups;
 use crate::clock;
+use crate::eviction::shared_disk::{DiskShare, SharedDisk};
 use crate::metrics::Metrics;
 use crate::mirror_pods::MirrorPods;
 use crate::node_report::NodeStatusReport;
@@ -50,6 +51,7 @@ pub struct KubeletHandle {
     pub(crate) mirror_pods: Arc<MirrorPods>,
     pub(crate) volumes: Volumes,
     pub(crate) stats: Arc<StatsProvider>,
+    pub(crate) shared_disk: Arc<SharedDisk>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) last_relist: Arc<LastRelist>,
     pub(crate) shutdown: Arc<ShutdownManager>,
@@ -60,6 +62,16 @@ impl KubeletHandle {
     /// Renews the service account tokens of pods that were not signed by the key with this ID.
     pub fn set_token_key(&self, key_id: &str) {
         self.volumes.set_token_key(key_id);
+    }
+
+    /// Returns the kubelet's part of the disk of its [`VolumeStore`](crate::VolumeStore).
+    pub fn volume_disk_share(&self) -> BoxFuture<'_, DiskShare> {
+        Box::pin(self.shared_disk.share())
+    }
+
+    /// Removes unused images of `bytes`, if they share that disk.
+    pub fn make_room_for_volumes(&self, bytes: u64) -> BoxFuture<'_, ()> {
+        Box::pin(self.shared_disk.remove_images(bytes))
     }
 
     /// Returns the name of the Node.

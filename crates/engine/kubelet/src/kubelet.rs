@@ -24,6 +24,7 @@ use crate::devices::DeviceManager;
 use crate::dra::{Dra, DraOptions};
 use crate::events::{Kind, Recorder};
 use crate::eviction::EvictionManager;
+use crate::eviction::shared_disk::SharedDisk;
 use crate::handle::{KubeletHandle, ServerDeps};
 use crate::housekeeping::Housekeeping;
 use crate::images::gc::ImageGc;
@@ -154,6 +155,7 @@ struct Components {
     cgroups: Cgroups,
     qos: Arc<QosCgroups>,
     stats: Arc<StatsProvider>,
+    shared_disk: Arc<SharedDisk>,
     last_relist: Arc<LastRelist>,
     tasks: TaskTracker,
     stop: CancellationToken,
@@ -201,7 +203,26 @@ impl Components {
             volumes.clone(),
             dir.clone(),
         );
+        let stats = Arc::new(stats);
+        let image_gc = Arc::new(ImageGc {
+            runtime: runtime.clone(),
+            node: node.clone(),
+            pod_cache: pod_cache.clone(),
+            recorder: recorder.clone(),
+            policy: options.tuning.images,
+            verifier: verifier.clone(),
+            records: tokio::sync::Mutex::default(),
+            kept: parking_lot::Mutex::default(),
+        });
         Ok(Self {
+            shared_disk: Arc::new(SharedDisk {
+                store: options.volume_store,
+                dir: dir.clone(),
+                stats: stats.clone(),
+                image_gc,
+                lookup: Arc::default(),
+                thresholds: options.tuning.eviction.clone(),
+            }),
             status_manager: Arc::new(StatusManager::new(client.clone(), mirror_pods.clone())),
             qos: Arc::new(QosCgroups::new(
                 cgroups.clone(),
@@ -209,7 +230,7 @@ impl Components {
                 pod_cache.clone(),
                 volumes.clone(),
             )),
-            stats: Arc::new(stats),
+            stats,
             objects: Arc::new(objects),
             last_relist: Arc::default(),
             static_pods: options.static_pods,
@@ -349,6 +370,7 @@ impl Components {
             stats: self.stats.clone(),
             metrics: self.metrics.clone(),
             last_relist: self.last_relist.clone(),
+            shared_disk: self.shared_disk.clone(),
             shutdown: Arc::new(ShutdownManager {
                 workers,
                 pod_cache: self.pod_cache.clone(),
@@ -437,15 +459,7 @@ impl Components {
             status_manager: self.status_manager.clone(),
             node_object: self.objects.node(),
         });
-        let image_gc = Arc::new(ImageGc {
-            runtime: self.runtime.clone(),
-            node: self.node.clone(),
-            pod_cache: self.pod_cache.clone(),
-            recorder: self.recorder.clone(),
-            policy: self.tuning.images,
-            verifier: self.verifier.clone(),
-            records: tokio::sync::Mutex::default(),
-        });
+        let image_gc = self.shared_disk.image_gc.clone();
         let pod_resources = pod_resources::Lister {
             pod_cache: self.pod_cache.clone(),
             devices: self.devices.clone(),
@@ -485,6 +499,7 @@ impl Components {
             pod_cache: self.pod_cache.clone(),
             stats: self.stats.clone(),
             image_gc: image_gc.clone(),
+            shared_disk: self.shared_disk.clone(),
             node: self.node.clone(),
             recorder: self.recorder.clone(),
             metrics: self.metrics.clone(),

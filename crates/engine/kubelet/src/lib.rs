@@ -84,6 +84,7 @@ pub use compat::{
 };
 pub use config::{ConfigError, KubeletConfig};
 pub use devices::DeviceCount;
+pub use eviction::shared_disk::{DiskShare, VolumeStore};
 pub use eviction::{Signal, SoftThreshold, ThresholdValue, Thresholds};
 pub use handle::KubeletHandle;
 pub use images::ImageStoreLookup;

@@ -12,6 +12,7 @@ use engenho_podspec::NodeSettings;
 use tokio_util::sync::CancellationToken;
 
 use crate::eviction::Thresholds;
+use crate::eviction::shared_disk::VolumeStore;
 use crate::images::ImageStoreLookup;
 use crate::images::gc_policy::ImageGcPolicy;
 use crate::images::providers::CredentialProvider;
@@ -39,6 +40,8 @@ pub struct KubeletSetup {
     /// The member's image store, if the runtime gets its images from it. Containers then start from the cluster's latest
     /// build of a tag, or with a warning Event.
     pub image_store: ImageStoreLookup,
+    /// The member's volumes. On a shared disk, their snapshots make room before the node has disk pressure.
+    pub volume_store: Option<Arc<dyn VolumeStore>>,
     /// Stops the kubelet. Pods keep running.
     pub stop: CancellationToken,
 }
@@ -61,6 +64,7 @@ impl KubeletSetup {
             log_links: None,
             tuning: Tuning::default(),
             image_store: Arc::new(|| None),
+            volume_store: None,
             stop,
         }
     }

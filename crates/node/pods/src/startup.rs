@@ -99,6 +99,7 @@ pub(super) async fn start(deps: &KubeletDeps, stop: &CancellationToken) -> Resul
     setup.log_links = deps.paths.log_links.clone();
     setup.tuning = deps.kubelet.tuning.clone();
     let content = Arc::downgrade(&deps.content);
+    setup.volume_store = Some(Arc::new(crate::volume_agent::LocalStore::of(deps)));
     setup.image_store = Arc::new(move || Some(content.upgrade()?.opened()?.images.clone()));
     let kubelet = Kubelet::start(setup)?;
     metrics::register(kubelet.handle().metrics(), &requests, &deps.renewals)?;

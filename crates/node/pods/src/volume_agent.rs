@@ -2,13 +2,15 @@
 //! replicas.
 
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use engenho_engine::kubelet::VolumeStore;
 use engenho_engine::network::WIREGUARD_INTERFACE;
 use engenho_host::addresses;
-use engenho_volume_agent::{Agent, AgentSetup, DRIVER, Directories, FORMAT_LEVEL, Host};
+use engenho_volume_agent::{Agent, AgentSetup, DRIVER, Directories, FORMAT_LEVEL, Host, KubeletShare};
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::Node;
 
@@ -47,6 +49,48 @@ impl Host for KubeletDeps {
             kubelet.remount(uid, DRIVER);
         }
         Ok(pods.len())
+    }
+
+    async fn kubelet_share(&self) -> Option<KubeletShare> {
+        let found = self.slot.get()?.kubelet.volume_disk_share().await;
+        let mut share = KubeletShare::default();
+        share.threshold_bytes = found.threshold_bytes;
+        share.unused_image_bytes = found.unused_image_bytes;
+        Some(share)
+    }
+
+    async fn remove_images(&self, bytes: u64) {
+        if let Some(handles) = self.slot.get() {
+            handles.kubelet.make_room_for_volumes(bytes).await;
+        }
+    }
+}
+
+/// This node's volumes, as the kubelet sees them. It works before the agent runs.
+pub(crate) struct LocalStore(Directories);
+
+impl LocalStore {
+    pub(crate) fn of(deps: &KubeletDeps) -> Self {
+        Self(Directories::of(&deps.paths))
+    }
+}
+
+#[async_trait::async_trait]
+impl VolumeStore for LocalStore {
+    fn directory(&self) -> PathBuf {
+        self.0.store.clone()
+    }
+
+    async fn used_bytes(&self) -> u64 {
+        self.0.used_bytes().await
+    }
+
+    async fn reclaim(&self, bytes: u64) -> bool {
+        let reclaimed = self.0.client().reclaim(bytes).await;
+        reclaimed.unwrap_or_else(|error| {
+            tracing::debug!(%error, "failed to reclaim the space of snapshots");
+            false
+        })
     }
 }
 

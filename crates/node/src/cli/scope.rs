@@ -45,7 +45,7 @@ impl Scope {
             | ("image", "import" | "pull" | "list" | "rm")
             | ("keys", "passphrase")
             | ("snapshot", "save" | "list" | "inspect" | "restore")
-            | ("volume", "list" | "delete" | "backup" | "check" | "rehearse") => Self::Member,
+            | ("volume", "list" | "delete" | "backup" | "check" | "rehearse" | "usage") => Self::Member,
             ("import", "" | "volumes" | "finish" | "uninstall-source") | ("volume", "restore" | "adopt" | "move") => {
                 Self::MemberAndCluster
             }

@@ -55,6 +55,12 @@ pub(crate) enum VolumeTask {
     },
     #[command(flatten)]
     Claims(ClaimTask),
+    /// Show what takes the space on the disk of this machine's sized and replicated volumes
+    #[command(after_help = "Examples:\n  engenho volume usage")]
+    Usage {
+        #[command(flatten)]
+        output: OutputFlag,
+    },
     /// Check a backup repository for damage
     #[command(after_help = "Examples:\n  \
         engenho volume check --repository /mnt/backups --passphrase-file passphrase\n  \

@@ -42,6 +42,7 @@ mod volume_claims;
 mod volume_images;
 mod volume_replicas;
 mod volume_task;
+mod volume_usage;
 
 use std::future::Future;
 use std::io::{BufRead, IsTerminal, Write};

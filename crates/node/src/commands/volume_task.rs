@@ -29,6 +29,7 @@ pub(super) fn run(task: &VolumeTask, data_dir: &Path, target: &Target) -> Result
             let done = Box::pin(local.adopt(name, claim.as_ref(), storage_class.as_deref(), *yes)).await?;
             print_rebound(&done, &format!("has the data of {}", clean(name)), output.output)
         })),
+        VolumeTask::Usage { output } => super::volume_usage::run(data_dir, output.output),
         VolumeTask::Move {
             claim,
             storage_class,

@@ -17,7 +17,9 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Directories, Space, closing, csi, disk, objects, offer, release, shutdown_unit, supervisor, worker};
+use crate::{
+    Directories, KubeletShare, Space, closing, csi, disk, objects, offer, release, shutdown_unit, supervisor, worker,
+};
 
 /// The agent's view of the member and its kubelet.
 #[async_trait::async_trait]
@@ -33,6 +35,12 @@ pub trait Host: Send + Sync {
     fn node(&self) -> Option<Arc<Node>>;
     /// Begins to restart the pods that have the volume mounted, and returns their number.
     async fn restart_pods(&self, volume: &str) -> Result<usize>;
+    /// Returns the kubelet's part of the disk of the volumes, or `None` while the kubelet is not running.
+    async fn kubelet_share(&self) -> Option<KubeletShare> {
+        None
+    }
+    /// Removes unused container images of `bytes` from that disk.
+    async fn remove_images(&self, _bytes: u64) {}
 }
 
 /// The agent's dependencies.

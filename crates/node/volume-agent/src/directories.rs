@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use engenho_datapath::Client;
 use engenho_host::paths::Paths;
+use engenho_replica_store::Store;
 
 /// The directories of a member's data path.
 #[derive(Debug, Clone)]
@@ -34,6 +35,13 @@ impl Directories {
     /// Returns a client of the data path. It starts nothing.
     pub fn client(&self) -> Client {
         Client::new(&self.run)
+    }
+
+    /// Returns the space of all replicas, snapshots and temporary copies, or 0 if that is unknown.
+    pub async fn used_bytes(&self) -> u64 {
+        let store = Store::new(&self.store);
+        let measure = move || store.account().map_or(0, |account| account.used_bytes());
+        engenho_sync::run_blocking(measure).await.unwrap_or(0)
     }
 
     /// Returns whether the data path has stored the record of a volume.

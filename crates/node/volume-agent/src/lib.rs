@@ -3,6 +3,7 @@
 //! | Module | Job |
 //! |---|---|
 //! | `offer` | Publishes the free space, key and address in the Node |
+//! | `room` | Divides a disk that the volumes share with the kubelet |
 //! | `objects` | Watches the Volumes, and writes this node's status in them |
 //! | `supervisor` | Keeps the data path running while the node has volumes |
 //! | `port` | Chooses the replication port |
@@ -34,6 +35,7 @@ mod port;
 mod program;
 mod release;
 mod revival;
+mod room;
 mod shutdown_unit;
 mod staging;
 mod superblock;
@@ -53,6 +55,7 @@ pub use engenho_volume_api::{DRIVER, FORMAT_LEVEL};
 pub use filesystem::{missing_programs, mkfs};
 pub use offer::Space;
 pub use release::{Reset, shutdown_main};
+pub use room::KubeletShare;
 pub use shutdown_unit::{SHUTDOWN_COMMAND, is_host_shutting_down};
 
 /// Preferred TCP port of volume replication.

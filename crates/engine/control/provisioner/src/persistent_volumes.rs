@@ -70,7 +70,8 @@ impl PersistentVolumes {
         let is_short = |node: &&str| nodes.get(*node).is_some_and(|node| node.available_bytes < growth);
         match volume.replica_nodes().into_iter().find(is_short) {
             Some(node) => Err(format!(
-                "node {node} does not have another {} available; free space there, or request less",
+                "node {node} does not have another {} available; free space or delete snapshots there, as \
+                 `engenho volume usage` on that node shows, or request less",
                 quantity(growth).0
             )),
             None => Ok(size),

@@ -38,7 +38,13 @@ pub fn check(cache: &Cache, volume: &Volume, volumes: &[Value]) -> Result<(), St
             ));
         }
     }
-    check_room(cache, volume, volume.spec.size_bytes)
+    // A layer starts empty, and the node may have the snapshots of another namespace make room for it.
+    let bytes = if volume.allows_layers() {
+        1
+    } else {
+        volume.spec.size_bytes
+    };
+    check_room(cache, volume, bytes)
 }
 
 /// Returns the likely reason why no node takes a requested snapshot.

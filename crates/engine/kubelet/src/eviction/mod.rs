@@ -4,6 +4,7 @@
 mod limits;
 mod plan;
 mod rank;
+pub(crate) mod shared_disk;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,8 +14,9 @@ use engenho_podspec::is_critical;
 use engenho_podspec::status::Failure;
 use tokio::time::{MissedTickBehavior, interval};
 
-use self::plan::{MetThreshold, Observation, ThresholdHistory};
+use self::plan::{MetThreshold, Observation, RecentUse, ThresholdHistory};
 pub use self::plan::{Signal, SoftThreshold, ThresholdValue, Thresholds};
+use self::shared_disk::{SharedDisk, SharedUsage};
 use crate::clock;
 use crate::events::{Kind, Recorder};
 use crate::images::gc::ImageGc;
@@ -34,6 +36,8 @@ const STORAGE_LIMITS_EVERY: u32 = 3;
 const CLEANUP_MS: u64 = 30_000;
 /// Grace period for hard evictions, in seconds.
 const GRACE_S: u32 = 1;
+/// Maximum number of requests for snapshots' space in one period. Volumes may be growing meanwhile.
+const RECLAIMS_MAX: usize = 3;
 
 /// The eviction manager and its dependencies.
 #[derive(Clone)]
@@ -42,6 +46,7 @@ pub(crate) struct EvictionManager {
     pub pod_cache: Arc<PodCache>,
     pub stats: Arc<StatsProvider>,
     pub image_gc: Arc<ImageGc>,
+    pub shared_disk: Arc<SharedDisk>,
     pub node: Arc<NodeState>,
     pub recorder: Recorder,
     pub metrics: Arc<Metrics>,
@@ -55,14 +60,25 @@ impl EvictionManager {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut history = ThresholdHistory::default();
         let mut last_eviction: Option<(String, u64)> = None;
+        let mut recent_use = RecentUse::default();
         let mut round = 0_u32;
         loop {
             ticks.tick().await;
+            let mut met = self.met_thresholds().await;
+            let mut filled_by_volumes = None;
+            if let Some(usage) = self.shared_disk.usage().await {
+                let growth_bytes = recent_use.growth_to(usage.other_bytes);
+                let since_ms = last_eviction.as_ref().map_or(0, |(_, since_ms)| *since_ms);
+                // The files of an evicted pod are about to be deleted.
+                let may_reclaim = clock::now_ms().abs_diff(since_ms) >= CLEANUP_MS;
+                let relief = self.relieve_shared_disk(&mut met, usage, growth_bytes, may_reclaim);
+                filled_by_volumes = Box::pin(relief).await.then_some(usage.signal);
+            }
             let active = self.active_pods();
             let now_ms = clock::now_ms();
-            let met = self.met_thresholds().await;
             let pressure = history.record(&met, self.thresholds.transition_ms, now_ms);
             self.node.update_status(|status| &mut status.pressure, pressure);
+            met.retain(|threshold| Some(threshold.signal) != filled_by_volumes);
             let due = history.due(&met, now_ms);
             let are_limits_due = round.is_multiple_of(STORAGE_LIMITS_EVERY)
                 && active.iter().any(|view| limits::has_any(&view.allocated));
@@ -117,6 +133,46 @@ impl EvictionManager {
         self.thresholds.met(&observations(&stats))
     }
 
+    /// Has unused images and then snapshots make room on a disk with volumes, and updates `met`. Returns true if
+    /// volumes still fill it, so that evicting pods would not help. `growth_bytes` count as written by pods.
+    async fn relieve_shared_disk(
+        &self,
+        met: &mut Vec<MetThreshold>,
+        usage: SharedUsage,
+        growth_bytes: u64,
+        may_reclaim: bool,
+    ) -> bool {
+        let highest = |met: &[MetThreshold]| {
+            let own = met.iter().filter(|threshold| threshold.signal == usage.signal);
+            own.max_by_key(|threshold| threshold.value).copied()
+        };
+        if highest(met).is_none() {
+            return false;
+        }
+        self.image_gc.remove_unused().await;
+        let summary = self.stats.summary().await;
+        let pods = candidates(&summary, &self.active_pods());
+        let excesses = pods.iter().map(|pod| pod.disk.used.saturating_sub(pod.disk.requested));
+        let pod_bytes = excesses.fold(growth_bytes, u64::saturating_add);
+        for attempt in 0.. {
+            *met = self.met_thresholds().await;
+            let Some(threshold) = highest(met).filter(|it| it.is_due_to_volumes(usage.volume_bytes, pod_bytes)) else {
+                return false;
+            };
+            if !may_reclaim {
+                return true;
+            }
+            if attempt == RECLAIMS_MAX || !self.shared_disk.reclaim(threshold.shortfall()).await {
+                break;
+            }
+        }
+        let message = "Volumes fill the disk, so evicting pods would free too little; delete data or claims, as \
+                       `engenho volume usage` on the node shows";
+        self.recorder
+            .node(&self.node.name(), Kind::Warning, "DiskFilledByVolumes", message);
+        true
+    }
+
     /// Evicts the pods that exceed an ephemeral storage limit. Returns true if it evicted any.
     fn evict_over_storage_limits(&self, summary: &Summary, active: &[Arc<PodView>]) -> bool {
         let mut is_any = false;
@@ -139,15 +195,10 @@ impl EvictionManager {
         threshold: MetThreshold,
     ) -> Option<(String, u64)> {
         let signal = threshold.signal;
-        let candidates = active
-            .iter()
-            .filter(|view| !view.is_terminating && !is_critical(&view.pod));
-        let candidates = candidates.map(|view| {
-            let uid = view.pod.metadata.uid.as_deref().unwrap_or_default();
-            let stats = summary.pods.iter().find(|stats| stats.pod_ref.uid == uid);
-            rank::Candidate::new(&view.allocated, stats)
-        });
-        let first = rank::first(candidates.collect(), signal)?;
+        let first = rank::first(
+            candidates(summary, active.iter().filter(|view| !view.is_terminating)),
+            signal,
+        )?;
         let view = active
             .iter()
             .find(|view| view.pod.metadata.uid.as_ref() == Some(&first.uid))?;
@@ -180,6 +231,17 @@ impl EvictionManager {
         };
         self.workers.terminate(uid, termination)
     }
+}
+
+/// Returns the pods that may be evicted, with their usage.
+fn candidates<'a>(summary: &Summary, views: impl IntoIterator<Item = &'a Arc<PodView>>) -> Vec<rank::Candidate> {
+    let evictable = views.into_iter().filter(|view| !is_critical(&view.pod));
+    let candidates = evictable.map(|view| {
+        let uid = view.pod.metadata.uid.as_deref().unwrap_or_default();
+        let stats = summary.pods.iter().find(|stats| stats.pod_ref.uid == uid);
+        rank::Candidate::new(&view.allocated, stats)
+    });
+    candidates.collect()
 }
 
 /// Extracts the eviction signals from the node's stats.

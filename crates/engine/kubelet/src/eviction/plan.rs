@@ -1,6 +1,6 @@
 //! Eviction signals, hard and soft eviction thresholds, and node pressure conditions. No I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use crate::node_report::Pressure;
 
@@ -139,10 +139,47 @@ pub(super) struct MetThreshold {
     pub grace_period_ms: Option<u64>,
 }
 
+impl MetThreshold {
+    /// Returns the amount that must be freed.
+    pub fn shortfall(&self) -> u64 {
+        self.value - self.available
+    }
+
+    /// Returns true if the volumes on the disk must make room, and not the pods. `pod_bytes` is the use of all pods
+    /// beyond their requests.
+    ///
+    /// Pods that are spared leave half of the threshold free. Beyond that they go first, because a snapshot is data.
+    pub fn is_due_to_volumes(&self, volume_bytes: u64, pod_bytes: u64) -> bool {
+        volume_bytes >= self.shortfall() && pod_bytes < self.value / 2
+    }
+}
+
+/// The recent use of a disk by everything but volumes. It shows a pod's growth before the pod's cached stats do.
+#[derive(Debug, Default)]
+pub(super) struct RecentUse(VecDeque<u64>);
+
+impl RecentUse {
+    /// The number of periods for which a pod's disk usage may be cached.
+    const PERIODS: usize = 9;
+
+    /// Adds this period's use, and returns its growth over the lowest recent one.
+    pub fn growth_to(&mut self, used_bytes: u64) -> u64 {
+        self.0.truncate(Self::PERIODS);
+        self.0.push_front(used_bytes);
+        used_bytes - self.0.iter().fold(used_bytes, |lowest, bytes| lowest.min(*bytes))
+    }
+}
+
 impl Thresholds {
     /// Returns the absolute hard threshold of a signal for a capacity, or 0 if the signal has none.
     pub fn hard_threshold(&self, signal: Signal, capacity: u64) -> u64 {
         self.hard.get(&signal).map_or(0, |value| value.of(capacity))
+    }
+
+    /// Returns the higher of a signal's hard and soft thresholds, or 0 if it has none.
+    pub(super) fn highest(&self, signal: Signal, capacity: u64) -> u64 {
+        let soft = self.soft.get(&signal).map_or(0, |soft| soft.value.of(capacity));
+        soft.max(self.hard_threshold(signal, capacity))
     }
 
     /// Returns the thresholds that are met, most urgent first.
@@ -259,5 +296,25 @@ mod tests {
         assert!(history.record(&met, 300_000, 1_000).disk);
         assert!(history.record(&[], 300_000, 300_999).disk);
         assert_eq!(history.record(&[], 300_000, 301_000), Pressure::default());
+    }
+
+    #[test]
+    fn growth_counts_until_the_stats_of_pods_show_it() {
+        let mut recent = RecentUse::default();
+        assert_eq!([50, 40, 70].map(|bytes| recent.growth_to(bytes)), [0, 0, 30]);
+        let later = (0..20).take_while(|_| recent.growth_to(70) == 30);
+        assert_eq!(later.count(), RecentUse::PERIODS - 1);
+    }
+
+    #[test]
+    fn volumes_make_room_unless_they_are_too_small_or_pods_take_much() {
+        let threshold = MetThreshold {
+            signal: Signal::NodefsAvailable,
+            available: 90,
+            value: 100,
+            grace_period_ms: None,
+        };
+        assert!(threshold.is_due_to_volumes(10, 49));
+        assert!(!threshold.is_due_to_volumes(9, 0) && !threshold.is_due_to_volumes(1000, 50));
     }
 }

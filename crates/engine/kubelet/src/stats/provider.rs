@@ -134,17 +134,22 @@ impl StatsProvider {
 
     /// Returns the node stats that eviction signals need, without collecting pod stats.
     pub async fn node_stats(&self) -> NodeStats {
-        let known = self.images.lock().clone();
-        let images = match known {
-            Some(known) => Some(known),
-            None => self.images_of(&self.runtime.image_fs_info().await.unwrap_or_default()),
-        };
+        let images = self.images_dir().await;
         let mut node = node::brief(&self.node.settings(), &self.dir);
         node.runtime = images.map(|path| RuntimeStats {
             image_fs: node::fs(&path, None),
             container_fs: None,
         });
         node
+    }
+
+    /// Returns the mount point of the image file system.
+    pub(crate) async fn images_dir(&self) -> Option<PathBuf> {
+        let known = self.images.lock().clone();
+        match known {
+            Some(known) => Some(known),
+            None => self.images_of(&self.runtime.image_fs_info().await.unwrap_or_default()),
+        }
     }
 
     /// Extracts and caches the mount point of the image file system.

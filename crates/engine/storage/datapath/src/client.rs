@@ -191,6 +191,12 @@ impl Client {
         .await
     }
 
+    /// Gives up snapshots until they have freed `bytes` for the host. Returns false, and gives up none, if all of them
+    /// together take less.
+    pub async fn reclaim(&self, bytes: u64) -> Result<bool, Error> {
+        self.call(Request::Reclaim { bytes }).await
+    }
+
     /// Stops the helper if it has no volume. Returns whether it is gone.
     pub async fn stop_if_unused(&self) -> Result<bool, Error> {
         match self.call(Request::StopIfUnused).await {

@@ -241,6 +241,9 @@ pub(crate) enum Request {
         volume: String,
         id: String,
     },
+    Reclaim {
+        bytes: u64,
+    },
 }
 
 pub(crate) type Response<T> = Result<T, Refused>;

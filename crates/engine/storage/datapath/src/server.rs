@@ -221,6 +221,10 @@ impl Server {
                     registry.get(&volume).map_or(Ok(()), |volume| volume.drop_export(&id)),
                 );
             }
+            Request::Reclaim { bytes } => {
+                let reclaimed = self.host.store.reclaim(bytes);
+                respond(stream, reclaimed.map_err(failed_to("give up snapshots")));
+            }
             Request::Restart { program } => {
                 self.keeper
                     .restart_from(&program)

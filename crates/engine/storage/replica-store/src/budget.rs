@@ -1,12 +1,20 @@
-//! The space that copies may take: what is free beyond the host's reserve, until a volume needs it.
+//! The space that copies may take: what is free beyond the host's reserve, until something else needs it.
 
-use std::fs;
-use std::os::unix::fs::MetadataExt;
+pub(crate) mod plan;
+
 use std::path::Path;
+use std::time::Duration;
+
+use foundation::Wait;
 
 use crate::data_file::DataFile;
 use crate::error::{Error, Result};
-use crate::layout::{self, IMAGE, REPLICA};
+use crate::label::Label;
+use crate::layout;
+use crate::space::Headroom;
+
+/// The longest wait for a file system to count freed space.
+const FREEING_MAX: Duration = Duration::from_secs(1);
 
 /// The time for which a copy keeps its space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,25 +24,36 @@ pub(crate) enum Lifetime {
     Lasting,
 }
 
-/// Checks that a copy may grow by `bytes` on the file system of `file`.
-pub(crate) fn admit(file: &DataFile, bytes: u64, lifetime: Lifetime) -> Result<()> {
-    if bytes == 0 {
-        return Ok(());
+impl Lifetime {
+    /// Returns the space that must be freed before a copy may grow by `bytes`.
+    pub fn shortfall(self, headroom: Headroom, bytes: u64) -> u64 {
+        let margin_bytes = match self {
+            Self::Temporary => 0,
+            Self::Lasting => headroom.space().reserve_bytes / 2,
+        };
+        headroom.shortfall_of_copy(bytes + margin_bytes)
     }
-    let headroom = file.headroom()?;
-    let margin_bytes = match lifetime {
-        Lifetime::Temporary => 0,
-        Lifetime::Lasting => headroom.space().reserve_bytes / 2,
-    };
-    headroom
-        .admits_copy(bytes + margin_bytes)
-        .then_some(())
-        .ok_or(Error::Full)
 }
 
-/// Returns the space that the images of all replicas in a store take.
-pub(crate) fn image_bytes(root: &Path) -> Result<u64> {
-    let volumes = layout::children(root)?.into_iter();
-    let images = volumes.filter_map(|volume| fs::metadata(root.join(volume).join(REPLICA).join(IMAGE)).ok());
-    Ok(images.map(|status| status.blocks() * 512).sum())
+/// Checks that a copy may grow by `bytes` on the file system of `file`.
+pub(crate) fn admit(file: &DataFile, bytes: u64, lifetime: Lifetime) -> Result<()> {
+    if bytes > 0 && lifetime.shortfall(file.headroom()?, bytes) > 0 {
+        return Err(Error::Full);
+    }
+    Ok(())
+}
+
+/// Returns the namespace of the volume in `directory`. One without a claim counts as a namespace of its own.
+pub(crate) fn namespace_of(directory: &Path) -> String {
+    let namespace = Label::read(directory).ok().flatten().map(|label| label.namespace);
+    namespace
+        .filter(|namespace| !namespace.is_empty())
+        .unwrap_or_else(|| directory.display().to_string())
+}
+
+/// Waits a moment until freed space shows, because the next snapshot would otherwise go too.
+pub(crate) fn await_freed(directory: &Path, is_freed: impl Fn() -> bool) {
+    // ext4 counts freed blocks at the commit of its journal.
+    let _ = layout::sync(directory);
+    let _ = Wait::new("freed space", FREEING_MAX).block_until_true(is_freed);
 }

@@ -75,6 +75,15 @@ pub(crate) fn list(directory: &Path) -> Result<Vec<SnapshotReport>> {
 /// A snapshot or fallback that was given up, with the reason.
 pub(crate) type Loss = (Role, String);
 
+/// The reaction to a lack of space for the newest layer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OnFull {
+    /// Fail with [`Error::Full`], so that the caller can make room.
+    Fail,
+    /// Give up the oldest layers.
+    Yield,
+}
+
 /// The layers of one image.
 #[derive(Debug)]
 pub(crate) struct Chain {
@@ -294,31 +303,51 @@ impl Chain {
         extents
     }
 
+    /// Returns the newest layer, and the extents of the ranges that it has yet to preserve, if there are any.
+    fn unpreserved(&self, ranges: &[Range<u64>]) -> Option<(usize, Regions)> {
+        let newest = self.newest()?;
+        let is_missing = |extent: &u64| {
+            self.layers[newest..]
+                .iter()
+                .all(|layer| !layer.extents.contains(*extent))
+        };
+        let touched = ranges
+            .iter()
+            .flat_map(|range| extents_of(range, self.size_bytes(newest)));
+        let missing: Regions = touched.filter(is_missing).collect();
+        (!missing.is_empty()).then_some((newest, missing))
+    }
+
+    pub fn lifetime(&self) -> Lifetime {
+        match self.snapshots().next() {
+            Some(_) => Lifetime::Lasting,
+            None => Lifetime::Temporary,
+        }
+    }
+
+    /// Returns the space that [`Self::preserve`] needs, or `None` if that is unknown or nothing.
+    pub fn growth_bytes(&self, live: &Image, ranges: &[Range<u64>]) -> Option<u64> {
+        let (newest, missing) = self.unpreserved(ranges)?;
+        let bytes = live.cost_of(missing.iter(), self.size_bytes(newest));
+        bytes.ok().filter(|bytes| *bytes > 0)
+    }
+
     /// Preserves the extents of `live` that the ranges touch. It must precede their change, and must have succeeded.
     ///
-    /// Layers that cannot be kept are given up. It fails only if that cannot be stored.
-    pub fn preserve(&mut self, live: &Image, ranges: &[Range<u64>]) -> Result<()> {
+    /// Layers that cannot be kept are given up. Apart from `on_full`, it fails only if that cannot be stored.
+    pub fn preserve(&mut self, live: &Image, ranges: &[Range<u64>], on_full: OnFull) -> Result<()> {
         // Some file systems take a while to count freed space.
         let mut freed_bytes = 0;
         loop {
             self.settle()?;
-            let Some(newest) = self.newest() else { return Ok(()) };
-            let is_missing = |extent: &u64| {
-                self.layers[newest..]
-                    .iter()
-                    .all(|layer| !layer.extents.contains(*extent))
-            };
-            let touched = ranges
-                .iter()
-                .flat_map(|range| extents_of(range, self.size_bytes(newest)));
-            let missing: Regions = touched.filter(is_missing).collect();
-            if missing.is_empty() {
+            let Some((newest, missing)) = self.unpreserved(ranges) else {
                 return Ok(());
-            }
+            };
             match self.fill(newest, live, &missing, freed_bytes) {
                 Ok(()) => return Ok(()),
+                Err(Error::Full) if on_full == OnFull::Fail => return Err(Error::Full),
                 Err(error @ Error::Full) => {
-                    freed_bytes += layout::used_bytes(&self.layers[0].entry.directory(&self.layers_directory()));
+                    freed_bytes += self.oldest_bytes();
                     self.give_up(1, &error);
                 }
                 Err(error) => self.give_up(self.layers.len(), &error),
@@ -328,12 +357,8 @@ impl Chain {
 
     fn fill(&mut self, index: usize, live: &Image, extents: &Regions, freed: u64) -> Result<()> {
         self.base.data.check_in_place()?;
-        let lifetime = match self.snapshots().next() {
-            Some(_) => Lifetime::Lasting,
-            None => Lifetime::Temporary,
-        };
         let bytes = live.cost_of(extents.iter(), self.size_bytes(index))?;
-        admit(&live.data, bytes.saturating_sub(freed), lifetime)?;
+        admit(&live.data, bytes.saturating_sub(freed), self.lifetime())?;
         let layers = self.layers_directory();
         self.layers[index].fill(&layers, live, extents)
     }
@@ -354,12 +379,23 @@ impl Chain {
         layers.iter().map(used_bytes).sum()
     }
 
-    /// Gives up the oldest snapshot, because a volume needs its space.
-    pub fn yield_oldest(&mut self) -> Result<()> {
+    /// Returns the space that giving up the oldest layer frees, with the deleted ones that only it needs.
+    fn oldest_bytes(&self) -> u64 {
+        let deleted = self.layers.iter().skip(1);
+        let deleted = deleted.take_while(|layer| layer.entry.role == Role::Deleted);
+        let directory = self.layers_directory();
+        let used_bytes = |layer: &Layer| layout::used_bytes(&layer.entry.directory(&directory));
+        self.layers.iter().take(1).chain(deleted).map(used_bytes).sum()
+    }
+
+    /// Gives up the oldest snapshot, because something else needs its space. Returns that space.
+    pub fn yield_oldest(&mut self) -> Result<u64> {
+        let mut bytes = 0;
         if self.yieldable_bytes() > 0 {
+            bytes = self.oldest_bytes();
             self.give_up(1, &Error::Full);
         }
-        self.settle()
+        self.settle().map(|()| bytes)
     }
 
     /// Repairs the blocks that were already damaged when they were preserved. See [`Image::mend`].

@@ -9,6 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use engenho_replication::{REGION_BYTES, Regions, SnapshotReport};
 
+use crate::budget::namespace_of;
+use crate::budget::plan::{Holding, Need, next_to_yield};
 use crate::chain::{Chain, Loss};
 use crate::data_file::Access;
 use crate::error::{Context, Error, Result};
@@ -48,23 +50,39 @@ impl Registry {
         SharedChains(chains)
     }
 
-    /// Gives up the oldest snapshot of the image whose snapshots take the most space. Returns false if it cannot, or if
-    /// all snapshots together take less than `needed_bytes`. The caller must hold no lock of a chain.
-    pub fn yield_snapshot(&self, needed_bytes: u64) -> bool {
+    /// Gives up snapshots in the [order](next_to_yield) for `need`, until they have freed `needed_bytes`. Returns false
+    /// if it gave up none. The caller must hold no lock of a chain.
+    pub fn make_room(&self, need: &Need, needed_bytes: u64) -> bool {
+        let mut freed_bytes = 0;
+        while freed_bytes < needed_bytes
+            && let Some(bytes) = self.yield_snapshot(need, needed_bytes - freed_bytes)
+        {
+            freed_bytes += bytes.max(1);
+        }
+        freed_bytes > 0
+    }
+
+    /// Gives up one snapshot, and returns its space.
+    fn yield_snapshot(&self, need: &Need, needed_bytes: u64) -> Option<u64> {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let mut sizes = Vec::new();
-        for chains in all.values().filter_map(Weak::upgrade).map(SharedChains) {
+        let (mut holdings, mut places) = (Vec::new(), Vec::new());
+        for (volume, chains) in &all {
+            let Some(chains) = chains.upgrade().map(SharedChains) else {
+                continue;
+            };
             for chain in chains.lock().all().filter(|chain| chain.is_in_place()) {
-                sizes.push((chain.yieldable_bytes(), chain.directory.clone(), chains.clone()));
+                let bytes = chain.yieldable_bytes();
+                if bytes > 0 {
+                    let namespace = namespace_of(volume);
+                    holdings.push(Holding { namespace, bytes });
+                    places.push((chains.clone(), chain.directory.clone()));
+                }
             }
         }
-        let is_enough = sizes.iter().map(|(bytes, ..)| bytes).sum::<u64>() >= needed_bytes.max(1);
-        let largest = sizes.iter().max_by_key(|(bytes, ..)| *bytes).filter(|_| is_enough);
-        largest.is_some_and(|(_, directory, chains)| {
-            let mut chains = chains.lock();
-            let chain = chains.all().find(|chain| chain.directory == *directory);
-            chain.is_none_or(|chain| chain.yield_oldest().is_ok())
-        })
+        let (chains, directory) = &places[next_to_yield(&holdings, need, needed_bytes)?];
+        let mut chains = chains.lock();
+        let chain = chains.all().find(|chain| chain.directory == *directory);
+        chain.map_or(Some(0), |chain| chain.yield_oldest().ok())
     }
 }
 

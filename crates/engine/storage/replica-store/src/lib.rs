@@ -30,6 +30,7 @@ macro_rules! planted {
     }};
 }
 
+mod account;
 mod bitmap;
 mod budget;
 mod chain;
@@ -52,6 +53,7 @@ mod tests;
 mod view;
 mod volume;
 
+pub use account::{Account, Usage};
 pub use error::Error;
 pub use label::Label;
 pub use space::Space;

@@ -63,7 +63,12 @@ impl Headroom {
     }
 
     pub fn admits_copy(self, bytes: u64) -> bool {
-        self.available_bytes >= bytes + self.reserve_bytes() * 3 / 2
+        self.shortfall_of_copy(bytes) == 0
+    }
+
+    /// Returns the space that must be freed before a copy is admitted.
+    pub fn shortfall_of_copy(self, bytes: u64) -> u64 {
+        (bytes + self.reserve_bytes() * 3 / 2).saturating_sub(self.available_bytes)
     }
 
     /// The last admitted write crosses the limit, so that [`Space::free_bytes`] is zero whenever one is refused.

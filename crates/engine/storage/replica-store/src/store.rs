@@ -5,15 +5,16 @@ use std::path::{Path, PathBuf};
 
 use engenho_replication::SnapshotReport;
 
+use crate::account::Account;
 use crate::bitmap::Bitmap;
-use crate::budget;
+use crate::budget::{self, plan::Need};
 use crate::chain;
 use crate::chains::Registry;
 use crate::data_file::{Access, DataFile};
 use crate::error::{Context, Error, Result};
 use crate::image::{Image, check_size};
 use crate::label::Label;
-use crate::layout::{self, IMAGE, IMPORTS, LAYERS, Lock, REPLICA, RESTORE, SNAPSHOTS, Staging};
+use crate::layout::{self, IMAGE, IMPORTS, Lock, REPLICA, RESTORE, SNAPSHOTS, Staging};
 use crate::metadata::Metadata;
 use crate::replica::Failure;
 use crate::snapshot;
@@ -94,28 +95,34 @@ impl Store {
 
     /// Returns the space of the file system that holds the store, or that will.
     pub fn space(&self) -> Result<Space> {
+        Ok(self.headroom()?.space())
+    }
+
+    fn headroom(&self) -> Result<Headroom> {
         let existing = self
             .root
             .ancestors()
             .find(|path| path.exists())
             .unwrap_or(Path::new("."));
         let headroom = File::open(existing).and_then(|file| Headroom::of(&file));
-        Ok(headroom.context("read the free space of", existing)?.space())
+        headroom.context("read the free space of", existing)
     }
 
-    /// Returns the space that snapshots take, which is therefore no capacity for volumes.
-    pub fn snapshot_bytes(&self) -> Result<u64> {
-        let mut bytes = 0;
-        for volume in layout::children(&self.root)? {
-            let directory = self.root.join(volume);
-            let mut trees = layout::retired(&directory)?;
-            trees.extend([directory.join(SNAPSHOTS), directory.join(REPLICA).join(LAYERS)]);
-            bytes += trees.iter().map(|tree| layout::used_bytes(tree)).sum::<u64>();
+    /// Measures the use of the disk. It changes nothing.
+    pub fn account(&self) -> Result<Account> {
+        Account::of(&self.root, self.space()?)
+    }
+
+    /// Gives up snapshots of the open volumes until they have freed `bytes` for the host. Returns false, and gives up
+    /// none, if all of them together take less.
+    pub fn reclaim(&self, bytes: u64) -> Result<bool> {
+        let available_bytes = || self.headroom().map(|headroom| headroom.available_bytes);
+        let wanted_bytes = available_bytes()?.saturating_add(bytes);
+        let has_freed = bytes > 0 && self.chains.make_room(&Need::Data, bytes);
+        if has_freed {
+            budget::await_freed(&self.root, || available_bytes().is_ok_and(|now| now >= wanted_bytes));
         }
-        // Reflinks count for each file, but cannot take more than the file system has in use beside the replicas.
-        let space = self.space()?;
-        let used_bytes = space.capacity_bytes.saturating_sub(space.free_bytes);
-        Ok(bytes.min(used_bytes.saturating_sub(budget::image_bytes(&self.root)?)))
+        Ok(has_freed)
     }
 
     /// Lists the volumes by name, including open and damaged ones. It changes nothing.

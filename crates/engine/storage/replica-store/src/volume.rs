@@ -1,6 +1,7 @@
 //! One volume's replica, snapshots and exports, as the protocol's [`Disk`].
 
 mod copy_on_write;
+mod room;
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;

@@ -12,9 +12,9 @@ const BYTES_MAX: usize = 2048;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct NodeStorage {
-    /// Size of the file system that holds the images, without the space that snapshots take.
+    /// Size of the file system that holds the images, without snapshots and the kubelet's eviction threshold.
     pub capacity_bytes: u64,
-    /// Space on it that images may still take.
+    /// Space on it for new replicas, with that of unused container images. Zero if writes to volumes fail.
     pub free_bytes: u64,
     /// Public key of the data path. Needed once a Volume [concerns](crate::Volume::concerns) the node.
     #[serde(skip_serializing_if = "Option::is_none")]

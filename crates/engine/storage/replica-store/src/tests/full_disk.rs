@@ -179,3 +179,84 @@ fn fallback_yields_its_space_only_while_the_resync_goes_on() {
     disk.review();
     assert!(!disk.has_fallback() && disk.fallback_problem().is_some());
 }
+
+/// Opens a volume of a namespace, and fills it with ones.
+fn tenant(host: &Host, volume: &str, namespace: &str, size_mib: u64) -> VolumeDisk {
+    let mut disk = host.store.open(volume).unwrap();
+    disk.create(size_mib * MIB, None, b"").unwrap();
+    disk.allow_layers(true);
+    let label = Label {
+        namespace: namespace.into(),
+        ..Label::default()
+    };
+    host.store.set_label(volume, &label).unwrap();
+    rewrite(&mut disk, size_mib, 1);
+    disk
+}
+
+fn rewrite(disk: &mut VolumeDisk, size_mib: u64, value: u8) {
+    (0..size_mib).for_each(|offset| put(disk, offset * MIB, &vec![value; MIB as usize]).unwrap());
+}
+
+/// Fills the disk with the snapshots of two volumes of one namespace.
+fn hog(host: &Host) -> [VolumeDisk; 2] {
+    let mut disks = ["hog-1", "hog-2"].map(|volume| tenant(host, volume, "hog", 1));
+    for round in 0..16 {
+        for disk in &mut disks {
+            disk.take_snapshot(&round.to_string(), 1).ok();
+            rewrite(disk, 1, round + 2);
+        }
+    }
+    assert!(host.store.space().unwrap().free_bytes < 3 * MIB);
+    disks
+}
+
+#[test]
+fn snapshots_of_one_namespace_cost_no_other_its_snapshots() {
+    if !is_on_small_disk() {
+        return;
+    }
+    let host = Host::new();
+    let mut disk = tenant(&host, "v", "shop", 3);
+    disk.take_snapshot("early", 1).unwrap();
+    let mut hogs = hog(&host);
+    rewrite(&mut disk, 3, 2);
+    fs::write(host.directory.path().join("other"), vec![1; MIB as usize]).unwrap();
+    disk.take_snapshot("late", 2).unwrap();
+    rewrite(&mut disk, 3, 3);
+    for hog in &mut hogs {
+        hog.take_snapshot("more", 1).ok();
+        rewrite(hog, 1, 99);
+    }
+    assert_eq!(snapshot_ids(&mut disk), ["early", "late"]);
+
+    let before = host.store.account().unwrap();
+    assert_eq!(
+        (before.data_bytes() / MIB, before.volumes[2].snapshot_bytes / MIB),
+        (5, 6)
+    );
+    assert!(!host.store.reclaim(30 * MIB).unwrap());
+    assert_eq!(host.store.account().unwrap(), before);
+    assert!(host.store.reclaim(4 * MIB).unwrap());
+    assert!(host.store.space().unwrap().free_bytes >= before.space.free_bytes + 4 * MIB);
+    assert_eq!(snapshot_ids(&mut disk), ["early", "late"]);
+    assert!(host.clone_of("early", 3 * MIB).read(0, 3 * MIB).unwrap() == vec![1; 3 * MIB as usize]);
+}
+
+#[test]
+fn snapshots_make_room_for_a_view_and_a_fallback() {
+    if !is_on_small_disk() {
+        return;
+    }
+    let host = Host::new();
+    let mut disk = tenant(&host, "v", "shop", 4);
+    let _hogs = hog(&host);
+    fs::write(host.directory.path().join("other"), vec![1; 2 * MIB as usize]).unwrap();
+    disk.keep_fallback().unwrap();
+    disk.take_view("backup").unwrap();
+    rewrite(&mut disk, 4, 2);
+    fs::write(host.directory.path().join("more"), vec![1; 2 * MIB as usize]).unwrap();
+    disk.review();
+    assert!(disk.has_fallback());
+    assert!(disk.read_view("backup", 0, 4 * MIB).unwrap() == vec![1; 4 * MIB as usize]);
+}

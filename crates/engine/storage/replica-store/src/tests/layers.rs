@@ -42,7 +42,10 @@ fn snapshot_is_finished_at_once_and_takes_only_the_space_of_changes() {
     let (host, mut disk) = chain_of_three();
     disk.take_snapshot("d", 4).unwrap();
     assert!(disk.snapshots().unwrap().iter().all(|held| held.finished) && !disk.has_work());
-    assert_eq!((used_mib(&host), host.store.snapshot_bytes().unwrap() / MIB), (7, 3));
+    assert_eq!(
+        (used_mib(&host), host.store.account().unwrap().snapshot_bytes() / MIB),
+        (7, 3)
+    );
     assert_eq!(host.store.inventory().unwrap()[0].snapshots, disk.snapshots().unwrap());
     assert_eq!(first_bytes(&host, "b"), [2, 1, 1, 1]);
     assert!(disk.take_snapshot("a", 1).is_ok() && disk.take_snapshot("a", 9).is_err());

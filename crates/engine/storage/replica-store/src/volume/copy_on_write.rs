@@ -1,28 +1,23 @@
 //! The copy-on-write copies of a replica: snapshots and the fallback in its chain, and views.
 
 use std::ops::Range;
-use std::time::Duration;
 
 use bytes::Bytes;
 use engenho_replication::{IO_BYTES_MAX, REGION_BYTES, Regions};
-use foundation::Wait;
 
 use super::VolumeDisk;
 use crate::budget::{Lifetime, admit};
-use crate::chain::Chain;
+use crate::chain::{Chain, OnFull};
 use crate::error::{Error, Result};
 use crate::extent::{EXTENT_BYTES, extents_of};
-use crate::image::{Content, regions_of};
+use crate::image::{Content, Image, regions_of};
 use crate::layer::Role;
-use crate::layout::{self, REPLICA, SCRATCH};
+use crate::layout::{REPLICA, SCRATCH};
 use crate::replica::Replica;
-use crate::space::Headroom;
 use crate::view::View;
 
 /// The number of lost snapshots that are remembered.
 const LOSSES_MAX: usize = 64;
-/// The longest wait for a file system to count freed space.
-const FREEING_MAX: Duration = Duration::from_secs(1);
 
 fn unknown_view() -> Error {
     Error::Abandoned("the copy was cancelled, or the data path restarted".into())
@@ -66,9 +61,7 @@ impl VolumeDisk {
     pub fn review(&mut self) {
         self.is_merge_paused = false;
         self.note_losses();
-        if self.headroom().is_some_and(|headroom| !headroom.admits_copy(0)) {
-            self.give_up_temporary_copies();
-        }
+        self.review_temporary_copies();
         self.has_changed = false;
     }
 
@@ -129,9 +122,23 @@ impl VolumeDisk {
 
     fn change_view(&mut self, id: &str, offset: u64, length: u64, content: Content) -> Result<()> {
         let range = self.view(id)?.image.range(offset, length)?;
-        match (self.views.get_mut(id), &self.replica) {
-            (Some(Ok(view)), Some(replica)) => view.write(&replica.image, range, content),
-            _ => Err(unknown_view()),
+        let step_bytes = match content {
+            Content::Zeros => EXTENT_BYTES,
+            _ => length.max(EXTENT_BYTES),
+        };
+        self.grow_view(id, step_bytes, |view, live| view.write(live, range.clone(), content))
+    }
+
+    /// Runs an operation on a view, and again for as long as snapshots make room for `step_bytes` more.
+    fn grow_view(&mut self, id: &str, step_bytes: u64, grow: impl Fn(&mut View, &Image) -> Result<()>) -> Result<()> {
+        loop {
+            let grown = match (self.views.get_mut(id), &self.replica) {
+                (Some(Ok(view)), Some(replica)) => grow(view, &replica.image),
+                _ => Err(unknown_view()),
+            };
+            if !matches!(grown, Err(Error::Full)) || !self.make_room_for_copy(step_bytes, Lifetime::Temporary) {
+                return grown;
+            }
         }
     }
 
@@ -158,22 +165,40 @@ impl VolumeDisk {
 
     /// Preserves the ranges of the open replica for all copies, or gives those up. It must precede the change.
     pub(super) fn preserve(&mut self, ranges: &[Range<u64>]) -> Result<()> {
-        let Some(Replica { image, .. }) = &self.replica else {
+        if self.replica.is_none() {
             return Err(Error::NotFound(self.directory.join(REPLICA)));
-        };
-        for slot in self.views.values_mut() {
-            if let Ok(view) = slot
-                && let Err(error) = ranges.iter().try_for_each(|range| view.preserve(image, range))
-            {
-                *slot = Err(error.to_string());
+        }
+        let open = self.views.iter().filter(|(_, view)| view.is_ok());
+        for id in Vec::from_iter(open.map(|(id, _)| id.clone())) {
+            let preserve = |view: &mut View, live: &Image| ranges.iter().try_for_each(|it| view.preserve(live, it));
+            if let Err(error) = self.grow_view(&id, EXTENT_BYTES, preserve) {
+                self.views.insert(id, Err(error.to_string()));
             }
         }
-        let preserved = match &mut self.chains.lock().live {
-            Some(chain) => chain.preserve(image, ranges),
-            None => return Ok(()),
-        };
+        let preserved = self.preserve_in_chain(ranges);
         self.note_losses();
         preserved
+    }
+
+    /// The chain gives up its own layers only once no other snapshot has to make room for it.
+    fn preserve_in_chain(&mut self, ranges: &[Range<u64>]) -> Result<()> {
+        let mut on_full = OnFull::Fail;
+        loop {
+            let mut chains = self.chains.lock();
+            let (Some(chain), Some(replica)) = (&mut chains.live, &self.replica) else {
+                return Ok(());
+            };
+            match chain.preserve(&replica.image, ranges, on_full) {
+                Err(Error::Full) if on_full == OnFull::Fail => {}
+                preserved => return preserved,
+            }
+            let growth = chain.growth_bytes(&replica.image, ranges);
+            let lifetime = chain.lifetime();
+            drop(chains);
+            if !growth.is_some_and(|bytes| self.make_room_for_copy(bytes, lifetime)) {
+                on_full = OnFull::Yield;
+            }
+        }
     }
 
     pub(super) fn note_losses(&mut self) {
@@ -190,60 +215,10 @@ impl VolumeDisk {
         }
     }
 
-    fn note_no_fallback(&mut self, reason: &str) {
+    pub(super) fn note_no_fallback(&mut self, reason: &str) {
         self.fallback_problem = Some(format!(
             "the replica is unusable until its resync ends, because its earlier state is not kept: {reason}"
         ));
-    }
-
-    fn headroom(&self) -> Option<Headroom> {
-        self.replica.as_ref()?.image.data.headroom().ok()
-    }
-
-    /// Frees space for a refused write of `bytes`: that of this volume's unfinished and temporary copies, or else that
-    /// of one snapshot of any volume. Returns false if there is nothing to gain.
-    pub(super) fn take_space_back(&mut self, bytes: u64) -> bool {
-        let Some(before) = self.headroom() else { return false };
-        let has_freed = self.give_up_temporary_copies() || !self.jobs.is_empty();
-        self.abandon_jobs(&Error::Full);
-        if !has_freed {
-            // No snapshot is lost for a write that lacks something other than free space, such as a quota.
-            let needed_bytes = before.shortfall_of_allocation(bytes);
-            if needed_bytes == 0 || !self.registry.yield_snapshot(needed_bytes) {
-                return false;
-            }
-            self.note_losses();
-        }
-        // Otherwise the next snapshot would go too. ext4 counts freed blocks at the commit of its journal.
-        let _ = layout::sync(&self.directory.join(REPLICA));
-        let has_risen = || {
-            self.headroom()
-                .is_none_or(|now| now.available_bytes > before.available_bytes)
-        };
-        let _ = Wait::new("freed space", FREEING_MAX).block_until_true(has_risen);
-        true
-    }
-
-    /// Gives up the views and the fallback that take space. Returns true if there was one.
-    fn give_up_temporary_copies(&mut self) -> bool {
-        let mut has_freed = false;
-        for slot in self.views.values_mut() {
-            if slot.as_ref().is_ok_and(View::takes_space) {
-                *slot = Err(Error::Full.to_string());
-                has_freed = true;
-            }
-        }
-        let is_dropped = self.chains.lock().live.as_mut().is_some_and(|chain| {
-            // Behind a snapshot, its extents would only move to that one. If the resync has stopped, its source may be
-            // gone, and this the only whole state of the volume.
-            let fallback = chain.find_fallback().filter(|index| *index == 0 && self.has_changed);
-            fallback.is_some_and(|index| !chain.changed_since(index).is_empty() && chain.delete(index).is_ok())
-        });
-        if is_dropped {
-            self.has_news = true;
-            self.note_no_fallback(&Error::Full.to_string());
-        }
-        has_freed || is_dropped
     }
 
     /// Fixes the replica's content as a durable layer. It takes no longer for a larger volume, apart from 2 MiB of
@@ -253,9 +228,14 @@ impl VolumeDisk {
             Role::Fallback => Lifetime::Temporary,
             _ => Lifetime::Lasting,
         };
-        self.open_replica()?;
-        if let Some(replica) = &self.replica {
-            admit(&replica.image.data, EXTENT_BYTES, lifetime)?;
+        while let Err(error) = self.with_replica(|replica| admit(&replica.image.data, EXTENT_BYTES, lifetime)) {
+            let has_freed = match lifetime {
+                Lifetime::Temporary => self.make_room_for_copy(EXTENT_BYTES, lifetime),
+                Lifetime::Lasting => self.make_room_for_snapshot(EXTENT_BYTES),
+            };
+            if !has_freed {
+                return Err(error);
+            }
         }
         self.with_replica(Replica::prepare_layer)?;
         let Some(replica) = &self.replica else {

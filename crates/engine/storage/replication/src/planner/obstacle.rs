@@ -83,7 +83,7 @@ impl Cause {
                 "cordoned, outside the allowed topologies or unable to run volumes",
                 "uncordon, or run `engenho doctor` there",
             ),
-            Self::NoRoom => ("short of disk space", "free some"),
+            Self::NoRoom => ("short of disk space", "free some, or delete snapshots"),
         }
     }
 }

@@ -107,7 +107,7 @@ fn single_replica_waits_for_its_node() {
     (volume.wish.replicas, volume.wish.preferred) = (1, Some("d".to_owned()));
     assert_eq!(
         volume.message(),
-        "no node can take a replica: d is short of disk space (free some)"
+        "no node can take a replica: d is short of disk space (free some, or delete snapshots)"
     );
     assert!(volume.record.replicas.is_empty());
 }
@@ -230,7 +230,7 @@ fn placement_obstacle_names_each_nodes_cause() {
     assert!(
         volume
             .message()
-            .ends_with(": b and d are short of disk space (free some)")
+            .ends_with(": b and d are short of disk space (free some, or delete snapshots)")
     );
     volume.node("b").eligible = false;
     assert!(volume.message().contains(": b is cordoned"));
