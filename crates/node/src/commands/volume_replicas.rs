@@ -188,6 +188,17 @@ fn overview(rows: &[VolumeRow]) -> String {
     )
 }
 
+/// During a resync, only the content from before it can be whole.
+fn completeness(copy: &CopyRow) -> &'static str {
+    if !copy.complete {
+        "no"
+    } else if copy.state == "Syncing" {
+        "before resync"
+    } else {
+        "yes"
+    }
+}
+
 fn details(row: &VolumeRow) -> String {
     let word = |holds| if holds { "yes" } else { "no" }.to_owned();
     let cells = |copy: &CopyRow| {
@@ -195,7 +206,7 @@ fn details(row: &VolumeRow) -> String {
             clean(&copy.node),
             clean(&copy.state),
             word(copy.reporting),
-            word(copy.complete),
+            completeness(copy).to_owned(),
             copy.data_epoch.to_string(),
             copy.repaired_regions.to_string(),
         ]
@@ -248,6 +259,18 @@ mod tests {
         let found = staying(&rows, "n1");
         let subjects = Vec::from_iter(found.iter().filter_map(|text| text.split(':').next()));
         assert_eq!(subjects, ["the only copy of a", "copies of snapshots of c"]);
+    }
+
+    #[test]
+    fn syncing_copy_is_never_shown_as_complete() {
+        let shown = [("InSync", true), ("Syncing", true), ("Syncing", false)].map(|(state, complete)| {
+            completeness(&CopyRow {
+                state: state.into(),
+                complete,
+                ..CopyRow::default()
+            })
+        });
+        assert_eq!(shown, ["yes", "before resync", "no"]);
     }
 
     #[test]

@@ -14,10 +14,18 @@ const SCRUB_INTERVAL_MS: u64 = 7 * 24 * 3600 * 1000;
 const ZONE: &str = "topology.kubernetes.io/zone";
 
 /// Returns the time of the last periodic scrub, or 0. Periods count from the creation, which spreads the scrubs.
+///
+/// A clone is also scrubbed at once, because it has the damaged blocks of its source.
 fn periodic_scrub_ms(volume: &Volume, now_ms: u64) -> u64 {
     let created = volume.metadata.creation_timestamp.as_ref();
     let created_ms = created.map_or(now_ms, |time| time.0.as_millisecond().unsigned_abs());
+    let is_clone = volume
+        .spec
+        .source
+        .as_ref()
+        .is_some_and(|source| source.volume.is_some());
     match now_ms.saturating_sub(created_ms) / SCRUB_INTERVAL_MS {
+        0 if is_clone && created.is_some() => created_ms,
         0 => 0,
         periods => created_ms + periods * SCRUB_INTERVAL_MS,
     }
