@@ -108,6 +108,14 @@ pub struct Medium {
 }
 
 impl Medium {
+    /// Marks random regions, as the real store's spare marks do once its process has died.
+    pub fn reveal_spare_marks(&mut self, rng: &mut Rng) {
+        if let Some(image) = &mut self.image {
+            let regions = 0..image.cached.len().div_ceil(REGION_BLOCKS) as u64;
+            image.marked.extend(regions.filter(|_| rng.bool()));
+        }
+    }
+
     pub fn cut_power(&mut self, rng: &mut Rng) {
         self.disabled = false;
         self.losses += 1;

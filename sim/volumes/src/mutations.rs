@@ -8,6 +8,11 @@ use crate::Invariant::{self, *};
 
 /// The name of each bug, the invariant that it must violate, and what it does.
 const MUTATIONS: &[(&str, Invariant, &str)] = &[
+    (
+        "write-overtakes",
+        Durability,
+        "a write passes a resync's copy on the primary's own replica",
+    ),
     ("reopen-intact", Reads, "a replica counts as intact after a failed sync"),
     (
         "overwrite-unseen",

@@ -42,9 +42,11 @@ impl World {
     pub fn transmit(&mut self, connection: usize, event: Event) {
         let stalls = self.stormy && self.rng.u16(0..300) == 0;
         let delay_ms = self.rng.u64(1..=if stalls { 3_000 } else { self.latency_ms_max });
+        let is_local = self.connections[connection].from == self.connections[connection].to;
+        let overtakes = is_local && matches!(&event, Event::Request(_, request) if request.may_overtake());
         let last_ms = &mut self.connections[connection].last_ms[usize::from(matches!(event, Event::Response(..)))];
         *last_ms = (*last_ms).max(self.now_ms + delay_ms);
-        let at_ms = *last_ms;
+        let at_ms = if overtakes { self.now_ms + delay_ms } else { *last_ms };
         self.schedule(at_ms, event);
     }
 

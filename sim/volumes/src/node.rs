@@ -45,6 +45,9 @@ impl World {
         self.nodes[node].process = None;
         self.nodes[node].down_until_ms = self.now_ms + down_ms;
         self.nodes[node].disk.medium().changes_left = None;
+        if self.stormy && self.rng.u8(0..4) == 0 {
+            self.nodes[node].disk.medium().reveal_spare_marks(&mut self.rng);
+        }
         for connection in 0..self.connections.len() {
             if self.connections[connection].to == node {
                 self.sever(connection);

@@ -32,6 +32,8 @@ const REQUESTS_MAX: usize = 512;
 const CLIENT_MAX: Duration = Duration::from_secs(30);
 /// The time without volumes and requests after which the helper exits.
 const UNUSED_MAX: Duration = Duration::from_secs(60);
+/// The time for which a restart waits for work that only makes the next process quicker.
+const TIDYING_MAX: Duration = Duration::from_secs(2);
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(2);
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -229,6 +231,7 @@ impl Server {
                 self.keeper
                     .restart_from(&program)
                     .map_err(failed_to("replace the volume data path"))?;
+                registry.for_each_within(TIDYING_MAX, |volume| volume.clear_spare_marks());
                 respond(stream, Ok(()));
                 std::process::exit(0);
             }

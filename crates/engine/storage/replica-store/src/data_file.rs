@@ -50,6 +50,13 @@ impl DataFile {
         Ok(Self { file, path })
     }
 
+    pub fn try_clone(&self) -> Result<Self> {
+        Ok(Self {
+            file: self.file.try_clone().context("open", &self.path)?,
+            path: self.path.clone(),
+        })
+    }
+
     pub fn path(&self) -> &Path {
         &self.path
     }

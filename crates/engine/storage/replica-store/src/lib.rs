@@ -47,6 +47,7 @@ mod os;
 mod replica;
 mod snapshot;
 mod space;
+mod spare;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -59,3 +60,4 @@ pub use label::Label;
 pub use space::Space;
 pub use store::{Entry, Store};
 pub use volume::VolumeDisk;
+pub use volume::flush::{FinishedSync, PendingSync};

@@ -17,6 +17,7 @@ use crate::extent::Blocks;
 use crate::image::{Content, Image, regions_of};
 use crate::layout::{self, CHECKSUMS, IMAGE};
 use crate::metadata::{self, Metadata};
+use crate::spare::SpareMarks;
 
 const FAILURE: &str = "failure";
 const FAILURE_BYTES: u64 = 64;
@@ -33,7 +34,7 @@ const AHEAD_REGIONS_MAX: usize = 64;
 /// Linux reports a writeback error once and marks the pages clean, so a second fsync would succeed without the data.
 /// The replica is refused until its files have left the page cache, by a reboot or by [`Failure::drop_cache`]. The
 /// protocol treats both as a loss of unflushed writes.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Failure {
     directory: PathBuf,
     boot_id: Vec<u8>,
@@ -101,6 +102,9 @@ pub(crate) struct Replica {
     refreshed: Regions,
     /// Holes that are marked in the bitmap, although the caller has not asked for that yet.
     ahead: Regions,
+    spare: SpareMarks,
+    /// Whether a detached sync covers all of `unflushed`.
+    is_syncing: bool,
     next_place_check: Instant,
     next_space_check: Instant,
 }
@@ -138,6 +142,8 @@ impl Replica {
             to_refresh,
             refreshed,
             ahead: Regions::default(),
+            spare: SpareMarks::default(),
+            is_syncing: false,
             next_place_check: Instant::now(),
             next_space_check: Instant::now(),
         })
@@ -205,8 +211,13 @@ impl Replica {
         self.update(|metadata| metadata.is_layered = true)
     }
 
+    /// Returns true if the region is marked because the caller has asked for that.
+    fn is_marked(&self, region: u64) -> bool {
+        self.bitmap.contains(region) && !self.ahead.contains(region) && !self.spare.contains(region)
+    }
+
     pub fn check_marked(&self, range: &Range<u64>) -> Result<()> {
-        if regions_of(range).all(|region| self.bitmap.contains(region) && !self.ahead.contains(region)) {
+        if regions_of(range).all(|region| self.is_marked(region)) {
             return Ok(());
         }
         Err(Error::Range {
@@ -219,8 +230,7 @@ impl Replica {
     /// Writes blocks with the checksums that they once had. It may use the host's reserve.
     pub fn restore(&mut self, blocks: &Blocks) -> Result<()> {
         self.check_marked(&blocks.range)?;
-        self.keep_marks(regions_of(&blocks.range));
-        self.unflushed.extend(regions_of(&blocks.range));
+        self.note_change(&blocks.range);
         self.image.store(blocks)
     }
 
@@ -242,9 +252,28 @@ impl Replica {
                 return Err(Error::Full);
             }
         }
-        self.keep_marks(regions_of(&range));
-        self.unflushed.extend(regions_of(&range));
+        self.note_change(&range);
         self.image.write(range, content)
+    }
+
+    fn note_change(&mut self, range: &Range<u64>) {
+        self.keep_marks(regions_of(range));
+        self.unflushed.extend(regions_of(range));
+        self.spare.note_write(range.end - range.start);
+        self.is_syncing = false;
+    }
+
+    /// Returns the file to sync, if a flush would do that.
+    pub fn begin_sync(&mut self) -> Option<DataFile> {
+        self.is_syncing = !self.unflushed.is_empty();
+        self.is_syncing.then(|| self.image.data.try_clone().ok())?
+    }
+
+    /// Notes that the sync has succeeded.
+    pub fn end_sync(&mut self) {
+        if std::mem::take(&mut self.is_syncing) {
+            self.unflushed = Regions::default();
+        }
     }
 
     pub fn flush(&mut self) -> Result<()> {
@@ -263,16 +292,33 @@ impl Replica {
     pub fn marked(&mut self) -> Regions {
         // The caller may rely on the marks that it sees.
         (self.to_refresh, self.refreshed) = Default::default();
-        self.bitmap.marked().without(&self.ahead)
+        self.spare.hide_in(&self.bitmap.marked().without(&self.ahead))
     }
 
     pub fn mark(&mut self, regions: &Regions) -> Result<()> {
         self.keep_marks(regions.iter());
         let ahead = self.predict(regions);
-        self.bitmap.mark(&regions.iter().chain(ahead.iter()).collect())?;
+        let holes = self.holes_around(regions).without(&ahead);
+        let all = regions.iter().chain(ahead.iter()).chain(holes.iter());
+        self.bitmap.mark(&all.collect())?;
         self.ahead.merge(&ahead);
         self.ahead = self.ahead.without(regions);
+        self.spare.note_marked(regions, &holes);
         Ok(())
+    }
+
+    /// Returns the unmarked holes that a scattered writer may need next, if a sync is due anyway.
+    fn holes_around(&mut self, regions: &Regions) -> Regions {
+        let mut holes = Regions::default();
+        for region in regions.iter().filter(|region| !self.bitmap.contains(*region)) {
+            for other in self.spare.zone_to_survey(region) {
+                let bytes = self.image.region(other);
+                if !bytes.is_empty() && !self.bitmap.contains(other) && self.image.is_blank(&bytes).unwrap_or(false) {
+                    holes.insert(other);
+                }
+            }
+        }
+        holes
     }
 
     /// Returns the regions that a sequential writer needs next, so that one sync marks them too.
@@ -284,7 +330,7 @@ impl Replica {
         let Some(last) = regions.iter().filter(is_new).last() else {
             return Regions::default();
         };
-        let is_wanted = |region: &u64| regions.contains(*region) || !(is_new(region) || self.ahead.contains(*region));
+        let is_wanted = |region: &u64| regions.contains(*region) || self.is_marked(*region);
         let run = (0..=last).rev().take(AHEAD_REGIONS_MAX).take_while(is_wanted).count() as u64;
         if run < SEQUENTIAL_REGIONS_MIN {
             return Regions::default();
@@ -314,8 +360,38 @@ impl Replica {
         if exact.iter().any(|region| self.unflushed.contains(region)) {
             self.flush()?;
         }
+        let cleared = self.spare.keep(exact);
+        self.clear_marks(&cleared)
+    }
+
+    /// Clears the marks of regions whose data is synced.
+    fn clear_marks(&mut self, regions: &Regions) -> Result<()> {
+        if regions.is_empty() {
+            return Ok(());
+        }
         self.image.sums.sync()?;
-        self.bitmap.unmark(&exact)
+        self.bitmap.unmark(regions)
+    }
+
+    pub fn has_spare_marks(&self) -> bool {
+        self.spare.is_active()
+    }
+
+    /// Call it about once a second while there are spare marks.
+    pub fn age_spare_marks(&mut self) -> Result<()> {
+        let mut expired = self.spare.tick();
+        if planted!("release-unsynced") {
+            return self.bitmap.unmark(&expired);
+        }
+        if planted!("release-claimed") && !expired.is_empty() {
+            expired = self.bitmap.marked();
+        }
+        self.clear_marks(&expired)
+    }
+
+    pub fn clear_spare_marks(&mut self) -> Result<()> {
+        let spare = self.spare.take_all();
+        self.clear_marks(&spare)
     }
 
     pub fn has_work(&self) -> bool {

@@ -7,6 +7,7 @@ mod full_disk;
 mod layer_crashes;
 mod layers;
 mod mark_ahead;
+mod scattered;
 mod snapshots;
 
 use std::fs::{self, File};

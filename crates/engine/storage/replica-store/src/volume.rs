@@ -1,6 +1,7 @@
 //! One volume's replica, snapshots and exports, as the protocol's [`Disk`].
 
 mod copy_on_write;
+pub(crate) mod flush;
 mod room;
 
 use std::collections::BTreeMap;
@@ -147,6 +148,14 @@ impl VolumeDisk {
     pub fn start_writeback(&self) {
         if let Some(replica) = &self.replica {
             replica.image.data.start_writeback();
+        }
+    }
+
+    /// Clears the marks that only speed up scattered writes, so that the next process has less to compare.
+    pub fn clear_spare_marks(&mut self) {
+        if self.replica.is_some() {
+            // A failure leaves regions marked, which is safe.
+            let _ = self.with_replica(Replica::clear_spare_marks);
         }
     }
 
@@ -435,6 +444,8 @@ impl Disk for VolumeDisk {
         self.jobs.clear();
         self.exports.clear();
         self.views.clear();
+        // Snapshots may go on reading the image, and the checksums of marked regions do not count.
+        self.clear_spare_marks();
         self.replica = None;
         if self.lock()? {
             self.chains.lock().retire_live()?;

@@ -66,7 +66,7 @@ pub trait Disk {
     /// Returns at least the regions that are not all zeros.
     fn allocated(&mut self) -> Result<Regions, DiskError>;
 
-    /// Returns the write-intent bitmap, as far as it is durable.
+    /// Returns the write-intent bitmap, as far as it is durable. After a crash, any other region may be marked too.
     fn marked(&mut self) -> Result<Regions, DiskError>;
     /// Adds regions to the bitmap.
     fn mark(&mut self, regions: &Regions) -> Result<(), DiskError>;

@@ -202,6 +202,22 @@ impl Request {
         }
     }
 
+    /// Returns true if the request syncs the image of a replica that is serving.
+    pub fn flushes(&self) -> bool {
+        matches!(self.command, Command::Io(Io::Flush) | Command::Stamp { .. })
+    }
+
+    /// Returns true if the primary's own replica may execute the request before earlier ones.
+    ///
+    /// A read may: it goes only to a complete replica, so no change that it overtakes is acknowledged yet.
+    pub fn may_overtake(&self) -> bool {
+        match self.io() {
+            Some(Io::Read { .. }) => true,
+            Some(Io::Write { .. }) => mutated!("write-overtakes"),
+            _ => false,
+        }
+    }
+
     /// Returns the bytes to send.
     pub fn encode(&self) -> Vec<u8> {
         encode(self)

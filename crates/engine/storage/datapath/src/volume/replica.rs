@@ -19,7 +19,7 @@ pub(super) type Machine = Replica<VolumeDisk>;
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// The longest pause between two steps of background work.
 const WORK_PAUSE_MAX: Duration = Duration::from_millis(100);
-/// The interval at which temporary copies make sure that the disk is not nearly full.
+/// The interval at which temporary copies make sure that the disk is not nearly full, and spare marks age.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Default, PartialEq)]
@@ -32,6 +32,7 @@ pub(super) struct ReplicaStatus {
 pub(super) fn close(replica: &mut Option<Machine>) {
     if let Some(mut machine) = replica.take() {
         let _ = machine.disk_mut().flush();
+        machine.disk_mut().clear_spare_marks();
     }
 }
 
@@ -78,7 +79,8 @@ impl Volume {
                     .then(|| Instant::now() + RETRY_INTERVAL);
                 self.publish_replica(machine);
             }
-            self.run_jobs(machine, batch.jobs);
+            self.run_batch(&mut replica, batch.jobs);
+            let Some(machine) = replica.as_mut() else { continue };
             work_at = machine.disk().has_work().then(|| work_at.unwrap_or_else(Instant::now));
             let next_review = || review_at.unwrap_or_else(|| Instant::now() + REVIEW_INTERVAL);
             review_at = machine.disk().needs_review().then(next_review);
@@ -118,19 +120,62 @@ impl Volume {
         })
     }
 
+    /// Runs the jobs on the replica's thread. The device's thread can read while they wait for a flush.
+    fn run_batch(&self, replica: &mut MutexGuard<'_, Option<Machine>>, jobs: Vec<Job>) {
+        let Some(machine) = replica.as_mut() else { return };
+        if !jobs.iter().any(|job| job.request.flushes()) || !self.inbox.take_has_reads() {
+            return self.run_jobs(machine, jobs);
+        }
+        let (reads, others): (Vec<_>, Vec<_>) = jobs.into_iter().partition(Job::may_overtake);
+        self.run_jobs(machine, reads);
+        Self::prepare(machine, &others);
+        for job in others {
+            if job.request.flushes() {
+                self.sync_beside_reads(replica);
+            }
+            let Some(machine) = replica.as_mut() else { return };
+            self.run_job(machine, job);
+        }
+    }
+
+    /// The volume may be retired meanwhile.
+    fn sync_beside_reads(&self, replica: &mut MutexGuard<'_, Option<Machine>>) {
+        let Some(machine) = replica.as_mut() else { return };
+        let Some(pending) = machine.disk_mut().begin_sync() else {
+            return;
+        };
+        self.run_jobs(machine, self.inbox.begin_sync());
+        let finished = MutexGuard::unlocked(replica, || pending.run());
+        self.inbox.end_sync();
+        if let Some(machine) = replica.as_mut() {
+            machine.disk_mut().end_sync(finished);
+        }
+    }
+
+    /// Shortens the comparison of the replicas in the next process.
+    pub fn clear_spare_marks(&self) {
+        if let Some(machine) = self.replica.lock().as_mut() {
+            machine.disk_mut().clear_spare_marks();
+        }
+    }
+
     fn run_jobs(&self, machine: &mut Machine, jobs: Vec<Job>) {
+        Self::prepare(machine, &jobs);
+        jobs.into_iter().for_each(|job| self.run_job(machine, job));
+    }
+
+    fn prepare(machine: &mut Machine, jobs: &[Job]) {
         if jobs.len() > 1 {
             for run in jobs.chunk_by(|left, right| left.connection() == right.connection()) {
                 machine.prepare(run[0].connection(), run.iter().map(|job| &job.request));
             }
             // The disk then works on all of the reads at once.
-            for job in &jobs {
+            for job in jobs {
                 if let Some(Io::Read { offset, length }) = job.request.io() {
                     machine.disk().prefetch(*offset, *length);
                 }
             }
         }
-        jobs.into_iter().for_each(|job| self.run_job(machine, job));
     }
 
     /// Has the queued jobs run. Small I/O runs on this thread if the replica is idle, which saves two context switches,

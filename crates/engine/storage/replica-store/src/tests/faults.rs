@@ -8,6 +8,10 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
 thread_local! {
+    /// The number of syncs of files.
+    pub static SYNCS: Cell<u64> = const { Cell::new(0) };
+    /// Makes the writes to a small volume count as scattered.
+    pub static SCATTERED_REGIONS_MIN: Cell<Option<u64>> = const { Cell::new(None) };
     static PLANTED: Cell<Option<&'static str>> = const { Cell::new(None) };
     static FAULT: RefCell<Option<Box<dyn FnMut(&Path) -> bool>>> = const { RefCell::new(None) };
     /// The content of each inode at its last sync. The open file keeps the inode's number from being reused.
@@ -53,6 +57,7 @@ pub fn record_syncs() {
 }
 
 pub fn sync(file: &File) -> io::Result<()> {
+    SYNCS.set(SYNCS.get() + 1);
     DURABLE.with_borrow_mut(|durable| {
         let Some(durable) = durable else {
             return file.sync_data();

@@ -53,16 +53,28 @@ impl VolumeDisk {
     pub fn needs_review(&self) -> bool {
         // Another volume may take the space of a snapshot at any time.
         let has_layers = |chain: &mut Chain| !chain.is_empty() || !chain.losses.is_empty();
-        self.is_merge_paused || self.views.values().any(Result::is_ok) || self.chains.lock().all().any(has_layers)
+        self.has_spare_marks()
+            || self.is_merge_paused
+            || self.views.values().any(Result::is_ok)
+            || self.chains.lock().all().any(has_layers)
     }
 
     /// Gives up the temporary copies if the disk is nearly full, because they may have borrowed the space of other
-    /// volumes. It also resumes background work that has failed, and notices snapshots whose space was taken.
+    /// volumes. It also resumes background work that has failed, notices snapshots whose space was taken, and lets
+    /// spare marks expire.
     pub fn review(&mut self) {
         self.is_merge_paused = false;
         self.note_losses();
         self.review_temporary_copies();
         self.has_changed = false;
+        if self.has_spare_marks() {
+            // A failure leaves regions marked, which is safe.
+            let _ = self.with_replica(Replica::age_spare_marks);
+        }
+    }
+
+    fn has_spare_marks(&self) -> bool {
+        self.replica.as_ref().is_some_and(Replica::has_spare_marks)
     }
 
     /// Starts a view, unless one with this ID exists: a temporary, writable snapshot that copies only the extents that

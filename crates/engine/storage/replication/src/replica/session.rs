@@ -24,7 +24,8 @@ impl Session {
 impl<D: Disk> Replica<D> {
     /// Executes a request of the authenticated node `from`.
     ///
-    /// Number the connections in the order of their acceptance. Keep each one's requests and responses in order.
+    /// Number the connections in the order of their acceptance. Keep each one's requests and responses in order, except
+    /// for those that [may overtake](Request::may_overtake).
     pub fn handle(&mut self, from: &str, connection: u64, request: Request) -> Response {
         let owner = connection == self.connection && self.session.as_ref().is_some_and(|session| session.from == from);
         let result = match request.command {
