@@ -134,7 +134,7 @@ impl EvictionManager {
     }
 
     /// Has unused images and then snapshots make room on a disk with volumes, and updates `met`. Returns true if
-    /// volumes still fill it, so that evicting pods would not help. `growth_bytes` count as written by pods.
+    /// it is still too full, and evicting pods would not help. `growth_bytes` count as written by pods.
     async fn relieve_shared_disk(
         &self,
         met: &mut Vec<MetThreshold>,
@@ -154,6 +154,10 @@ impl EvictionManager {
         let pods = candidates(&summary, &self.active_pods());
         let excesses = pods.iter().map(|pod| pod.disk.used.saturating_sub(pod.disk.requested));
         let pod_bytes = excesses.fold(growth_bytes, u64::saturating_add);
+        let warn = |reason: &'static str, cause: &str| {
+            let message = format!("{cause}; run `engenho volume usage` on the node, and free some space");
+            self.recorder.node(&self.node.name(), Kind::Warning, reason, message);
+        };
         for attempt in 0.. {
             *met = self.met_thresholds().await;
             let Some(threshold) = highest(met).filter(|it| it.is_due_to_volumes(usage.volume_bytes, pod_bytes)) else {
@@ -162,14 +166,22 @@ impl EvictionManager {
             if !may_reclaim {
                 return true;
             }
-            if attempt == RECLAIMS_MAX || !self.shared_disk.reclaim(threshold.shortfall()).await {
+            let bytes = plan::hard_shortfall(met, usage.signal);
+            if bytes > 0 && attempt < RECLAIMS_MAX && self.shared_disk.reclaim(bytes).await {
+                warn(
+                    "VolumeSnapshotsGivenUp",
+                    "Gave up volume snapshots to avoid disk pressure",
+                );
+            } else if threshold.is_disk_exhausted() {
+                return false;
+            } else {
                 break;
             }
         }
-        let message = "Volumes fill the disk, so evicting pods would free too little; delete data or claims, as \
-                       `engenho volume usage` on the node shows";
-        self.recorder
-            .node(&self.node.name(), Kind::Warning, "DiskFilledByVolumes", message);
+        warn(
+            "EvictionSkipped",
+            "The disk is nearly full, and pods take too little of it to be evicted",
+        );
         true
     }
 

@@ -152,6 +152,17 @@ impl MetThreshold {
     pub fn is_due_to_volumes(&self, volume_bytes: u64, pod_bytes: u64) -> bool {
         volume_bytes >= self.shortfall() && pod_bytes < self.value / 2
     }
+
+    /// Returns true if less is free than volumes ever leave, so that something else is filling the disk.
+    pub fn is_disk_exhausted(&self) -> bool {
+        self.available < (self.value / 4).min(512 << 20)
+    }
+}
+
+/// Returns the amount by which a signal is below its hard threshold. No snapshot is given up for a soft one.
+pub(super) fn hard_shortfall(met: &[MetThreshold], signal: Signal) -> u64 {
+    let is_hard = |threshold: &&MetThreshold| threshold.signal == signal && threshold.grace_period_ms.is_none();
+    met.iter().find(is_hard).map_or(0, MetThreshold::shortfall)
 }
 
 /// The recent use of a disk by everything but volumes. It shows a pod's growth before the pod's cached stats do.
@@ -316,5 +327,20 @@ mod tests {
         };
         assert!(threshold.is_due_to_volumes(10, 49));
         assert!(!threshold.is_due_to_volumes(9, 0) && !threshold.is_due_to_volumes(1000, 50));
+        let is_exhausted = |available| MetThreshold { available, ..threshold }.is_disk_exhausted();
+        assert_eq!([24, 25].map(is_exhausted), [true, false]);
+    }
+
+    #[test]
+    fn snapshots_make_room_only_for_the_hard_threshold() {
+        let met = [(Some(1000), 300), (None, 100)].map(|(grace_period_ms, value)| MetThreshold {
+            signal: Signal::NodefsAvailable,
+            available: 90,
+            value,
+            grace_period_ms,
+        });
+        assert_eq!(hard_shortfall(&met, Signal::NodefsAvailable), 10);
+        assert_eq!(hard_shortfall(&met[..1], Signal::NodefsAvailable), 0);
+        assert_eq!(hard_shortfall(&met, Signal::ImagefsAvailable), 0);
     }
 }
