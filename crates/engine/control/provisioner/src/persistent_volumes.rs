@@ -70,11 +70,23 @@ impl PersistentVolumes {
         let is_short = |node: &&str| nodes.get(*node).is_some_and(|node| node.available_bytes < growth);
         match volume.replica_nodes().into_iter().find(is_short) {
             Some(node) => Err(format!(
-                "node {node} does not have another {} available; free space or delete snapshots there, as \
-                 `engenho volume usage` on that node shows, or request less",
-                quantity(growth).0
+                "node {node} does not have another {} available; {}, or request less",
+                quantity(growth).0,
+                self.remedy(node)
             )),
             None => Ok(size),
+        }
+    }
+
+    /// Returns the way to make room on a node. The space of its snapshots is not offered to claims.
+    fn remedy(&self, node: &str) -> &'static str {
+        let volumes = self.0.cache.all::<CachedVolume>();
+        let records = volumes.iter().filter_map(|volume| volume.spec.record.as_ref());
+        let mut snapshots = records.flat_map(|record| record.snapshots.values());
+        if snapshots.any(|snapshot| snapshot.holders.contains(node)) {
+            "it holds snapshots, whose space `engenho volume usage` shows there: delete some, free other space"
+        } else {
+            "free space there"
         }
     }
 

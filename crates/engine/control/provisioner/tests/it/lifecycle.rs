@@ -114,6 +114,8 @@ async fn clone_is_never_formatted_and_needs_a_bound_source() {
         .volume(&cluster.claim("clone", "replicated", from("c")).await.unwrap())
         .await;
     assert!(!clone.may_format());
+    let is_scrubbed = |volume: &Volume| volume.spec.record.as_ref().unwrap().scrub > 0;
+    assert!(is_scrubbed(&clone) && !is_scrubbed(&cluster.volume(&source).await));
     assert_eq!(clone.spec.source.unwrap().volume.unwrap(), source);
     assert!(cluster.volume(&source).await.spec.record.unwrap().snapshots.is_empty());
     cluster.claim("unbound", "sized", json!({"volumeName": source})).await;
@@ -188,6 +190,20 @@ async fn expansion_recovers_from_a_request_that_is_too_large() {
         assert_eq!(cluster.get(PVS, &name).await["spec"]["capacity"]["storage"], capacity);
     }
     cluster.assert_event("c", "another 49Gi").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn refused_expansion_names_snapshots_only_if_the_node_has_some() {
+    let cluster = Cluster::new().await;
+    let name = cluster.claim("c", "sized", json!({})).await.unwrap();
+    let request = |asked| json!({"spec": {"resources": size(asked)}});
+    cluster.patch(CLAIMS, "c", request("99Gi")).await;
+    cluster.assert_event("c", "98Gi available; free space there").await;
+    cluster
+        .patch(PATH, &name, json!({"spec": {"snapshots": {"one": {}}}}))
+        .await;
+    cluster.patch(CLAIMS, "c", request("50Gi")).await;
+    cluster.assert_event("c", "49Gi available; it holds snapshots").await;
 }
 
 #[tokio::test(start_paused = true)]
