@@ -105,6 +105,13 @@ async fn copies(world: &World) -> Result<()> {
     session
         .shell("user", "echo after >/data/word && sync /data/word")
         .await?;
+    let usage = world.cluster.members[0].cli(&["volume", "usage", "-o", "json"]).await?;
+    let usage: Value = serde_json::from_str(&usage.ok()?)?;
+    let own = &usage["volumes"][0];
+    ensure!(
+        own["claim"] == "default/data" && own["snapshotBytes"].as_u64() > Some(0),
+        "{usage}"
+    );
     let (mut restored, mut clone) = (claim("restored", "sized", "96Mi"), claim("clone", "sized", "32Mi"));
     restored["spec"]["dataSource"] =
         json!({"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": "before"});
