@@ -11,6 +11,9 @@ use crate::schema::Schema;
 use crate::schema::definitions::{self, Definitions};
 use crate::{Str, kinds};
 
+/// The group that discovery lists last. Its kinds have names such as Backup, which must keep meaning those of an operator.
+const LAST_GROUP: &str = "backup.engenho.io";
+
 /// An API group with its versions, most preferred first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
@@ -144,7 +147,8 @@ impl Catalog {
         match self.groups.iter_mut().find(|group| group.name == key.0) {
             None => {
                 // Custom groups follow by name. Clients resolve an ambiguous short name by this order.
-                let at = (self.builtin_groups..self.groups.len()).find(|at| self.groups[*at].name > key.0);
+                let follows = |name: &str| (name == LAST_GROUP, name) > (&*key.0 == LAST_GROUP, &*key.0);
+                let at = (self.builtin_groups..self.groups.len()).find(|at| follows(&self.groups[*at].name));
                 let group = Group {
                     name: key.0.clone(),
                     versions: vec![key.1.clone()],
@@ -289,13 +293,13 @@ mod tests {
     fn custom_groups_follow_builtin_ones_by_name() {
         let mut catalog = Catalog::for_version(KubernetesVersion::V1_34).clone();
         let builtin = catalog.groups().len();
-        for group in ["test.com", "bar.com", "m.com"] {
+        for group in ["test.com", LAST_GROUP, "bar.com", "m.com"] {
             let mut resource = Resource::clone(catalog.resource("", "v1", "pods").expect("served"));
             resource.group = group.into();
             catalog.insert(Arc::new(resource));
         }
         let custom: Vec<&str> = catalog.groups()[builtin..].iter().map(|group| &*group.name).collect();
-        assert_eq!(custom, ["bar.com", "m.com", "test.com"]);
+        assert_eq!(custom, ["bar.com", "m.com", "test.com", LAST_GROUP]);
     }
 
     #[test]
