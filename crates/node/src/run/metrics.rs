@@ -105,11 +105,7 @@ impl Metrics {
         if let Some(controllers) = self.local.controllers() {
             control::collect(&mut out, &controllers);
         }
-        let level = self.member.membership_view().state().level();
-        let backups = self
-            .local
-            .server()
-            .map(|server| Report::read(&server.loopback(), level));
+        let backups = self.local.server().map(|server| Report::read(&server.loopback()));
         let (backups, mut alarms) = (backups.unwrap_or_default(), self.attestation.alarms());
         alarms.extend(
             backups

@@ -87,6 +87,10 @@ pub fn authorize_node_for_version(
             ("storage.k8s.io", "csinodes") => return csi_node(node, attributes),
             ("resource.k8s.io", "resourceslices") => return resource_slice(node, attributes, related),
             ("storage.engenho.io", "volumes" | "deletedclaims") => return built_in_volume(attributes),
+            // The handler serves a node only its own task.
+            ("backup.engenho.io", "tasks") if matches!(attributes.verb.as_str(), "get" | "update") => {
+                return Decision::allow("");
+            }
             ("", "nodes") => return own_node(node, attributes),
             ("", "pods") => return pod(node, attributes, related),
             _ => {}
@@ -284,6 +288,15 @@ mod tests {
         for verb in ["create", "update", "patch", "delete", "deletecollection"] {
             assert!(!may(verb, "volumes"), "{verb}");
         }
+    }
+
+    #[test]
+    fn node_reaches_backups_only_through_its_task() {
+        let may = |verb, resource| {
+            authorize_without_pods(&ask("system:node:n1", verb, "backup.engenho.io", resource, "", "t")).allowed()
+        };
+        assert!(may("get", "tasks") && may("update", "tasks"));
+        assert!(!may("list", "tasks") && !may("get", "backuprepositories") && !may("update", "backups/status"));
     }
 
     #[test]

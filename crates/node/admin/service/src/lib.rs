@@ -226,7 +226,7 @@ impl AdminService {
             |error| revoada::Alarm::new("SnapshotFailed", format!("the latest snapshot failed: {error}"));
         cluster.alarms.extend(snapshot.error.as_ref().map(failed_snapshot));
         cluster.alarms.extend(self.attestation.alarms());
-        let backups = volume_backups::report(&self.member, &self.local).alarms().into_iter();
+        let backups = volume_backups::report(&self.local).alarms().into_iter();
         cluster
             .alarms
             .extend(backups.map(|(kind, message)| revoada::Alarm::new(kind, message)));
@@ -585,7 +585,7 @@ impl AdminApi for AdminService {
     fn volume_backups(&self) -> Vec<VolumeBackup> {
         let published = volume_backups::published(&self.member, &self.stores);
         let mut records = latest_by_claim([(self.volume_backups)(), published].concat());
-        volume_backups::report(&self.member, &self.local).amend(&mut records);
+        volume_backups::report(&self.local).amend(&mut records);
         records
     }
 

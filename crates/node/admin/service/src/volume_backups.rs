@@ -23,11 +23,10 @@ fn annotations(member: &Member, stores: &Stores, key: &str) -> Vec<(String, Stri
 }
 
 /// Returns the leader's knowledge of the scheduled backups; none without a replica.
-pub(super) fn report(member: &Member, local: &LocalApi) -> Report {
-    let level = member.membership_view().state().level();
+pub(super) fn report(local: &LocalApi) -> Report {
     local
         .server()
-        .map(|server| Report::read(&server.loopback(), level))
+        .map(|server| Report::read(&server.loopback()))
         .unwrap_or_default()
 }
 
@@ -43,7 +42,7 @@ pub(super) fn published(member: &Member, stores: &Stores) -> Vec<VolumeBackup> {
 
 /// Returns the latest verification of each claim's backups that the members have published.
 pub(super) fn verifications(member: &Member, stores: &Stores, local: &LocalApi) -> Vec<BackupVerification> {
-    let mut found = Vec::from_iter(report(member, local).verifications().cloned());
+    let mut found = Vec::from_iter(report(local).verifications().cloned());
     for (_, text) in annotations(member, stores, STATE_ANNOTATION) {
         let mut fields: serde_json::Map<String, Value> = serde_json::from_str(&text).unwrap_or_default();
         let verified = fields.remove("verified").unwrap_or_default();

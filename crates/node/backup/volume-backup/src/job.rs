@@ -66,7 +66,9 @@ pub(crate) struct Report {
 impl Job {
     /// Runs the job in a child, which inherits the S3 credentials in the environment. Dropping the future kills it.
     pub(crate) async fn run_in_child(&self, timeout: Duration) -> Result<Report> {
-        self.run_command(HELPER.command().into(), &[], timeout).await
+        let mut command = HELPER.command();
+        command.envs(engenho_s3::variables::for_child());
+        self.run_command(command.into(), &[], timeout).await
     }
 
     /// Runs a step of a task in a child, which has only that task's S3 settings.
@@ -94,7 +96,6 @@ impl Job {
         timeout: Duration,
     ) -> Result<Report> {
         command.arg(serde_json::to_string(self)?).kill_on_drop(true);
-        command.envs(engenho_s3::variables::for_child());
         command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

@@ -1,14 +1,10 @@
 //! The work that the leader gives a node for an object of `backup.engenho.io`, and its steps in the child process.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::Write;
-use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use engenho_restic::{Error, Location, Repository};
-use rustix::fs::{MemfdFlags, memfd_create};
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::{self, Backup};
@@ -123,12 +119,10 @@ pub(crate) struct Step {
 impl Step {
     /// Blocks.
     pub fn run(&self) -> Result<Outcome> {
-        // The passphrase never reaches a disk.
-        let mut passphrase = File::from(memfd_create("passphrase", MemfdFlags::CLOEXEC)?);
-        passphrase.write_all(self.access.passphrase.as_bytes())?;
         let config = RepositoryConfig {
             location: self.access.location.clone(),
-            passphrase_file: format!("/proc/self/fd/{}", passphrase.as_raw_fd()).into(),
+            // It is never read: the passphrase reaches no disk.
+            passphrase_file: PathBuf::new(),
             s3_endpoint: self.access.endpoint.clone(),
             s3_region: self.access.region.clone(),
         };

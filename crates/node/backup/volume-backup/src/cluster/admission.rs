@@ -13,6 +13,7 @@ use serde_json::Value;
 
 use super::GROUP;
 use super::objects::{BACKUPS, REPOSITORIES, RESTORES, SCHEDULES, interval_ms};
+use crate::claim::is_subdomain;
 
 /// An invalid field, and what it must be.
 type Invalid = (&'static str, &'static str);
@@ -91,6 +92,17 @@ fn require(is_valid: bool, field: &'static str, detail: &'static str) -> Result<
 /// Checks what the schema cannot express.
 fn check(plural: &str, spec: &Value, old: Option<&Value>) -> Result<(), Invalid> {
     let keeps = |fields: &[&str]| old.is_none_or(|old| fields.iter().all(|field| old[field] == spec[field]));
+    // A task with an invalid name could not be read again.
+    for (key, field) in [
+        ("claimName", "spec.claimName"),
+        ("sourceClaimName", "spec.sourceClaimName"),
+    ] {
+        require(
+            spec[key].as_str().is_none_or(is_subdomain),
+            field,
+            "must be the name of a claim",
+        )?;
+    }
     match plural {
         REPOSITORIES => {
             let location = text(&spec["location"]);
@@ -185,6 +197,12 @@ mod tests {
             (BACKUPS, json!({"claimName": "b"}), Some(json!({})), Some("spec")),
             (RESTORES, json!({"backupName": "b"}), None, None),
             (RESTORES, json!({}), None, Some("spec")),
+            (
+                RESTORES,
+                json!({"sourceClaimName": "a."}),
+                None,
+                Some("spec.sourceClaimName"),
+            ),
             (
                 RESTORES,
                 json!({"backupName": "b", "snapshotId": "1"}),

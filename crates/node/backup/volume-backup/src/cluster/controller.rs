@@ -168,20 +168,15 @@ impl Reconciler for Controller {
     }
 
     async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
-        let mut errors = Vec::new();
-        let objects = self.objects(&mut errors)?;
         // The format level cannot be watched.
-        let has_level = self.context.deps.members.format_level() >= STORAGE;
-        let mut requeue = if has_level {
-            Requeue::OnChange
-        } else {
-            Requeue::After(PERIOD)
-        };
-        if has_level {
-            errors.extend(Box::pin(roles::create_for_users(&self.client)).await.err());
+        if self.context.deps.members.format_level() < STORAGE {
+            return Ok(Requeue::After(PERIOD));
         }
+        let (mut errors, mut requeue) = (Vec::new(), Requeue::OnChange);
+        let objects = self.objects(&mut errors)?;
+        // Tenants get the kinds once an administrator has given them a repository.
         if !objects.repositories.is_empty() {
-            errors.extend(Box::pin(roles::create_for_nodes(&self.client)).await.err());
+            errors.extend(Box::pin(roles::create(&self.client)).await.err());
         }
         let mut count = errors.len();
         if let Some(view) = self.view(&objects, &mut errors)? {

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
-/// Key of the annotation. Its value is a [`Ledger`] as JSON. Older releases neither write nor read it.
+/// Key of the annotation. Its value is a [`Ledger`] as JSON. It is written from format level 6.
 pub(super) const ANNOTATION: &str = "engenho.io/backup-status";
 /// Delay of a claim's first backup, unless the interval is shorter.
 pub(super) const FIRST_DELAY_MS: u64 = 300_000;
@@ -39,7 +39,7 @@ pub struct Ledger {
     pub is_damaged: bool,
     /// The last time that a backup was read back.
     pub verified: Option<BackupVerification>,
-    /// While a backup is overdue, the likely cause.
+    /// While a backup is overdue or has failed, the likely cause.
     pub cause: String,
     /// Time of the latest warning Event, while there is something to warn of.
     pub warned_ms: u64,

@@ -9,7 +9,6 @@ use engenho_client::Kind;
 use foundation::ordered::Order;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use kube::ResourceExt;
-use revoada_core::format::STORAGE;
 
 use super::GROUP;
 use super::ledger::{self, Ledger};
@@ -48,52 +47,25 @@ fn marked<T: Kind>(server: &Loopback, prefix: &str, marker: &str) -> Vec<T> {
 
 impl Report {
     /// Reads the replica of `server`.
-    pub fn read(server: &Loopback, format_level: u32) -> Self {
+    pub fn read(server: &Loopback) -> Self {
         let volumes = marked::<PersistentVolume>(server, storage_key::PERSISTENT_VOLUMES, ledger::ANNOTATION);
-        // The key of the members' records is the start of that of their notices.
-        let nodes = marked::<Node>(
-            server,
-            storage_key::NODES,
-            notice::ANNOTATION.trim_end_matches("-state"),
-        );
+        let nodes = marked::<Node>(server, storage_key::NODES, notice::ANNOTATION);
         let stored = server.list(&storage_key::resource(GROUP, REPOSITORIES));
         let stored = stored.into_iter().flatten().flatten();
         let repositories = Vec::from_iter(stored.filter_map(|it| Repository::parse(REPOSITORIES, it).ok()));
         let peers = Vec::from_iter(nodes.iter().map(Peer::of));
-        Self::of(&volumes, &peers, &repositories, server.now_unix_ms(), format_level)
+        Self::of(&volumes, &peers, &repositories, server.now_unix_ms())
     }
 
-    pub(super) fn of(
-        volumes: &[PersistentVolume],
-        peers: &[Peer],
-        repositories: &[Repository],
-        now_ms: u64,
-        format_level: u32,
-    ) -> Self {
+    pub(super) fn of(volumes: &[PersistentVolume], peers: &[Peer], repositories: &[Repository], now_ms: u64) -> Self {
         let mut report = Self {
             now_ms,
             ..Self::default()
         };
         for volume in volumes {
             let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
-            let Some(mut ledger) = Ledger::of(volume).filter(|_| phase != Some("Released")) else {
-                continue;
-            };
-            // The leader may run an older release, which does not update the ledger.
-            let records = peers.iter().flat_map(|peer| &peer.records);
-            for record in records.filter(|record| format_level < STORAGE && record.volume == volume.name_any()) {
-                let known_ms = ledger.last.as_ref().map_or(0, |last| last.time_ms);
-                if let Some(last) = record
-                    .last
-                    .as_ref()
-                    .filter(|last| (known_ms + 1..=now_ms).contains(&last.time_ms))
-                {
-                    let interval_ms = ledger.interval_seconds.saturating_mul(1_000);
-                    ledger.deadline_ms = ledger::deadline_ms(interval_ms, ledger.since_ms, Some(last));
-                    (ledger.last, ledger.is_damaged) = (Some(last.clone()), false);
-                }
-            }
-            report.claims.push((volume.name_any(), ledger));
+            let ledger = Ledger::of(volume).filter(|_| phase != Some("Released"));
+            report.claims.extend(ledger.map(|ledger| (volume.name_any(), ledger)));
         }
         report.claims.order_by(|(_, a), (_, b)| a.claim.cmp(&b.claim));
         for peer in peers {
@@ -176,6 +148,8 @@ impl Report {
                     .get_or_insert_with(|| format!("overdue: {}", cause(ledger)));
             } else if ledger.is_damaged {
                 record.error.get_or_insert_with(|| NOT_RESTORABLE.to_owned());
+            } else if !ledger.cause.is_empty() {
+                record.error.get_or_insert_with(|| ledger.cause.clone());
             }
         }
         records.order_by(|a, b| a.claim.cmp(&b.claim));

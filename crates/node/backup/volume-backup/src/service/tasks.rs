@@ -159,11 +159,11 @@ impl Service {
         })
     }
 
-    /// Returns a client that lists Volumes as the kubelet, and Nodes and PersistentVolumes as the reader.
+    /// Returns a client that lists Volumes and DeletedClaims as the kubelet, and Nodes and PersistentVolumes as the reader.
     fn volume_reader(&self) -> Client {
         let (kubelet, reader) = (self.node.client.clone(), self.node.reader.clone());
         Client::new(move |request| {
-            let is_volume = request.uri().path().starts_with(engenho_volume_api::PATH);
+            let is_volume = request.uri().path().split('/').nth(2) == Some(engenho_volume_api::GROUP);
             let client = if is_volume { kubelet.clone() } else { reader.clone() };
             async move { client.send(request).await }
         })

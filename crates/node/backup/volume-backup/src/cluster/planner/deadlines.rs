@@ -86,9 +86,9 @@ fn judge(view: &View, bound: &Bound<'_>, expectation: Expectation, known: Option
     } else {
         return ledger;
     };
-    let warned = known.filter(|known| known.cause.is_empty() == ledger.cause.is_empty());
-    ledger.warned_ms = warned.map_or(0, |known| known.warned_ms);
-    if ledger.warned_ms == 0 || has_passed(view, ledger.warned_ms, REPEAT_MS) {
+    ledger.warned_ms = known.map_or(0, |known| known.warned_ms);
+    let is_newly_overdue = (ledger.warned_ms..view.now_ms).contains(&ledger.deadline_ms);
+    if ledger.warned_ms == 0 || is_newly_overdue || has_passed(view, ledger.warned_ms, REPEAT_MS) {
         ledger.warned_ms = view.now_ms;
         plan.warn(reference(bound.claim), reason, message);
     }

@@ -170,6 +170,7 @@ fn follow(
             .map_or(node.unwrap_or_default(), |last| last.status.own.node.as_str())
             .to_owned(),
         last: last.map(|last| summary(last)),
+        cause: if failures > 0 { cause.clone() } else { String::new() },
         ..Ledger::default()
     };
     let since_ms = ledger.since_ms.max(unix_ms(schedule.status.own.changed_at.as_ref()));

@@ -194,7 +194,7 @@ impl World {
     fn alarms(&self) -> String {
         let volumes = Vec::from_iter(self.view.persistent_volumes.values().map(|volume| (**volume).clone()));
         let repositories = self.all(REPOSITORIES, Repository::parse);
-        let report = Report::of(&volumes, &self.view.peers, &repositories, self.view.now_ms, 6);
+        let report = Report::of(&volumes, &self.view.peers, &repositories, self.view.now_ms);
         report
             .alarms()
             .iter()
