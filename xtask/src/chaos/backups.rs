@@ -71,7 +71,7 @@ async fn has_alarm(world: &World, claim: &str) -> anyhow::Result<bool> {
     let replica = &world.machines[world.replicas(0).await?[0]];
     let status = replica.json(&["status"]).await?;
     let mut alarms = status["alarms"].as_array().into_iter().flatten();
-    let subject = format!("claim {claim} ");
+    let subject = format!("claim {claim} has had no backup");
     Ok(alarms.any(|alarm| {
         alarm["message"]
             .as_str()

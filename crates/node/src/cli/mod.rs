@@ -61,6 +61,7 @@ pub(crate) use scope::Scope;
 pub use setting_class::SettingClass;
 use values::ReplicaCount;
 pub use volume::VolumeCommand;
+pub(crate) use volume_backup::backup_check_interval;
 pub use volume_backup::{RepositoryFlags, VolumeBackupArgs, VolumeBackupsArgs, VolumeForgetArgs, VolumeRestoreArgs};
 pub(crate) use volume_claims::ClaimTask;
 pub use volume_replicas::ReplicaCommand;

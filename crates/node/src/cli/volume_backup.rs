@@ -7,9 +7,9 @@ use clap::Args;
 use engenho_backup::Passphrase;
 use engenho_volume_backup::{BackupConfig, ClaimName, Keep, RepositoryConfig, Schedule};
 
-use super::OutputFlag;
 use super::lifecycle::{Interval, S3ServerFlags, interval};
 use super::values::Seconds;
+use super::{EffectiveConfig, OutputFlag};
 use crate::output::CommandError;
 
 /// Flags that name a repository.
@@ -138,9 +138,17 @@ pub struct VolumeBackupFlags {
     /// Number of months of which to also keep the last backup
     #[arg(long, value_name = "N", default_value_t = 0)]
     volume_backup_keep_monthly: u16,
+    /// Interval between checks of --volume-backup-repository, or `off`. Each reads back a seventh of the data and of the claims
+    #[arg(long, value_name = "DURATION", value_parser = interval, default_value = "24h")]
+    volume_backup_check_interval: Interval,
     /// Time limit of one volume's backup, scheduled or manual
     #[arg(long, value_name = "DURATION", default_value = "4h")]
     volume_backup_timeout: Seconds,
+}
+
+/// Returns `--volume-backup-check-interval`. A field of [`BackupConfig`] would break struct literals.
+pub(crate) fn backup_check_interval(flags: &EffectiveConfig) -> Option<Duration> {
+    interval(flags.values("volume-backup-check-interval").first()?).ok()?.0
 }
 
 impl VolumeBackupFlags {

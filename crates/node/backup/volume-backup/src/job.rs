@@ -14,6 +14,7 @@ use foundation::task::Thread;
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt;
 
+use crate::config::LOCK_WAIT;
 use crate::task::{Outcome, Step};
 use crate::transfer::{self, Mandate, Transfer};
 use crate::verify::{self, ReadBack};
@@ -44,7 +45,7 @@ pub(crate) enum Job {
     },
     /// Prunes the repository, if it has this ID. An empty one matches any.
     Prune(RepositoryConfig, String),
-    /// Reads a part of the repository with this ID back.
+    /// Reads a part of the repository with this ID back. It has no findings if a prune is running.
     Check(RepositoryConfig, String, ReadBack),
     /// Runs the [`Step`] in the first line of standard input, because it has credentials.
     Task,
@@ -166,7 +167,11 @@ impl Job {
             }),
             Self::Check(config, id, scope) => {
                 let mut report = Report::default();
-                report.outcome.findings = Some(verify::read_back(&open_known(config, id)?, scope)?);
+                let repository = open_known(config, id)?.with_lock_wait(LOCK_WAIT);
+                report.outcome.findings = match verify::read_back(&repository, scope) {
+                    Err(error) if matches!(error.downcast_ref(), Some(Error::Locked { .. })) => None,
+                    findings => Some(findings?),
+                };
                 Ok(report)
             }
             Self::Task => {

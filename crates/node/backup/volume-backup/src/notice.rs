@@ -27,6 +27,7 @@ pub(crate) struct Notice {
     /// The interval of the member's schedule, or 0.
     #[serde(skip_serializing_if = "is_zero")]
     pub interval_seconds: u64,
+    /// `None` if the member makes no checks.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub check: Option<Check>,
     /// Damage to the repository of the schedule.

@@ -147,8 +147,10 @@ pub(crate) struct ReadBack {
     /// The part of the data to read, from 1 to `parts`.
     pub part: u32,
     pub parts: u32,
-    /// IDs of the backups to read whole.
+    /// IDs of the backups to read whole, the most urgent first. Some may be in another repository.
     pub rehearse: Vec<String>,
+    /// The number of them to read.
+    pub rehearsals: usize,
     /// IDs of the backups that should be there.
     pub known: Vec<String>,
 }
@@ -159,11 +161,13 @@ impl ReadBack {
     pub fn after(done: u32, parts: u32, mut newest: Vec<(u64, String)>) -> Self {
         let parts = parts.clamp(1, PARTS_MAX);
         newest.order();
-        newest.truncate(newest.len().div_ceil(parts as usize).min(FINDINGS_MAX));
+        let rehearsals = newest.len().div_ceil(parts as usize);
+        newest.truncate(FINDINGS_MAX);
         Self {
             part: done % parts + 1,
             parts,
             rehearse: newest.into_iter().map(|(_, id)| id).collect(),
+            rehearsals,
             known: Vec::new(),
         }
     }
@@ -196,7 +200,12 @@ pub(crate) fn read_back(repository: &Repository, scope: &ReadBack) -> Result<Fin
     let listed = BTreeSet::from_iter(repository.list_reporting(drop)?.into_iter().map(|snapshot| snapshot.id));
     let mut report = repository.check(&CheckOptions::new(ReadData::Part { number, of }))?;
     let (mut findings, mut damaged) = (Findings::default(), BTreeSet::new());
-    for id in scope.rehearse.iter().filter(|id| listed.contains(*id)) {
+    for id in scope
+        .rehearse
+        .iter()
+        .filter(|id| listed.contains(*id))
+        .take(scope.rehearsals)
+    {
         match repository.verify(id) {
             Ok(_) => findings.verified.push(id.clone()),
             Err(Error::Format(_) | Error::LostPack { .. }) => drop(damaged.insert(id.clone())),
@@ -364,7 +373,7 @@ mod tests {
                 .unwrap()
                 .success()
         );
-        let mut scope = ReadBack::after(256, 256, vec![(2, "later".into()), (1, done.backup.id.clone())]);
+        let mut scope = ReadBack::after(256, 256, vec![(1, "elsewhere".into()), (2, done.backup.id.clone())]);
         scope.known = vec![done.backup.id.clone(), "gone".into()];
         let found = read_back(&copy.open().unwrap(), &scope).unwrap();
         assert_eq!((found.part, found.verified.len()), (1, 0));

@@ -14,7 +14,7 @@ use super::{Cli, Command, ConfigCommand, EffectiveConfig, Origin, Scope, Snapsho
 const WIDE: [&str; 5] = ["compliance scan", "explain pod", "image list", "image peers", "status"];
 const S3_SERVER: &str = "s3-credentials-file s3-endpoint s3-region";
 const BACKUP_SCHEDULE: &str = "volume-backup-passphrase-file volume-backup-keep volume-backup-keep-daily \
-    volume-backup-keep-weekly volume-backup-keep-monthly";
+    volume-backup-keep-weekly volume-backup-keep-monthly volume-backup-check-interval";
 /// Flags that only a member with pods uses, besides [`BACKUP_SCHEDULE`].
 const PODS: &str = "cni pod-mtu volume-backup-interval volume-backup-repository volume-backup-timeout";
 /// Flags that only a control member uses.

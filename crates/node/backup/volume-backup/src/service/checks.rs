@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use tokio::time::sleep;
 
 use super::Service;
@@ -14,23 +14,18 @@ use crate::{Schedule, Verification, api, now_ms, protocol};
 
 /// Number of checks that together read all data.
 const PARTS: u32 = 7;
-/// The repository is checked after this many intervals of the schedule, and at least daily.
-const INTERVALS: u32 = 24;
-const PERIOD_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The question whether a check is due is asked this often in a period.
 const POLLS: u32 = 24;
+const POLL_MIN: Duration = Duration::from_secs(2);
+const POLL_MAX: Duration = Duration::from_secs(3600);
 
 impl Service {
     pub(super) async fn run_checks(&self) {
-        let Some(schedule) = &self.backups.config.schedule else {
+        let (Some(schedule), Some(period)) = (&self.backups.config.schedule, self.node.check_interval) else {
             return;
         };
-        let period = schedule
-            .interval
-            .saturating_mul(INTERVALS)
-            .clamp(Duration::from_secs(120), PERIOD_MAX);
         loop {
-            sleep(period / POLLS).await;
+            sleep((period / POLLS).clamp(POLL_MIN, POLL_MAX)).await;
             if let Ok(peers) = Box::pin(self.peers()).await
                 && let Some(done) = due(&self.node.name, &peers, period.as_millis() as u64, now_ms())
                 && let Err(error) = Box::pin(self.check(schedule, &peers, done)).await
@@ -60,7 +55,9 @@ impl Service {
         let scope = ReadBack::after(done, if is_suspect { 1 } else { PARTS }, candidates.collect());
         let job = Job::Check(schedule.repository.clone(), id, scope);
         let report = job.run_in_child(self.backups.config.timeout).await?;
-        let found = report.outcome.findings.context("the check reported nothing")?;
+        let Some(found) = report.outcome.findings else {
+            return Ok(());
+        };
         let proof = |(claim, backup): (String, String)| {
             let time_ms = now_ms();
             (self.node.cluster.clone(), Verification { claim, backup, time_ms })
@@ -108,7 +105,7 @@ fn due(own: &str, peers: &[Peer], period_ms: u64, now_ms: u64) -> Option<u32> {
     let has_failed = |peer: &Peer| peer.notice.check.as_ref().is_some_and(|check| check.error.is_some());
     let able = sharing
         .iter()
-        .filter(|peer| peer.is_ready && peer.notice.interval_seconds > 0 && !has_failed(peer));
+        .filter(|peer| peer.is_ready && peer.notice.check.is_some() && !has_failed(peer));
     let is_first = able.map(|peer| peer.name.as_str()).min() == Some(own);
     // Only a member's own check takes back its alarm.
     let own_check = notice.check.clone().unwrap_or_default();
@@ -131,7 +128,7 @@ mod tests {
                 is_ready: true,
                 ..Peer::default()
             };
-            peer.notice.interval_seconds = 1;
+            peer.notice.check = Some(Check::default());
             peer.notice.repository = Some(Identity {
                 id: id.to_owned(),
                 ..Identity::default()

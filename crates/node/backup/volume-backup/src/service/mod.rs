@@ -61,6 +61,8 @@ pub struct BackupSetup {
     pub inventory: Inventory,
     /// Sink for failures.
     pub warnings: Arc<Warnings>,
+    /// Time between two checks of the schedule's repository; `None` for no checks.
+    pub check_interval: Option<Duration>,
 }
 
 impl BackupSetup {
@@ -79,6 +81,7 @@ impl BackupSetup {
             reader: reader.into(),
             inventory,
             warnings: Arc::default(),
+            check_interval: None,
         }
     }
 }

@@ -33,7 +33,9 @@ impl Service {
             orphans,
             verified: state.verified.clone(),
             interval_seconds: schedule.map_or(0, |schedule| schedule.interval.as_secs().max(1)),
-            check: schedule.and(state.check.clone()),
+            check: schedule
+                .and(self.node.check_interval)
+                .map(|_| state.check.clone().unwrap_or_default()),
             damage: schedule.and(state.damage.clone()),
             damaged: state.damaged.clone(),
         })

@@ -42,7 +42,7 @@ pub(super) fn plan(view: &View, objects: &mut Objects, plan: &mut Plan) {
             let (reason, message) = waiting.unwrap_or_else(|obstacle| obstacle);
             backup.set_ready(false, reason, &message, view.now_ms);
         } else {
-            apply_findings(view, backup, repositories);
+            apply_findings(view, backup, repositories, plan);
         }
     }
     for (claim, id) in expired {
@@ -138,8 +138,8 @@ fn finish(view: &View, backup: &mut Backup, outcome: Outcome, plan: &mut Plan) {
 }
 
 /// Brings a finished backup in line with the last check of its repository.
-fn apply_findings(view: &View, backup: &mut Backup, repositories: &[Repository]) {
-    let status = &mut backup.status.own;
+fn apply_findings(view: &View, backup: &mut Backup, repositories: &[Repository], plan: &mut Plan) {
+    let (before, status) = (backup.status.own.phase, &mut backup.status.own);
     let mut checks = repositories.iter().map(|repository| &repository.status.own);
     let check = checks.find(|check| check.id == status.repository_id && check.findings.is_some());
     let Some((check, findings)) = check.and_then(|check| Some((check, check.findings.as_ref()?))) else {
@@ -170,6 +170,14 @@ fn apply_findings(view: &View, backup: &mut Backup, repositories: &[Repository])
             "a later backup has stored its lost data again",
             view.now_ms,
         );
+    }
+    let phase = backup.status.own.phase;
+    if let Some(claim) = view.claims.get(&backup.claim(&backup.spec.claim_name))
+        && phase != before
+        && phase != Phase::Completed
+    {
+        let message = format!("Backup {}: {}", backup.name(), backup.message());
+        plan.warn(reference(&**claim), "BackupDamaged", message);
     }
 }
 

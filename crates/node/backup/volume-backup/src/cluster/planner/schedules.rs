@@ -51,6 +51,11 @@ pub(super) fn plan(view: &View, objects: &mut Objects, plan: &mut Plan) -> BTree
         let (mut selected, mut current, mut newest_ms, mut problem) = (0, 0, 0, None);
         for (name, claim) in claims {
             let is_selected = json_selector::matches(&schedule.spec.selector, &json!(claim.labels()));
+            if is_selected && claim.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Lost") {
+                selected += 1;
+                problem = Some(("ClaimLost", format!("claim {name} has lost its volume")));
+                continue;
+            }
             let Some(bound) = view.bound(name).filter(|bound| is_selected && !bound.opts_out()) else {
                 continue;
             };
