@@ -13,7 +13,7 @@ use super::world::{World, until};
 /// The format level of the kinds of `backup.engenho.io`.
 pub const FORMAT_LEVEL: u64 = 6;
 const API_VERSION: &str = "backup.engenho.io/v1alpha1";
-const PASSPHRASE: &str = "chaos-backups-51c7e2";
+pub const PASSPHRASE: &str = "chaos-backups-51c7e2";
 /// The schedule's interval of a minute, its grace period, and the longest transfer that the leader allows for.
 const AGE_MAX: Duration = Duration::from_secs(180);
 

@@ -249,6 +249,7 @@ async fn rare_image_is_kept(world: &World) -> anyhow::Result<()> {
 pub fn logs_are_clean(world: &World) -> anyhow::Result<()> {
     let secrets = [
         Some(addon::PASSWORD),
+        Some(backups::PASSPHRASE),
         world.site.secret.as_deref(),
         world.site.key.lines().nth(1),
     ];

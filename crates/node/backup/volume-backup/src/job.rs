@@ -75,9 +75,16 @@ impl Job {
     /// Runs a step of a task in a child, which has only that task's S3 settings.
     pub(crate) async fn run_step(step: &Step, timeout: Duration) -> Result<Outcome> {
         let mut command = HELPER.command();
-        for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"AWS_")) {
-            command.env_remove(name);
+        for (name, _) in std::env::vars_os() {
+            if ["AWS_", "ENGENHO_S3_"]
+                .iter()
+                .any(|start| name.to_string_lossy().starts_with(start))
+            {
+                command.env_remove(name);
+            }
         }
+        // The host's AWS profile may name another server.
+        command.env("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "true");
         command.envs(&step.access.environment);
         if let Some(pem) = step.access.ca_bundle.clone() {
             let path = step.data_dir.join(CA_BUNDLE);

@@ -31,6 +31,71 @@ fn sized_claims_are_restored_after_all_machines_are_lost() {
     }
 }
 
+#[test]
+fn tenant_backs_up_and_restores_only_its_own_claims() {
+    on_hosts(&HOSTS, Some(1), async |world: &mut World| {
+        with_deadline(start(world, "directory", &["data"])).await?;
+        with_deadline(use_objects(world)).await
+    });
+}
+
+async fn use_objects(world: &World) -> anyhow::Result<()> {
+    let (session, share) = (world.session(), path(world, "share"));
+    fs::create_dir(&share)?;
+    let object = |kind: &str, namespace: &str, spec: Value| {
+        let metadata = json!({"name": "x", "namespace": namespace});
+        json!({"apiVersion": "backup.engenho.io/v1alpha1", "kind": kind, "metadata": metadata, "spec": spec})
+    };
+    let as_tenant = async |object: Value| session.with_input("create --as=t -f -", &object.to_string()).await;
+    let until_reason = async |what: &str, reason: &str| {
+        let line = format!("wait {what} --for=jsonpath={{.status.conditions[0].reason}}={reason} --timeout=50s");
+        session.ok(&line).await
+    };
+    let spec = json!({"location": share, "secretRef": {"namespace": "kube-system", "name": "x"}});
+    let repository = object("BackupRepository", "", spec);
+    for line in [
+        "create secret generic x -n kube-system --from-literal=passphrase=secret",
+        "create namespace other",
+        "create rolebinding t --clusterrole=edit --user=t -n default",
+        "create rolebinding t --clusterrole=edit --user=t -n other",
+    ] {
+        session.ok(line).await?;
+    }
+    ensure!(as_tenant(repository.clone()).await.is_err());
+    session.apply(&[repository]).await?;
+    until_reason("backuprepository/x", "Checked").await?;
+    let backup = object("Backup", "default", json!({"repositoryName": "x", "claimName": "data"}));
+    eventually("the role edit has the kinds", SOON, async || {
+        as_tenant(backup.clone()).await
+    })
+    .await?;
+    until_reason("backup/x", "Completed").await?;
+
+    for namespace in ["other", "default"] {
+        let spec = json!({"claimName": "copy", "repositoryName": "x", "sourceClaimName": "data"});
+        as_tenant(object("Restore", namespace, spec)).await?;
+        let annotations = json!({"volume.kubernetes.io/selected-node": "n2"});
+        as_tenant(json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim",
+            "metadata": {"name": "copy", "namespace": namespace, "annotations": annotations},
+            "spec": {
+                "accessModes": ["ReadWriteOnce"], "storageClassName": "directory", "resources": {"requests": {"storage": "2Mi"}},
+                "dataSourceRef": {"apiGroup": "backup.engenho.io", "kind": "Restore", "name": "x"},
+            },
+        }))
+        .await?;
+    }
+    until_reason("restore/x -n other", "Failed").await?;
+    let failed = session.ok("get restore/x -n other -o json").await?;
+    ensure!(failed.contains("no backup of other/data"), "{failed}");
+    until_reason("restore/x", "Completed").await?;
+    let patch =
+        r#"{"spec":{"template":{"spec":{"volumes":[{"name":"data","persistentVolumeClaim":{"claimName":"copy"}}]}}}}"#;
+    scale(world, 0).await?;
+    session.ok_all(&["patch", "deploy/db", "-p", patch]).await?;
+    scale(world, 1).await?;
+    expect_restored(world).await
+}
+
 fn scenario(class: &str, claims: &[&str]) {
     if Command::new("restic").arg("version").output().is_err() {
         return eprintln!("skipped: restic is not installed");
