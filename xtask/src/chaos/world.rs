@@ -104,8 +104,11 @@ impl World {
             flags.extend(level.map(|level| format!("--format-level={level}")));
             flags.extend(layout.has_pool.then(|| format!("--lb-pool={POOL}")));
             flags.extend((index == layout.provider_at).then(|| format!("--key-provider=file:{}", key.display())));
-            // The others keep the default of 12 hours.
-            flags.extend((index == 0).then(|| "--snapshot-interval=30s".to_owned()));
+            // Without a flag, the others would inherit the first member's interval.
+            flags.push(format!(
+                "--snapshot-interval={}",
+                if index == 0 { "30s" } else { "12h" }
+            ));
             machines.push(machine);
         }
         Ok(Self {

@@ -8,12 +8,27 @@ use revoada::Member;
 
 /// Current warnings, keyed by the task that reports them.
 #[derive(Default)]
-pub struct Warnings(Mutex<BTreeMap<&'static str, Vec<String>>>);
+pub struct Warnings {
+    by_source: Mutex<BTreeMap<&'static str, Vec<String>>>,
+    control_keys: BTreeSet<String>,
+}
 
 impl Warnings {
+    /// Returns an empty set that compares the settings in `control_keys` only between control members.
+    pub fn with_control_keys(control_keys: BTreeSet<String>) -> Self {
+        Self {
+            control_keys,
+            ..Self::default()
+        }
+    }
+
     /// Replaces the warnings of one source, and logs the new ones.
     pub fn set(&self, source: &'static str, warnings: Vec<String>) {
-        let before = self.0.lock().insert(source, warnings.clone()).unwrap_or_default();
+        let before = self
+            .by_source
+            .lock()
+            .insert(source, warnings.clone())
+            .unwrap_or_default();
         for warning in warnings.iter().filter(|warning| !before.contains(warning)) {
             tracing::warn!(source, "{}", crate::escape::clean(warning));
         }
@@ -31,18 +46,25 @@ impl Warnings {
                 NodeAnnouncement::of(&peer_state.announcement).settings?,
             ))
         });
-        let mut all: Vec<String> = self.0.lock().values().flatten().cloned().collect();
-        all.extend(differences(&settings.collect()));
+        let mut all: Vec<String> = self.by_source.lock().values().flatten().cloned().collect();
+        let view = member.membership_view();
+        let nodes = view.chain().nodes().iter().filter_map(|id| peer_states.get(id));
+        let nodes = BTreeSet::from_iter(nodes.map(|peer_state| peer_state.announcement.name.as_str()));
+        let is_unused = |name: &str, key: &str| self.control_keys.contains(key) && nodes.contains(name);
+        all.extend(differences(&settings.collect(), is_unused));
         all
     }
 }
 
-/// Returns a warning for each setting whose digest differs between members.
-fn differences(members: &BTreeMap<&str, BTreeMap<String, String>>) -> Vec<String> {
+/// Returns a warning for each setting whose digest differs between the members that use it.
+fn differences(
+    members: &BTreeMap<&str, BTreeMap<String, String>>,
+    is_unused: impl Fn(&str, &str) -> bool,
+) -> Vec<String> {
     let keys: BTreeSet<&String> = members.values().flat_map(BTreeMap::keys).collect();
     let describe = |key: &String| {
         let mut groups: BTreeMap<Option<&String>, Vec<&str>> = BTreeMap::new();
-        for (name, settings) in members {
+        for (name, settings) in members.iter().filter(|(name, _)| !is_unused(name, key)) {
             groups.entry(settings.get(key)).or_default().push(name);
         }
         let groups: Vec<String> = groups.values().map(|names| names.join(", ")).collect();

@@ -13,7 +13,7 @@ mod uploads;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use engenho_apiserver::authorizer::{AuthorizerChain, StoreAuthorizer};
@@ -30,6 +30,7 @@ use engenho_control::{ControllerHealth, Controllers};
 use engenho_features::Features;
 use engenho_store::{Store, StoreClient, StoreOptions};
 use foundation::task;
+use futures_util::future::OptionFuture;
 use http::{HeaderName, Method, Request, Response, header};
 use hyper::client::conn::http2::SendRequest;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -159,9 +160,21 @@ pub struct LocalApi {
     controllers: RwLock<Option<Controllers>>,
     /// The features of the latest API server.
     pub(super) features: watch::Sender<Features>,
+    /// See [`Self::hold_until`].
+    released: OnceLock<CancellationToken>,
 }
 
 impl LocalApi {
+    /// Keeps [`run_local`] from starting the API server until `released` is cancelled. The replica still fetches and
+    /// releases its keys. Only the first call counts.
+    pub fn hold_until(&self, released: CancellationToken) {
+        let _ = self.released.set(released);
+    }
+
+    fn hold(&self) -> Option<&CancellationToken> {
+        self.released.get().filter(|released| !released.is_cancelled())
+    }
+
     /// Sets the controllers of the current term, or clears them.
     pub(super) fn set_controllers(&self, controllers: Option<Controllers>) {
         *self.controllers.write() = controllers;
@@ -245,7 +258,7 @@ pub async fn run_local(
     let mut opening_since = None;
     let quota = StoreQuota::default();
     loop {
-        let now = *phase.borrow_and_update();
+        let (now, hold) = (*phase.borrow_and_update(), local.hold());
         if now != ReplicaPhase::None {
             quota.set(config.store_quota.unwrap_or_else(|| default_quota(&member)));
         }
@@ -287,6 +300,7 @@ pub async fn run_local(
             changed = phase.changed() => if changed.is_err() { break },
             changed = leadership.changed() => if changed.is_err() { break },
             Ok(()) = health.changed() => {}
+            Some(()) = OptionFuture::from(hold.map(CancellationToken::cancelled)) => {}
             () = kubernetes::changed_from(&member, minor) => {}
             () = member.tick(Duration::from_millis(if local.server().is_some() { 1_000 } else { 400 })) => {}
             () = stop.cancelled() => break,
@@ -334,7 +348,9 @@ async fn open(
     else {
         return Ok(());
     };
-    let Some(store) = stores.current() else { return Ok(()) };
+    let Some(store) = stores.current().filter(|_| local.hold().is_none()) else {
+        return Ok(());
+    };
     let cluster = ClusterSettings::of(&member.membership_view())?;
     let mut deps = deps(
         member,

@@ -56,7 +56,6 @@ fn typed(key: &ConfigKey, values: &[String]) -> Value {
 
 fn show(effective: &EffectiveConfig, output: Output) -> Result<(), CommandError> {
     let keys = cli::member_keys();
-    super::snapshot::note("note: the cluster can override the keys of the class cluster; see `engenho config get`");
     if output == Output::Json {
         let entry = |key: &ConfigKey| {
             let value = typed(key, effective.values(&key.name));
@@ -68,6 +67,7 @@ fn show(effective: &EffectiveConfig, output: Output) -> Result<(), CommandError>
         };
         return print_json(&json!({"file": effective.file, "settings": keys.iter().map(entry).collect::<Map<_, _>>()}));
     }
+    super::snapshot::note("note: the cluster can override the keys of the class cluster; see `engenho config get`");
     let row = |key: &ConfigKey| {
         let cells = [
             &key.name,

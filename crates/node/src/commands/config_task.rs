@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use engenho_admin::{Client, ClientError, Target};
 use engenho_host::failure::FailureKind;
-use revoada_core::Class;
 use serde_json::json;
 
 use super::print_json;
@@ -52,7 +51,7 @@ pub(super) async fn run(task: &ConfigTask, target: &Target) -> Result<(), Comman
         }
     };
     let written: Written = client.request_settings(&request).await?;
-    report(&client, &written, flags).await
+    report(&client, &written, flags, matches!(task, ConfigTask::Unset { .. })).await
 }
 
 /// Parses `KEY VALUE` or `KEY=VALUE...`, and reads the files.
@@ -181,7 +180,7 @@ fn get(mut view: View, key: Option<&str>, history: bool, output: Output) -> Resu
 }
 
 /// Prints the result of a write, after waiting for the members unless a flag says otherwise.
-async fn report(client: &Client, written: &Written, flags: &ChangeFlags) -> Result<(), CommandError> {
+async fn report(client: &Client, written: &Written, flags: &ChangeFlags, is_removal: bool) -> Result<(), CommandError> {
     let is_json = flags.output.output == Output::Json;
     let changed = written.changed.join(", ");
     if !is_json {
@@ -190,6 +189,12 @@ async fn report(client: &Client, written: &Written, flags: &ChangeFlags) -> Resu
             (false, true) => format!("valid; this would change {changed}"),
             (false, false) => format!("changed {changed} in revision {}", written.revision),
         })?;
+    }
+    let is_shared = |key: &&String| keys::is_secret(key) && keys::may_reach_nodes(key);
+    for key in written.changed.iter().filter(is_shared).filter(|_| !is_removal) {
+        note(&format!(
+            "warning: members of the class node get the secret {key} if their pods or volume backups need it"
+        ));
     }
     let (rows, outcome) = match flags.dry_run || flags.no_wait {
         true => (Vec::new(), Ok(())),
@@ -233,7 +238,6 @@ async fn wait(client: &Client, written: &Written) -> (Vec<Row>, Result<(), Comma
                 last = rows(&view, &written.keys, written.revision);
                 let pending = last.iter().filter(|row| row.2.state == State::Pending).count();
                 if pending == 0 {
-                    warn_about_nodes(&view, &last);
                     break;
                 }
                 if pending < pending_min {
@@ -288,21 +292,6 @@ fn verdict(rows: &[Row]) -> Result<(), CommandError> {
         ));
     }
     Ok(())
-}
-
-fn warn_about_nodes(view: &View, rows: &[Row]) {
-    let is_node = |name: &str| {
-        let mut members = view.members.iter();
-        members.any(|member| member.name == name && member.class == Class::Node)
-    };
-    let nodes = names(rows, |(key, member, effective)| {
-        keys::is_secret(key) && effective.source == "cluster" && is_node(member)
-    });
-    if !nodes.is_empty() {
-        note(&clean(&format!(
-            "warning: members of the class node have received a secret, which their pods or backups need: {nodes}"
-        )));
-    }
 }
 
 #[cfg(test)]

@@ -194,6 +194,9 @@ fn serve(
             "start the member again",
         ));
     }
+    if is_removed || matches!(ended, Ok(ExitReason::Left)) {
+        crate::settings::delete_copy(data_dir);
+    }
     // The gateway outlives its member and has private keys. A member that is refused at its start has not stopped it.
     if is_removed && let Err(error) = engenho_traffic::stop_helpers(data_dir) {
         tracing::warn!(%error, "failed to stop the gateway's processes; run `engenho reset`");

@@ -163,7 +163,9 @@ impl Reloader {
         );
         let (mut errors, mut polls) = (BTreeMap::new(), 0_u32);
         let mut overlays = self.cluster.overlay.subscribe();
-        overlays.mark_changed();
+        if *overlays.borrow() != self.overlay {
+            overlays.mark_changed();
+        }
         loop {
             let has_files = seen.iter().any(Option::is_some);
             let is_hangup = tokio::select! {

@@ -23,6 +23,9 @@ use super::reload::{ConfigSource, Reloader};
 /// Time for the response to `engenho leave` to reach its client.
 const LEAVE_RESPONSE_GRACE: Duration = Duration::from_millis(300);
 
+/// Time after which the wait for the cluster's settings is reported as a step of the start.
+const SETTINGS_STEP_AFTER: Duration = Duration::from_secs(3);
+
 /// The sockets that were bound before consensus started.
 pub(super) struct Sockets {
     pub mesh: Arc<QuicMesh>,
@@ -62,8 +65,7 @@ pub(super) async fn serve(
     metrics.start(cx).await;
 
     let mut exit = ExitSignals::new(&cx.member, stop, cx.settings.must_restart.clone(), admin.leave);
-    cx.progress.step("waiting for the cluster's settings");
-    if let Err(ended) = exit.unless_ended(cx.settings.may_serve.cancelled()).await {
+    if let Err(ended) = exit.unless_ended(wait_for_settings(cx)).await {
         return ended;
     }
     if cx.is_witness {
@@ -118,4 +120,12 @@ pub(super) async fn serve(
     listener.drained().await;
     control_plane.close_audit_log().await;
     ended
+}
+
+async fn wait_for_settings(cx: &Context<'_>) {
+    let applied = || cx.settings.may_serve.cancelled();
+    if tokio::time::timeout(SETTINGS_STEP_AFTER, applied()).await.is_err() {
+        cx.progress.step("waiting for the cluster's settings");
+        applied().await;
+    }
 }

@@ -13,6 +13,7 @@ use engenho_host::data_dir::DataDir;
 use engenho_host::failure::refused;
 use engenho_host::machine_info::cache_bytes;
 use engenho_host::paths::Paths;
+use engenho_host::warnings::Warnings;
 use engenho_host::{addresses, identity, listen};
 use engenho_images::ImageThreads;
 use engenho_member::api::Stores;
@@ -45,7 +46,7 @@ use super::serve::{Sockets, serve};
 use super::{COMMIT, ExitReason, VERSION, announce, bootstrap, fixed_settings, ip_family};
 use crate::cli::{EffectiveConfig, ignored};
 use crate::output::progress::Progress;
-use crate::settings::{Settings, Started};
+use crate::settings::{Settings, Started, keys};
 
 /// File in the data directory with the peers' addresses.
 pub(super) const ADDRESS_BOOK: &str = "peers.json";
@@ -116,7 +117,7 @@ pub async fn run(
     let _halt_guard = HaltGuard::install(&member, stop.clone()).context("failed to start the halt watchdog")?;
     // This is the only place that sets it.
     let _ = calls.member.set(member.clone());
-    let warnings = Arc::default();
+    let warnings = Arc::new(Warnings::with_control_keys(keys::of_control_members()));
     let settings = Settings::new(at_start, &member, &stores, &key_store, &warnings);
     Box::pin(startup.prepare_cluster(&member, &trust, founding, &settings)).await?;
     let _ = calls.settings.set(Arc::clone(&settings));

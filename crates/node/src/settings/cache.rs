@@ -17,6 +17,16 @@ use super::record::Record;
 
 const FILE: &str = "cluster-settings.bin";
 
+/// Deletes the copy of a member that is no longer in its cluster.
+pub fn delete_copy(data_dir: &Path) {
+    let path = data_dir.join(FILE);
+    if let Err(error) = std::fs::remove_file(&path)
+        && error.kind() != ErrorKind::NotFound
+    {
+        tracing::error!(path = %path.display(), %error, "failed to delete the cluster's settings from this member");
+    }
+}
+
 /// The file is encrypted with a key derived from the member's, and then with its key provider.
 pub struct Cache {
     path: PathBuf,

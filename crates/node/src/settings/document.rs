@@ -1,6 +1,6 @@
 //! Configuration files by content: packing with the files that they name, and unpacking into memory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::Write;
 use std::os::fd::AsRawFd;
@@ -239,19 +239,35 @@ impl Document {
 }
 
 /// Documents as files in memory, so that no secret reaches a disk. Equal content has the same path, which child
-/// processes can open too. The files last as long as this value.
+/// processes can open too.
 #[derive(Default)]
 pub struct MemoryFiles(Mutex<BTreeMap<[u8; 32], File>>);
 
 impl MemoryFiles {
     /// Returns the path of a document.
     pub fn path(&self, document: &Document) -> Result<PathBuf> {
+        self.open(document, &mut BTreeSet::new())
+    }
+
+    /// Closes the files of all other documents. Their paths may be reused.
+    pub fn retain<'a>(&self, documents: impl IntoIterator<Item = &'a Document>) {
+        let (mut documents, mut used) = (documents.into_iter(), BTreeSet::new());
+        if self.0.lock().is_empty() {
+            return;
+        }
+        if documents.all(|document| self.open(document, &mut used).is_ok()) {
+            self.0.lock().retain(|hash, _| used.contains(hash));
+        }
+    }
+
+    fn open(&self, document: &Document, used: &mut BTreeSet<[u8; 32]>) -> Result<PathBuf> {
         let mut text = document.text.clone();
         for (index, include) in document.includes.iter().enumerate() {
-            let path = format!("\"{}\"", self.path(include)?.display());
+            let path = format!("\"{}\"", self.open(include, used)?.display());
             text = text.replace(&format!("\"{INCLUDE}{index}\""), &path);
         }
         let hash = *blake3::hash(text.as_bytes()).as_bytes();
+        used.insert(hash);
         let mut files = self.0.lock();
         let descriptor = match files.get(&hash) {
             Some(file) => file.as_raw_fd(),
@@ -312,6 +328,9 @@ mod tests {
 
         let files = MemoryFiles::default();
         let path = files.path(&document).unwrap();
+        files.path(&Document::default()).unwrap();
+        files.retain([&document]);
+        assert_eq!(files.0.lock().len(), 3);
         assert_eq!(files.path(&document).unwrap(), path);
         let hook = text_at(&path, "authorizers/*/webhook/connectionInfo/kubeConfigFile");
         let token = text_at(&hook, "users/*/user/tokenFile");

@@ -10,21 +10,19 @@ use engenho_member::keys::KeyStore;
 use futures_util::future::{BoxFuture, join3};
 use parking_lot::Mutex;
 use revoada::Member;
-use revoada_core::{Class, format};
+use revoada_core::{Class, MemberId, format};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::document::MemoryFiles;
 use super::overlay::{Loaded, Overlay, Override};
 use super::plan::{self, Values};
 use super::record::{Record, Value};
 use super::replica::Replicas;
 use super::start::Started;
 use super::wire::{Effective, Report, State};
-use super::{keys, local, merge};
-use crate::cli::{self, ConfigKey, Origin};
-use crate::run::config::Mode;
+use super::{keys, local, merge, start};
+use crate::cli::{ConfigKey, Origin};
 
 /// Time that a start waits for the current settings, before it trusts its cache.
 const FRESH_WAIT: Duration = Duration::from_secs(2);
@@ -288,20 +286,42 @@ impl Settings {
         }
     }
 
-    /// Validates the configuration that a restart would find. Blocks.
-    fn check_restart(&self, record: &Record) -> Check {
-        let invalid = |error: &str| format!("the member would not start again: {error}");
-        let mut cli = cli::parse(&self.started.arguments).map_err(|stop| match stop {
-            cli::ParseError::Usage(error) => invalid(&error.message),
-            cli::ParseError::Help(_) => invalid("its command line is invalid"),
-        })?;
-        let base = &self.started.base;
-        let flags = cli.command.node_flags().ok_or_else(|| invalid("it has no flags"))?;
-        let own_config = flags.clone().into_config(Mode::Up, &base.data_dir);
-        own_config.map_err(|error| invalid(&error.message))?;
-        let supplied = plan::supplied(record, self.member.id(), &local::read_all(&cli.effective));
-        let merged = base.merge(&cli.effective, &supplied, &MemoryFiles::default());
-        merged.map(|merged| merged.failed).map_err(|error| invalid(&error))
+    /// Validates the configuration that a restart would find.
+    pub(super) async fn check_restart(&self, record: &Arc<Record>) -> Check {
+        let (base, arguments) = (self.started.base.clone(), self.started.arguments.clone());
+        let (record, me) = (Arc::clone(record), self.member.id());
+        let checking = tokio::task::spawn_blocking(move || start::rehearse(&base, &arguments, &record, me));
+        let checked = checking.await.unwrap_or_else(|error| Err(error.to_string()));
+        checked.map_err(|error| format!("the member would not start again: {error}"))
+    }
+
+    /// Hands the leadership to a voter that serves, because only that one runs the controllers.
+    async fn yield_leadership(&self) {
+        let (view, peers) = (
+            self.member.membership_view(),
+            self.member.watch_peer_states().borrow().clone(),
+        );
+        let serves = |id: &&MemberId| {
+            let peer = peers.get(*id).filter(|_| **id != self.member.id());
+            peer.is_some_and(|peer| peer.liveness.is_alive() && peer.heartbeat.api_ready)
+        };
+        if let Some(voter) = view.config().voters.iter().find(serves)
+            && let Err(error) = self.member.hand_over_leadership_to(Some(*voter), PAUSE).await
+        {
+            tracing::debug!(%error, "failed to transfer leadership to a member that serves the API");
+        }
+    }
+
+    /// Frees the files of earlier values, once the reload has replaced them all.
+    fn free_files(&self, record: &Record) {
+        let loaded = self.loaded.borrow();
+        if loaded.errors.is_empty() && loaded.overlay == *self.overlay.borrow() {
+            let current = record.entries.values().filter_map(|entry| entry.value.as_ref());
+            let values = current.chain(self.started.supplied.values());
+            self.started
+                .files
+                .retain(values.filter_map(|value| value.file.as_ref()));
+        }
     }
 }
 
@@ -350,13 +370,6 @@ impl Applier {
         let started = &settings.started;
         let (class, is_serving) = (settings.member.class(), settings.may_serve.is_cancelled());
         let is_empty = received.record.as_ref().is_some_and(|record| record.revision == 0);
-        if is_serving && !is_empty && class == Some(Class::Control) && self.class != class {
-            // From now on it would authenticate requests itself, without the settings for that.
-            tracing::info!("restarting to apply the cluster's settings for a control member");
-            settings.must_restart.cancel();
-            return true;
-        }
-        self.class = class;
         let fits = is_empty || received.record.as_ref().is_some_and(|record| record.class == class);
         if received.is_fresh && !fits {
             settings.refetch.notify_one();
@@ -372,9 +385,15 @@ impl Applier {
         };
         let wanted: Values = plan::supplied(record, settings.member.id(), &started.own_values);
         let differing = plan::differing(&started.own_values, &started.supplied, &wanted);
+        // A node that became a control member already authenticates requests itself, without the settings for that.
+        let is_promoted = self.class.is_some_and(|before| before != Class::Control)
+            && record.class == Some(Class::Control)
+            && differing.iter().any(|key| keys::guards_access(key));
+        self.class = record.class.filter(|_| record.revision > 0);
+        let is_urgent = !is_serving || is_promoted;
         // Before the member serves, a restart is the one way that applies every value without a gap.
         let mut kept = differing.clone();
-        kept.retain(|key| !is_serving || plan::needs_restart(key, &started.own_values, &started.supplied, &wanted));
+        kept.retain(|key| is_urgent || plan::needs_restart(key, &started.own_values, &started.supplied, &wanted));
 
         let mut problems = Problems::new();
         for (key, error) in started.failed.iter().filter(|(key, _)| !differing.contains(*key)) {
@@ -389,12 +408,19 @@ impl Applier {
             settings.overlay.send_replace(overlay);
         }
         if !kept.is_empty() {
-            problems.extend(self.restart(record, &kept, received.cache_error.as_ref()).await);
+            let cache_error = received.cache_error.as_ref();
+            problems.extend(self.restart(record, &kept, cache_error, is_urgent).await);
+        } else if problems.is_empty() {
+            settings.free_files(record);
         }
         if !settings.must_restart.is_cancelled() && !problems.keys().any(|key| keys::guards_access(key)) {
             settings.may_serve.cancel();
         }
         settings.publish(record, &problems, received.cache_error.as_ref());
+        if !settings.may_serve.is_cancelled() {
+            settings.yield_leadership().await;
+            return false;
+        }
 
         let ends_turn = self.may_have_turn && record.revision > 0 && settings.is_ready.is_cancelled();
         if ends_turn && !settings.must_restart.is_cancelled() {
@@ -403,12 +429,13 @@ impl Applier {
         kept.is_empty() && !(ends_turn && self.may_have_turn)
     }
 
-    /// Restarts the member for the keys if it can, and returns their state.
+    /// Restarts the member for the keys if it can, and returns their state. An urgent restart takes no turn.
     async fn restart(
         &mut self,
         record: &Arc<Record>,
         keys: &BTreeSet<String>,
         cache_error: Option<&String>,
+        is_urgent: bool,
     ) -> Problems {
         let settings = Arc::clone(&self.settings);
         let all = |state: State, reason: &str| {
@@ -421,7 +448,7 @@ impl Applier {
             Ok(failing) => failing,
             Err(error) => return all(State::Failed, &error),
         };
-        if settings.may_serve.is_cancelled() {
+        if !is_urgent {
             let is_useless = keys.iter().all(|key| failing.contains_key(key));
             if is_useless || failing.keys().any(|key| keys::guards_access(key)) {
                 let mut problems = all(State::Failed, "another setting of the cluster fails on this member");
@@ -449,9 +476,7 @@ impl Applier {
         {
             return result.clone();
         }
-        let (settings, checked) = (Arc::clone(&self.settings), Arc::clone(record));
-        let checking = tokio::task::spawn_blocking(move || settings.check_restart(&checked));
-        let result = checking.await.unwrap_or_else(|error| Err(error.to_string()));
+        let result = self.settings.check_restart(record).await;
         self.check = Some((Arc::clone(record), Instant::now(), result.clone()));
         result
     }

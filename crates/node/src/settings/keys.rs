@@ -1,5 +1,6 @@
 //! Properties of the cluster's settings: which are secret, which guard the API, and which members need them.
 
+use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use engenho_host::failure::{Failure, FailureKind};
@@ -10,6 +11,7 @@ use crate::cli::{ConfigKey, SettingClass, member_keys};
 
 pub const S3_CREDENTIALS: &str = "s3-credentials-file";
 pub const REPOSITORY: &str = "volume-backup-repository";
+pub const PASSPHRASE: &str = "volume-backup-passphrase-file";
 
 /// Settings whose files are never shown.
 const SECRET: [&str; 6] = [
@@ -18,7 +20,7 @@ const SECRET: [&str; 6] = [
     S3_CREDENTIALS,
     "snapshot-passphrase-file",
     "token-auth-file",
-    "volume-backup-passphrase-file",
+    PASSPHRASE,
 ];
 
 /// Settings without which a member would serve the API under other rules.
@@ -103,9 +105,20 @@ pub fn is_needed(name: &str, class: Class, repository: Option<&str>) -> bool {
         Class::Control => true,
         Class::Witness => name == "election-timeout-ms",
         Class::Node if name.starts_with("s3-") => repository.is_some_and(|location| location.starts_with("s3://")),
-        Class::Node if name == "volume-backup-passphrase-file" => repository.is_some(),
+        Class::Node if name == PASSPHRASE => repository.is_some(),
         Class::Node => name.starts_with("volume-backup-") || OF_NODES.contains(&name),
     }
+}
+
+/// Returns whether a member of the class node needs a setting with any repository.
+pub fn may_reach_nodes(name: &str) -> bool {
+    is_needed(name, Class::Node, Some("s3://"))
+}
+
+/// Returns the keys that only control members use.
+pub fn of_control_members() -> BTreeSet<String> {
+    let unused = storable().filter(|key| !may_reach_nodes(&key.name));
+    unused.map(|key| key.name.clone()).collect()
 }
 
 #[cfg(test)]

@@ -147,6 +147,7 @@ impl Settings {
     fn compare(&self, record: &Record, own: &OwnValues) -> (Edits, Vec<String>) {
         let loaded = self.loaded.borrow();
         let (mut edits, mut warnings) = (Edits::new(), Vec::new());
+        let is_alone = self.member.membership_view().members().len() == 1;
         for (key, entry) in record.entries.iter().filter(|(key, _)| keys::find(key).is_some()) {
             let is_mine = entry.follows == Some(self.member.id());
             match own.get(key).cloned().transpose() {
@@ -154,6 +155,7 @@ impl Settings {
                 // The reload has refused the file, and warns.
                 Ok(_) if is_mine && loaded.errors.contains_key(key.as_str()) => {}
                 Ok(value) if is_mine => drop(edits.insert(key.clone(), value)),
+                Err(_) if is_mine && is_alone => {}
                 Err(error) if is_mine => warnings.push(not_shared(key, &error)),
                 Ok(Some(_)) | Err(_) if entry.follows.is_none() => warnings.push(format!(
                     "the cluster's {key} overrides the different value from {}: remove that, or store it with \

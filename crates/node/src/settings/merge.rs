@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use clap::Parser;
+use rustix::fs::{Access, access};
 
 use super::document::{MemoryFiles, without_memory_paths};
 use super::keys;
@@ -77,6 +78,11 @@ impl Base {
         let config = up.node.into_config(Mode::Up, &self.data_dir);
         let config = config.map_err(|error| describe(&error))?;
         reload::check_files(&config, &self.issuer).map_err(|error| describe(&error.into()))?;
+        let audit = self.data_dir.join("audit");
+        let is_unusable = || audit.exists() && (!audit.is_dir() || access(&audit, Access::WRITE_OK).is_err());
+        if (config.live.audit_policy.is_some() || config.is_hardened) && is_unusable() {
+            return Err(format!("{} is not a writable directory: move it away", audit.display()));
+        }
         let failed = BTreeMap::new();
         Ok(Merged {
             config,

@@ -21,9 +21,10 @@ pub mod wire;
 
 use engenho_host::failure::{Failure, FailureKind};
 
+pub use self::cache::delete_copy;
 pub use self::follower::Settings;
 pub use self::replica::{METHOD_ADMIN, METHOD_FOLLOW};
-pub use self::service::{METHOD_REPORT, RemoteSettings};
+pub use self::service::{METHOD_CHECK, METHOD_REPORT, RemoteSettings};
 pub use self::start::Started;
 
 fn failure(kind: FailureKind, message: impl Into<String>) -> Failure {

@@ -181,10 +181,20 @@ impl Record {
         keys::is_needed(key, class, repository.map(String::as_str))
     }
 
+    /// Returns whether members of the class node must do without a setting. They are less trusted, so they get a
+    /// secret only after an administrator's command, and a repository only with its secrets.
+    fn is_withheld(&self, key: &str) -> bool {
+        let is_secret = |key: &str| {
+            let entry = self.entries.get(key).filter(|_| self.is_needed(key, Class::Node));
+            keys::is_secret(key) && entry.is_some_and(|entry| entry.follows.is_some() && entry.value.is_some())
+        };
+        is_secret(key) || key == keys::REPOSITORY && (is_secret(keys::PASSPHRASE) || is_secret(keys::S3_CREDENTIALS))
+    }
+
     /// Returns the part that a member of `class` gets.
     pub fn for_class(&self, class: Class) -> Self {
         let mut entries = self.entries.clone();
-        entries.retain(|key, _| self.is_needed(key, class));
+        entries.retain(|key, _| self.is_needed(key, class) && (class == Class::Control || !self.is_withheld(key)));
         Self {
             revision: self.revision,
             entries,
@@ -245,6 +255,20 @@ pub(super) mod tests {
         assert_eq!(record.history.len(), HISTORY_MAX);
         assert_eq!(record.history[0].value.as_deref(), Some("(secret)"));
         assert!(record.for_class(Class::Node).entries.is_empty());
+    }
+
+    #[test]
+    fn node_gets_the_founders_secrets_only_after_a_command() {
+        let mut record = Record::default();
+        edit(&mut record, Author::Founder, keys::REPOSITORY, Some(text("/mnt")));
+        for key in ["registries", keys::PASSPHRASE] {
+            edit(&mut record, Author::Founder, key, Some(file("hunter2")));
+        }
+        assert_eq!(record.for_class(Class::Control).entries.len(), 3);
+        assert!(record.for_class(Class::Node).entries.is_empty());
+        edit(&mut record, Author::Command, keys::PASSPHRASE, Some(file("hunter2")));
+        let part = record.for_class(Class::Node);
+        assert!(part.entries.keys().eq([keys::PASSPHRASE, keys::REPOSITORY]));
     }
 
     #[test]

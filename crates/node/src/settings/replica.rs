@@ -47,7 +47,7 @@ const WRITE_DEADLINE: Duration = Duration::from_secs(10);
 const POLL_WAIT: Duration = Duration::from_secs(20);
 /// Number of attempts of a write that races with others.
 const ATTEMPTS_MAX: usize = 5;
-/// Time after which the turn of a member that has not come back passes to the next, in milliseconds.
+/// Time after which the turn of a member that has not come back may pass to the next, in milliseconds.
 const TURN_MS_MAX: u64 = 120_000;
 
 #[derive(Serialize, Deserialize)]
@@ -98,6 +98,15 @@ struct Object {
 struct Turn {
     member: MemberId,
     since_ms: u64,
+    /// The revision of the settings that the member restarted for.
+    revision: u64,
+}
+
+impl Turn {
+    /// Returns whether the others must wait. The settings may be why the member is missing, so they do until those change.
+    fn holds(&self, now_ms: u64, revision: u64, is_missing: bool) -> bool {
+        now_ms.abs_diff(self.since_ms) < TURN_MS_MAX || is_missing && revision == self.revision
+    }
 }
 
 struct CurrentKeys(Arc<KeyStore>);
@@ -249,14 +258,17 @@ impl Replicas {
             Call::Fetch { known } => json!(self.poll(&storage, peer, known.as_deref()).await?),
             Call::TakeTurn => json!(self.grant_turn(&storage, peer).await?),
             Call::EndTurn => {
-                if let (Some(holder), revision) = self.turn(&storage)
-                    && holder == peer
+                if let (Some(turn), revision) = load_turn(&storage)
+                    && turn.member == peer
                 {
                     commit(&storage, TURN_KEY, revision, Op::delete(store_key(TURN_KEY))).await?;
                 }
                 json!(null)
             }
-            Call::Read => json!((load(&storage)?.0, self.turn(&storage).0)),
+            Call::Read => {
+                let (record, _) = load(&storage)?;
+                json!((record, self.holder(load_turn(&storage).0, &record)))
+            }
             Call::Write {
                 edits,
                 author,
@@ -305,24 +317,28 @@ impl Replicas {
         changed()
     }
 
-    /// Returns the member whose turn it is, and the revision of the key.
-    fn turn(&self, storage: &Storage) -> (Option<MemberId>, u64) {
-        let Some(stored) = storage.client().store.get(store_key(TURN_KEY).as_bytes()) else {
-            return (None, 0);
-        };
-        let turn = serde_json::from_slice::<Turn>(&stored.value).ok();
-        let now_ms = self.member.clock().unix_ms();
-        let turn = turn.filter(|turn| now_ms.abs_diff(turn.since_ms) < TURN_MS_MAX);
-        (turn.map(|turn| turn.member), stored.mod_revision)
+    /// Returns the member whose turn it is.
+    fn holder(&self, turn: Option<Turn>, record: &Record) -> Option<MemberId> {
+        let turn = turn?;
+        self.member.membership_view().chain().class(&turn.member)?;
+        let peers = self.member.watch_peer_states().borrow().clone();
+        let peer = peers.get(&turn.member);
+        let is_back = peer.is_some_and(|peer| peer.liveness.is_alive() && peer.heartbeat.api_ready);
+        turn.holds(self.member.clock().unix_ms(), record.revision, !is_back)
+            .then_some(turn.member)
     }
 
     async fn grant_turn(&self, storage: &Storage, peer: MemberId) -> Result<Option<String>, Failure> {
-        let (holder, revision) = self.turn(storage);
+        let ((turn, revision), (record, _)) = (load_turn(storage), load(storage)?);
+        let holder = self.holder(turn, &record);
         match holder {
             Some(holder) if holder != peer => {
-                return Ok(Some(format!("{} is restarting", member_name(&self.member, &holder))));
+                return Ok(Some(format!(
+                    "{} has not finished its restart",
+                    member_name(&self.member, &holder)
+                )));
             }
-            _ if load(storage)?.0.revision == 0 => return Ok(Some("the cluster has no settings".to_owned())),
+            _ if record.revision == 0 => return Ok(Some("the cluster has no settings".to_owned())),
             _ => {}
         }
         if let Some(reason) = restart::obstacle(&self.member, &self.stores, peer) {
@@ -334,6 +350,7 @@ impl Replicas {
         let turn = Turn {
             member: peer,
             since_ms: self.member.clock().unix_ms(),
+            revision: record.revision,
         };
         let put = Op::put(store_key(TURN_KEY), serde_json::to_vec(&turn).map_err(failed)?);
         let is_granted = commit(storage, TURN_KEY, revision, put).await?;
@@ -415,6 +432,14 @@ fn load(storage: &Storage) -> Result<(Record, u64), Failure> {
     Ok((object.spec, stored.revision))
 }
 
+/// Returns the latest turn that was not ended, and the revision of its key.
+fn load_turn(storage: &Storage) -> (Option<Turn>, u64) {
+    let stored = storage.client().store.get(store_key(TURN_KEY).as_bytes());
+    stored.map_or((None, 0), |stored| {
+        (serde_json::from_slice(&stored.value).ok(), stored.mod_revision)
+    })
+}
+
 /// Runs `op` if the key is still at `revision`, and returns whether it was.
 async fn commit(storage: &Storage, name: &str, revision: u64, op: Op) -> Result<bool, Failure> {
     let txn = Txn {
@@ -442,5 +467,21 @@ fn validate(base: &Base, edits: &Edits, before: &Record, after: &Record) -> Resu
     match base.validate(&values(after)) {
         Err(_) if edits.values().all(Option::is_none) && base.validate(&values(before)).is_err() => Ok(()),
         result => result.map_err(|error| invalid(format!("the settings would be invalid: {error}"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn member_that_stays_away_keeps_its_turn_until_the_settings_change() {
+        let stored = json!({"member": "01".repeat(32), "sinceMs": 5, "revision": 2});
+        let turn: Turn = serde_json::from_value(stored).unwrap();
+        let late_ms = turn.since_ms + TURN_MS_MAX;
+        assert!(turn.holds(late_ms - 1, 3, false));
+        assert!(turn.holds(late_ms, 2, true));
+        assert!(!turn.holds(late_ms, 3, true));
+        assert!(!turn.holds(late_ms, 2, false));
     }
 }

@@ -1,5 +1,6 @@
 //! The requests of `engenho config`, from the member's socket and through the API server.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,21 +11,26 @@ use engenho_engine::apiserver::extension::{Handler, Loopback, RequestInfo};
 use engenho_engine::apiserver::{Body, Identity, Status, body};
 use engenho_host::failure::{Failure, FailureKind};
 use engenho_member::api::member_name;
+use engenho_member::keys::replicas;
 use foundation::ordered::Order;
 use futures_util::future::{BoxFuture, join_all};
-use http::{Method, Response, StatusCode, header};
-use revoada_core::{MemberId, format};
+use http::{Response, StatusCode, header};
+use revoada_core::{Class, MemberId, format};
 use serde::Serialize;
 
 use super::follower::Settings;
-use super::record::{Author, Edits, Record};
-use super::wire::{MemberView, Report, Request, Stored, View};
+use super::record::{Author, Edits, Record, Stamp};
+use super::wire::{MemberView, Report, Request, Stored, View, Written};
 use super::{failed, failure, keys};
 
 /// Mesh RPC that returns a member's [`Report`]. Its payload is the current revision.
 pub const METHOD_REPORT: &str = "settings-report";
 
+/// Mesh RPC that returns the values of a [`Record`] that would fail on a member, with the reasons.
+pub const METHOD_CHECK: &str = "settings-check";
+
 const REPORT_DEADLINE: Duration = Duration::from_secs(2);
+const CHECK_DEADLINE: Duration = Duration::from_secs(3);
 
 fn encode(value: &impl Serialize) -> Result<Bytes, Failure> {
     serde_json::to_vec(value).map(Bytes::from).map_err(failed)
@@ -39,12 +45,58 @@ impl Settings {
         payload: &'a [u8],
     ) -> BoxFuture<'a, Result<Vec<u8>, String>> {
         Box::pin(async move {
-            if method != METHOD_REPORT {
-                return self.replicas.answer(peer, method, payload).await;
-            }
-            let report = self.own_report(serde_json::from_slice(payload).unwrap_or_default());
-            serde_json::to_vec(&report).map_err(|error| error.to_string())
+            let answer = match method {
+                METHOD_REPORT => {
+                    serde_json::to_vec(&self.own_report(serde_json::from_slice(payload).unwrap_or_default()))
+                }
+                METHOD_CHECK => {
+                    let record = serde_json::from_slice(payload).map_err(|_| "malformed request")?;
+                    serde_json::to_vec(&self.newly_failing(record).await)
+                }
+                _ => return self.replicas.answer(peer, method, payload).await,
+            };
+            answer.map_err(|error| error.to_string())
         })
+    }
+
+    /// Returns the values that would fail on this member, except those that it already runs without.
+    async fn newly_failing(&self, record: Record) -> BTreeMap<String, String> {
+        let record = Arc::new(record);
+        let mut failing = self.check_restart(&record).await.unwrap_or_default();
+        let started = &self.started;
+        failing.retain(|key, _| !started.failed.contains_key(key) || started.supplied.get(key) != record.value(key));
+        failing
+    }
+
+    /// Refuses edits that conflict with the own settings of this member or of a replica that answers.
+    async fn check_on_replicas(&self, edits: &Edits) -> Result<(), Failure> {
+        let (mut record, _) = self.read().await?;
+        record.edit(edits, Author::Command, self.member.id(), Stamp::default());
+        let record = record.for_class(Class::Control);
+        let payload = encode(&record)?;
+        let asking = replicas(&self.member).into_iter().map(|id| {
+            let call = self.member.call(id, METHOD_CHECK, payload.clone(), CHECK_DEADLINE);
+            async move { Some((id, serde_json::from_slice(&call.await.ok()?).ok()?)) }
+        });
+        let mut answers = vec![(self.member.id(), self.newly_failing(record).await)];
+        answers.extend(join_all(asking).await.into_iter().flatten());
+        for (id, failing) in answers {
+            if let Some((key, error)) = failing.first_key_value() {
+                let message = format!("{key} would fail on {}: {error}", member_name(&self.member, &id));
+                return Err(failure(FailureKind::Usage, message));
+            }
+        }
+        Ok(())
+    }
+
+    /// Validates and stores an administrator's edits. No member's state can prevent a removal.
+    async fn write(&self, edits: Edits, dry_run: bool) -> Result<Written, Failure> {
+        let user = engenho_admin::caller();
+        if edits.values().any(Option::is_some) {
+            self.replicas.write(edits.clone(), Author::Command, &user, true).await?;
+            self.check_on_replicas(&edits).await?;
+        }
+        self.replicas.write(edits, Author::Command, &user, dry_run).await
     }
 
     fn own_report(&self, revision: u64) -> Report {
@@ -185,8 +237,7 @@ impl SettingsApi for Settings {
                 Request::Adopt { keys, dry_run } if is_local => (self.adopted(&keys)?, dry_run),
                 Request::Adopt { .. } => return Err(usage("only a member's own socket adopts: run the command there")),
             };
-            let user = engenho_admin::caller();
-            encode(&self.replicas.write(edits, Author::Command, &user, dry_run).await?)
+            encode(&self.write(edits, dry_run).await?)
         })
     }
 }
@@ -209,13 +260,13 @@ impl Handler for RemoteSettings {
     ) -> Result<Response<Body>, Status> {
         let (head, sent) = request.into_parts();
         // The settings decide who is an administrator, so access to the URL alone must not suffice.
-        let (status, json) = if head.method == Method::GET || server.is_administrator(user).await {
+        let (status, json) = if server.is_administrator(user).await {
             let sent = body::read(sent, REQUEST_BYTES_MAX).await;
             let sent = sent.map_err(|error| Status::bad_request(error.to_string()))?;
             answer(&*self.0, &user.user, &head.method, &sent).await
         } else {
             let message = format!(
-                "{:?} may not change or export the cluster's settings: ask for the ClusterRole cluster-admin",
+                "{:?} may not read or change the cluster's settings: ask for the ClusterRole cluster-admin",
                 user.user
             );
             let refusal = encode(&failure(FailureKind::Refused, message));

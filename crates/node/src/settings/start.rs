@@ -8,6 +8,7 @@ use anyhow::{Result, anyhow};
 use engenho_member::keys::KeyStore;
 use engenho_member::settings::ClusterSettings;
 use revoada::MembershipView;
+use revoada_core::MemberId;
 use revoada_core::key::SecretKey;
 
 use super::cache::Cache;
@@ -16,8 +17,8 @@ use super::merge::Base;
 use super::plan::{self, OwnValues, Values};
 use super::record::Record;
 use super::{keys, local};
-use crate::cli::EffectiveConfig;
-use crate::run::config::{LiveConfig, RunConfig};
+use crate::cli::{self, EffectiveConfig};
+use crate::run::config::{LiveConfig, Mode, RunConfig};
 use crate::run::reload::ConfigSource;
 
 /// The state at the start of the process.
@@ -97,4 +98,22 @@ impl Started {
         }
         Ok(started)
     }
+}
+
+/// Returns the values of `record` that would fail at the next start, or the reason that this would fail as a whole.
+pub(super) fn rehearse(
+    base: &Base,
+    arguments: &[OsString],
+    record: &Record,
+    me: MemberId,
+) -> Result<BTreeMap<String, String>, String> {
+    let mut cli = cli::parse(arguments).map_err(|stop| match stop {
+        cli::ParseError::Usage(error) => error.message,
+        cli::ParseError::Help(_) => "its command line is invalid".to_owned(),
+    })?;
+    let flags = cli.command.node_flags().ok_or("it has no flags")?;
+    let own = flags.clone().into_config(Mode::Up, &base.data_dir);
+    own.map_err(|error| error.message)?;
+    let supplied = plan::supplied(record, me, &local::read_all(&cli.effective));
+    Ok(base.merge(&cli.effective, &supplied, &MemoryFiles::default())?.failed)
 }

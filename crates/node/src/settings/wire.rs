@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::record::{Change, Edits, Stamp};
 
-/// A request that only an administrator may make.
+/// A request other than for the [`View`].
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
 pub enum Request {

@@ -196,21 +196,16 @@ impl ControlPlane {
 
 /// Starts the API server, and with it the controllers, once this member has applied the cluster's settings.
 fn start_api_server(cx: &Context<'_>, local: &Arc<api::LocalApi>, config: api::ApiServerConfig) {
-    let (may_serve, ending) = (cx.settings.may_serve.clone(), cx.ending.clone());
+    local.hold_until(cx.settings.may_serve.clone());
     let serving = api::run_local(
         cx.member.clone(),
         Arc::clone(&cx.stores),
         Arc::clone(&cx.key_store),
         Arc::clone(local),
         config,
-        ending.clone(),
+        cx.ending.clone(),
     );
-    let serving = Box::pin(serving);
-    cx.member.supervise("API server", async move {
-        if ending.run_until_cancelled(may_serve.cancelled()).await.is_some() {
-            serving.await;
-        }
-    });
+    cx.member.supervise("API server", Box::pin(serving));
 }
 
 /// Returns the source of the cluster's properties for imports.

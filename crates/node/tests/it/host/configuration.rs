@@ -130,6 +130,25 @@ fn member_with_only_a_ticket_follows_the_settings_of_the_cluster() {
             status("second-token").await?.want(200)?;
             member.api()?.get("/apis/metrics.k8s.io/v1beta1").await?.want(404)?;
         }
+        let reader = json!({
+            "metadata": {"name": "reader"},
+            "rules": [{"nonResourceURLs": ["/engenho/v1/*"], "verbs": ["*"]}],
+        });
+        let binding = json!({
+            "metadata": {"name": "reader"},
+            "roleRef": {"kind": "ClusterRole", "name": "reader"},
+            "subjects": [{"kind": "User", "name": "bo"}],
+        });
+        let (admin, bo) = (joined.api()?, holder("second-token")?);
+        for (kind, object) in [("clusterroles", reader), ("clusterrolebindings", binding)] {
+            let path = format!("/apis/rbac.authorization.k8s.io/v1/{kind}");
+            admin.post(&path, &object).await?.want(201)?;
+        }
+        until_status(&bo, "/engenho/v1/status", 200).await?;
+        bo.get("/engenho/v1/settings").await?.want(403)?;
+        bo.post("/engenho/v1/settings", &json!({})).await?.want(403)?;
+        admin.get("/engenho/v1/settings").await?.want(200)?;
+
         until_warning(cluster.member("n1")?, "overrides the different value", true).await?;
         joined
             .cli(&["config", "set", "store-quota", "much"])

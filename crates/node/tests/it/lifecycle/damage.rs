@@ -11,7 +11,7 @@ use super::{cli_json, populate, start, verify};
 use crate::support::{READY, binary, config_maps, create, side_by_side};
 
 /// Files that a lone member repairs, or can do without.
-const REPAIRED: [&str; 12] = [
+const REPAIRED: [&str; 13] = [
     "member.key",
     "member.key.copy",
     "member.bin",
@@ -19,6 +19,7 @@ const REPAIRED: [&str; 12] = [
     "material.json.copy",
     "cluster-info.json",
     "cluster-info.json.copy",
+    "cluster-settings.bin",
     "reserve",
     "replica.id",
     "boot",
