@@ -33,6 +33,8 @@ use crate::watch_manager::{ObjectWatch, State, WatchManager};
 const RESCAN_INTERVAL: Duration = Duration::from_secs(60);
 /// The same while there are warnings, so that they end soon after the operator has acted.
 const RESCAN_INTERVAL_WARNED: Duration = Duration::from_secs(10);
+/// Time for the leader to take charge of a directory that is to be kept. It is no orphan meanwhile.
+const HANDOVER_S: i64 = 30;
 /// Maximum number of volumes that get a warning of their own.
 const WARNINGS_MAX: usize = 20;
 
@@ -88,12 +90,22 @@ fn is_superseded(volume: &PersistentVolume, record: &Record) -> bool {
 /// Returns whether the deletion of this PV is a request to remove the data in `path`.
 fn requests_removal(volume: &PersistentVolume, path: &Path) -> bool {
     let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
-    let annotations = volume.metadata.annotations.as_ref();
     phase == Some("Released")
-        && annotations.is_none_or(|all| !all.contains_key(KEPT))
+        && !is_kept(volume)
         && has_delete_policy(volume)
         && has_directory(volume, path)
         && is_provisioned_directory(volume, path)
+}
+
+fn is_kept(volume: &PersistentVolume) -> bool {
+    let annotations = volume.metadata.annotations.as_ref();
+    annotations.is_some_and(|all| all.contains_key(KEPT))
+}
+
+/// Returns whether the leader is about to take charge of the directory of the deleted PV `last`.
+fn is_handed_over(last: &PersistentVolume, record: &Record, now: Timestamp) -> bool {
+    let is_recent = |missed_s: i64| (0..HANDOVER_S).contains(&now.as_second().saturating_sub(missed_s));
+    is_kept(last) && has_delete_policy(last) && record.missed_unix_s.is_none_or(is_recent)
 }
 
 /// Returns whether a PV is a local-path volume with this directory.
@@ -130,6 +142,7 @@ fn reconcile(
         State::Present(volume) if is_missing && has_directory(volume, &record.path) => {
             Some(missing_data(name, &record.path))
         }
+        State::Missing(Some(last)) if is_handed_over(last, &record, Timestamp::now()) => None,
         State::Missing(_) if !is_missing && !records.kept_file(name).exists() => {
             let claim = record.claim.as_ref().map(|claim| format!(" of claim {claim}"));
             Some(format!(

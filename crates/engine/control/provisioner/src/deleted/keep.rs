@@ -69,7 +69,7 @@ pub(crate) fn directory_of(volume: &PersistentVolume) -> Option<&str> {
 }
 
 /// Returns the name of the Node that a local-path volume's node affinity names.
-pub(super) fn node_of(cluster: &Cluster, volume: &PersistentVolume) -> Option<String> {
+fn node_of(cluster: &Cluster, volume: &PersistentVolume) -> Option<String> {
     let required = volume.spec.as_ref()?.node_affinity.as_ref()?.required.as_ref()?;
     let mut expressions = required.node_selector_terms.first()?.match_expressions.iter().flatten();
     let hostname = expressions
@@ -113,11 +113,16 @@ pub(crate) fn configured_period_ms(cluster: &Cluster, volume: &PersistentVolume)
     })
 }
 
+/// A pod also owns the claim of a StatefulSet that is scaled down, but that has the pod's name at its end.
+fn is_ephemeral(claim: &PersistentVolumeClaim) -> bool {
+    controller_of(&claim.metadata)
+        .is_some_and(|owner| owner.kind == "Pod" && name(&claim.metadata).starts_with(&format!("{}-", owner.name)))
+}
+
 /// Returns the time for which a volume's data outlives its claim. That of a generic ephemeral volume does not.
 pub(crate) fn period_ms(cluster: &Cluster, volume: &PersistentVolume) -> u64 {
     let (_, claim) = saved_claim(cluster, volume);
-    let owner = claim.as_ref().and_then(|claim| controller_of(&claim.metadata));
-    if !cluster.keeps_claims() || owner.is_some_and(|owner| owner.kind == "Pod") {
+    if !cluster.keeps_claims() || claim.is_some_and(|claim| is_ephemeral(&claim)) {
         return 0;
     }
     configured_period_ms(cluster, volume)

@@ -28,6 +28,7 @@ use crate::liveness::Presence;
 const RESYNC: Duration = Duration::from_secs(600);
 /// Interval between checks whether the cluster's incarnation is known.
 const INCARNATION_RETRY: Duration = Duration::from_millis(500);
+const UNREACHABLE: &str = "no node that has the data is up";
 
 type Deleted = Cached<DeletedClaim>;
 
@@ -74,16 +75,13 @@ impl DeletedClaims {
         }
     }
 
-    /// Takes charge of the directory of a deleted PersistentVolume, unless its node has removed it.
+    /// Takes charge of the directory of a deleted PersistentVolume, which its node has left in place.
     async fn take_directory(&self, name: &str) -> Result<(), ControlError> {
         let cluster = &*self.cluster;
         let Some(volume) = self.released.lock().get(name).cloned() else {
             return Ok(());
         };
-        let is_marked = annotation(&volume.metadata, MARK).is_some();
-        let node = keep::node_of(cluster, &volume);
-        let has_missed_it = node.is_some_and(|node| cluster.liveness.of(&node) != Presence::Up);
-        if cluster.keeps_claims() && (is_marked || has_missed_it) {
+        if cluster.keeps_claims() {
             keep::keep(cluster, &volume, keep::period_ms(cluster, &volume)).await?;
         }
         self.released.lock().remove(name);
@@ -237,8 +235,11 @@ impl DeletedClaims {
         if deleted.spec.restore.is_some() {
             return Box::pin(undelete::proceed(cluster, deleted, None)).await;
         }
-        // The message of a refusal stays.
-        if deleted.status.state != DeletedClaim::KEPT {
+        let nodes = &deleted.spec.nodes;
+        if !nodes.is_empty() && nodes.iter().all(|node| cluster.liveness.of(node) != Presence::Up) {
+            report(cluster, deleted, DeletedClaim::KEPT, UNREACHABLE).await?;
+        } else if deleted.status.state != DeletedClaim::KEPT || deleted.status.message == UNREACHABLE {
+            // The message of a refusal stays.
             report(cluster, deleted, DeletedClaim::KEPT, "").await?;
         }
         Ok(Requeue::After(left.min(RESYNC)))
@@ -263,6 +264,7 @@ impl Reconciler for DeletedClaims {
         on.watches::<PersistentVolume>(move |change, _| {
             if let (Some(volume), None) = (&change.before, &change.after)
                 && directory_of(volume).is_some()
+                && annotation(&volume.metadata, MARK).is_some()
                 && (volume_phase(volume), policy(volume)) == ("Released", "Delete")
             {
                 this.released.lock().insert(change.key.name.to_string(), volume.clone());

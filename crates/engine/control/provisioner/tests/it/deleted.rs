@@ -189,6 +189,22 @@ async fn kept_data_gives_way_oldest_first_but_not_after_a_restore_of_the_cluster
 }
 
 #[tokio::test(start_paused = true)]
+async fn ephemeral_volume_is_erased_but_that_of_a_scaled_down_pod_is_kept() {
+    let cluster = Cluster::keeping().await;
+    let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "db-0", "uid": "u", "controller": true});
+    for claim in ["db-0-scratch", "data-db-0"] {
+        cluster.claim(claim, "sized", json!({})).await.unwrap();
+        cluster
+            .patch(CLAIMS, claim, json!({"metadata": {"ownerReferences": [owner]}}))
+            .await;
+        cluster.remove(CLAIMS, claim).await;
+    }
+    let kept = Vec::from_iter(cluster.deleted().await.iter().map(DeletedClaim::title));
+    assert_eq!(kept, ["default/data-db-0"]);
+    assert_eq!(cluster.volumes().await.len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn directory_is_kept_and_its_erasure_waits_for_the_node() {
     let cluster = Cluster::keeping().await;
     let on_node = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["n2"]}]});
