@@ -75,7 +75,7 @@ pub(super) async fn run(task: &ClaimTask, target: &Target) -> Result<(), Command
             if !yes {
                 let question = format!(
                     "{claim} loses all writes since the snapshot {snapshot}. Its present data is kept like that of a \
-                     deleted claim, and all its snapshots stay."
+                     deleted claim, while there is room. All its snapshots stay."
                 );
                 confirm("reverting a claim", &question, "type `yes` to revert it")?;
             }
@@ -95,6 +95,13 @@ pub(super) async fn run(task: &ClaimTask, target: &Target) -> Result<(), Command
                     "\nwhile there is room, until {}, `engenho volume undelete {}` undoes this",
                     clean(&kept.spec.expires),
                     clean(kept.name())
+                );
+            } else if let Some(former) = &former
+                && claims.is_retained(former).await
+            {
+                words += &format!(
+                    "\nthe Volume {0} keeps the former data until you delete it; `engenho volume adopt {0}` undoes this",
+                    clean(former)
                 );
             }
             let value = json!({"claim": claim, "snapshot": snapshot, "kept": kept.map(value)});

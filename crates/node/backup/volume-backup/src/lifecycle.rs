@@ -218,6 +218,12 @@ impl Claims {
         api::call("read the Volume", self.0.custom::<Volume>("").get_opt(name)).await
     }
 
+    /// Returns whether a Volume is known to exist, and not to be deleted.
+    pub async fn is_retained(&self, name: &str) -> bool {
+        let volume = self.volume(name).await.ok().flatten();
+        volume.is_some_and(|volume| volume.metadata.deletion_timestamp.is_none() && !volume.is_kept())
+    }
+
     /// Returns the name of a claim's Volume. `None` also if the user may not read PersistentVolumes.
     pub async fn volume_name(&self, claim: &ClaimName) -> Option<String> {
         let name = self

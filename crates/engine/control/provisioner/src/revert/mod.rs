@@ -14,7 +14,7 @@ use std::time::Duration;
 use engenho_controller_runtime::EventKind::{Normal, Warning};
 use engenho_controller_runtime::{ControlError, Key, Reconciler, Requeue, Watches};
 use engenho_volume_api::{SnapshotState, Source, Volume, VolumeRevert, VolumeSpec};
-use engenho_volumes::storage::{annotate, annotation, is_terminating, name, remove_annotation, uid};
+use engenho_volumes::storage::{annotate, annotation, claim_phase, is_terminating, name, remove_annotation, uid};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 
 pub(crate) use self::switch::is_replaced;
@@ -25,6 +25,8 @@ use crate::cluster::{Cluster, named, persistent_volumes_of, volume_of_claim};
 /// Annotations of the new Volume until the revert is complete: the old Volume, and the request as `NAMESPACE/NAME`.
 pub(crate) const REPLACES: &str = "storage.engenho.io/replaces";
 const REQUEST: &str = "storage.engenho.io/revert";
+/// Annotation of the new Volume with the cluster's incarnation at its creation.
+const INCARNATION: &str = "storage.engenho.io/revert-incarnation";
 /// Interval between the steps of a revert. They wait for pods and PersistentVolumes, which are not watched.
 const RETRY: Duration = Duration::from_millis(500);
 const COPYING: &str = "Copying";
@@ -40,6 +42,14 @@ fn copy_name(request: &Request) -> String {
 
 fn claim_key(request: &Request) -> Key {
     Key::new(&Key::of(request).namespace, &request.spec.claim_name)
+}
+
+fn interrupted(new: &Volume) -> Stop {
+    Stop::Refused(format!(
+        "the cluster was restored or recovered, or the claim replaced; the Volume {} may have newer data, so have an \
+         administrator adopt or delete it",
+        new.name()
+    ))
 }
 
 impl Reverts {
@@ -68,9 +78,16 @@ impl Reverts {
     }
 
     /// Creates the new Volume.
-    async fn begin(&self, request: &Request) -> Result<(), Stop> {
+    async fn begin(&self, request: &Request, incarnation: &str) -> Result<(), Stop> {
         let (cluster, claim) = (&*self.0, claim_key(request));
         let (old, _) = self.idle_volume(request)?;
+        // No quota counts a copy, so a claim has one at a time.
+        let is_rival = |other: &Arc<CachedVolume>| {
+            annotation(&other.metadata, REPLACES) == Some(old.name()) && !is_terminating(&other.metadata)
+        };
+        if cluster.cache.all::<CachedVolume>().iter().any(is_rival) {
+            return Err(format!("another revert of the claim {claim} is under way").into());
+        }
         let snapshot = Key::new(&claim.namespace, &request.spec.snapshot_name);
         let unready = || format!("the VolumeSnapshot {snapshot} does not exist or is not ready");
         let handle = bound_snapshot(cluster, &snapshot).map_err(|stop| match stop {
@@ -107,12 +124,13 @@ impl Reverts {
         let mut new = Volume::new(&copy_name(request), spec);
         annotate(&mut new.metadata, REPLACES, old.name());
         annotate(&mut new.metadata, REQUEST, &Key::of(request).to_string());
+        annotate(&mut new.metadata, INCARNATION, incarnation);
         cluster.objects.create(&CachedVolume(new)).await?;
         Ok(())
     }
 
     /// Takes the next step, and returns the phase and the message.
-    async fn step(&self, request: &Request) -> Result<(&'static str, String), Stop> {
+    async fn step(&self, request: &Request, incarnation: &str) -> Result<(&'static str, String), Stop> {
         let cluster = &*self.0;
         let Some(new) = cluster
             .volume(&copy_name(request))
@@ -121,14 +139,19 @@ impl Reverts {
             if !request.status.phase.is_empty() {
                 return Err("the copy of the snapshot was deleted".to_owned().into());
             }
-            return self.begin(request).await.map(|()| (COPYING, String::new()));
+            return self
+                .begin(request, incarnation)
+                .await
+                .map(|()| (COPYING, String::new()));
         };
         let Some(old_name) = annotation(&new.metadata, REPLACES) else {
-            let message = format!("the claim has the data of the snapshot {}", request.spec.snapshot_name);
-            return Ok((VolumeRevert::SUCCEEDED, message));
+            return self.outcome(request, &new);
         };
         if self.is_committed(&new) {
             return Ok((SWITCHING, String::new()));
+        }
+        if annotation(&new.metadata, INCARNATION) != Some(incarnation) {
+            return Err(interrupted(&new));
         }
         let (old, bound) = self.idle_volume(request)?;
         if old.name() != old_name || old.spec.size_bytes > new.spec.size_bytes {
@@ -151,15 +174,30 @@ impl Reverts {
         Ok((SWITCHING, String::new()))
     }
 
+    /// Returns the result of a revert whose new Volume has lost its annotations.
+    fn outcome(&self, request: &Request, new: &Volume) -> Result<(&'static str, String), Stop> {
+        let (cache, key) = (&self.0.cache, claim_key(request));
+        let claim = cache.get::<PersistentVolumeClaim>(&key);
+        let claim = claim.ok_or_else(|| format!("the claim {key} was deleted meanwhile"))?;
+        if volume_of_claim(cache, &key).is_none_or(|volume| volume.name() != new.name()) {
+            return Err(interrupted(new));
+        }
+        if claim_phase(&claim) != "Bound" {
+            return Ok((SWITCHING, "waiting for the claim to be bound again".to_owned()));
+        }
+        let message = format!("the claim has the data of the snapshot {}", request.spec.snapshot_name);
+        Ok((VolumeRevert::SUCCEEDED, message))
+    }
+
     fn is_committed(&self, new: &Volume) -> bool {
         let old = annotation(&new.metadata, REPLACES).and_then(|old| self.0.volume(old));
         old.is_some_and(|old| switch::successor(&old).as_deref() == Some(new.name()))
             || !persistent_volumes_of(&self.0.cache, new.name()).is_empty()
     }
 
-    async fn sync_request(&self, request: &Request) -> Result<Requeue, ControlError> {
+    async fn sync_request(&self, request: &Request, incarnation: &str) -> Result<Requeue, ControlError> {
         let cluster = &*self.0;
-        let (phase, message) = match Box::pin(self.step(request)).await {
+        let (phase, message) = match Box::pin(self.step(request, incarnation)).await {
             Ok(progress) => progress,
             Err(Stop::Failed(error)) => return Err(error),
             Err(Stop::Waiting(reason) | Stop::Refused(reason) | Stop::NeedsLevel(reason)) => {
@@ -185,7 +223,7 @@ impl Reverts {
     }
 
     /// Completes or deletes the new Volume of a revert.
-    async fn sync_copy(&self, new: &CachedVolume, old_name: &str) -> Result<Requeue, ControlError> {
+    async fn sync_copy(&self, new: &CachedVolume, old_name: &str, incarnation: &str) -> Result<Requeue, ControlError> {
         let cluster = &*self.0;
         cluster.cache.check_readable::<CachedVolume>(&named(old_name))?;
         if let Some(old) = cluster.volume(old_name)
@@ -194,10 +232,13 @@ impl Reverts {
             Box::pin(switch::proceed(cluster, &old, new)).await?;
             return Ok(Requeue::After(RETRY / 10));
         }
-        if self.is_committed(new) || cluster.deleted_claim(new.name()).is_some() {
+        // The revert may have been completed, and the copy used, after the cluster's snapshot was taken.
+        let is_rewound = annotation(&new.metadata, INCARNATION) != Some(incarnation);
+        if is_rewound || self.is_committed(new) || cluster.deleted_claim(new.name()).is_some() {
             let mut next = new.clone();
-            remove_annotation(&mut next.metadata, REPLACES);
-            remove_annotation(&mut next.metadata, REQUEST);
+            for key in [REPLACES, REQUEST, INCARNATION] {
+                remove_annotation(&mut next.metadata, key);
+            }
             return cluster.objects.replace(&next).await.map(|_| Requeue::OnChange);
         }
         let text = annotation(&new.metadata, REQUEST).unwrap_or_default();
@@ -232,9 +273,12 @@ impl Reconciler for Reverts {
     }
 
     async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
+        let Some(incarnation) = self.0.incarnation() else {
+            return Ok(Requeue::After(RETRY));
+        };
         if !key.namespace.is_empty() {
             return match self.0.cache.get::<Request>(key).filter(|request| !request.has_ended()) {
-                Some(request) => Box::pin(self.sync_request(&request)).await,
+                Some(request) => Box::pin(self.sync_request(&request, &incarnation)).await,
                 None => Ok(Requeue::OnChange),
             };
         }
@@ -242,7 +286,7 @@ impl Reconciler for Reverts {
             return Ok(Requeue::OnChange);
         };
         match annotation(&new.metadata, REPLACES) {
-            Some(old_name) => Box::pin(self.sync_copy(&new, old_name)).await,
+            Some(old_name) => Box::pin(self.sync_copy(&new, old_name, &incarnation)).await,
             None => Ok(Requeue::OnChange),
         }
     }
