@@ -167,8 +167,10 @@ impl Contents {
         kept.name = key.name.to_string();
         kept.labels = labels.unwrap_or_default();
         if json!(kept.labels).to_string().len() > KEPT_LABELS_BYTES_MAX {
-            kept.labels.retain(|key, _| key == schedules::LABEL);
+            kept.labels.clear();
         }
+        // A schedule that was created again would delete it as soon as it is back.
+        kept.labels.remove(schedules::LABEL);
         let is_kept = self.context.deps.members.format_level() >= DeletedClaim::FORMAT_LEVEL
             && is_terminating(&namespace.metadata)
             && !is_terminating(&volume.metadata)

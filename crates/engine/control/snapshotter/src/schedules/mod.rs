@@ -38,7 +38,7 @@ fn schedule_of(snapshot: &Snapshot) -> Option<&str> {
 fn state(snapshot: &Snapshot) -> State {
     if snapshot.status["readyToUse"] == true {
         State::Ready
-    } else if snapshot.status["creationTime"].is_null() && snapshot.claim_name().is_some() {
+    } else if snapshot.status["creationTime"].is_null() {
         State::Pending
     } else {
         State::Lost
@@ -49,7 +49,7 @@ fn requested_ms(snapshot: &Snapshot) -> u64 {
     snapshot.metadata.creation_timestamp.as_ref().map_or(0, times::unix_ms)
 }
 
-/// Returns the time of a snapshot's data. The object of an undeleted one is younger.
+/// Returns the time of a snapshot's data.
 fn taken_ms(snapshot: &Snapshot) -> u64 {
     times::parse(text(&snapshot.status["creationTime"])).unwrap_or_else(|| requested_ms(snapshot))
 }
@@ -76,10 +76,10 @@ impl Schedules {
         let mut all = self.context.cache.in_namespace::<Snapshot>(&claim.namespace);
         all.retain(|snapshot| {
             schedule_of(snapshot) == Some(name(&schedule.metadata))
-                && snapshot.claim_name().is_none_or(|own| own == &*claim.name)
+                && snapshot.claim_name() == Some(&*claim.name)
                 && !is_terminating(&snapshot.metadata)
         });
-        all.sort_by_key(|snapshot| std::cmp::Reverse(taken_ms(snapshot)));
+        all.sort_by_key(|snapshot| std::cmp::Reverse(requested_ms(snapshot)));
         all
     }
 
@@ -160,10 +160,12 @@ impl Schedules {
     }
 
     /// Judges a schedule by its newest snapshot. A failure lasts until another one is ready.
-    fn readiness(&self, stored: &Value, newest: Option<&Snapshot>) -> Readiness {
+    fn readiness(&self, stored: &Value, snapshots: &[Arc<Snapshot>]) -> Readiness {
         let before = Readiness::condition(stored);
-        if let Some(newest) = newest.filter(|newest| state(newest) != State::Ready) {
-            let is_overdue = self.context.now_unix_ms().saturating_sub(requested_ms(newest)) > PENDING_MS_MAX;
+        if let Some(newest) = snapshots.first().filter(|newest| state(newest) != State::Ready) {
+            // With a short interval, the next attempt comes before the timeout.
+            let is_overdue = self.context.now_unix_ms().saturating_sub(requested_ms(newest)) > PENDING_MS_MAX
+                || snapshots.get(1).is_some_and(|last| state(last) == State::Pending);
             let error = newest.status["error"]["message"].as_str();
             if let Some(cause) = error.or(is_overdue.then_some("it is not taken yet")) {
                 let message = format!("the snapshot {} is not ready: {cause}", name(&newest.metadata));
@@ -193,7 +195,7 @@ impl Schedules {
         } else {
             self.prune(schedule, &snapshots).await?;
             let failure = self.run(schedule, &claim, &mut status).await?;
-            failure.unwrap_or_else(|| self.readiness(&stored, snapshots.first().map(|newest| &**newest)))
+            failure.unwrap_or_else(|| self.readiness(&stored, &snapshots))
         };
         let next_ms = times::parse(text(&status["nextScheduleTime"]));
         let path = path_of::<Schedule>(&key, "");
