@@ -21,6 +21,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::cached::{Cached, CachedVolume};
 use crate::deleted::keep::RecentClaims;
+use crate::deleted::plan::frees_space;
 use crate::liveness::{Liveness, Presence};
 
 /// Source of Events, and field manager.
@@ -276,13 +277,19 @@ impl Cluster {
             .as_ref()
             .and_then(|own| annotation(&own.metadata, crate::revert::REPLACES));
         let deleted = self.cache.all::<Cached<DeletedClaim>>();
-        let mut kept: BTreeMap<&str, u64> = BTreeMap::new();
         // Kept data takes no space from other kept data.
-        for one in deleted.iter().filter(|_| own.as_ref().is_none_or(|own| !own.is_kept())) {
+        let is_free = |one: &&Arc<Cached<DeletedClaim>>| {
+            own.as_ref().is_none_or(|own| !own.is_kept())
+                && self.volume(one.name()).is_none_or(|volume| frees_space(&volume))
+        };
+        // The space that it takes on each node, and the part of that in snapshots.
+        let mut kept: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
+        for one in deleted.iter().filter(is_free) {
             for (node, copy) in &one.status.nodes {
                 if copy.is_beside_images && one.spec.nodes.contains(node) {
-                    let bytes = kept.entry(node).or_default();
-                    *bytes = bytes.saturating_add(copy.used_bytes);
+                    let (used_bytes, snapshot_bytes) = kept.entry(node).or_default();
+                    *used_bytes = used_bytes.saturating_add(copy.used_bytes);
+                    *snapshot_bytes = snapshot_bytes.saturating_add(copy.snapshot_bytes);
                 }
             }
         }
@@ -303,12 +310,12 @@ impl Cluster {
         }
         let offer = |node: Arc<Node>| {
             let (name, storage) = (node.metadata.name.clone()?, NodeStorage::of(&node)?);
+            let (kept_bytes, kept_snapshot_bytes) = kept.get(&*name).copied().unwrap_or_default();
             let unpromised = storage
                 .capacity_bytes
+                .saturating_add(kept_snapshot_bytes)
                 .saturating_sub(promised.get(&*name).copied().unwrap_or(0));
-            let free_bytes = storage
-                .free_bytes
-                .saturating_add(kept.get(&*name).copied().unwrap_or(0));
+            let free_bytes = storage.free_bytes.saturating_add(kept_bytes);
             let (presence, available_bytes) = (self.liveness.of(&name), unpromised.min(free_bytes));
             let standing = self.liveness.standing(&name);
             let is_unschedulable = node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true));

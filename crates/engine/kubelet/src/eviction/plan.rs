@@ -188,7 +188,7 @@ impl Thresholds {
     }
 
     /// Returns the higher of a signal's hard and soft thresholds, or 0 if it has none.
-    pub(super) fn highest(&self, signal: Signal, capacity: u64) -> u64 {
+    pub fn highest(&self, signal: Signal, capacity: u64) -> u64 {
         let soft = self.soft.get(&signal).map_or(0, |soft| soft.value.of(capacity));
         soft.max(self.hard_threshold(signal, capacity))
     }

@@ -97,6 +97,8 @@ pub struct KeptCopy {
     pub is_absent: bool,
     /// The space that the data takes.
     pub used_bytes: u64,
+    /// The part of it that the snapshots of an image take.
+    pub snapshot_bytes: u64,
     /// The data is on the file system of the node's images.
     pub is_beside_images: bool,
     /// The node's disk needs the space.

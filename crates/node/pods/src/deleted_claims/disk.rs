@@ -1,12 +1,15 @@
 //! The kept directories and images on this node's disks. Everything here blocks.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use engenho_engine::kubelet::{Signal, Thresholds};
 use engenho_engine::volumes::local_path::{Inventory, VolumeState, used_bytes};
+use engenho_replica_store::Store;
 use engenho_volume_api::{DeletedClaim, KeptCopy};
 
 use super::plan::{self, Disk, Kept};
@@ -16,13 +19,21 @@ const IMAGE_SIZE_AGE_MAX: Duration = Duration::from_secs(30);
 /// Time for a file system to show the space of erased data as free.
 const SETTLING: Duration = Duration::from_secs(2);
 
+#[derive(Clone, Copy)]
+struct Size {
+    used_bytes: u64,
+    snapshot_bytes: u64,
+    measured: Instant,
+}
+
 /// Measures and erases kept data.
 pub(super) struct Keeper {
     inventory: Inventory,
     /// Root of the replica store.
     images: PathBuf,
-    /// The size of each entry that was present at the last pass, and the time of its measurement.
-    sizes: BTreeMap<String, (u64, Instant)>,
+    thresholds: Thresholds,
+    /// The size of each entry that was present at the last pass.
+    sizes: BTreeMap<String, Size>,
     last_erased: Option<Instant>,
 }
 
@@ -30,10 +41,13 @@ fn device_of(path: &Path) -> Option<u64> {
     Some(path.metadata().ok()?.dev())
 }
 
-fn read_disk(path: &Path) -> Option<Disk> {
+fn read_disk(path: &Path, thresholds: &Thresholds) -> Option<Disk> {
     let status = rustix::fs::statvfs(path).ok()?;
+    let total_bytes = status.f_blocks.saturating_mul(status.f_frsize);
+    let threshold = |signal| thresholds.highest(signal, total_bytes);
     Some(Disk {
-        total_bytes: status.f_blocks.saturating_mul(status.f_frsize),
+        total_bytes,
+        threshold_bytes: threshold(Signal::NodefsAvailable).max(threshold(Signal::ImagefsAvailable)),
         available_bytes: status.f_bavail.saturating_mul(status.f_frsize),
         total_inodes: status.f_files,
         available_inodes: status.f_favail,
@@ -41,10 +55,11 @@ fn read_disk(path: &Path) -> Option<Disk> {
 }
 
 impl Keeper {
-    pub fn new(inventory: Inventory, images: PathBuf) -> Self {
+    pub fn new(inventory: Inventory, images: PathBuf, thresholds: Thresholds) -> Self {
         Self {
             inventory,
             images,
+            thresholds,
             sizes: BTreeMap::new(),
             last_erased: None,
         }
@@ -86,6 +101,12 @@ impl Keeper {
         if let Err(error) = self.inventory.set_kept(&names) {
             tracing::debug!(%error, "failed to mark the volumes of deleted claims");
         }
+        let store = Store::new(&self.images);
+        let volumes = LazyCell::new(|| store.account().map(|account| account.volumes).unwrap_or_default());
+        let snapshot_bytes = |name: &str| {
+            let usage = volumes.iter().find(|usage| usage.volume == name);
+            usage.map_or(0, |usage| usage.snapshot_bytes)
+        };
         let images_device = device_of(&self.images);
         let (mut copies, mut sizes) = (Vec::new(), BTreeMap::new());
         let mut by_device: BTreeMap<u64, (PathBuf, Vec<usize>)> = BTreeMap::new();
@@ -93,11 +114,17 @@ impl Keeper {
             let (mut copy, path) = self.visit(deleted);
             if let Some((device, path)) = path.and_then(|path| Some((device_of(&path)?, path))) {
                 let known = self.sizes.get(deleted.name()).copied();
-                let known = known.filter(|(_, at)| deleted.spec.path.is_some() || at.elapsed() < IMAGE_SIZE_AGE_MAX);
-                let size = known.unwrap_or_else(|| (used_bytes(&path).unwrap_or(0), Instant::now()));
+                let known =
+                    known.filter(|size| deleted.spec.path.is_some() || size.measured.elapsed() < IMAGE_SIZE_AGE_MAX);
+                let size = known.unwrap_or_else(|| Size {
+                    used_bytes: used_bytes(&path).unwrap_or(0),
+                    snapshot_bytes: snapshot_bytes(deleted.name()),
+                    measured: Instant::now(),
+                });
                 sizes.insert(deleted.name().to_owned(), size);
                 copy.is_present = true;
-                copy.used_bytes = size.0;
+                copy.used_bytes = size.used_bytes;
+                copy.snapshot_bytes = size.snapshot_bytes;
                 copy.is_beside_images = images_device == Some(device);
                 if copy.problem.is_none() {
                     by_device.entry(device).or_insert((path, Vec::new())).1.push(index);
@@ -113,7 +140,9 @@ impl Keeper {
             return copies;
         }
         for (path, indexes) in by_device.into_values() {
-            let Some(disk) = read_disk(&path) else { continue };
+            let Some(disk) = read_disk(&path, &self.thresholds) else {
+                continue;
+            };
             let entries = Vec::from_iter(indexes.iter().map(|&index| Kept {
                 used_bytes: copies[index].used_bytes,
                 is_directory: own[index].spec.path.is_some(),
@@ -144,7 +173,7 @@ mod tests {
         );
         fs::create_dir(&path).unwrap();
         fs::write(path.join("file"), [1; 8192]).unwrap();
-        let mut keeper = Keeper::new(inventory.clone(), home.path().join("images"));
+        let mut keeper = Keeper::new(inventory.clone(), home.path().join("images"), Thresholds::default());
         let mut pass = |state: &str, missed: Option<u64>| {
             let record = inventory.journal_file("pvc-kept").with_extension("json");
             fs::create_dir_all(record.parent().unwrap()).unwrap();

@@ -50,7 +50,11 @@ async fn inform(api: &Api<DeletedClaim>, known: &Known) {
 }
 
 async fn tend(deps: &KubeletDeps, api: &Api<DeletedClaim>, known: &Known) {
-    let keeper = Keeper::new(volume_inventory(&deps.paths), Directories::of(&deps.paths).store);
+    let keeper = Keeper::new(
+        volume_inventory(&deps.paths),
+        Directories::of(&deps.paths).store,
+        deps.kubelet.tuning.eviction.clone(),
+    );
     let keeper = Arc::new(Mutex::new(keeper));
     let mut changes = known.subscribe();
     loop {

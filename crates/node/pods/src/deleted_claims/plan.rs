@@ -9,6 +9,8 @@ const KEPT_MAX: usize = 500;
 pub(super) struct Disk {
     pub total_bytes: u64,
     pub available_bytes: u64,
+    /// The kubelet's eviction threshold for a disk of this size.
+    pub threshold_bytes: u64,
     /// Zero if the file system has no limit.
     pub total_inodes: u64,
     pub available_inodes: u64,
@@ -19,7 +21,10 @@ impl Disk {
     /// given up, and leaves a fast writer some seconds.
     fn margin_bytes(self) -> u64 {
         let percent = self.total_bytes / 100;
-        let above_thresholds = (15 * percent).min(5 * percent + 8 * GIB);
+        let above_thresholds = self
+            .threshold_bytes
+            .max(5 * percent)
+            .saturating_add((10 * percent).min(8 * GIB));
         above_thresholds.max(GIB.min(self.total_bytes / 2))
     }
 }
@@ -66,6 +71,7 @@ mod tests {
         let disk = |available_gib: u64, available_inodes| Disk {
             total_bytes: 100 * GIB,
             available_bytes: available_gib * GIB,
+            threshold_bytes: 5 * GIB,
             total_inodes: 100,
             available_inodes,
         };
@@ -73,6 +79,11 @@ mod tests {
         assert_eq!(must_yield(disk(13, 50), &idle), [false; 3]);
         assert_eq!(must_yield(disk(10, 50), &idle), [true, true, false]);
         assert_eq!(must_yield(disk(50, 9), &idle), [true, false, false]);
+        let strict = Disk {
+            threshold_bytes: 20 * GIB,
+            ..disk(27, 50)
+        };
+        assert_eq!(must_yield(strict, &idle), [true, false, false]);
         let busy = [kept(false), kept(false), kept(true)];
         assert_eq!(must_yield(disk(10, 9), &busy), [true, false, false]);
         assert_eq!(

@@ -4,7 +4,7 @@
 
 pub(crate) mod admission;
 pub(crate) mod keep;
-mod plan;
+pub(crate) mod plan;
 mod snapshots;
 mod undelete;
 

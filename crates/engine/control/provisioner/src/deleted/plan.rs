@@ -4,10 +4,17 @@ use std::collections::BTreeSet;
 
 use engenho_volume_api::{DeletedClaim, Volume};
 
-/// Returns the oldest kept images on `node` that must go so that its live volumes can be filled.
+/// Returns whether erasing the data frees its space. Snapshots that outlive their claim still need most of the image.
+pub(crate) fn frees_space(volume: &Volume) -> bool {
+    let kept = volume.kept_snapshots();
+    volume.spec.snapshots.keys().all(|id| kept.contains_key(id))
+}
+
+/// Returns the oldest kept images on `node` that must go so that its live volumes can be filled. `capacity_bytes` is
+/// without the space of snapshots.
 ///
-/// A claim with the name of a deleted one is most likely empty, and waits to be replaced. So its size does not count
-/// against its predecessor, which gives way only when the disk fills.
+/// A claim with the name of a deleted one is most likely empty, and waits to be replaced. So its size does not count:
+/// kept data gives way to it only when the disk fills.
 pub(super) fn in_the_way<'a>(
     node: &str,
     capacity_bytes: u64,
@@ -15,27 +22,27 @@ pub(super) fn in_the_way<'a>(
     deleted: &[&'a DeletedClaim],
 ) -> Vec<&'a str> {
     let names = BTreeSet::from_iter(deleted.iter().map(|one| one.name()));
-    let is_live = |volume: &&&Volume| !names.contains(volume.name()) && volume.replica_nodes().contains(&node);
-    let live = Vec::from_iter(volumes.iter().filter(is_live));
-    let used_bytes = |one: &DeletedClaim| one.status.nodes.get(node).map_or(0, |copy| copy.used_bytes);
     let mut kept = deleted.to_vec();
     kept.retain(|one| one.spec.path.is_none() && !one.is_erasing() && one.spec.nodes.contains(node));
     kept.sort_by_key(|one| one.spec.deleted_ms);
-    let sizes = live.iter().map(|volume| volume.spec.size_bytes);
-    let mut needed_bytes = sizes
-        .chain(kept.iter().map(|one| used_bytes(one)))
-        .fold(0, u64::saturating_add);
+    let claims = BTreeSet::from_iter(kept.iter().map(|one| (&one.spec.claim.namespace, &one.spec.claim.name)));
+    let counts = |volume: &&&Volume| {
+        let claim = volume.spec.claim.as_ref();
+        !names.contains(volume.name())
+            && !volume.is_deleted()
+            && volume.replica_nodes().contains(&node)
+            && claim.is_none_or(|claim| !claims.contains(&(&claim.namespace, &claim.name)))
+    };
+    let promised = volumes.iter().filter(counts).map(|volume| volume.spec.size_bytes);
+    let used_bytes = |one: &DeletedClaim| one.status.nodes.get(node).map_or(0, |copy| copy.used_bytes);
+    let snapshot_bytes = |one: &DeletedClaim| one.status.nodes.get(node).map_or(0, |copy| copy.snapshot_bytes);
+    let data = kept
+        .iter()
+        .map(|one| used_bytes(one).saturating_sub(snapshot_bytes(one)));
+    let mut needed_bytes = promised.chain(data).fold(0, u64::saturating_add);
     let mut chosen = Vec::new();
     for one in kept {
-        if needed_bytes <= capacity_bytes {
-            break;
-        }
-        let successors = live.iter().filter(|volume| {
-            let (new, old) = (volume.spec.claim.as_ref(), &one.spec.claim);
-            new.is_some_and(|new| (&new.namespace, &new.name) == (&old.namespace, &old.name))
-        });
-        let exempt_bytes: u64 = successors.map(|volume| volume.spec.size_bytes).sum();
-        if needed_bytes.saturating_sub(exempt_bytes) > capacity_bytes && used_bytes(one) > 0 {
+        if needed_bytes > capacity_bytes && used_bytes(one) > 0 {
             needed_bytes = needed_bytes.saturating_sub(used_bytes(one));
             chosen.push(one.name());
         }
@@ -60,7 +67,7 @@ mod tests {
             ("other", 40, vec![]),
             ("other", 41, vec!["old"]),
             ("other", 71, vec!["old", "new"]),
-            ("new", 71, vec!["old"]),
+            ("new", 71, vec![]),
         ] {
             let spec = json!({"sizeBytes": size_bytes, "claim": {"name": claim}, "record": {"replicas": {"n1": {}}}});
             let live: Volume = from_value(json!({"metadata": {"name": "v"}, "spec": spec})).unwrap();

@@ -31,7 +31,7 @@ proptest::proptest! {
 #[test]
 fn stored_deleted_claim_loses_no_field() {
     let copy = json!({"isPresent": true, "isAbsent": true, "usedBytes": 1, "isBesideImages": true, "mustYield": true,
-        "problem": "p"});
+        "snapshotBytes": 1, "problem": "p"});
     let stored = json!({
         "metadata": {"name": "pvc-1"},
         "spec": {
