@@ -66,6 +66,7 @@ fn sized_volumes_are_limited_grown_and_copied() {
         parts.run("snapshot and clone", copies(world)).await;
         parts.run("growth", growth(world)).await;
         parts.run("raw block", raw_block(world)).await;
+        parts.run("revert and undelete", revert_and_undelete(world)).await;
         parts.run("deletion", deletion(world)).await;
         parts.end()
     });
@@ -184,6 +185,31 @@ async fn raw_block(world: &World) -> Result<()> {
     let image = std::fs::read(state(world, "raw").await?.image(world.ground.host("n1")?))?;
     ensure!(image == expected, "the image differs from the device");
     Ok(())
+}
+
+async fn revert_and_undelete(world: &World) -> Result<()> {
+    let (session, member) = (world.session(), &world.cluster.members[0]);
+    let engenho = async |line: &str| {
+        let command = member.command(&Vec::from_iter(line.split(' ')));
+        engenho_harness::run(command, 2 * SOON).await
+    };
+    let (present, revert) = (
+        state(world, "data").await?.name,
+        "volume revert default/data before --yes",
+    );
+    let refusal = engenho(revert).await?.refused(4)?;
+    ensure!(refusal.contains("pod user uses"), "{refusal}");
+    session.ok("delete pod user").await?;
+    let printed = engenho(revert).await?.ok()?;
+    run_on(&session, "data", "grep before /data/word").await?;
+    let events = session.ok("get events --field-selector reason=VolumeErased").await?;
+    if events.contains("the disk of node n1 needs the space") {
+        eprintln!("skipped: the disk is too full to keep deleted claims");
+        return Ok(());
+    }
+    ensure!(printed.contains(&format!("volume undelete {present}")), "{printed}");
+    engenho(&format!("volume undelete {present} --yes")).await?.ok()?;
+    run_on(&session, "data", "grep after /data/word").await
 }
 
 async fn deletion(world: &World) -> Result<()> {
