@@ -267,7 +267,8 @@ impl Replicas {
             }
             Call::Read => {
                 let (record, _) = load(&storage)?;
-                json!((record, self.holder(load_turn(&storage).0, &record)))
+                let holder = self.holder(load_turn(&storage).0, &record);
+                json!((record, holder))
             }
             Call::Write {
                 edits,
