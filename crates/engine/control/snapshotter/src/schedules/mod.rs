@@ -146,7 +146,11 @@ impl Schedules {
             snapshot.metadata.namespace = Some(claim.namespace.to_string());
             snapshot.metadata.labels = Some([(LABEL.to_owned(), own.to_owned())].into());
             match self.client.create(&snapshot).await {
-                Err(ControlError::Api { code, message, .. }) if matches!(code, 400 | 403 | 404 | 422) => {
+                Err(ControlError::Api {
+                    code: 400 | 403 | 404 | 422,
+                    message,
+                    ..
+                }) => {
                     return Ok(Some(failed("SnapshotRefused", message)));
                 }
                 Err(error) if !error.is_conflict() => return Err(error),
