@@ -104,10 +104,10 @@ fn accessor_path(before: &[TokenTree], arguments: &TokenTree) -> Option<Vec<Stri
     }
     let arguments = group(arguments, Delimiter::Parenthesis)?;
     let path = string(arguments.split(|token| is_punct(token, ',')).nth(1)?)?;
-    // Other functions have the same names, and take a status code or a condition type.
+    // Other functions have the same names, and take a status code, a condition type or an API group.
     let is_other = [&arguments.first()?.to_string(), &path]
         .iter()
-        .any(|text| text.starts_with(char::is_uppercase));
+        .any(|text| text.starts_with(char::is_uppercase) || text.starts_with('"'));
     (!is_other && !path.contains('/')).then(|| path.split('.').map(str::to_owned).collect())
 }
 
