@@ -23,3 +23,6 @@ mod assignments;
 #[allow(dead_code)]
 #[path = "../../src/control.rs"]
 mod control;
+#[allow(dead_code)]
+#[path = "../../src/volume/inbox.rs"]
+mod inbox;
