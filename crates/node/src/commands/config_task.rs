@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use engenho_admin::{Client, ClientError, Target};
 use engenho_host::failure::FailureKind;
+use revoada_core::Class;
 use serde_json::json;
 
 use super::print_json;
@@ -190,7 +191,7 @@ async fn report(client: &Client, written: &Written, flags: &ChangeFlags, is_remo
             (false, false) => format!("changed {changed} in revision {}", written.revision),
         })?;
     }
-    let is_shared = |key: &&String| keys::is_secret(key) && keys::may_reach_nodes(key);
+    let is_shared = |key: &&String| keys::is_secret(key) && keys::may_be_needed(key, Class::Node);
     for key in written.changed.iter().filter(is_shared).filter(|_| !is_removal) {
         note(&format!(
             "warning: members of the class node get the secret {key} if their pods or volume backups need it"

@@ -110,14 +110,14 @@ pub fn is_needed(name: &str, class: Class, repository: Option<&str>) -> bool {
     }
 }
 
-/// Returns whether a member of the class node needs a setting with any repository.
-pub fn may_reach_nodes(name: &str) -> bool {
-    is_needed(name, Class::Node, Some("s3://"))
+/// Returns whether a member of `class` needs a setting with any repository.
+pub fn may_be_needed(name: &str, class: Class) -> bool {
+    is_needed(name, class, Some("s3://"))
 }
 
 /// Returns the keys that only control members use.
 pub fn of_control_members() -> BTreeSet<String> {
-    let unused = storable().filter(|key| !may_reach_nodes(&key.name));
+    let unused = storable().filter(|key| !may_be_needed(&key.name, Class::Node));
     unused.map(|key| key.name.clone()).collect()
 }
 

@@ -14,6 +14,8 @@ use crate::cli::ConfigKey;
 /// Number of changes that the history keeps.
 const HISTORY_MAX: usize = 200;
 const VALUES_BYTES_MAX: usize = 2048;
+/// Stands for the first member in an entry that stays a default, but no longer follows it.
+const NOBODY: MemberId = MemberId([0; 32]);
 
 /// The value of a setting.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -126,6 +128,8 @@ pub type Edits = BTreeMap<String, Option<Value>>;
 pub struct Record {
     /// Number of writes so far.
     pub revision: u64,
+    /// The cluster's epoch. Zero in a member's part.
+    pub epoch: u64,
     pub entries: BTreeMap<String, Entry>,
     /// Oldest first.
     pub history: Vec<Change>,
@@ -137,6 +141,17 @@ pub struct Record {
 impl Record {
     pub fn value(&self, key: &str) -> Option<&Value> {
         self.entries.get(key)?.value.as_ref()
+    }
+
+    /// Stops following the first member after a restore or a recovery. It may be a new machine without the old
+    /// configuration, and must not remove its rules and backup schedules from the cluster.
+    pub fn enter_epoch(&mut self, epoch: u64) {
+        if std::mem::replace(&mut self.epoch, epoch) != epoch {
+            self.entries.retain(|_, entry| entry.value.is_some());
+            for entry in self.entries.values_mut() {
+                entry.follows = entry.follows.and(Some(NOBODY));
+            }
+        }
     }
 
     /// Applies the edits that `member` sends, and returns the keys that changed.
@@ -197,6 +212,7 @@ impl Record {
         entries.retain(|key, _| self.is_needed(key, class) && (class == Class::Control || !self.is_withheld(key)));
         Self {
             revision: self.revision,
+            epoch: 0,
             entries,
             history: Vec::new(),
             class: Some(class),
@@ -243,6 +259,18 @@ pub(super) mod tests {
         assert!(edit(&mut record, Author::Command, "profile", None));
         assert!(!edit(&mut record, Author::Command, "profile", None));
         assert_eq!((record.revision, record.entries.len(), record.history.len()), (5, 0, 5));
+    }
+
+    #[test]
+    fn restored_founder_inherits_its_old_values() {
+        let mut record = Record::default();
+        edit(&mut record, Author::Founder, "profile", Some(text("hardened")));
+        let wins = |record: &Record, has_own| super::super::plan::wins(&record.entries["profile"], FOUNDER, has_own);
+        record.enter_epoch(0);
+        assert!(!wins(&record, false));
+        record.enter_epoch(1);
+        assert!(!edit(&mut record, Author::Follower, "profile", None));
+        assert!(wins(&record, false) && !wins(&record, true));
     }
 
     #[test]

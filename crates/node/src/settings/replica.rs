@@ -187,6 +187,8 @@ impl Replicas {
     }
 
     pub async fn write(&self, edits: Edits, author: Author, user: &str, dry_run: bool) -> Result<Written, Failure> {
+        // Below the level, a replica may not know the call.
+        self.require_level()?;
         let user = user.to_owned();
         self.call(Call::Write {
             edits,
@@ -195,6 +197,17 @@ impl Replicas {
             dry_run,
         })
         .await
+    }
+
+    fn require_level(&self) -> Result<(), Failure> {
+        if self.member.membership_view().state().level() >= format::STORAGE {
+            return Ok(());
+        }
+        let message = format!(
+            "the cluster stores settings from format level {}: run `engenho upgrade finalize` once all members are upgraded",
+            format::STORAGE
+        );
+        Err(failure(FailureKind::Refused, message))
     }
 
     async fn call<T: DeserializeOwned>(&self, call: Call) -> Result<T, Failure> {
@@ -266,7 +279,7 @@ impl Replicas {
                 json!(null)
             }
             Call::Read => {
-                let (record, _) = load(&storage)?;
+                let (record, _) = self.load(&storage)?;
                 let holder = self.holder(load_turn(&storage).0, &record);
                 json!((record, holder))
             }
@@ -296,10 +309,25 @@ impl Replicas {
         Ok(storage)
     }
 
+    /// Returns the record, and the revision of its key.
+    fn load(&self, storage: &Storage) -> Result<(Record, u64), Failure> {
+        let (mut record, mut revision) = (Record::default(), 0);
+        if let Some(stored) = storage.get(&store_key(RECORD_KEY)).map_err(failed)? {
+            let object = serde_json::from_slice::<Object>(&stored.bytes);
+            let object = object.map_err(|_| failed("the cluster's stored settings are malformed"))?;
+            (record, revision) = (object.spec, stored.revision);
+        }
+        record.enter_epoch(self.member.membership_view().version().epoch);
+        Ok((record, revision))
+    }
+
     async fn poll(&self, storage: &Storage, peer: MemberId, known: Option<&str>) -> Result<Option<Record>, Failure> {
         let changed = || {
             let class = self.member.membership_view().chain().class(&peer);
-            let part = load(storage)?.0.for_class(class.ok_or_else(|| failed("not a member"))?);
+            let part = self
+                .load(storage)?
+                .0
+                .for_class(class.ok_or_else(|| failed("not a member"))?);
             Ok::<_, Failure>(Some(part).filter(|part| known != Some(digest(part).as_str())))
         };
         let store = &storage.client().store;
@@ -330,7 +358,7 @@ impl Replicas {
     }
 
     async fn grant_turn(&self, storage: &Storage, peer: MemberId) -> Result<Option<String>, Failure> {
-        let ((turn, revision), (record, _)) = (load_turn(storage), load(storage)?);
+        let ((turn, revision), (record, _)) = (load_turn(storage), self.load(storage)?);
         let holder = self.holder(turn, &record);
         match holder {
             Some(holder) if holder != peer => {
@@ -342,7 +370,7 @@ impl Replicas {
             _ if record.revision == 0 => return Ok(Some("the cluster has no settings".to_owned())),
             _ => {}
         }
-        if let Some(reason) = restart::obstacle(&self.member, &self.stores, peer) {
+        if let Some(reason) = restart::obstacle(&self.member, &self.stores, peer).await {
             return Ok(Some(reason));
         }
         if holder.is_some() {
@@ -366,16 +394,10 @@ impl Replicas {
         user: &str,
         dry_run: bool,
     ) -> Result<Written, Failure> {
-        if self.member.membership_view().state().level() < format::STORAGE {
-            let message = format!(
-                "the cluster stores settings from format level {}: run `engenho upgrade finalize` first",
-                format::STORAGE
-            );
-            return Err(failure(FailureKind::Refused, message));
-        }
+        self.require_level()?;
         for _ in 0..ATTEMPTS_MAX {
             let storage = self.storage().await?;
-            let (before, revision) = load(&storage)?;
+            let (before, revision) = self.load(&storage)?;
             let stamp = Stamp {
                 revision: 0,
                 time_ms: self.member.clock().unix_ms(),
@@ -421,16 +443,6 @@ impl Replicas {
         }
         Err(failed("other writes keep changing the cluster's settings: try again"))
     }
-}
-
-/// Returns the record, and the revision of its key.
-fn load(storage: &Storage) -> Result<(Record, u64), Failure> {
-    let Some(stored) = storage.get(&store_key(RECORD_KEY)).map_err(failed)? else {
-        return Ok((Record::default(), 0));
-    };
-    let object = serde_json::from_slice::<Object>(&stored.bytes);
-    let object = object.map_err(|_| failed("the cluster's stored settings are malformed"))?;
-    Ok((object.spec, stored.revision))
 }
 
 /// Returns the latest turn that was not ended, and the revision of its key.

@@ -4,11 +4,17 @@ use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
+use bytes::Bytes;
 use engenho_member::api::{Stores, member_name};
+use futures_util::future::join_all;
 use revoada::Member;
 use revoada_core::MemberId;
 
+use super::METHOD_REPORT;
+
+const PROBE_DEADLINE: Duration = Duration::from_secs(1);
 const RUNNING: &str = "/proc/self/exe";
 
 /// The outcome of a member that has stopped in order to start again.
@@ -17,7 +23,7 @@ const RUNNING: &str = "/proc/self/exe";
 pub struct Restart;
 
 /// Returns the reason that the member `id` must not restart now.
-pub(super) fn obstacle(member: &Member, stores: &Stores, id: MemberId) -> Option<String> {
+pub(super) async fn obstacle(member: &Member, stores: &Stores, id: MemberId) -> Option<String> {
     let view = member.membership_view();
     if view.state().rollout().is_some_and(|rollout| rollout.end.is_none()) {
         return Some("an upgrade is in progress".to_owned());
@@ -32,12 +38,28 @@ pub(super) fn obstacle(member: &Member, stores: &Stores, id: MemberId) -> Option
             && health.can_serve(voter)
     };
     let voters = &view.config().voters;
-    let missing = Vec::from_iter(voters.iter().filter(|voter| **voter != id && !is_healthy(voter)));
-    if voters.contains(&id) && !can_spare_voter(voters.len(), missing.len()) {
-        let names = Vec::from_iter(missing.into_iter().map(|voter| member_name(member, voter)));
+    // Gossip takes seconds to notice that a voter has stopped.
+    let others = voters.iter().filter(|voter| voters.contains(&id) && **voter != id);
+    let probes = Vec::from_iter(others.map(|voter| (*voter, is_healthy(voter))));
+    let probes = join_all(
+        probes
+            .into_iter()
+            .map(|(voter, is_healthy)| async move { (!is_healthy || !answers(member, voter).await).then_some(voter) }),
+    );
+    let missing = Vec::from_iter(probes.await.into_iter().flatten());
+    if !can_spare_voter(voters.len(), missing.len()) {
+        let names = Vec::from_iter(missing.iter().map(|voter| member_name(member, voter)));
         return Some(format!("the quorum needs it while {} is not healthy", names.join(", ")));
     }
     engenho_admin_service::restart_obstacle(member, stores, &member_name(member, &id))
+}
+
+async fn answers(member: &Member, id: MemberId) -> bool {
+    id == member.id()
+        || member
+            .call(id, METHOD_REPORT, Bytes::new(), PROBE_DEADLINE)
+            .await
+            .is_ok()
 }
 
 /// With one or two voters, every restart interrupts the quorum, so waiting would not help.

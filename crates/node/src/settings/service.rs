@@ -155,8 +155,9 @@ impl Settings {
                 (own.unwrap_or_default(), None, Some(error.message))
             }
         };
+        let members_now = self.member.membership_view().members();
         let ids = match self.require_control() {
-            Ok(()) => self.member.membership_view().members(),
+            Ok(()) => members_now.clone(),
             Err(_) => vec![self.member.id()],
         };
         let asking = ids
@@ -167,7 +168,10 @@ impl Settings {
         let stored = record.entries.iter().filter_map(|(key, entry)| {
             let stored = Stored {
                 value: entry.value.as_ref()?.describe(key),
-                follows: entry.follows.map(|id| member_name(&self.member, &id)),
+                follows: entry
+                    .follows
+                    .filter(|id| members_now.contains(id))
+                    .map(|id| member_name(&self.member, &id)),
                 changed: entry.changed.clone(),
             };
             Some((key.clone(), stored))

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use revoada_core::Class;
 use serde::{Deserialize, Serialize};
 
+use super::keys;
 use super::record::{Change, Edits, Stamp};
 
 /// A request other than for the [`View`].
@@ -122,6 +123,7 @@ impl MemberView {
         };
         let error = self.error.as_deref().unwrap_or_default();
         match &self.report {
+            None if !keys::may_be_needed(key, self.class) => None,
             None if self.down => Some(without_value(State::Unknown, error)),
             None => Some(without_value(State::Pending, error)),
             Some(report) if report.revision < Some(revision) => {
