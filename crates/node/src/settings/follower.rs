@@ -274,7 +274,7 @@ impl Settings {
         }
         if !self.may_serve.is_cancelled() && !problems.is_empty() {
             let warning = "this member serves no API and starts no pods until it can apply the cluster's settings: \
-                           see `engenho config get`";
+                           undo the setting, or fix the cause and restart the member";
             warnings.push(warning.to_owned());
         }
         *self.report.lock() = Report {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use engenho_member::api::{Stores, member_name};
 use futures_util::future::join_all;
 use revoada::Member;
-use revoada_core::MemberId;
+use revoada_core::{Class, MemberId};
 
 use super::METHOD_REPORT;
 
@@ -34,8 +34,12 @@ pub(super) async fn obstacle(member: &Member, stores: &Stores, id: MemberId) -> 
     let (peers, health) = (member.watch_peer_states().borrow().clone(), member.health());
     let is_healthy = |voter: &MemberId| {
         let state = peers.get(voter);
+        // A voter that does not serve yet may restart without a turn.
+        let is_settled =
+            state.is_some_and(|state| state.heartbeat.api_ready) || view.chain().class(voter) == Some(Class::Witness);
         state.is_some_and(|state| state.liveness.is_alive() && state.heartbeat.replica && !state.heartbeat.rebuilding)
             && health.can_serve(voter)
+            && is_settled
     };
     let voters = &view.config().voters;
     // Gossip takes seconds to notice that a voter has stopped.
