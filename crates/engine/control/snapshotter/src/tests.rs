@@ -496,17 +496,21 @@ async fn refused_snapshot_does_not_hold_its_claim() {
     assert!(!claim["metadata"]["finalizers"].to_string().contains(CLAIM_FINALIZER));
 }
 
+const SCHEDULES: &str = "/apis/storage.engenho.io/v1alpha1/namespaces/shop/snapshotschedules";
+
+impl Cluster {
+    async fn schedule(&self, times: &str) {
+        let spec = json!({"claimName": "data", "schedule": times, "keep": 2});
+        let mut schedule = object("SnapshotSchedule", "often", spec);
+        schedule["apiVersion"] = "storage.engenho.io/v1alpha1".into();
+        self.create(SCHEDULES, schedule).await;
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn schedule_keeps_its_newest_snapshots_and_reports_a_limit() {
-    const SCHEDULES: &str = "/apis/storage.engenho.io/v1alpha1/namespaces/shop/snapshotschedules";
     let cluster = Cluster::new().await;
-    let mut schedule = object(
-        "SnapshotSchedule",
-        "often",
-        json!({"claimName": "data", "schedule": "@every 3m", "keep": 2}),
-    );
-    schedule["apiVersion"] = "storage.engenho.io/v1alpha1".into();
-    cluster.create(SCHEDULES, schedule).await;
+    cluster.schedule("@every 3m").await;
     let round = async || {
         cluster.pass_time().await;
         cluster.finish().await;
@@ -531,4 +535,16 @@ async fn schedule_keeps_its_newest_snapshots_and_reports_a_limit() {
             .len(),
         3
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn frequent_schedule_whose_snapshots_are_never_taken_is_not_ready() {
+    let cluster = Cluster::new().await;
+    cluster.schedule("@every 1m").await;
+    for _ in 0..3 {
+        cluster.world.clock.0.fetch_add(61_000, Ordering::SeqCst);
+        tokio::time::sleep(Duration::from_secs(61)).await;
+    }
+    let ready = cluster.get(SCHEDULES, "often").await["status"]["conditions"][0].take();
+    assert_eq!(ready["reason"], "SnapshotFailed", "{ready}");
 }

@@ -275,3 +275,30 @@ async fn revert_keeps_the_claim_its_snapshots_and_its_former_data() {
     assert_eq!(cluster.volume(&old).await.status.state, "SnapshotsOnly");
     assert_eq!(cluster.revert("again", "c").await["phase"], "Succeeded");
 }
+
+#[tokio::test(start_paused = true)]
+async fn unfinished_copy_is_deleted_with_its_revert_but_not_after_a_restore_of_the_cluster() {
+    let mut cluster = Cluster::keeping().await;
+    let old = cluster.claim("c", "sized", json!({})).await.unwrap();
+    cluster.snapshot(SNAPSHOTS, "monday", "c").await;
+    // The node is up, but reports no copy.
+    cluster.down = "n1";
+    let live = async |cluster: &Cluster| {
+        let all = cluster.volumes().await;
+        all.iter()
+            .filter(|one| one.metadata.deletion_timestamp.is_none())
+            .count()
+    };
+    assert_eq!(cluster.revert("first", "c").await["phase"], "Copying");
+    assert_eq!(cluster.revert("second", "c").await["phase"], "Failed");
+    cluster.assert_event("c", "another revert").await;
+    cluster.remove(REVERTS, "first").await;
+    assert_eq!(live(&cluster).await, 1);
+
+    assert_eq!(cluster.revert("third", "c").await["phase"], "Copying");
+    cluster.restore_without("n3").await;
+    cluster.run().await;
+    assert_eq!(cluster.get(REVERTS, "third").await["status"]["phase"], "Failed");
+    assert_eq!(cluster.bound(CLAIMS, "c").await["spec"]["csi"]["volumeHandle"], old);
+    assert_eq!(live(&cluster).await, 2);
+}

@@ -20,7 +20,7 @@ pub struct Cluster {
     term: Option<Term>,
     incarnation: &'static str,
     /// The node whose member is down.
-    down: &'static str,
+    pub down: &'static str,
     /// Whether that node's data path is down too.
     is_machine_down: bool,
     /// The size of images that grew after the restored cluster snapshot was taken.
