@@ -57,12 +57,13 @@ impl Reverts {
     fn idle_volume(&self, request: &Request) -> Result<(Arc<CachedVolume>, Arc<PersistentVolume>), String> {
         let (cluster, key) = (&*self.0, claim_key(request));
         match cluster.cache.get::<PersistentVolumeClaim>(&key) {
-            None => return Err(format!("the claim {key} does not exist")),
+            None => return Err(format!("the claim {key} does not exist; see `kubectl get pvc`")),
             Some(claim) if is_terminating(&claim.metadata) => return Err(format!("the claim {key} is being deleted")),
             Some(_) => {}
         }
         let volume = volume_of_claim(&cluster.cache, &key);
-        let volume = volume.ok_or_else(|| format!("the claim {key} has no sized or replicated volume"))?;
+        let volume = volume
+            .ok_or_else(|| format!("the claim {key} has no sized or replicated volume; see `kubectl get pvc`"))?;
         if let Some(pod) = cluster.pods_of(&volume).first() {
             let pod = name(&pod.metadata);
             return Err(format!("pod {pod} uses the claim {key}; stop its pods first"));
@@ -86,10 +87,14 @@ impl Reverts {
             annotation(&other.metadata, REPLACES) == Some(old.name()) && !is_terminating(&other.metadata)
         };
         if cluster.cache.all::<CachedVolume>().iter().any(is_rival) {
-            return Err(format!("another revert of the claim {claim} is under way").into());
+            return Err(
+                format!("another revert of the claim {claim} is under way; see `kubectl get volumereverts`").into(),
+            );
         }
         let snapshot = Key::new(&claim.namespace, &request.spec.snapshot_name);
-        let unready = || format!("the VolumeSnapshot {snapshot} does not exist or is not ready");
+        let unready = || {
+            format!("the VolumeSnapshot {snapshot} does not exist or is not ready; see `kubectl get volumesnapshots`")
+        };
         let handle = bound_snapshot(cluster, &snapshot).map_err(|stop| match stop {
             Stop::Waiting(_) => Stop::Refused(unready()),
             stop => stop,
