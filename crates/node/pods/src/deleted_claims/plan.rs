@@ -3,6 +3,8 @@
 const GIB: u64 = 1 << 30;
 /// Maximum number of deleted claims that one file system keeps.
 const KEPT_MAX: usize = 500;
+/// Kept data gives way at most this many times its size before the space is needed.
+const LEAD_FACTOR: u64 = 4;
 
 /// One reading of a file system.
 #[derive(Debug, Clone, Copy, Default)]
@@ -17,15 +19,17 @@ pub(super) struct Disk {
 }
 
 impl Disk {
-    /// Returns the space that must stay free. It is above the levels at which the kubelet evicts pods and snapshots are
-    /// given up, and leaves a fast writer some seconds.
-    fn margin_bytes(self) -> u64 {
+    /// Returns the space that must stay free while `kept_bytes` are kept. It is above the levels at which the kubelet
+    /// evicts pods and snapshots are given up, and leaves a fast writer some seconds. Little data gives way later,
+    /// because its space would help that writer little.
+    fn margin_bytes(self, kept_bytes: u64) -> u64 {
         let percent = self.total_bytes / 100;
-        let above_thresholds = self
-            .threshold_bytes
-            .max(5 * percent)
-            .saturating_add((10 * percent).min(8 * GIB));
-        above_thresholds.max(GIB.min(self.total_bytes / 2))
+        let threshold_bytes = self.threshold_bytes.max(5 * percent);
+        let early_bytes = threshold_bytes.saturating_add((10 * percent).min(8 * GIB));
+        let latest_bytes = threshold_bytes.max((10 * percent).min(4 * GIB));
+        early_bytes
+            .max(GIB.min(self.total_bytes / 2))
+            .min(latest_bytes.saturating_add(kept_bytes.saturating_mul(LEAD_FACTOR)))
     }
 }
 
@@ -41,15 +45,19 @@ pub(super) struct Kept {
 pub(super) fn must_yield(disk: Disk, entries: &[Kept]) -> Vec<bool> {
     let erasing = || entries.iter().filter(|entry| entry.is_erasing);
     let mut free_bytes = erasing().fold(disk.available_bytes, |sum, entry| sum.saturating_add(entry.used_bytes));
+    let staying = entries.iter().filter(|entry| !entry.is_erasing);
+    let mut kept_bytes = staying.map(|entry| entry.used_bytes).fold(0, u64::saturating_add);
     let mut count = entries.len() - erasing().count();
     // Inodes are not counted, so one directory goes at a time.
     let mut lacks_inodes = disk.available_inodes < disk.total_inodes / 10 && erasing().next().is_none();
     let decide = |entry: &Kept| {
-        let is_needed = free_bytes < disk.margin_bytes() || count > KEPT_MAX || lacks_inodes && entry.is_directory;
+        let is_needed =
+            free_bytes < disk.margin_bytes(kept_bytes) || count > KEPT_MAX || lacks_inodes && entry.is_directory;
         if entry.is_erasing || !is_needed {
             return false;
         }
         free_bytes = free_bytes.saturating_add(entry.used_bytes);
+        kept_bytes = kept_bytes.saturating_sub(entry.used_bytes);
         count -= 1;
         lacks_inodes &= !entry.is_directory;
         true
@@ -84,6 +92,12 @@ mod tests {
             ..disk(27, 50)
         };
         assert_eq!(must_yield(strict, &idle), [true, false, false]);
+        let small = [Kept {
+            used_bytes: 1 << 20,
+            ..kept(false)
+        }];
+        assert_eq!(must_yield(disk(6, 50), &small), [false]);
+        assert_eq!(must_yield(disk(5, 50), &small), [true]);
         let busy = [kept(false), kept(false), kept(true)];
         assert_eq!(must_yield(disk(10, 9), &busy), [true, false, false]);
         assert_eq!(
