@@ -69,8 +69,7 @@ impl Settings {
     }
 
     /// Refuses edits that conflict with the own settings of this member or of a replica that answers.
-    async fn check_on_replicas(&self, edits: &Edits) -> Result<(), Failure> {
-        let (mut record, _) = self.read().await?;
+    async fn check_on_replicas(&self, mut record: Record, edits: &Edits) -> Result<(), Failure> {
         record.edit(edits, Author::Command, self.member.id(), Stamp::default());
         let record = record.for_class(Class::Control);
         let payload = encode(&record)?;
@@ -92,11 +91,20 @@ impl Settings {
     /// Validates and stores an administrator's edits. No member's state can prevent a removal.
     async fn write(&self, edits: Edits, dry_run: bool) -> Result<Written, Failure> {
         let user = engenho_admin::caller();
+        // Without a quorum, this fails sooner than a write, and has certainly changed nothing.
+        let (record, _) = self.read().await?;
         if edits.values().any(Option::is_some) {
             self.replicas.write(edits.clone(), Author::Command, &user, true).await?;
-            self.check_on_replicas(&edits).await?;
+            self.check_on_replicas(record, &edits).await?;
         }
-        self.replicas.write(edits, Author::Command, &user, dry_run).await
+        let written = self.replicas.write(edits, Author::Command, &user, dry_run).await;
+        written.map_err(|error| match error.kind {
+            FailureKind::Failed if !dry_run => failed(format!(
+                "failed to confirm the change: {}; see `engenho config get` for whether it is stored",
+                error.message
+            )),
+            _ => error,
+        })
     }
 
     fn own_report(&self, revision: u64) -> Report {
