@@ -162,8 +162,11 @@ pub(super) fn kubeconfig(target: &Target) -> Result<KubeContext, CommandError> {
         Target::Cluster(context) => Ok(context.clone()),
         Target::Member(data_dir) => match data_dir.join("admin.kubeconfig") {
             path if path.exists() => Ok(KubeContext { path, name: None }),
-            _ => Err(CommandError::usage(
-                "this command needs an administrator's credentials, which this member does not have",
+            path => Err(CommandError::usage(
+                format!(
+                    "this command needs an administrator's credentials, which this member does not have: {} is missing or unreadable",
+                    path.display()
+                ),
                 "pass --kubeconfig with a file from `engenho kubeconfig` on a control member",
             )),
         },
