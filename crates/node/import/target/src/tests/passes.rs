@@ -60,7 +60,8 @@ fn volume(phase: &str) -> Value {
 #[tokio::test(start_paused = true)]
 async fn objects_keep_their_identity_and_a_repeated_batch_writes_nothing() {
     let target = Target::begun().await;
-    let own = json!({"engenho.io/first-storage-class": "x", "engenho.io/pod-failover": "true"});
+    let own = json!({"engenho.io/first-storage-class": "x", "engenho.io/pod-failover": "true",
+                     "storage.engenho.io/keep-deleted-claims": "7d"});
     let note = json!({"metadata": {"annotations": own}});
     target
         .world
