@@ -63,8 +63,13 @@ pub(super) async fn run(task: &ClaimTask, target: &Target) -> Result<(), Command
                 let question = format!("This permanently erases the data of the deleted claim {title}.");
                 confirm("erasing a volume", &question, "type `yes` to erase it")?;
             }
-            Box::pin(claims.erase(deleted, &progress)).await?;
-            print(&format!("erased the data of the deleted claim {title}"))
+            match Box::pin(claims.erase(deleted, &progress)).await? {
+                0 => print(&format!("erased the data of the deleted claim {title}")),
+                count => print(&format!(
+                    "erased the volume of the deleted claim {title}, but its snapshots ({count}) still have data\n\
+                     to erase that too, delete them; see `kubectl get volumesnapshotcontents`"
+                )),
+            }
         }
         ClaimTask::Revert {
             claim,
@@ -75,7 +80,7 @@ pub(super) async fn run(task: &ClaimTask, target: &Target) -> Result<(), Command
             if !yes {
                 let question = format!(
                     "{claim} loses all writes since the snapshot {snapshot}. Its present data is kept like that of a \
-                     deleted claim, while there is room. All its snapshots stay."
+                     deleted claim, but is erased at once if the copy leaves little of a disk free. All its snapshots stay."
                 );
                 confirm("reverting a claim", &question, "type `yes` to revert it")?;
             }
@@ -86,10 +91,11 @@ pub(super) async fn run(task: &ClaimTask, target: &Target) -> Result<(), Command
                 clean(snapshot)
             );
             // Only an administrator can see the kept data.
-            let all = claims.deleted().await.unwrap_or_default();
-            let kept = all
-                .iter()
-                .find(|one| Some(one.name()) == former.as_deref() && !one.is_erasing());
+            let found = match &former {
+                Some(former) => Box::pin(claims.kept(former)).await.ok(),
+                None => None,
+            };
+            let kept = found.as_ref().and_then(Option::as_ref);
             if let Some(kept) = kept {
                 words += &format!(
                     "\nwhile there is room, until {}, `engenho volume undelete {}` undoes this",
@@ -103,6 +109,9 @@ pub(super) async fn run(task: &ClaimTask, target: &Target) -> Result<(), Command
                     "\nthe Volume {0} keeps the former data until you delete it; `engenho volume adopt {0}` undoes this",
                     clean(former)
                 );
+            } else if found.is_some() {
+                words += "\nthe former data is not kept, so this cannot be undone; see `kubectl get events \
+                          --field-selector reason=VolumeErased`";
             }
             let value = json!({"claim": claim, "snapshot": snapshot, "kept": kept.map(value)});
             print_result(output.output, &value, &words)
@@ -127,8 +136,9 @@ fn confirm_replacement(
     if yes {
         return Ok(());
     }
-    let mut question =
-        format!("{claim} exists again. It is deleted, and its data is kept in turn while there is room.");
+    let mut question = format!(
+        "{claim} exists again. It is deleted, and its data is kept in turn, unless little of its disk is free."
+    );
     if !pods.is_empty() {
         question += &format!(" These pods are deleted: {pods}.");
     }

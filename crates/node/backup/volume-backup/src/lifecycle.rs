@@ -21,6 +21,8 @@ use crate::{ClaimName, api, hooks};
 const POLL: Duration = Duration::from_millis(250);
 /// Time for the leader to bring data back or to erase it. It covers the termination of pods.
 const DEADLINE: Duration = Duration::from_secs(180);
+/// Time for the nodes to report on data that has just been kept.
+const REPORT_DEADLINE: Duration = Duration::from_secs(5);
 /// Time for a revert, which copies the volume.
 const REVERT_DEADLINE: Duration = Duration::from_secs(24 * 3600);
 
@@ -57,6 +59,11 @@ pub fn find<'a>(all: &'a [DeletedClaim], wanted: &str) -> Result<&'a DeletedClai
         [] => bail!("no data of {wanted} is kept: see `engenho volume deleted`, and `engenho volume list` for orphans"),
         _ => bail!("several deleted claims had the name {wanted}: pass a volume's name from `engenho volume deleted`"),
     }
+}
+
+/// Returns whether kept data is being erased, or is about to be because a node needs its space.
+fn gives_way(deleted: &DeletedClaim) -> bool {
+    deleted.is_erasing() || deleted.status.nodes.values().any(|copy| copy.must_yield)
 }
 
 /// Passes on each new message of a wait, and ends it at a deadline.
@@ -102,6 +109,21 @@ impl Claims {
     /// Lists the kept data, the oldest first.
     pub async fn deleted(&self) -> Result<Vec<DeletedClaim>> {
         list(&self.0).await
+    }
+
+    /// Returns the kept data of a Volume, unless it gives way. It waits briefly for the first reports of the nodes.
+    pub async fn kept(&self, name: &str) -> Result<Option<DeletedClaim>> {
+        let until = Instant::now() + REPORT_DEADLINE;
+        loop {
+            let found = api::call("read the deleted claim", self.api().get_opt(name)).await?;
+            let Some(found) = found.filter(|found| !gives_way(found)) else {
+                return Ok(None);
+            };
+            if found.status.nodes.len() >= found.spec.nodes.len().max(1) || Instant::now() >= until {
+                return Ok(Some(found));
+            }
+            tokio::time::sleep(POLL).await;
+        }
     }
 
     async fn current(&self, deleted: &DeletedClaim) -> Result<Option<DeletedClaim>> {
@@ -184,8 +206,8 @@ impl Claims {
         Ok(volume)
     }
 
-    /// Erases kept data, and waits until its nodes have confirmed that.
-    pub async fn erase(&self, deleted: &DeletedClaim, progress: &dyn Fn(&str)) -> Result<()> {
+    /// Erases kept data, and waits until its nodes have confirmed that. Returns the number of its snapshots that stay.
+    pub async fn erase(&self, deleted: &DeletedClaim, progress: &dyn Fn(&str)) -> Result<usize> {
         let options = DeleteOptions {
             preconditions: Some(Preconditions {
                 uid: deleted.metadata.uid.clone(),
@@ -198,20 +220,19 @@ impl Claims {
         while self.current(deleted).await?.is_some() {
             waiter.pause("", "see `engenho volume deleted`").await?;
         }
-        let is_left = match deleted.spec.path {
+        let (is_left, snapshots) = match deleted.spec.path {
             Some(_) => {
                 let volumes = self.0.all::<PersistentVolume>();
-                api::call("read the volume", volumes.get_opt(deleted.name()))
-                    .await?
-                    .is_some()
+                let found = api::call("read the volume", volumes.get_opt(deleted.name())).await?;
+                (found.is_some(), 0)
             }
             None => self
                 .volume(deleted.name())
                 .await?
-                .is_some_and(|volume| !volume.is_deleted()),
+                .map_or((false, 0), |volume| (!volume.is_deleted(), volume.spec.snapshots.len())),
         };
         ensure!(!is_left, "the data was not erased, because a claim got it meanwhile");
-        Ok(())
+        Ok(snapshots)
     }
 
     async fn volume(&self, name: &str) -> Result<Option<Volume>> {
@@ -287,6 +308,15 @@ impl Claims {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn data_gives_way_as_soon_as_one_node_needs_its_space() {
+        for (state, must_yield, expected) in [("Kept", false, false), ("Kept", true, true), ("Erasing", false, true)] {
+            let status = json!({"state": state, "nodes": {"n1": {}, "n2": {"mustYield": must_yield}}});
+            let deleted = serde_json::from_value(json!({"metadata": {}, "spec": {}, "status": status})).unwrap();
+            assert_eq!(gives_way(&deleted), expected, "{state} {must_yield}");
+        }
+    }
 
     #[test]
     fn claim_must_name_exactly_one_entry_that_can_be_brought_back() {
