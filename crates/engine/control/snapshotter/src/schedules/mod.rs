@@ -54,6 +54,13 @@ fn taken_ms(snapshot: &Snapshot) -> u64 {
     times::parse(text(&snapshot.status["creationTime"])).unwrap_or_else(|| requested_ms(snapshot))
 }
 
+/// Returns whether a snapshot has the data of an earlier claim of the same name. The present claim may be empty, so
+/// its snapshots do not replace that one.
+fn is_of_earlier_claim(snapshot: &Snapshot, claim: &PersistentVolumeClaim) -> bool {
+    let created_ms = claim.metadata.creation_timestamp.as_ref().map_or(0, times::unix_ms);
+    state(snapshot) != State::Pending && requested_ms(snapshot) < created_ms
+}
+
 fn failed(reason: &'static str, message: String) -> Readiness {
     Readiness {
         is_ready: false,
@@ -74,6 +81,9 @@ impl Schedules {
     /// Returns a schedule's snapshots, the newest first. One with another claim is from before a change of the spec.
     fn snapshots(&self, schedule: &Schedule, claim: &Key) -> Vec<Arc<Snapshot>> {
         let mut all = self.context.cache.in_namespace::<Snapshot>(&claim.namespace);
+        if let Some(present) = self.context.cache.get::<PersistentVolumeClaim>(claim) {
+            all.retain(|snapshot| !is_of_earlier_claim(snapshot, &present));
+        }
         all.retain(|snapshot| {
             schedule_of(snapshot) == Some(name(&schedule.metadata))
                 && snapshot.claim_name() == Some(&*claim.name)
@@ -240,6 +250,32 @@ impl Reconciler for Schedules {
         match self.context.cache.get::<Schedule>(key) {
             Some(schedule) if !is_terminating(&schedule.metadata) => Box::pin(self.sync(&schedule)).await,
             _ => Ok(Requeue::OnChange),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::from_value;
+
+    use super::*;
+
+    #[test]
+    fn taken_snapshot_that_is_older_than_the_claim_is_of_an_earlier_one() {
+        let at = |hour: u8| json!({"creationTimestamp": format!("2027-01-04T{hour}:00:00Z")});
+        let claim: PersistentVolumeClaim = from_value(json!({"metadata": at(11)})).unwrap();
+        for (hour, is_ready, expected) in [
+            (10, true, true),
+            (10, false, false),
+            (11, true, false),
+            (12, true, false),
+        ] {
+            let snapshot = Snapshot {
+                metadata: from_value(at(hour)).unwrap(),
+                status: json!({"readyToUse": is_ready}),
+                ..Snapshot::default()
+            };
+            assert_eq!(is_of_earlier_claim(&snapshot, &claim), expected, "{hour} {is_ready}");
         }
     }
 }
