@@ -147,6 +147,14 @@ pub(crate) async fn refuse_newer_data(
     }
 }
 
+/// Returns the refusal to replace a volume. After the restore of a cluster snapshot, it may have newer data.
+fn already_exists(volume: &str) -> String {
+    format!(
+        "this node already has the volume {volume}, as after an interrupted restore: delete the claim and its pods and \
+         create them again, or have an administrator keep its data with `engenho volume adopt {volume} NAMESPACE/CLAIM`"
+    )
+}
+
 /// Writes a backup to its target, and returns the size of an image. The caller removes the work directory. Blocks.
 pub(crate) fn write(repository: &Repository, backup: &Backup, target: &Target, data_dir: &Path) -> Result<Option<u64>> {
     let is_block = matches!(target, Target::Image(spec) if spec.fs_type.is_none());
@@ -159,8 +167,6 @@ pub(crate) fn write(repository: &Repository, backup: &Backup, target: &Target, d
         usage_of(&repository.size(&backup.id)?),
         target.work_directory(data_dir)?,
     );
-    let exists =
-        "this node already has a volume of the claim: have an administrator run `engenho volume adopt` or `delete`";
     if let Some(point) = fstab::unmounted_above(&work) {
         bail!("{} is in /etc/fstab, but is not mounted: mount it", point.display());
     }
@@ -169,7 +175,8 @@ pub(crate) fn write(repository: &Repository, backup: &Backup, target: &Target, d
     fs::DirBuilder::new().mode(0o700).create(&work)?;
     match target {
         Target::Directory { path } => {
-            ensure!(path.symlink_metadata().is_err(), exists);
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            ensure!(path.symlink_metadata().is_err(), already_exists(&name));
             require_space(&work, usage.bytes, 0)?;
             let data = work.join("data");
             fs::create_dir(&data)?;
@@ -182,7 +189,10 @@ pub(crate) fn write(repository: &Repository, backup: &Backup, target: &Target, d
         Target::Image(spec) => {
             let (store, mut spec) = (Store::new(&Directories::new(data_dir).store), (**spec).clone());
             let name = spec.persistent_volume.clone();
-            ensure!(store.inventory()?.iter().all(|entry| entry.volume != name), exists);
+            ensure!(
+                store.inventory()?.iter().all(|entry| entry.volume != name),
+                already_exists(&name)
+            );
             // The claim's request is what its namespace's quota has counted.
             ensure!(
                 !is_block || backup.bytes <= spec.size_bytes,
@@ -197,5 +207,44 @@ pub(crate) fn write(repository: &Repository, backup: &Backup, target: &Target, d
             store.import_snapshot(&name, &image)?;
             Ok(Some(size_bytes))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use engenho_restic::{BackupRequest, Location};
+
+    use super::*;
+    use crate::catalog;
+
+    #[test]
+    fn second_restore_keeps_the_directory_and_names_the_way_out() {
+        let home = tempfile::tempdir().unwrap();
+        let at = |name: &str| home.path().join(name);
+        let repository = Repository::open_or_create(Location::Directory(at("repository")), "secret").unwrap();
+        let request = BackupRequest {
+            path: "/shop/data".into(),
+            ..BackupRequest::default()
+        };
+        fs::create_dir(at("in")).unwrap();
+        let backup = Backup {
+            id: repository.backup(&at("in"), &request).unwrap().snapshot.id,
+            time_ms: 0,
+            source: catalog::tests::source(),
+            scheduled: false,
+            bytes: 0,
+            unknown_format: None,
+        };
+        fs::create_dir(at("pvc-u")).unwrap();
+        fs::write(at("pvc-u/file"), "newer").unwrap();
+        let target = Target::Directory { path: at("pvc-u") };
+        let error = write(&repository, &backup, &target, home.path())
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.contains("delete the claim") && error.contains("adopt pvc-u"),
+            "{error}"
+        );
+        assert_eq!(fs::read(at("pvc-u/file")).unwrap(), b"newer");
     }
 }
