@@ -114,6 +114,12 @@ fn check(plural: &str, spec: &Value, old: Option<&Value>) -> Result<(), Invalid>
                 "spec.s3",
                 "needs an s3:// location",
             )?;
+            let bundle = spec["s3"]["caBundle"].as_str();
+            require(
+                bundle.is_none_or(|pem| pem.is_empty() || pem.contains("-----BEGIN CERTIFICATE-----")),
+                "spec.s3.caBundle",
+                "must be certificates in PEM, not encoded in base64 again",
+            )?;
             let detail = "location and id are immutable; create another BackupRepository";
             require(keeps(&["location", "id"]), "spec", detail)?;
             let interval = interval_ms(text(&spec["checkInterval"]));
@@ -176,10 +182,13 @@ mod tests {
     #[test]
     fn invalid_specs_name_their_field() {
         let at = |location: &str| json!({"location": location, "checkInterval": "24h"});
+        let trusting = |pem: &str| json!({"location": "s3://b", "checkInterval": "24h", "s3": {"caBundle": pem}});
         let selector = json!({"matchExpressions": [{"key": "a", "operator": "Is"}]});
         for (plural, spec, old, expected) in [
             (REPOSITORIES, at("s3://b/f"), None, None),
             (REPOSITORIES, at("/mnt/b"), None, None),
+            (REPOSITORIES, trusting("-----BEGIN CERTIFICATE-----\n"), None, None),
+            (REPOSITORIES, trusting("LS0tLS1CRUdJTi"), None, Some("spec.s3.caBundle")),
             (REPOSITORIES, at("/"), None, Some("spec.location")),
             (REPOSITORIES, at("/mnt/../etc"), None, Some("spec.location")),
             (REPOSITORIES, at("sftp:host:/b"), None, Some("spec.location")),

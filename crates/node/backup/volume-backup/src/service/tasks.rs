@@ -81,7 +81,7 @@ impl Service {
             )),
         };
         let outcome = outcome.unwrap_or_else(|error| {
-            let error = format!("{error:#}");
+            let error = with_field_names(&format!("{error:#}"));
             tracing::warn!(task = name, error, "failed to run a task of volume backups");
             Outcome::failed(api::shorten(&error))
         });
@@ -212,5 +212,26 @@ impl Service {
             spawn_blocking(move || store.delete_import(&name)).await??;
         }
         Ok(is_unneeded)
+    }
+}
+
+/// Replaces the member's S3 settings in an error, which a task ignores, with the fields of the BackupRepository.
+fn with_field_names(error: &str) -> String {
+    error
+        .replace("AWS_CA_BUNDLE", "spec.s3.caBundle")
+        .replace("--s3-endpoint", "spec.s3.endpoint")
+        .replace("--s3-region", "spec.s3.region")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_name_the_fields_of_the_repository() {
+        assert_eq!(
+            with_field_names("set AWS_CA_BUNDLE; check --s3-endpoint and --s3-region"),
+            "set spec.s3.caBundle; check spec.s3.endpoint and spec.s3.region"
+        );
     }
 }
