@@ -116,7 +116,9 @@ impl Metrics {
         lifecycle::collect(&mut out, &status, &self.snapshots.last(), &alarms);
         volumes::collect_deadlines(&mut out, &backups);
         lifecycle::collect_task_panics(&mut out);
-        volumes::collect(&mut out, &self.volume_backups.records());
+        let mut records = self.volume_backups.records();
+        backups.amend_from_objects(&mut records);
+        volumes::collect(&mut out, &records);
         if let Some(metrics) = self.kubelet.volume_agent().and_then(|agent| agent.metrics()) {
             data_path::collect(&mut out, &metrics);
         }

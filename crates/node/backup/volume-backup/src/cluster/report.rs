@@ -118,8 +118,17 @@ impl Report {
 
     /// Corrects the members' records, of which `records` has one for each claim, and adds the missing ones.
     pub fn amend(&self, records: &mut Vec<VolumeBackup>) {
+        self.amend_if(records, |_| true);
+    }
+
+    /// Like [`Self::amend`], but only for the claims of BackupSchedules, whose failures no member records.
+    pub fn amend_from_objects(&self, records: &mut Vec<VolumeBackup>) {
+        self.amend_if(records, |ledger| !ledger.schedule.is_empty());
+    }
+
+    fn amend_if(&self, records: &mut Vec<VolumeBackup>, is_wanted: fn(&Ledger) -> bool) {
         let known = records.len();
-        for (volume, ledger) in &self.claims {
+        for (volume, ledger) in self.claims.iter().filter(|(_, ledger)| is_wanted(ledger)) {
             let found = records[..known].binary_search_by(|record| record.claim.cmp(&ledger.claim));
             let index = found.unwrap_or_else(|_| {
                 records.push(VolumeBackup::default());

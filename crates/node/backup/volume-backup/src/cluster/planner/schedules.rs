@@ -18,6 +18,7 @@ use super::backups::node_for;
 use super::deadlines::{Expectation, since_ms, verification};
 use super::{Objects, Obstacle, Plan, View, Write, has_passed, usable};
 use crate::ClaimName;
+use crate::service::volumes::opts_out;
 
 /// Delays after the first, second and further failures in a row. As many failed Backups are kept.
 const RETRIES_MS: [u64; 3] = [60_000, 300_000, 900_000];
@@ -50,7 +51,8 @@ pub(super) fn plan(view: &View, objects: &mut Objects, plan: &mut Plan) -> BTree
         let claims = claims.take_while(|(name, _)| is_active && name.namespace == schedule.namespace());
         let (mut selected, mut current, mut newest_ms, mut problem) = (0, 0, 0, None);
         for (name, claim) in claims {
-            let is_selected = json_selector::matches(&schedule.spec.selector, &json!(claim.labels()));
+            let is_selected =
+                json_selector::matches(&schedule.spec.selector, &json!(claim.labels())) && !opts_out(&**claim);
             if is_selected && claim.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Lost") {
                 selected += 1;
                 problem = Some(("ClaimLost", format!("claim {name} has lost its volume")));

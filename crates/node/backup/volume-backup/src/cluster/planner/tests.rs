@@ -191,11 +191,14 @@ impl World {
             .collect()
     }
 
-    fn alarms(&self) -> String {
+    fn report(&self) -> Report {
         let volumes = Vec::from_iter(self.view.persistent_volumes.values().map(|volume| (**volume).clone()));
         let repositories = self.all(REPOSITORIES, Repository::parse);
-        let report = Report::of(&volumes, &self.view.peers, &repositories, self.view.now_ms);
-        report
+        Report::of(&volumes, &self.view.peers, &repositories, self.view.now_ms)
+    }
+
+    fn alarms(&self) -> String {
+        self.report()
             .alarms()
             .iter()
             .map(|(kind, message)| format!("{kind}: {message}\n"))
@@ -314,6 +317,43 @@ fn schedule_retries_expires_and_replaces_damaged_backups() {
     });
     assert_eq!(world.phases(), [Phase::Failed, Phase::Damaged, Phase::Running]);
     assert!(world.alarms().starts_with("BackupDamaged: BackupRepository r"));
+}
+
+#[test]
+fn metrics_get_the_failure_of_a_backup_schedule_until_the_next_success() {
+    let failed = |world: &World| {
+        let mut records = Vec::new();
+        world.report().amend_from_objects(&mut records);
+        Vec::from_iter(records.iter().map(|record| record.error.is_some()))
+    };
+    let mut world = World::with_repository(json!({"location": "/share"}));
+    world.add(SCHEDULES, "shop", "s", json!({"repositoryName": "r", "interval": "1h"}));
+    assert_eq!(failed(&world), [false]);
+    world.finish("n2", Outcome::failed("the disk is full".into()));
+    assert_eq!(failed(&world), [true]);
+    world.pass(60_000);
+    assert_eq!(failed(&world), [true], "a running retry does not clear it");
+    world.finish("n2", saved("1", &[]));
+    assert_eq!(failed(&world), [false]);
+
+    let mut world = World::new();
+    world.publish(1);
+    assert!(failed(&world).is_empty(), "a member reports its own schedule");
+}
+
+#[test]
+fn lost_claim_is_reported_by_its_schedule_until_it_opts_out() {
+    let mut world = World::with_repository(json!({}));
+    let mut lost = claim("data", json!({"volumeName": "gone"}));
+    lost["status"] = json!({"phase": "Lost"});
+    let name: crate::ClaimName = "shop/data".parse().unwrap();
+    world.view.claims.insert(name.clone(), typed(lost.clone()));
+    world.add(SCHEDULES, "shop", "s", json!({"repositoryName": "r", "interval": "1h"}));
+    assert_eq!(world.reason("s"), "ClaimLost");
+    lost["metadata"]["annotations"][catalog::BACKUP_ANNOTATION] = "false".into();
+    world.view.claims.insert(name, typed(lost));
+    world.pass(0);
+    assert_eq!(world.reason("s"), "NoClaims");
 }
 
 #[test]
