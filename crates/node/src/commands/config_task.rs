@@ -161,6 +161,9 @@ fn get(mut view: View, key: Option<&str>, history: bool, output: Output) -> Resu
         ]
     });
     let mut text = match (view.settings.is_empty(), key) {
+        (true, _) if view.unconfirmed.is_some() => {
+            "the member's copy has no value; the cluster may have one".to_owned()
+        }
         (true, Some(key)) => format!("the cluster does not store {key}"),
         (true, None) => "the cluster stores no settings".to_owned(),
         (false, _) => table(&["KEY", "STORED", "CHANGED", "BY"], stored.collect()),
@@ -201,6 +204,15 @@ async fn report(client: &Client, written: &Written, flags: &ChangeFlags, is_remo
         true => (Vec::new(), Ok(())),
         false => wait(client, written).await,
     };
+    for key in written.keys.iter().filter(|key| is_removal && keys::guards_access(key)) {
+        let has_own = |row: &Row| row.2.state == State::Applied && !matches!(&*row.2.source, "default" | "cluster");
+        let members = names(&rows, |row| row.0 == *key && has_own(row));
+        if !members.is_empty() {
+            note(&clean(&format!(
+                "warning: {key} stays in effect on {members}, with the member's own value: remove it there too"
+            )));
+        }
+    }
     if is_json {
         let members = rows.iter().map(|(key, member, effective)| {
             let mut row = json!(effective);
@@ -237,6 +249,9 @@ async fn wait(client: &Client, written: &Written) -> (Vec<Row>, Result<(), Comma
         let error = match client.settings::<View>().await {
             Ok(view) if view.unconfirmed.is_none() => {
                 last = rows(&view, &written.keys, written.revision);
+                if let Err(error) = require_current(&view, written) {
+                    return (last, Err(error));
+                }
                 let pending = last.iter().filter(|row| row.2.state == State::Pending).count();
                 if pending == 0 {
                     break;
@@ -265,6 +280,23 @@ async fn wait(client: &Client, written: &Written) -> (Vec<Row>, Result<(), Comma
     }
     let outcome = verdict(&last);
     (last, outcome)
+}
+
+/// Fails if a later change has replaced one of the written values, because the members' states then describe that one.
+fn require_current(view: &View, written: &Written) -> Result<(), CommandError> {
+    let mut changes = view.history.iter();
+    match changes.find(|change| change.changed.revision > written.revision && written.keys.contains(&change.key)) {
+        Some(later) => Err(CommandError::failed(
+            format!(
+                "{} was changed again in revision {} by {}",
+                later.key,
+                later.changed.revision,
+                author(&later.changed)
+            ),
+            "see `engenho config get --history`, and repeat the command if you still want this change",
+        )),
+        None => Ok(()),
+    }
 }
 
 fn names(rows: &[Row], wanted: impl Fn(&Row) -> bool) -> String {
@@ -308,6 +340,20 @@ mod tests {
         let edits = parsed("disable helm,dns").unwrap();
         assert_eq!(edits, parsed("disable=dns,helm").unwrap());
         assert_eq!(parsed("disable= profile=hardened").unwrap().len(), 2);
+    }
+
+    #[test]
+    fn later_change_of_a_written_key_is_an_error() {
+        let written = Written {
+            revision: 5,
+            keys: vec!["profile".to_owned()],
+            ..Written::default()
+        };
+        for (key, revision, is_current) in [("profile", 5, true), ("disable", 6, true), ("profile", 6, false)] {
+            let view = json!({"history": [{"key": key, "changed": {"revision": revision}}]});
+            let view: View = serde_json::from_value(view).unwrap();
+            assert_eq!(require_current(&view, &written).is_ok(), is_current, "{key} {revision}");
+        }
     }
 
     #[test]

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use engenho_host::failure::FailureKind;
-use revoada_core::format;
+use revoada_core::{Class, MemberId, format};
 use tokio::time::Instant;
 
 use super::document::Document;
 use super::follower::Settings;
 use super::keys::{self, REPOSITORY, S3_CREDENTIALS};
 use super::plan::OwnValues;
-use super::record::{Author, Edits, Record, Value};
+use super::record::{Author, Edits, Entry, Record, Value};
 use crate::cli::{ConfigKey, EffectiveConfig, Origin};
 
 /// Interval between reads of the files. A change counts once two reads agree, so that a half-written file is skipped.
@@ -101,6 +101,7 @@ impl Settings {
     /// Compares the member's own values with the cluster's, and updates those that follow it. Never returns.
     pub(super) async fn compare_own(self: std::sync::Arc<Self>) {
         let (mut received, mut loaded) = (self.received.subscribe(), self.loaded.subscribe());
+        let mut views = self.member.watch_membership_view();
         let mut seen = self.started.own_values.clone();
         let mut refused: Option<(Edits, Instant, String)> = None;
         loop {
@@ -138,6 +139,7 @@ impl Settings {
                 tokio::select! {
                     _ = received.changed() => {}
                     _ = loaded.changed() => {}
+                    Ok(()) = views.changed() => {}
                 }
             }
         }
@@ -147,7 +149,9 @@ impl Settings {
     fn compare(&self, record: &Record, own: &OwnValues) -> (Edits, Vec<String>) {
         let loaded = self.loaded.borrow();
         let (mut edits, mut warnings) = (Edits::new(), Vec::new());
-        let is_alone = self.member.membership_view().members().len() == 1;
+        let view = self.member.membership_view();
+        let is_alone = view.members().len() == 1;
+        let is_control = |id: &MemberId| view.members().contains(id) && view.chain().class(id) == Some(Class::Control);
         for (key, entry) in record.entries.iter().filter(|(key, _)| keys::find(key).is_some()) {
             let is_mine = entry.follows == Some(self.member.id());
             match own.get(key).cloned().transpose() {
@@ -162,6 +166,17 @@ impl Settings {
                      `engenho config adopt {key}`",
                     describe_origin(key, &loaded.own)
                 )),
+                Ok(Some(_)) if is_orphaned(entry, is_control) => warnings.push(format!(
+                    "the value of {key} from {} differs from the one that the cluster kept from its first member, and \
+                     wins on this member: store it with `engenho config adopt {key}`, or remove it to use the old one",
+                    describe_origin(key, &loaded.own)
+                )),
+                Ok(None) if is_orphaned(entry, is_control) && keys::guards_access(key) && names_file(key) => {
+                    warnings.push(format!(
+                        "this member uses a copy of the first member's {key}, which no longer follows that file: \
+                         store the current file with `engenho config set`, or run `engenho config unset {key}`"
+                    ));
+                }
                 Ok(Some(_)) if entry.value.is_some() => warnings.push(format!(
                     "the value of {key} from {} differs from the cluster's, and wins on this member: remove it, or \
                      choose one value with `engenho config set`",
@@ -174,10 +189,34 @@ impl Settings {
     }
 }
 
+/// Returns whether an inherited value can no longer be updated by the first member.
+fn is_orphaned(entry: &Entry, is_control: impl Fn(&MemberId) -> bool) -> bool {
+    entry.value.is_some() && entry.follows.is_some_and(|founder| !is_control(&founder))
+}
+
 fn names_file(key: &str) -> bool {
     keys::find(key).is_some_and(|key| key.is_path)
 }
 
 fn not_shared(keys: &str, error: &str) -> String {
     format!("the other members do not have this member's current {keys}: {error}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::record::tests::{FOUNDER, edit, file};
+    use super::*;
+
+    #[test]
+    fn inherited_value_is_orphaned_by_a_departure_or_a_restore() {
+        let (key, mut record) = ("token-auth-file", Record::default());
+        let is_founder = |id: &MemberId| *id == FOUNDER;
+        edit(&mut record, Author::Founder, key, Some(file("a")));
+        assert!(!is_orphaned(&record.entries[key], is_founder));
+        assert!(is_orphaned(&record.entries[key], |_| false));
+        record.enter_epoch(1);
+        assert!(is_orphaned(&record.entries[key], is_founder));
+        edit(&mut record, Author::Command, key, Some(file("a")));
+        assert!(!is_orphaned(&record.entries[key], |_| false));
+    }
 }

@@ -206,6 +206,14 @@ impl Record {
         is_secret(key) || key == keys::REPOSITORY && (is_secret(keys::PASSPHRASE) || is_secret(keys::S3_CREDENTIALS))
     }
 
+    /// Returns the inherited secrets that keep a repository which a command has stored from members of the class node.
+    pub(super) fn secrets_blocking_repository(&self) -> Vec<&'static str> {
+        let entry = self.entries.get(keys::REPOSITORY);
+        let is_set = entry.is_some_and(|entry| entry.follows.is_none());
+        let secrets = [keys::PASSPHRASE, keys::S3_CREDENTIALS].into_iter();
+        secrets.filter(|key| is_set && self.is_withheld(key)).collect()
+    }
+
     /// Returns the part that a member of `class` gets.
     pub fn for_class(&self, class: Class) -> Self {
         let mut entries = self.entries.clone();
@@ -297,6 +305,18 @@ pub(super) mod tests {
         edit(&mut record, Author::Command, keys::PASSPHRASE, Some(file("hunter2")));
         let part = record.for_class(Class::Node);
         assert!(part.entries.keys().eq([keys::PASSPHRASE, keys::REPOSITORY]));
+    }
+
+    #[test]
+    fn inherited_passphrase_blocks_a_repository_that_a_command_stored() {
+        let mut record = Record::default();
+        edit(&mut record, Author::Founder, keys::REPOSITORY, Some(text("/mnt")));
+        edit(&mut record, Author::Founder, keys::PASSPHRASE, Some(file("hunter2")));
+        assert!(record.secrets_blocking_repository().is_empty());
+        edit(&mut record, Author::Command, keys::REPOSITORY, Some(text("/srv")));
+        assert_eq!(record.secrets_blocking_repository(), [keys::PASSPHRASE]);
+        edit(&mut record, Author::Command, keys::PASSPHRASE, Some(file("hunter2")));
+        assert!(record.secrets_blocking_repository().is_empty());
     }
 
     #[test]

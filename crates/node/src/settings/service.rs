@@ -20,7 +20,7 @@ use serde::Serialize;
 
 use super::follower::Settings;
 use super::record::{Author, Edits, Record, Stamp};
-use super::wire::{MemberView, Report, Request, Stored, View, Written};
+use super::wire::{MemberView, Report, Request, State, Stored, View, Written};
 use super::{failed, failure, keys};
 
 /// Mesh RPC that returns a member's [`Report`]. Its payload is the current revision.
@@ -34,6 +34,21 @@ const CHECK_DEADLINE: Duration = Duration::from_secs(3);
 
 fn encode(value: &impl Serialize) -> Result<Bytes, Failure> {
     serde_json::to_vec(value).map(Bytes::from).map_err(failed)
+}
+
+/// Marks the stored repository as failed on the nodes that do not get it. They do not know of it, and report `applied`.
+fn mark_withheld_repository(record: &Record, members: &mut [MemberView]) {
+    let secrets = record.secrets_blocking_repository().join(" and ");
+    if secrets.is_empty() {
+        return;
+    }
+    let nodes = members.iter_mut().filter(|member| member.class == Class::Node);
+    for effective in nodes.filter_map(|node| node.report.as_mut()?.settings.get_mut(keys::REPOSITORY)) {
+        effective.state = State::Failed;
+        effective.reason = Some(format!(
+            "a node gets it only after `engenho config set` or `adopt` of {secrets}"
+        ));
+    }
 }
 
 impl Settings {
@@ -173,6 +188,7 @@ impl Settings {
             .map(|id| self.member_view(id, record.revision, restarting));
         let mut members = join_all(asking).await;
         members.order_by(|one, other| one.name.cmp(&other.name));
+        mark_withheld_repository(&record, &mut members);
         let stored = record.entries.iter().filter_map(|(key, entry)| {
             let stored = Stored {
                 value: entry.value.as_ref()?.describe(key),
