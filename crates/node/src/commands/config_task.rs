@@ -309,7 +309,8 @@ fn verdict(rows: &[Row]) -> Result<(), CommandError> {
         [State::Failed, State::Pending, State::Unknown].map(|state| names(rows, |row| row.2.state == state));
     if !down.is_empty() {
         note(&clean(&format!(
-            "warning: not checked on the members that are down: {down}"
+            "warning: not checked on the members that are down: {down}; one that is only cut off from the others \
+             serves its clients with the old value until it reconnects"
         )));
     }
     if !failed.is_empty() {
