@@ -413,9 +413,29 @@ impl LocalNode {
         Err(refusal("move", claim, &reason))
     }
 
+    /// Gives deleted pods of the claim time to stop, as after `kubectl scale`, unless another pod still needs it.
+    async fn await_deleted_pods(&self, claim: &ClaimName) -> Result<()> {
+        let wait = Wait::new(format!("the deleted pods of {claim} to stop"), RELEASE_DEADLINE);
+        let stopped = wait.every(Duration::from_millis(200)).until(async || {
+            let pods = match self.pods_of(claim).await {
+                Ok(pods) => pods,
+                Err(error) => return Ok(Err(error)),
+            };
+            let (deleted, others): (Vec<_>, Vec<_>) =
+                pods.iter().partition(|pod| pod.metadata.deletion_timestamp.is_some());
+            match deleted.first() {
+                Some(pod) if others.into_iter().all(has_ended) => Err(pod.name_any()),
+                _ => Ok(Ok(())),
+            }
+        });
+        // After the deadline, `check_pods` refuses the move and names the pods.
+        stopped.await.unwrap_or(Ok(()))
+    }
+
     /// Checks that this machine has the claim's current data, and that nobody writes to it.
     async fn open_origin(&self, binding: &Binding, will_delete: bool) -> Result<Origin> {
         let claim = &binding.name;
+        self.await_deleted_pods(claim).await?;
         self.check_pods(binding, will_delete).await?;
         if let Some(volume) = &binding.volume
             && let Some(path) = directory_of(volume)
