@@ -180,8 +180,12 @@ fn follow(
         cause: if failures > 0 { cause.clone() } else { String::new() },
         ..Ledger::default()
     };
-    let since_ms = ledger.since_ms.max(unix_ms(schedule.status.own.changed_at.as_ref()));
-    ledger.deadline_ms = deadline_ms(interval_ms, since_ms, ledger.last.as_ref());
+    // A changed schedule gets time for its first backup, but not beyond the deadline that it had.
+    let usual_ms = deadline_ms(interval_ms, ledger.since_ms, ledger.last.as_ref());
+    let changed_ms = unix_ms(schedule.status.own.changed_at.as_ref());
+    let extended_ms = deadline_ms(interval_ms, changed_ms, ledger.last.as_ref());
+    let known = Ledger::of(bound.volume).filter(|known| known.schedule == ledger.schedule);
+    ledger.deadline_ms = usual_ms.max(known.map_or(extended_ms, |known| known.deadline_ms.min(extended_ms)));
     Expectation {
         ledger,
         cause,

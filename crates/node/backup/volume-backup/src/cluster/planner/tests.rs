@@ -320,6 +320,33 @@ fn schedule_retries_expires_and_replaces_damaged_backups() {
 }
 
 #[test]
+fn edit_of_a_schedule_neither_raises_nor_clears_an_alarm() {
+    let edit = |world: &mut World, generation: u64| {
+        let path = format!("{}/s", super::super::objects::collection(SCHEDULES, "shop"));
+        let schedule = world.stored.get_mut(&path).unwrap();
+        schedule["metadata"]["generation"] = generation.into();
+        schedule["spec"]["interval"] = "1h".into();
+        world.pass(0);
+    };
+    let mut world = World::with_repository(json!({"location": "/share"}));
+    world.add(
+        SCHEDULES,
+        "shop",
+        "s",
+        json!({"repositoryName": "r", "interval": "24h"}),
+    );
+    world.pass(300_000);
+    world.finish("n2", saved("1", &[]));
+    world.pass(3 * HOUR_MS);
+    edit(&mut world, 2);
+    assert_eq!(world.alarms(), "");
+    world.pass(2 * HOUR_MS);
+    assert!(world.alarms().starts_with("BackupOverdue"));
+    edit(&mut world, 3);
+    assert!(world.alarms().starts_with("BackupOverdue"));
+}
+
+#[test]
 fn metrics_get_the_failure_of_a_backup_schedule_until_the_next_success() {
     let failed = |world: &World| {
         let mut records = Vec::new();
