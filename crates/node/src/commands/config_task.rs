@@ -244,6 +244,7 @@ async fn wait(client: &Client, written: &Written) -> (Vec<Row>, Result<(), Comma
             "run `engenho config get` on a member, where `engenho config unset` also works without the API",
         )
     };
+    let mut access = Ok(());
     loop {
         // A member that restarts for the change does not answer for a moment.
         let error = match client.settings::<View>().await {
@@ -252,6 +253,7 @@ async fn wait(client: &Client, written: &Written) -> (Vec<Row>, Result<(), Comma
                 if let Err(error) = require_current(&view, written) {
                     return (last, Err(error));
                 }
+                access = require_access_confirmed(&view, written);
                 let pending = last.iter().filter(|row| row.2.state == State::Pending).count();
                 if pending == 0 {
                     break;
@@ -278,7 +280,7 @@ async fn wait(client: &Client, written: &Written) -> (Vec<Row>, Result<(), Comma
         }
         tokio::time::sleep(POLL).await;
     }
-    let outcome = verdict(&last);
+    let outcome = verdict(&last).and(access);
     (last, outcome)
 }
 
@@ -297,6 +299,24 @@ fn require_current(view: &View, written: &Written) -> Result<(), CommandError> {
         )),
         None => Ok(()),
     }
+}
+
+/// Fails if a control member is down during a change of access rules, because it may only be partitioned.
+fn require_access_confirmed(view: &View, written: &Written) -> Result<(), CommandError> {
+    let keys = written.keys.iter().filter(|key| keys::guards_access(key));
+    let keys = Vec::from_iter(keys.map(String::as_str)).join(", ");
+    let down = view
+        .members
+        .iter()
+        .filter(|member| member.down && member.class == Class::Control);
+    let down = Vec::from_iter(down.map(|member| member.name.as_str())).join(", ");
+    if keys.is_empty() || down.is_empty() {
+        return Ok(());
+    }
+    Err(CommandError::failed(
+        format!("the change is stored, but not confirmed by {down}, which may still serve the API with the old {keys}"),
+        "wait until `engenho config get` shows it applied there, or power the machine off and run `engenho expel NAME`",
+    ))
 }
 
 fn names(rows: &[Row], wanted: impl Fn(&Row) -> bool) -> String {
@@ -354,6 +374,33 @@ mod tests {
             let view = json!({"history": [{"key": key, "changed": {"revision": revision}}]});
             let view: View = serde_json::from_value(view).unwrap();
             assert_eq!(require_current(&view, &written).is_ok(), is_current, "{key} {revision}");
+        }
+    }
+
+    #[test]
+    fn access_change_fails_while_a_control_member_is_down() {
+        for (key, class, down, is_confirmed) in [
+            ("token-auth-file", Class::Control, true, false),
+            ("authorization-config", Class::Control, true, false),
+            ("admission-control-config-file", Class::Control, true, false),
+            ("token-auth-file", Class::Control, false, true),
+            ("profile", Class::Node, true, true),
+            ("store-quota", Class::Control, true, true),
+        ] {
+            let written = Written {
+                keys: vec![key.to_owned()],
+                ..Written::default()
+            };
+            let view = json!({"members": [{"name": "n3", "class": class, "down": down}]});
+            let result = require_access_confirmed(&serde_json::from_value(view).unwrap(), &written);
+            assert_eq!(result.is_ok(), is_confirmed, "{key}");
+            if let Err(error) = result {
+                assert!(
+                    error.message.contains("stored") && error.message.contains("n3"),
+                    "{error}"
+                );
+                assert_eq!(error.exit_code(), 1);
+            }
         }
     }
 
