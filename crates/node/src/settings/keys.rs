@@ -10,6 +10,8 @@ use super::failure;
 use crate::cli::{ConfigKey, SettingClass, member_keys};
 
 pub const S3_CREDENTIALS: &str = "s3-credentials-file";
+pub const PROXY_CA: &str = "requestheader-client-ca-file";
+pub const PROXY_NAMES: &str = "requestheader-allowed-names";
 pub const REPOSITORY: &str = "volume-backup-repository";
 pub const PASSPHRASE: &str = "volume-backup-passphrase-file";
 
@@ -36,6 +38,17 @@ const ACCESS: [&str; 11] = [
     "requestheader-allowed-names",
     "requestheader-client-ca-file",
     "token-auth-file",
+];
+
+/// Settings that only add protection, unlike sources of credentials such as a token file.
+const PROTECTIVE: [&str; 7] = [
+    "admission-control-config-file",
+    "audit-policy",
+    "authorization-config",
+    "encrypt-resources",
+    "pod-encryption",
+    "profile",
+    PROXY_NAMES,
 ];
 
 /// Settings that a member of the class node uses, besides those of volume backups.
@@ -99,6 +112,10 @@ pub fn guards_access(name: &str) -> bool {
     ACCESS.contains(&name)
 }
 
+pub fn is_protective(name: &str) -> bool {
+    PROTECTIVE.contains(&name)
+}
+
 /// Returns whether a member of `class` needs a setting. `repository` is the cluster's for volume backups.
 pub fn is_needed(name: &str, class: Class, repository: Option<&str>) -> bool {
     match class {
@@ -127,7 +144,7 @@ mod tests {
 
     #[test]
     fn listed_keys_are_storable() {
-        for name in SECRET.iter().chain(&ACCESS).chain(&OF_NODES) {
+        for name in SECRET.iter().chain(&ACCESS).chain(&PROTECTIVE).chain(&OF_NODES) {
             assert!(find(name).is_some(), "{name}");
         }
     }

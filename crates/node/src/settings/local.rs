@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use engenho_host::failure::FailureKind;
+use engenho_member::api::member_name;
 use revoada_core::{Class, MemberId, format};
 use tokio::time::Instant;
 
@@ -14,11 +15,12 @@ use super::follower::Settings;
 use super::keys::{self, REPOSITORY, S3_CREDENTIALS};
 use super::plan::OwnValues;
 use super::record::{Author, Edits, Entry, Record, Value};
+use super::wire::MemberView;
 use crate::cli::{ConfigKey, EffectiveConfig, Origin};
 
 /// Interval between reads of the files. A change counts once two reads agree, so that a half-written file is skipped.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Delay before edits that failed are sent again.
+/// Delay before edits that failed are sent again, and before the members are asked again what they inherit.
 const RETRY: Duration = Duration::from_secs(10);
 
 /// The user that the history names for the first member's values.
@@ -104,6 +106,7 @@ impl Settings {
         let mut views = self.member.watch_membership_view();
         let mut seen = self.started.own_values.clone();
         let mut refused: Option<(Edits, Instant, String)> = None;
+        let mut asked: Option<(Instant, Vec<MemberView>)> = None;
         loop {
             let now = received.borrow_and_update().clone();
             let record = now.record.filter(|_| now.is_fresh).unwrap_or_default();
@@ -120,7 +123,19 @@ impl Settings {
                         .keys()
                         .any(|key| record.entries.contains_key(key) && names_file(key));
                 if std::mem::replace(&mut seen, own) == seen {
-                    let (edits, mut warnings) = self.compare(&record, &seen);
+                    let (mut edits, mut warnings) = self.compare(&record, &seen);
+                    let removals = protective_removals(&record, &edits);
+                    asked = asked.filter(|(at, _)| !removals.is_empty() && at.elapsed() < RETRY);
+                    if !removals.is_empty() && asked.is_none() {
+                        let mut others = self.whole_view().await.members;
+                        let me = member_name(&self.member, &self.member.id());
+                        others.retain(|member| member.name != me);
+                        asked = Some((Instant::now(), others));
+                    }
+                    if let Some((_, others)) = &asked {
+                        warnings.extend(keep_inherited(&mut edits, &removals, others, record.revision));
+                        is_watching = true;
+                    }
                     refused = refused.filter(|(old, at, _)| *old == edits && at.elapsed() < RETRY);
                     if !edits.is_empty() && refused.is_none() {
                         let written = self.replicas.write(edits.clone(), Author::Follower, USER, false).await;
@@ -189,6 +204,39 @@ impl Settings {
     }
 }
 
+/// Returns the keys whose removal by `edits` would weaken the members that inherit them.
+fn protective_removals(record: &Record, edits: &Edits) -> Vec<String> {
+    let is_removed = |key: &str| edits.get(key).is_some_and(Option::is_none);
+    let weakens = |key: &&String| {
+        let value = record.value(key).zip(keys::find(key));
+        let is_set = value.is_some_and(|(value, key)| value.file.is_some() || value.values != key.default);
+        // The names are invalid without their CA, and must not prevent its revocation.
+        let is_unused = *key == keys::PROXY_NAMES && is_removed(keys::PROXY_CA);
+        keys::is_protective(key) && is_removed(key) && is_set && !is_unused
+    };
+    edits.keys().filter(weakens).cloned().collect()
+}
+
+/// Drops the removals of values that another member inherits, or may inherit. Returns a warning for each.
+fn keep_inherited(edits: &mut Edits, removals: &[String], others: &[MemberView], revision: u64) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for key in removals {
+        // The source is empty if the member has no current report.
+        let inherits = |member: &MemberView| {
+            let effective = member.effective(key, revision);
+            effective.is_some_and(|effective| matches!(&*effective.source, "cluster" | ""))
+        };
+        if others.iter().any(inherits) {
+            edits.remove(key);
+            warnings.push(format!(
+                "this member no longer sets {key}, but the members that inherited it keep it: set it again, or remove \
+                 it from them with `engenho config unset {key}`"
+            ));
+        }
+    }
+    warnings
+}
+
 /// Returns whether an inherited value can no longer be updated by the first member.
 fn is_orphaned(entry: &Entry, is_control: impl Fn(&MemberId) -> bool) -> bool {
     entry.value.is_some() && entry.follows.is_some_and(|founder| !is_control(&founder))
@@ -204,8 +252,48 @@ fn not_shared(keys: &str, error: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::record::tests::{FOUNDER, edit, file};
+    use super::super::record::tests::{FOUNDER, edit, file, text};
     use super::*;
+
+    #[test]
+    fn only_removals_of_protections_are_held_back() {
+        let mut record = Record::default();
+        for (key, value) in [
+            ("audit-policy", file("a")),
+            ("pod-encryption", text("off")),
+            ("profile", text("hardened")),
+            ("store-quota", text("1Gi")),
+            ("token-auth-file", file("a")),
+            (keys::PROXY_CA, file("a")),
+            (keys::PROXY_NAMES, text("proxy")),
+        ] {
+            edit(&mut record, Author::Founder, key, Some(value));
+        }
+        let mut edits = Edits::from_iter(record.entries.keys().map(|key| (key.clone(), None)));
+        assert_eq!(protective_removals(&record, &edits), ["audit-policy", "profile"]);
+        edits.remove(keys::PROXY_CA);
+        edits.insert("audit-policy".to_owned(), Some(file("b")));
+        assert_eq!(protective_removals(&record, &edits), ["profile", keys::PROXY_NAMES]);
+    }
+
+    #[test]
+    fn protection_is_kept_while_a_member_may_inherit_it() {
+        use serde_json::json;
+        let report = |source| json!({"report": {"revision": 1, "settings": {"profile": {"source": source}}}});
+        for (member, is_kept) in [
+            (report("cluster"), true),
+            (json!({"class": Class::Control, "down": true}), true),
+            (json!({"class": Class::Witness, "down": true}), false),
+            (report("--profile"), false),
+        ] {
+            let mut edits = Edits::from(["profile", "token-auth-file"].map(|key| (key.to_owned(), None)));
+            let others = [serde_json::from_value(member).unwrap()];
+            let warnings = keep_inherited(&mut edits, &["profile".to_owned()], &others, 1);
+            assert_eq!(warnings.len(), usize::from(is_kept), "{others:?}");
+            assert_eq!(edits.contains_key("profile"), !is_kept);
+            assert!(edits.contains_key("token-auth-file"));
+        }
+    }
 
     #[test]
     fn inherited_value_is_orphaned_by_a_departure_or_a_restore() {

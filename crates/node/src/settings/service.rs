@@ -170,7 +170,7 @@ impl Settings {
         }
     }
 
-    async fn whole_view(&self) -> View {
+    pub(super) async fn whole_view(&self) -> View {
         let (record, restarting, unconfirmed) = match self.read().await {
             Ok((record, restarting)) => (record, restarting, None),
             Err(error) => {
