@@ -226,7 +226,10 @@ impl Settings {
         let entry = entry.filter(|entry| plan::wins(entry, self.member.id(), has_own));
         let (value, source) = match entry.and_then(|entry| entry.value.as_ref()) {
             Some(value) => (value.describe(name), "cluster".to_owned()),
-            None if has_own => (own.values(name).join(","), local::describe_origin(name, own)),
+            None if has_own => (
+                keys::without_userinfo(name, own.values(name)).join(","),
+                local::describe_origin(name, own),
+            ),
             None => (key.default.join(","), "default".to_owned()),
         };
         // The version is loaded with the webhook's file.

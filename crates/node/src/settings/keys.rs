@@ -10,6 +10,7 @@ use super::failure;
 use crate::cli::{ConfigKey, SettingClass, member_keys};
 
 pub const S3_CREDENTIALS: &str = "s3-credentials-file";
+pub const S3_ENDPOINT: &str = "s3-endpoint";
 pub const PROXY_CA: &str = "requestheader-client-ca-file";
 pub const PROXY_NAMES: &str = "requestheader-allowed-names";
 pub const REPOSITORY: &str = "volume-backup-repository";
@@ -108,6 +109,20 @@ pub fn is_secret(name: &str) -> bool {
     SECRET.contains(&name) || SettingClass::of(name).is_none()
 }
 
+/// Returns a member's own texts of a key, without the user and password of an S3 endpoint.
+pub fn without_userinfo(name: &str, values: &[String]) -> Vec<String> {
+    let strip = |text: &String| match text.rsplit_once('@').filter(|_| name == S3_ENDPOINT) {
+        Some((before, host)) => {
+            let scheme = ["https://", "http://"]
+                .into_iter()
+                .find(|scheme| before.starts_with(scheme));
+            format!("{}{host}", scheme.unwrap_or_default())
+        }
+        None => text.clone(),
+    };
+    values.iter().map(strip).collect()
+}
+
 pub fn guards_access(name: &str) -> bool {
     ACCESS.contains(&name)
 }
@@ -146,6 +161,18 @@ mod tests {
     fn listed_keys_are_storable() {
         for name in SECRET.iter().chain(&ACCESS).chain(&PROTECTIVE).chain(&OF_NODES) {
             assert!(find(name).is_some(), "{name}");
+        }
+    }
+
+    #[test]
+    fn userinfo_is_removed_only_from_the_s3_endpoint() {
+        for (name, text, expected) in [
+            (S3_ENDPOINT, "https://u:p@/w@s3.test:9000", "https://s3.test:9000"),
+            (S3_ENDPOINT, "u:p@s3.test", "s3.test"),
+            (S3_ENDPOINT, "http://s3.test", "http://s3.test"),
+            ("helm-job-image", "helm@sha256:1", "helm@sha256:1"),
+        ] {
+            assert_eq!(without_userinfo(name, &[text.to_owned()]), [expected]);
         }
     }
 

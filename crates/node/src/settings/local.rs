@@ -33,7 +33,7 @@ fn read(key: &ConfigKey, own: &EffectiveConfig) -> Option<Result<Value, String>>
         // A second read of a pipe would find it empty.
         match values.iter().find(|path| key.is_path && !Path::new(path).is_file()) {
             Some(path) => Err(anyhow!("{path} is not a regular file")),
-            None => Value::read(key, values),
+            None => Value::read(key, &keys::without_userinfo(&key.name, values)),
         }
     } else {
         let mut locations = ["snapshot-s3", REPOSITORY].into_iter().flat_map(|key| own.values(key));

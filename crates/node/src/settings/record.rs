@@ -60,6 +60,11 @@ impl Value {
             !key.is_switch || self.values == ["true"] || self.values == ["false"],
             "it is a switch: use true or false"
         );
+        ensure!(
+            key.name != keys::S3_ENDPOINT || !self.values.iter().any(|url| url.contains('@')),
+            "it has a user or password, which `engenho config get` would show: use https://HOST[:PORT], and put the keys \
+             in s3-credentials-file"
+        );
         let bytes: usize = self.values.iter().chain(&self.digest).map(|text| text.len() + 1).sum();
         ensure!(bytes <= VALUES_BYTES_MAX, "it is longer than {VALUES_BYTES_MAX} bytes");
         self.file.as_ref().map_or(Ok(()), |file| file.check(&key.name))
@@ -279,6 +284,17 @@ pub(super) mod tests {
         record.enter_epoch(1);
         assert!(!edit(&mut record, Author::Follower, "profile", None));
         assert!(wins(&record, false) && !wins(&record, true));
+    }
+
+    #[test]
+    fn s3_endpoint_with_a_password_is_refused() {
+        let key = keys::find(keys::S3_ENDPOINT).unwrap();
+        text("https://s3.test:9000").check(key).unwrap();
+        let error = text("https://ana:hunter2@s3.test").check(key).unwrap_err().to_string();
+        assert!(
+            error.contains("s3-credentials-file") && !error.contains("hunter2"),
+            "{error}"
+        );
     }
 
     #[test]
