@@ -51,7 +51,8 @@ pub(super) async fn run(task: &ClaimTask, target: &Target) -> Result<(), Command
                 rfc3339(deleted.spec.deleted_ms)
             );
             if occupant.is_some() {
-                words += "\nthe claim that it replaced is deleted; `engenho volume deleted` shows if its data is kept";
+                words += "\nthe claim that it replaced is deleted; `engenho volume deleted` shows its kept data, which \
+                          takes space until it expires or you erase it";
             }
             print_result(output.output, &json!({"claim": claim, "volume": volume}), &words)
         }
@@ -80,7 +81,7 @@ pub(super) async fn run(task: &ClaimTask, target: &Target) -> Result<(), Command
             if !yes {
                 let question = format!(
                     "{claim} loses all writes since the snapshot {snapshot}. Its present data is kept like that of a \
-                     deleted claim, but is erased at once if the copy leaves little of a disk free. All its snapshots stay."
+                     deleted claim, for up to a day even if the disk fills. All its snapshots stay."
                 );
                 confirm("reverting a claim", &question, "type `yes` to revert it")?;
             }
@@ -98,10 +99,16 @@ pub(super) async fn run(task: &ClaimTask, target: &Target) -> Result<(), Command
             let kept = found.as_ref().and_then(Option::as_ref);
             if let Some(kept) = kept {
                 words += &format!(
-                    "\nwhile there is room, until {}, `engenho volume undelete {}` undoes this",
+                    "\nuntil {}, `engenho volume undelete {}` undoes this; after a day, only while there is room",
                     clean(&kept.spec.expires),
                     clean(kept.name())
                 );
+                if kept.status.nodes.values().any(|copy| copy.must_yield) {
+                    words += &format!(
+                        "\nlittle of the disk is free; `engenho volume erase {}` frees the former data's space",
+                        clean(kept.name())
+                    );
+                }
             } else if let Some(former) = &former
                 && claims.is_retained(former).await
             {
@@ -137,7 +144,7 @@ fn confirm_replacement(
         return Ok(());
     }
     let mut question = format!(
-        "{claim} exists again. It is deleted, and its data is kept in turn, unless little of its disk is free."
+        "{claim} exists again. It is deleted, and its data is kept in turn, for up to a day even if the disk fills."
     );
     if !pods.is_empty() {
         question += &format!(" These pods are deleted: {pods}.");
@@ -166,6 +173,7 @@ fn value(deleted: &DeletedClaim) -> Value {
         "usedBytes": used_bytes(deleted),
         "deleted": rfc3339(deleted.spec.deleted_ms),
         "expires": deleted.spec.expires,
+        "protected": deleted.spec.protected,
     })
 }
 

@@ -269,7 +269,7 @@ impl Cluster {
     }
 
     /// Returns the nodes that offer storage. With the name of a Volume, they are as that one sees them: it does not
-    /// count against their space, and has its own [cordons](Cordon). The kept data of deleted claims counts as free.
+    /// count against their space, and has its own [cordons](Cordon). Kept data counts as free, unless it is protected.
     pub fn storage_nodes(&self, except: &str) -> StorageNodes {
         let all = self.cache.all::<CachedVolume>();
         let own = self.volume(except);
@@ -279,7 +279,8 @@ impl Cluster {
         let deleted = self.cache.all::<Cached<DeletedClaim>>();
         // Kept data takes no space from other kept data.
         let is_free = |one: &&Arc<Cached<DeletedClaim>>| {
-            own.as_ref().is_none_or(|own| !own.is_kept())
+            !one.spec.protected
+                && own.as_ref().is_none_or(|own| !own.is_kept())
                 && self.volume(one.name()).is_none_or(|volume| frees_space(&volume))
         };
         // The space that it takes on each node, and the part of that in snapshots.
@@ -294,6 +295,14 @@ impl Cluster {
             }
         }
         let mut promised: BTreeMap<&str, u64> = BTreeMap::new();
+        for one in deleted.iter().filter(|one| one.spec.protected && one.name() != except) {
+            for (node, copy) in &one.status.nodes {
+                if one.spec.path.is_none() && one.spec.nodes.contains(node) {
+                    let bytes = promised.entry(node).or_default();
+                    *bytes = bytes.saturating_add(copy.used_bytes.saturating_sub(copy.snapshot_bytes));
+                }
+            }
+        }
         for volume in all
             .iter()
             .filter(|volume| volume.name() != except && Some(volume.name()) != replaced)
@@ -305,7 +314,8 @@ impl Cluster {
                 nodes.push(&volume.spec.first_node);
             }
             for node in nodes {
-                *promised.entry(node).or_default() += volume.spec.size_bytes;
+                let bytes = promised.entry(node).or_default();
+                *bytes = bytes.saturating_add(volume.spec.size_bytes);
             }
         }
         let offer = |node: Arc<Node>| {

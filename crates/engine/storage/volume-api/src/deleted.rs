@@ -41,6 +41,10 @@ pub struct DeletedClaimSpec {
     /// Time at which the data is erased, in RFC 3339.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub expires: String,
+    /// The data does not give way when its space is needed. It is set for a day on data that a revert or an undeletion
+    /// has replaced.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub protected: bool,
     /// The cluster's incarnation at the deletion.
     pub incarnation: String,
     /// The former PersistentVolume, without its identity and status.
@@ -137,6 +141,11 @@ impl DeletedClaim {
     /// Returns whether the data can no longer be brought back.
     pub fn is_erasing(&self) -> bool {
         self.status.state == Self::ERASING
+    }
+
+    /// Returns the key by which kept data gives way: the oldest first, and protected data last.
+    pub fn yield_order(&self) -> (bool, u64) {
+        (self.spec.protected, self.spec.deleted_ms)
     }
 
     /// Returns the former claim as `NAMESPACE/NAME`.

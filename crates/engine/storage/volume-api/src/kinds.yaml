@@ -86,6 +86,7 @@
       nodes: {type: array, items: {type: string}, description: The nodes that have the data.}
       deletedMs: {type: integer, format: int64, description: The Unix time in milliseconds of the deletion.}
       expires: {type: string, format: date-time, description: The time at which the data is erased.}
+      protected: {type: boolean, description: The data does not give way when its space is needed. It is set for a day on data that a revert or an undeletion has replaced.}
       incarnation: {type: string, description: Identifies the cluster between two restores or recoveries.}
       persistentVolume: {type: object, x-kubernetes-preserve-unknown-fields: true, description: The former PersistentVolume.}
       template: {type: object, x-kubernetes-preserve-unknown-fields: true, description: The former claim.}

@@ -61,11 +61,6 @@ pub fn find<'a>(all: &'a [DeletedClaim], wanted: &str) -> Result<&'a DeletedClai
     }
 }
 
-/// Returns whether kept data is being erased, or is about to be because a node needs its space.
-fn gives_way(deleted: &DeletedClaim) -> bool {
-    deleted.is_erasing() || deleted.status.nodes.values().any(|copy| copy.must_yield)
-}
-
 /// Passes on each new message of a wait, and ends it at a deadline.
 struct Waiter<'a> {
     until: Instant,
@@ -111,12 +106,12 @@ impl Claims {
         list(&self.0).await
     }
 
-    /// Returns the kept data of a Volume, unless it gives way. It waits briefly for the first reports of the nodes.
+    /// Returns the kept data of a Volume, unless it is being erased. It waits briefly for the first reports of the nodes.
     pub async fn kept(&self, name: &str) -> Result<Option<DeletedClaim>> {
         let until = Instant::now() + REPORT_DEADLINE;
         loop {
             let found = api::call("read the deleted claim", self.api().get_opt(name)).await?;
-            let Some(found) = found.filter(|found| !gives_way(found)) else {
+            let Some(found) = found.filter(|found| !found.is_erasing()) else {
                 return Ok(None);
             };
             if found.status.nodes.len() >= found.spec.nodes.len().max(1) || Instant::now() >= until {
@@ -308,15 +303,6 @@ impl Claims {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn data_gives_way_as_soon_as_one_node_needs_its_space() {
-        for (state, must_yield, expected) in [("Kept", false, false), ("Kept", true, true), ("Erasing", false, true)] {
-            let status = json!({"state": state, "nodes": {"n1": {}, "n2": {"mustYield": must_yield}}});
-            let deleted = serde_json::from_value(json!({"metadata": {}, "spec": {}, "status": status})).unwrap();
-            assert_eq!(gives_way(&deleted), expected, "{state} {must_yield}");
-        }
-    }
 
     #[test]
     fn claim_must_name_exactly_one_entry_that_can_be_brought_back() {

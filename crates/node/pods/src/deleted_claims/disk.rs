@@ -95,7 +95,7 @@ impl Keeper {
         (copy, (volume.state != VolumeState::Missing).then_some(volume.path))
     }
 
-    /// Returns the report on each entry. They are given from the oldest to the newest.
+    /// Returns the report on each entry. They are given in the order in which they give way.
     pub fn pass(&mut self, own: &[Arc<DeletedClaim>]) -> Vec<KeptCopy> {
         let names = BTreeSet::from_iter(own.iter().map(|deleted| deleted.name()));
         if let Err(error) = self.inventory.set_kept(&names) {

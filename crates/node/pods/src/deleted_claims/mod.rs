@@ -64,7 +64,7 @@ async fn tend(deps: &KubeletDeps, api: &Api<DeletedClaim>, known: &Known) {
         });
         let mut delay = Duration::MAX;
         if let Some(mut own) = own {
-            own.order_by(|a, b| a.spec.deleted_ms.cmp(&b.spec.deleted_ms));
+            own.order_by(|a, b| a.yield_order().cmp(&b.yield_order()));
             let (keeper, entries) = (keeper.clone(), own.clone());
             let copies = engenho_sync::run_blocking(move || keeper.lock().pass(&entries)).await;
             for (deleted, copy) in own.iter().zip(copies.unwrap_or_default()) {

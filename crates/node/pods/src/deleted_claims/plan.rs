@@ -41,7 +41,7 @@ pub(super) struct Kept {
     pub is_erasing: bool,
 }
 
-/// Returns for each of a disk's entries, which are given from the oldest to the newest, whether it must go.
+/// Returns for each of a disk's entries, which are given in the order in which they give way, whether it must go.
 pub(super) fn must_yield(disk: Disk, entries: &[Kept]) -> Vec<bool> {
     let erasing = || entries.iter().filter(|entry| entry.is_erasing);
     let mut free_bytes = erasing().fold(disk.available_bytes, |sum, entry| sum.saturating_add(entry.used_bytes));

@@ -202,11 +202,6 @@ async fn revert_and_undelete(world: &World) -> Result<()> {
     session.ok("delete pod user").await?;
     let printed = engenho(revert).await?.ok()?;
     run_on(&session, "data", "grep before /data/word").await?;
-    let events = session.ok("get events --field-selector reason=VolumeErased").await?;
-    if events.contains("the disk of node n1 needs the space") {
-        eprintln!("skipped: the disk is too full to keep deleted claims");
-        return Ok(());
-    }
     ensure!(printed.contains(&format!("volume undelete {present}")), "{printed}");
     engenho(&format!("volume undelete {present} --yes")).await?.ok()?;
     run_on(&session, "data", "grep after /data/word").await

@@ -18,6 +18,8 @@ use crate::install::NAMESPACE;
 /// Annotation of a local-path PersistentVolume whose node leaves the directory to a DeletedClaim. It is set ahead of
 /// time, so that no order of deletions loses the data.
 pub(crate) const MARK: &str = "engenho.io/local-path-kept";
+/// Annotation of a PersistentVolume whose data a revert or an undeletion replaces. Its DeletedClaim is protected.
+pub(crate) const PROTECT: &str = "storage.engenho.io/protect-kept-data";
 const LOCAL_PATH: &str = "engenho.io/local-path";
 /// Maximum number of deleted claims that are remembered.
 const RECENT_MAX: usize = 512;
@@ -122,7 +124,8 @@ fn is_ephemeral(claim: &PersistentVolumeClaim) -> bool {
 /// Returns the time for which a volume's data outlives its claim. That of a generic ephemeral volume does not.
 pub(crate) fn period_ms(cluster: &Cluster, volume: &PersistentVolume) -> u64 {
     let (_, claim) = saved_claim(cluster, volume);
-    if !cluster.keeps_claims() || claim.is_some_and(|claim| is_ephemeral(&claim)) {
+    let is_replaced = annotation(&volume.metadata, PROTECT).is_some();
+    if !cluster.keeps_claims() || !is_replaced && claim.is_some_and(|claim| is_ephemeral(&claim)) {
         return 0;
     }
     configured_period_ms(cluster, volume)
@@ -193,6 +196,7 @@ pub(crate) async fn keep(cluster: &Cluster, volume: &PersistentVolume, period_ms
     }
     spec.deleted_ms = now_ms;
     spec.expires = times::text(now_ms + period_ms);
+    spec.protected = annotation(&volume.metadata, PROTECT).is_some();
     spec.incarnation = cluster.incarnation().ok_or_else(|| ControlError::Other {
         what: "the cluster's incarnation is not known yet".to_owned(),
     })?;

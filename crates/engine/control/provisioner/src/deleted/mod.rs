@@ -28,6 +28,10 @@ use crate::liveness::Presence;
 const RESYNC: Duration = Duration::from_secs(600);
 /// Interval between checks whether the cluster's incarnation is known.
 const INCARNATION_RETRY: Duration = Duration::from_millis(500);
+/// Time for which replaced data does not give way, unless it expires earlier.
+const PROTECTION_MS: u64 = 24 * 3600 * 1000;
+/// Start of the message of protected data whose space is needed.
+const IN_THE_WAY: &str = "protected, although";
 const UNREACHABLE: &str = "no node that has the data is up";
 
 type Deleted = Cached<DeletedClaim>;
@@ -129,6 +133,12 @@ impl DeletedClaims {
         if !nodes.is_empty() && nodes.iter().all(|node| cluster.liveness.of(node) == Presence::Gone) {
             return Some("its nodes have left the cluster".to_owned());
         }
+        self.shortage(deleted).filter(|_| !deleted.spec.protected)
+    }
+
+    /// Returns the reason that the data's space is needed.
+    fn shortage(&self, deleted: &Deleted) -> Option<String> {
+        let (cluster, nodes) = (&*self.cluster, &deleted.spec.nodes);
         let is_short = |node: &&String| deleted.status.nodes.get(*node).is_some_and(|copy| copy.must_yield);
         if let Some(node) = nodes.iter().find(is_short) {
             return Some(format!("the disk of node {node} needs the space"));
@@ -215,6 +225,12 @@ impl DeletedClaims {
                 return cluster.objects.replace(&next).await.map(|_| Requeue::OnChange);
             }
         }
+        let age_ms = cluster.context.now_unix_ms().saturating_sub(deleted.spec.deleted_ms);
+        if deleted.spec.protected && age_ms >= PROTECTION_MS {
+            let mut next = deleted.clone();
+            next.spec.protected = false;
+            return cluster.objects.replace(&next).await.map(|_| Requeue::OnChange);
+        }
         let expires_ms = times::parse(&deleted.spec.expires).unwrap_or(u64::MAX);
         let left = Duration::from_millis(expires_ms.saturating_sub(cluster.context.now_unix_ms()));
         let end = if is_terminating(&deleted.metadata) {
@@ -235,12 +251,28 @@ impl DeletedClaims {
         if deleted.spec.restore.is_some() {
             return Box::pin(undelete::proceed(cluster, deleted, None)).await;
         }
-        let nodes = &deleted.spec.nodes;
+        let (nodes, former) = (&deleted.spec.nodes, &deleted.status.message);
+        let is_warned = former.starts_with(IN_THE_WAY);
+        let shortage = deleted.spec.protected.then(|| self.shortage(deleted)).flatten();
         if !nodes.is_empty() && nodes.iter().all(|node| cluster.liveness.of(node) != Presence::Up) {
             report(cluster, deleted, DeletedClaim::KEPT, UNREACHABLE).await?;
-        } else if deleted.status.state != DeletedClaim::KEPT || deleted.status.message == UNREACHABLE {
+        } else if deleted.status.state != DeletedClaim::KEPT || is_warned || ["", UNREACHABLE].contains(&&**former) {
             // The message of a refusal stays.
-            report(cluster, deleted, DeletedClaim::KEPT, "").await?;
+            let message = shortage.map(|reason| format!("{IN_THE_WAY} {reason}"));
+            report(
+                cluster,
+                deleted,
+                DeletedClaim::KEPT,
+                message.as_deref().unwrap_or_default(),
+            )
+            .await?;
+            if let Some(message) = message.filter(|_| !is_warned) {
+                let message = format!(
+                    "The former data of {title} is {message}; `engenho volume erase {}` frees it",
+                    deleted.name()
+                );
+                cluster.event(deleted, Warning, "VolumeProtected", message);
+            }
         }
         Ok(Requeue::After(left.min(RESYNC)))
     }

@@ -24,7 +24,7 @@ pub(super) fn in_the_way<'a>(
     let names = BTreeSet::from_iter(deleted.iter().map(|one| one.name()));
     let mut kept = deleted.to_vec();
     kept.retain(|one| one.spec.path.is_none() && !one.is_erasing() && one.spec.nodes.contains(node));
-    kept.sort_by_key(|one| one.spec.deleted_ms);
+    kept.sort_by_key(|one| one.yield_order());
     let claims = BTreeSet::from_iter(kept.iter().map(|one| (&one.spec.claim.namespace, &one.spec.claim.name)));
     let counts = |volume: &&&Volume| {
         let claim = volume.spec.claim.as_ref();

@@ -16,7 +16,7 @@ use k8s_openapi::api::core::v1::{Namespace, ObjectReference, PersistentVolume, P
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::json;
 
-use super::keep::{self, MARK, directory_of, policy};
+use super::keep::{self, MARK, PROTECT, directory_of, policy};
 use super::{Deleted, report, snapshots};
 use crate::claims::Stop;
 use crate::cluster::{Cluster, claim_of_volume, named};
@@ -233,6 +233,7 @@ fn check_replacement(
         ));
     }
     let mut next = (*bound).clone();
+    annotate(&mut next.metadata, PROTECT, "true");
     let period = format!("{}ms", keep::replaced_period_ms(cluster, &bound));
     if keep::configured_period_ms(cluster, &bound) == 0 {
         annotate(&mut next.metadata, DeletedClaim::PERIOD_ANNOTATION, &period);
@@ -247,6 +248,7 @@ fn new_volume(deleted: &Deleted, request: &Undeletion) -> Result<PersistentVolum
     let mut volume: PersistentVolume = keep::load(&deleted.spec.persistent_volume)?;
     volume.metadata.name = Some(deleted.restored_name());
     annotate(&mut volume.metadata, UNFINISHED, "true");
+    remove_annotation(&mut volume.metadata, PROTECT);
     let spec = volume.spec.get_or_insert_default();
     spec.persistent_volume_reclaim_policy = Some("Retain".to_owned());
     spec.claim_ref = Some(ObjectReference {

@@ -68,6 +68,7 @@ pub(super) async fn proceed(cluster: &Cluster, old: &CachedVolume, new: &Volume)
     if handle_of(&live) != Some(old.name()) {
         // With the policy Retain, the old Volume stays until an administrator deletes it.
         if keep::policy(&saved) == "Delete" {
+            annotate(&mut saved.metadata, keep::PROTECT, "true");
             keep::keep(cluster, &saved, keep::replaced_period_ms(cluster, &saved)).await?;
         }
         let mut next = old.clone();

@@ -189,6 +189,39 @@ async fn kept_data_gives_way_oldest_first_but_not_after_a_restore_of_the_cluster
 }
 
 #[tokio::test(start_paused = true)]
+async fn replaced_data_does_not_give_way_for_a_day() {
+    let cluster = Cluster::keeping().await;
+    let first = cluster.claim("c", "sized", json!({})).await.unwrap();
+    cluster.snapshot(SNAPSHOTS, "monday", "c").await;
+    let week = json!({"metadata": {"annotations": {DeletedClaim::PERIOD_ANNOTATION: "7d"}}});
+    cluster.patch(PVS, &first, week).await;
+    let stays_on_a_full_disk = async || {
+        let name = cluster.deleted().await[0].name().to_owned();
+        let full = json!({"isPresent": true, "mustYield": true});
+        cluster.report(&name, "n1", full).await;
+        cluster.run().await;
+        assert_eq!(cluster.deleted().await[0].status.state, "Kept");
+        cluster.assert_event(&name, "protected, although the disk").await;
+        name
+    };
+    assert_eq!(cluster.revert("back", "c").await["phase"], "Succeeded");
+    assert_eq!(stays_on_a_full_disk().await, first);
+
+    let uid = cluster.get(CLAIMS, "c").await["metadata"]["uid"].take();
+    let request = json!({"namespace": "default", "name": "c", "replaces": uid});
+    cluster.restore(&first, request).await;
+    let bound = cluster.bound(CLAIMS, "c").await;
+    assert_eq!(bound["spec"]["csi"]["volumeHandle"], first);
+    assert!(bound["metadata"]["annotations"]["storage.engenho.io/protect-kept-data"].is_null());
+    assert_ne!(stays_on_a_full_disk().await, first);
+
+    cluster.pass(23 * 3600).await;
+    assert_eq!(cluster.deleted().await[0].status.state, "Kept");
+    cluster.pass(2 * 3600).await;
+    assert!(cluster.deleted().await.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
 async fn ephemeral_volume_is_erased_but_that_of_a_scaled_down_pod_is_kept() {
     let cluster = Cluster::keeping().await;
     let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "db-0", "uid": "u", "controller": true});

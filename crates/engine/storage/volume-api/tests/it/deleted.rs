@@ -36,7 +36,7 @@ fn stored_deleted_claim_loses_no_field() {
         "metadata": {"name": "pvc-1"},
         "spec": {
             "claim": {"namespace": "shop", "name": "data", "uid": "u"}, "path": "/v/pvc-1", "nodes": ["n1"],
-            "deletedMs": 1, "expires": "2027-01-01T00:00:00Z", "incarnation": "i",
+            "deletedMs": 1, "expires": "2027-01-01T00:00:00Z", "protected": true, "incarnation": "i",
             "persistentVolume": {"spec": {"local": {"path": "/v/pvc-1"}}}, "template": {"spec": {"volumeMode": "Block"}},
             "restore": {"namespace": "shop", "name": "data", "replaces": "v", "deletePods": true},
         },
