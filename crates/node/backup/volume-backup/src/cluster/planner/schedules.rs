@@ -118,10 +118,14 @@ fn follow(
             .is_none_or(|it| it.status.own.id == status.repository_id);
         status.phase == Phase::Completed && status.claim_uid == uid && is_there && !it.spec.forget
     });
-    let unfinished = own
+    let (unfinished, ended): (Vec<&Backup>, Vec<&Backup>) = own
         .iter()
-        .find(|it| matches!(it.status.own.phase, Phase::Pending | Phase::Running));
-    let failures = own.iter().take_while(|it| it.status.own.phase == Phase::Failed).count();
+        .partition(|it| matches!(it.status.own.phase, Phase::Pending | Phase::Running));
+    let unfinished = unfinished.first();
+    let failures = ended
+        .iter()
+        .take_while(|it| it.status.own.phase == Phase::Failed)
+        .count();
     let worthless = own
         .iter()
         .filter(|it| matches!(it.status.own.phase, Phase::Failed | Phase::Lost));
@@ -132,7 +136,7 @@ fn follow(
         .and_then(|repository| node_for(view, bound, repository));
     let (from, delay_ms) = match (failures, last) {
         (1.., _) => (
-            own[0].status.own.ended_at.as_ref(),
+            ended[0].status.own.ended_at.as_ref(),
             RETRIES_MS[failures.min(RETRIES_MS.len()) - 1],
         ),
         (_, Some(last)) => (last.status.own.started_at.as_ref(), interval_ms),
@@ -151,10 +155,11 @@ fn follow(
             .push(Write::Create(collection(BACKUPS, schedule.namespace()), backup));
     }
 
-    let cause = match (&node, unfinished) {
-        (Err((_, message)), _) => message.clone(),
-        _ if failures > 0 => format!("Backup {} failed: {}", own[0].name(), own[0].message()),
-        (_, Some(backup)) => format!("Backup {} has not finished: {}", backup.name(), backup.message()),
+    let failure = (failures > 0).then(|| format!("Backup {} failed: {}", ended[0].name(), ended[0].message()));
+    let cause = match (&node, unfinished, &failure) {
+        (Err((_, message)), ..) => message.clone(),
+        (_, Some(backup), _) => format!("Backup {} has not finished: {}", backup.name(), backup.message()),
+        (.., Some(failure)) => failure.clone(),
         _ => "its Backup has not been created".to_owned(),
     };
     let verified = backups.iter().map(|it| &it.status.own).filter(|it| it.claim_uid == uid);
@@ -177,7 +182,7 @@ fn follow(
             .map_or(node.unwrap_or_default(), |last| last.status.own.node.as_str())
             .to_owned(),
         last: last.map(|last| summary(last)),
-        cause: if failures > 0 { cause.clone() } else { String::new() },
+        cause: failure.unwrap_or_default(),
         ..Ledger::default()
     };
     // A changed schedule gets time for its first backup, but not beyond the deadline that it had.
