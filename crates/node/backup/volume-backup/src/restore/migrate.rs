@@ -414,28 +414,25 @@ impl LocalNode {
     }
 
     /// Gives deleted pods of the claim time to stop, as after `kubectl scale`, unless another pod still needs it.
-    async fn await_deleted_pods(&self, claim: &ClaimName) -> Result<()> {
+    async fn await_deleted_pods(&self, claim: &ClaimName) {
         let wait = Wait::new(format!("the deleted pods of {claim} to stop"), RELEASE_DEADLINE);
         let stopped = wait.every(Duration::from_millis(200)).until(async || {
-            let pods = match self.pods_of(claim).await {
-                Ok(pods) => pods,
-                Err(error) => return Ok(Err(error)),
-            };
+            let pods = self.pods_of(claim).await.unwrap_or_default();
             let (deleted, others): (Vec<_>, Vec<_>) =
                 pods.iter().partition(|pod| pod.metadata.deletion_timestamp.is_some());
             match deleted.first() {
                 Some(pod) if others.into_iter().all(has_ended) => Err(pod.name_any()),
-                _ => Ok(Ok(())),
+                _ => Ok(()),
             }
         });
-        // After the deadline, `check_pods` refuses the move and names the pods.
-        stopped.await.unwrap_or(Ok(()))
+        // `check_pods` reports a failed list, and the pods that remain after the deadline.
+        let _ = stopped.await;
     }
 
     /// Checks that this machine has the claim's current data, and that nobody writes to it.
     async fn open_origin(&self, binding: &Binding, will_delete: bool) -> Result<Origin> {
         let claim = &binding.name;
-        self.await_deleted_pods(claim).await?;
+        self.await_deleted_pods(claim).await;
         self.check_pods(binding, will_delete).await?;
         if let Some(volume) = &binding.volume
             && let Some(path) = directory_of(volume)
