@@ -14,7 +14,7 @@ pub(super) const FIRST_DELAY_MS: u64 = 300_000;
 const GRACE_MS_MIN: u64 = 60_000;
 const HOUR_MS: u64 = 3_600_000;
 
-/// What the cluster expects of a claim's backups. Times are in milliseconds since the Unix epoch.
+/// The deadline and state of a claim's scheduled backups. Times are in milliseconds since the Unix epoch.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 #[non_exhaustive]

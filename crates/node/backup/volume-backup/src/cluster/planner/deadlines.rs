@@ -16,7 +16,7 @@ use crate::{ClaimName, api};
 /// Events expire after an hour, so a warning is repeated.
 const REPEAT_MS: u64 = 50 * 60_000;
 
-/// What one schedule expects of a claim.
+/// One schedule's ledger for a claim, and the cause of a delay.
 pub(super) struct Expectation {
     pub ledger: Ledger,
     /// The reason why the next backup has not arrived, for the claim's users.
