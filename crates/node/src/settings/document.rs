@@ -251,7 +251,8 @@ impl MemoryFiles {
 
     /// Closes the files of all other documents. Their paths may be reused.
     pub fn retain<'a>(&self, documents: impl IntoIterator<Item = &'a Document>) {
-        let (mut documents, mut used) = (documents.into_iter(), BTreeSet::new());
+        let mut documents = documents.into_iter();
+        let mut used = BTreeSet::new();
         if self.0.lock().is_empty() {
             return;
         }
@@ -316,7 +317,8 @@ mod tests {
     #[test]
     fn nested_files_are_packed_without_other_contexts() {
         let dir = tempfile::tempdir().unwrap();
-        let (outer, hook) = (dir.path().join("authz"), dir.path().join("hook"));
+        let outer = dir.path().join("authz");
+        let hook = dir.path().join("hook");
         let text = format!("authorizers: [{{webhook: {{connectionInfo: {{kubeConfigFile: {hook:?}}}}}}}]");
         std::fs::write(&outer, &text).unwrap();
         std::fs::write(&hook, KUBECONFIG).unwrap();
@@ -349,7 +351,8 @@ mod tests {
                 "AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=b\nAWS_CA_BUNDLE=/ca",
             ),
         ] {
-            let (text, includes) = (text.to_owned(), Vec::new());
+            let text = text.to_owned();
+            let includes = Vec::new();
             let error = Document { text, includes }.check(key).unwrap_err();
             assert!(error.to_string().contains("not included"), "{key}: {error}");
         }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_host::failure::Failure;
 use engenho_host::warnings::Warnings;
 use engenho_member::api::Stores;
 use engenho_member::keys::KeyStore;
@@ -21,7 +22,7 @@ use super::record::{Record, Value};
 use super::replica::Replicas;
 use super::start::Started;
 use super::wire::{Effective, Report, State};
-use super::{keys, local, merge, start};
+use super::{failed, keys, local, merge, start};
 use crate::cli::{ConfigKey, Origin};
 
 /// Time that a start waits for the current settings, before it trusts its cache.
@@ -48,7 +49,7 @@ pub(super) struct Received {
 type Problems = BTreeMap<String, (State, String)>;
 
 /// The cluster's values that would fail after a restart, or the reason that the member would not start at all.
-type Check = Result<BTreeMap<String, String>, String>;
+type Check = Result<BTreeMap<String, String>, Failure>;
 
 /// The cluster's settings on one member.
 pub struct Settings {
@@ -217,7 +218,8 @@ impl Settings {
 
     /// Returns the value of a key that wins on this member, and its state.
     fn effective(&self, key: &ConfigKey, record: &Record, loaded: &Loaded, problems: &Problems) -> Effective {
-        let (name, own) = (key.name.as_str(), self.own_config(key, &loaded.own));
+        let name = key.name.as_str();
+        let own = self.own_config(key, &loaded.own);
         let has_own = match key.is_live() {
             true => own.origin(name) != Origin::Default,
             false => self.started.own_values.contains_key(name),
@@ -291,19 +293,19 @@ impl Settings {
 
     /// Validates the configuration that a restart would find.
     pub(super) async fn check_restart(&self, record: &Arc<Record>) -> Check {
-        let (base, arguments) = (self.started.base.clone(), self.started.arguments.clone());
-        let (record, me) = (Arc::clone(record), self.member.id());
+        let base = self.started.base.clone();
+        let arguments = self.started.arguments.clone();
+        let record = Arc::clone(record);
+        let me = self.member.id();
         let checking = tokio::task::spawn_blocking(move || start::rehearse(&base, &arguments, &record, me));
-        let checked = checking.await.unwrap_or_else(|error| Err(error.to_string()));
-        checked.map_err(|error| format!("the member would not start again: {error}"))
+        let checked = checking.await.unwrap_or_else(|error| Err(error.into()));
+        checked.map_err(|error| failed(format!("the member would not start again: {error:#}")))
     }
 
     /// Hands the leadership to a voter that serves, because only that one runs the controllers.
     async fn yield_leadership(&self) {
-        let (view, peers) = (
-            self.member.membership_view(),
-            self.member.watch_peer_states().borrow().clone(),
-        );
+        let view = self.member.membership_view();
+        let peers = self.member.watch_peer_states().borrow().clone();
         let serves = |id: &&MemberId| {
             let peer = peers.get(*id).filter(|_| **id != self.member.id());
             peer.is_some_and(|peer| peer.liveness.is_alive() && peer.heartbeat.api_ready)
@@ -350,7 +352,8 @@ struct Applier {
 impl Applier {
     async fn run(mut self) {
         let settings = Arc::clone(&self.settings);
-        let (mut received, mut loaded) = (settings.received.subscribe(), settings.loaded.subscribe());
+        let mut received = settings.received.subscribe();
+        let mut loaded = settings.loaded.subscribe();
         let mut views = settings.member.watch_membership_view();
         while !settings.must_restart.is_cancelled() {
             let now = received.borrow_and_update().clone();
@@ -371,7 +374,8 @@ impl Applier {
     async fn step(&mut self, received: Received) -> bool {
         let settings = Arc::clone(&self.settings);
         let started = &settings.started;
-        let (class, is_serving) = (settings.member.class(), settings.may_serve.is_cancelled());
+        let class = settings.member.class();
+        let is_serving = settings.may_serve.is_cancelled();
         let is_empty = received.record.as_ref().is_some_and(|record| record.revision == 0);
         let fits = is_empty || received.record.as_ref().is_some_and(|record| record.class == class);
         if received.is_fresh && !fits {
@@ -449,7 +453,7 @@ impl Applier {
         }
         let failing = match self.check(record).await {
             Ok(failing) => failing,
-            Err(error) => return all(State::Failed, &error),
+            Err(error) => return all(State::Failed, &error.message),
         };
         if !is_urgent {
             let is_useless = keys.iter().all(|key| failing.contains_key(key));

@@ -52,6 +52,9 @@ const PROTECTIVE: [&str; 7] = [
     PROXY_NAMES,
 ];
 
+/// Prefixes of the settings of cluster snapshots and volume backups.
+const BACKUP_PREFIXES: [&str; 3] = ["s3-", "snapshot-", "volume-backup-"];
+
 /// Settings that a member of the class node uses, besides those of volume backups.
 const OF_NODES: [&str; 7] = [
     "certificate-lifetime",
@@ -127,8 +130,9 @@ pub fn guards_access(name: &str) -> bool {
     ACCESS.contains(&name)
 }
 
+/// Returns whether a setting protects the cluster or its data. All settings of backups do, because they depend on each other.
 pub fn is_protective(name: &str) -> bool {
-    PROTECTIVE.contains(&name)
+    PROTECTIVE.contains(&name) || BACKUP_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
 /// Returns whether a member of `class` needs a setting. `repository` is the cluster's for volume backups.

@@ -5,12 +5,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
-use engenho_host::failure::FailureKind;
+use engenho_host::failure::{Failure, FailureKind};
 use engenho_member::api::member_name;
 use revoada_core::{Class, MemberId, format};
 use tokio::time::Instant;
 
 use super::document::Document;
+use super::failed;
 use super::follower::Settings;
 use super::keys::{self, REPOSITORY, S3_CREDENTIALS};
 use super::plan::OwnValues;
@@ -27,7 +28,7 @@ const RETRY: Duration = Duration::from_secs(10);
 const USER: &str = "its configuration";
 
 /// Returns a member's own value of a key, if it has one.
-fn read(key: &ConfigKey, own: &EffectiveConfig) -> Option<Result<Value, String>> {
+fn read(key: &ConfigKey, own: &EffectiveConfig) -> Option<Result<Value, Failure>> {
     let values = own.values(&key.name);
     let value = if own.origin(&key.name) != Origin::Default {
         // A second read of a pipe would find it empty.
@@ -45,7 +46,7 @@ fn read(key: &ConfigKey, own: &EffectiveConfig) -> Option<Result<Value, String>>
             ..Value::default()
         })
     };
-    Some(value.map_err(|error| format!("{error:#}")))
+    Some(value.map_err(|error| failed(format!("{error:#}"))))
 }
 
 /// Returns all of a member's own values.
@@ -102,7 +103,8 @@ impl Settings {
 
     /// Compares the member's own values with the cluster's, and updates those that follow it. Never returns.
     pub(super) async fn compare_own(self: std::sync::Arc<Self>) {
-        let (mut received, mut loaded) = (self.received.subscribe(), self.loaded.subscribe());
+        let mut received = self.received.subscribe();
+        let mut loaded = self.loaded.subscribe();
         let mut views = self.member.watch_membership_view();
         let mut seen = self.started.own_values.clone();
         let mut refused: Option<(Edits, Instant, String)> = None;
@@ -124,7 +126,7 @@ impl Settings {
                         .any(|key| record.entries.contains_key(key) && names_file(key));
                 if std::mem::replace(&mut seen, own) == seen {
                     let (mut edits, mut warnings) = self.compare(&record, &seen);
-                    let removals = protective_removals(&record, &edits);
+                    let removals = removals(&record, &edits);
                     asked = asked.filter(|(at, _)| !removals.is_empty() && at.elapsed() < RETRY);
                     if !removals.is_empty() && asked.is_none() {
                         let mut others = self.whole_view().await.members;
@@ -132,13 +134,18 @@ impl Settings {
                         others.retain(|member| member.name != me);
                         asked = Some((Instant::now(), others));
                     }
+                    let mut author = Author::Follower;
                     if let Some((_, others)) = &asked {
-                        warnings.extend(keep_inherited(&mut edits, &removals, others, record.revision));
+                        let inherited = inherited(&removals, others, record.revision);
+                        warnings.extend(keep_protections(&mut edits, &inherited));
+                        if inherited.iter().any(|key| edits.contains_key(*key)) {
+                            author = Author::Withdrawal;
+                        }
                         is_watching = true;
                     }
                     refused = refused.filter(|(old, at, _)| *old == edits && at.elapsed() < RETRY);
                     if !edits.is_empty() && refused.is_none() {
-                        let written = self.replicas.write(edits.clone(), Author::Follower, USER, false).await;
+                        let written = self.replicas.write(edits.clone(), author, USER, false).await;
                         refused = written.err().map(|failure| (edits, Instant::now(), failure.message));
                     }
                     if let Some((edits, _, error)) = &refused {
@@ -163,7 +170,8 @@ impl Settings {
     /// Returns the edits for the entries that follow this member, and the warnings.
     fn compare(&self, record: &Record, own: &OwnValues) -> (Edits, Vec<String>) {
         let loaded = self.loaded.borrow();
-        let (mut edits, mut warnings) = (Edits::new(), Vec::new());
+        let mut edits = Edits::new();
+        let mut warnings = Vec::from_iter(withdrawal_warning(record, own));
         let view = self.member.membership_view();
         let is_alone = view.members().len() == 1;
         let is_control = |id: &MemberId| view.members().contains(id) && view.chain().class(id) == Some(Class::Control);
@@ -175,7 +183,7 @@ impl Settings {
                 Ok(_) if is_mine && loaded.errors.contains_key(key.as_str()) => {}
                 Ok(value) if is_mine => drop(edits.insert(key.clone(), value)),
                 Err(_) if is_mine && is_alone => {}
-                Err(error) if is_mine => warnings.push(not_shared(key, &error)),
+                Err(error) if is_mine => warnings.push(not_shared(key, &error.message)),
                 Ok(Some(_)) | Err(_) if entry.follows.is_none() => warnings.push(format!(
                     "the cluster's {key} overrides the different value from {}: remove that, or store it with \
                      `engenho config adopt {key}`",
@@ -204,37 +212,56 @@ impl Settings {
     }
 }
 
-/// Returns the keys whose removal by `edits` would weaken the members that inherit them.
-fn protective_removals(record: &Record, edits: &Edits) -> Vec<String> {
-    let is_removed = |key: &str| edits.get(key).is_some_and(Option::is_none);
-    let weakens = |key: &&String| {
-        let value = record.value(key).zip(keys::find(key));
-        let is_set = value.is_some_and(|(value, key)| value.file.is_some() || value.values != key.default);
-        // The names are invalid without their CA, and must not prevent its revocation.
-        let is_unused = *key == keys::PROXY_NAMES && is_removed(keys::PROXY_CA);
-        keys::is_protective(key) && is_removed(key) && is_set && !is_unused
+/// Returns the keys that `edits` removes, and whose values are not the default.
+fn removals(record: &Record, edits: &Edits) -> Vec<String> {
+    let is_set = |name: &str| {
+        let value = record.value(name).zip(keys::find(name));
+        value.is_some_and(|(value, key)| value.file.is_some() || value.values != key.default)
     };
-    edits.keys().filter(weakens).cloned().collect()
+    let removed = edits.iter().filter(|(key, value)| value.is_none() && is_set(key));
+    removed.map(|(key, _)| key.clone()).collect()
 }
 
-/// Drops the removals of values that another member inherits, or may inherit. Returns a warning for each.
-fn keep_inherited(edits: &mut Edits, removals: &[String], others: &[MemberView], revision: u64) -> Vec<String> {
-    let mut warnings = Vec::new();
-    for key in removals {
+/// Returns the keys that another member inherits, or may inherit.
+fn inherited<'a>(keys: &'a [String], others: &[MemberView], revision: u64) -> Vec<&'a str> {
+    let is_inherited = |key: &&str| {
+        let mut used = others.iter().filter_map(|member| member.effective(key, revision));
         // The source is empty if the member has no current report.
-        let inherits = |member: &MemberView| {
-            let effective = member.effective(key, revision);
-            effective.is_some_and(|effective| matches!(&*effective.source, "cluster" | ""))
-        };
-        if others.iter().any(inherits) {
-            edits.remove(key);
-            warnings.push(format!(
-                "this member no longer sets {key}, but the members that inherited it keep it: set it again, or remove \
-                 it from them with `engenho config unset {key}`"
-            ));
-        }
-    }
-    warnings
+        used.any(|effective| matches!(&*effective.source, "cluster" | ""))
+    };
+    keys.iter().map(String::as_str).filter(is_inherited).collect()
+}
+
+/// Drops the removals of the protective settings among `inherited`, and returns the warning about them.
+fn keep_protections(edits: &mut Edits, inherited: &[&str]) -> Option<String> {
+    // The names are invalid without their CA, and must not prevent its revocation.
+    let revokes_proxy = edits.get(keys::PROXY_CA).is_some_and(Option::is_none);
+    let mut kept = inherited.to_vec();
+    kept.retain(|key| keys::is_protective(key) && !(revokes_proxy && *key == keys::PROXY_NAMES));
+    edits.retain(|key, _| !kept.contains(&key.as_str()));
+    (!kept.is_empty()).then(|| {
+        format!(
+            "this member no longer sets {}, but the members that inherited the value keep it: set it again, or remove \
+             it from them with `engenho config unset {}`",
+            kept.join(", "),
+            kept.join(" ")
+        )
+    })
+}
+
+/// Returns the warning about the settings that a member lacks since the first member has removed them.
+fn withdrawal_warning(record: &Record, own: &OwnValues) -> Option<String> {
+    let entries = record.entries.iter();
+    let lost = entries.filter(|(key, entry)| entry.withdrawn && !own.contains_key(*key));
+    let lost = Vec::from_iter(lost.map(|(key, _)| key.as_str()));
+    (!lost.is_empty()).then(|| {
+        format!(
+            "the first member no longer sets {}, so the members that inherited the value have lost it: set it there \
+             again or with `engenho config set`, or confirm the removal with `engenho config unset {}`",
+            lost.join(", "),
+            lost.join(" ")
+        )
+    })
 }
 
 /// Returns whether an inherited value can no longer be updated by the first member.
@@ -255,6 +282,17 @@ mod tests {
     use super::super::record::tests::{FOUNDER, edit, file, text};
     use super::*;
 
+    /// Returns the keys that stay when the first member drops all of `record` but `staying`.
+    fn held_back(record: &Record, staying: &str) -> Vec<String> {
+        let dropped = Vec::from_iter(record.entries.keys().filter(|key| *key != staying).cloned());
+        let mut edits = Edits::from_iter(dropped.iter().map(|key| (key.clone(), None)));
+        let removals = removals(record, &edits);
+        let warning = keep_protections(&mut edits, &Vec::from_iter(removals.iter().map(String::as_str)));
+        let kept = Vec::from_iter(dropped.into_iter().filter(|key| !edits.contains_key(key)));
+        assert!(warning.unwrap().contains(&format!("unset {}`", kept.join(" "))));
+        kept
+    }
+
     #[test]
     fn only_removals_of_protections_are_held_back() {
         let mut record = Record::default();
@@ -269,35 +307,71 @@ mod tests {
         ] {
             edit(&mut record, Author::Founder, key, Some(value));
         }
-        let mut edits = Edits::from_iter(record.entries.keys().map(|key| (key.clone(), None)));
-        assert_eq!(protective_removals(&record, &edits), ["audit-policy", "profile"]);
-        edits.remove(keys::PROXY_CA);
-        edits.insert("audit-policy".to_owned(), Some(file("b")));
-        assert_eq!(protective_removals(&record, &edits), ["profile", keys::PROXY_NAMES]);
+        assert_eq!(held_back(&record, ""), ["audit-policy", "profile"]);
+        assert_eq!(
+            held_back(&record, keys::PROXY_CA),
+            ["audit-policy", "profile", keys::PROXY_NAMES]
+        );
+        let change = Edits::from([("audit-policy".to_owned(), Some(file("b")))]);
+        assert!(removals(&record, &change).is_empty());
     }
 
     #[test]
-    fn protection_is_kept_while_a_member_may_inherit_it() {
+    fn backups_go_on_when_the_first_member_drops_their_settings() {
+        let mut record = Record::default();
+        for (key, value) in [
+            (S3_CREDENTIALS, file("a")),
+            ("snapshot-interval", text("1h")),
+            ("snapshot-s3", text("s3://bucket")),
+            (keys::PASSPHRASE, file("a")),
+            (REPOSITORY, text("/mnt")),
+        ] {
+            edit(&mut record, Author::Founder, key, Some(value));
+        }
+        assert!(held_back(&record, "").iter().eq(record.entries.keys()));
+    }
+
+    #[test]
+    fn member_without_a_current_report_may_inherit_a_value() {
         use serde_json::json;
         let report = |source| json!({"report": {"revision": 1, "settings": {"profile": {"source": source}}}});
-        for (member, is_kept) in [
+        for (member, may_inherit) in [
             (report("cluster"), true),
             (json!({"class": Class::Control, "down": true}), true),
             (json!({"class": Class::Witness, "down": true}), false),
             (report("--profile"), false),
         ] {
-            let mut edits = Edits::from(["profile", "token-auth-file"].map(|key| (key.to_owned(), None)));
             let others = [serde_json::from_value(member).unwrap()];
-            let warnings = keep_inherited(&mut edits, &["profile".to_owned()], &others, 1);
-            assert_eq!(warnings.len(), usize::from(is_kept), "{others:?}");
-            assert_eq!(edits.contains_key("profile"), !is_kept);
-            assert!(edits.contains_key("token-auth-file"));
+            let count = inherited(&["profile".to_owned()], &others, 1).len();
+            assert_eq!(count, usize::from(may_inherit), "{others:?}");
+        }
+    }
+
+    #[test]
+    fn withdrawn_value_is_warned_of_until_it_returns_or_is_unset() {
+        let key = "authentication-config";
+        let warning = |record: &Record| withdrawal_warning(&record.for_class(Class::Control), &OwnValues::new());
+        for (author, value) in [(Author::Follower, Some(file("b"))), (Author::Command, None)] {
+            let mut record = Record::default();
+            edit(&mut record, Author::Founder, key, Some(file("a")));
+            let mut unused = record.clone();
+            edit(&mut unused, Author::Follower, key, None);
+            assert_eq!(warning(&unused), None);
+
+            edit(&mut record, Author::Withdrawal, key, None);
+            assert!(record.value(key).is_none());
+            assert!(warning(&record).unwrap().contains("config unset authentication-config"));
+            let own = OwnValues::from([(key.to_owned(), Ok(file("c")))]);
+            assert_eq!(withdrawal_warning(&record, &own), None);
+            assert!(edit(&mut record, author, key, value));
+            assert_eq!(warning(&record), None);
         }
     }
 
     #[test]
     fn inherited_value_is_orphaned_by_a_departure_or_a_restore() {
-        let (key, mut record) = ("token-auth-file", Record::default());
+        let key = "token-auth-file";
+        let mut record = Record::default();
         let is_founder = |id: &MemberId| *id == FOUNDER;
         edit(&mut record, Author::Founder, key, Some(file("a")));
         assert!(!is_orphaned(&record.entries[key], is_founder));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use anyhow::Result;
+use anyhow::{Result, anyhow, bail};
 use clap::Parser;
 use rustix::fs::{Access, access};
 
@@ -40,17 +40,17 @@ pub fn texts(value: &Value, files: &MemoryFiles) -> Result<Vec<String>> {
     }
 }
 
-fn describe(error: &CommandError) -> String {
+fn describe(error: &CommandError) -> anyhow::Error {
     let text = format!("{}; {}", error.message, error.hint);
-    without_memory_paths(text.trim_end_matches("; "))
+    anyhow!(without_memory_paths(text.trim_end_matches("; ")))
 }
 
 impl Base {
     /// Returns the configuration with all of `supplied`, or the reason that it is invalid.
-    pub fn build(&self, own: &EffectiveConfig, supplied: &Values, files: &MemoryFiles) -> Result<Merged, String> {
+    pub fn build(&self, own: &EffectiveConfig, supplied: &Values, files: &MemoryFiles) -> Result<Merged> {
         let mut effective = own.clone();
         for (key, value) in supplied {
-            effective.replace(key, texts(value, files).map_err(|error| format!("{error:#}"))?);
+            effective.replace(key, texts(value, files)?);
         }
         let mut line = vec!["engenho".to_owned(), "up".to_owned()];
         for key in keys::all() {
@@ -70,10 +70,10 @@ impl Base {
         let cli = Cli::try_parse_from(line).map_err(|error| {
             let text = error.render().to_string();
             let first = text.split("\n\n").next().unwrap_or_default();
-            Vec::from_iter(first.trim_start_matches("error: ").split_whitespace()).join(" ")
+            anyhow!(Vec::from_iter(first.trim_start_matches("error: ").split_whitespace()).join(" "))
         })?;
         let Command::Up(up) = cli.command else {
-            return Err("the settings are no flags of `engenho up`".to_owned());
+            bail!("the settings are no flags of `engenho up`");
         };
         let config = up.node.into_config(Mode::Up, &self.data_dir);
         let config = config.map_err(|error| describe(&error))?;
@@ -81,7 +81,7 @@ impl Base {
         let audit = self.data_dir.join("audit");
         let is_unusable = || audit.exists() && (!audit.is_dir() || access(&audit, Access::WRITE_OK).is_err());
         if (config.live.audit_policy.is_some() || config.is_hardened) && is_unusable() {
-            return Err(format!("{} is not a writable directory: move it away", audit.display()));
+            bail!("{} is not a writable directory: move it away", audit.display());
         }
         let failed = BTreeMap::new();
         Ok(Merged {
@@ -92,7 +92,7 @@ impl Base {
     }
 
     /// Like [`Self::build`], but leaves out the values that do not work on this member, so that it can start.
-    pub fn merge(&self, own: &EffectiveConfig, supplied: &Values, files: &MemoryFiles) -> Result<Merged, String> {
+    pub fn merge(&self, own: &EffectiveConfig, supplied: &Values, files: &MemoryFiles) -> Result<Merged> {
         let error = match self.build(own, supplied, files) {
             Ok(merged) => return Ok(merged),
             Err(error) => error,
@@ -101,7 +101,8 @@ impl Base {
         let mut best = self.build(own, &accepted, files).map_err(|_| error)?;
         // A value can depend on a later one, such as a repository on its passphrase.
         loop {
-            let (count, mut failed) = (accepted.len(), BTreeMap::new());
+            let count = accepted.len();
+            let mut failed = BTreeMap::new();
             for (key, value) in supplied {
                 if accepted.insert(key.clone(), value.clone()).is_some() {
                     continue;
@@ -110,7 +111,7 @@ impl Base {
                     Ok(merged) => best = merged,
                     Err(error) => {
                         accepted.remove(key);
-                        failed.insert(key.clone(), error);
+                        failed.insert(key.clone(), format!("{error:#}"));
                     }
                 }
             }
@@ -121,7 +122,7 @@ impl Base {
     }
 
     /// Checks the values as a member without settings of its own would use them.
-    pub fn validate(&self, values: &Values) -> Result<(), String> {
+    pub fn validate(&self, values: &Values) -> Result<()> {
         self.build(&EffectiveConfig::default(), values, &MemoryFiles::default())
             .map(drop)
     }
@@ -153,7 +154,7 @@ mod tests {
             ("volume-backup-repository", text("/mnt"), "requires a passphrase"),
             ("s3-credentials-file", file("hunter2"), "line 1"),
         ] {
-            let error = base().validate(&values([(key, value)])).unwrap_err();
+            let error = base().validate(&values([(key, value)])).unwrap_err().to_string();
             assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
         }
     }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use engenho_host::failure::Failure;
 use revoada_core::MemberId;
 
 use super::keys;
@@ -11,7 +12,7 @@ use super::record::{Entry, Record, Value};
 pub type Values = BTreeMap<String, Value>;
 
 /// The storable settings that a member has itself, or the reason that one cannot be stored.
-pub type OwnValues = BTreeMap<String, Result<Value, String>>;
+pub type OwnValues = BTreeMap<String, Result<Value, Failure>>;
 
 /// Returns whether an entry wins on the member `me`. A value that follows the first member is only a default.
 pub fn wins(entry: &Entry, me: MemberId, has_own: bool) -> bool {
@@ -98,7 +99,8 @@ mod tests {
 
     #[test]
     fn audit_needs_a_restart_only_to_switch() {
-        let (own, off) = (OwnValues::new(), Values::new());
+        let own = OwnValues::new();
+        let off = Values::new();
         let [one, other] = ["a", "b"].map(|text| values("audit-policy", file(text)));
         assert!(needs_restart("audit-policy", &own, &off, &one));
         assert!(needs_restart("audit-policy", &own, &one, &off));

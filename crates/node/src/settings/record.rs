@@ -100,6 +100,9 @@ pub struct Entry {
     pub value: Option<Value>,
     /// The first member, if it created the cluster with this key and the entry still follows its configuration.
     pub follows: Option<MemberId>,
+    /// That member has removed a value that others used, and no administrator has confirmed the removal.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub withdrawn: bool,
     pub changed: Stamp,
 }
 
@@ -122,6 +125,8 @@ pub enum Author {
     Founder,
     /// The first member, after its configuration has changed.
     Follower,
+    /// Like `Follower`, with the removal of values that other members use.
+    Withdrawal,
 }
 
 /// New values by key. `None` removes the value.
@@ -169,7 +174,7 @@ impl Record {
             let is_allowed = match author {
                 Author::Command => before.is_some() || value.is_some(),
                 Author::Founder => before.is_none(),
-                Author::Follower => before.is_some_and(|entry| entry.follows == follows),
+                Author::Follower | Author::Withdrawal => before.is_some_and(|entry| entry.follows == follows),
             };
             if !is_allowed || before.is_some_and(|entry| entry.value == *value && entry.follows == follows) {
                 continue;
@@ -177,6 +182,7 @@ impl Record {
             let entry = Entry {
                 value: value.clone(),
                 follows,
+                withdrawn: author == Author::Withdrawal && value.is_none(),
                 changed: stamp.clone(),
             };
             match (value, follows) {
@@ -247,9 +253,11 @@ pub(super) mod tests {
     }
 
     pub fn file(text: &str) -> Value {
-        let (text, includes) = (text.to_owned(), Vec::new());
         Value {
-            file: Some(Document { text, includes }),
+            file: Some(Document {
+                text: text.to_owned(),
+                includes: Vec::new(),
+            }),
             ..Value::default()
         }
     }

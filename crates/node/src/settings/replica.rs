@@ -311,7 +311,8 @@ impl Replicas {
 
     /// Returns the record, and the revision of its key.
     fn load(&self, storage: &Storage) -> Result<(Record, u64), Failure> {
-        let (mut record, mut revision) = (Record::default(), 0);
+        let mut record = Record::default();
+        let mut revision = 0;
         if let Some(stored) = storage.get(&store_key(RECORD_KEY)).map_err(failed)? {
             let object = serde_json::from_slice::<Object>(&stored.bytes);
             let object = object.map_err(|_| failed("the cluster's stored settings are malformed"))?;
@@ -336,7 +337,8 @@ impl Replicas {
             return Ok(Some(part));
         }
         let mut watch = watch.map_err(failed)?;
-        let (stop, mut phase) = (self.member.stop_token(), self.member.watch_phase());
+        let stop = self.member.stop_token();
+        let mut phase = self.member.watch_phase();
         tokio::select! {
             _ = watch.next() => {}
             () = tokio::time::sleep(POLL_WAIT) => {}
@@ -358,7 +360,8 @@ impl Replicas {
     }
 
     async fn grant_turn(&self, storage: &Storage, peer: MemberId) -> Result<Option<String>, Failure> {
-        let ((turn, revision), (record, _)) = (load_turn(storage), self.load(storage)?);
+        let (turn, revision) = load_turn(storage);
+        let (record, _) = self.load(storage)?;
         let holder = self.holder(turn, &record);
         match holder {
             Some(holder) if holder != peer => {
@@ -421,7 +424,8 @@ impl Replicas {
                     format!("the cluster's settings would exceed {RECORD_BYTES_MAX} bytes: use smaller files");
                 return Err(failure(FailureKind::Usage, message));
             }
-            let (base, edits) = (self.base.clone(), edits.clone());
+            let base = self.base.clone();
+            let edits = edits.clone();
             let checking = tokio::task::spawn_blocking(move || validate(&base, &edits, &before, &after));
             checking.await.map_err(failed)??;
             if dry_run || written.changed.is_empty() {
@@ -479,7 +483,7 @@ fn validate(base: &Base, edits: &Edits, before: &Record, after: &Record) -> Resu
     }
     match base.validate(&values(after)) {
         Err(_) if edits.values().all(Option::is_none) && base.validate(&values(before)).is_err() => Ok(()),
-        result => result.map_err(|error| invalid(format!("the settings would be invalid: {error}"))),
+        result => result.map_err(|error| invalid(format!("the settings would be invalid: {error:#}"))),
     }
 }
 

@@ -31,7 +31,8 @@ pub(super) async fn obstacle(member: &Member, stores: &Stores, id: MemberId) -> 
     if view.state().in_flight().is_some() {
         return Some("a role change is in progress".to_owned());
     }
-    let (peers, health) = (member.watch_peer_states().borrow().clone(), member.health());
+    let peers = member.watch_peer_states().borrow().clone();
+    let health = member.health();
     let is_healthy = |voter: &MemberId| {
         let state = peers.get(voter);
         // A voter that does not serve yet may restart without a turn.

@@ -226,9 +226,9 @@ impl Settings {
             let message = "this member sets none of the cluster's settings: run the command on one that does";
             return Err(usage(message.to_owned()));
         }
-        let edit = |(name, value): (String, Result<_, String>)| match value {
+        let edit = |(name, value): (String, Result<_, Failure>)| match value {
             Ok(value) => Ok((name, Some(value))),
-            Err(error) => Err(usage(format!("failed to read this member's {name}: {error}"))),
+            Err(error) => Err(usage(format!("failed to read this member's {name}: {}", error.message))),
         };
         own.into_iter().map(edit).collect()
     }

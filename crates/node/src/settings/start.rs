@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::Path;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Context, Result, anyhow};
 use engenho_member::keys::KeyStore;
 use engenho_member::settings::ClusterSettings;
 use revoada::MembershipView;
@@ -79,8 +79,7 @@ impl Started {
             cached,
         };
         if !started.supplied.is_empty() {
-            let merged = started.base.merge(&started.own, &started.supplied, &started.files);
-            let merged = merged.map_err(|error| anyhow!(error))?;
+            let merged = started.base.merge(&started.own, &started.supplied, &started.files)?;
             // The start has adapted these to the host's IP family.
             *config = RunConfig {
                 mode: config.mode.clone(),
@@ -106,14 +105,14 @@ pub(super) fn rehearse(
     arguments: &[OsString],
     record: &Record,
     me: MemberId,
-) -> Result<BTreeMap<String, String>, String> {
+) -> Result<BTreeMap<String, String>> {
     let mut cli = cli::parse(arguments).map_err(|stop| match stop {
-        cli::ParseError::Usage(error) => error.message,
-        cli::ParseError::Help(_) => "its command line is invalid".to_owned(),
+        cli::ParseError::Usage(error) => anyhow!(error.message),
+        cli::ParseError::Help(_) => anyhow!("its command line is invalid"),
     })?;
-    let flags = cli.command.node_flags().ok_or("it has no flags")?;
+    let flags = cli.command.node_flags().context("it has no flags")?;
     let own = flags.clone().into_config(Mode::Up, &base.data_dir);
-    own.map_err(|error| error.message)?;
+    own.map_err(|error| anyhow!(error.message))?;
     let supplied = plan::supplied(record, me, &local::read_all(&cli.effective));
     Ok(base.merge(&cli.effective, &supplied, &MemoryFiles::default())?.failed)
 }
