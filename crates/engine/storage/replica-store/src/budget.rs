@@ -2,13 +2,15 @@
 
 pub(crate) mod plan;
 
+use std::fs::File;
 use std::path::Path;
 use std::time::Duration;
 
 use foundation::Wait;
 
+use crate::btrfs;
 use crate::data_file::DataFile;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::label::Label;
 use crate::layout;
 use crate::space::Headroom;
@@ -37,8 +39,8 @@ impl Lifetime {
 
 /// Checks that a copy may grow by `bytes` on the file system of `file`.
 pub(crate) fn admit(file: &DataFile, bytes: u64, lifetime: Lifetime) -> Result<()> {
-    if bytes > 0 && lifetime.shortfall(file.headroom()?, bytes) > 0 {
-        return Err(Error::Full);
+    if bytes > 0 {
+        file.require_room(|now| Ok(lifetime.shortfall(now, bytes) == 0))?;
     }
     Ok(())
 }
@@ -55,5 +57,10 @@ pub(crate) fn namespace_of(directory: &Path) -> String {
 pub(crate) fn await_freed(directory: &Path, is_freed: impl Fn() -> bool) {
     // ext4 counts freed blocks at the commit of its journal.
     let _ = layout::sync(directory);
+    if let Ok(file) = File::open(directory)
+        && Headroom::of(&file).is_ok_and(|headroom| headroom.lags)
+    {
+        btrfs::commit(&file);
+    }
     let _ = Wait::new("freed space", FREEING_MAX).block_until_true(is_freed);
 }

@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use engenho_replication::{REGION_BYTES, Regions, SnapshotReport};
 
-use crate::budget::namespace_of;
 use crate::budget::plan::{Holding, Need, next_to_yield};
+use crate::budget::{Lifetime, admit, namespace_of};
 use crate::chain::{Chain, Loss};
 use crate::data_file::Access;
 use crate::error::{Context, Error, Result};
@@ -211,9 +211,7 @@ impl SharedChains {
         })?;
         image.extend(size_bytes)?;
         for region in regions.iter() {
-            if !image.data.headroom()?.admits_copy(REGION_BYTES) {
-                return Err(Error::Full);
-            }
+            admit(&image.data, REGION_BYTES, Lifetime::Temporary)?;
             let extents = extents_of(&image.region(region), size_bytes);
             for blocks in self.with_snapshot(id, |chain, index| chain.read(index, extents))? {
                 image.store(&blocks)?;

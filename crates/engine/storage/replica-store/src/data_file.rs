@@ -11,6 +11,7 @@ use rustix::buffer::spare_capacity;
 use rustix::fs::{Advice, FallocateFlags, OFlags, SeekFrom};
 use rustix::io::{Errno, pread, retry_on_intr};
 
+use crate::btrfs;
 use crate::error::{Context, Error, Result};
 use crate::space::Headroom;
 
@@ -81,7 +82,23 @@ impl DataFile {
     }
 
     pub fn headroom(&self) -> Result<Headroom> {
-        Headroom::of(&self.file).context("read the free space of", &self.path)
+        Headroom::at_least(&self.file).context("read the free space of", &self.path)
+    }
+
+    /// Returns a reading of the free space that `admits` accepts. Fails with [`Error::Full`] only on a current one.
+    pub fn require_room(&self, admits: impl Fn(Headroom) -> Result<bool>) -> Result<Headroom> {
+        let mut headroom = self.headroom()?;
+        if admits(headroom)? {
+            return Ok(headroom);
+        }
+        if headroom.lags {
+            btrfs::commit(&self.file);
+            headroom = self.headroom()?;
+            if admits(headroom)? {
+                return Ok(headroom);
+            }
+        }
+        Err(Error::Full)
     }
 
     pub fn read(&self, range: Range<u64>) -> Result<Vec<u8>> {

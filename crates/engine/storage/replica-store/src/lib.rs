@@ -32,6 +32,7 @@ macro_rules! planted {
 
 mod account;
 mod bitmap;
+mod btrfs;
 mod budget;
 mod chain;
 mod chains;

@@ -244,12 +244,11 @@ impl Replica {
         };
         let now = Instant::now();
         if needs_space && self.next_space_check <= now {
-            let headroom = self.image.data.headroom()?;
+            let headroom = self.image.data.require_room(|room| {
+                Ok(room.admits_allocation(length) || room.admits_overwrite() && !self.image.has_hole(&range)?)
+            })?;
             if headroom.is_ample() {
                 self.next_space_check = now + SPACE_CHECK_INTERVAL;
-            }
-            if !headroom.admits_allocation(length) && (!headroom.admits_overwrite() || self.image.has_hole(&range)?) {
-                return Err(Error::Full);
             }
         }
         self.note_change(&range);

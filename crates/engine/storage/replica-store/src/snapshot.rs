@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use engenho_replication::{REGION_BYTES, Regions, SnapshotReport};
 
+use crate::budget::{Lifetime, admit};
 use crate::data_file::Access;
 use crate::error::{Error, Result};
 use crate::image::Image;
@@ -21,19 +22,15 @@ pub(crate) struct ImageCopy {
 
 impl ImageCopy {
     pub fn start(source: &Image, directory: PathBuf) -> Result<Self> {
-        let headroom = source.data.headroom()?;
-        if !headroom.admits_copy(0) {
-            return Err(Error::Full);
-        }
+        source.data.require_room(|now| Ok(now.admits_copy(0)))?;
         let staging = Staging::new(directory)?;
         let mut image = Image::open(staging.path(), source.size_bytes, Access::Create)?;
         let remaining = if image.data.reflink(&source.data)? && image.sums.reflink(&source.sums)? {
             image.stale = source.stale.clone();
             Regions::default()
-        } else if headroom.admits_copy(source.data.used_bytes()?) {
-            source.allocated()?
         } else {
-            return Err(Error::Full);
+            admit(&source.data, source.data.used_bytes()?, Lifetime::Temporary)?;
+            source.allocated()?
         };
         image.extend(source.size_bytes)?;
         Ok(Self {
@@ -47,9 +44,7 @@ impl ImageCopy {
     pub fn preserve(&mut self, source: &Image, regions: impl IntoIterator<Item = u64>) -> Result<()> {
         for region in regions {
             if self.remaining.contains(region) {
-                if !self.image.data.headroom()?.admits_copy(REGION_BYTES) {
-                    return Err(Error::Full);
-                }
+                admit(&self.image.data, REGION_BYTES, Lifetime::Temporary)?;
                 self.image.copy_region(source, region)?;
                 self.remaining.remove(region);
             }

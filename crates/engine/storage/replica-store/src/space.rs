@@ -6,6 +6,8 @@
 use std::fs::File;
 use std::io;
 
+use crate::btrfs;
+
 const RESERVE_PERCENT: u64 = 5;
 const RESERVE_BYTES_MAX: u64 = 2 << 30;
 const SMALL_WRITE_BYTES_MAX: u64 = 64 << 10;
@@ -29,6 +31,8 @@ pub(crate) struct Headroom {
     pub available_bytes: u64,
     /// False if an overwrite can take space, as on Btrfs, or on XFS after a reflink.
     pub overwrites_in_place: bool,
+    /// True if the file system counts changes late. See [`btrfs`].
+    pub lags: bool,
 }
 
 impl Headroom {
@@ -40,7 +44,19 @@ impl Headroom {
             available_bytes: status.f_bavail.saturating_mul(block_bytes),
             overwrites_in_place: [libc::EXT4_SUPER_MAGIC as u32, libc::TMPFS_MAGIC as u32]
                 .contains(&(status.f_type as u32)),
+            lags: status.f_type as u32 == libc::BTRFS_SUPER_MAGIC as u32,
         })
+    }
+
+    /// Like [`Self::of`], but never shows more space than is left. If it [lags](Self::lags), it may show less.
+    pub fn at_least(file: &File) -> io::Result<Self> {
+        let mut headroom = Self::of(file)?;
+        if headroom.lags {
+            let uncounted_bytes = btrfs::uncounted_bytes(file);
+            // A commit may have come between the two readings.
+            headroom.available_bytes = Self::of(file)?.available_bytes.saturating_sub(uncounted_bytes);
+        }
+        Ok(headroom)
     }
 
     fn reserve_bytes(self) -> u64 {

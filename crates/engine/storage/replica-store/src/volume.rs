@@ -308,9 +308,11 @@ impl VolumeDisk {
                 self.end_job(index, Err(error.to_string()));
             }
         }
+        // Another volume may have made room since the refusal.
+        let mut may_retry = true;
         loop {
             match self.with_replica(|replica| replica.write(range.clone(), content)) {
-                Err(Error::Full) if self.take_space_back(length) => {}
+                Err(Error::Full) if self.take_space_back(length) || std::mem::take(&mut may_retry) => {}
                 written => return written,
             }
         }

@@ -1,4 +1,4 @@
-//! A store on a small tmpfs.
+//! A store on a small file system.
 
 use std::process::Command;
 
@@ -6,6 +6,15 @@ use super::*;
 
 /// Runs the calling test again in a mount namespace, with a tmpfs of 32 MiB as `TMPDIR`. Returns true in that run.
 fn is_on_small_disk() -> bool {
+    is_on(r#"mount -t tmpfs -o size=32m small "$TMPDIR""#)
+}
+
+/// Like [`is_on_small_disk`], with a Btrfs that has about 40 MiB for data.
+fn is_on_small_btrfs() -> bool {
+    is_on(r#"disk=$(mktemp) && truncate -s 120M "$disk" && mkfs.btrfs -q "$disk" && mount -o loop "$disk" "$TMPDIR""#)
+}
+
+fn is_on(mount: &str) -> bool {
     const MARKER: &str = "ENGENHO_TEST_SMALL_DISK";
     if std::env::var_os(MARKER).is_some() {
         return true;
@@ -13,13 +22,7 @@ fn is_on_small_disk() -> bool {
     let directory = tempfile::tempdir().unwrap();
     let unshare = || {
         let mut command = Command::new("unshare");
-        command.args([
-            "-m",
-            "sh",
-            "-c",
-            r#"mount -t tmpfs -o size=32m small "$TMPDIR" && exec "$@""#,
-            "sh",
-        ]);
+        command.args(["-m", "sh", "-c", &format!(r#"{mount} && exec "$@""#), "sh"]);
         command.env("TMPDIR", directory.path()).env(MARKER, "1");
         command
     };
@@ -28,7 +31,7 @@ fn is_on_small_disk() -> bool {
         .output()
         .is_ok_and(|output| output.status.success())
     {
-        println!("skipped: mounting a tmpfs needs root");
+        println!("skipped: this needs root, and `{mount}` to succeed");
         return false;
     }
     let thread = std::thread::current();
@@ -259,4 +262,41 @@ fn snapshots_make_room_for_a_view_and_a_fallback() {
     disk.review();
     assert!(disk.has_fallback());
     assert!(disk.read_view("backup", 0, 4 * MIB).unwrap() == vec![1; 4 * MIB as usize]);
+}
+
+#[test]
+fn snapshots_on_btrfs_give_way_to_a_write_only_as_far_as_needed() {
+    if !is_on_small_btrfs() {
+        return;
+    }
+    let host = Host::new();
+    let mut disk = tenant(&host, "v", "shop", 1);
+    disk.take_snapshot("early", 1).unwrap();
+    rewrite(&mut disk, 1, 2);
+    let mut hog = tenant(&host, "hog", "hog", 2);
+    for round in 0..20 {
+        hog.take_snapshot(&format!("{round:02}"), 1).ok();
+        rewrite(&mut hog, 2, round + 2);
+    }
+    let before = snapshot_ids(&mut hog).len();
+    tenant(&host, "neighbour", "neighbour", 14).flush().unwrap();
+    assert!((1..before).contains(&snapshot_ids(&mut hog).len()), "of {before}");
+    assert_eq!(snapshot_ids(&mut disk), ["early"]);
+}
+
+#[test]
+fn unsynced_and_freed_data_count_at_once_on_btrfs() {
+    if !is_on_small_btrfs() {
+        return;
+    }
+    let (host, mut disk) = Host::with_volume(64 * MIB);
+    let other = host.directory.path().join("other");
+    fs::write(&other, vec![1; 16 * MIB as usize]).unwrap();
+    let end = fill(&mut disk, 0, 128 << 10);
+    let space = host.store.space().unwrap();
+    assert_eq!(space.free_bytes, 0);
+    let host_file = host.directory.path().join("reserve");
+    fs::write(host_file, vec![1; space.reserve_bytes as usize / 2]).unwrap();
+    fs::remove_file(other).unwrap();
+    assert!(fill(&mut disk, end, 128 << 10) >= end + 8 * MIB);
 }

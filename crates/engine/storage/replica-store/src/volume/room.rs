@@ -14,6 +14,11 @@ impl VolumeDisk {
         self.replica.as_ref()?.image.data.headroom().ok()
     }
 
+    fn lacks_room_for_copies(&self) -> bool {
+        let data = self.replica.as_ref().map(|replica| &replica.image.data);
+        data.is_some_and(|data| matches!(data.require_room(|now| Ok(now.admits_copy(0))), Err(Error::Full)))
+    }
+
     fn need_of_copy(&self) -> Need {
         Need::Copy {
             namespace: budget::namespace_of(&self.directory),
@@ -50,7 +55,7 @@ impl VolumeDisk {
 
     /// Gives up the temporary copies if they have the space of other volumes, and no snapshot makes up for it.
     pub(super) fn review_temporary_copies(&mut self) {
-        while self.headroom().is_some_and(|now| !now.admits_copy(0)) && self.has_temporary_copies() {
+        while self.has_temporary_copies() && self.lacks_room_for_copies() {
             if !self.make_room_for_copy(0, Lifetime::Temporary) {
                 self.give_up_temporary_copies();
                 return;
