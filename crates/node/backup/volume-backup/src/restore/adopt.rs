@@ -212,7 +212,7 @@ impl LocalNode {
                 image.display()
             );
             let mut volume = Box::new(Volume::new(&new_name, spec));
-            let plan = self.plan_for(lock, entry, image, replaced.take(), &mut notes)?;
+            let plan = Box::pin(self.plan_for(lock, entry, image, replaced.take(), &mut notes)).await?;
             let recheck = Box::pin(async { self.check_image(VERB, &binding, true).await.map(drop) });
             Box::pin(self.import(lock, &mut volume, plan, recheck)).await?;
             volume
@@ -253,7 +253,7 @@ impl LocalNode {
     }
 
     /// Returns the plan that gives an orphan's image to a new Volume.
-    fn plan_for(
+    async fn plan_for(
         &self,
         lock: &ImportLock,
         entry: &Entry,
@@ -265,7 +265,7 @@ impl LocalNode {
         // Snapshots may depend on the image, and another link may be that of a Volume, so neither may see a write.
         let is_exclusive = entry.snapshots.is_empty() && metadata.nlink() == 1;
         if !is_exclusive {
-            self.require_image_space(lock, metadata.blocks() * 512)?;
+            self.require_image_space(lock, metadata.blocks() * 512).await?;
             notes.push(format!(
                 "the image was copied, because snapshots or other links depend on it: \
                  run `engenho volume delete {name}` when you no longer need them"

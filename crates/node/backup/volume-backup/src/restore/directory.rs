@@ -6,7 +6,6 @@ use anyhow::{Result, bail, ensure};
 use engenho_mounts::local_path::{Placement, VolumeState};
 use k8s_openapi::api::core::v1::Node;
 
-use super::filesystem::require_space;
 use super::{Binding, Condition, Content, HAS_DATA, LocalNode, blocking, in_use, refusal, unchanged};
 use crate::ClaimName;
 
@@ -52,8 +51,9 @@ impl LocalNode {
         let (volume, staging) = (restore.volume().to_owned(), restore.staging().to_owned());
         let (repository, id) = (Arc::clone(content.repository), content.backup.id.clone());
         let usage = content.usage().await?;
+        let kept = self.kept_data().await;
         let copied = blocking(move || {
-            require_space(&staging, usage.bytes, 0)?;
+            kept.require_space(&staging, usage.bytes, 0)?;
             Ok(repository.restore(&id, &staging)?)
         });
         copied.await.map_err(unchanged)?;

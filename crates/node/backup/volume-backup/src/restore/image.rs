@@ -57,6 +57,7 @@ impl LocalNode {
         let (backup, usage) = (content.backup.clone(), content.usage().await?);
         let size_bytes_max = fit(&mut new.spec, &backup)?;
         self.require_image_space(lock, usage.bytes.min(size_bytes_max))
+            .await
             .map_err(unchanged)?;
         let (repository, spec) = (Arc::clone(content.repository), new.spec.clone());
         let plan = Plan {

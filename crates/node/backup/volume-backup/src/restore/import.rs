@@ -14,7 +14,7 @@ use foundation::Wait;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use serde::{Deserialize, Serialize};
 
-use super::filesystem::{if_found, require_space};
+use super::filesystem::if_found;
 use super::{LocalNode, blocking, unchanged};
 use crate::{api, orphans};
 
@@ -100,8 +100,9 @@ impl LocalNode {
     }
 
     /// Fails unless the disk of the images can take this much data.
-    pub(super) fn require_image_space(&self, lock: &ImportLock, bytes: u64) -> Result<()> {
-        require_space(&lock.directory, bytes, self.store.space()?.reserve_bytes)
+    pub(super) async fn require_image_space(&self, lock: &ImportLock, bytes: u64) -> Result<()> {
+        let kept = self.kept_data().await;
+        kept.require_space(&lock.directory, bytes, self.store.space()?.reserve_bytes)
     }
 
     /// Creates `volume` with its first replica on this node. It is deleted again unless `check` then succeeds. The

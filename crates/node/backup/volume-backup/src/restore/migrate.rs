@@ -23,7 +23,7 @@ use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::filesystem::{self, Layout, if_found, require_space};
+use super::filesystem::{self, Layout, if_found};
 use super::image::{new_spec, parse_bytes, successor};
 use super::import::{ImportLock, Plan, RELEASE_DEADLINE, Replaced};
 use super::rebind::{directory_volume, only, wait_for};
@@ -545,6 +545,7 @@ impl LocalNode {
             }
         };
         self.require_image_space(lock, bytes.min(new.spec.size_bytes))
+            .await
             .map_err(unchanged)?;
         let copy = async |data: Data| {
             let spec = new.spec.clone();
@@ -560,13 +561,14 @@ impl LocalNode {
     }
 
     async fn copy_to_directory(&self, origin: &Origin, staged: PathBuf) -> Result<()> {
+        let kept = self.kept_data().await;
         let copy = move |data: Data| {
             blocking(move || {
                 if_found(fs::remove_dir_all(&staged))?;
                 let copied = with_files(&data, &|files| {
                     fs::create_dir_all(staged.parent().unwrap_or(&staged))?;
                     DirBuilder::new().mode(0o700).create(&staged)?;
-                    require_space(&staged, tree::measure(files)?.bytes, 0)?;
+                    kept.require_space(&staged, tree::measure(files)?.bytes, 0)?;
                     let target = staged.join(STAGED);
                     fs::create_dir(&target)?;
                     tree::copy(files, &target)?;

@@ -6,6 +6,7 @@ mod directory;
 mod filesystem;
 mod image;
 mod import;
+mod kept;
 mod migrate;
 mod newer;
 pub(crate) mod populate;
