@@ -19,6 +19,8 @@ use super::{KubeletDeps, KubeletSlot};
 
 /// Interval of the search for the uninstallers of other distributions.
 const GUARD_INTERVAL: Duration = Duration::from_secs(10);
+/// Longest wait of the reclaimer for the list of kept directories.
+const MARKING_MAX: Duration = Duration::from_secs(60);
 
 /// Returns the inventory of the local-path volumes on this machine.
 pub fn volume_inventory(paths: &Paths) -> Inventory {
@@ -45,13 +47,17 @@ pub(super) fn start(deps: &KubeletDeps, client: Client, node: Client, stop: Canc
         stop.clone(),
     );
     deps.member.run(task::critical("uninstaller guard", guard));
-    let (keeper, ended) = (Box::pin(crate::deleted_claims::run(deps.clone(), node)), stop.clone());
+    let marked = CancellationToken::new();
+    let keeper = Box::pin(crate::deleted_claims::run(deps.clone(), node, marked.clone()));
+    let ended = stop.clone();
     deps.member.run(task::critical("deleted claim keeper", async move {
         ended.run_until_cancelled(keeper).await;
     }));
     let (dir, warnings) = (deps.paths.kubelet.clone(), Arc::clone(&deps.warnings));
     let report = Box::new(move |found| warnings.set("volumes", found));
     deps.member.run(task::critical("local volume reclaimer", async move {
+        // The directory of a claim that was deleted while this node was down would pass for an orphan.
+        let _ = tokio::time::timeout(MARKING_MAX, stop.run_until_cancelled(marked.cancelled())).await;
         if let Err(error) = volumes::run_reclaimer(&dir, vec![DEFAULT_ROOT.into()], client, report, stop).await {
             tracing::warn!(%error, "failed to reclaim the data of deleted PersistentVolumes");
         }

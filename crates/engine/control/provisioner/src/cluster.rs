@@ -271,11 +271,24 @@ impl Cluster {
     /// Returns the nodes that offer storage. With the name of a Volume, they are as that one sees them: it does not
     /// count against their space, and has its own [cordons](Cordon). Kept data counts as free, unless it is protected.
     pub fn storage_nodes(&self, except: &str) -> StorageNodes {
-        let all = self.cache.all::<CachedVolume>();
         let own = self.volume(except);
         let replaced = own
             .as_ref()
             .and_then(|own| annotation(&own.metadata, crate::revert::REPLACES));
+        self.offers(except, replaced)
+    }
+
+    /// Returns the nodes as the Volume will see them that a revert creates in place of `old`.
+    pub fn storage_nodes_for_copy_of(&self, old: &str) -> StorageNodes {
+        self.offers(old, Some(old))
+    }
+
+    /// The Volume `replaced` no longer grows, but its data stays.
+    fn offers(&self, except: &str, replaced: Option<&str>) -> StorageNodes {
+        let all = self.cache.all::<CachedVolume>();
+        let own = self.volume(except);
+        let former = replaced.and_then(|name| self.volume(name));
+        let former = former.filter(|former| !former.is_kept());
         let deleted = self.cache.all::<Cached<DeletedClaim>>();
         // Kept data takes no space from other kept data.
         let is_free = |one: &&Arc<Cached<DeletedClaim>>| {
@@ -295,12 +308,15 @@ impl Cluster {
             }
         }
         let mut promised: BTreeMap<&str, u64> = BTreeMap::new();
-        for one in deleted.iter().filter(|one| one.spec.protected && one.name() != except) {
-            for (node, copy) in &one.status.nodes {
-                if one.spec.path.is_none() && one.spec.nodes.contains(node) {
-                    let bytes = promised.entry(node).or_default();
-                    *bytes = bytes.saturating_add(copy.used_bytes.saturating_sub(copy.snapshot_bytes));
-                }
+        for volume in all.iter().filter(|volume| volume.is_kept() && volume.name() != except) {
+            let Some(one) = self.deleted_claim(volume.name()).filter(|one| one.spec.protected) else {
+                continue;
+            };
+            for node in volume.replica_nodes() {
+                let copy = one.status.nodes.get(node);
+                let data_bytes = copy.map(|copy| copy.used_bytes.saturating_sub(copy.snapshot_bytes));
+                let bytes = promised.entry(node).or_default();
+                *bytes = bytes.saturating_add(data_bytes.unwrap_or(volume.spec.size_bytes));
             }
         }
         for volume in all
@@ -321,10 +337,17 @@ impl Cluster {
         let offer = |node: Arc<Node>| {
             let (name, storage) = (node.metadata.name.clone()?, NodeStorage::of(&node)?);
             let (kept_bytes, kept_snapshot_bytes) = kept.get(&*name).copied().unwrap_or_default();
+            // Nodes do not report the use of a live volume, but it is at most that of the disk.
+            let used_bytes = storage.capacity_bytes.saturating_sub(storage.free_bytes);
+            let former = former
+                .as_ref()
+                .filter(|former| former.replica_nodes().contains(&&*name));
+            let former_bytes = former.map_or(0, |former| former.spec.size_bytes.min(used_bytes));
             let unpromised = storage
                 .capacity_bytes
                 .saturating_add(kept_snapshot_bytes)
-                .saturating_sub(promised.get(&*name).copied().unwrap_or(0));
+                .saturating_sub(promised.get(&*name).copied().unwrap_or(0))
+                .saturating_sub(former_bytes);
             let free_bytes = storage.free_bytes.saturating_add(kept_bytes);
             let (presence, available_bytes) = (self.liveness.of(&name), unpromised.min(free_bytes));
             let standing = self.liveness.standing(&name);

@@ -1,5 +1,6 @@
 //! The cluster-scoped kind DeletedClaim, the period for which data is kept, and the marks on a kept Volume.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use engenho_apimachinery::duration;
@@ -125,6 +126,8 @@ impl DeletedClaim {
     pub const RESTORING: &str = "Restoring";
     /// The state of data that is being erased.
     pub const ERASING: &str = "Erasing";
+    /// Start of the message of protected data whose space is needed.
+    pub const IN_THE_WAY: &str = "protected, although";
 
     /// Parses a period to milliseconds: a Go duration, whole days such as `7d`, `true` or `false`. At most a year.
     pub fn parse_period(text: &str) -> Option<u64> {
@@ -143,9 +146,29 @@ impl DeletedClaim {
         self.status.state == Self::ERASING
     }
 
-    /// Returns the key by which kept data gives way: the oldest first, and protected data last.
-    pub fn yield_order(&self) -> (bool, u64) {
-        (self.spec.protected, self.spec.deleted_ms)
+    /// Returns the indexes of `entries`, each given with its size, in the order in which they give way: always the oldest
+    /// of the namespace that keeps the most. Protected data counts for its namespace, and comes last.
+    pub fn yield_order(entries: &[(&Self, u64)]) -> Vec<usize> {
+        let ages = entries.iter().enumerate();
+        let ages = ages.map(|(index, (entry, _))| (entry.spec.protected, entry.spec.deleted_ms, index));
+        let mut totals: BTreeMap<&str, u64> = BTreeMap::new();
+        let mut ranks = BTreeSet::new();
+        for (is_protected, deleted_ms, index) in BTreeSet::from_iter(ages).into_iter().rev() {
+            let (entry, size) = entries[index];
+            // The size that the namespace still keeps when this entry is its oldest.
+            let total = totals.entry(&entry.spec.claim.namespace).or_default();
+            *total = total.saturating_add(size);
+            ranks.insert((is_protected, Reverse(*total), deleted_ms, index));
+        }
+        ranks.into_iter().map(|(.., index)| index).collect()
+    }
+
+    /// Returns whether the data stays only because it is protected.
+    pub fn is_in_the_way(&self) -> bool {
+        let is_needed = |node| self.status.nodes.get(node).is_some_and(|copy| copy.must_yield);
+        self.spec.protected
+            && !self.is_erasing()
+            && (self.status.message.starts_with(Self::IN_THE_WAY) || self.spec.nodes.iter().any(is_needed))
     }
 
     /// Returns the former claim as `NAMESPACE/NAME`.

@@ -11,8 +11,9 @@ use engenho_engine::kubelet::{Signal, Thresholds};
 use engenho_engine::volumes::local_path::{Inventory, VolumeState, used_bytes};
 use engenho_replica_store::Store;
 use engenho_volume_api::{DeletedClaim, KeptCopy};
+use tokio_util::sync::CancellationToken;
 
-use super::plan::{self, Disk, Kept};
+use super::plan::{self, Disk};
 
 /// Time for which the size of an image is remembered. It changes with a resync, or when a snapshot is deleted.
 const IMAGE_SIZE_AGE_MAX: Duration = Duration::from_secs(30);
@@ -35,6 +36,8 @@ pub(super) struct Keeper {
     /// The size of each entry that was present at the last pass.
     sizes: BTreeMap<String, Size>,
     last_erased: Option<Instant>,
+    /// Cancelled once the inventory knows which directories are kept.
+    marked: CancellationToken,
 }
 
 fn device_of(path: &Path) -> Option<u64> {
@@ -55,13 +58,14 @@ fn read_disk(path: &Path, thresholds: &Thresholds) -> Option<Disk> {
 }
 
 impl Keeper {
-    pub fn new(inventory: Inventory, images: PathBuf, thresholds: Thresholds) -> Self {
+    pub fn new(inventory: Inventory, images: PathBuf, thresholds: Thresholds, marked: CancellationToken) -> Self {
         Self {
             inventory,
             images,
             thresholds,
             sizes: BTreeMap::new(),
             last_erased: None,
+            marked,
         }
     }
 
@@ -69,7 +73,8 @@ impl Keeper {
     ///
     /// The path to erase comes from this node's own record, which must also show that the PersistentVolume is gone.
     fn visit(&self, deleted: &DeletedClaim) -> (KeptCopy, Option<PathBuf>) {
-        let (name, mut copy) = (deleted.name(), KeptCopy::default());
+        let name = deleted.name();
+        let mut copy = KeptCopy::default();
         let Some(path) = &deleted.spec.path else {
             let directory = self.images.join(name);
             return (copy, directory.join("replica").exists().then_some(directory));
@@ -95,12 +100,13 @@ impl Keeper {
         (copy, (volume.state != VolumeState::Missing).then_some(volume.path))
     }
 
-    /// Returns the report on each entry. They are given in the order in which they give way.
+    /// Returns the report on each entry.
     pub fn pass(&mut self, own: &[Arc<DeletedClaim>]) -> Vec<KeptCopy> {
         let names = BTreeSet::from_iter(own.iter().map(|deleted| deleted.name()));
         if let Err(error) = self.inventory.set_kept(&names) {
             tracing::debug!(%error, "failed to mark the volumes of deleted claims");
         }
+        self.marked.cancel();
         let store = Store::new(&self.images);
         let volumes = LazyCell::new(|| store.account().map(|account| account.volumes).unwrap_or_default());
         let snapshot_bytes = |name: &str| {
@@ -108,7 +114,8 @@ impl Keeper {
             usage.map_or(0, |usage| usage.snapshot_bytes)
         };
         let images_device = device_of(&self.images);
-        let (mut copies, mut sizes) = (Vec::new(), BTreeMap::new());
+        let mut copies = Vec::new();
+        let mut sizes = BTreeMap::new();
         let mut by_device: BTreeMap<u64, (PathBuf, Vec<usize>)> = BTreeMap::new();
         for (index, deleted) in own.iter().enumerate() {
             let (mut copy, path) = self.visit(deleted);
@@ -143,13 +150,9 @@ impl Keeper {
             let Some(disk) = read_disk(&path, &self.thresholds) else {
                 continue;
             };
-            let entries = Vec::from_iter(indexes.iter().map(|&index| Kept {
-                used_bytes: copies[index].used_bytes,
-                is_directory: own[index].spec.path.is_some(),
-                is_erasing: own[index].is_erasing(),
-            }));
-            for (index, must_yield) in indexes.into_iter().zip(plan::must_yield(disk, &entries)) {
-                copies[index].must_yield = must_yield;
+            let entries = Vec::from_iter(indexes.iter().map(|&index| (&*own[index], copies[index].used_bytes)));
+            for chosen in plan::choose(disk, &entries) {
+                copies[indexes[chosen]].must_yield = true;
             }
         }
         copies
@@ -167,13 +170,14 @@ mod tests {
     #[test]
     fn directory_is_erased_only_when_the_leader_says_so_and_it_has_no_persistent_volume() {
         let home = tempfile::tempdir().unwrap();
-        let (inventory, path) = (
-            Inventory::new(home.path(), &home.path().join("saved")),
-            home.path().join("pvc-kept"),
-        );
+        let inventory = Inventory::new(home.path(), &home.path().join("saved"));
+        let path = home.path().join("pvc-kept");
         fs::create_dir(&path).unwrap();
         fs::write(path.join("file"), [1; 8192]).unwrap();
-        let mut keeper = Keeper::new(inventory.clone(), home.path().join("images"), Thresholds::default());
+        let marked = CancellationToken::new();
+        let images = home.path().join("images");
+        let mut keeper = Keeper::new(inventory.clone(), images, Thresholds::default(), marked.clone());
+        assert!(!marked.is_cancelled());
         let mut pass = |state: &str, missed: Option<u64>| {
             let record = inventory.journal_file("pvc-kept").with_extension("json");
             fs::create_dir_all(record.parent().unwrap()).unwrap();
@@ -186,6 +190,7 @@ mod tests {
             keeper.pass(&[Arc::new(from_value(deleted).unwrap())]).remove(0)
         };
         assert!(pass("Kept", Some(1)).used_bytes > 0 && inventory.is_kept("pvc-kept"));
+        assert!(marked.is_cancelled());
         assert!(pass("Erasing", None).is_present && path.exists());
         assert!(pass("Erasing", Some(1)).is_absent && !path.exists());
         keeper.pass(&[]);

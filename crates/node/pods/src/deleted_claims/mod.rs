@@ -3,6 +3,7 @@
 
 mod disk;
 mod plan;
+mod warnings;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,9 +12,9 @@ use std::time::Duration;
 use engenho_client::{Api, Client, Key, Watch};
 use engenho_volume_agent::Directories;
 use engenho_volume_api::{DeletedClaim, KeptCopy};
-use foundation::ordered::Order;
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use self::disk::Keeper;
 use crate::{KubeletDeps, volume_inventory};
@@ -26,46 +27,61 @@ const REQUEST_MAX: Duration = Duration::from_secs(5);
 /// All DeletedClaims; `None` until they are first listed.
 type Known = watch::Sender<Option<BTreeMap<Key, Arc<DeletedClaim>>>>;
 
-/// Runs until the future is dropped. `client` has the node's identity.
-pub(crate) async fn run(deps: KubeletDeps, client: Client) {
+/// Runs until the future is dropped. `client` has the node's identity. `marked` is cancelled once kept directories can
+/// be told from orphans.
+pub(crate) async fn run(deps: KubeletDeps, client: Client, marked: CancellationToken) {
     let mut views = deps.member.watch_membership_view();
+    if deps.member.membership_view().state().level() < DeletedClaim::FORMAT_LEVEL {
+        marked.cancel();
+    }
     // The member holds the sender, so this cannot fail.
     let _ = views
         .wait_for(|view| view.state().level() >= DeletedClaim::FORMAT_LEVEL)
         .await;
-    let (api, known) = (client.custom::<DeletedClaim>(""), Known::default());
-    tokio::join!(Box::pin(inform(&api, &known)), Box::pin(tend(&deps, &api, &known)));
+    let api = client.custom::<DeletedClaim>("");
+    let known = Known::default();
+    tokio::join!(
+        Box::pin(inform(&api, &known, &marked)),
+        Box::pin(tend(&deps, &api, &known, &marked))
+    );
 }
 
-async fn inform(api: &Api<DeletedClaim>, known: &Known) {
+async fn inform(api: &Api<DeletedClaim>, known: &Known, marked: &CancellationToken) {
     let mut events = api.watch(Watch::all().paged().uncached());
     loop {
         match events.next().await {
             engenho_client::WatchEvent::Failed(error) => {
                 tracing::debug!(%error, "failed to watch DeletedClaims; retrying");
+                // The cluster does not serve the kind.
+                if matches!(error.code(), Some(403 | 404)) {
+                    marked.cancel();
+                }
             }
             change => known.send_modify(|all| _ = change.apply_to(all.get_or_insert_default())),
         }
     }
 }
 
-async fn tend(deps: &KubeletDeps, api: &Api<DeletedClaim>, known: &Known) {
+async fn tend(deps: &KubeletDeps, api: &Api<DeletedClaim>, known: &Known, marked: &CancellationToken) {
     let keeper = Keeper::new(
         volume_inventory(&deps.paths),
         Directories::of(&deps.paths).store,
         deps.kubelet.tuning.eviction.clone(),
+        marked.clone(),
     );
     let keeper = Arc::new(Mutex::new(keeper));
     let mut changes = known.subscribe();
     loop {
         let own = changes.borrow_and_update().as_ref().map(|all| {
+            let found = warnings::of(all.values().map(|deleted| &**deleted));
+            deps.warnings.set("kept data", found);
             let own = all.values().filter(|deleted| deleted.spec.nodes.contains(&deps.name));
             Vec::from_iter(own.cloned())
         });
         let mut delay = Duration::MAX;
-        if let Some(mut own) = own {
-            own.order_by(|a, b| a.yield_order().cmp(&b.yield_order()));
-            let (keeper, entries) = (keeper.clone(), own.clone());
+        if let Some(own) = own {
+            let keeper = keeper.clone();
+            let entries = own.clone();
             let copies = engenho_sync::run_blocking(move || keeper.lock().pass(&entries)).await;
             for (deleted, copy) in own.iter().zip(copies.unwrap_or_default()) {
                 Box::pin(report(api, &deps.name, deleted, copy)).await;

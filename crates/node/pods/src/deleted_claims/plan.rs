@@ -1,7 +1,9 @@
 //! The kept data that gives way when a disk fills.
 
+use engenho_volume_api::DeletedClaim;
+
 const GIB: u64 = 1 << 30;
-/// Maximum number of deleted claims that one file system keeps.
+/// Maximum number of deleted claims that one file system keeps, beside protected ones.
 const KEPT_MAX: usize = 500;
 /// Kept data gives way at most this many times its size before the space is needed.
 const LEAD_FACTOR: u64 = 4;
@@ -35,30 +37,50 @@ impl Disk {
 
 /// The data of one deleted claim.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Kept {
-    pub used_bytes: u64,
-    pub is_directory: bool,
-    pub is_erasing: bool,
+struct Kept {
+    used_bytes: u64,
+    is_directory: bool,
+    is_erasing: bool,
+}
+
+/// Returns the indexes of the entries that must go. They are all of one disk's, each with its size.
+pub(super) fn choose(disk: Disk, entries: &[(&DeletedClaim, u64)]) -> Vec<usize> {
+    // An entry that is on its way out counts for no namespace.
+    let is_counted = |entry: &DeletedClaim| !entry.is_erasing() && !entry.spec.protected;
+    let counts = Vec::from_iter(entries.iter().map(|&(entry, _)| (entry, u64::from(is_counted(entry)))));
+    let mut chosen = DeletedClaim::yield_order(&counts);
+    chosen.retain(|index| is_counted(entries[*index].0));
+    chosen.truncate(chosen.len().saturating_sub(KEPT_MAX));
+
+    let is_leaving = |index: usize| entries[index].0.is_erasing() || chosen.contains(&index);
+    let sizes = entries.iter().enumerate();
+    let sizes = sizes.map(|(index, &(entry, bytes))| (entry, if is_leaving(index) { 0 } else { bytes }));
+    let order = DeletedClaim::yield_order(&Vec::from_iter(sizes));
+    let kept = Vec::from_iter(order.iter().map(|&index| Kept {
+        used_bytes: entries[index].1,
+        is_directory: entries[index].0.spec.path.is_some(),
+        is_erasing: is_leaving(index),
+    }));
+    let decisions = order.into_iter().zip(must_yield(disk, &kept));
+    chosen.extend(decisions.filter_map(|(index, must_go)| must_go.then_some(index)));
+    chosen
 }
 
 /// Returns for each of a disk's entries, which are given in the order in which they give way, whether it must go.
-pub(super) fn must_yield(disk: Disk, entries: &[Kept]) -> Vec<bool> {
+fn must_yield(disk: Disk, entries: &[Kept]) -> Vec<bool> {
     let erasing = || entries.iter().filter(|entry| entry.is_erasing);
     let mut free_bytes = erasing().fold(disk.available_bytes, |sum, entry| sum.saturating_add(entry.used_bytes));
     let staying = entries.iter().filter(|entry| !entry.is_erasing);
     let mut kept_bytes = staying.map(|entry| entry.used_bytes).fold(0, u64::saturating_add);
-    let mut count = entries.len() - erasing().count();
     // Inodes are not counted, so one directory goes at a time.
     let mut lacks_inodes = disk.available_inodes < disk.total_inodes / 10 && erasing().next().is_none();
     let decide = |entry: &Kept| {
-        let is_needed =
-            free_bytes < disk.margin_bytes(kept_bytes) || count > KEPT_MAX || lacks_inodes && entry.is_directory;
+        let is_needed = free_bytes < disk.margin_bytes(kept_bytes) || lacks_inodes && entry.is_directory;
         if entry.is_erasing || !is_needed {
             return false;
         }
         free_bytes = free_bytes.saturating_add(entry.used_bytes);
         kept_bytes = kept_bytes.saturating_sub(entry.used_bytes);
-        count -= 1;
         lacks_inodes &= !entry.is_directory;
         true
     };
@@ -100,9 +122,26 @@ mod tests {
         assert_eq!(must_yield(disk(5, 50), &small), [true]);
         let busy = [kept(false), kept(false), kept(true)];
         assert_eq!(must_yield(disk(10, 9), &busy), [true, false, false]);
-        assert_eq!(
-            must_yield(disk(50, 50), &[kept(false); KEPT_MAX + 1])[..2],
-            [true, false]
-        );
+    }
+
+    #[test]
+    fn deletions_of_a_namespace_push_out_its_own_data_first() {
+        let deleted = |namespace: &str, deleted_ms: usize| -> DeletedClaim {
+            let spec = serde_json::json!({"claim": {"namespace": namespace}, "deletedMs": deleted_ms});
+            serde_json::from_value(serde_json::json!({"metadata": {}, "spec": spec})).unwrap()
+        };
+        let mut all = vec![deleted("shop", 0)];
+        all.extend((1..=KEPT_MAX).map(|at| deleted("hog", at)));
+        let disk = |available_gib: u64| Disk {
+            total_bytes: 100 * GIB,
+            available_bytes: available_gib * GIB,
+            ..Disk::default()
+        };
+        let large = Vec::from_iter(all[..4].iter().map(|entry| (entry, 2 * GIB)));
+        assert_eq!(choose(disk(10), &large), [1, 2]);
+        let mut many = Vec::from_iter(all.iter().map(|entry| (entry, 0)));
+        many[0].1 = GIB;
+        assert_eq!(choose(disk(50), &many), [1]);
+        assert!(choose(disk(50), &many[..KEPT_MAX]).is_empty());
     }
 }

@@ -6,10 +6,29 @@ use engenho_volume_api::DeletedClaim;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::admission::{CONTROLLER, require};
+use crate::admission::CONTROLLER;
 
 /// Maximum size of one node's report.
 const REPORT_BYTES_MAX: usize = 4 << 10;
+
+/// The reason that a write is forbidden.
+#[derive(Debug, thiserror::Error)]
+enum Denial {
+    #[error("failed to decode it: {0}")]
+    Malformed(#[from] serde_json::Error),
+    #[error("only the volume controller can create a DeletedClaim")]
+    Creation,
+    #[error("the report is too large")]
+    LargeReport,
+    #[error("the data is not on this node")]
+    OtherNode,
+    #[error("the data is being erased")]
+    Erasing,
+    #[error("a node can change only its own entry in status.nodes")]
+    FieldOfNode,
+    #[error("only spec.expires and spec.restore can be changed")]
+    FieldOfUser,
+}
 
 pub(crate) fn warn_of_period(write: &Write<'_>, object: &Value) {
     let text = object["metadata"]["annotations"][DeletedClaim::PERIOD_ANNOTATION].as_str();
@@ -27,7 +46,8 @@ pub(crate) async fn validate(write: &Write<'_>, object: &Value) -> Result<(), St
     if user.user == CONTROLLER {
         return Ok(());
     }
-    let asks_for_data = check(&user.user, object, write.old).map_err(|reason| write.forbidden(object, &reason))?;
+    let checked = check(&user.user, object, write.old);
+    let asks_for_data = checked.map_err(|denial| write.forbidden(object, &denial.to_string()))?;
     // The leader then creates and deletes objects in any namespace.
     if asks_for_data && !write.server().is_administrator(user).await {
         return Err(write.forbidden(object, "only a cluster administrator can set spec.restore"));
@@ -36,27 +56,24 @@ pub(crate) async fn validate(write: &Write<'_>, object: &Value) -> Result<(), St
 }
 
 /// Returns whether the write asks to bring the data back.
-fn check(user: &str, object: &Value, old: Option<&Value>) -> Result<bool, String> {
-    let decode = |object| DeletedClaim::deserialize(object).map_err(|error| format!("failed to decode it: {error}"));
-    let mut old = decode(old.ok_or("only the volume controller can create a DeletedClaim")?)?;
-    let mut new = decode(object)?;
-    let node = user.strip_prefix("system:node:");
+fn check(user: &str, object: &Value, old: Option<&Value>) -> Result<bool, Denial> {
+    let require = |holds: bool, denial| if holds { Ok(()) } else { Err(denial) };
+    let mut old = DeletedClaim::deserialize(old.ok_or(Denial::Creation)?)?;
+    let mut new = DeletedClaim::deserialize(object)?;
     let asks_for_data = new.spec.restore.is_some() && new.spec.restore != old.spec.restore;
-    if let Some(node) = node {
+    let rule = if let Some(node) = user.strip_prefix("system:node:") {
         let size = object["status"]["nodes"][node].to_string().len();
-        require(size <= REPORT_BYTES_MAX, "the report is too large")?;
-        require(old.spec.nodes.contains(node), "the data is not on this node")?;
+        require(size <= REPORT_BYTES_MAX, Denial::LargeReport)?;
+        require(old.spec.nodes.contains(node), Denial::OtherNode)?;
         new.status.nodes.remove(node);
         old.status.nodes.remove(node);
+        Denial::FieldOfNode
     } else {
         let is_erasing = old.is_erasing() || old.metadata.deletion_timestamp.is_some();
-        require(!(asks_for_data && is_erasing), "the data is being erased")?;
+        require(!(asks_for_data && is_erasing), Denial::Erasing)?;
         old.spec.restore.clone_from(&new.spec.restore);
         old.spec.expires.clone_from(&new.spec.expires);
-    }
-    let rule = match node {
-        Some(_) => "a node can change only its own entry in status.nodes",
-        None => "only spec.expires and spec.restore can be changed",
+        Denial::FieldOfUser
     };
     require(new.spec == old.spec && new.status == old.status, rule)?;
     Ok(asks_for_data)
@@ -71,7 +88,8 @@ mod tests {
     #[test]
     fn each_writer_changes_only_its_own_fields() {
         let old = json!({"metadata": {}, "spec": {"nodes": ["n1"]}, "status": {"state": "Kept"}});
-        let (report, restore) = (json!({"n1": {"isPresent": true}}), json!({"name": "c"}));
+        let report = json!({"n1": {"isPresent": true}});
+        let restore = json!({"name": "c"});
         for (user, part, field, value, expected) in [
             ("system:node:n1", "status", "nodes", report.clone(), Some(false)),
             ("system:node:n2", "status", "nodes", report, None),

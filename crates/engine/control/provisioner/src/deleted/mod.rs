@@ -30,8 +30,6 @@ const RESYNC: Duration = Duration::from_secs(600);
 const INCARNATION_RETRY: Duration = Duration::from_millis(500);
 /// Time for which replaced data does not give way, unless it expires earlier.
 const PROTECTION_MS: u64 = 24 * 3600 * 1000;
-/// Start of the message of protected data whose space is needed.
-const IN_THE_WAY: &str = "protected, although";
 const UNREACHABLE: &str = "no node that has the data is up";
 
 type Deleted = Cached<DeletedClaim>;
@@ -138,12 +136,14 @@ impl DeletedClaims {
 
     /// Returns the reason that the data's space is needed.
     fn shortage(&self, deleted: &Deleted) -> Option<String> {
-        let (cluster, nodes) = (&*self.cluster, &deleted.spec.nodes);
+        let cluster = &*self.cluster;
+        let nodes = &deleted.spec.nodes;
         let is_short = |node: &&String| deleted.status.nodes.get(*node).is_some_and(|copy| copy.must_yield);
         if let Some(node) = nodes.iter().find(is_short) {
             return Some(format!("the disk of node {node} needs the space"));
         }
-        let (all, volumes) = (cluster.cache.all::<Deleted>(), cluster.cache.all::<CachedVolume>());
+        let all = cluster.cache.all::<Deleted>();
+        let volumes = cluster.cache.all::<CachedVolume>();
         let all = Vec::from_iter(all.iter().map(|deleted| &deleted.0));
         let volumes = Vec::from_iter(volumes.iter().map(|volume| &volume.0));
         let offers = cluster.storage_nodes("");
@@ -190,7 +190,8 @@ impl DeletedClaims {
     }
 
     async fn sync(&self, deleted: &Deleted, incarnation: &str) -> Result<Requeue, ControlError> {
-        let (cluster, title) = (&*self.cluster, deleted.title());
+        let cluster = &*self.cluster;
+        let title = deleted.title();
         let users = self.users_of(deleted);
         if users.iter().any(|user| is_terminating(&user.metadata)) {
             return Ok(Requeue::OnChange);
@@ -251,14 +252,15 @@ impl DeletedClaims {
         if deleted.spec.restore.is_some() {
             return Box::pin(undelete::proceed(cluster, deleted, None)).await;
         }
-        let (nodes, former) = (&deleted.spec.nodes, &deleted.status.message);
-        let is_warned = former.starts_with(IN_THE_WAY);
+        let nodes = &deleted.spec.nodes;
+        let former = &deleted.status.message;
+        let is_warned = former.starts_with(DeletedClaim::IN_THE_WAY);
         let shortage = deleted.spec.protected.then(|| self.shortage(deleted)).flatten();
         if !nodes.is_empty() && nodes.iter().all(|node| cluster.liveness.of(node) != Presence::Up) {
             report(cluster, deleted, DeletedClaim::KEPT, UNREACHABLE).await?;
         } else if deleted.status.state != DeletedClaim::KEPT || is_warned || ["", UNREACHABLE].contains(&&**former) {
             // The message of a refusal stays.
-            let message = shortage.map(|reason| format!("{IN_THE_WAY} {reason}"));
+            let message = shortage.map(|reason| format!("{} {reason}", DeletedClaim::IN_THE_WAY));
             report(
                 cluster,
                 deleted,

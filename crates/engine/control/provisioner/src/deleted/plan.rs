@@ -10,7 +10,7 @@ pub(crate) fn frees_space(volume: &Volume) -> bool {
     volume.spec.snapshots.keys().all(|id| kept.contains_key(id))
 }
 
-/// Returns the oldest kept images on `node` that must go so that its live volumes can be filled. `capacity_bytes` is
+/// Returns the kept images on `node` that must go so that its live volumes can be filled. `capacity_bytes` is
 /// without the space of snapshots.
 ///
 /// A claim with the name of a deleted one is most likely empty, and waits to be replaced. So its size does not count:
@@ -24,7 +24,6 @@ pub(super) fn in_the_way<'a>(
     let names = BTreeSet::from_iter(deleted.iter().map(|one| one.name()));
     let mut kept = deleted.to_vec();
     kept.retain(|one| one.spec.path.is_none() && !one.is_erasing() && one.spec.nodes.contains(node));
-    kept.sort_by_key(|one| one.yield_order());
     let claims = BTreeSet::from_iter(kept.iter().map(|one| (&one.spec.claim.namespace, &one.spec.claim.name)));
     let counts = |volume: &&&Volume| {
         let claim = volume.spec.claim.as_ref();
@@ -41,7 +40,8 @@ pub(super) fn in_the_way<'a>(
         .map(|one| used_bytes(one).saturating_sub(snapshot_bytes(one)));
     let mut needed_bytes = promised.chain(data).fold(0, u64::saturating_add);
     let mut chosen = Vec::new();
-    for one in kept {
+    let sizes = Vec::from_iter(kept.iter().map(|one| (*one, used_bytes(one))));
+    for one in DeletedClaim::yield_order(&sizes).into_iter().map(|index| kept[index]) {
         if needed_bytes > capacity_bytes && used_bytes(one) > 0 {
             needed_bytes = needed_bytes.saturating_sub(used_bytes(one));
             chosen.push(one.name());
@@ -74,5 +74,16 @@ mod tests {
             assert_eq!(in_the_way("n1", 100, &[&live], &deleted.each_ref()), expected);
             assert!(in_the_way("n2", 1, &[&live], &deleted.each_ref()).is_empty());
         }
+    }
+
+    #[test]
+    fn namespace_that_keeps_the_most_gives_way_first() {
+        let deleted =
+            [("a", "shop", 1), ("b", "hog", 2), ("c", "hog", 3)].map(|(name, namespace, at)| -> DeletedClaim {
+                let spec = json!({"claim": {"namespace": namespace}, "nodes": ["n1"], "deletedMs": at});
+                let status = json!({"nodes": {"n1": {"usedBytes": 30}}});
+                from_value(json!({"metadata": {"name": name}, "spec": spec, "status": status})).unwrap()
+            });
+        assert_eq!(in_the_way("n1", 80, &[], &deleted.each_ref()), ["b"]);
     }
 }

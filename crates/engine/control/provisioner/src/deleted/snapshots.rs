@@ -51,7 +51,8 @@ pub(super) fn release(cluster: &Cluster, volume: &mut Volume) -> Result<(), Cont
 
 /// Creates a content and a VolumeSnapshot in `namespace` for each kept snapshot that a node still has.
 pub(super) async fn restore(cluster: &Cluster, volume: &Volume, namespace: &str) -> Result<(), ControlError> {
-    let (client, contents) = (cluster.objects.client(), contents(cluster)?);
+    let client = cluster.objects.client();
+    let contents = contents(cluster)?;
     let exists = |name: &str| {
         let key = format!("{}volumesnapshots/{namespace}/{name}", storage_key::SNAPSHOT_GROUP);
         client.revision_of(&key).is_some()

@@ -133,10 +133,8 @@ async fn step(cluster: &Cluster, deleted: &Deleted, request: &Undeletion, is_res
                 .await?;
         }
     }
-    let (key, volume) = (
-        Key::new(&request.namespace, &request.name),
-        new_volume(deleted, request)?,
-    );
+    let key = Key::new(&request.namespace, &request.name);
+    let volume = new_volume(deleted, request)?;
     cluster.cache.check_readable::<PersistentVolumeClaim>(&key)?;
     let claim = cluster.cache.get::<PersistentVolumeClaim>(&key);
     let mut displaced = None;
@@ -192,16 +190,16 @@ fn only(metadata: &ObjectMeta) -> Delete<'_> {
     }
 }
 
-fn check_fit(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Result<(), String> {
+fn check_fit(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Result<(), Stop> {
     let class = volume_class(volume);
     if same_mode(volume, claim) && claim_class(claim).is_none_or(|own| own == class) {
         return Ok(());
     }
-    Err(format!(
+    Err(Stop::Refused(format!(
         "the claim {} has another volumeMode, or another class than {class}; delete that claim, or pass another name \
          with --to",
         Key::of(claim)
-    ))
+    )))
 }
 
 /// Checks that a bound claim may be deleted. Returns its PersistentVolume if that must change to keep its data.
@@ -209,16 +207,18 @@ fn check_replacement(
     cluster: &Cluster,
     claim: &PersistentVolumeClaim,
     request: &Undeletion,
-) -> Result<Option<PersistentVolume>, String> {
+) -> Result<Option<PersistentVolume>, Stop> {
     let key = Key::of(claim);
     if request.replaces != claim.metadata.uid {
-        return Err(format!("the claim {key} has another volume; pass --yes to replace it"));
+        return Err(Stop::Refused(format!(
+            "the claim {key} has another volume; pass --yes to replace it"
+        )));
     }
     if let Some(pod) = cluster.scheduled_pods(&key).first().filter(|_| !request.delete_pods) {
         let pod = name(&pod.metadata);
-        return Err(format!(
+        return Err(Stop::Refused(format!(
             "pod {pod} uses the claim {key}; stop and delete its pods, or pass --delete-pods"
-        ));
+        )));
     }
     let bound = cluster.cache.get::<PersistentVolume>(&named(volume_name(claim)));
     let is_lost_with_claim = |bound: &PersistentVolume| {
@@ -228,9 +228,9 @@ fn check_replacement(
         return Ok(None);
     };
     if handle_of(&bound).is_none() && directory_of(&bound).is_none() {
-        return Err(format!(
+        return Err(Stop::Refused(format!(
             "the data of the present claim {key} could not be kept; delete that claim, or pass another name with --to"
-        ));
+        )));
     }
     let mut next = (*bound).clone();
     annotate(&mut next.metadata, PROTECT, "true");
@@ -263,7 +263,8 @@ fn new_volume(deleted: &Deleted, request: &Undeletion) -> Result<PersistentVolum
 
 fn new_claim(deleted: &Deleted, request: &Undeletion) -> Result<PersistentVolumeClaim, ControlError> {
     let mut claim: PersistentVolumeClaim = keep::load(&deleted.spec.template)?;
-    let (former, spec) = (&deleted.spec.claim, claim.spec.get_or_insert_default());
+    let former = &deleted.spec.claim;
+    let spec = claim.spec.get_or_insert_default();
     spec.volume_name = Some(deleted.restored_name());
     // Under another name, it must not look like a part of a Helm release or of a Git repository.
     if (&former.namespace, &former.name) != (&request.namespace, &request.name) {

@@ -6,6 +6,7 @@
 //!
 //! Keys with a namespace are VolumeReverts. The others are Volumes.
 
+mod limits;
 mod switch;
 
 use std::sync::Arc;
@@ -54,11 +55,18 @@ fn interrupted(new: &Volume) -> Stop {
 
 impl Reverts {
     /// Returns the Volume of the request's claim, and its PersistentVolume, if nothing uses or changes them.
-    fn idle_volume(&self, request: &Request) -> Result<(Arc<CachedVolume>, Arc<PersistentVolume>), String> {
-        let (cluster, key) = (&*self.0, claim_key(request));
+    fn idle_volume(&self, request: &Request) -> Result<(Arc<CachedVolume>, Arc<PersistentVolume>), Stop> {
+        let cluster = &*self.0;
+        let key = claim_key(request);
         match cluster.cache.get::<PersistentVolumeClaim>(&key) {
-            None => return Err(format!("the claim {key} does not exist; see `kubectl get pvc`")),
-            Some(claim) if is_terminating(&claim.metadata) => return Err(format!("the claim {key} is being deleted")),
+            None => {
+                return Err(Stop::Refused(format!(
+                    "the claim {key} does not exist; see `kubectl get pvc`"
+                )));
+            }
+            Some(claim) if is_terminating(&claim.metadata) => {
+                return Err(Stop::Refused(format!("the claim {key} is being deleted")));
+            }
             Some(_) => {}
         }
         let volume = volume_of_claim(&cluster.cache, &key);
@@ -66,7 +74,9 @@ impl Reverts {
             .ok_or_else(|| format!("the claim {key} has no sized or replicated volume; see `kubectl get pvc`"))?;
         if let Some(pod) = cluster.pods_of(&volume).first() {
             let pod = name(&pod.metadata);
-            return Err(format!("pod {pod} uses the claim {key}; stop its pods first"));
+            return Err(Stop::Refused(format!(
+                "pod {pod} uses the claim {key}; stop its pods first"
+            )));
         }
         match &persistent_volumes_of(&cluster.cache, volume.name())[..] {
             [bound]
@@ -74,13 +84,16 @@ impl Reverts {
             {
                 Ok((volume, bound.clone()))
             }
-            _ => Err(format!("the volume of the claim {key} is being deleted or replaced")),
+            _ => Err(Stop::Refused(format!(
+                "the volume of the claim {key} is being deleted or replaced"
+            ))),
         }
     }
 
     /// Creates the new Volume.
     async fn begin(&self, request: &Request, incarnation: &str) -> Result<(), Stop> {
-        let (cluster, claim) = (&*self.0, claim_key(request));
+        let cluster = &*self.0;
+        let claim = claim_key(request);
         let (old, _) = self.idle_volume(request)?;
         // No quota counts a copy, so a claim has one at a time.
         let is_rival = |other: &Arc<CachedVolume>| {
@@ -122,9 +135,12 @@ impl Reverts {
             ..VolumeSpec::default()
         };
         check_source(&spec, &source.spec, size_bytes)?;
+        limits::check_allowance(cluster, &claim.namespace)?;
+        let offers = cluster.storage_nodes_for_copy_of(old.name());
+        limits::check_room(&old, &offers)?;
         // The PersistentVolume's node affinity stays.
         let pinned = (spec.replicas == 1).then_some(old.spec.first_node.as_str());
-        spec.first_node = first_node(&spec, pinned, &nodes, &cluster.storage_nodes(old.name()))
+        spec.first_node = first_node(&spec, pinned, &nodes, &offers)
             .map_err(|reason| format!("the snapshot cannot be copied: {reason}"))?;
         let mut new = Volume::new(&copy_name(request), spec);
         annotate(&mut new.metadata, REPLACES, old.name());
@@ -165,7 +181,7 @@ impl Reverts {
                 .into());
         }
         // The claim must not end with fewer copies than it has.
-        let copies = old.in_sync_nodes().len().min(new.spec.replicas.into());
+        let copies = limits::copies_of(&old);
         let is_complete = new.is_populated()
             && matches!(new.status.state.as_str(), "Healthy" | "Degraded")
             && new.in_sync_nodes().len() >= copies;
@@ -181,7 +197,8 @@ impl Reverts {
 
     /// Returns the result of a revert whose new Volume has lost its annotations.
     fn outcome(&self, request: &Request, new: &Volume) -> Result<(&'static str, String), Stop> {
-        let (cache, key) = (&self.0.cache, claim_key(request));
+        let cache = &self.0.cache;
+        let key = claim_key(request);
         let claim = cache.get::<PersistentVolumeClaim>(&key);
         let claim = claim.ok_or_else(|| format!("the claim {key} was deleted meanwhile"))?;
         if volume_of_claim(cache, &key).is_none_or(|volume| volume.name() != new.name()) {

@@ -1,7 +1,7 @@
 //! Deleted claims and reverts.
 
 use engenho_controller_runtime::Client;
-use engenho_volume_api::{DeletedClaim, PATH};
+use engenho_volume_api::{DeletedClaim, NodeStorage, PATH};
 use serde_json::{Value, json};
 
 use crate::it::world::{CLAIMS, Cluster, PODS, PVS, size};
@@ -219,6 +219,38 @@ async fn replaced_data_does_not_give_way_for_a_day() {
     assert_eq!(cluster.deleted().await[0].status.state, "Kept");
     cluster.pass(2 * 3600).await;
     assert!(cluster.deleted().await.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn reverts_of_a_namespace_keep_at_most_twice_the_size_of_its_claims() {
+    let cluster = Cluster::keeping().await;
+    let first = cluster.claim("c", "sized", json!({})).await.unwrap();
+    cluster.snapshot(SNAPSHOTS, "monday", "c").await;
+    for name in ["first", "second"] {
+        assert_eq!(cluster.revert(name, "c").await["phase"], "Succeeded");
+    }
+    assert_eq!(cluster.revert("third", "c").await["phase"], "Failed");
+    cluster.assert_event("c", "more than the 1Gi of its claims").await;
+    cluster.remove(DELETED, &first).await;
+    assert_eq!(cluster.revert("fourth", "c").await["phase"], "Succeeded");
+}
+
+#[tokio::test(start_paused = true)]
+async fn revert_does_not_take_the_space_of_an_empty_claim() {
+    let cluster = Cluster::keeping().await;
+    for (claim, requested) in [("c", "4Gi"), ("empty", "5Gi")] {
+        let fields = json!({"resources": size(requested)});
+        cluster.claim(claim, "sized", fields).await.unwrap();
+    }
+    cluster.snapshot(SNAPSHOTS, "monday", "c").await;
+    for (name, free_gib, phase) in [("full", 6_u64, "Failed"), ("sparse", 9, "Succeeded")] {
+        let storage = json!({"capacityBytes": 10_u64 << 30, "freeBytes": free_gib << 30, "key": "n1",
+            "address": "192.0.2.1:1"});
+        let patch = json!({"metadata": {"annotations": {NodeStorage::ANNOTATION: storage.to_string()}}});
+        cluster.patch("/api/v1/nodes", "n1", patch).await;
+        assert_eq!(cluster.revert(name, "c").await["phase"], phase);
+    }
+    cluster.assert_event("c", "the space of other claims").await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,4 +1,4 @@
-//! The period for which deleted claims are kept, and the stored form of a DeletedClaim.
+//! The period for which deleted claims are kept, the order in which they give way, and the stored form of a DeletedClaim.
 
 use engenho_volume_api::DeletedClaim;
 use serde_json::json;
@@ -20,7 +20,38 @@ fn period_is_a_duration_days_or_a_switch() {
     }
 }
 
+fn kept(namespace: &str, deleted_ms: usize, is_protected: bool) -> DeletedClaim {
+    let spec = json!({"claim": {"namespace": namespace}, "deletedMs": deleted_ms, "protected": is_protected});
+    serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap()
+}
+
+#[test]
+fn protected_data_counts_for_its_namespace_and_gives_way_last() {
+    let entries = [
+        (&kept("shop", 1, false), 5),
+        (&kept("hog", 2, true), 9),
+        (&kept("hog", 3, false), 1),
+    ];
+    assert_eq!(DeletedClaim::yield_order(&entries), [2, 0, 1]);
+}
+
 proptest::proptest! {
+    #[test]
+    fn namespace_loses_its_oldest_data_only_while_it_keeps_the_most(
+        sizes in proptest::collection::vec(("[abc]", 0..20_u64), 0..10),
+    ) {
+        let all = Vec::from_iter(sizes.iter().enumerate().map(|(at, (namespace, _))| kept(namespace, at, false)));
+        let mut left = DeletedClaim::yield_order(&Vec::from_iter(all.iter().zip(sizes.iter().map(|it| it.1))));
+        assert_eq!(left.len(), all.len());
+        while let Some(&next) = left.first() {
+            let of = |namespace: &str| Vec::from_iter(left.iter().copied().filter(|at| sizes[*at].0 == namespace));
+            let total = |namespace: &str| of(namespace).iter().map(|at| sizes[*at].1).sum::<u64>();
+            assert!(["a", "b", "c"].iter().all(|other| total(other) <= total(&sizes[next].0)));
+            assert_eq!(of(&sizes[next].0).iter().min(), Some(&next));
+            left.remove(0);
+        }
+    }
+
     #[test]
     fn period_is_at_most_a_year(text in "[-+0-9.]{0,22}[dhms]?|\\PC{0,12}") {
         assert!(DeletedClaim::parse_period(&text).is_none_or(|ms| ms <= 365 * 86_400_000));
