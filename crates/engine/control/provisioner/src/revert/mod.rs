@@ -53,6 +53,14 @@ fn interrupted(new: &Volume) -> Stop {
     ))
 }
 
+fn damaged(request: &Request, new: &Volume) -> Stop {
+    Stop::Refused(format!(
+        "the snapshot {} is damaged on node {}, so the claim keeps its data; restore the snapshot into a new claim whose \
+         pod runs on another node that has it, or use a backup",
+        request.spec.snapshot_name, new.spec.first_node
+    ))
+}
+
 impl Reverts {
     /// Returns the Volume of the request's claim, and its PersistentVolume, if nothing uses or changes them.
     fn idle_volume(&self, request: &Request) -> Result<(Arc<CachedVolume>, Arc<PersistentVolume>), Stop> {
@@ -180,6 +188,11 @@ impl Reverts {
                 .to_owned()
                 .into());
         }
+        // The copy has the damaged blocks of its snapshot, and is scrubbed as soon as it is whole.
+        let verdict = new.spec.record.as_ref().and_then(|record| record.scrubbed.as_ref());
+        if verdict.is_some_and(|verdict| verdict.unrepaired > 0) {
+            return Err(damaged(request, &new));
+        }
         // The claim must not end with fewer copies than it has.
         let copies = limits::copies_of(&old);
         let is_complete = new.is_populated()
@@ -187,6 +200,9 @@ impl Reverts {
             && new.in_sync_nodes().len() >= copies;
         if !is_complete {
             return Ok((COPYING, new.status.message.clone()));
+        }
+        if verdict.is_none() {
+            return Ok((COPYING, "verifying the copy".to_owned()));
         }
         if let Some(node) = &old.spec.attached_node {
             return Ok((COPYING, format!("waiting for node {node} to unmount the volume")));

@@ -342,6 +342,22 @@ async fn revert_keeps_the_claim_its_snapshots_and_its_former_data() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn revert_waits_for_the_scrub_of_its_copy_and_fails_on_damage() {
+    for class in ["sized", "replicated"] {
+        let mut cluster = Cluster::keeping().await;
+        let old = cluster.claim("c", class, json!({})).await.unwrap();
+        cluster.snapshot(SNAPSHOTS, "monday", "c").await;
+        cluster.unrepaired = None;
+        assert_eq!(cluster.revert("back", "c").await["message"], "verifying the copy");
+        cluster.unrepaired = Some(1);
+        cluster.run().await;
+        assert_eq!(cluster.get(REVERTS, "back").await["status"]["phase"], "Failed");
+        cluster.assert_event("c", "the snapshot monday is damaged").await;
+        assert_eq!(cluster.bound(CLAIMS, "c").await["spec"]["csi"]["volumeHandle"], old);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn unfinished_copy_is_deleted_with_its_revert_but_not_after_a_restore_of_the_cluster() {
     let mut cluster = Cluster::keeping().await;
     let old = cluster.claim("c", "sized", json!({})).await.unwrap();

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use engenho_apiserver::extension::Extensions;
 use engenho_controller_runtime::testing::{Term, World, member};
-use engenho_replication::{PrimaryReport, Record, ReplicaReport, ReplicaState, Report, SnapshotReport, SnapshotState};
+use engenho_replication::{
+    PrimaryReport, Record, ReplicaReport, ReplicaState, Report, SnapshotReport, SnapshotState, Verdict,
+};
 use engenho_volume_api::{DeletedClaim, KINDS, NodeStorage, PATH, Volume};
 use revoada_core::Role;
 use serde_json::{Value, json};
@@ -25,10 +27,12 @@ pub struct Cluster {
     is_machine_down: bool,
     /// The size of images that grew after the restored cluster snapshot was taken.
     pub grown_bytes: u64,
+    /// The number of regions that a scrub leaves damaged, or `None` if scrubs do not finish.
+    pub unrepaired: Option<u64>,
     has_snapshotter: bool,
 }
 
-fn report(record: &Record, node: &str, hears_primary: bool) -> Report {
+fn report(record: &Record, node: &str, hears_primary: bool, unrepaired: Option<u64>) -> Report {
     let placed = record
         .replicas
         .get(node)
@@ -64,6 +68,11 @@ fn report(record: &Record, node: &str, hears_primary: bool) -> Report {
             epoch: record.epoch,
             serving: true,
             answering: record.write_set().map(str::to_owned).collect(),
+            verdict: unrepaired.map_or_else(Verdict::default, |unrepaired| Verdict {
+                scrub: record.scrub,
+                unrepaired,
+                ..Verdict::default()
+            }),
             ..PrimaryReport::default()
         }),
         ..Report::default()
@@ -131,6 +140,7 @@ impl Cluster {
             down: "",
             is_machine_down: false,
             grown_bytes: 0,
+            unrepaired: Some(0),
             has_snapshotter,
         }
     }
@@ -181,7 +191,8 @@ impl Cluster {
                 record.size_bytes = record.size_bytes.max(self.grown_bytes);
                 let is_heard = !(self.is_machine_down && record.is_primary(self.down));
                 for node in record.nodes.keys().filter(|node| *node != self.down) {
-                    volume.status.nodes.entry(node.clone()).or_default().report = Some(report(&record, node, is_heard));
+                    volume.status.nodes.entry(node.clone()).or_default().report =
+                        Some(report(&record, node, is_heard, self.unrepaired));
                 }
                 let (code, answer) = self
                     .world
