@@ -6,10 +6,16 @@ use kube::ResourceExt;
 
 use crate::notice::Notice;
 
+/// The annotation of a member without a container runtime, and the label of a simulated Node. Both kinds of Node are
+/// Ready, but have no backup service.
+const NO_RUNTIME: &str = "engenho.io/no-runtime";
+const FAKE: &str = "engenho.io/fake";
+
 /// A member, as its Node describes it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Peer {
     pub name: String,
+    /// Whether it can make backups and run checks now.
     pub is_ready: bool,
     pub notice: Notice,
     pub records: Vec<VolumeBackup>,
@@ -19,9 +25,10 @@ impl Peer {
     pub fn of(node: &Node) -> Self {
         let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
         let records = node.annotations().get(NODE_ANNOTATION);
+        let has_service = !node.annotations().contains_key(NO_RUNTIME) && !node.labels().contains_key(FAKE);
         Self {
             name: node.name_any(),
-            is_ready: conditions.any(|one| one.type_ == "Ready" && one.status == "True"),
+            is_ready: has_service && conditions.any(|one| one.type_ == "Ready" && one.status == "True"),
             notice: Notice::of(node),
             records: records
                 .and_then(|text| serde_json::from_str(text).ok())
@@ -74,6 +81,20 @@ pub(crate) fn scheduled_node<'a>(claim: &str, holders: Option<&[&str]>, peers: &
 mod tests {
     use super::*;
     use crate::identity::Identity;
+
+    #[test]
+    fn ready_node_that_runs_no_pods_gets_no_work() {
+        let is_ready = |metadata: serde_json::Value| {
+            let status = serde_json::json!({"conditions": [{"type": "Ready", "status": "True"}]});
+            let node = serde_json::json!({"metadata": metadata, "status": status});
+            Peer::of(&serde_json::from_value(node).unwrap()).is_ready
+        };
+        assert!(is_ready(serde_json::json!({"name": "n1"})));
+        assert!(!is_ready(
+            serde_json::json!({"annotations": {NO_RUNTIME: "no runtime"}})
+        ));
+        assert!(!is_ready(serde_json::json!({"labels": {FAKE: "true"}})));
+    }
 
     #[test]
     fn best_holder_with_a_schedule_backs_up() {
