@@ -27,7 +27,9 @@ fn describe(report: &RecoveryReport, now_ms: u64) -> Vec<String> {
         warnings.push(format!(
             "the cluster was restored or recovered at {}, so kubeconfigs and tickets that were revoked, members that were \
              expelled or made nodes, and keys that were rotated after {} may be valid again; {} of those changes were \
-             applied again from surviving state: check `engenho chain log`, and repeat any that is missing",
+             applied again from surviving state: check `engenho chain log`, and repeat any that is missing; \
+             stored settings, such as static tokens, went back too (see `engenho config get`), and a claim that was \
+             reverted, moved or restored meanwhile has its earlier data (look for orphans with `engenho volume list`)",
             time(report.recovered_ms),
             time(report.continued_from_ms),
             report.reapplied
@@ -65,6 +67,10 @@ mod tests {
         let fresh = describe(&report, 6_000);
         assert!(
             fresh[0].contains("after 1970-01-01T00:00:01Z may be valid again; 2 of"),
+            "{fresh:?}"
+        );
+        assert!(
+            fresh[0].contains("engenho config get") && fresh[0].contains("engenho volume list"),
             "{fresh:?}"
         );
         assert!(fresh[1].ends_with("expel n3, and 1 more"), "{fresh:?}");
