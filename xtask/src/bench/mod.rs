@@ -59,6 +59,24 @@ enum Benchmark {
     Store(store::Args),
     /// Measure fio, pgbench, memory, failover and resync on volumes; compare with a plain directory
     Volumes(VolumesArgs),
+    /// Measure volume backups and restores, with a directory and a distant S3 server; compare with restic
+    Backups(BackupsArgs),
+}
+
+/// Arguments of `bench backups`.
+#[derive(clap::Args)]
+pub struct BackupsArgs {
+    /// restic binary to compare with
+    #[arg(long, value_name = "FILE")]
+    restic: PathBuf,
+    /// rclone binary, which is the S3 server
+    #[arg(long, value_name = "FILE")]
+    rclone: PathBuf,
+    /// Number of times that each program makes and restores each backup
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
+    rounds: u32,
+    #[command(flatten)]
+    programs: crate::host_programs::HostPrograms,
 }
 
 /// Arguments of `bench volumes`.
@@ -179,6 +197,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         Benchmark::Gateway(args) => gateway::measure(&binary, &args),
         Benchmark::Store(args) => runtime.block_on(store::measure(&binary, &args)),
         Benchmark::Volumes(args) => node::measure_volumes(&binary, &args),
+        Benchmark::Backups(args) => node::measure_backups(&binary, &args),
     }?;
     match args.output {
         Output::Table => print!("{report}"),

@@ -2,11 +2,14 @@
 //!
 //! If containerd is installed, the pod measurements are repeated with it in place of the embedded runtime.
 
+mod backups;
+mod claims;
 mod containerd;
 mod encryption;
 mod failures;
 mod pods;
 mod services;
+mod slow_link;
 mod small;
 mod volumes;
 mod wasm;
@@ -22,7 +25,7 @@ use engenho_harness::{
 use self::containerd::Containerd;
 use super::api::progress;
 use super::report::{Report, Row};
-use super::{NodeArgs, SmallArgs, VolumesArgs};
+use super::{BackupsArgs, NodeArgs, SmallArgs, VolumesArgs};
 
 const NAMESPACE: &str = "bench";
 const MIB: f64 = 1024.0 * 1024.0;
@@ -85,15 +88,32 @@ pub fn measure_small(binary: &Path, args: &SmallArgs) -> anyhow::Result<Report> 
 
 /// Measures volumes on two hosts and a witness.
 pub fn measure_volumes(binary: &Path, args: &VolumesArgs) -> anyhow::Result<Report> {
-    require_pods()?;
-    if let Some(reason) = engenho_harness::volumes::missing() {
-        return Err(anyhow!("cannot attach volumes on this machine: {reason}"));
-    }
+    require_volumes()?;
     let (programs, mut rows) = (args.programs.find()?, Vec::new());
     Testbed::with(binary, "embedded", &mut rows, async |testbed, rows| {
         volumes::measure(testbed, &programs, args, rows).await
     })?;
     Ok(Report::new(rows))
+}
+
+/// Measures backups and restores on one host, beside restic.
+pub fn measure_backups(binary: &Path, args: &BackupsArgs) -> anyhow::Result<Report> {
+    require_volumes()?;
+    let programs = args.programs.find()?;
+    let mut rows = Vec::new();
+    Testbed::with(binary, "embedded", &mut rows, async |testbed, rows| {
+        let bench = claims::Bench::new(testbed, &programs).await?;
+        Box::pin(backups::measure(&bench, args, rows)).await
+    })?;
+    Ok(Report::new(rows))
+}
+
+fn require_volumes() -> anyhow::Result<()> {
+    require_pods()?;
+    if let Some(reason) = engenho_harness::volumes::missing() {
+        return Err(anyhow!("cannot attach volumes on this machine: {reason}"));
+    }
+    Ok(())
 }
 
 fn require_pods() -> anyhow::Result<()> {

@@ -17,12 +17,11 @@ use serde_json::Value;
 use super::super::VolumesArgs;
 use super::super::api::progress;
 use super::super::report::Row;
+use super::claims::{Bench, DEADLINE, PLAIN, pod_path, until};
 use super::{NAMESPACE, Testbed};
 use crate::chaos::collection;
 use crate::host_programs::{Programs, number_after};
 
-const DEADLINE: Duration = Duration::from_secs(900);
-const PLAIN: &str = "local-path";
 /// Each load's name and unit, and the share of a plain directory that two replicas should reach.
 const LOADS: [(&str, &str, f64); 4] = [
     ("sequential writes", "MB/s", 0.5),
@@ -35,14 +34,6 @@ const RANDOM_READS: &str = "--rw=randread --bs=4k --iodepth=16 --io_size=128m";
 /// The share of a bare loop device's random reads that a volume should reach.
 const LOOP_READS_AIM: f64 = 0.85;
 const CHANGED_MIB: u32 = 128;
-
-async fn until<T>(what: &str, ask: impl AsyncFnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
-    eventually_every(what, DEADLINE, Duration::from_millis(250), ask).await
-}
-
-fn pod_path(name: &str) -> String {
-    format!("/api/v1/namespaces/{NAMESPACE}/pods/{name}")
-}
 
 fn fio_result(output: &str, direction: &str, result: &str) -> anyhow::Result<f64> {
     let report: Option<Value> = output
@@ -79,12 +70,6 @@ fn bare_loop_reads(fio: &Path, directory: &Path, seconds: u32) -> anyhow::Result
     fio_result(&output?, "read", "iops")
 }
 
-struct Bench<'a> {
-    testbed: &'a mut Testbed,
-    programs: &'a Programs,
-    args: &'a VolumesArgs,
-}
-
 /// Runs all measurements.
 pub(super) async fn measure(
     testbed: &mut Testbed,
@@ -105,15 +90,11 @@ pub(super) async fn measure(
     testbed.cluster.settled(DEADLINE).await?;
     testbed.import(testbed.cluster.member("n2")?).await?;
     testbed.ready("n2").await?;
-    let mut bench = Bench {
-        testbed,
-        programs,
-        args,
-    };
-    Box::pin(bench.memory(rows)).await?;
+    let mut bench = Bench::new(testbed, programs).await?;
+    Box::pin(bench.memory(args.volumes, rows)).await?;
     let mut plain = None;
     for class in [PLAIN, "sized", "replicated"] {
-        let speeds = Box::pin(bench.speeds(class, rows)).await?;
+        let speeds = Box::pin(bench.speeds(class, args, rows)).await?;
         for (((load, unit, aim), speed), plain) in LOADS.into_iter().zip(speeds).zip(*plain.get_or_insert(speeds)) {
             rows.push(Row::single(&format!("{class}: {load}"), speed, unit, None));
             let what = format!("{class}: {load}, of a plain directory");
@@ -124,83 +105,10 @@ pub(super) async fn measure(
             }
         }
     }
-    Box::pin(bench.failovers(rows)).await
+    Box::pin(bench.failovers(args.trials, rows)).await
 }
 
 impl Bench<'_> {
-    /// Returns a client of a running member, which is never the witness.
-    fn api(&self) -> anyhow::Result<engenho_harness::ApiClient> {
-        self.testbed.cluster.running()?.api()
-    }
-
-    async fn create(&self, object: &Value) -> anyhow::Result<()> {
-        self.api()?
-            .post(&collection(NAMESPACE, object), object)
-            .await?
-            .want(201)
-            .map(drop)
-    }
-
-    async fn delete_all(&self, resource: &str) -> anyhow::Result<()> {
-        let path = format!("/api/v1/namespaces/{NAMESPACE}/{resource}");
-        self.api()?.delete(&path).await?.want(200)?;
-        self.until_empty(&path).await
-    }
-
-    async fn until_empty(&self, path: &str) -> anyhow::Result<()> {
-        until(&format!("{path} is empty"), async || {
-            let first = &self.api()?.get(path).await?.want(200)?.json()?["items"][0];
-            ensure!(first.is_null(), "{first}");
-            Ok(())
-        })
-        .await
-    }
-
-    async fn clean_up(&self) -> anyhow::Result<()> {
-        self.delete_all("pods").await?;
-        self.delete_all("persistentvolumeclaims").await?;
-        self.until_empty("/api/v1/persistentvolumes").await
-    }
-
-    async fn healthy(&self, claim: &str) -> anyhow::Result<VolumeState> {
-        until("the volume is healthy", async || {
-            VolumeState::of(&self.api()?, NAMESPACE, claim).await?.healthy()
-        })
-        .await
-    }
-
-    /// Waits until a pod has printed the line `word`, and returns its earlier output.
-    async fn printed(&self, pod: &str, word: &str) -> anyhow::Result<String> {
-        let api = self.api()?;
-        until(&format!("{pod} prints {word}"), async || {
-            let status = api.get(&pod_path(pod)).await?.want(200)?.json()?["status"].take();
-            let log = api.get(&format!("{}/log", pod_path(pod))).await?.body;
-            let log = String::from_utf8_lossy(&log);
-            if status["phase"] == "Failed" {
-                return Ok(Err(anyhow::anyhow!("{pod} failed: {status}\n{log}")));
-            }
-            Ok(Ok(log
-                .split_once(&format!("{word}\n"))
-                .with_context(|| format!("{status}\n{log}"))?
-                .0
-                .to_owned()))
-        })
-        .await?
-    }
-
-    /// Runs a script on n1 with a claim at `/data`, and returns its output. The pod keeps the volume attached.
-    async fn run(&self, name: &str, claim: &str, script: &str) -> anyhow::Result<String> {
-        let mut spec = self
-            .programs
-            .pod_spec(&[("main", &format!("{script}\necho FINISHED; sleep 1d"))]);
-        mount_claim(&mut spec, claim, "/data");
-        spec["nodeSelector"]["kubernetes.io/hostname"] = "n1".into();
-        spec["restartPolicy"] = "Never".into();
-        self.create(&serde_json::json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}))
-            .await?;
-        self.printed(name, "FINISHED").await
-    }
-
     async fn fio(&self, name: &str, flags: &str, result: &str) -> anyhow::Result<f64> {
         let output = self.run(name, "data", &format!("{FIO} {flags}")).await?;
         fio_result(&output, name, result)
@@ -227,10 +135,10 @@ impl Bench<'_> {
     }
 
     /// Returns the rate of writes that are spread over a large sparse file.
-    async fn scattered_writes(&self, class: &str) -> anyhow::Result<f64> {
+    async fn scattered_writes(&self, class: &str, args: &VolumesArgs) -> anyhow::Result<f64> {
         let VolumesArgs {
             seconds, scattered_gib, ..
-        } = self.args;
+        } = args;
         self.create(&claim("data", class, &format!("{}Gi", scattered_gib + 2)))
             .await?;
         let flags = format!(
@@ -243,9 +151,9 @@ impl Bench<'_> {
     }
 
     /// Returns the results of [`LOADS`], and adds the rows that a plain directory lacks.
-    async fn speeds(&self, class: &str, rows: &mut Vec<Row>) -> anyhow::Result<[f64; 4]> {
+    async fn speeds(&self, class: &str, args: &VolumesArgs, rows: &mut Vec<Row>) -> anyhow::Result<[f64; 4]> {
         progress(&format!("running fio and pgbench on the class {class}"));
-        let seconds = self.args.seconds;
+        let seconds = args.seconds;
         self.create(&claim("data", class, "3Gi")).await?;
         self.run("attach", "data", "").await?;
         let volume = if class == PLAIN {
@@ -294,12 +202,11 @@ impl Bench<'_> {
             );
         }
         self.clean_up().await?;
-        let scattered = Box::pin(self.scattered_writes(class)).await?;
+        let scattered = Box::pin(self.scattered_writes(class, args)).await?;
         Ok([written / 1e6, reads, transactions, scattered])
     }
 
-    async fn memory(&self, rows: &mut Vec<Row>) -> anyhow::Result<()> {
-        let count = self.args.volumes;
+    async fn memory(&self, count: u32, rows: &mut Vec<Row>) -> anyhow::Result<()> {
         progress(&format!("attaching {count} replicated volumes to one member"));
         let mut megabytes = Vec::new();
         for number in 0..count {
@@ -332,7 +239,7 @@ impl Bench<'_> {
         self.clean_up().await
     }
 
-    async fn failovers(&mut self, rows: &mut Vec<Row>) -> anyhow::Result<()> {
+    async fn failovers(&mut self, trials: u32, rows: &mut Vec<Row>) -> anyhow::Result<()> {
         let script = format!(
             "touch /data/file; sync /data/file; echo STARTED
             dd if=/dev/urandom of=/data/file bs=1M count={CHANGED_MIB} conv=fsync,notrunc; echo FINISHED; sleep 1d"
@@ -343,7 +250,7 @@ impl Bench<'_> {
         self.create(&stateful_set("moving", &spec)).await?;
         self.printed("moving-0", "FINISHED").await?;
         let (mut failovers, mut resyncs) = (Samples::default(), Samples::default());
-        for _ in 0..self.args.trials {
+        for _ in 0..trials {
             self.testbed.cluster.settled(DEADLINE).await?;
             let node = self
                 .healthy("moving")
