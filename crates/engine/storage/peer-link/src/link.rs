@@ -57,7 +57,7 @@ struct Shared {
 
 #[derive(Default)]
 struct Queue {
-    /// TLS records that the socket had no room for. They precede `parts`.
+    /// TLS records that wait for the next frame, or that the socket had no room for. They precede `parts`.
     records: Vec<u8>,
     parts: VecDeque<Bytes>,
     bytes: usize,
@@ -110,9 +110,15 @@ impl Link {
 impl Sender {
     /// Sends `head` and `body` as one frame, without blocking. An error closes the link, so the peer never sees a gap.
     pub fn send(&self, head: Bytes, body: Bytes) -> Result<(), Error> {
+        self.send_in_burst(head, body, false)
+    }
+
+    /// [`Self::send`] for one frame of several. If `has_more`, a small frame can wait for the next one, which saves a
+    /// system call on both sides. Without a next one, it leaves with the heartbeat.
+    pub fn send_in_burst(&self, head: Bytes, body: Bytes, has_more: bool) -> Result<(), Error> {
         let mut queue = self.0.queue.lock();
         self.0
-            .send(&mut queue, head, body)
+            .send(&mut queue, head, body, has_more)
             .inspect_err(|_| self.0.close_locked(&mut queue))
     }
 
@@ -174,7 +180,7 @@ impl Shared {
         Ok(())
     }
 
-    fn send(&self, queue: &mut Queue, head: Bytes, body: Bytes) -> Result<(), Error> {
+    fn send(&self, queue: &mut Queue, head: Bytes, body: Bytes, has_more: bool) -> Result<(), Error> {
         let prefix = frame::prefix(head.len() + body.len(), self.config.frame_bytes_max)?;
         let bytes = prefix.len() + head.len() + body.len();
         if self.is_closed() {
@@ -188,6 +194,9 @@ impl Shared {
             queue.bytes += bytes;
         } else {
             self.encrypt(&[&prefix[..], &head, &body].map(IoSlice::new), &mut queue.records)?;
+            if has_more && queue.records.len() < INLINE_BYTES_MAX {
+                return Ok(());
+            }
             let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
             // The writer meets a lasting error again.
             let sent = SockRef::from(&*self.socket)

@@ -94,9 +94,14 @@ impl Dialler {
 
 impl Volume {
     /// Queues a message. A failure closes the link, which its reader then notices.
-    pub(super) fn send(&self, sender: &Sender, (head, body): (Vec<u8>, Bytes)) {
+    pub(super) fn send(&self, sender: &Sender, message: (Vec<u8>, Bytes)) {
+        self.send_in_burst(sender, message, false);
+    }
+
+    /// [`Self::send`] that lets the message wait if `has_more`, which promises another one for this link.
+    pub(super) fn send_in_burst(&self, sender: &Sender, (head, body): (Vec<u8>, Bytes), has_more: bool) {
         self.statistics.lock().sent_bytes += (head.len() + body.len()) as u64;
-        let _ = sender.send(head.into(), body);
+        let _ = sender.send_in_burst(head.into(), body, has_more);
     }
 
     /// Waits for a message, and calls `on_progress` at intervals while its parts arrive.

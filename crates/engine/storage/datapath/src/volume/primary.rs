@@ -96,7 +96,8 @@ impl Volume {
             self.fail_device(driver);
         }
         let (mut answers, mut has_jobs) = (Vec::new(), false);
-        for output in outputs {
+        let mut outputs = outputs.into_iter();
+        while let Some(output) = outputs.next() {
             let sender = |node: &str| driver.outgoing.get(node).and_then(|link| link.sender.as_ref());
             match output {
                 Output::Send { to, request } if to == self.host.config.node => {
@@ -105,7 +106,9 @@ impl Volume {
                 }
                 Output::Send { to, request } => {
                     if let Some(sender) = sender(&to) {
-                        self.send(sender, request.encode_parts());
+                        let is_for_peer = |next: &Output| matches!(next, Output::Send { to: next, .. } if *next == to);
+                        let has_more = outputs.as_slice().iter().any(is_for_peer);
+                        self.send_in_burst(sender, request.encode_parts(), has_more);
                     }
                 }
                 Output::Reconnect { node } => {

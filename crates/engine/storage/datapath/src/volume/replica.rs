@@ -19,6 +19,8 @@ pub(super) type Machine = Replica<VolumeDisk>;
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// The longest pause between two steps of background work.
 const WORK_PAUSE_MAX: Duration = Duration::from_millis(100);
+/// The time after which answers no longer wait for those of the next writes, so that a slow disk does not seem silent.
+const BURST_MAX: Duration = Duration::from_millis(1);
 /// The interval at which temporary copies make sure that the disk is not nearly full, and spare marks age.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -134,7 +136,7 @@ impl Volume {
                 self.sync_beside_reads(replica);
             }
             let Some(machine) = replica.as_mut() else { return };
-            self.run_job(machine, job);
+            self.run_job(machine, job, false);
         }
     }
 
@@ -161,7 +163,18 @@ impl Volume {
 
     fn run_jobs(&self, machine: &mut Machine, jobs: Vec<Job>) {
         Self::prepare(machine, &jobs);
-        jobs.into_iter().for_each(|job| self.run_job(machine, job));
+        let mut jobs = jobs.into_iter().peekable();
+        let mut sent_at = Instant::now();
+        while let Some(job) = jobs.next() {
+            let is_followed = jobs.peek().is_some_and(|next| {
+                next.connection() == job.connection() && matches!(next.request.io(), Some(Io::Write { .. }))
+            });
+            let has_more = is_followed && sent_at.elapsed() < BURST_MAX;
+            self.run_job(machine, job, has_more);
+            if !has_more {
+                sent_at = Instant::now();
+            }
+        }
     }
 
     fn prepare(machine: &mut Machine, jobs: &[Job]) {
@@ -206,7 +219,8 @@ impl Volume {
         self.inbox.wake();
     }
 
-    fn run_job(&self, machine: &mut Machine, job: Job) {
+    /// If `has_more`, the answer to a remote primary can wait for the next one.
+    fn run_job(&self, machine: &mut Machine, job: Job, has_more: bool) {
         let from = job
             .caller
             .as_ref()
@@ -227,7 +241,7 @@ impl Volume {
         match &job.caller {
             Some(caller) => {
                 caller.unanswered.fetch_sub(1, Relaxed);
-                self.send(&caller.sender, (response.encode(), Bytes::new()));
+                self.send_in_burst(&caller.sender, (response.encode(), Bytes::new()), has_more);
             }
             None => self.drive(|driver| driver.machine.receive(from, response)),
         }

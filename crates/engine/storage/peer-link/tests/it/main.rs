@@ -82,6 +82,30 @@ fn frames_arrive_in_order_although_both_sides_send_before_they_read() {
 }
 
 #[test]
+fn frames_of_a_burst_arrive_in_order_with_its_last_frame_or_the_heartbeat() {
+    let fixture = Fixture::new(|_| ());
+    let [near, mut far] = fixture.dial(|_| ()).unwrap();
+    for lengths in [&[1, 2][..], &[4096; 20], &[1, 1 << 20, 1], &[1, 1 << 20]] {
+        let frames = Vec::from_iter(
+            (0..)
+                .zip(lengths)
+                .map(|(byte, length)| Bytes::from(vec![byte; *length])),
+        );
+        for (index, frame) in frames.iter().enumerate() {
+            let has_more = index + 1 < frames.len();
+            near.sender
+                .send_in_burst(frame.clone(), Bytes::new(), has_more)
+                .unwrap();
+        }
+        assert!(frames.iter().all(|frame| far.receiver.recv().unwrap() == frame));
+    }
+
+    let [near, mut far] = fixture.dial(|config| config.silence_max = SHORT).unwrap();
+    near.sender.send_in_burst("last".into(), Bytes::new(), true).unwrap();
+    assert_eq!(far.receiver.recv().unwrap(), "last");
+}
+
+#[test]
 fn unknown_keys_are_refused_by_both_sides() {
     let mut fixture = Fixture::new(|_| ());
     fixture.client = Identity::generate().unwrap();
