@@ -11,12 +11,11 @@ use engenho_replication::{IO_BYTES_MAX, REGION_BYTES, Regions, VOLUME_BYTES_MAX}
 use crate::data_file::{Access, DataFile, ZEROS, is_zero};
 use crate::error::{Error, Result};
 use crate::layout::{CHECKSUMS, IMAGE};
+use crate::writeback::Writeback;
 
 pub(crate) const BLOCK_BYTES: u64 = 4096;
 pub(crate) const SUM_BYTES: u64 = 4;
 const CRC_OF_ZEROS: u32 = 0x98f9_4189;
-/// Writeback starts after this much data, so that a later flush is short.
-const WRITEBACK_BYTES: u64 = 8 << 20;
 
 /// Returns the regions that a range of bytes touches.
 pub(crate) fn regions_of(range: &Range<u64>) -> Range<u64> {
@@ -67,7 +66,7 @@ pub(crate) struct Image {
     pub size_bytes: u64,
     /// Regions whose checksums may be out of date, because a write was interrupted. They are not verified.
     pub stale: Regions,
-    dirty_bytes: u64,
+    writeback: Writeback,
 }
 
 impl Image {
@@ -90,7 +89,7 @@ impl Image {
             sums,
             size_bytes,
             stale: Regions::default(),
-            dirty_bytes: 0,
+            writeback: Writeback::default(),
         })
     }
 
@@ -124,7 +123,7 @@ impl Image {
 
     /// Syncs the data without the checksums.
     pub fn sync_data(&mut self) -> Result<()> {
-        self.dirty_bytes = 0;
+        self.writeback.note_sync();
         self.data.sync()
     }
 
@@ -273,11 +272,7 @@ impl Image {
 
     fn write_data(&mut self, offset: u64, data: &[u8]) -> Result<()> {
         self.data.write(offset, data)?;
-        self.dirty_bytes += data.len() as u64;
-        if self.dirty_bytes >= WRITEBACK_BYTES {
-            self.dirty_bytes = 0;
-            self.data.start_writeback();
-        }
+        self.writeback.note_write(&self.data, data.len() as u64);
         Ok(())
     }
 

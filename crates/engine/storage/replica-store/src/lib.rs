@@ -54,6 +54,7 @@ mod store;
 mod tests;
 mod view;
 mod volume;
+mod writeback;
 
 pub use account::{Account, Usage};
 pub use error::Error;
