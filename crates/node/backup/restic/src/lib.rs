@@ -7,6 +7,7 @@ mod backup;
 mod check;
 mod cipher;
 mod create;
+mod deadline;
 mod directory;
 mod error;
 mod index;

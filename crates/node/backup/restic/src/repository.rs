@@ -134,6 +134,15 @@ impl Repository {
         &self.id
     }
 
+    /// Fails unless the repository takes a write now.
+    pub fn probe(&self) -> Result<()> {
+        self.confirm_identity()?;
+        match Lock::acquire(self.storage.clone(), self.key.clone(), Access::Shared, Duration::ZERO) {
+            Ok(_) | Err(Error::Locked { .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Returns true once the bucket has answered a deletion with a delete marker. It then has versioning or Object
     /// Lock, and a prune frees no space until a lifecycle rule removes the old versions.
     pub fn keeps_deleted_data(&self) -> bool {

@@ -190,7 +190,8 @@ impl Writer<'_> {
         if relative.as_os_str().len() <= PATH_BYTES_MAX {
             return work(&path_of(self.root).join(relative));
         }
-        let (mut directory, mut names) = (self.root.try_clone()?, relative.iter());
+        let mut directory = self.root.try_clone()?;
+        let mut names = relative.iter();
         let last = names.next_back().unwrap_or_default();
         for name in names {
             directory = pin(&directory, name)?;
