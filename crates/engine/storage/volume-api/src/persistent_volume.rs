@@ -11,6 +11,34 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::{DRIVER, FINALIZER, TOPOLOGY_KEY, Volume, VolumeSpec};
 
+/// The annotation with the UIDs of the claims that had a PersistentVolume's data before, separated by commas.
+const FORMER_CLAIMS: &str = "storage.engenho.io/former-claims";
+const FORMER_CLAIMS_MAX: usize = 16;
+
+/// Returns the UIDs of the claims that had a PersistentVolume's data before a move or an undeletion, the latest first.
+pub fn former_claims(volume: &PersistentVolume) -> Vec<&str> {
+    let text = volume
+        .metadata
+        .annotations
+        .as_ref()
+        .and_then(|all| all.get(FORMER_CLAIMS));
+    let uids = text.into_iter().flat_map(|text| text.split(','));
+    uids.filter(|uid| !uid.is_empty()).collect()
+}
+
+/// Records that `new` has the data of `old`, so that the backups of the old claims count as those of the new one.
+pub fn record_former_claims(old: &PersistentVolume, new: &mut PersistentVolume) {
+    let owner = old
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref());
+    let uids = Vec::from_iter(owner.into_iter().chain(former_claims(old)).take(FORMER_CLAIMS_MAX));
+    if !uids.is_empty() {
+        let annotations = new.metadata.annotations.get_or_insert_default();
+        annotations.insert(FORMER_CLAIMS.to_owned(), uids.join(","));
+    }
+}
+
 /// Returns the name of a PersistentVolume's Volume, or `None` if it has another driver.
 pub fn handle_of(volume: &PersistentVolume) -> Option<&str> {
     let csi = volume.spec.as_ref()?.csi.as_ref()?;

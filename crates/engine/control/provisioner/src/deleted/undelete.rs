@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use engenho_controller_runtime::EventKind::{Normal, Warning};
 use engenho_controller_runtime::{ControlError, Delete, Key, Requeue};
-use engenho_volume_api::{DeletedClaim, Undeletion, handle_of};
+use engenho_volume_api::{DeletedClaim, Undeletion, handle_of, record_former_claims};
 use engenho_volumes::storage::{
     annotate, annotation, claim_class, claim_phase, claim_ref, is_terminating, name, referred, remove_annotation,
     same_mode, uid, volume_class, volume_name, volume_phase,
@@ -245,7 +245,9 @@ fn check_replacement(
 }
 
 fn new_volume(deleted: &Deleted, request: &Undeletion) -> Result<PersistentVolume, ControlError> {
-    let mut volume: PersistentVolume = keep::load(&deleted.spec.persistent_volume)?;
+    let former: PersistentVolume = keep::load(&deleted.spec.persistent_volume)?;
+    let mut volume = former.clone();
+    record_former_claims(&former, &mut volume);
     volume.metadata.name = Some(deleted.restored_name());
     annotate(&mut volume.metadata, UNFINISHED, "true");
     remove_annotation(&mut volume.metadata, PROTECT);

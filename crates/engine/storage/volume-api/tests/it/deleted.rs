@@ -1,6 +1,6 @@
 //! The period for which deleted claims are kept, the order in which they give way, and the stored form of a DeletedClaim.
 
-use engenho_volume_api::DeletedClaim;
+use engenho_volume_api::{DeletedClaim, former_claims, record_former_claims};
 use serde_json::json;
 
 #[test]
@@ -75,4 +75,20 @@ fn stored_deleted_claim_loses_no_field() {
     });
     let deleted: DeletedClaim = serde_json::from_value(stored.clone()).unwrap();
     super::assert_kept(&stored, &json!(deleted), "");
+}
+
+#[test]
+fn volume_remembers_its_latest_former_claims() {
+    let mut volume = Default::default();
+    record_former_claims(&Default::default(), &mut volume);
+    assert_eq!(volume.metadata.annotations, None);
+    for uid in 0..20 {
+        let mut old = std::mem::take(&mut volume);
+        old.spec.get_or_insert_default().claim_ref.get_or_insert_default().uid = Some(uid.to_string());
+        record_former_claims(&old, &mut volume);
+    }
+    assert_eq!(
+        former_claims(&volume),
+        Vec::from_iter((4..20).rev().map(|uid| uid.to_string()))
+    );
 }
