@@ -118,16 +118,14 @@ function rules() {
   ]) {
     assert.deepEqual(diagnose(kind, { status }).reasons, expected);
   }
-  const node = (name, record) => {
-    const records = [{ claim: "a/b", node: name, intervalSeconds: 60, sinceMs: 0, attemptMs: 0, ...record }];
-    return { metadata: { name, annotations: { "engenho.io/volume-backups": JSON.stringify(records) } } };
-  };
-  for (const [nodes, expected] of [
-    [[node("n1", {})], ["Overdue"]],
-    [[node("n1", { error: "full" })], ["Failed: full"]],
-    [[node("n2", { attemptMs: 1, last: { timeMs: Date.now() } }), node("n1", { error: "full" })], []],
+  const record = (node, fields) => ({ claim: "a/b", node, intervalSeconds: 60, sinceMs: 0, attemptMs: 0, ...fields });
+  for (const [records, expected] of [
+    [[record("n1", {})], ["Overdue"]],
+    [[record("n1", { error: "full" })], ["Failed: full"]],
+    [[record("n1", { error: "full", intervalSeconds: 0 })], ["Failed: full"]],
+    [[record("n2", { attemptMs: 1, last: { timeMs: Date.now() } }), record("n1", { error: "full" })], []],
   ]) {
-    assert.deepEqual(backupProblems(nodes).flatMap(({ reasons }) => reasons), expected);
+    assert.deepEqual(backupProblems(records).flatMap(({ reasons }) => reasons), expected);
   }
   assert.deepEqual(diagnose("Deployment", { spec: { replicas: 0 } }).reasons, []);
   for (const [deletionTimestamp, expected] of [["2999-01-01T00:00:00Z", true], ["2001-01-01T00:00:00Z", false], [undefined, false]]) {

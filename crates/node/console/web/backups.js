@@ -1,12 +1,14 @@
-// Each claim's last backup, from the annotations of the Nodes.
+// Each claim's last backup, as in `engenho status`.
 
-import { listAll, repeat } from "./api.js";
+import { isOutOfReach, json, listAll, repeat } from "./api.js";
 import { age, h, mebibytes } from "./dom.js";
 import { fullName, KIND, link } from "./kinds.js";
 import { PagedList, table } from "./table.js";
 
 /** A scheduled backup is overdue after two intervals and this time, as in the alert EngenhoVolumeBackupOverdue. */
 const GRACE_MS = 3_600_000;
+const TIMEOUT_MS = 10_000;
+const INCOMPLETE = "Without the right to get /engenho/v1/status, BackupSchedules and failed Backup objects are not shown.";
 
 /** @type {(node: KubeObject) => VolumeBackup[]} */
 function published({ metadata }) {
@@ -20,13 +22,27 @@ function published({ metadata }) {
 }
 
 /**
- * Returns the most recent record of each claim.
- * @param {KubeObject[]} nodes
+ * Reads the records of the cluster. A user who may not gets those on the Nodes, which lack what the API objects add.
+ * @type {(signal: AbortSignal) => Promise<{records: VolumeBackup[], isComplete: boolean}>}
  */
-function byClaim(nodes) {
+export async function readBackups(signal) {
+  try {
+    const status = await json("/engenho/v1/status", AbortSignal.any([signal, AbortSignal.timeout(TIMEOUT_MS)]));
+    return { records: status.volumeBackups ?? [], isComplete: true };
+  } catch (error) {
+    if (!isOutOfReach(error)) throw error;
+    return { records: (await listAll(KIND.Node, signal)).items.flatMap(published), isComplete: false };
+  }
+}
+
+/**
+ * Returns the most recent record of each claim.
+ * @param {VolumeBackup[]} records
+ */
+function byClaim(records) {
   /** @param {VolumeBackup} record */
   const changedMs = ({ attemptMs, sinceMs }) => Math.max(attemptMs, sinceMs);
-  return new Map(nodes.flatMap(published).sort((a, b) => changedMs(a) - changedMs(b)).map((record) => [record.claim, record]));
+  return new Map(records.toSorted((a, b) => changedMs(a) - changedMs(b)).map((record) => [record.claim, record]));
 }
 
 /** @type {(record: VolumeBackup | undefined) => {tone: string, text: string}} */
@@ -37,19 +53,19 @@ function verdict(record) {
   return isOverdue ? { tone: "warn", text: "Overdue" } : { tone: "good", text: "Scheduled" };
 }
 
-/** @type {(nodes: KubeObject[]) => Problem[]} */
-export const backupProblems = (nodes) =>
-  [...byClaim(nodes)].flatMap(([claim, record]) => {
+/** @type {(records: VolumeBackup[]) => Problem[]} */
+export const backupProblems = (records) =>
+  [...byClaim(records)].flatMap(([claim, record]) => {
     const { tone, text } = verdict(record);
     return tone === "bad" || tone === "warn" ? [{ tone, subject: `Backup of ${claim}`, href: "#/backups", reasons: [text] }] : [];
   });
 
 /**
  * Returns the row of a claim's backups, for the page of its volume.
- * @type {(nodes: KubeObject[], claim: Reference, volumeName: string | undefined) => Child[]}
+ * @type {(records: VolumeBackup[], claim: Reference, volumeName: string | undefined) => Child[]}
  */
-export function backupCells(nodes, claim, volumeName) {
-  const record = byClaim(nodes).get(fullName(claim));
+export function backupCells(records, claim, volumeName) {
+  const record = byClaim(records).get(fullName(claim));
   return cells(record?.volume === volumeName ? record : undefined);
 }
 
@@ -66,8 +82,11 @@ export function backups(signal) {
   const row = ({ claim, record }) => [link("PersistentVolumeClaim", claim, fullName(claim)), ...cells(record)];
   /** @type {PagedList<Parameters<typeof row>[0]>} */
   const list = new PagedList(({ claim }) => fullName(claim), (page) => table(["Claim", "Last backup", "Size", "Node", "State"], page.map(row)));
+  const gap = h("p", { class: "muted" });
   const problem = repeat(signal, 5000, async () => {
-    const records = byClaim((await listAll(KIND.Node, signal)).items);
+    const read = await readBackups(signal);
+    const records = byClaim(read.records);
+    gap.textContent = read.isComplete ? "" : INCOMPLETE;
     /** @type {{items: KubeObject[]}} */
     const { items } = await listAll(KIND.PersistentVolumeClaim, signal);
     list.set(items.map(({ metadata, spec }) => {
@@ -76,5 +95,5 @@ export function backups(signal) {
       return { claim: metadata, record: record?.volume === spec?.volumeName ? record : undefined };
     }));
   });
-  return [problem, list.element];
+  return [problem, list.element, gap];
 }

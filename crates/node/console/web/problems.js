@@ -1,7 +1,7 @@
 // The scan for problems, the banner above every page, and the list of all problems.
 
 import { errorText, isOutOfReach, json, listAll, repeat } from "./api.js";
-import { backupProblems } from "./backups.js";
+import { backupProblems, readBackups } from "./backups.js";
 import { h, notice, update } from "./dom.js";
 import { clusterProblems, counted, diagnose, isSuperseded } from "./health.js";
 import { fullName, KINDS, pageUrl } from "./kinds.js";
@@ -29,14 +29,20 @@ async function scanKind(kind) {
     if (!reasons.length || isSuperseded(kind.name, object, items)) return [];
     return [{ tone, reasons, subject: `${kind.name} ${fullName(object.metadata)}`, href: pageUrl(kind, object.metadata) }];
   });
-  if (kind.name === "Node") problems.push(...backupProblems(items));
   return { problems, gap: namespace && "other namespaces" };
+}
+
+/** @type {() => Promise<Finding>} */
+async function scanBackups() {
+  const { records, isComplete } = await readBackups(forever);
+  return { problems: backupProblems(records), gap: isComplete ? "" : "Backup objects" };
 }
 
 /** @type {Source[]} */
 const SOURCES = [
   { title: "Members", restMs: 1000, scan: async () => ({ problems: clusterProblems(await json("/engenho/v1/status", AbortSignal.timeout(10_000))) }) },
   ...KINDS.filter((kind) => kind.isScanned).map((kind) => ({ title: kind.title, restMs: 5000, scan: () => scanKind(kind) })),
+  { title: "Backups", restMs: 5000, scan: scanBackups },
 ];
 
 /**

@@ -1,7 +1,7 @@
 // The state of the Volume behind a claim or a PersistentVolume, and the storage sections of their pages.
 
 import { errorText, isOutOfReach, json, listAll, repeat } from "./api.js";
-import { backupCells } from "./backups.js";
+import { backupCells, readBackups } from "./backups.js";
 import { age, h, mebibytes, state, tile } from "./dom.js";
 import { volumeState } from "./health.js";
 import { collectionUrl, fullName, KIND, link } from "./kinds.js";
@@ -94,7 +94,8 @@ async function details(signal, claim) {
   const usesClaim = ({ metadata, spec }) =>
     spec?.volumes?.some(({ name, ephemeral, persistentVolumeClaim }) => (ephemeral ? `${metadata.name}-${name}` : persistentVolumeClaim?.claimName) === claim?.name);
   const pods = claim && (await list(KIND.Pod, claim.namespace))?.filter(usesClaim);
-  return { pods, used: claim && pods && (await usedSpace(signal, claim, pods)), nodes: await list(KIND.Node), contents: await list(CONTENTS) };
+  const backups = await readBackups(bounded(signal)).then(({ records }) => records, () => undefined);
+  return { pods, backups, used: claim && pods && (await usedSpace(signal, claim, pods)), nodes: await list(KIND.Node), contents: await list(CONTENTS) };
 }
 
 /** @type {(volume: KubeObject, nodes: KubeObject[] | undefined) => Child[]} */
@@ -140,7 +141,7 @@ export function followStorage(signal, kind) {
       dueMs = Infinity;
       details(signal, claim).then((found) => (known = found)).finally(() => (dueMs = performance.now() + DETAILS_MS));
     }
-    const { pods = [], used, nodes, contents } = known;
+    const { pods = [], used, nodes, contents, backups } = known;
     const tiles = [
       kind === KIND.Volume ? claim && tile("Claim", link("PersistentVolumeClaim", claim, fullName(claim))) : volume && tile("Sized volume", link("Volume", volume.metadata)),
       kind === KIND.Volume && status.size && tile("Capacity", status.size),
@@ -154,7 +155,7 @@ export function followStorage(signal, kind) {
       ...(volume ? copySection(volume, nodes) : []),
       ...section("Used by", ["Name", "Status", "Node"], podRows),
       ...(volume ? snapshotSection(volume, contents) : []),
-      ...section("Backups", ["Last backup", "Size", "Node", "State"], claim && nodes ? [backupCells(nodes, claim, name)] : []),
+      ...section("Backups", ["Last backup", "Size", "Node", "State"], claim && backups ? [backupCells(backups, claim, name)] : []),
     ];
     if (kind === KIND.Volume) return { volume, state: volumeState(object), sections };
     return { volume, state: status.phase === "Bound" ? boundState(metadata, volume) : undefined, sections };
