@@ -23,6 +23,7 @@ use engenho_pods::KubeletSlot;
 use engenho_volume_backup::cluster::Report;
 use foundation::task;
 use revoada::Member;
+use revoada_core::format::STORAGE;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -105,8 +106,13 @@ impl Metrics {
         if let Some(controllers) = self.local.controllers() {
             control::collect(&mut out, &controllers);
         }
-        let backups = self.local.server().map(|server| Report::read(&server.loopback()));
-        let (backups, mut alarms) = (backups.unwrap_or_default(), self.attestation.alarms());
+        let mut records = self.volume_backups.records();
+        // Below that level, or without the built-in controllers, no leader tells whether there are backups.
+        let may_have_backups = status.format_level < STORAGE || !records.is_empty();
+        let server = self.local.server().map(|server| server.loopback());
+        let server = server.filter(|server| may_have_backups || Report::is_in_use(server));
+        let backups = server.map(|server| Report::read(&server)).unwrap_or_default();
+        let mut alarms = self.attestation.alarms();
         alarms.extend(
             backups
                 .alarms()
@@ -116,7 +122,6 @@ impl Metrics {
         lifecycle::collect(&mut out, &status, &self.snapshots.last(), &alarms);
         volumes::collect_deadlines(&mut out, &backups);
         lifecycle::collect_task_panics(&mut out);
-        let mut records = self.volume_backups.records();
         backups.amend_from_objects(&mut records);
         volumes::collect(&mut out, &records);
         if let Some(metrics) = self.kubelet.volume_agent().and_then(|agent| agent.metrics()) {

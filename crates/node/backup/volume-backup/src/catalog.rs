@@ -1,6 +1,6 @@
 //! The backups in a repository: their restic tags, the choice of one to restore, and retention.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail, ensure};
 use engenho_restic::{Repository, Retention, Snapshot};
@@ -19,6 +19,8 @@ pub(crate) const WITHOUT_HOOKS: &str = "hooks=skipped";
 /// The start of the tag that names a backup's BackupSchedule. Such a backup has `scheduled=false`, so that the retention of
 /// an older release leaves it alone.
 pub(crate) const SCHEDULE: &str = "schedule=";
+/// The start of the tag with the UID of the claim's namespace. Only the backups of Backup objects have it.
+pub(crate) const NAMESPACE_UID: &str = "namespace-uid=";
 /// With the value `false` on a claim or a PersistentVolume, the schedule skips the volume.
 pub(crate) const BACKUP_ANNOTATION: &str = "engenho.io/backup";
 /// Tolerated difference between the clocks of two machines.
@@ -143,6 +145,19 @@ pub fn list_reporting(repository: &Repository, warn: impl Fn(&str)) -> Result<Ve
 pub(crate) fn without_hooks(repository: &Repository) -> Result<BTreeSet<String>> {
     let snapshots = repository.list_reporting(drop)?.into_iter();
     Ok(snapshots.filter(lacks_hooks).map(|snapshot| snapshot.id).collect())
+}
+
+/// Returns the UID of the namespace of each backup that has recorded it, by the backup's ID. Blocks.
+pub(crate) fn namespace_uids(repository: &Repository) -> Result<BTreeMap<String, String>> {
+    let tagged = |snapshot: Snapshot| {
+        let uid = snapshot.tags.iter().find_map(|tag| tag.strip_prefix(NAMESPACE_UID))?;
+        Some((snapshot.id.clone(), uid.to_owned()))
+    };
+    Ok(repository
+        .list_reporting(drop)?
+        .into_iter()
+        .filter_map(tagged)
+        .collect())
 }
 
 fn schedule_of(snapshot: &Snapshot) -> Option<&str> {

@@ -92,6 +92,15 @@ impl RepositoryConfig {
         Ok(Repository::open(self.parse_location()?, &self.passphrase()?)?)
     }
 
+    /// Runs `open` for a job, which must fail if the repository hangs. Blocks.
+    pub(crate) fn open_with_deadlines(
+        &self,
+        open: impl FnOnce(&Self) -> Result<Repository> + Send + 'static,
+    ) -> Result<Repository> {
+        let config = self.clone();
+        Repository::open_with_deadlines(&self.parse_location()?, move || open(&config))
+    }
+
     /// Returns the location in the form that members compare.
     pub(crate) fn address(&self) -> String {
         if !self.location.starts_with("s3://") {

@@ -50,7 +50,8 @@ impl Hook {
         let Some(spec) = &pod.spec else { return true };
         let mut containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
         let container = containers.find(|container| container.name == self.container);
-        let (mut local, mut others) = (Vec::new(), Vec::new());
+        let mut local = Vec::new();
+        let mut others = Vec::new();
         for mount in container.iter().flat_map(|own| own.volume_mounts.iter().flatten()) {
             let volume = spec.volumes.iter().flatten().find(|volume| volume.name == mount.name);
             match volume.and_then(|volume| claim_of(pod, volume)) {

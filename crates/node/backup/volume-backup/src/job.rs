@@ -1,5 +1,6 @@
 //! The child process that does one step of the schedule, so that its memory is not the member's.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -11,8 +12,11 @@ use engenho_restic::{Error, Repository};
 use foundation::file;
 use foundation::helper::Helper;
 use foundation::task::Thread;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::process::{Child, Command};
+use tokio::time::timeout;
 
 use crate::config::LOCK_WAIT;
 use crate::task::{Outcome, Step};
@@ -26,6 +30,8 @@ pub const COMMAND: &str = "volume-backup-job";
 /// The file in the data directory with the CA certificates of the running task's S3 server.
 const CA_BUNDLE: &str = "volume-backup-ca.pem";
 const WARNING: &str = "warning: ";
+/// Time for a child to end after its result. It cannot while one of its threads hangs in the kernel.
+const EXIT_DEADLINE: Duration = Duration::from_secs(5);
 
 const HELPER: Helper = Helper {
     subcommand: COMMAND,
@@ -64,17 +70,36 @@ pub(crate) struct Report {
     pub outcome: Outcome,
 }
 
-impl Job {
-    /// Runs the job in a child, which inherits the S3 credentials in the environment. Dropping the future kills it.
-    pub(crate) async fn run_in_child(&self, timeout: Duration) -> Result<Report> {
-        let mut command = HELPER.command();
+/// The only line of a child's standard output.
+#[derive(Serialize, Deserialize)]
+enum Conclusion {
+    Done(Box<Report>),
+    Failed(String),
+}
+
+/// The refusal to start a child while an earlier one hangs on the same repository.
+#[derive(Debug, thiserror::Error)]
+#[error("the backup repository {0} still hangs, and an earlier backup process with it: check its disk or server")]
+struct StillHung(String);
+
+/// Runs jobs in child processes. Dropping a future kills its child.
+#[derive(Default)]
+pub(crate) struct Runner {
+    /// The children that have not ended since they were killed, by the location of their repository.
+    hung: Mutex<BTreeMap<String, Child>>,
+}
+
+impl Runner {
+    /// Runs a job of the member's schedule. Its child inherits the S3 credentials in the environment.
+    pub async fn run(&self, job: &Job, repository: &RepositoryConfig, limit: Duration) -> Result<Report> {
+        let mut command = job.command()?;
         command.envs(engenho_s3::variables::for_child());
-        self.run_command(command.into(), &[], timeout).await
+        Box::pin(self.run_command(command, &repository.location, &[], limit)).await
     }
 
-    /// Runs a step of a task in a child, which has only that task's S3 settings.
-    pub(crate) async fn run_step(step: &Step, timeout: Duration) -> Result<Outcome> {
-        let mut command = HELPER.command();
+    /// Runs a step of a task. Its child has only that task's S3 settings.
+    pub async fn run_step(&self, step: &Step, limit: Duration) -> Result<Outcome> {
+        let mut command = Job::Task.command()?;
         for (name, _) in std::env::vars_os() {
             if ["AWS_", "ENGENHO_S3_"]
                 .iter()
@@ -92,47 +117,86 @@ impl Job {
             tokio::task::spawn_blocking(move || file::replace_volatile(&path, pem, file::PRIVATE)).await??;
         }
         let input = crate::protocol::encode(step)?;
-        Ok(Box::pin(Self::Task.run_command(command.into(), &input, timeout))
-            .await?
-            .outcome)
+        match Box::pin(self.run_command(command, &step.access.location, &input, limit)).await {
+            Err(error) if error.is::<StillHung>() => Ok(Outcome::unavailable(error.to_string())),
+            report => Ok(report?.outcome),
+        }
     }
 
-    async fn run_command(
-        &self,
-        mut command: tokio::process::Command,
-        input: &[u8],
-        timeout: Duration,
-    ) -> Result<Report> {
-        command.arg(serde_json::to_string(self)?).kill_on_drop(true);
+    /// Fails if an earlier child hangs on a repository, so that such children do not accumulate.
+    fn require_none_hung(&self, location: &str) -> Result<(), StillHung> {
+        let mut hung = self.hung.lock();
+        hung.retain(|_, child| matches!(child.try_wait(), Ok(None)));
+        if hung.contains_key(location) {
+            return Err(StillHung(location.to_owned()));
+        }
+        Ok(())
+    }
+
+    async fn run_command(&self, mut command: Command, location: &str, input: &[u8], limit: Duration) -> Result<Report> {
+        self.require_none_hung(location)?;
         command
+            .kill_on_drop(true)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
         let mut child = command.spawn().context("failed to start the backup process")?;
         // The child exits when this pipe closes.
         let mut stdin = child.stdin.take().context("the backup process has no input")?;
+        let stdout = child.stdout.take().context("the backup process has no output")?;
+        let mut stderr = child.stderr.take().context("the backup process has no output")?;
+        let mut line = String::new();
+        let mut errors = Vec::new();
+        let mut status = None;
+        let mut stdout = BufReader::new(stdout);
         let exchange = async {
             // A child that does not read has ended, and its output says why.
             let _ = stdin.write_all(input).await;
-            child.wait_with_output().await
+            let _ = stdout.read_line(&mut line).await;
         };
-        let Ok(output) = tokio::time::timeout(timeout, exchange).await else {
-            bail!("the backup process timed out: check the repository, or raise --volume-backup-timeout");
+        let in_time = {
+            let mut ending = std::pin::pin!(async {
+                let _ = stderr.read_to_end(&mut errors).await;
+                status = child.wait().await.ok();
+            });
+            let mut exchange = std::pin::pin!(timeout(limit, exchange));
+            tokio::select! {
+                () = &mut ending => exchange.await.is_ok(),
+                exchanged = &mut exchange => {
+                    let _ = timeout(EXIT_DEADLINE, ending).await;
+                    exchanged.is_ok()
+                }
+            }
         };
-        let output = output?;
-        let stderr = String::from_utf8_lossy(&output.stderr);
-        let (warnings, reason) = split_warnings(&stderr);
+        if status.is_none() && timeout(EXIT_DEADLINE, child.kill()).await.is_err() {
+            self.hung.lock().insert(location.to_owned(), child);
+        }
+        let errors = String::from_utf8_lossy(&errors);
+        let (warnings, reason) = split_warnings(&errors);
         for warning in warnings {
             tracing::warn!(warning, "the backup process printed a warning");
         }
-        match reason.trim() {
-            _ if output.status.success() => Ok(serde_json::from_slice(&output.stdout)?),
-            "" => bail!(
+        ensure!(
+            in_time,
+            "the backup process timed out: check the repository, or raise --volume-backup-timeout"
+        );
+        match serde_json::from_str(&line) {
+            Ok(Conclusion::Done(report)) => Ok(*report),
+            Ok(Conclusion::Failed(reason)) => bail!("{reason}"),
+            Err(_) if !reason.trim().is_empty() => bail!("{}", reason.trim()),
+            Err(_) => bail!(
                 "the backup process ended with {}: check the machine's free memory",
-                output.status
+                status.map_or_else(|| "no result".to_owned(), |status| status.to_string())
             ),
-            reason => bail!("{reason}"),
         }
+    }
+}
+
+impl Job {
+    fn command(&self) -> Result<Command> {
+        let mut command = HELPER.command();
+        command.arg(serde_json::to_string(self)?);
+        Ok(command.into())
     }
 
     fn run(&self, input: &str) -> Result<Report> {
@@ -184,7 +248,7 @@ impl Job {
             Self::Task => {
                 let step: Step = serde_json::from_str(input).ok().context("failed to decode the task")?;
                 Ok(Report {
-                    outcome: step.run()?,
+                    outcome: step.run(),
                     ..Report::default()
                 })
             }
@@ -193,7 +257,7 @@ impl Job {
 }
 
 fn open_known(config: &RepositoryConfig, id: &str) -> Result<Repository> {
-    let repository = config.open()?;
+    let repository = config.open_with_deadlines(RepositoryConfig::open)?;
     ensure!(
         id.is_empty() || repository.id() == id,
         "{} has another repository than before: mount its disk",
@@ -224,7 +288,11 @@ pub fn main(arguments: &[OsString]) -> ExitCode {
             io::stdin().read_line(&mut input)?;
         }
         Thread::isolated("member watch").spawn(exit_with_member)?;
-        Ok(writeln!(io::stdout(), "{}", serde_json::to_string(&job.run(&input)?)?)?)
+        let conclusion = match job.run(&input) {
+            Ok(report) => Conclusion::Done(Box::new(report)),
+            Err(error) => Conclusion::Failed(format!("{error:#}")),
+        };
+        Ok(writeln!(io::stdout(), "{}", serde_json::to_string(&conclusion)?)?)
     };
     HELPER.main(
         || run().map_err(|error| io::Error::other(format!("{error:#}"))),
@@ -239,9 +307,37 @@ fn exit_with_member() {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
+
+    fn shell(script: &str) -> Command {
+        let mut command = Command::new("sh");
+        command.args(["-c", script]);
+        command
+    }
+
+    async fn failure(runner: &Runner, script: &str, location: &str) -> anyhow::Error {
+        let result = runner.run_command(shell(script), location, &[], Duration::MAX).await;
+        result.err().unwrap()
+    }
+
+    #[tokio::test]
+    async fn no_child_starts_on_a_repository_while_an_earlier_one_hangs_there() {
+        let runner = Runner::default();
+        let hung = shell("read line").stdin(Stdio::piped()).spawn().unwrap();
+        runner.hung.lock().insert("/a".to_owned(), hung);
+        let script = r#"echo '{"Failed": "full"}'"#;
+        assert!(failure(&runner, script, "/a").await.is::<StillHung>());
+        assert_eq!(failure(&runner, script, "/b").await.to_string(), "full");
+
+        let mut ended = runner.hung.lock().remove("/a").unwrap();
+        ended.kill().await.unwrap();
+        runner.hung.lock().insert("/a".to_owned(), ended);
+        assert_eq!(failure(&runner, "echo no >&2; exit 1", "/a").await.to_string(), "no");
+    }
+
     #[test]
     fn warnings_are_no_part_of_a_failure() {
-        let split = super::split_warnings("warning: S3 is unavailable\nthe disk is full\n");
+        let split = split_warnings("warning: S3 is unavailable\nthe disk is full\n");
         assert_eq!(split, (vec!["S3 is unavailable"], "the disk is full".to_owned()));
     }
 }

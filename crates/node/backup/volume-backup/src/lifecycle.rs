@@ -191,7 +191,8 @@ impl Claims {
             };
             waiter.pause(message, "see `engenho volume deleted`").await?;
         }
-        let (volume, found) = (deleted.restored_name(), self.claim(claim).await?.unwrap_or_default());
+        let volume = deleted.restored_name();
+        let found = self.claim(claim).await?.unwrap_or_default();
         ensure!(
             found.spec.and_then(|spec| spec.volume_name).as_ref() == Some(&volume)
                 && found.status.and_then(|status| status.phase).as_deref() == Some("Bound"),

@@ -43,7 +43,8 @@ impl Orphan {
 
     /// Returns `None` for an empty directory.
     pub fn of_directory(volume: &LocalVolume) -> Option<Self> {
-        let (mut entries, mut changed_ms) = (0, 0);
+        let mut entries = 0;
+        let mut changed_ms = 0;
         let walked = tree::walk(&volume.path, &mut |_, metadata| {
             // A program can set the modification time of a file, but not the time of its inode's change.
             let ms = metadata.ctime().saturating_mul(1_000) + metadata.ctime_nsec() / 1_000_000;

@@ -28,6 +28,8 @@ pub(crate) enum Work {
         /// The BackupSchedule whose earlier backups `keep` applies to.
         schedule: Option<String>,
         keep: Keep,
+        #[serde(rename = "namespaceUid")]
+        namespace_uid: String,
     },
     Forget {
         claim: ClaimName,
@@ -39,6 +41,10 @@ pub(crate) enum Work {
         /// The versions of the BackupRepository and its Secret.
         version: String,
     },
+    /// Repeats a prune that failed, or found the repository in use.
+    Prune,
+    /// Finds out whether the node can write to the repository again.
+    Probe,
     Restore {
         claim: ClaimName,
         choice: Choice,
@@ -55,6 +61,23 @@ pub(crate) struct Choice {
     /// The start of its ID; `None` for the newest.
     pub snapshot: Option<String>,
     pub allows_other_clusters: bool,
+    /// The namespace that asks; `None` if it may have the backups of its earlier namesakes.
+    pub namespace: Option<Incarnation>,
+}
+
+/// What tells a namespace from the earlier ones of its name.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Incarnation {
+    pub uid: String,
+    pub created_ms: u64,
+}
+
+impl Incarnation {
+    /// Returns whether a backup of this cluster is of this namespace. One that has recorded no UID goes by its time.
+    fn owns(&self, backup: &Backup, recorded_uid: Option<&String>) -> bool {
+        recorded_uid.map_or(backup.time_ms >= self.created_ms, |uid| *uid == self.uid)
+    }
 }
 
 /// A repository with its credentials. It has no `Debug`, so that it cannot reach a log.
@@ -78,12 +101,27 @@ pub(crate) struct Assignment {
     pub work: Work,
 }
 
+/// The API's reply to a node that asks for its task.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Reply {
+    Assigned(Box<Assignment>),
+    /// With the reason.
+    Impossible(String),
+}
+
 /// The result of a task.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Outcome {
     pub error: Option<String>,
-    /// A fault that did not prevent the result.
+    /// True if the error is that of the repository, whatever the task.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_unavailable: bool,
+    /// True if a prune did not happen, and another attempt may succeed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub needs_prune: bool,
+    /// A fault that did not prevent the result, such as the failure of a prune.
     pub warning: Option<String>,
     pub repository_id: String,
     /// The backup that was made, chosen or restored.
@@ -102,6 +140,13 @@ impl Outcome {
             ..Self::default()
         }
     }
+
+    pub fn unavailable(error: String) -> Self {
+        Self {
+            is_unavailable: true,
+            ..Self::failed(error)
+        }
+    }
 }
 
 /// The input of the child process.
@@ -118,7 +163,7 @@ pub(crate) struct Step {
 
 impl Step {
     /// Blocks.
-    pub fn run(&self) -> Result<Outcome> {
+    pub fn run(&self) -> Outcome {
         let config = RepositoryConfig {
             location: self.access.location.clone(),
             // It is never read: the passphrase reaches no disk.
@@ -126,14 +171,39 @@ impl Step {
             s3_endpoint: self.access.endpoint.clone(),
             s3_region: self.access.region.clone(),
         };
-        let repository = self.open(&config)?;
+        let access = self.access.clone();
+        let may_create = access.id.is_empty() && matches!(self.work, Work::Check { .. });
+        let repository = match config.open_with_deadlines(move |config| open(config, &access, may_create)) {
+            Ok(repository) => repository,
+            Err(error) => return Outcome::unavailable(format!("{error:#}")),
+        };
+        self.run_on(&config, repository).unwrap_or_else(|error| Outcome {
+            is_unavailable: matches!(
+                error.downcast_ref(),
+                Some(Error::Storage(_) | Error::NoRepository { .. })
+            ),
+            ..Outcome::failed(format!("{error:#}"))
+        })
+    }
+
+    fn run_on(&self, config: &RepositoryConfig, repository: Repository) -> Result<Outcome> {
         let mut outcome = Outcome {
             repository_id: repository.id().to_owned(),
             ..Outcome::default()
         };
         match (&self.work, &self.chosen) {
-            (Work::Backup { claim, schedule, keep }, _) => {
-                let transfer = Transfer::for_object(&self.data_dir, &config, repository, schedule.clone());
+            (
+                Work::Backup {
+                    claim,
+                    schedule,
+                    keep,
+                    namespace_uid,
+                },
+                _,
+            ) => {
+                let mut tags = vec![format!("{}{namespace_uid}", catalog::NAMESPACE_UID)];
+                tags.extend(schedule.iter().map(|name| format!("{}{name}", catalog::SCHEDULE)));
+                let transfer = Transfer::for_object(&self.data_dir, config, repository, tags);
                 back_up(
                     &transfer,
                     claim,
@@ -151,20 +221,17 @@ impl Step {
                 repository.forget(std::slice::from_ref(snapshot))?;
             }
             (Work::Check { scope, .. }, _) => {
-                let mut findings = verify::read_back(&repository, scope)?;
+                let findings = verify::read_back(&repository, scope)?;
                 if findings.damage.is_none() && !self.access.id.is_empty() {
-                    let failure = match transfer::prune(&repository) {
-                        Ok(true) => None,
-                        Ok(false) => Some("it was in use".to_owned()),
-                        Err(error) => Some(format!("{error:#}")),
-                    };
-                    let note = failure.map(|reason| format!("no damage was found, but no space was freed: {reason}"));
-                    findings.note = findings.note.or(note);
+                    prune(&repository, &mut outcome);
                 }
                 outcome.findings = Some(findings);
             }
+            (Work::Prune, _) => prune(&repository, &mut outcome),
+            (Work::Probe, _) => repository.probe()?,
             (Work::Restore { choice, .. }, None) => {
-                let backup = choose(catalog::list(&repository)?, &self.cluster, choice)?;
+                let backups = catalog::list(&repository)?;
+                let backup = choose(backups, &catalog::namespace_uids(&repository)?, &self.cluster, choice)?;
                 let lacks_hooks = catalog::without_hooks(&repository)?.contains(&backup.id);
                 let warning = "the backup was made without the pod's hooks, and is only crash consistent";
                 outcome.warning = lacks_hooks.then(|| warning.to_owned());
@@ -177,33 +244,43 @@ impl Step {
         }
         Ok(outcome)
     }
+}
 
-    /// Opens the repository that the cluster expects. Only the first check may create one.
-    fn open(&self, config: &RepositoryConfig) -> Result<Repository> {
-        let Access { location, id, .. } = &self.access;
-        if let Location::Directory(path) = config.parse_location()? {
-            require_mounted(&path)?;
-            // A share that is not mounted lacks the folder.
-            ensure!(
-                Path::is_dir(&path),
-                "the directory {location} does not exist on this node: create it, or mount its share"
-            );
-        }
-        let repository = match Repository::open(config.parse_location()?, &self.access.passphrase) {
-            Err(Error::NoRepository { .. }) if id.is_empty() && matches!(self.work, Work::Check { .. }) => {
-                Repository::open_or_create(config.parse_location()?, &self.access.passphrase)?
-            }
-            Err(Error::NoRepository { .. }) => bail!(
-                "this node finds no repository at {location}: mount its disk, or create the BackupRepository again if it is lost"
-            ),
-            opened => opened?,
-        };
+/// Opens the repository that the cluster expects.
+fn open(config: &RepositoryConfig, access: &Access, may_create: bool) -> Result<Repository> {
+    let Access { location, id, .. } = access;
+    if let Location::Directory(path) = config.parse_location()? {
+        require_mounted(&path)?;
+        // A share that is not mounted lacks the folder.
         ensure!(
-            id.is_empty() || repository.id() == id,
-            "this node finds the repository {:.8} at {location}, and not {id:.8}: mount the right disk",
-            repository.id()
+            Path::is_dir(&path),
+            "the directory {location} does not exist on this node: create it, or mount its share"
         );
-        Ok(repository.with_lock_wait(LOCK_WAIT))
+    }
+    let repository = match Repository::open(config.parse_location()?, &access.passphrase) {
+        Err(Error::NoRepository { .. }) if may_create => {
+            Repository::open_or_create(config.parse_location()?, &access.passphrase)?
+        }
+        Err(Error::NoRepository { .. }) => bail!(
+            "this node finds no repository at {location}: mount its disk, or create the BackupRepository again if it is lost"
+        ),
+        opened => opened?,
+    };
+    ensure!(
+        id.is_empty() || repository.id() == id,
+        "this node finds the repository {:.8} at {location}, and not {id:.8}: mount the right disk",
+        repository.id()
+    );
+    Ok(repository.with_lock_wait(LOCK_WAIT))
+}
+
+fn prune(repository: &Repository, outcome: &mut Outcome) {
+    match transfer::prune(repository) {
+        Ok(is_pruned) => outcome.needs_prune = !is_pruned,
+        Err(error) => {
+            outcome.needs_prune = !matches!(error.downcast_ref(), Some(Error::DeletionRefused(_)));
+            outcome.warning = Some(crate::api::shorten(&format!("{error:#}")));
+        }
     }
 }
 
@@ -213,7 +290,8 @@ fn back_up(
     schedule: Option<(&str, Keep)>,
     outcome: &mut Outcome,
 ) -> Result<()> {
-    let (done, repository) = (transfer.back_up(claim, true)?, &transfer.repository);
+    let done = transfer.back_up(claim, true)?;
+    let repository = &transfer.repository;
     // This reads every directory of the backup, and finds each file's data in the index.
     repository
         .size(&done.backup.id)
@@ -236,8 +314,14 @@ fn back_up(
 }
 
 /// Returns the backup to restore. Those of other claims are not even named in an error.
-fn choose(mut backups: Vec<Backup>, cluster: &str, choice: &Choice) -> Result<Backup> {
-    let (claim, id) = (&choice.source, choice.snapshot.as_deref());
+fn choose(
+    mut backups: Vec<Backup>,
+    namespace_uids: &BTreeMap<String, String>,
+    cluster: &str,
+    choice: &Choice,
+) -> Result<Backup> {
+    let claim = &choice.source;
+    let id = choice.snapshot.as_deref();
     backups.retain(|backup| backup.source.claim == *claim);
     let of_all_clusters = backups.len();
     backups.retain(|backup| choice.allows_other_clusters || backup.source.cluster == cluster);
@@ -247,6 +331,25 @@ fn choose(mut backups: Vec<Backup>, cluster: &str, choice: &Choice) -> Result<Ba
             "only other clusters have backups of {claim}: set allowOtherClusters in the BackupRepository"
         );
         bail!("the repository has no backup of {claim}");
+    }
+    if let Some(namespace) = &choice.namespace {
+        let is_wanted = |backup: &Backup| backup.id.starts_with(id.unwrap_or_default());
+        let had_any = backups
+            .iter()
+            .any(|backup| is_wanted(backup) && backup.source.cluster == cluster);
+        backups.retain(|backup| {
+            backup.source.cluster != cluster || namespace.owns(backup, namespace_uids.get(&backup.id))
+        });
+        // An older backup of another cluster must not take the place of those that are withheld.
+        ensure!(
+            !had_any
+                || backups
+                    .iter()
+                    .any(|backup| is_wanted(backup) && backup.source.cluster == cluster),
+            "the backup of {claim} is of an earlier namespace of that name: have an administrator add {} to \
+             spec.allowRecreatedNamespaces of the BackupRepository",
+            claim.namespace
+        );
     }
     let chosen = catalog::choose(&backups, cluster, claim, id);
     let chosen = chosen.map_err(|error| anyhow::Error::msg(error.to_string().replace("--backup", "spec.snapshotId")));
@@ -287,10 +390,51 @@ mod tests {
                 source: "shop/data".parse().unwrap(),
                 snapshot: snapshot.map(str::to_owned),
                 allows_other_clusters,
+                namespace: None,
             };
-            match choose(all.to_vec(), cluster, &choice) {
+            match choose(all.to_vec(), &BTreeMap::new(), cluster, &choice) {
                 Ok(chosen) => assert_eq!(Some(chosen.id.as_str()), expected),
                 Err(error) => assert!(expected.is_none() && !error.to_string().contains("bank"), "{error}"),
+            }
+        }
+    }
+
+    #[test]
+    fn recreated_namespace_gets_earlier_backups_only_if_that_is_allowed() {
+        let backup = |id: &str, time_ms: u64| Backup {
+            id: id.to_owned(),
+            time_ms,
+            source: catalog::tests::source(),
+            scheduled: false,
+            bytes: 1,
+            unknown_format: None,
+        };
+        // The clock of the node that made the third was ahead.
+        let all = [backup("1", 5), backup("2", 15), backup("3", 25)];
+        let uids = BTreeMap::from([("3".to_owned(), "former".to_owned())]);
+        for (namespace, snapshot, expected) in [
+            (Some(("new", 10)), None, Some("2")),
+            (Some(("new", 10)), Some("1"), None),
+            (Some(("new", 10)), Some("3"), None),
+            (Some(("new", 20)), None, None),
+            (Some(("former", 30)), None, Some("3")),
+            (None, Some("1"), Some("1")),
+        ] {
+            let choice = Choice {
+                source: "shop/data".parse().unwrap(),
+                snapshot: snapshot.map(str::to_owned),
+                allows_other_clusters: true,
+                namespace: namespace.map(|(uid, created_ms)| Incarnation {
+                    uid: uid.to_owned(),
+                    created_ms,
+                }),
+            };
+            match choose(all.to_vec(), &uids, "c", &choice) {
+                Ok(chosen) => assert_eq!(Some(chosen.id.as_str()), expected),
+                Err(error) => assert!(
+                    expected.is_none() && error.to_string().contains("add shop to spec.allowRecreatedNamespaces"),
+                    "{error}"
+                ),
             }
         }
     }
@@ -315,9 +459,9 @@ mod tests {
                 data_dir: home.path().into(),
                 chosen: None,
             };
-            step.run()
-                .map(|outcome| outcome.repository_id)
-                .map_err(|error| error.to_string())
+            let outcome = step.run();
+            assert_eq!(outcome.is_unavailable, outcome.error.is_some());
+            outcome.error.map_or(Ok(outcome.repository_id), Err)
         };
         assert!(check("").unwrap_err().contains("does not exist"));
         std::fs::create_dir(&share).unwrap();

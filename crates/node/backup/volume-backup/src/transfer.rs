@@ -82,7 +82,11 @@ impl<'a> Transfer<'a> {
             Mandate::Replace => false,
         });
         let may_create = mandate != Mandate::Schedule { may_create: false };
-        let repository = config.open_for_backups(&binding.unwrap_or_default(), may_create)?;
+        let open = move |config: &RepositoryConfig| config.open_for_backups(&binding.unwrap_or_default(), may_create);
+        let repository = match mandate {
+            Mandate::Schedule { .. } => config.open_with_deadlines(open)?,
+            Mandate::Manual | Mandate::Replace => open(config)?,
+        };
         let mut warning = None;
         if let Some(expected) = expected {
             let identity = expected.after_use(&location, repository.id(), now_ms());
@@ -110,16 +114,14 @@ impl<'a> Transfer<'a> {
         data_dir: &'a Path,
         config: &'a RepositoryConfig,
         repository: Repository,
-        schedule: Option<String>,
+        tags: Vec<String>,
     ) -> Self {
         Self {
             data_dir,
             config,
             repository,
             warning: None,
-            object_tags: Some(Vec::from_iter(
-                schedule.map(|name| format!("{}{name}", catalog::SCHEDULE)),
-            )),
+            object_tags: Some(tags),
         }
     }
 

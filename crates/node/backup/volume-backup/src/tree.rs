@@ -54,7 +54,8 @@ pub(crate) fn walk(root: &Path, visit: &mut dyn FnMut(&Path, &Metadata) -> Resul
 
 /// Returns the space that a copy of the tree needs, at least.
 pub(crate) fn measure(root: &Path) -> Result<Usage> {
-    let (mut usage, mut linked) = (Usage::default(), BTreeSet::new());
+    let mut usage = Usage::default();
+    let mut linked = BTreeSet::new();
     walk(root, &mut |_, metadata| {
         if !has_links(metadata) || linked.insert((metadata.dev(), metadata.ino())) {
             usage.inodes += 1;
@@ -84,7 +85,8 @@ pub(crate) fn copy(from: &Path, to: &Path) -> Result<()> {
     let mut first_links = BTreeMap::<(u64, u64), PathBuf>::new();
     let mut directories = Vec::new();
     walk(from, &mut |relative, metadata| {
-        let (source, target) = (from.join(relative), to.join(relative));
+        let source = from.join(relative);
+        let target = to.join(relative);
         if metadata.is_dir() {
             if relative != Path::new("") {
                 DirBuilder::new().mode(0o700).create(&target)?;
@@ -122,7 +124,8 @@ pub(crate) fn copy_file(from: &Path, to: &Path) -> io::Result<File> {
     while offset < length {
         let chunk = &mut buffer[..(length - offset).min(CHUNK_BYTES) as usize];
         source.read_exact_at(chunk, offset)?;
-        let (mut start, mut end) = (0, 0);
+        let mut start = 0;
+        let mut end = 0;
         for block in chunk.chunks(BLOCK_BYTES as usize) {
             if block == &[0; BLOCK_BYTES as usize][..block.len()] {
                 target.write_all_at(&chunk[start..end], offset + start as u64)?;
@@ -156,7 +159,8 @@ fn xattrs(path: &Path) -> io::Result<BTreeMap<OsString, Vec<u8>>> {
         Ok(0) | Err(Errno::NOTSUP) => return Ok(found),
         listed => listed?,
     };
-    let (mut names, mut value) = (vec![0u8; XATTR_BYTES_MAX], vec![0u8; XATTR_BYTES_MAX]);
+    let mut names = vec![0u8; XATTR_BYTES_MAX];
+    let mut value = vec![0u8; XATTR_BYTES_MAX];
     let length = rustix::fs::llistxattr(path, &mut names[..])?;
     for name in names[..length].split(|byte| *byte == 0) {
         if !name.is_empty() && !LOCAL_XATTRS.iter().any(|prefix| name.starts_with(prefix.as_bytes())) {
@@ -193,7 +197,8 @@ fn copy_attributes(source: &Path, target: &Path) -> io::Result<()> {
 pub(crate) fn compare(original: &Path, copy: &Path) -> Result<()> {
     let mut entries = 0u64;
     walk(original, &mut |relative, metadata| {
-        let (source, target) = (original.join(relative), copy.join(relative));
+        let source = original.join(relative);
+        let target = copy.join(relative);
         let essentials = |of: &Metadata| (of.mode(), of.uid(), of.gid(), of.mtime(), of.rdev());
         ensure!(
             essentials(metadata) == essentials(&target.symlink_metadata()?) && xattrs(&source)? == xattrs(&target)?,
@@ -215,7 +220,8 @@ pub(crate) fn compare(original: &Path, copy: &Path) -> Result<()> {
 
 /// Fails unless a synced copy has the content of the original. The copy is read from its disk.
 pub(crate) fn compare_files(original: &Path, copy: &Path) -> Result<()> {
-    let (source, target) = (File::open(original)?, File::open(copy)?);
+    let source = File::open(original)?;
+    let target = File::open(copy)?;
     let length = source.metadata()?.len();
     ensure!(length == target.metadata()?.len(), "the lengths differ");
     // Where the page cache cannot be dropped, it is what pods will read.

@@ -20,8 +20,14 @@ const FINDINGS_MAX: usize = 1024;
 /// A part of the data is chosen by one byte.
 const PARTS_MAX: u32 = 256;
 
+/// The error of [`parse_subset`].
+#[derive(Debug, thiserror::Error)]
+#[error("expected N/M with M up to 256, such as 1/7, or a percentage such as 10%")]
+#[non_exhaustive]
+pub struct InvalidSubset;
+
 /// Parses `N/M` for the Nth of M parts of the data, or `P%` for a random part of at least that size.
-pub fn parse_subset(text: &str) -> Result<ReadData, String> {
+pub fn parse_subset(text: &str) -> Result<ReadData, InvalidSubset> {
     let parsed = match (text.split_once('/'), text.strip_suffix('%')) {
         (Some((number, of)), _) => number.parse().ok().zip(of.parse().ok()),
         (None, Some(percent)) => {
@@ -36,7 +42,7 @@ pub fn parse_subset(text: &str) -> Result<ReadData, String> {
     match parsed {
         Some((1, 1)) => Ok(ReadData::All),
         Some((number @ 1.., of @ ..=PARTS_MAX)) if number <= of => Ok(ReadData::Part { number, of }),
-        _ => Err("expected N/M with M up to 256, such as 1/7, or a percentage such as 10%".to_owned()),
+        _ => Err(InvalidSubset),
     }
 }
 
@@ -64,7 +70,8 @@ pub struct Checked {
 impl Checked {
     /// Returns the result as lines of text.
     pub fn lines(&self) -> Vec<String> {
-        let (report, mut lines) = (&self.report, Vec::new());
+        let report = &self.report;
+        let mut lines = Vec::new();
         if let Some(repair) = &self.repair {
             lines.push(format!(
                 "repaired the index: added {} packs, dropped {}, salvaged {} blobs and lost {}",
@@ -105,10 +112,12 @@ impl Checked {
 
 /// Checks a repository, and with `may_repair` repairs its index. A member in `data_dir` records the result.
 pub fn check(data_dir: &Path, config: &RepositoryConfig, read_data: ReadData, may_repair: bool) -> Result<Checked> {
-    let (repository, options) = (config.open()?, CheckOptions::new(read_data));
+    let repository = config.open()?;
+    let options = CheckOptions::new(read_data);
     // A backup that arrives during the check may not be covered by it.
     let backups = catalog::list_reporting(&repository, |_| ())?;
-    let (mut report, mut repair) = (repository.check(&options)?, None);
+    let mut report = repository.check(&options)?;
+    let mut repair = None;
     if may_repair {
         repair = Some(repository.repair_index()?).filter(|repair| !repair.is_empty());
     }
@@ -196,10 +205,12 @@ impl Findings {
 
 /// Checks a part of a repository, rehearses some backups, and repairs the index if it finds damage.
 pub(crate) fn read_back(repository: &Repository, scope: &ReadBack) -> Result<Findings> {
-    let (number, of) = (scope.part, scope.parts);
+    let number = scope.part;
+    let of = scope.parts;
     let listed = BTreeSet::from_iter(repository.list_reporting(drop)?.into_iter().map(|snapshot| snapshot.id));
     let mut report = repository.check(&CheckOptions::new(ReadData::Part { number, of }))?;
-    let (mut findings, mut damaged) = (Findings::default(), BTreeSet::new());
+    let mut findings = Findings::default();
+    let mut damaged = BTreeSet::new();
     for id in scope
         .rehearse
         .iter()
@@ -235,7 +246,10 @@ pub(crate) fn read_back(repository: &Repository, scope: &ReadBack) -> Result<Fin
     if findings.damage.is_none() && !(report.is_intact() && damaged.is_empty()) {
         findings.damage = Some(match damaged.len() {
             0 => "the repository has damaged files, although no backup has lost data".to_owned(),
-            count => format!("the repository has lost data, so {count} of its backups cannot be restored"),
+            count => format!(
+                "the repository has lost data, so {count} of its backups cannot be restored, and no space is freed \
+                 until they are forgotten"
+            ),
         });
     }
     let missing = scope
@@ -280,8 +294,11 @@ pub fn rehearse(
     let repository = config.open()?;
     let backups = catalog::list_reporting(&repository, warn)?;
     let backup = catalog::choose(&backups, cluster, claim, id)?;
-    let (started, mut findings) = (Instant::now(), protocol::Findings::default());
-    findings.location = config.address();
+    let started = Instant::now();
+    let mut findings = protocol::Findings {
+        location: config.address(),
+        ..protocol::Findings::default()
+    };
     let totals = match repository.verify(&backup.id) {
         Ok(totals) => totals,
         Err(error) => {
@@ -330,10 +347,8 @@ mod tests {
     fn damaged_data_fails_the_rehearsal_and_is_named_by_the_check() {
         let home = tempfile::tempdir().unwrap();
         let at = |name: &str| home.path().join(name);
-        let (config, source) = (
-            crate::config::tests::config_in(&home, "secret"),
-            catalog::tests::source(),
-        );
+        let config = crate::config::tests::config_in(&home, "secret");
+        let source = catalog::tests::source();
         fs::create_dir(at("in")).unwrap();
         fs::write(at("in/file"), Vec::from_iter((0..1 << 16).map(|_| fastrand::u8(..)))).unwrap();
         let request = BackupRequest {

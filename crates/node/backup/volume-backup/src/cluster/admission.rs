@@ -35,7 +35,8 @@ impl Admitter for Admission {
     }
 
     async fn validate(&self, write: &Write<'_>, object: &Value) -> Result<TxnExtras, Status> {
-        let (plural, spec) = (&*write.resource().plural, &object["spec"]);
+        let plural = &*write.resource().plural;
+        let spec = &object["spec"];
         let old = write.old.map(|old| &old["spec"]);
         if old.is_none() && self.0() < STORAGE {
             let reason = format!("this kind needs format level {STORAGE}; run `engenho upgrade finalize`");

@@ -15,12 +15,14 @@ use revoada_core::Class;
 use revoada_core::format::STORAGE;
 use serde_json::{Value, json};
 
-use super::objects::{BACKUPS, Backup, REPOSITORIES, RESTORES, Repository, Restore, SCHEDULES, Schedule};
+use super::objects::{BACKUPS, Backup, REPOSITORIES, RESTORES, Repository, Restore, SCHEDULES, Schedule, unix_ms};
 use super::planner::{self, Objects, Write};
-use super::view::View;
+use super::summary::{self, Summary};
+use super::view::{Tenant, View};
 use super::{GROUP, TASK_ANNOTATION, dispatch, ledger, roles};
 use crate::ClaimName;
 use crate::service::duty::Peer;
+use crate::task::Incarnation;
 
 /// Interval between reconciles while there are schedules or objects. Claims and volumes are not watched.
 const PERIOD: Duration = Duration::from_secs(10);
@@ -87,7 +89,12 @@ impl Controller {
         let nodes = cache.all::<Node>();
         let peers = Vec::from_iter(nodes.iter().map(|node| Peer::of(node)));
         let has_ledger = |volume: &Arc<PersistentVolume>| volume.annotations().contains_key(ledger::ANNOTATION);
+        let namespaces = self.by_name::<Namespace>();
+        let summary = namespaces
+            .get(summary::NAMESPACE)
+            .and_then(|namespace| Summary::of(namespace));
         if objects.is_empty()
+            && summary.is_none()
             && peers.iter().all(|peer| peer.interval_seconds().is_none())
             && nodes
                 .iter()
@@ -107,11 +114,17 @@ impl Controller {
                 .collect(),
             persistent_volumes: self.by_name(),
             classes: self.by_name(),
+            summary,
             ..View::default()
         };
-        for namespace in cache.all::<Namespace>() {
+        for (name, namespace) in namespaces {
             if namespace.metadata.deletion_timestamp.is_none() {
-                view.namespaces.insert(namespace.name_any(), json!(namespace.labels()));
+                let incarnation = Incarnation {
+                    uid: namespace.uid().unwrap_or_default(),
+                    created_ms: unix_ms(namespace.metadata.creation_timestamp.as_ref()),
+                };
+                let labels = json!(namespace.labels());
+                view.namespaces.insert(name, Tenant { labels, incarnation });
             }
         }
         for claim in cache.all::<PersistentVolumeClaim>() {
@@ -172,7 +185,8 @@ impl Reconciler for Controller {
         if self.context.deps.members.format_level() < STORAGE {
             return Ok(Requeue::After(PERIOD));
         }
-        let (mut errors, mut requeue) = (Vec::new(), Requeue::OnChange);
+        let mut errors = Vec::new();
+        let mut requeue = Requeue::OnChange;
         let objects = self.objects(&mut errors)?;
         // Tenants get the kinds once an administrator has given them a repository.
         if !objects.repositories.is_empty() {

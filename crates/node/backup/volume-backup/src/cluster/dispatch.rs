@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use super::GROUP;
 use super::objects::{self, BACKUPS, Backup, Phase, REPOSITORIES, Repository, Task};
-use crate::task::{Access, Assignment, Outcome, S3_KEYS, Work};
+use crate::task::{Access, Assignment, Outcome, Reply, S3_KEYS, Work};
 
 const TASKS: GroupResource<'static> = GroupResource {
     group: GROUP,
@@ -80,9 +80,10 @@ impl Handler for Dispatch {
     }
 }
 
-fn assignment(server: &Loopback, mut task: Task) -> Result<Result<Assignment, String>, Status> {
+fn assignment(server: &Loopback, mut task: Task) -> Result<Reply, Status> {
     let Some(stored) = server.get(&objects::storage_key(REPOSITORIES, "", &task.repository))? else {
-        return Ok(Err(format!("the BackupRepository {} was deleted", task.repository)));
+        let reason = format!("the BackupRepository {} was deleted", task.repository);
+        return Ok(Reply::Impossible(reason));
     };
     let repository = Repository::parse(REPOSITORIES, stored).map_err(Status::internal)?;
     if let Work::Check { scope, .. } = &mut task.work {
@@ -99,16 +100,31 @@ fn assignment(server: &Loopback, mut task: Task) -> Result<Result<Assignment, St
     let secret = server.storage().get(&repository.spec.secret_ref.key())?;
     let secret = secret.map(|stored| Secret::from_json(&stored.bytes));
     let secret = secret.transpose().map_err(Status::internal)?;
-    Ok(access(&repository, secret.as_ref()).map(|access| Assignment {
-        access,
-        work: task.work,
-    }))
+    Ok(match access(&repository, secret.as_ref()) {
+        Ok(access) => Reply::Assigned(Box::new(Assignment {
+            access,
+            work: task.work,
+        })),
+        Err(error) => Reply::Impossible(error.to_string()),
+    })
+}
+
+/// The fault of the Secret of the named BackupRepository.
+#[derive(Debug, Clone, thiserror::Error)]
+pub(super) enum InvalidSecret {
+    #[error("the Secret of the BackupRepository {0} is missing: create it")]
+    Missing(String),
+    #[error("the Secret of the BackupRepository {0} has references: use plain values")]
+    HasReferences(String),
+    #[error("the Secret of the BackupRepository {0} has no text in the key {1}: add it")]
+    LacksKey(String, &'static str),
 }
 
 /// Returns a repository's address and credentials, or what its Secret lacks.
-pub(super) fn access(repository: &Repository, secret: Option<&Secret>) -> Result<Access, String> {
-    let (spec, name) = (&repository.spec, repository.name());
-    let secret = secret.ok_or_else(|| format!("the Secret of the BackupRepository {name} is missing: create it"))?;
+pub(super) fn access(repository: &Repository, secret: Option<&Secret>) -> Result<Access, InvalidSecret> {
+    let spec = &repository.spec;
+    let name = repository.name();
+    let secret = secret.ok_or_else(|| InvalidSecret::Missing(name.to_owned()))?;
     let annotation = engenho_apimachinery::secret_references::ANNOTATION;
     if secret
         .metadata
@@ -117,19 +133,14 @@ pub(super) fn access(repository: &Repository, secret: Option<&Secret>) -> Result
         .and_then(|all| all.get(annotation))
         .is_some_and(|value| value == "true")
     {
-        return Err(format!(
-            "the Secret of the BackupRepository {name} has references: use plain values"
-        ));
+        return Err(InvalidSecret::HasReferences(name.to_owned()));
     }
     let value = |key: &str| {
         let bytes = secret.data.as_ref()?.get(key)?;
         let text = str::from_utf8(&bytes.0).ok()?.trim();
         (!text.is_empty() && !text.contains('\0')).then(|| text.to_owned())
     };
-    let required = |key: &str| {
-        value(key)
-            .ok_or_else(|| format!("the Secret of the BackupRepository {name} has no text in the key {key}: add it"))
-    };
+    let required = |key: &'static str| value(key).ok_or_else(|| InvalidSecret::LacksKey(name.to_owned(), key));
     let mut environment = BTreeMap::new();
     if spec.location.starts_with("s3://") {
         let [id, key, token] = S3_KEYS;

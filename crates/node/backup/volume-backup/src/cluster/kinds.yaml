@@ -43,6 +43,11 @@
               properties: {key: {type: string}, operator: {type: string}, values: {type: array, items: {type: string}}}
       nodeSelector: {type: object, additionalProperties: {type: string}, description: The labels of the nodes that may get the credentials. Defaults to all.}
       allowOtherClusters: {type: boolean, description: Lets a namespace restore the backups of its namesake in another cluster.}
+      allowRecreatedNamespaces:
+        type: array
+        maxItems: 1024
+        description: The namespaces that may restore the backups of a deleted namespace of the same name, or `*` for all.
+        items: {type: string, maxLength: 63, pattern: "^([*]|[a-z0-9][-a-z0-9]*)$"}
       checkInterval: {type: string, default: 24h, description: The time between two checks. At least 1m.}
       checkParts: {type: integer, minimum: 1, maximum: 256, default: 7, description: The number of checks that together read all data.}
   status:
@@ -53,6 +58,14 @@
     error: {type: string, description: The reason why the latest check did not finish.}
     checkedAt: {type: string, format: date-time, description: The end of the last finished check.}
     findings: {type: object, x-kubernetes-preserve-unknown-fields: true, description: The result of that check.}
+    unavailable:
+      type: array
+      description: The nodes whose latest task failed because of the repository. Each tries it again every 5 minutes.
+      items:
+        type: object
+        properties: {node: {type: string}, error: {type: string}, attemptedAt: {type: string, format: date-time}}
+    pruneError: {type: string, description: The reason why the latest prune failed.}
+    pruneAt: {type: string, format: date-time, description: The time at which a prune that did not happen is repeated.}
     task: {type: object, x-kubernetes-preserve-unknown-fields: true, description: The work that a member is doing.}
 - group: backup.engenho.io
   kind: BackupSchedule

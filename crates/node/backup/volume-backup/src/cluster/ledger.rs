@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub(super) const ANNOTATION: &str = "engenho.io/backup-status";
 /// Delay of a claim's first backup, unless the interval is shorter.
 pub(super) const FIRST_DELAY_MS: u64 = 300_000;
-const GRACE_MS_MIN: u64 = 60_000;
+pub(super) const GRACE_MS_MIN: u64 = 60_000;
 const HOUR_MS: u64 = 3_600_000;
 
 /// The deadline and state of a claim's scheduled backups. Times are in milliseconds since the Unix epoch.
@@ -51,6 +51,12 @@ impl Ledger {
         let ledger: Self = serde_json::from_str(volume.annotations().get(ANNOTATION)?).ok()?;
         let owner = volume.spec.as_ref()?.claim_ref.as_ref()?.uid.as_ref()?;
         (ledger.claim_uid == *owner).then_some(ledger)
+    }
+
+    /// Reads the annotation, unless the volume's claim has been deleted.
+    pub(super) fn current(volume: &PersistentVolume) -> Option<Self> {
+        let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
+        Self::of(volume).filter(|_| !matches!(phase, Some("Released" | "Failed")))
     }
 
     /// Returns a sentence on an overdue backup, without its cause.

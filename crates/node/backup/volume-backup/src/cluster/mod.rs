@@ -3,7 +3,7 @@
 //! | Module | Runs on | Purpose |
 //! |---|---|---|
 //! | `admission`, `dispatch` | Every API server | Validation; a node's access to its task and that task's credentials |
-//! | `controller`, `planner` | The leader | Statuses, tasks for the nodes, new Backups, and each claim's [`Ledger`] |
+//! | `controller`, `planner` | The leader | Statuses, tasks for the nodes, new Backups, each claim's [`Ledger`], and the `summary` |
 //! | `report` | Every replica | Alarms from the stored ledgers. They need neither a leader nor a quorum |
 
 mod admission;
@@ -14,6 +14,7 @@ mod objects;
 mod planner;
 mod report;
 mod roles;
+mod summary;
 mod view;
 
 use std::sync::Arc;

@@ -72,6 +72,7 @@ pub(super) struct RepositorySpec {
     pub namespace_selector: Value,
     pub node_selector: BTreeMap<String, String>,
     pub allow_other_clusters: bool,
+    pub allow_recreated_namespaces: Vec<String>,
     pub check_interval: String,
     pub check_parts: u32,
 }
@@ -106,6 +107,31 @@ pub(super) struct RepositoryStatus {
     pub error: Option<String>,
     pub checked_at: Option<Time>,
     pub findings: Option<Findings>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unavailable: Vec<Unavailable>,
+    pub prune_error: Option<String>,
+    pub prune_at: Option<Time>,
+}
+
+/// A node whose latest task failed because of the repository.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct Unavailable {
+    pub node: String,
+    pub error: String,
+    pub attempted_at: Option<Time>,
+}
+
+impl RepositoryStatus {
+    /// Returns a sentence on the first node that cannot use the repository.
+    pub fn describe_unavailability(&self) -> Option<String> {
+        let Unavailable { node, error, .. } = self.unavailable.first()?;
+        Some(format!("node {node} cannot use it: {error}"))
+    }
+
+    pub fn describe_prune_error(&self) -> Option<String> {
+        Some(format!("the latest prune failed: {}", self.prune_error.as_ref()?))
+    }
 }
 
 #[derive(Clone, Default, Deserialize)]

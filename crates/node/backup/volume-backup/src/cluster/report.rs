@@ -7,12 +7,13 @@ use engenho_apimachinery::storage_key;
 use engenho_apiserver::extension::Loopback;
 use engenho_client::Kind;
 use foundation::ordered::Order;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume};
+use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume};
 use kube::ResourceExt;
 
 use super::GROUP;
 use super::ledger::{self, Ledger};
 use super::objects::{REPOSITORIES, Repository};
+use super::summary::{self, Failure, Summary};
 use crate::service::duty::Peer;
 use crate::{api, notice};
 
@@ -32,63 +33,142 @@ pub struct Report {
     /// Each scheduled claim, with the name of its PersistentVolume.
     pub claims: Vec<(String, Ledger)>,
     now_ms: u64,
-    /// The alarms of repositories.
-    repositories: Vec<(&'static str, String)>,
+    /// The alarms that are not those of one claim.
+    general: Vec<(&'static str, String)>,
+    failed: Vec<Failure>,
 }
 
-/// Returns the objects under a prefix that contain `marker`, and decodes no others.
-fn marked<T: Kind>(server: &Loopback, prefix: &str, marker: &str) -> Vec<T> {
-    let storage = server.storage();
-    let stored = storage.list(prefix).map(|read| read.kvs).unwrap_or_default();
-    let opened = stored.iter().filter_map(|kv| storage.open(kv).ok());
-    let marked = opened.filter(|stored| str::from_utf8(&stored.bytes).is_ok_and(|text| text.contains(marker)));
-    marked.filter_map(|stored| T::from_json(&stored.bytes).ok()).collect()
+/// A reader of the local replica, which counts what it cannot read.
+struct Reader<'a> {
+    server: &'a Loopback,
+    failures: usize,
+}
+
+impl Reader<'_> {
+    /// Returns the objects under a prefix that contain `marker`, and decodes no others.
+    fn marked<T>(&mut self, prefix: &str, marker: &str, decode: impl Fn(&[u8]) -> Option<T>) -> Vec<T> {
+        let storage = self.server.storage();
+        let listed = storage.list(prefix);
+        self.failures += usize::from(listed.is_err());
+        let mut found = Vec::new();
+        for kv in listed.map(|read| read.kvs).unwrap_or_default() {
+            let object = match storage.open(&kv) {
+                Ok(stored) if !contains(&stored.bytes, marker) => continue,
+                Ok(stored) => decode(&stored.bytes),
+                Err(_) => None,
+            };
+            self.failures += usize::from(object.is_none());
+            found.extend(object);
+        }
+        found
+    }
+}
+
+fn contains(object: &[u8], marker: &str) -> bool {
+    str::from_utf8(object).is_ok_and(|text| text.contains(marker))
+}
+
+fn decode<T: Kind>(object: &[u8]) -> Option<T> {
+    T::from_json(object).ok()
+}
+
+fn read_summary(server: &Loopback) -> Option<Summary> {
+    let stored = server.storage().get(storage_key::KUBE_SYSTEM).ok()??;
+    if !contains(&stored.bytes, summary::ANNOTATION) {
+        return None;
+    }
+    Summary::of(&decode::<Namespace>(&stored.bytes)?)
 }
 
 impl Report {
-    /// Reads the replica of `server`.
-    pub fn read(server: &Loopback) -> Self {
-        let volumes = marked::<PersistentVolume>(server, storage_key::PERSISTENT_VOLUMES, ledger::ANNOTATION);
-        let nodes = marked::<Node>(server, storage_key::NODES, notice::ANNOTATION);
-        let stored = server.list(&storage_key::resource(GROUP, REPOSITORIES));
-        let stored = stored.into_iter().flatten().flatten();
-        let repositories = Vec::from_iter(stored.filter_map(|it| Repository::parse(REPOSITORIES, it).ok()));
-        let peers = Vec::from_iter(nodes.iter().map(Peer::of));
-        Self::of(&volumes, &peers, &repositories, server.now_unix_ms())
+    /// Returns whether the leader has found any schedule or object of volume backups. It reads one object.
+    pub fn is_in_use(server: &Loopback) -> bool {
+        read_summary(server).is_some()
     }
 
-    pub(super) fn of(volumes: &[PersistentVolume], peers: &[Peer], repositories: &[Repository], now_ms: u64) -> Self {
+    /// Reads the replica of `server`.
+    pub fn read(server: &Loopback) -> Self {
+        let mut reader = Reader { server, failures: 0 };
+        let volumes = reader.marked(
+            storage_key::PERSISTENT_VOLUMES,
+            ledger::ANNOTATION,
+            decode::<PersistentVolume>,
+        );
+        let nodes = reader.marked(storage_key::NODES, notice::ANNOTATION, decode::<Node>);
+        let repositories = reader.marked(&storage_key::resource(GROUP, REPOSITORIES), "", |object| {
+            Repository::parse(REPOSITORIES, serde_json::from_slice(object).ok()?).ok()
+        });
+        let peers = Vec::from_iter(nodes.iter().map(Peer::of));
+        let summary = read_summary(server);
+        let is_blind = summary.is_some() && reader.failures > 0;
+        let summary = summary.unwrap_or_default();
+        let mut report = Self::of(&volumes, &peers, &repositories, summary, server.now_unix_ms());
+        if is_blind {
+            let message = "this member cannot read all records of volume backups, so it may miss overdue ones: \
+                check `kubectl get pv,nodes,backuprepositories`";
+            report.general.push((OVERDUE, message.to_owned()));
+        }
+        report
+    }
+
+    pub(super) fn of(
+        volumes: &[PersistentVolume],
+        peers: &[Peer],
+        repositories: &[Repository],
+        summary: Summary,
+        now_ms: u64,
+    ) -> Self {
         let mut report = Self {
             now_ms,
+            failed: summary.failed,
             ..Self::default()
         };
         for volume in volumes {
-            let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
-            let ledger = Ledger::of(volume).filter(|_| phase != Some("Released"));
-            report.claims.extend(ledger.map(|ledger| (volume.name_any(), ledger)));
+            report
+                .claims
+                .extend(Ledger::current(volume).map(|ledger| (volume.name_any(), ledger)));
+        }
+        for lost in summary.lost {
+            // The claim may have got a volume since the leader looked.
+            if report.claims.iter().all(|(_, known)| known.claim != lost.ledger.claim) {
+                report.claims.push((lost.volume, lost.ledger));
+            }
+        }
+        if summary.more_lost > 0 {
+            let count = summary.more_lost;
+            let message = format!("{count} more scheduled claims have lost their volumes: see `kubectl get pvc -A`");
+            report.general.push((OVERDUE, message));
         }
         report.claims.order_by(|(_, a), (_, b)| a.claim.cmp(&b.claim));
         for peer in peers {
-            let (name, notice) = (&peer.name, &peer.notice);
+            let name = &peer.name;
+            let notice = &peer.notice;
             if let Some(damage) = &notice.damage {
                 let message = format!(
                     "volume backups of {name}: {}: run `engenho volume check`",
                     api::shorten(damage)
                 );
-                report.repositories.push((DAMAGED, message));
+                report.general.push((DAMAGED, message));
             }
             if let Some(error) = notice.check.as_ref().and_then(|check| check.error.as_ref()) {
                 let message = format!("{name} failed to check its backup repository: {}", api::shorten(error));
-                report.repositories.push((CHECK_FAILED, message));
+                report.general.push((CHECK_FAILED, message));
             }
         }
         for repository in repositories {
             let status = &repository.status.own;
             let damage = status.findings.as_ref().and_then(|findings| findings.damage.as_ref());
-            for (kind, text) in [(DAMAGED, damage), (CHECK_FAILED, status.error.as_ref())] {
+            // A bucket that forbids deletions is not tried again early, and may be meant to.
+            let unpruned = status.describe_prune_error().filter(|_| status.prune_at.is_some());
+            let failure = status
+                .error
+                .clone()
+                .or_else(|| status.describe_unavailability())
+                .or(unpruned);
+            for (kind, text) in [(DAMAGED, damage), (CHECK_FAILED, failure.as_ref())] {
                 let message =
                     text.map(|text| format!("BackupRepository {}: {}", repository.name(), api::shorten(text)));
-                report.repositories.extend(message.map(|message| (kind, message)));
+                report.general.extend(message.map(|message| (kind, message)));
             }
         }
         report
@@ -106,7 +186,7 @@ impl Report {
         let overdue = overdue.map(|ledger| format!("{}: {}", ledger.describe_delay(), cause(ledger)));
         let damaged = ledgers().filter(|ledger| ledger.is_damaged);
         let damaged = damaged.map(|ledger| format!("claim {}: {NOT_RESTORABLE}: back it up again", ledger.claim));
-        let mut alarms = self.repositories.clone();
+        let mut alarms = self.general.clone();
         for (kind, messages) in [(OVERDUE, Vec::from_iter(overdue)), (DAMAGED, Vec::from_iter(damaged))] {
             let more = messages.len().saturating_sub(NAMED_MAX);
             alarms.extend(messages.into_iter().take(NAMED_MAX).map(|message| (kind, message)));
@@ -121,7 +201,7 @@ impl Report {
         self.amend_if(records, |_| true);
     }
 
-    /// Like [`Self::amend`], but only for the claims of BackupSchedules, whose failures no member records.
+    /// Like [`Self::amend`], but only with what the API objects add, whose failures no member records.
     pub fn amend_from_objects(&self, records: &mut Vec<VolumeBackup>) {
         self.amend_if(records, |ledger| !ledger.schedule.is_empty());
     }
@@ -161,7 +241,31 @@ impl Report {
                 record.error.get_or_insert_with(|| ledger.cause.clone());
             }
         }
+        for failure in &self.failed {
+            Self::add_failure(records, failure);
+        }
         records.order_by(|a, b| a.claim.cmp(&b.claim));
+    }
+
+    /// Marks a claim as failed, unless its record has a later backup.
+    fn add_failure(records: &mut Vec<VolumeBackup>, failure: &Failure) {
+        records.retain(|record| record.claim != failure.claim || record.volume == failure.volume);
+        let found = records.iter().position(|record| record.claim == failure.claim);
+        let index = found.unwrap_or_else(|| {
+            records.push(VolumeBackup {
+                claim: failure.claim.clone(),
+                volume: failure.volume.clone(),
+                node: failure.node.clone(),
+                since_ms: failure.time_ms,
+                ..VolumeBackup::default()
+            });
+            records.len() - 1
+        });
+        let record = &mut records[index];
+        if record.last.as_ref().is_none_or(|last| last.time_ms <= failure.time_ms) {
+            record.attempt_ms = record.attempt_ms.max(failure.time_ms);
+            record.error.get_or_insert_with(|| failure.error.clone());
+        }
     }
 
     /// Returns the last verification of each scheduled claim.

@@ -3,16 +3,20 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use engenho_mounts::local_path::{directory_of, is_on};
-use engenho_volume_api::{Volume, handle_of};
+use engenho_mounts::local_path::{PROVISIONERS, directory_of, is_on};
+use engenho_volume_api::{Volume, handle_of, is_ours};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
 use serde_json::Value;
 
+use super::dispatch::InvalidSecret;
+use super::ledger::Ledger;
+use super::summary::Summary;
 use crate::ClaimName;
 use crate::service::duty::Peer;
 use crate::service::volumes::{IMPORT_PENDING, holders, opts_out};
+use crate::task::Incarnation;
 
 /// The annotation of a local-path volume whose value is `pending` until a pod has used it.
 const DIRECTORY: &str = "engenho.io/local-path-directory";
@@ -27,14 +31,23 @@ pub(super) struct View {
     pub peers: Vec<Peer>,
     /// Names of the members of the class control.
     pub control: Vec<String>,
-    /// The labels of each namespace that is not being deleted.
-    pub namespaces: BTreeMap<String, Value>,
+    /// The namespaces that are not being deleted.
+    pub namespaces: BTreeMap<String, Tenant>,
     pub claims: BTreeMap<ClaimName, Arc<PersistentVolumeClaim>>,
     pub persistent_volumes: BTreeMap<String, Arc<PersistentVolume>>,
     pub volumes: BTreeMap<String, Volume>,
     pub classes: BTreeMap<String, Arc<StorageClass>>,
     /// By the name of each repository, the revision of its Secret, or what that lacks.
-    pub secrets: BTreeMap<String, Result<u64, String>>,
+    pub secrets: BTreeMap<String, Result<u64, InvalidSecret>>,
+    /// The stored summary.
+    pub summary: Option<Summary>,
+}
+
+/// A namespace.
+#[derive(Default)]
+pub(super) struct Tenant {
+    pub labels: Value,
+    pub incarnation: Incarnation,
 }
 
 /// A claim that has data.
@@ -47,7 +60,13 @@ pub(super) struct Bound<'a> {
 
 impl Bound<'_> {
     pub fn opts_out(&self) -> bool {
-        opts_out(self.claim) || opts_out(self.volume) || self.volume.annotations().contains_key(IMPORT_PENDING)
+        opts_out(self.claim) || opts_out(self.volume)
+    }
+
+    /// Returns the reason why no schedule backs the volume up yet, if it is being imported.
+    pub fn pending_import(&self) -> Option<&'static str> {
+        let is_pending = self.volume.annotations().contains_key(IMPORT_PENDING);
+        is_pending.then_some("the import of its volume has not finished: run `engenho import finish`")
     }
 }
 
@@ -56,28 +75,44 @@ impl View {
         self.peers.iter().any(|peer| peer.name == node && peer.is_ready)
     }
 
+    /// Returns the PersistentVolume that is bound to a claim.
+    pub fn volume_of(&self, claim: &PersistentVolumeClaim) -> Option<&PersistentVolume> {
+        let name = claim.spec.as_ref()?.volume_name.as_ref()?;
+        let volume: &PersistentVolume = self.persistent_volumes.get(name)?;
+        (volume.spec.as_ref()?.claim_ref.as_ref()?.uid == claim.metadata.uid).then_some(volume)
+    }
+
+    /// Returns whether a claim was bound, and its PersistentVolume is now gone or is that of another claim.
+    pub fn is_lost(&self, claim: &PersistentVolumeClaim) -> bool {
+        let phase = claim.status.as_ref().and_then(|status| status.phase.as_deref());
+        matches!(phase, Some("Bound" | "Lost")) && self.volume_of(claim).is_none()
+    }
+
+    /// Returns whether a claim's StorageClass has a built-in provisioner, or has been deleted.
+    pub fn may_be_built_in(&self, claim: &PersistentVolumeClaim) -> bool {
+        let name = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_deref());
+        name.filter(|name| !name.is_empty()).is_some_and(|name| {
+            let provisioner = self.classes.get(name).map(|class| class.provisioner.as_str());
+            provisioner.is_none_or(|provisioner| PROVISIONERS.contains(&provisioner) || is_ours(provisioner))
+        })
+    }
+
     /// Returns a claim with its volume, unless it is missing, is not bound or has never been used.
     pub fn bound(&self, name: &ClaimName) -> Option<Bound<'_>> {
         let claim = self.claims.get(name)?;
-        let volume = self
-            .persistent_volumes
-            .get(claim.spec.as_ref()?.volume_name.as_ref()?)?;
-        if volume.spec.as_ref()?.claim_ref.as_ref()?.uid != claim.metadata.uid {
-            return None;
-        }
+        let volume = self.volume_of(claim)?;
+        // A volume that has had backups to make was used, even if it is marked as new again.
+        let is_new = || Ledger::of(volume).is_none();
         let holders = if directory_of(volume).is_some() {
-            if volume
-                .annotations()
-                .get(DIRECTORY)
-                .is_some_and(|state| state == "pending")
-            {
+            let state = volume.annotations().get(DIRECTORY);
+            if state.is_some_and(|state| state == "pending") && is_new() {
                 return None;
             }
             let nodes = self.nodes.iter().filter(|(_, node)| is_on(volume, node));
             Some(nodes.map(|(name, _)| name.as_str()).collect())
         } else if let Some(handle) = handle_of(volume) {
             let replicated = self.volumes.get(handle);
-            if replicated.is_some_and(|volume| volume.spec.fs_type.is_some() && volume.may_format()) {
+            if replicated.is_some_and(|volume| volume.spec.fs_type.is_some() && volume.may_format()) && is_new() {
                 return None;
             }
             Some(replicated.map(holders).unwrap_or_default())

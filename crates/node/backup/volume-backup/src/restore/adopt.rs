@@ -9,7 +9,6 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
-use engenho_client::Selector;
 use engenho_mounts::local_path::{LocalVolume, MOVED_TO, VolumeState, directory_of, is_on};
 use engenho_replica_store::{Entry, Error as StoreError};
 use engenho_volume_api::{Parameters, TOPOLOGY_KEY, Volume, handle_of, quantity};
@@ -83,7 +82,8 @@ impl LocalNode {
         let object = match self.claim(&claim).await? {
             Some(object) => object,
             None => {
-                let (class, size) = (request.class.unwrap_or(defaults.class), quantity(defaults.size_bytes));
+                let class = request.class.unwrap_or(defaults.class);
+                let size = quantity(defaults.size_bytes);
                 new_claim(&claim, class, &size.0, "ReadWriteOnce", defaults.is_block)?
             }
         };
@@ -97,17 +97,7 @@ impl LocalNode {
             "{claim} exists with another StorageClass: omit --storage-class"
         );
         let binding = self.binding(&claim, object).await?;
-        if let Some(volume) = &binding.volume {
-            let owner = volume
-                .spec
-                .as_ref()
-                .and_then(|spec| spec.claim_ref.as_ref()?.uid.clone());
-            ensure!(
-                owner == binding.claim.uid(),
-                "PersistentVolume {} is not bound to {claim}: check the claim's Events",
-                volume.name_any()
-            );
-        }
+        binding.require_own_volume()?;
         match binding.kind() {
             Kind::Foreign => Err(foreign(&binding)),
             found if found == kind => Ok(binding),
@@ -177,7 +167,8 @@ impl LocalNode {
             Some(_) => self.check_image(VERB, &binding, true).await?,
             None => None,
         };
-        let (mut notes, mut replaced) = (Box::pin(self.newer_replicas(entry)).await?, None);
+        let mut notes = Box::pin(self.newer_replicas(entry)).await?;
+        let mut replaced = None;
         match &old {
             Some(old) if self.is_lost(old).await? => {
                 replaced = Some(Replaced {
@@ -217,24 +208,19 @@ impl LocalNode {
             Box::pin(self.import(lock, &mut volume, plan, recheck)).await?;
             volume
         };
-        let policy = Box::pin(self.bind_retained(&binding, Box::new(successor(&binding, &new)))).await;
-        let policy = policy.context("failed to bind the claim: repeat the command")?;
+        let bound = Box::new(successor(&binding, &new));
+        let policy = Box::pin(self.bind_adopted(&binding, bound, &former)).await?;
         notes.extend(Box::pin(self.end_import(lock, None)).await?);
         if let Some(lost) = replaced {
             notes.extend(Box::pin(self.retire(&lost)).await?);
         }
-        self.conclude(
-            &binding,
-            name,
-            if former.is_empty() { &policy } else { "Retain" },
-            notes,
-        )
-        .await
+        self.conclude(&binding, name, &policy, notes).await
     }
 
     /// Fails if an orphan is damaged, which the import's new checksums would hide. Returns a note on any doubt.
     async fn verify_orphan(&self, name: &str, image: &Path) -> Result<Option<String>> {
-        let (store, volume) = (self.store.clone(), name.to_owned());
+        let store = self.store.clone();
+        let volume = name.to_owned();
         match blocking(move || Ok(store.verify(&volume))).await? {
             Ok(Some(0)) => Ok(None),
             Ok(Some(regions)) => Ok(Some(format!(
@@ -261,7 +247,8 @@ impl LocalNode {
         replaced: Option<Replaced>,
         notes: &mut Vec<String>,
     ) -> Result<Plan> {
-        let (name, metadata) = (&entry.volume, image.metadata()?);
+        let name = &entry.volume;
+        let metadata = image.metadata()?;
         // Snapshots may depend on the image, and another link may be that of a Volume, so neither may see a write.
         let is_exclusive = entry.snapshots.is_empty() && metadata.nlink() == 1;
         if !is_exclusive {
@@ -304,10 +291,6 @@ impl LocalNode {
             )
         };
         Ok(nodes.iter().map(note).collect())
-    }
-
-    async fn nodes(&self) -> Result<Vec<Node>> {
-        api::call("list the Nodes", self.client.all::<Node>().list(&Selector::all())).await
     }
 
     async fn adopt_directory(&self, orphan: &LocalVolume, request: &Request<'_>) -> Result<Rebound> {
@@ -379,8 +362,7 @@ impl LocalNode {
             notes.extend(self.set_aside(&binding, &volume, path, &node)?);
         }
         // Pods wait while the directory is missing, and a repeated command finds the orphan until it is renamed.
-        let policy = Box::pin(self.bind_retained(&binding, new.clone())).await;
-        let policy = policy.context("failed to bind the claim: repeat the command")?;
+        let policy = Box::pin(self.bind_adopted(&binding, new.clone(), &former)).await?;
         if target != orphan.path {
             foundation::file::rename(&orphan.path, &target).context("failed to rename the directory")?;
         }
@@ -389,13 +371,7 @@ impl LocalNode {
             self.inventory.unregister(name)?;
         }
         drop(locks);
-        self.conclude(
-            &binding,
-            name,
-            if former.is_empty() { &policy } else { "Retain" },
-            notes,
-        )
-        .await
+        self.conclude(&binding, name, &policy, notes).await
     }
 
     /// Fails unless the claim's present directories may give way to the orphan. Returns notes on those kept.
@@ -430,7 +406,8 @@ impl LocalNode {
 
     /// Makes the directory of the PersistentVolume `volume` an orphan with a new name, or removes it if it is empty.
     fn set_aside(&self, binding: &Binding, volume: &str, path: &Path, node: &Node) -> Result<Option<String>> {
-        let (name, mut kept) = (new_volume_name(), path.to_owned());
+        let name = new_volume_name();
+        let mut kept = path.to_owned();
         if path.ends_with(volume) {
             if fs::remove_dir(path).is_ok() {
                 return Ok(None);
@@ -444,6 +421,18 @@ impl LocalNode {
             "the claim's former data is kept in {}: adopt it again, or run `engenho volume delete {name}`",
             kept.display()
         )))
+    }
+
+    /// Binds the claim, and returns the reclaim policy for [`Self::conclude`]. A retained volume stays one.
+    async fn bind_adopted(
+        &self,
+        binding: &Binding,
+        new: Box<PersistentVolume>,
+        former: &[PersistentVolume],
+    ) -> Result<String> {
+        let policy = Box::pin(self.bind_retained(binding, new)).await;
+        let policy = policy.context("failed to bind the claim: repeat the command")?;
+        Ok(if former.is_empty() { policy } else { "Retain".to_owned() })
     }
 
     async fn conclude(&self, binding: &Binding, orphan: &str, policy: &str, notes: Vec<String>) -> Result<Rebound> {

@@ -49,7 +49,8 @@ impl LocalNode {
         }
         let restore = Box::pin(self.restorer.begin(&claim.namespace, &claim.name, may_replace)).await?;
         let (volume, staging) = (restore.volume().to_owned(), restore.staging().to_owned());
-        let (repository, id) = (Arc::clone(content.repository), content.backup.id.clone());
+        let repository = Arc::clone(content.repository);
+        let id = content.backup.id.clone();
         let usage = content.usage().await?;
         let kept = self.kept_data().await;
         let copied = blocking(move || {

@@ -41,7 +41,8 @@ pub(super) fn size_for_any_history(size_bytes: u64) -> u64 {
 
 /// Creates an image at `path`, and has `write` fill its empty root directory, perhaps several times. Blocks.
 pub(super) fn create(path: &Path, layout: &Layout<'_>, write: &dyn Fn(&Path) -> Result<()>) -> Result<()> {
-    let (mut size_bytes, mut step_bytes) = (layout.size_bytes, layout.size_bytes / 32 + 16 * MIB);
+    let mut size_bytes = layout.size_bytes;
+    let mut step_bytes = layout.size_bytes / 32 + 16 * MIB;
     loop {
         let mounted = format(path, layout.fs_type, size_bytes)?;
         let may_grow = size_bytes < layout.size_bytes_max;

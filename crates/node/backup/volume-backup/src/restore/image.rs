@@ -54,12 +54,14 @@ impl LocalNode {
         }
         let old = self.check_image("restore", binding, may_replace).await?;
         let mut new = Box::new(Volume::new(&name, new_spec(binding, old.as_deref(), &self.node)?));
-        let (backup, usage) = (content.backup.clone(), content.usage().await?);
+        let backup = content.backup.clone();
+        let usage = content.usage().await?;
         let size_bytes_max = fit(&mut new.spec, &backup)?;
         self.require_image_space(lock, usage.bytes.min(size_bytes_max))
             .await
             .map_err(unchanged)?;
-        let (repository, spec) = (Arc::clone(content.repository), new.spec.clone());
+        let repository = Arc::clone(content.repository);
+        let spec = new.spec.clone();
         let plan = Plan {
             build: Box::new(move |work| build(&repository, &backup.id, &spec, size_bytes_max, usage, work)),
             bytes: usage.bytes,
@@ -101,16 +103,7 @@ impl LocalNode {
         let Some(volume) = &binding.volume else {
             return Ok(None);
         };
-        let owner = volume
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.claim_ref.as_ref()?.uid.clone());
-        ensure!(
-            owner == binding.claim.uid(),
-            "PersistentVolume {} is not bound to {}: check the claim's Events",
-            volume.name_any(),
-            binding.name
-        );
+        binding.require_own_volume()?;
         self.volume(handle_of(volume).unwrap_or_default()).await
     }
 

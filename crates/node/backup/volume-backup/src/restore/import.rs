@@ -117,7 +117,10 @@ impl LocalNode {
         let name = volume.name().to_owned();
         FORMAT.write(&lock.directory.join(PENDING), &Pending { volume: name.clone() })?;
         let imported = async {
-            let (store, id, work, build) = (self.store.clone(), name.clone(), lock.directory.join(WORK), plan.build);
+            let store = self.store.clone();
+            let id = name.clone();
+            let work = lock.directory.join(WORK);
+            let build = plan.build;
             let built = blocking(move || {
                 fs::create_dir(&work)?;
                 let image = build(&work)?;
@@ -166,7 +169,8 @@ impl LocalNode {
     }
 
     async fn clean_up(&self, lock: &ImportLock) -> Result<()> {
-        let (pending, work) = (FORMAT.read(&lock.directory.join(PENDING))?, lock.directory.join(WORK));
+        let pending = FORMAT.read(&lock.directory.join(PENDING))?;
+        let work = lock.directory.join(WORK);
         if_found(fs::remove_dir_all(&work)).with_context(|| format!("failed to remove {}", work.display()))?;
         if let Some(Pending { volume }) = pending {
             self.delete_volume(&volume).await?;

@@ -13,7 +13,7 @@ use anyhow::{Context, Result, bail, ensure};
 use engenho_client::Patch;
 use engenho_mounts::local_path::{DEFAULT_ROOT, VolumeLock, directory_of, is_on};
 use engenho_versioned::Format;
-use engenho_volume_api::{Parameters, Volume, VolumeSpec};
+use engenho_volume_api::{Parameters, Volume, VolumeSpec, record_former_claims};
 use foundation::{Wait, mountinfo};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -110,7 +110,8 @@ impl LocalNode {
                 let is_new = |live: &PersistentVolumeClaim| {
                     live.spec.as_ref().and_then(|spec| spec.volume_name.as_ref()) == Some(&journal.successor)
                 };
-                let (name, old) = (&journal.name, journal.persistent_volume.name_any());
+                let name = &journal.name;
+                let old = journal.persistent_volume.name_any();
                 let give_up = format!(
                     "or remove {} and run `engenho volume adopt` for the data of {old}",
                     path.display()
@@ -170,7 +171,8 @@ impl LocalNode {
     }
 
     async fn change_replicas(&self, lock: &ImportLock, binding: &Binding, to: &Destination) -> Result<Rebound> {
-        let (claim, name) = (&binding.name, binding.volume_name().unwrap_or_default());
+        let claim = &binding.name;
+        let name = binding.volume_name().unwrap_or_default();
         ensure!(
             to.size
                 .as_deref()
@@ -189,10 +191,8 @@ impl LocalNode {
             old.with_context(|| format!("{claim} has no volume with replicas: pass --storage-class replicated"))?;
         let note = (replicas > current).then(|| MORE_REPLICAS.to_owned());
         if replicas > 1 && current > 1 && is_bound {
-            let (volumes, patch) = (
-                self.client.custom::<Volume>(""),
-                json!({"spec": {"replicas": replicas}}),
-            );
+            let volumes = self.client.custom::<Volume>("");
+            let patch = json!({"spec": {"replicas": replicas}});
             api::call("update the Volume", volumes.patch(old.name(), Patch::Merge(&patch))).await?;
             return Ok(binding.rebound(name, true, Vec::from_iter(note)));
         }
@@ -619,8 +619,9 @@ fn next_claim(old: &PersistentVolumeClaim, class: &str, size: Option<&str>) -> P
     }
 }
 
-/// Keeps an administrator's choice to leave the volume out of scheduled backups.
+/// Keeps the volume's backups, and an administrator's choice to leave it out of scheduled ones.
 fn carry_over(old: &PersistentVolume, new: &mut PersistentVolume) {
+    record_former_claims(old, new);
     if let Some((key, value)) = old.annotations().get_key_value(crate::catalog::BACKUP_ANNOTATION) {
         new.annotations_mut().insert(key.clone(), value.clone());
     }

@@ -7,6 +7,7 @@ mod filesystem;
 mod image;
 mod import;
 mod kept;
+mod lost;
 mod migrate;
 mod newer;
 pub(crate) mod populate;
@@ -33,9 +34,12 @@ use serde::Serialize;
 use serde_json::json;
 use tokio::sync::OnceCell;
 
+pub use self::lost::LostClaims;
 pub use self::migrate::Destination;
 use crate::api::{self, ClaimEvents};
 use crate::catalog::{self, Backup};
+use crate::notice::ORPHANS_MAX;
+use crate::service::duty::Peer;
 use crate::tree::{BLOCK_BYTES, Usage};
 use crate::{ClaimName, hooks};
 
@@ -52,17 +56,6 @@ pub struct Rebound {
     pub changed: bool,
     /// Data that was kept, and other things that the user should know.
     pub notes: Vec<String>,
-}
-
-/// The work of `restore --all`.
-#[derive(Default)]
-pub struct LostClaims {
-    /// The backup of each claim to restore.
-    pub backups: Vec<Backup>,
-    /// The claims that need no restore here, each with the reason.
-    pub skipped: Vec<(ClaimName, String)>,
-    /// The claims that may lack their data, and cannot be restored.
-    pub failed: Vec<(ClaimName, anyhow::Error)>,
 }
 
 /// The state of a claim's data.
@@ -119,6 +112,22 @@ impl Binding {
             .volume_name
             .as_deref()
             .filter(|name| !name.is_empty())
+    }
+
+    /// Fails if the claim's PersistentVolume is that of another claim.
+    fn require_own_volume(&self) -> Result<()> {
+        let Some(volume) = &self.volume else { return Ok(()) };
+        let owner = volume
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.claim_ref.as_ref()?.uid.clone());
+        ensure!(
+            owner == self.claim.uid(),
+            "PersistentVolume {} is not bound to {}: check the claim's Events",
+            volume.name_any(),
+            self.name
+        );
+        Ok(())
     }
 
     fn is_block(&self) -> bool {
@@ -200,51 +209,12 @@ impl Recovery {
         self.is_backup_chosen = is_chosen;
     }
 
-    /// Returns the claims that lack their data. They are matched by UID, so a new claim never gets a namesake's data.
-    /// With `from_node`, only the claims that this node backed up last count.
-    pub async fn lost_claims(&self, backups: &[Backup], cluster: &str, from_node: Option<&str>) -> Result<LostClaims> {
-        ensure!(
-            from_node.is_none_or(|node| backups.iter().any(|backup| backup.source.node == node)),
-            "the repository has no backup from that node: run `engenho volume backups` to list them"
-        );
-        // A claim may look intact after an interrupted restore, whose leftovers no import would then remove.
-        if let Err(error) = Box::pin(self.local.lock_imports(None)).await {
-            (self.warn)(&format!("failed to clean up after an earlier restore: {error:#}"));
-        }
-        let claims = self.local.client.all::<PersistentVolumeClaim>();
-        let claims = api::call("list the claims", claims.list(&Selector::all())).await?;
-        let mut lost = LostClaims::default();
-        for object in claims.into_iter().map(Box::new) {
-            let claim = ClaimName {
-                namespace: object.namespace().unwrap_or_default(),
-                name: object.name_any(),
-            };
-            let uid = object.uid().unwrap_or_default();
-            let own = Vec::from_iter(backups.iter().filter(|backup| backup.source.claim_uid == uid).cloned());
-            if from_node.is_some() && from_node != own.last().map(|backup| backup.source.node.as_str()) {
-                continue;
-            }
-            match Box::pin(self.local.condition(&claim, object)).await {
-                Ok(Condition::Intact(reason)) => lost.skipped.push((claim, reason)),
-                Ok(Condition::Empty) if own.last().is_none_or(|backup| backup.bytes == 0) => {
-                    lost.skipped
-                        .push((claim, "it is empty, and has no recent backup with data".to_owned()));
-                }
-                Ok(_) => match catalog::choose(&own, cluster, &claim, None) {
-                    Ok(backup) => lost.backups.push(backup.clone()),
-                    Err(error) => lost.failed.push((claim, error.context("its data is lost"))),
-                },
-                Err(error) => lost.failed.push((claim, error)),
-            }
-        }
-        Ok(lost)
-    }
-
     /// Restores a backup into `claim`, which is created if it is missing. Returns the name of the PersistentVolume.
     ///
     /// It fails if an orphaned or retained volume of the claim is newer than the backup.
     pub async fn restore(&self, claim: &ClaimName, backup: &Backup, may_replace: bool) -> Result<String> {
-        let (local, source) = (&self.local, &backup.source);
+        let local = &self.local;
+        let source = &backup.source;
         let object = match local.claim(claim).await? {
             Some(object) => object,
             None => new_claim(
@@ -293,6 +263,18 @@ impl Recovery {
             );
             (self.warn)(&format!("{claim}: {}; that data is kept", newer.description));
         }
+        for peer in self.local.nodes().await?.iter().map(Peer::of) {
+            let reason = match peer {
+                _ if self.is_backup_chosen || peer.name == self.local.node => continue,
+                Peer { is_ready: false, .. } => "is not ready",
+                _ if peer.notice.orphans.len() >= ORPHANS_MAX => "has more orphans than it can publish",
+                _ => continue,
+            };
+            (self.warn)(&format!(
+                "{claim}: node {} {reason}, so newer data there may go unnoticed: run `engenho volume list` on it",
+                peer.name
+            ));
+        }
         for kept in crate::lifecycle::list(&self.local.client).await? {
             if kept.title() == claim.to_string() && kept.spec.deleted_ms > backup.time_ms && !kept.is_erasing() {
                 (self.warn)(&format!(
@@ -324,7 +306,8 @@ struct Content<'a> {
 
 impl Content<'_> {
     async fn usage(self) -> Result<Usage> {
-        let (repository, id) = (Arc::clone(self.repository), self.backup.id.clone());
+        let repository = Arc::clone(self.repository);
+        let id = self.backup.id.clone();
         let size = blocking(move || Ok(repository.size(&id)?)).await.map_err(unchanged)?;
         Ok(usage_of(&size))
     }
@@ -366,14 +349,17 @@ impl LocalNode {
         }
     }
 
-    async fn condition(&self, name: &ClaimName, claim: Box<PersistentVolumeClaim>) -> Result<Condition> {
-        let binding = self.binding(name, claim).await?;
+    async fn nodes(&self) -> Result<Vec<Node>> {
+        api::call("list the Nodes", self.client.all::<Node>().list(&Selector::all())).await
+    }
+
+    async fn condition(&self, binding: &Binding) -> Result<Condition> {
         match binding.kind() {
             _ if binding.claim.metadata.deletion_timestamp.is_some() => {
                 Ok(Condition::Intact("it is being deleted".to_owned()))
             }
-            Kind::Directory => Box::pin(self.directory_condition(name)).await,
-            Kind::Image => Box::pin(self.image_condition(&binding)).await,
+            Kind::Directory => Box::pin(self.directory_condition(&binding.name)).await,
+            Kind::Image => Box::pin(self.image_condition(binding)).await,
             Kind::Foreign => Ok(Condition::Intact("it has no built-in provisioner".to_owned())),
         }
     }

@@ -150,7 +150,8 @@ impl LocalNode {
     /// Returns the data of a claim that is newer than `backup`, other than that of its present volume.
     pub(super) async fn newer_data(&self, binding: &Binding, backup: &Backup) -> Result<Option<Newer>> {
         let all = Selector::all();
-        let (nodes, persistent_volumes) = (self.client.all::<Node>(), self.client.all::<PersistentVolume>());
+        let nodes = self.client.all::<Node>();
+        let persistent_volumes = self.client.all::<PersistentVolume>();
         let volumes = self.client.custom::<Volume>("");
         // A cluster below format level 5 may not serve the kind.
         let listed = async {

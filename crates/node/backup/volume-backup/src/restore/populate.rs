@@ -4,7 +4,7 @@
 //! than a kubelet has.
 
 use std::fs::{self, File};
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -14,6 +14,7 @@ use engenho_replica_store::Store;
 use engenho_restic::Repository;
 use engenho_volume_agent::{Directories, missing_disk};
 use engenho_volume_api::VolumeSpec;
+use foundation::input;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
@@ -22,7 +23,10 @@ use serde::{Deserialize, Serialize};
 use super::filesystem::{if_found, require_space};
 use super::{Binding, Kind, LocalNode, image, rebind, usage_of, volume_mode};
 use crate::catalog::Backup;
-use crate::{ClaimName, fstab};
+use crate::{ClaimName, fstab, tree};
+
+/// The file in the work directory with the [`fingerprint`] of a directory that was put in place.
+const RECEIPT: &str = "placed";
 
 /// The place of the restored data.
 #[derive(Clone, Serialize, Deserialize)]
@@ -150,9 +154,40 @@ pub(crate) async fn refuse_newer_data(
 /// Returns the refusal to replace a volume. After the restore of a cluster snapshot, it may have newer data.
 fn already_exists(volume: &str) -> String {
     format!(
-        "this node already has the volume {volume}, as after an interrupted restore: delete the claim and its pods and \
+        "this node already has the volume {volume}, which may have newer data: delete the claim and its pods and \
          create them again, or have an administrator keep its data with `engenho volume adopt {volume} NAMESPACE/CLAIM`"
     )
+}
+
+/// Returns a text that changes with any entry of a directory, but not when the directory is renamed.
+fn fingerprint(directory: &Path) -> Result<String> {
+    let mut entries = 0_u64;
+    let mut changes_ns = 0_i128;
+    tree::walk(directory, &mut |relative, metadata| {
+        let (seconds, nanoseconds) = if relative.as_os_str().is_empty() {
+            (metadata.mtime(), metadata.mtime_nsec())
+        } else {
+            (metadata.ctime(), metadata.ctime_nsec())
+        };
+        entries += 1;
+        changes_ns = changes_ns.wrapping_add(i128::from(seconds) * 1_000_000_000 + i128::from(nanoseconds));
+        Ok(())
+    })?;
+    Ok(format!("{entries} {changes_ns}"))
+}
+
+/// Returns whether the restore that used `work` has put `directory` in place. Blocks.
+pub(crate) fn is_placed(work: &Path, directory: &Path) -> bool {
+    work.join(RECEIPT).exists() && directory.exists()
+}
+
+/// Moves the directory of an interrupted restore back to `work`, unless anything in it has changed.
+fn take_back(work: &Path, directory: &Path) -> Result<()> {
+    if is_placed(work, directory) && input::read(work.join(RECEIPT), input::MIB)? == fingerprint(directory)?.as_bytes()
+    {
+        foundation::file::rename(directory, &work.join("data"))?;
+    }
+    Ok(())
 }
 
 /// Writes a backup to its target, and returns the size of an image. The caller removes the work directory. Blocks.
@@ -163,12 +198,13 @@ pub(crate) fn write(repository: &Repository, backup: &Backup, target: &Target, d
         "the claim cannot hold this backup: use the volumeMode {}",
         volume_mode(backup.source.block)
     );
-    let (usage, work) = (
-        usage_of(&repository.size(&backup.id)?),
-        target.work_directory(data_dir)?,
-    );
+    let usage = usage_of(&repository.size(&backup.id)?);
+    let work = target.work_directory(data_dir)?;
     if let Some(point) = fstab::unmounted_above(&work) {
         bail!("{} is in /etc/fstab, but is not mounted: mount it", point.display());
+    }
+    if let Target::Directory { path } = target {
+        take_back(&work, path)?;
     }
     if_found(fs::remove_dir_all(&work))?;
     fs::create_dir_all(work.parent().unwrap_or(&work))?;
@@ -183,11 +219,13 @@ pub(crate) fn write(repository: &Repository, backup: &Backup, target: &Target, d
             fs::set_permissions(&data, fs::Permissions::from_mode(0o777))?;
             repository.restore(&backup.id, &data)?;
             rustix::fs::syncfs(File::open(&data)?)?;
+            foundation::file::replace(&work.join(RECEIPT), fingerprint(&data)?, foundation::file::PRIVATE)?;
             foundation::file::rename(&data, path)?;
             Ok(None)
         }
         Target::Image(spec) => {
-            let (store, mut spec) = (Store::new(&Directories::new(data_dir).store), (**spec).clone());
+            let store = Store::new(&Directories::new(data_dir).store);
+            let mut spec = (**spec).clone();
             let name = spec.persistent_volume.clone();
             ensure!(
                 store.inventory()?.iter().all(|entry| entry.volume != name),
@@ -218,7 +256,7 @@ mod tests {
     use crate::catalog;
 
     #[test]
-    fn second_restore_keeps_the_directory_and_names_the_way_out() {
+    fn second_restore_replaces_only_the_unchanged_directory_of_the_first() {
         let home = tempfile::tempdir().unwrap();
         let at = |name: &str| home.path().join(name);
         let repository = Repository::open_or_create(Location::Directory(at("repository")), "secret").unwrap();
@@ -227,6 +265,7 @@ mod tests {
             ..BackupRequest::default()
         };
         fs::create_dir(at("in")).unwrap();
+        fs::write(at("in/rows"), "saved").unwrap();
         let backup = Backup {
             id: repository.backup(&at("in"), &request).unwrap().snapshot.id,
             time_ms: 0,
@@ -235,9 +274,13 @@ mod tests {
             bytes: 0,
             unknown_format: None,
         };
-        fs::create_dir(at("pvc-u")).unwrap();
-        fs::write(at("pvc-u/file"), "newer").unwrap();
         let target = Target::Directory { path: at("pvc-u") };
+        for _ in 0..2 {
+            write(&repository, &backup, &target, home.path()).unwrap();
+            assert_eq!(fs::read(at("pvc-u/rows")).unwrap(), b"saved");
+            assert!(is_placed(&target.work_directory(home.path()).unwrap(), &at("pvc-u")));
+        }
+        fs::write(at("pvc-u/file"), "newer").unwrap();
         let error = write(&repository, &backup, &target, home.path())
             .unwrap_err()
             .to_string();

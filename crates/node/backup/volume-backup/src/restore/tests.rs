@@ -90,10 +90,12 @@ struct World {
 
 impl World {
     async fn new() -> Self {
-        let (home, server) = (tempfile::tempdir().unwrap(), Arc::<Mutex<Server>>::default());
+        let home = tempfile::tempdir().unwrap();
+        let server = Arc::<Mutex<Server>>::default();
         let shared = Arc::clone(&server);
         let service = tower::service_fn(move |request: http::Request<Body>| {
-            let (server, (head, body)) = (Arc::clone(&shared), request.into_parts());
+            let server = Arc::clone(&shared);
+            let (head, body) = request.into_parts();
             async move {
                 let body = serde_json::from_slice(&body.collect_bytes().await.unwrap()).unwrap_or_default();
                 let (code, reply) = match server.lock().handle(head.method.as_str(), head.uri.path(), body) {
@@ -209,7 +211,9 @@ async fn adoption_keeps_both_directories_wherever_it_is_interrupted() {
 #[tokio::test]
 async fn move_leaves_one_copy_wherever_it_is_interrupted() {
     for writes in 1.. {
-        let (world, to) = (Box::pin(World::new()).await, second_class());
+        let world = Box::pin(World::new()).await;
+        let to = second_class();
+        let former_uid = world.server.lock().objects[CLAIM]["metadata"]["uid"].clone();
         let command = async || Box::pin(world.local.move_claim(&world.claim, &to)).await;
         let is_interrupted = Box::pin(world.interrupt(writes, command)).await;
         assert!(
@@ -219,7 +223,19 @@ async fn move_leaves_one_copy_wherever_it_is_interrupted() {
         assert_eq!(world.rows(), "pvc-now");
         assert_eq!(world.all_rows(), ["pvc-before", "pvc-now"], "{writes}");
         assert_eq!(world.server.lock().objects[CLAIM]["metadata"]["labels"]["app"], "db");
-        assert!(!command().await.unwrap().changed);
+        let repeated = command().await.unwrap();
+        assert!(!repeated.changed);
+        let volume = world
+            .local
+            .get::<PersistentVolume>(&repeated.volume)
+            .await
+            .unwrap()
+            .unwrap();
+        assert_eq!(
+            json!(engenho_volume_api::former_claims(&volume)),
+            json!([former_uid]),
+            "{writes}"
+        );
         if !is_interrupted {
             return assert!(writes > 6);
         }

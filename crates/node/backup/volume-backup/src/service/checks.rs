@@ -54,7 +54,7 @@ impl Service {
         let (id, is_suspect) = self.with_state(|state| (state.identity_of(&schedule.repository).id, state.is_suspect));
         let scope = ReadBack::after(done, if is_suspect { 1 } else { PARTS }, candidates.collect());
         let job = Job::Check(schedule.repository.clone(), id, scope);
-        let report = job.run_in_child(self.backups.config.timeout).await?;
+        let report = self.run_job(schedule, &job).await?;
         let Some(found) = report.outcome.findings else {
             return Ok(());
         };

@@ -36,8 +36,9 @@ use tokio_util::sync::CancellationToken;
 use self::state::State;
 use crate::api::{self, ClaimEvents};
 use crate::catalog::Source;
+use crate::job::{Job, Report, Runner};
 use crate::orphans::Orphan;
-use crate::{BackupConfig, Verification, notice, now_ms};
+use crate::{BackupConfig, Schedule, Verification, notice, now_ms};
 
 /// Period of the checks for new, deleted and due volumes.
 const PERIOD: Duration = Duration::from_secs(30);
@@ -150,6 +151,7 @@ struct Service {
     changed: Notify,
     namespaces: Mutex<BTreeMap<String, Weak<AsyncMutex<()>>>>,
     orphans: Mutex<Vec<Orphan>>,
+    runner: Runner,
 }
 
 impl Service {
@@ -164,6 +166,7 @@ impl Service {
             changed: Notify::new(),
             namespaces: Mutex::default(),
             orphans: Mutex::default(),
+            runner: Runner::default(),
         })
     }
 
@@ -194,6 +197,11 @@ impl Service {
 
     fn with_state<T>(&self, access: impl FnOnce(&mut State) -> T) -> T {
         access(&mut self.backups.state.lock())
+    }
+
+    async fn run_job(&self, schedule: &Schedule, job: &Job) -> Result<Report> {
+        let limit = self.backups.config.timeout;
+        self.runner.run(job, &schedule.repository, limit).await
     }
 
     /// Returns the lock of a namespace's sessions. Two claims can share a pod, whose hooks must not interleave.
@@ -276,7 +284,8 @@ impl Service {
     /// Keeps the Node's annotations current. Each period's [`Self::update`] retries a failure.
     async fn publish(&self) {
         let nodes = self.node.client.all::<Node>();
-        let (mut published, mut stale_at) = (None, Instant::now());
+        let mut published = None;
+        let mut stale_at = Instant::now();
         loop {
             self.changed.notified().await;
             let values = [self.with_state(|state| state.annotation()), self.notice().encode()];

@@ -81,12 +81,15 @@ impl Service {
 
     /// Keeps the list of orphans current. It has a loop of its own, because a network file system can block it.
     pub(super) async fn find_orphans(&self) {
-        let (mut left_behind, mut directories) = (None, BTreeMap::new());
+        let mut left_behind = None;
+        let mut directories = BTreeMap::new();
         for round in 0.. {
             if left_behind.is_none() {
                 left_behind = Box::pin(self.left_behind()).await.ok();
             }
-            let (inventory, paths, names) = (self.node.inventory.clone(), self.directories(), left_behind.clone());
+            let inventory = self.node.inventory.clone();
+            let paths = self.directories();
+            let names = left_behind.clone();
             let search = move || {
                 let found = search(&inventory, &paths, &names.unwrap_or_default(), &mut directories);
                 (found, directories)
@@ -105,10 +108,8 @@ impl Service {
         if here.is_empty() {
             return Ok(BTreeSet::new());
         }
-        let (nodes, volumes) = (
-            self.node.reader.all::<Node>(),
-            self.node.reader.all::<PersistentVolume>(),
-        );
+        let nodes = self.node.reader.all::<Node>();
+        let volumes = self.node.reader.all::<PersistentVolume>();
         let node = Box::new(api::call("read the Node", nodes.get(&self.node.name)).await?);
         let mut volumes = api::call("list the PersistentVolumes", volumes.list(&Selector::all())).await?;
         volumes.retain(|volume| !is_on(volume, &node) && here.iter().any(|held| held.volume == volume.name_any()));

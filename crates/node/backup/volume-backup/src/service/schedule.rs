@@ -191,7 +191,7 @@ impl Service {
             keep: schedule.keep,
             may_create,
         };
-        let report = job.run_in_child(self.backups.config.timeout).await;
+        let report = self.run_job(schedule, &job).await;
         let report = report.unwrap_or_else(|error| Report {
             error: Some(format!("{error:#}")),
             ..Report::default()
@@ -244,9 +244,8 @@ impl Service {
             return;
         }
         let id = self.with_state(|state| state.identity_of(&schedule.repository).id);
-        let result = Job::Prune(schedule.repository.clone(), id)
-            .run_in_child(self.backups.config.timeout)
-            .await;
+        let job = Job::Prune(schedule.repository.clone(), id);
+        let result = self.run_job(schedule, &job).await;
         let is_pruned = result.as_ref().is_ok_and(|report| !report.needs_prune);
         let warning = result
             .err()

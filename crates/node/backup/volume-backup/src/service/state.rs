@@ -67,6 +67,9 @@ pub(super) struct Leftovers {
     pub work: PathBuf,
     /// The name of the imported image.
     pub import: Option<String>,
+    /// The directory of a local-path volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub directory: Option<PathBuf>,
     /// Time at which the task was first seen to be over, or 0.
     pub ended_ms: u64,
 }

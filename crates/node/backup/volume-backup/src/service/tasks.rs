@@ -17,9 +17,8 @@ use tokio::time::sleep;
 use super::Service;
 use super::state::Leftovers;
 use crate::cluster::{TASK_ANNOTATION, TASKS_PATH};
-use crate::job::Job;
 use crate::restore::populate::{self, Target};
-use crate::task::{Assignment, Outcome, Step, Work};
+use crate::task::{Assignment, Outcome, Reply, Step, Work};
 use crate::{api, now_ms};
 
 /// Delay after a failed request. The leader ends the attempts, by taking the task back.
@@ -71,20 +70,20 @@ impl Service {
     async fn run_task(&self, name: &str) {
         let path = format!("{TASKS_PATH}/{}", engenho_controller_runtime::segment(name));
         let assignment = self.insist(Method::GET, &path, None).await;
-        let outcome = match serde_json::from_slice::<Result<Assignment, String>>(&assignment) {
-            Ok(Ok(assignment)) => Box::pin(self.carry_out(assignment)).await,
-            Ok(Err(reason)) => Err(anyhow!(reason)),
+        let outcome = match serde_json::from_slice(&assignment) {
+            Ok(Reply::Assigned(assignment)) => Box::pin(self.carry_out(*assignment)).await,
+            Ok(Reply::Impossible(reason)) => Err(anyhow!(reason)),
             // The error could quote a credential.
             Err(_) => Err(anyhow!(
                 "node {} does not understand the task: upgrade it",
                 self.node.name
             )),
         };
-        let outcome = outcome.unwrap_or_else(|error| {
-            let error = with_field_names(&format!("{error:#}"));
+        let mut outcome = outcome.unwrap_or_else(|error| Outcome::failed(format!("{error:#}")));
+        if let Some(error) = outcome.error.as_deref().map(with_field_names) {
             tracing::warn!(task = name, error, "failed to run a task of volume backups");
-            Outcome::failed(api::shorten(&error))
-        });
+            outcome.error = Some(api::shorten(&error));
+        }
         let body = Payload::Json(serde_json::json!(outcome).to_string());
         self.insist(Method::PUT, &path, Some(body)).await;
     }
@@ -111,7 +110,8 @@ impl Service {
         if let Some(refusal) = &self.backups.refusal {
             bail!("{refusal}");
         }
-        let (data_dir, timeout) = (&self.backups.data_dir, self.backups.config.timeout);
+        let data_dir = &self.backups.data_dir;
+        let timeout = self.backups.config.timeout;
         let mut step = Step {
             access,
             work,
@@ -119,7 +119,7 @@ impl Service {
             data_dir: data_dir.clone(),
             chosen: None,
         };
-        let first = Job::run_step(&step, timeout).await?;
+        let first = self.runner.run_step(&step, timeout).await?;
         let (Work::Restore { choice, target, .. }, Some(backup)) = (&step.work, &first.backup) else {
             return Ok(first);
         };
@@ -133,13 +133,18 @@ impl Service {
             ))
             .await?;
         }
-        let (target, data_dir) = (target.clone(), data_dir.clone());
+        let target = target.clone();
+        let data_dir = data_dir.clone();
         let leftovers = spawn_blocking(move || {
             anyhow::Ok(Leftovers {
                 work: target.work_directory(&data_dir)?,
-                import: match target {
-                    Target::Image(spec) => Some(spec.persistent_volume),
+                import: match &target {
+                    Target::Image(spec) => Some(spec.persistent_volume.clone()),
                     Target::Directory { .. } => None,
+                },
+                directory: match target {
+                    Target::Image(_) => None,
+                    Target::Directory { path } => Some(path),
                 },
                 ended_ms: 0,
             })
@@ -155,13 +160,14 @@ impl Service {
         step.chosen = first.backup;
         Ok(Outcome {
             warning: first.warning,
-            ..Job::run_step(&step, timeout).await?
+            ..self.runner.run_step(&step, timeout).await?
         })
     }
 
     /// Returns a client that lists Volumes and DeletedClaims as the kubelet, and Nodes and PersistentVolumes as the reader.
     fn volume_reader(&self) -> Client {
-        let (kubelet, reader) = (self.node.client.clone(), self.node.reader.clone());
+        let kubelet = self.node.client.clone();
+        let reader = self.node.reader.clone();
         Client::new(move |request| {
             let is_volume = request.uri().path().split('/').nth(2) == Some(engenho_volume_api::GROUP);
             let client = if is_volume { kubelet.clone() } else { reader.clone() };
@@ -189,8 +195,22 @@ impl Service {
         self.update(|state| state.leftovers = kept).await;
     }
 
-    /// Returns false if an image has to stay for now.
+    /// Returns whether a restored directory has yet to get its PersistentVolume.
+    async fn awaits_volume(&self, leftovers: &Leftovers) -> Result<bool> {
+        let Some(directory) = leftovers.directory.clone() else {
+            return Ok(false);
+        };
+        let name = directory.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let work = leftovers.work.clone();
+        let is_placed = spawn_blocking(move || populate::is_placed(&work, &directory)).await?;
+        Ok(is_placed && self.persistent_volume(&name).await?.is_none())
+    }
+
+    /// Returns false if something has to stay for now.
     async fn remove(&self, leftovers: &mut Leftovers) -> Result<bool> {
+        if self.awaits_volume(leftovers).await? {
+            return Ok(false);
+        }
         let work = leftovers.work.clone();
         match spawn_blocking(move || std::fs::remove_dir_all(work)).await? {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error.into()),

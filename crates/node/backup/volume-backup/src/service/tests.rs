@@ -137,7 +137,8 @@ async fn claim_whose_data_has_left_is_unattended_unless_it_opts_out() {
         );
         std::fs::remove_file(dir.path().join("records/pvc-u.json")).unwrap();
         service.record("pvc-u", "shop/data", Ok(LastBackup::default())).await;
-        let (record, claim) = (service.backups.records().remove(0), "shop/data".parse().unwrap());
+        let record = service.backups.records().remove(0);
+        let claim = "shop/data".parse().unwrap();
         let duty = service.duty(&record, &claim).await.unwrap();
         assert_eq!(matches!(duty, schedule::Duty::Unattended(_)), is_unattended);
     }

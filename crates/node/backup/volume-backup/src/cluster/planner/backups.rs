@@ -12,7 +12,8 @@ use super::{
 use crate::task::{Outcome, Work};
 
 pub(super) fn plan(view: &View, objects: &mut Objects, plan: &mut Plan) {
-    let (repositories, mut expired) = (&objects.repositories, Vec::new());
+    let repositories = &objects.repositories;
+    let mut expired = Vec::new();
     for (index, backup) in objects.backups.iter_mut().enumerate() {
         if let Some((task, mut outcome)) = take_ended(view, &mut backup.status.task) {
             for text in [&mut outcome.error, &mut outcome.warning].into_iter().flatten() {
@@ -80,7 +81,8 @@ fn start(
     schedules: &[Schedule],
     plan: &mut Plan,
 ) -> Result<Obstacle, Obstacle> {
-    let (spec, claim) = (&backup.spec, backup.claim(&backup.spec.claim_name));
+    let spec = &backup.spec;
+    let claim = backup.claim(&backup.spec.claim_name);
     let schedule = schedules.iter().find(|schedule| {
         (schedule.namespace(), schedule.name()) == (backup.namespace(), spec.schedule_name.as_str())
             && schedule.spec.repository_name == spec.repository_name
@@ -100,8 +102,10 @@ fn start(
         return Err(("ClaimNotReady", message));
     };
     let node = node_for(view, &bound, repository)?;
+    let tenant = view.namespaces.get(backup.namespace());
     let work = Work::Backup {
         claim,
+        namespace_uid: tenant.map(|tenant| tenant.incarnation.uid.clone()).unwrap_or_default(),
         schedule: schedule.map(|schedule| schedule.name().to_owned()),
         keep: schedule.map(|schedule| schedule.spec.keep).unwrap_or_default(),
     };
@@ -139,7 +143,8 @@ fn finish(view: &View, backup: &mut Backup, outcome: Outcome, plan: &mut Plan) {
 
 /// Brings a finished backup in line with the last check of its repository.
 fn apply_findings(view: &View, backup: &mut Backup, repositories: &[Repository], plan: &mut Plan) {
-    let (before, status) = (backup.status.own.phase, &mut backup.status.own);
+    let before = backup.status.own.phase;
+    let status = &mut backup.status.own;
     let mut checks = repositories.iter().map(|repository| &repository.status.own);
     let check = checks.find(|check| check.id == status.repository_id && check.findings.is_some());
     let Some((check, findings)) = check.and_then(|check| Some((check, check.findings.as_ref()?))) else {

@@ -4,13 +4,16 @@ use std::collections::BTreeMap;
 
 use engenho_admin::volumes::{BackupVerification, LastBackup};
 use engenho_controller_runtime::reference;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 use serde_json::json;
 
-use super::super::ledger::{ANNOTATION, Ledger, deadline_ms};
+use super::super::ledger::{ANNOTATION, GRACE_MS_MIN, Ledger, deadline_ms};
+use super::super::summary::Lost;
 use super::super::view::Bound;
-use super::{Plan, View, Write, has_passed};
+use super::{Plan, View, Write, has_passed, is_future};
 use crate::service::duty::{Peer, scheduled_node};
+use crate::service::volumes::opts_out;
 use crate::{ClaimName, api};
 
 /// Events expire after an hour, so a warning is repeated.
@@ -37,10 +40,16 @@ pub(super) fn verification(claim: &str, backup: &str, time_ms: u64) -> BackupVer
     verification
 }
 
-pub(super) fn plan(view: &View, mut expectations: BTreeMap<ClaimName, Expectation>, plan: &mut Plan) {
-    for name in view.claims.keys() {
+/// Stores the ledgers in the PersistentVolumes, and returns those of the claims that have lost theirs.
+pub(super) fn plan(view: &View, mut expectations: BTreeMap<ClaimName, Expectation>, plan: &mut Plan) -> Vec<Lost> {
+    let mut lost = Vec::new();
+    for (name, claim) in &view.claims {
+        if view.is_lost(claim) {
+            lost.extend(follow_lost(view, name, claim, expectations.remove(name), plan));
+        }
         let Some(bound) = view.bound(name) else { continue };
-        let (known, of_object) = (Ledger::of(bound.volume), expectations.remove(name));
+        let known = Ledger::of(bound.volume);
+        let of_object = expectations.remove(name);
         let of_members = of_members(view, name, &bound, known.as_ref(), of_object.is_some());
         let earliest = of_object
             .into_iter()
@@ -49,7 +58,12 @@ pub(super) fn plan(view: &View, mut expectations: BTreeMap<ClaimName, Expectatio
         if earliest.is_none() && view.is_partial {
             continue;
         }
-        let ledger = earliest.map(|expectation| judge(view, &bound, expectation, known.as_ref(), plan));
+        let ledger = earliest.map(|expectation| judge(view, claim, expectation, known.as_ref(), plan));
+        if ledger.is_none() && known.is_some() && !bound.opts_out() && view.namespaces.contains_key(&name.namespace) {
+            let message = "Backups have stopped, because the claim's BackupSchedule was deleted or suspended, or no \
+                longer selects it";
+            plan.warn(reference(bound.claim), "BackupUnscheduled", message.to_owned());
+        }
         if ledger != known {
             let value = ledger.map(|ledger| json!(ledger).to_string());
             let patch = json!({"metadata": {"uid": bound.volume.uid(), "annotations": {ANNOTATION: value}}});
@@ -57,10 +71,85 @@ pub(super) fn plan(view: &View, mut expectations: BTreeMap<ClaimName, Expectatio
             plan.writes.push(Write::Patch(path, patch));
         }
     }
+    lost
+}
+
+/// Returns the stored ledger of a claim that has lost its PersistentVolume.
+fn known_lost<'a>(view: &'a View, claim: &PersistentVolumeClaim) -> Option<&'a Ledger> {
+    let mut all = view.summary.as_ref()?.lost.iter().map(|lost| &lost.ledger);
+    all.find(|ledger| claim.metadata.uid.as_ref() == Some(&ledger.claim_uid))
+}
+
+/// Returns what a schedule expects of a claim that has lost its PersistentVolume. No backup can arrive, so it is
+/// overdue as soon as this cannot be the replacement of that object by a restore.
+pub(super) fn of_lost(
+    view: &View,
+    name: &ClaimName,
+    claim: &PersistentVolumeClaim,
+    schedule: &str,
+    interval_seconds: u64,
+) -> Expectation {
+    let known = known_lost(view, claim);
+    let since_ms = known.map_or(view.now_ms, |known| known.since_ms.min(view.now_ms));
+    let volume = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_ref());
+    let records = view.peers.iter().flat_map(|peer| &peer.records);
+    let recorded = records.filter(|record| Some(&record.volume) == volume);
+    let saved = recorded
+        .map(|record| &record.last)
+        .chain(known.map(|known| &known.last));
+    let last = saved.flatten().max_by_key(|last| last.time_ms).cloned();
+    let cause = "it has lost its PersistentVolume; adopt its data, restore it, or delete the claim";
+    Expectation {
+        ledger: Ledger {
+            claim: name.to_string(),
+            claim_uid: claim.uid().unwrap_or_default(),
+            schedule: schedule.to_owned(),
+            interval_seconds,
+            since_ms,
+            deadline_ms: since_ms + GRACE_MS_MIN,
+            last: last.map(|last| LastBackup {
+                id: format!("{:.64}", last.id),
+                ..last
+            }),
+            cause: cause.to_owned(),
+            ..Ledger::default()
+        },
+        cause: cause.to_owned(),
+        detail: None,
+    }
+}
+
+/// Returns the ledger of a claim that has lost its PersistentVolume, if any schedule covers it.
+fn follow_lost(
+    view: &View,
+    name: &ClaimName,
+    claim: &PersistentVolumeClaim,
+    of_object: Option<Expectation>,
+    plan: &mut Plan,
+) -> Option<Lost> {
+    let known = known_lost(view, claim);
+    let of_members = || {
+        let remembered = known.filter(|known| known.schedule.is_empty() || view.is_partial);
+        let of_cluster = view.summary.as_ref().map(|summary| summary.interval_seconds);
+        let of_cluster = of_cluster.filter(|seconds| *seconds > 0 && view.may_be_built_in(claim));
+        let interval_seconds = remembered.map(|known| known.interval_seconds).or(of_cluster)?;
+        Some(of_lost(view, name, claim, "", interval_seconds))
+    };
+    let expectation = of_object.or_else(of_members).filter(|_| !opts_out(claim))?;
+    Some(Lost {
+        volume: claim.spec.as_ref()?.volume_name.clone()?,
+        ledger: judge(view, claim, expectation, known, plan),
+    })
 }
 
 /// Completes a ledger, and warns the claim's users of an overdue or damaged backup.
-fn judge(view: &View, bound: &Bound<'_>, expectation: Expectation, known: Option<&Ledger>, plan: &mut Plan) -> Ledger {
+fn judge(
+    view: &View,
+    claim: &PersistentVolumeClaim,
+    expectation: Expectation,
+    known: Option<&Ledger>,
+    plan: &mut Plan,
+) -> Ledger {
     let Expectation {
         mut ledger,
         cause,
@@ -90,7 +179,7 @@ fn judge(view: &View, bound: &Bound<'_>, expectation: Expectation, known: Option
     let is_newly_overdue = (ledger.warned_ms..view.now_ms).contains(&ledger.deadline_ms);
     if ledger.warned_ms == 0 || is_newly_overdue || has_passed(view, ledger.warned_ms, REPEAT_MS) {
         ledger.warned_ms = view.now_ms;
-        plan.warn(reference(bound.claim), reason, message);
+        plan.warn(reference(claim), reason, message);
     }
     ledger
 }
@@ -128,10 +217,13 @@ fn of_members(
                 known.node.as_str()
             })
             .to_owned(),
-        last: known.and_then(|known| known.last.clone()),
+        last: known
+            .and_then(|known| known.last.clone())
+            .filter(|last| !is_future(view, last.time_ms)),
         ..Ledger::default()
     };
-    let (volume, mut failure) = (bound.volume.name_any(), None);
+    let volume = bound.volume.name_any();
+    let mut failure = None;
     // A node without the volume has no say, so that it cannot hide a missing backup.
     for peer in view.peers.iter().filter(|peer| holders.contains(&peer.name.as_str())) {
         let Some(record) = peer.records.iter().find(|it| it.claim == claim && it.volume == volume) else {
@@ -144,10 +236,8 @@ fn of_members(
         {
             failure = Some(api::shorten(error));
         }
-        // A time in the future would put the deadline off. It counts once it has come.
         let is_newer = |last: &&LastBackup| {
-            last.time_ms <= view.now_ms.saturating_add(60_000)
-                && ledger.last.as_ref().is_none_or(|it| it.time_ms < last.time_ms)
+            !is_future(view, last.time_ms) && ledger.last.as_ref().is_none_or(|it| it.time_ms < last.time_ms)
         };
         if let Some(last) = record.last.as_ref().filter(is_newer).cloned() {
             let id = format!("{:.64}", last.id);
@@ -192,7 +282,7 @@ fn of_members(
     };
     Some(Expectation {
         ledger,
-        cause,
+        cause: bound.pending_import().map_or(cause, str::to_owned),
         detail: failure,
     })
 }

@@ -8,6 +8,7 @@ mod deadlines;
 mod repositories;
 mod restores;
 mod schedules;
+mod summary;
 #[cfg(test)]
 mod tests;
 
@@ -28,8 +29,10 @@ use crate::task::{Outcome, Work};
 
 /// Time after which a task without an outcome is given up. Nodes end theirs at `--volume-backup-timeout`.
 const TASK_MS_MAX: u64 = 2 * DAY_MS;
-/// Delay after the failure of a check, a restore or a deletion.
+/// Delay after the failure of a check, a probe, a restore or a deletion.
 const RETRY_MS: u64 = 300_000;
+/// Tolerated difference between the clocks of two machines.
+const CLOCK_SKEW_MS_MAX: u64 = 60_000;
 
 #[derive(Clone, Default)]
 pub(super) struct Objects {
@@ -110,7 +113,8 @@ pub(super) fn plan(view: &View, mut objects: Objects) -> Plan {
     backups::plan(view, &mut objects, &mut plan);
     restores::plan(view, &mut objects, &mut plan);
     let expectations = schedules::plan(view, &mut objects, &mut plan);
-    deadlines::plan(view, expectations, &mut plan);
+    let lost = deadlines::plan(view, expectations, &mut plan);
+    summary::plan(view, &objects, lost, &mut plan);
     let running = start_tasks(view, &mut objects, std::mem::take(&mut plan.wishes));
 
     let mut changed = Vec::from_iter(objects.repositories.iter().map(|it| (it.path(), it.changed())));
@@ -139,10 +143,8 @@ fn start_tasks(view: &View, objects: &mut Objects, mut wishes: Vec<Wish>) -> BTr
     // After a task, its namespace yields to the others for as long as it took.
     let mut turns = BTreeMap::<String, u64>::new();
     let backups = objects.backups.iter().map(|it| {
-        let (started_ms, ended_ms) = (
-            unix_ms(it.status.own.started_at.as_ref()),
-            unix_ms(it.status.own.ended_at.as_ref()),
-        );
+        let started_ms = unix_ms(it.status.own.started_at.as_ref());
+        let ended_ms = unix_ms(it.status.own.ended_at.as_ref());
         (it.namespace(), ended_ms + ended_ms.saturating_sub(started_ms))
     });
     let restores = objects.restores.iter();
@@ -165,11 +167,16 @@ fn start_tasks(view: &View, objects: &mut Objects, mut wishes: Vec<Wish>) -> BTr
             objects.backups[index].created_ms(),
         ),
     });
-    for Wish { subject, task } in wishes {
+    // A repository that has failed on a node may hang again, so the node's other work goes first.
+    let (suspect, others): (Vec<Wish>, Vec<Wish>) = wishes
+        .into_iter()
+        .partition(|wish| repositories::has_failed(&objects.repositories, &wish.task));
+    for Wish { subject, task } in others.into_iter().chain(suspect) {
         if running.contains_key(&task.node) {
             continue;
         }
-        let (node, message) = (task.node.clone(), format!("node {} is working on it", task.node));
+        let node = task.node.clone();
+        let message = format!("node {node} is working on it");
         running.extend(match subject {
             Subject::Repository(index) => {
                 objects.repositories[index].status.task = Some(task);
@@ -218,11 +225,16 @@ fn has_passed(view: &View, since_ms: u64, delay_ms: u64) -> bool {
     view.now_ms.abs_diff(since_ms) >= delay_ms
 }
 
+/// Returns whether a time has yet to come, as after a clock was set back. It must not put a deadline off.
+fn is_future(view: &View, time_ms: u64) -> bool {
+    time_ms > view.now_ms.saturating_add(CLOCK_SKEW_MS_MAX)
+}
+
 /// Returns a repository that a namespace can use now.
 fn usable<'a>(view: &View, all: &'a [Repository], name: &str, namespace: &str) -> Result<&'a Repository, Obstacle> {
     let is_open = |repository: &&Repository| {
-        let labels = view.namespaces.get(namespace);
-        labels.is_some_and(|labels| json_selector::matches(&repository.spec.namespace_selector, labels))
+        let tenant = view.namespaces.get(namespace);
+        tenant.is_some_and(|tenant| json_selector::matches(&repository.spec.namespace_selector, &tenant.labels))
     };
     let Some(repository) = all.iter().find(|repository| repository.name() == name).filter(is_open) else {
         let message = format!("there is no BackupRepository {name} that this namespace may use");

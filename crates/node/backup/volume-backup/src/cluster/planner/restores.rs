@@ -19,7 +19,8 @@ use crate::task::{Choice, Work};
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 
 pub(super) fn plan(view: &View, objects: &mut Objects, plan: &mut Plan) {
-    let (repositories, backups) = (&objects.repositories, &objects.backups);
+    let repositories = &objects.repositories;
+    let backups = &objects.backups;
     for (index, restore) in objects.restores.iter_mut().enumerate() {
         let claim = view.claims.get(&restore.claim(&restore.spec.claim_name));
         let claim = claim.filter(|claim| claim.metadata.deletion_timestamp.is_none());
@@ -107,7 +108,7 @@ fn advance(
     match status.phase {
         Phase::Running => Ok(()),
         Phase::Binding if view.nodes.contains_key(&status.node) => bind(view, restore, claim, class, plan),
-        Phase::Failed if !has_passed(view, unix_ms(status.ended_at.as_ref()), RETRY_MS) => Ok(()),
+        Phase::Failed if !may_retry(view, restore, repositories) => Ok(()),
         _ => {
             restore.status.own.phase = Phase::Pending;
             let (repository, choice) = source(view, restore, repositories, backups)?;
@@ -124,6 +125,17 @@ fn advance(
             ))
         }
     }
+}
+
+/// Returns whether a failed restore is due again. A check follows each edit of its repository, which may be the remedy.
+fn may_retry(view: &View, restore: &Restore, repositories: &[Repository]) -> bool {
+    let ended_ms = unix_ms(restore.status.own.ended_at.as_ref());
+    let is_checked_since = |repository: &Repository| {
+        let checked_ms = unix_ms(repository.status.own.checked_at.as_ref());
+        restore.spec.repository_name.as_deref() == Some(repository.name())
+            && (ended_ms + 1..=view.now_ms).contains(&checked_ms)
+    };
+    has_passed(view, ended_ms, RETRY_MS) || repositories.iter().any(is_checked_since)
 }
 
 /// Sets the phase of a restore whose claim has a volume. `is_own` is true if a Restore of this name made that volume.
@@ -197,7 +209,11 @@ fn source<'a>(
         }
     };
     let repository = usable(view, repositories, name, restore.namespace())?;
+    let mut allowed = repository.spec.allow_recreated_namespaces.iter();
+    let is_heir = allowed.any(|name| name == "*" || name == restore.namespace());
+    let tenant = view.namespaces.get(restore.namespace()).filter(|_| !is_heir);
     let choice = Choice {
+        namespace: tenant.map(|tenant| tenant.incarnation.clone()),
         source: restore.claim(claim),
         snapshot,
         allows_other_clusters: repository.spec.allow_other_clusters,
@@ -262,7 +278,8 @@ fn bind(
     class: &StorageClass,
     plan: &mut Plan,
 ) -> Result<(), Obstacle> {
-    let (status, name) = (&restore.status.own, populate::volume_name(claim));
+    let status = &restore.status.own;
+    let name = populate::volume_name(claim);
     let waiting = |message: &str| Err(("Binding", message.to_owned()));
     if view.persistent_volumes.contains_key(&name) {
         return waiting("the claim is being bound");

@@ -15,8 +15,8 @@ use super::super::objects::{
 };
 use super::super::view::Bound;
 use super::backups::node_for;
-use super::deadlines::{Expectation, since_ms, verification};
-use super::{Objects, Obstacle, Plan, View, Write, has_passed, usable};
+use super::deadlines::{Expectation, of_lost, since_ms, verification};
+use super::{Objects, Obstacle, Plan, View, Write, has_passed, is_future, usable};
 use crate::ClaimName;
 use crate::service::volumes::opts_out;
 
@@ -34,9 +34,9 @@ pub(super) fn plan(view: &View, objects: &mut Objects, plan: &mut Plan) -> BTree
     }
     let mut expectations = BTreeMap::<ClaimName, Expectation>::new();
     for schedule in &mut objects.schedules {
-        if schedule
-            .ready()
-            .is_none_or(|ready| ready.observed_generation != schedule.metadata.generation)
+        let observed = schedule.ready().map(|ready| ready.observed_generation);
+        if observed != Some(schedule.metadata.generation)
+            || is_future(view, unix_ms(schedule.status.own.changed_at.as_ref()))
         {
             schedule.status.own.changed_at = Some(time(view.now_ms));
         }
@@ -49,11 +49,24 @@ pub(super) fn plan(view: &View, objects: &mut Objects, plan: &mut Plan) -> BTree
         let is_active = !schedule.spec.suspend && view.namespaces.contains_key(schedule.namespace());
         let claims = view.claims.range(schedule.claim("")..);
         let claims = claims.take_while(|(name, _)| is_active && name.namespace == schedule.namespace());
-        let (mut selected, mut current, mut newest_ms, mut problem) = (0, 0, 0, None);
+        let mut selected = 0;
+        let mut current = 0;
+        let mut newest_ms = 0;
+        let mut problem = None;
         for (name, claim) in claims {
             let is_selected =
                 json_selector::matches(&schedule.spec.selector, &json!(claim.labels())) && !opts_out(&**claim);
-            if is_selected && claim.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Lost") {
+            let backups = by_claim.get(name).map_or(&[][..], Vec::as_slice);
+            if is_selected && view.is_lost(claim) {
+                let interval_seconds = interval_ms(&schedule.spec.interval).unwrap_or(DAY_MS) / 1_000;
+                let mut expectation = of_lost(view, name, claim, schedule.name(), interval_seconds);
+                let ledger = &mut expectation.ledger;
+                let saved = backups.iter().filter(|it| {
+                    it.status.own.phase == Phase::Completed && it.status.own.claim_uid == ledger.claim_uid
+                });
+                let saved = saved.map(|it| summary(it)).chain(ledger.last.clone());
+                ledger.last = saved.max_by_key(|last| last.time_ms);
+                expectations.entry(name.clone()).or_insert(expectation);
                 selected += 1;
                 problem = Some(("ClaimLost", format!("claim {name} has lost its volume")));
                 continue;
@@ -61,9 +74,9 @@ pub(super) fn plan(view: &View, objects: &mut Objects, plan: &mut Plan) -> BTree
             let Some(bound) = view.bound(name).filter(|bound| is_selected && !bound.opts_out()) else {
                 continue;
             };
-            let backups = by_claim.get(name).map_or(&[][..], Vec::as_slice);
             let expectation = follow(view, schedule, &repository, &bound, backups, plan);
-            let (ledger, cause) = (&expectation.ledger, &expectation.cause);
+            let ledger = &expectation.ledger;
+            let cause = &expectation.cause;
             selected += 1;
             newest_ms = ledger.last.as_ref().map_or(0, |last| last.time_ms).max(newest_ms);
             if view.now_ms > ledger.deadline_ms {
@@ -103,14 +116,13 @@ fn follow(
     plan: &mut Plan,
 ) -> Expectation {
     let spec = &schedule.spec;
-    let (interval_ms, uid) = (
-        interval_ms(&spec.interval).unwrap_or(DAY_MS),
-        bound.claim.uid().unwrap_or_default(),
-    );
+    let interval_ms = interval_ms(&spec.interval).unwrap_or(DAY_MS);
+    let uid = bound.claim.uid().unwrap_or_default();
     let mut own = backups.to_vec();
     own.retain(|it| it.spec.schedule_name == schedule.name() && it.spec.repository_name == spec.repository_name);
-    own.order_by_key(|it| std::cmp::Reverse(it.created_ms()));
-    let last = own.iter().find(|it| {
+    let is_dated = |it: &Backup| !is_future(view, it.created_ms().max(unix_ms(it.status.own.started_at.as_ref())));
+    own.order_by_key(|it| std::cmp::Reverse((is_dated(it), it.created_ms())));
+    let last = own.iter().filter(|it| is_dated(it)).find(|it| {
         let status = &it.status.own;
         let is_there = repository
             .as_ref()
@@ -131,9 +143,12 @@ fn follow(
         .filter(|it| matches!(it.status.own.phase, Phase::Failed | Phase::Lost));
     worthless.skip(RETRIES_MS.len()).for_each(|backup| plan.delete(backup));
 
-    let node = repository
-        .clone()
-        .and_then(|repository| node_for(view, bound, repository));
+    let node = match bound.pending_import() {
+        Some(message) => Err(("ImportPending", message.to_owned())),
+        None => repository
+            .clone()
+            .and_then(|repository| node_for(view, bound, repository)),
+    };
     let (from, delay_ms) = match (failures, last) {
         (1.., _) => (
             ended[0].status.own.ended_at.as_ref(),

@@ -1,10 +1,12 @@
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Node, PersistentVolume};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use serde::de::DeserializeOwned;
 
 use super::super::ledger::ANNOTATION;
 use super::super::objects::{BACKUPS, REPOSITORIES, RESTORES, SCHEDULES};
+use super::super::summary::ANNOTATION as SUMMARY;
+use super::super::view::Tenant;
 use super::super::{GROUP, Report};
 use super::*;
 use crate::catalog;
@@ -37,7 +39,14 @@ impl World {
         let mut view = View {
             now_ms: 1_000 * HOUR_MS,
             control: vec!["n1".into()],
-            namespaces: [("shop".to_owned(), json!({}))].into(),
+            namespaces: [(
+                "shop".to_owned(),
+                Tenant {
+                    labels: json!({}),
+                    ..Tenant::default()
+                },
+            )]
+            .into(),
             secrets: [("r".to_owned(), Ok(1))].into(),
             ..View::default()
         };
@@ -135,6 +144,10 @@ impl World {
                 self.view.persistent_volumes.insert(volume.name_any(), volume);
                 self.log.push(path);
             }
+            Write::Patch(path, patch) if path.ends_with("/kube-system") => {
+                let text = patch["metadata"]["annotations"][SUMMARY].as_str();
+                self.view.summary = text.map(|text| serde_json::from_str(text).unwrap());
+            }
             Write::Patch(path, patch) => {
                 let name = path.rsplit('/').next().unwrap();
                 let annotations = match self.view.nodes.get_mut(name) {
@@ -194,7 +207,8 @@ impl World {
     fn report(&self) -> Report {
         let volumes = Vec::from_iter(self.view.persistent_volumes.values().map(|volume| (**volume).clone()));
         let repositories = self.all(REPOSITORIES, Repository::parse);
-        Report::of(&volumes, &self.view.peers, &repositories, self.view.now_ms)
+        let summary = self.view.summary.clone().unwrap_or_default();
+        Report::of(&volumes, &self.view.peers, &repositories, summary, self.view.now_ms)
     }
 
     fn alarms(&self) -> String {
@@ -203,6 +217,40 @@ impl World {
             .iter()
             .map(|(kind, message)| format!("{kind}: {message}\n"))
             .collect()
+    }
+
+    /// Returns whether each claim of the metrics has failed.
+    fn failed(&self) -> Vec<bool> {
+        let mut records = Vec::new();
+        self.report().amend_from_objects(&mut records);
+        Vec::from_iter(records.iter().map(|record| record.error.is_some()))
+    }
+
+    fn claim_mut(&mut self) -> &mut PersistentVolumeClaim {
+        Arc::make_mut(self.view.claims.values_mut().next().unwrap())
+    }
+
+    fn volume_mut(&mut self) -> &mut PersistentVolume {
+        Arc::make_mut(self.view.persistent_volumes.values_mut().next().unwrap())
+    }
+
+    /// Returns the work of a node's task.
+    fn work(&self, node: &str) -> &Value {
+        let mut tasks = self.stored.values().map(|object| &object["status"]["task"]);
+        &tasks.find(|task| task["node"] == node).unwrap()["work"]
+    }
+
+    /// Returns a world in which a BackupSchedule, or else the schedule of n2, has just backed the claim up.
+    fn scheduled(is_object: bool) -> Self {
+        if !is_object {
+            let mut world = Self::new();
+            world.publish(1);
+            return world;
+        }
+        let mut world = Self::with_repository(json!({}));
+        world.add(SCHEDULES, "shop", "s", json!({"repositoryName": "r", "interval": "1h"}));
+        world.finish("n2", saved("1", &[]));
+        world
     }
 
     /// Has a member's own schedule report a backup.
@@ -348,11 +396,7 @@ fn edit_of_a_schedule_neither_raises_nor_clears_an_alarm() {
 
 #[test]
 fn metrics_get_the_failure_of_a_backup_schedule_until_the_next_success() {
-    let failed = |world: &World| {
-        let mut records = Vec::new();
-        world.report().amend_from_objects(&mut records);
-        Vec::from_iter(records.iter().map(|record| record.error.is_some()))
-    };
+    let failed = World::failed;
     let mut world = World::with_repository(json!({"location": "/share"}));
     world.add(SCHEDULES, "shop", "s", json!({"repositoryName": "r", "interval": "1h"}));
     assert_eq!(failed(&world), [false]);
@@ -381,6 +425,185 @@ fn lost_claim_is_reported_by_its_schedule_until_it_opts_out() {
     world.view.claims.insert(name, typed(lost));
     world.pass(0);
     assert_eq!(world.reason("s"), "NoClaims");
+}
+
+#[test]
+fn claim_that_loses_its_volume_is_overdue_until_it_opts_out() {
+    let faults: [fn(&mut World); 3] = [
+        |world| world.view.persistent_volumes.clear(),
+        |world| world.volume_mut().spec.as_mut().unwrap().claim_ref = None,
+        |world| {
+            world.view.persistent_volumes.clear();
+            world.view.peers[1].records.clear();
+        },
+    ];
+    for is_object in [false, true] {
+        for fault in faults {
+            let mut world = World::scheduled(is_object);
+            world.claim_mut().status.get_or_insert_default().phase = Some("Lost".into());
+            fault(&mut world);
+            world.pass(0);
+            assert_eq!(world.alarms(), "", "a restore replaces the PersistentVolume");
+            world.view.now_ms += 61_000;
+            let alarms = world.alarms();
+            assert!(alarms.starts_with("BackupOverdue: claim shop/data"), "{alarms}");
+            assert!(alarms.contains("lost its PersistentVolume"), "{alarms}");
+            world.pass(0);
+            assert_eq!(world.alarms(), alarms);
+            assert_eq!(world.log, ["BackupOverdue"]);
+            let annotations = world.claim_mut().annotations_mut();
+            annotations.insert(catalog::BACKUP_ANNOTATION.into(), "false".into());
+            world.pass(0);
+            assert_eq!(world.alarms(), "");
+        }
+    }
+}
+
+#[test]
+fn neither_an_import_nor_a_reset_nor_a_clock_step_hides_a_missing_backup() {
+    for is_object in [false, true] {
+        for (key, value, cause) in [
+            ("engenho.io/import-pending", "true", "engenho import finish"),
+            ("engenho.io/local-path-directory", "pending", "has not finished"),
+        ] {
+            let mut world = World::scheduled(is_object);
+            world.volume_mut().annotations_mut().insert(key.into(), value.into());
+            world.pass(3 * HOUR_MS);
+            assert!(world.alarms().contains(cause), "{}", world.alarms());
+        }
+        let mut world = World::scheduled(is_object);
+        world.view.now_ms -= 500 * HOUR_MS;
+        world.pass(0);
+        world.pass(3 * HOUR_MS);
+        assert!(world.alarms().contains("BackupOverdue"), "{is_object}");
+    }
+}
+
+#[test]
+fn end_of_a_schedule_is_an_event_and_leaves_no_summary() {
+    let mut world = World::scheduled(true);
+    assert!(world.view.summary.is_some());
+    world.stored.clear();
+    world.pass(3 * HOUR_MS);
+    assert_eq!(world.log, ["BackupUnscheduled"]);
+    assert_eq!(world.view.summary, None);
+}
+
+#[test]
+fn failed_manual_backup_is_reported_until_the_next_success() {
+    let mut world = World::with_repository(json!({}));
+    let spec = json!({"repositoryName": "r", "claimName": "data"});
+    world.add(BACKUPS, "shop", "a", spec.clone());
+    world.finish("n2", Outcome::failed("the hook failed".into()));
+    assert_eq!(world.failed(), [true]);
+    world.add(BACKUPS, "shop", "b", spec);
+    assert_eq!(world.failed(), [true]);
+    world.finish("n2", saved("1", &[]));
+    assert!(world.failed().is_empty());
+}
+
+#[test]
+fn hung_repository_raises_an_alarm_and_yields_until_it_answers() {
+    let mut world = World::with_repository(json!({}));
+    world.view.secrets.insert("other".into(), Ok(1));
+    world.add(REPOSITORIES, "", "other", json!({}));
+    world.check(Findings::default());
+    for (name, repository) in [("a", "r"), ("b", "r"), ("c", "other")] {
+        world.add(
+            BACKUPS,
+            "shop",
+            name,
+            json!({"repositoryName": repository, "claimName": "data"}),
+        );
+    }
+    let hung = || Outcome::unavailable("no answer".into());
+    world.finish("n2", hung());
+    assert_eq!(world.reason("r"), "Unavailable");
+    assert_eq!(
+        world.alarms(),
+        "BackupCheckFailed: BackupRepository r: node n2 cannot use it: no answer\n"
+    );
+    assert_eq!(world.phases(), [Phase::Failed, Phase::Pending, Phase::Running]);
+    world.finish("n2", saved("1", &[]));
+    world.finish("n2", hung());
+    for (outcome, reason) in [(hung(), "Unavailable"), (Outcome::default(), "Checked")] {
+        assert_eq!(world.task("n2"), None);
+        world.pass(RETRY_MS);
+        assert_eq!(world.work("n2"), "probe");
+        world.finish("n2", outcome);
+        assert_eq!(world.reason("r"), reason);
+    }
+    assert_eq!(world.alarms(), "");
+}
+
+#[test]
+fn prune_that_did_not_happen_is_repeated_and_its_failure_is_an_alarm() {
+    let mut world = World::with_repository(json!({}));
+    world.pass(DAY_MS);
+    let in_use = Outcome {
+        findings: Some(Findings::default()),
+        needs_prune: true,
+        ..Outcome::default()
+    };
+    world.finish("n1", in_use);
+    assert_eq!(world.task("n1"), None);
+    world.pass(HOUR_MS);
+    assert_eq!(world.work("n1"), "prune");
+    world.finish("n1", Outcome::failed("no answer".into()));
+    assert_eq!(world.reason("r"), "PruneFailed");
+    assert!(world.alarms().contains("the latest prune failed: no answer"));
+    world.pass(HOUR_MS);
+    world.finish("n1", Outcome::default());
+    world.pass(HOUR_MS);
+    assert_eq!(
+        (world.reason("r"), world.alarms().as_str(), world.task("n1")),
+        ("Checked", "", None)
+    );
+}
+
+#[test]
+fn restore_is_limited_to_its_own_namespace_unless_the_repository_names_it() {
+    for (allowed, is_limited) in [
+        (json!([]), true),
+        (json!(["bank"]), true),
+        (json!(["shop"]), false),
+        (json!(["*"]), false),
+    ] {
+        let mut world = World::with_repository(json!({"allowRecreatedNamespaces": allowed}));
+        let source = json!({"dataSourceRef": {"apiGroup": GROUP, "kind": "Restore", "name": "new"}});
+        let copy = typed(claim("copy", source));
+        world.view.claims.insert("shop/copy".parse().unwrap(), copy);
+        world.add(
+            RESTORES,
+            "shop",
+            "new",
+            json!({"repositoryName": "r", "claimName": "copy"}),
+        );
+        assert_eq!(
+            world.work("n1")["restore"]["choice"]["namespace"].is_object(),
+            is_limited
+        );
+    }
+}
+
+#[test]
+fn failed_restore_is_tried_again_once_its_repository_has_been_edited() {
+    let mut world = World::with_repository(json!({}));
+    let source = json!({"dataSourceRef": {"apiGroup": GROUP, "kind": "Restore", "name": "new"}});
+    let copy = typed(claim("copy", source));
+    world.view.claims.insert("shop/copy".parse().unwrap(), copy);
+    world.add(
+        RESTORES,
+        "shop",
+        "new",
+        json!({"repositoryName": "r", "claimName": "copy"}),
+    );
+    world.finish("n1", Outcome::failed("refused".into()));
+    assert_eq!(world.reason("new"), "Failed");
+    world.view.secrets.insert("r".into(), Ok(2));
+    world.pass(0);
+    world.check(Findings::default());
+    assert_eq!(world.reason("new"), "Running");
 }
 
 #[test]
