@@ -1,4 +1,4 @@
-//! The drill in which a rolled-back copy is served, and the newer ones return later.
+//! Drills in which a rolled-back copy is the only one in reach, and the newer ones return later.
 
 use engenho_replication::{Obstacle, ReplicaState};
 
@@ -9,6 +9,41 @@ use crate::world::{NAMES, World};
 const FOREVER_MS: u64 = 1 << 40;
 
 impl World {
+    /// All machines lose power some time after a write, and one returns. It serves exactly if it was not rolled back.
+    pub fn survivor_drill(&mut self) -> Checked {
+        let Some(survivor) = self.redundant_copy() else {
+            return Ok(());
+        };
+        let backup = self.back_up(survivor);
+        self.submit(self.primary(), Kind::Write, 0..8);
+        self.verify()?;
+        if self.rng.bool() {
+            (0..self.nodes.len()).for_each(|node| self.kill(node, 0));
+        }
+        if self.rng.bool() {
+            self.pause(self.control.cluster.rebuild_after_ms)?;
+        } else {
+            self.control.edit().wish.attached = None;
+        }
+        self.pause(5_000)?;
+        (0..self.nodes.len()).for_each(|node| self.cut_power(node, FOREVER_MS));
+        self.control.edit().wish.attached = Some(NAMES[survivor].to_owned());
+        if self.rng.bool() {
+            self.nodes[survivor].down_until_ms = 0;
+            self.wait_for("a device on the survivor", |world| {
+                world.nodes[survivor].device.is_some()
+            })?;
+        } else {
+            self.roll_back(survivor, backup, 0);
+            self.pause(20_000)?;
+            let is_refused = self.is_stuck() && self.nodes[survivor].device.is_none();
+            ensure!(is_refused, Reads, "a copy from before recorded writes is served");
+            self.count("rollbacks that only the record revealed");
+        }
+        self.heal();
+        self.verify_after_rollback()
+    }
+
     /// The newer copies stay untouched until the operator decides, and the volume then has the chosen content.
     pub fn divergence_drill(&mut self) -> Checked {
         let Some(old) = self.redundant_copy() else {
@@ -65,6 +100,8 @@ impl World {
     /// Writes to all copies, stops the newer ones, and serves the volume from the earlier state of `old`.
     fn fork(&mut self, old: usize, newer: &[usize]) -> Checked {
         let backup = self.back_up(old);
+        // Only writes that the record has not heard of can be lost unnoticed.
+        self.control.no_quorum_until_ms = u64::MAX;
         self.submit(self.primary(), Kind::Write, 0..8);
         self.work_for(3_000)?;
         self.pause(4_000)?;
@@ -73,6 +110,7 @@ impl World {
         self.cut_power(self.primary(), 0);
         newer.iter().for_each(|node| self.cut_power(*node, FOREVER_MS));
         self.roll_back(old, backup, 0);
+        self.control.no_quorum_until_ms = 0;
         self.control.edit().wish.attached = Some(NAMES[old].to_owned());
         self.wait_for("a device on the old copy", |world| world.nodes[old].device.is_some())
     }

@@ -9,6 +9,16 @@ use crate::Invariant::{self, *};
 /// The name of each bug, the invariant that it must violate, and what it does.
 const MUTATIONS: &[(&str, Invariant, &str)] = &[
     (
+        "never-renew",
+        Reads,
+        "the record does not learn of the writes in an epoch",
+    ),
+    (
+        "freeze-for-spare",
+        Liveness,
+        "a spare node's record from a discarded restore stops the volume",
+    ),
+    (
         "write-overtakes",
         Durability,
         "a write passes a resync's copy on the primary's own replica",

@@ -1,6 +1,6 @@
 //! The course of a run: storms, recoveries, and drills with an exact expected outcome.
 
-use engenho_replication::{Decision, Obstacle, SnapshotState, describe};
+use engenho_replication::{Decision, Obstacle, Phase, Record, SnapshotState, describe};
 
 use crate::Checked;
 use crate::control::Object;
@@ -27,7 +27,7 @@ impl World {
             }
         }
         self.idle_drill()?;
-        match self.rng.u8(0..18) {
+        match self.rng.u8(0..20) {
             0 => self.crash_drill()?,
             1 => self.absence_drill()?,
             2 => self.rebuild_drill()?,
@@ -42,6 +42,7 @@ impl World {
             13..15 => self.lost_source_drill()?,
             15 => self.planned_stop_drill()?,
             16 => self.failed_sync_drill()?,
+            17..19 => self.survivor_drill()?,
             // It may leave damage behind that cannot be repaired.
             _ => return self.scrub_drill(),
         }
@@ -328,12 +329,29 @@ impl World {
         Ok(())
     }
 
+    /// Gives the spare nodes a later record, as a restore does that is discarded while they are out of reach.
+    fn leave_discarded_record(&mut self) {
+        let record = &self.control.object.record;
+        let spare = |node: &usize| !record.mentions(NAMES[*node]) && self.nodes[*node].disk.medium().image.is_none();
+        let spare = Vec::from_iter((0..self.nodes.len()).filter(spare));
+        let discarded = Record {
+            origin: record.origin,
+            revision: record.revision + (1 << 30),
+            incarnation: "discarded".to_owned(),
+            phase: Phase::Recovering,
+            ..Record::default()
+        };
+        for node in spare {
+            self.count("records of a discarded restore");
+            self.nodes[node].record = discarded.clone();
+            self.kill(node, 0);
+        }
+    }
+
     /// A replica on a node that stays down, or is expelled, is rebuilt on a spare node.
     fn rebuild_drill(&mut self) -> Checked {
         let wanted = self.control.object.wish.replicas;
-        // A spare node with a later record, from a discarded restore, stops the volume until the absent one reports.
-        let is_ahead = |node: &Node| node.record.supersedes(&self.control.object.record);
-        if self.nodes.len() == wanted || self.nodes.iter().any(is_ahead) {
+        if self.nodes.len() == wanted {
             return Ok(());
         }
         self.control
@@ -341,6 +359,9 @@ impl World {
             .nodes
             .values_mut()
             .for_each(|facts| facts.evacuate = false);
+        if self.rng.bool() {
+            self.leave_discarded_record();
+        }
         let Some(node) = self.write_without_secondary()? else {
             return Ok(());
         };

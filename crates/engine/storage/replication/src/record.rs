@@ -12,7 +12,7 @@ pub struct Record {
     pub origin: u64,
     /// Increases with every change.
     pub revision: u64,
-    /// The revision at which the primary, the write set or the size last changed.
+    /// The revision at which the primary, the write set or the size last changed, or the epoch was renewed.
     pub epoch: u64,
     /// The [incarnation](crate::Cluster::incarnation) of the cluster that wrote the record.
     pub incarnation: String,
@@ -70,7 +70,7 @@ pub struct Placement {
     pub instance: u64,
     /// The revision at which the state began.
     pub since: u64,
-    /// The time at which the state began.
+    /// The time at which the state began. In sync, that of the last renewal of the epoch, if that is later.
     pub since_ms: u64,
     /// The number of times that the replica was dropped since it was last in sync.
     pub failures: u32,

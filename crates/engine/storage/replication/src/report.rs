@@ -1,4 +1,4 @@
-//! A node's report on a volume. It does not change while the volume is healthy, whatever the I/O.
+//! A node's report on a volume. While the volume is healthy, I/O changes it at most once in an epoch.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,6 +17,7 @@ pub struct Report {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replica: Option<ReplicaReport>,
     /// For a complete replica outside the write set, the last epoch and round that it knows all replicas to have stored.
+    /// For an in-sync one, round 0 of the last epoch in which it may have been written since its host booted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub confirmed: Option<(u64, u64)>,
     pub snapshots: Vec<SnapshotReport>,

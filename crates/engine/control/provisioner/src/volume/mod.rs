@@ -193,6 +193,7 @@ impl Volumes {
             cluster.objects.replace(&next).await?;
             summary::of_scrub(&record, &plan.record)
                 .into_iter()
+                .chain(summary::of_unverified_survivor(stored, &record, &plan.record))
                 .chain(discarded.map(|decision| summary::of_discarded_decision(&decision.node)))
                 .for_each(|notice| self.notify(&next, notice));
             return Ok(Requeue::OnChange);

@@ -31,6 +31,7 @@ impl Planner<'_> {
                 if self.next.nodes_in(Away).eq(self.old.nodes_in(Away)) {
                     self.start_resyncs();
                     self.retire(primary);
+                    self.renew_epoch(primary);
                 }
             }
         }

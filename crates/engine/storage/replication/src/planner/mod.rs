@@ -6,6 +6,7 @@ mod membership;
 pub(crate) mod obstacle;
 mod placement;
 mod recovery;
+mod renewal;
 mod snapshots;
 #[cfg(test)]
 mod tests;

@@ -19,7 +19,7 @@ impl<'a> Planner<'a> {
         self.next.incarnation = self.cluster.incarnation.clone();
     }
 
-    /// Stops all use of the volume if the cluster was restored, or if a node has seen a later record.
+    /// Stops all use of the volume if the cluster was restored, or if a node has seen a later record that matters.
     pub(super) fn freeze_if_rewound(&mut self) -> bool {
         let highest = |report: &Report| {
             report
@@ -31,6 +31,13 @@ impl<'a> Planner<'a> {
         let collides =
             |report: &Report| report.revision == self.old.revision && report.incarnation != self.old.incarnation;
         let foreign = self.old.incarnation != self.cluster.incarnation || reports.clone().any(collides);
+        let mut ahead = self.old.nodes.keys().filter_map(|node| {
+            let report = self.reports.get(node)?;
+            (highest(report) > self.old.revision || collides(report)).then_some((node, report))
+        });
+        let is_harmless = self.old.phase == Phase::Active
+            && self.old.incarnation == self.cluster.incarnation
+            && ahead.all(|(node, report)| self.has_only_a_foreign_record(node, report));
         let seen = reports
             .map(highest)
             .filter(|seen| *seen < REVISION_MAX)
@@ -39,11 +46,25 @@ impl<'a> Planner<'a> {
             return false;
         }
         self.leap_over(seen);
-        if self.old.phase != Phase::Deleting && !mutated!("trust-restored-record") {
+        if self.old.phase != Phase::Deleting && !is_harmless && !mutated!("trust-restored-record") {
             self.next.phase = Phase::Recovering;
         }
         self.appoint_primary();
         true
+    }
+
+    /// Returns true if a node is ahead only by the record of a discarded restore, which never opened an image there.
+    ///
+    /// That says nothing against the copy that this incarnation has recovered, so the record only has to overtake it.
+    fn has_only_a_foreign_record(&self, node: &str, report: &Report) -> bool {
+        report.incarnation != self.old.incarnation
+            && report.problem.is_none()
+            && self.old.write_set().all(|written| written != node)
+            && report
+                .replica
+                .as_ref()
+                .is_none_or(|replica| replica.fence <= self.old.floor)
+            && !mutated!("freeze-for-spare")
     }
 
     /// Returns the images on the nodes that have stopped serving.

@@ -156,6 +156,44 @@ fn restored_volume_waits_for_a_silent_replica_or_a_current_decision() {
 }
 
 #[test]
+fn epoch_with_writes_is_renewed_after_the_interval_or_a_detachment() {
+    for (attached, is_written, now_ms, renews) in [
+        (true, true, 29_000, false),
+        (true, true, 30_000, true),
+        (true, false, 30_000, false),
+        (false, true, 0, true),
+    ] {
+        let mut volume = Volume::active();
+        let epoch = volume.record.epoch;
+        volume.wish.attached = attached.then(|| "a".to_owned());
+        volume.report("c").confirmed = is_written.then_some((epoch, 0));
+        volume.cluster.now_ms = now_ms;
+        assert_eq!(volume.plan().record.epoch > epoch, renews, "{attached} {now_ms}");
+        volume.report_faults(&[]);
+        assert_eq!(volume.plan().record.served, volume.record.epoch);
+    }
+}
+
+#[test]
+fn later_record_stops_the_volume_unless_a_spare_node_has_it_from_another_restore() {
+    for (node, incarnation, is_opened, phase) in [
+        ("b", "discarded", false, Phase::Active),
+        ("b", "discarded", true, Phase::Recovering),
+        ("b", "", false, Phase::Recovering),
+        ("c", "discarded", false, Phase::Recovering),
+    ] {
+        let mut volume = Volume::active();
+        volume.wish.replicas = 3;
+        let later = volume.plan().record.revision + 9;
+        let report = volume.report(node);
+        (report.revision, report.incarnation) = (later, incarnation.to_owned());
+        report.replica.as_mut().unwrap().fence = if is_opened { later } else { 0 };
+        let record = volume.plan().record;
+        assert!(record.phase == phase && record.epoch > later, "{node} {record:?}");
+    }
+}
+
+#[test]
 fn record_and_reports_survive_json() {
     let Volume { record, reports, .. } = Volume::active();
     let json = serde_json::to_value((&record, &reports)).unwrap();

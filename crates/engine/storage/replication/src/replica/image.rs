@@ -8,6 +8,8 @@ pub(super) struct Image {
     pub marked: Regions,
     /// See [`wire::Opened::applied`].
     pub applied: u64,
+    /// The last epoch in which the image may have been written in this boot.
+    pub written_in: Option<u64>,
     /// Whether the disk has the content from before the running or interrupted resync.
     pub has_fallback: bool,
     /// Whether the disk may hold other metadata, because a save failed.
@@ -37,6 +39,7 @@ impl Image {
         }
         metadata.boot_id = boot_id.to_owned();
         Ok(Some(Self {
+            written_in: (!rebooted && metadata.active > 0).then_some(metadata.active),
             metadata,
             marked,
             applied: 0,

@@ -69,8 +69,7 @@ impl<D: Disk> Replica<D> {
 
     /// Returns the node's report, without the parts that come from the primary and the driver.
     pub fn report(&self) -> Report {
-        let written = self.record.state_of(&self.node).is_some_and(ReplicaState::is_written);
-        let resting = self.own_image().filter(|image| image.metadata.complete && !written);
+        let complete = self.own_image().filter(|image| image.metadata.complete);
         Report {
             revision: self.record.revision,
             incarnation: self.record.incarnation.clone(),
@@ -79,7 +78,11 @@ impl<D: Disk> Replica<D> {
                 complete: image.metadata.complete || image.has_fallback,
                 ..image.metadata.report()
             }),
-            confirmed: resting.map(|image| image.metadata.confirmed),
+            confirmed: complete.and_then(|image| match self.record.state_of(&self.node) {
+                Some(ReplicaState::InSync) => image.written_in.map(|epoch| (epoch, 0)),
+                Some(ReplicaState::Syncing) => None,
+                _ => Some(image.metadata.confirmed),
+            }),
             damaged: self.damaged && self.problem.is_some(),
             snapshots: self.snapshots.clone(),
             problem: self.problem.clone(),

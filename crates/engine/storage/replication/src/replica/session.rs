@@ -152,6 +152,7 @@ impl<D: Disk> Replica<D> {
             Command::Io(io) if io.fits(size_bytes) => {
                 if let Some((offset, length)) = io.changes() {
                     image.mark(disk, touched(offset, length, region_bytes))?;
+                    image.written_in = Some(session.open.epoch);
                 }
                 match io {
                     Io::Read { offset, length } => return Ok(Reply::Data(disk.read(offset, length)?)),
