@@ -27,6 +27,7 @@ mod persistent_volumes;
 mod revert;
 mod rollout;
 mod snapshot_admission;
+mod stale_claim;
 mod volume;
 
 #[cfg(test)]

@@ -3,12 +3,16 @@
 //! A drain only waits for evictions, so such a node gets a pod to evict, and admission refuses that eviction. The pod
 //! is `Succeeded` before it is bound, so it never runs and needs no image. Unlike a PodDisruptionBudget, a leftover one
 //! blocks nothing.
+//!
+//! A drain lists the pods once, right after its cordon. So the cordon itself creates a guard on a node with a replicated
+//! volume. That one stays until a copy that was just lost, or a simultaneous drain, would be known.
 
 pub(crate) mod admission;
 mod plan;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use engenho_controller_runtime::{ControlError, Delete, Key, Kind, Reconciler, Requeue, Watches};
 use engenho_volume_api::DRIVER;
@@ -52,17 +56,14 @@ impl Guards {
         // Someone else's pod of this name makes the creation fail, and stays as it is.
         if !stored.is_some_and(|pod| plan::is_guard(&pod)) {
             let path = format!("/api/v1/namespaces/{NAMESPACE}/pods");
-            objects.client().create(&path, &plan::guard(node)).await?;
+            objects.client().create(&path, &plan::guard(node, plan::KNOWN)).await?;
         }
-        let message = "This pod never runs. It makes kubectl drain wait while its node has the last good copy of a \
-                       volume; see `engenho volume status`";
-        let finished = json!({"status": {"phase": "Succeeded", "message": message}});
+        let finished = json!({"status": plan::finished()});
         objects.merge::<Pod>(key, "status", &finished).await?;
-        let binding = json!({
-            "apiVersion": "v1", "kind": "Binding",
-            "metadata": {"name": &*key.name}, "target": {"kind": "Node", "name": node},
-        });
-        objects.post_to::<Pod>(key, "binding", &binding).await.map(drop)
+        objects
+            .post_to::<Pod>(key, "binding", &plan::binding(node))
+            .await
+            .map(drop)
     }
 }
 
@@ -83,6 +84,10 @@ impl Reconciler for Guards {
         let desired = self.desired();
         let mut surplus = self.0.cache.in_namespace::<Pod>(NAMESPACE);
         surplus.retain(|pod| plan::is_guard(pod) && !desired.contains_key(&Key::of(&**pod)));
+        let now_ms = self.0.context.now_unix_ms();
+        let settling_ms = surplus.iter().filter_map(|pod| plan::settling_ms(pod, now_ms)).min();
+        let requeue = settling_ms.map_or(Requeue::OnChange, |ms| Requeue::After(Duration::from_millis(ms)));
+        surplus.retain(|pod| plan::settling_ms(pod, now_ms).is_none());
         let mut errors = Vec::new();
         for (key, node) in &desired {
             errors.extend(self.place(key, node).await.err());
@@ -95,6 +100,6 @@ impl Reconciler for Guards {
             };
             errors.extend(self.0.objects.delete::<Pod>(&Key::of(&**pod), &at_once).await.err());
         }
-        ControlError::partial("Pods", desired.len() + surplus.len(), errors).map_or(Ok(Requeue::OnChange), Err)
+        ControlError::partial("Pods", desired.len() + surplus.len(), errors).map_or(Ok(requeue), Err)
     }
 }

@@ -8,6 +8,11 @@ use crate::install::NAMESPACE;
 
 /// Label of the guard pods.
 const GUARD_LABEL: &str = "storage.engenho.io/last-copy";
+/// Values of that label: for a known last copy, and for a node that was just cordoned.
+pub(super) const KNOWN: &str = "true";
+pub(super) const CORDON: &str = "cordon";
+/// Time after a cordon in which the loss of a copy before it shows. A Node is NotReady after 10 s by default.
+const SETTLING_MS: u64 = 15_000;
 /// Maximum number of claims that a message names.
 const NAMED_MAX: usize = 5;
 
@@ -38,10 +43,33 @@ pub(super) fn is_guard(pod: &Pod) -> bool {
     pod.metadata.namespace.as_deref() == Some(NAMESPACE) && labels.is_some_and(|all| all.contains_key(GUARD_LABEL))
 }
 
-/// Builds the guard pod of a node. No scheduler takes it, and it meets the Pod Security level `restricted`.
-pub(super) fn guard(node: &str) -> Value {
+/// Returns the time for which the guard of a cordon stays, whatever is known of the other copies.
+pub(super) fn settling_ms(guard: &Pod, now_ms: u64) -> Option<u64> {
+    let created_ms = guard.metadata.creation_timestamp.as_ref()?.0.as_millisecond();
+    let is_of_cordon = guard.metadata.labels.as_ref()?.get(GUARD_LABEL)? == CORDON;
+    // A clock that is behind must not prolong the wait without bound.
+    let left_ms = SETTLING_MS.saturating_sub(now_ms.abs_diff(created_ms.unsigned_abs()));
+    (is_of_cordon && left_ms > 0).then_some(left_ms)
+}
+
+/// Returns the status of a guard.
+pub(super) fn finished() -> Value {
+    let message = "This pod never runs. It makes kubectl drain wait while its node may have the last good copy of a \
+                   volume; see `engenho volume status`";
+    json!({"phase": "Succeeded", "message": message})
+}
+
+pub(super) fn binding(node: &str) -> Value {
     json!({
-        "metadata": {"name": guard_name(node), "namespace": NAMESPACE, "labels": {GUARD_LABEL: "true"}},
+        "apiVersion": "v1", "kind": "Binding",
+        "metadata": {"name": guard_name(node)}, "target": {"kind": "Node", "name": node},
+    })
+}
+
+/// Builds the guard pod of a node. No scheduler takes it, and it meets the Pod Security level `restricted`.
+pub(super) fn guard(node: &str, cause: &str) -> Value {
+    json!({
+        "metadata": {"name": guard_name(node), "namespace": NAMESPACE, "labels": {GUARD_LABEL: cause}},
         "spec": {
             "schedulerName": "none",
             "restartPolicy": "Never",

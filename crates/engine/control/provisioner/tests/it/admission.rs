@@ -4,7 +4,7 @@ use engenho_controller_runtime::Client;
 use engenho_volume_api::{PATH, Volume, VolumeSpec};
 use serde_json::json;
 
-use crate::it::world::Cluster;
+use crate::it::world::{Cluster, PVS};
 
 #[tokio::test(start_paused = true)]
 async fn node_writes_only_its_own_report_and_no_user_the_record() {
@@ -61,4 +61,23 @@ async fn volume_needs_the_format_level() {
     };
     let (code, answer) = cluster.world.send("POST", PATH, json!(Volume::new("v", spec))).await;
     assert!(code == 403 && answer.to_string().contains("format level 5"), "{answer}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn saved_persistent_volume_of_a_deleted_claim_is_refused() {
+    let cluster = Cluster::new().await;
+    let name = cluster.claim("c", "sized", json!({})).await.unwrap();
+    let spec = cluster.get(PVS, &name).await["spec"].clone();
+    for (uid, policy, expected) in [
+        (json!("deleted"), "Delete", 403),
+        (json!("deleted"), "Retain", 201),
+        (json!(null), "Delete", 201),
+        (spec["claimRef"]["uid"].clone(), "Delete", 201),
+    ] {
+        let mut saved = json!({"metadata": {"name": "saved"}, "spec": spec});
+        saved["spec"]["claimRef"]["uid"] = uid;
+        saved["spec"]["persistentVolumeReclaimPolicy"] = policy.into();
+        let (code, answer) = cluster.world.send("POST", &format!("{PVS}?dryRun=All"), saved).await;
+        assert_eq!(code, expected, "{answer}");
+    }
 }

@@ -103,11 +103,55 @@ async fn second_drain_does_not_count_on_the_copy_of_the_first() {
     cluster.stop("", false).await;
     cluster.set_ready("n2", "True").await;
     cluster.cordon("n2", true).await;
+    cluster.pass(16).await;
     assert_eq!(cluster.list(SYSTEM_PODS).await.len(), 1);
     cluster.cordon("n1", true).await;
     assert_eq!(cluster.try_eviction(SYSTEM_PODS, GUARD).await.0, 429);
     cluster.cordon("n2", false).await;
     assert!(!cluster.get(SYSTEM_PODS, GUARD).await.is_object());
+}
+
+#[tokio::test(start_paused = true)]
+async fn cordon_holds_a_drain_until_a_recent_loss_would_be_known() {
+    for loses_copy in [false, true] {
+        let (mut cluster, _) = degraded().await;
+        cluster.stop("", false).await;
+        cluster.set_ready("n2", "True").await;
+        let cordon = json!({"spec": {"unschedulable": true}});
+        cluster.warnings("PATCH", "/api/v1/nodes/n1?dryRun=All", &cordon).await;
+        assert!(!cluster.get(SYSTEM_PODS, GUARD).await.is_object());
+        cluster.warnings("PATCH", "/api/v1/nodes/n1", &cordon).await;
+        let guard = cluster.get(SYSTEM_PODS, GUARD).await;
+        assert!(
+            guard["spec"]["nodeName"] == "n1" && guard["status"]["phase"] == "Succeeded",
+            "{guard}"
+        );
+        cluster.pass(10).await;
+        let (code, message) = cluster.try_eviction(SYSTEM_PODS, GUARD).await;
+        assert!(code == 429 && message.contains("checking"), "{code} {message}");
+        if loses_copy {
+            cluster.set_ready("n2", "Unknown").await;
+        }
+        cluster.pass(6).await;
+        let expected = if loses_copy { 429 } else { 404 };
+        assert_eq!(cluster.try_eviction(SYSTEM_PODS, GUARD).await.0, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn simultaneous_drains_both_wait() {
+    let (mut cluster, _) = degraded().await;
+    cluster.stop("", false).await;
+    cluster.set_ready("n2", "True").await;
+    let cordon = json!({"spec": {"unschedulable": true}});
+    let drain = async |node: &str| {
+        let path = format!("/api/v1/nodes/{node}");
+        cluster.warnings("PATCH", &path, &cordon).await;
+        cluster.try_eviction(SYSTEM_PODS, &format!("last-copy-{node}")).await.0
+    };
+    assert_eq!(tokio::join!(drain("n1"), drain("n2")), (429, 429));
+    cluster.pass(16).await;
+    assert_eq!(tokio::join!(drain("n1"), drain("n2")), (429, 429));
 }
 
 #[tokio::test(start_paused = true)]
