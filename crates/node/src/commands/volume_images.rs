@@ -139,9 +139,13 @@ fn is_last_copy(entry: &Entry, instance: Option<u64>, record: &Record) -> bool {
         Phase::Recovering => true,
         Phase::Creating | Phase::Deleting => false,
     };
+    // A holder that has left the cluster stays in the record, without a key.
+    let is_member = |node: &&String| record.nodes.get(*node).is_some_and(|peer| !peer.key.is_empty());
     let mut snapshots = entry.snapshots.iter().filter_map(|held| record.snapshots.get(&held.id));
     (entry.image.is_some() && needs_replica)
-        || snapshots.any(|snapshot| snapshot.state == SnapshotState::Ready && snapshot.holders.len() < 2)
+        || snapshots.any(|snapshot| {
+            snapshot.state == SnapshotState::Ready && snapshot.holders.iter().filter(is_member).count() < 2
+        })
 }
 
 /// Fails if the stopped member has the last good copy of a volume, by the last records that it received.
@@ -192,6 +196,22 @@ mod tests {
         assert_eq!(state("v", "b", &rows("Healthy")), VolumeState::Orphaned);
         assert_eq!(state("v", "b", &rows("Unavailable")), VolumeState::Unknown);
         assert_eq!(state("w", "a", &rows("Unavailable")), VolumeState::Orphaned);
+    }
+
+    #[test]
+    fn reset_does_not_count_on_the_snapshot_of_a_member_that_has_left() {
+        let entry = Entry {
+            snapshots: serde_json::from_value(json!([{"id": "s"}])).unwrap(),
+            ..Entry::default()
+        };
+        for (key, expected) in [("b", false), ("", true)] {
+            let record = json!({
+                "nodes": {"a": {"key": "a"}, "b": {"key": key}},
+                "snapshots": {"s": {"state": "Ready", "holders": ["a", "b"]}},
+            });
+            let record = serde_json::from_value(record).unwrap();
+            assert_eq!(is_last_copy(&entry, None, &record), expected);
+        }
     }
 
     #[test]

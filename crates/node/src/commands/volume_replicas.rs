@@ -162,6 +162,13 @@ fn recovery_question(row: &VolumeRow, node: &str) -> String {
     for copy in row.copies.iter().filter(|copy| copy.data_epoch > chosen) {
         question += &format!(" The copy on {} is newer.", copy.node);
     }
+    for copy in row
+        .copies
+        .iter()
+        .filter(|copy| !copy.reporting && copy.data_epoch <= chosen)
+    {
+        question += &format!(" The copy on {} does not report, and may be newer.", copy.node);
+    }
     question
 }
 
@@ -207,7 +214,7 @@ fn details(row: &VolumeRow) -> String {
             clean(&copy.state),
             word(copy.reporting),
             completeness(copy).to_owned(),
-            copy.data_epoch.to_string(),
+            format!("{}{}", copy.data_epoch, if copy.reporting { "" } else { " or more" }),
             copy.repaired_regions.to_string(),
         ]
     };
@@ -259,6 +266,22 @@ mod tests {
         let found = staying(&rows, "n1");
         let subjects = Vec::from_iter(found.iter().filter_map(|text| text.split(':').next()));
         assert_eq!(subjects, ["the only copy of a", "copies of snapshots of c"]);
+    }
+
+    #[test]
+    fn silent_copy_may_be_newer_than_its_last_report() {
+        let copies = [("a", true), ("b", false)].map(|(node, reporting)| CopyRow {
+            node: node.into(),
+            reporting,
+            data_epoch: 7,
+            ..CopyRow::default()
+        });
+        let row = VolumeRow {
+            copies: copies.into(),
+            ..VolumeRow::default()
+        };
+        assert!(recovery_question(&row, "a").ends_with("good. The copy on b does not report, and may be newer."));
+        assert_eq!(details(&row).matches("7 or more").count(), 1);
     }
 
     #[test]

@@ -99,15 +99,23 @@ impl Volume {
             && !annotations.any(|(key, value)| key == ALLOW_RESTART && value == "true")
     }
 
-    /// Returns the IDs of the desired snapshots that `node` has, and no other node that is up.
+    /// Returns the IDs of the desired snapshots that `node` has, and that no other node that is up reports.
     pub fn last_snapshot_copies(&self, node: &str, is_up: impl Fn(&str) -> bool) -> Vec<&str> {
         let stored = self.record().into_iter().flat_map(|record| &record.snapshots);
         let kept = self.kept_snapshots();
+        // A holder stays in the record while its disk is not mounted.
+        let reports = |other: &str, id: &str| {
+            let report = self.status.nodes.get(other).and_then(|status| status.report.as_ref());
+            report.is_some_and(|report| report.snapshots.iter().any(|held| held.id == id && held.finished))
+        };
         let last = stored.filter(|(id, snapshot)| {
             self.spec.snapshots.contains_key(*id)
                 && !kept.contains_key(*id)
                 && snapshot.holders.contains(node)
-                && !snapshot.holders.iter().any(|other| other != node && is_up(other))
+                && !snapshot
+                    .holders
+                    .iter()
+                    .any(|other| other != node && is_up(other) && reports(other, id))
         });
         last.map(|(id, _)| id.as_str()).collect()
     }

@@ -37,3 +37,17 @@ fn copy_is_the_last_unless_another_is_in_sync_up_and_without_fault() {
         assert!(volume.holds_last_good_copy("a", |_| true), "{image}");
     }
 }
+
+#[test]
+fn snapshot_copy_is_the_last_unless_another_holder_reports_it() {
+    for (report, is_last) in [
+        (json!({"snapshots": [{"id": "s", "finished": true}]}), false),
+        (json!({"problem": "the disk is not mounted"}), true),
+    ] {
+        let record = json!({"snapshots": {"s": {"state": "Ready", "holders": ["a", "b"]}}});
+        let spec = json!({"snapshots": {"s": {}}, "record": record});
+        let volume = json!({"metadata": {}, "spec": spec, "status": {"nodes": {"b": {"report": report}}}});
+        let volume: Volume = serde_json::from_value(volume).unwrap();
+        assert_eq!(volume.last_snapshot_copies("a", |_| true) == ["s"], is_last);
+    }
+}

@@ -1,5 +1,6 @@
 //! Volumes in the admin API: their status, operators' requests, and the guard of last copies.
 
+mod empty;
 mod plan;
 mod removal;
 mod snapshots;
@@ -164,6 +165,10 @@ impl AdminService {
             changed.push(call(self.volume_api().patch(volume.name(), Patch::Merge(&patch))).await?);
             let request = json!(request);
             tracing::info!(volume = volume.name(), caller = %engenho_admin::caller(), %request, "recorded a request for a volume");
+        }
+        if let VolumeRequest::Evacuate { member, cancel: false } = &request {
+            let node = member_name(&self.member, &self.find(member)?);
+            plan::check_evacuation(&volumes, &node, &alive(&self.member), changed.len()).map_err(refused)?;
         }
         Ok(self.rows(&changed))
     }

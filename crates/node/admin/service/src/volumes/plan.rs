@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 pub const LEAVING_UNTIL: &str = "storage.engenho.io/leaving-until";
 pub const DRAINING_UNTIL: &str = "storage.engenho.io/draining-until";
 const WARNINGS_MAX: usize = 10;
+const SAVE_SNAPSHOTS: &str = "snapshots cannot move, so restore those that you need into new claims, and delete them";
 
 /// Names of the members that are alive.
 type Alive = BTreeSet<String>;
@@ -215,6 +216,11 @@ pub fn check_removal(
         "run `engenho volume move` to replicate the claims that you need, and delete each claim or retained \
          PersistentVolume that you do not; --force gives up the data"
             .to_owned()
+    } else if !volumes
+        .iter()
+        .any(|volume| volume.holds_last_good_copy(node, |other| alive.contains(other)))
+    {
+        format!("{SAVE_SNAPSHOTS}; --force gives up the data")
     } else {
         format!(
             "run `engenho volume evacuate {node}` and wait for the replicas to move; replicate a single copy with \
@@ -282,6 +288,31 @@ pub fn evacuate(volume: &Volume, node: &str, cancel: bool) -> Option<Value> {
         volume.spec.replicas > 1 && volume.replica_nodes().contains(&node)
     };
     applies.then(|| json!({"evict": evict}))
+}
+
+/// Fails if the evacuation of `node`, which moves `moving` replicas, leaves data there that exists nowhere else.
+pub fn check_evacuation(volumes: &[Volume], node: &str, alive: &Alive, moving: usize) -> Result<(), String> {
+    let (mut titles, mut remedies) = (Vec::new(), BTreeSet::new());
+    for volume in volumes {
+        let title = row(volume, alive).title().to_owned();
+        if !volume
+            .last_snapshot_copies(node, |other| alive.contains(other))
+            .is_empty()
+        {
+            titles.push(format!("snapshots of {title}"));
+            remedies.insert(SAVE_SNAPSHOTS);
+        }
+        if is_diverged(volume, node) && !volume.is_kept() {
+            titles.push(title);
+            remedies.insert("end a divergence with `engenho volume recover`");
+        } else if volume.spec.replicas == 1 && volume.holds_last_good_copy(node, |_| false) {
+            titles.push(title);
+            remedies.insert("replicate a single copy with `engenho volume move`");
+        }
+    }
+    let remedies = Vec::from_iter(remedies).join("; ");
+    refuse(node, &titles, &remedies)
+        .map_err(|why| format!("the evacuation is incomplete (replicas that are moving: {moving}): {why}"))
 }
 
 #[cfg(test)]
@@ -459,6 +490,23 @@ mod tests {
         pair.spec.evict = alive("b");
         assert_eq!(evacuate(&pair, "a", false), Some(json!({"evict": ["a", "b"]})));
         assert_eq!(evacuate(&pair, "b", true), Some(json!({"evict": []})));
+    }
+
+    #[test]
+    fn evacuation_fails_if_a_last_copy_cannot_move() {
+        let check = |volume: &Volume, up: &str| check_evacuation(std::slice::from_ref(volume), "a", &alive(up), 1);
+        assert_eq!(check(&volume(&["InSync", "Away"]), "a"), Ok(()));
+        assert!(check(&volume(&["InSync"]), "a").unwrap_err().contains("volume move"));
+        let diverged = volume(&["Diverged", "InSync"]);
+        assert!(check(&diverged, "ab").unwrap_err().contains("volume recover"));
+        let mut pair = json!(volume(&["InSync", "InSync"]));
+        pair["spec"]["snapshots"] = json!({"s": {}});
+        pair["spec"]["record"]["snapshots"] = json!({"s": {"state": "Ready", "holders": ["a", "b"]}});
+        pair["status"]["nodes"]["b"]["report"]["snapshots"] = json!([{"id": "s", "finished": true}]);
+        let pair = serde_json::from_value(pair).unwrap();
+        assert_eq!(check(&pair, "ab"), Ok(()));
+        let error = check(&pair, "a").unwrap_err();
+        assert!(error.contains("snapshots of shop/db; snapshots cannot move"), "{error}");
     }
 
     #[test]

@@ -15,6 +15,7 @@ use engenho_store::{KeyRange, RangeRequest};
 use revoada_core::{Class, MemberId};
 use serde_json::{Value, json};
 
+use super::empty::without_empty;
 use super::plan::{self, DRAINING_UNTIL, LEAVING_UNTIL};
 use super::{COMMANDS_USER, alive, call, refused, stored};
 use crate::{AdminService, failed};
@@ -84,10 +85,12 @@ impl AdminService {
         }
     }
 
-    /// Returns the claims of the local-path and other local volumes on a member.
+    /// Returns the claims of the local-path and other local volumes on a member. Only this one can see which are empty.
     async fn local_volumes(&self, name: &str) -> Result<Vec<String>, Failure> {
         let reader = self.reader();
         let all = call(reader.dynamic(PERSISTENT_VOLUMES).list(&Selector::all())).await?;
+        let is_own = name == member_name(&self.member, &self.member.id());
+        let all = if is_own { without_empty(all).await } else { all };
         if all.is_empty() {
             return Ok(Vec::new());
         }
