@@ -28,6 +28,8 @@ use crate::{AdminService, failed};
 /// Timeout of a request to the API server, and the time for which a list is retried, as during an election.
 const API_DEADLINE: Duration = Duration::from_secs(4);
 const RETRY: Duration = Duration::from_millis(200);
+/// Attempts at a request whose Volume changes between its read and its write, as it does with every node's report.
+const ATTEMPTS_MAX: usize = 8;
 const COMMANDS_USER: &str = "system:engenho:volume-commands";
 
 /// Returns the Volumes of the local replica, which needs no quorum; `None` if they cannot be read there.
@@ -68,6 +70,19 @@ async fn call<T>(request: impl Future<Output = engenho_client::Result<T>>) -> Re
         Ok(result) => result.map_err(failed),
         Err(_) => Err(failed("the API server did not answer")),
     }
+}
+
+/// Repeats an attempt while it returns `None` for a conflict.
+async fn retry_conflicts<T, F>(attempt: impl Fn() -> F) -> Result<T, Failure>
+where
+    F: Future<Output = Result<Option<T>, Failure>>,
+{
+    for _ in 0..ATTEMPTS_MAX {
+        if let Some(done) = attempt().await? {
+            return Ok(done);
+        }
+    }
+    Err(failed("the volume keeps changing, so nothing was recorded"))
 }
 
 impl AdminService {
@@ -127,6 +142,11 @@ impl AdminService {
 
     pub(crate) async fn request_change(&self, request: VolumeRequest) -> Result<Vec<VolumeRow>, Failure> {
         self.require_control()?;
+        retry_conflicts(|| self.try_change(request.clone())).await
+    }
+
+    /// Checks a request against the current Volumes, and records it. Returns `None` if one of them changed meanwhile.
+    async fn try_change(&self, request: VolumeRequest) -> Result<Option<Vec<VolumeRow>>, Failure> {
         let volumes = self.current_volumes().await?;
         let find = |name: &str| {
             let found = volumes
@@ -162,7 +182,16 @@ impl AdminService {
             if matches!(request, VolumeRequest::Recover { .. }) {
                 patch["metadata"] = json!({"resourceVersion": volume.metadata.resource_version});
             }
-            changed.push(call(self.volume_api().patch(volume.name(), Patch::Merge(&patch))).await?);
+            let patching = async {
+                match self.volume_api().patch(volume.name(), Patch::Merge(&patch)).await {
+                    Err(error) if error.is_conflict() => Ok(None),
+                    result => result.map(Some),
+                }
+            };
+            let Some(patched) = call(patching).await? else {
+                return Ok(None);
+            };
+            changed.push(patched);
             let request = json!(request);
             tracing::info!(volume = volume.name(), caller = %engenho_admin::caller(), %request, "recorded a request for a volume");
         }
@@ -170,6 +199,28 @@ impl AdminService {
             let node = member_name(&self.member, &self.find(member)?);
             plan::check_evacuation(&volumes, &node, &alive(&self.member), changed.len()).map_err(refused)?;
         }
-        Ok(self.rows(&changed))
+        Ok(Some(self.rows(&changed)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::future::ready;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn conflicts_are_retried_a_bounded_number_of_times_and_refusals_are_not() {
+        let calls = Cell::new(0);
+        let count = || calls.replace(calls.get() + 1);
+        let third = retry_conflicts(|| ready(Ok((count() == 2).then_some("done")))).await;
+        assert_eq!((third.ok(), calls.take()), (Some("done"), 3));
+
+        let never = retry_conflicts(|| ready(Ok((count() == ATTEMPTS_MAX).then_some(())))).await;
+        assert_eq!((never.is_err(), calls.take()), (true, ATTEMPTS_MAX));
+
+        let refusal = retry_conflicts::<(), _>(|| ready(Err(refused(count().to_string())))).await;
+        assert_eq!((refusal.unwrap_err().kind, calls.take()), (FailureKind::Refused, 1));
     }
 }
