@@ -11,7 +11,7 @@ use std::time::Duration;
 use engenho_controller_runtime::EventKind::Warning;
 use engenho_controller_runtime::{ControlError, Key, Kind, Reconciler, Requeue, Watches};
 use engenho_volume_api::{Volume, handle_of};
-use engenho_volumes::storage::{is_terminating, name, volume_name};
+use engenho_volumes::storage::{annotation, is_terminating, name, volume_name};
 use engenho_volumes::users::claims;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 
@@ -139,7 +139,10 @@ impl Volumes {
 
     /// Records an Event on a volume's claim, or on the Volume if it has none.
     fn notify(&self, volume: &CachedVolume, (kind, reason, message): summary::Notice) {
-        match volume.spec.claim.as_ref().and_then(|claim| self.cluster.claim(claim)) {
+        // The copy of a revert is not the claim's volume yet, and the VolumeRevert reports on it.
+        let is_own = annotation(&volume.metadata, crate::revert::REPLACES).is_none();
+        let claim = volume.spec.claim.as_ref().filter(|_| is_own);
+        match claim.and_then(|claim| self.cluster.claim(claim)) {
             Some(claim) => self.cluster.event(&*claim, kind, reason, message),
             None => self.cluster.event(volume, kind, reason, message),
         }

@@ -353,6 +353,10 @@ async fn revert_waits_for_the_scrub_of_its_copy_and_fails_on_damage() {
         cluster.run().await;
         assert_eq!(cluster.get(REVERTS, "back").await["status"]["phase"], "Failed");
         cluster.assert_event("c", "the snapshot monday is damaged").await;
+        let events = cluster.list("/api/v1/events").await;
+        let damaged = events.iter().filter(|event| event["reason"] == "VolumeCorrupt");
+        let kinds = Vec::from_iter(damaged.map(|event| &event["involvedObject"]["kind"]));
+        assert_eq!(kinds, ["Volume"], "the claim's own data is intact");
         assert_eq!(cluster.bound(CLAIMS, "c").await["spec"]["csi"]["volumeHandle"], old);
     }
 }
