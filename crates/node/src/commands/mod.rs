@@ -56,7 +56,9 @@ use crate::output::{CommandError, print, rfc3339};
 
 /// Runs the command. An error that has no hint of its own gets one that fits the command.
 pub fn execute(mut cli: Cli) -> Result<(), CommandError> {
-    let (fallback, help) = (hints::fallback(&cli.command), format!("see `{} --help`", cli.invoked));
+    // The command of a volume task only stands for it.
+    let fallback = hints::fallback(&cli.command).filter(|_| cli.effective.volume_task.is_none());
+    let help = format!("see `{} --help`", cli.invoked);
     if matches!(
         cli.command,
         Command::Up(_) | Command::Join(_) | Command::Install(_) | Command::Config { .. }
