@@ -13,6 +13,8 @@ use crate::tree;
 
 /// Number of entries after which the search for a directory's last change gives up.
 const ENTRIES_MAX: u64 = 1_000_000;
+/// Number of images that `engenho status` names.
+const WARNINGS_MAX: usize = 10;
 /// The time of a change that may be later than any backup.
 pub(crate) const UNKNOWN_MS: u64 = u64::MAX;
 
@@ -62,6 +64,24 @@ impl Orphan {
     }
 }
 
+/// Returns a warning for each image that two searches in a row have found. One that is being created or deleted can look
+/// orphaned once.
+pub(crate) fn image_warnings(found: &[Orphan], earlier: &[Orphan]) -> Vec<String> {
+    let describe = |Orphan { name, claim, .. }: &Orphan| {
+        let owner = claim.as_ref().map(|claim| format!(" of the claim {claim}"));
+        format!(
+            "the image {name}{} is on this machine, but no volume uses it; after a restore of the cluster it can be \
+             newer than the claim's data: see `engenho volume list`, and then `engenho volume adopt {name}` or \
+             `engenho volume delete {name}`",
+            owner.unwrap_or_default()
+        )
+    };
+    let lasting = found
+        .iter()
+        .filter(|orphan| orphan.is_image && earlier.contains(orphan));
+    lasting.take(WARNINGS_MAX).map(describe).collect()
+}
+
 /// Returns the claim in an image's label.
 pub(crate) fn claim_of(entry: &Entry) -> Option<String> {
     let label = entry.label.as_ref().filter(|label| !label.claim.is_empty())?;
@@ -78,4 +98,36 @@ pub(crate) fn is_incomplete(entry: &Entry) -> bool {
 pub(crate) fn changed_ns(image: &Path) -> Option<u64> {
     let since = image.metadata().ok()?.modified().ok()?;
     u64::try_from(since.duration_since(std::time::UNIX_EPOCH).ok()?.as_nanos()).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_image_that_stays_orphaned_and_unchanged_is_warned_of() {
+        let orphan = |name: &str, is_image, changed_ms| Orphan {
+            name: name.to_owned(),
+            claim: Some("shop/data".to_owned()),
+            is_image,
+            changed_ms,
+        };
+        let earlier = [
+            orphan("old", true, 1),
+            orphan("written", true, 1),
+            orphan("directory", false, 1),
+        ];
+        let found = [
+            orphan("new", true, 1),
+            orphan("written", true, 2),
+            earlier[0].clone(),
+            earlier[2].clone(),
+        ];
+        let warnings = image_warnings(&found, &earlier);
+        assert_eq!(warnings.len(), 1, "{warnings:?}");
+        assert!(
+            warnings[0].starts_with("the image old of the claim shop/data is"),
+            "{warnings:?}"
+        );
+    }
 }

@@ -18,7 +18,7 @@ use super::{PERIOD, Service};
 use crate::api;
 use crate::identity::{Expected, Identity};
 use crate::notice::{Notice, ORPHANS_MAX};
-use crate::orphans::Orphan;
+use crate::orphans::{Orphan, image_warnings};
 
 /// Orphans appear when a member starts in a restored cluster, so the first searches follow each other closely.
 const FIRST_PERIOD: Duration = Duration::from_secs(2);
@@ -96,7 +96,10 @@ impl Service {
             };
             let found;
             (found, directories) = spawn_blocking(search).await.unwrap_or_default();
-            *self.orphans.lock() = found;
+            let earlier = std::mem::replace(&mut *self.orphans.lock(), found.clone());
+            self.node
+                .warnings
+                .set("orphaned images", image_warnings(&found, &earlier));
             self.changed.notify_one();
             tokio::time::sleep(if round < FIRST_SEARCHES { FIRST_PERIOD } else { PERIOD }).await;
         }
