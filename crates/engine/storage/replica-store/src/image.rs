@@ -123,7 +123,7 @@ impl Image {
 
     /// Syncs the data without the checksums.
     pub fn sync_data(&mut self) -> Result<()> {
-        self.writeback.note_sync();
+        self.writeback.reset();
         self.data.sync()
     }
 

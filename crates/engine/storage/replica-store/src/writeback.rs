@@ -1,7 +1,8 @@
 //! Early writeback of an image, which keeps a later flush short.
 //!
-//! Starting it blocks while the disk's queue is full, which for scattered writes is most of the time. So it has a thread
-//! of its own. The writer waits only if the last one is still running, which limits the unwritten data.
+//! Starting it blocks while the disk's queue is full, which for scattered writes is most of the time. So after small
+//! writes it has a thread of its own. The writer waits only if the last one is still running, which limits the unwritten
+//! data.
 
 use std::thread::JoinHandle;
 
@@ -11,34 +12,41 @@ use crate::data_file::DataFile;
 
 /// Writeback starts after this much data.
 const BATCH_BYTES: u64 = 8 << 20;
+/// The mean size of a batch's writes below which a thread pays off.
+const SMALL_BYTES: u64 = 64 << 10;
 const STACK_BYTES: usize = 64 << 10;
 
 /// The data written to one file since its last writeback or sync.
 #[derive(Debug, Default)]
 pub(crate) struct Writeback {
     dirty_bytes: u64,
+    writes: u64,
     running: Option<JoinHandle<()>>,
 }
 
 impl Writeback {
     pub fn note_write(&mut self, file: &DataFile, bytes: u64) {
         self.dirty_bytes += bytes;
+        self.writes += 1;
         if self.dirty_bytes < BATCH_BYTES {
             return;
         }
-        self.dirty_bytes = 0;
+        let is_small = self.dirty_bytes / self.writes < SMALL_BYTES;
+        self.reset();
         self.wait();
-        self.running = file.try_clone().ok().and_then(|file| {
+        if is_small && let Ok(file) = file.try_clone() {
             let thread = Thread::isolated("writeback").stack_size(STACK_BYTES);
-            thread.spawn(move || file.start_writeback()).ok()
-        });
+            self.running = thread.spawn(move || file.start_writeback()).ok();
+        }
         if self.running.is_none() {
             file.start_writeback();
         }
     }
 
-    pub fn note_sync(&mut self) {
+    /// Starts a new batch, as after a sync.
+    pub fn reset(&mut self) {
         self.dirty_bytes = 0;
+        self.writes = 0;
     }
 
     fn wait(&mut self) {
@@ -62,16 +70,17 @@ mod tests {
     use crate::data_file::Access;
 
     #[test]
-    fn writeback_starts_after_each_batch_that_no_sync_has_written() {
+    fn only_a_whole_batch_of_small_writes_gets_a_thread() {
         let directory = tempfile::tempdir().unwrap();
         let file = DataFile::open(directory.path().join("image"), Access::Create).unwrap();
-        let mut writeback = Writeback::default();
-        writeback.note_write(&file, BATCH_BYTES - 1);
-        writeback.note_sync();
-        writeback.note_write(&file, BATCH_BYTES - 1);
-        assert!(writeback.running.is_none());
-        writeback.note_write(&file, 1);
-        assert!(writeback.running.is_some());
-        assert_eq!(writeback.dirty_bytes, 0);
+        for (bytes, has_thread) in [(4096, true), (SMALL_BYTES, false)] {
+            let mut writeback = Writeback::default();
+            writeback.note_write(&file, bytes);
+            writeback.reset();
+            (1..BATCH_BYTES / bytes).for_each(|_| writeback.note_write(&file, bytes));
+            assert!(writeback.running.is_none() && writeback.dirty_bytes > 0);
+            writeback.note_write(&file, bytes);
+            assert_eq!((writeback.running.is_some(), writeback.dirty_bytes), (has_thread, 0));
+        }
     }
 }
