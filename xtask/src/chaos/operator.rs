@@ -120,9 +120,15 @@ pub async fn rotate(world: &mut World, step: &Step) -> anyhow::Result<()> {
         _ => &["all", "--now"],
     };
     let replicas = world.replicas(step.machine).await?;
-    world.machines[replicas[0]]
-        .engenho(&[&["rotate", "--yes"], keys].concat())
+    let output = world.machines[replicas[0]]
+        .try_engenho(&[&["rotate", "--yes"], keys].concat())
         .await?;
+    // A live member whose disk hangs cannot store the new keys, and its fault lasts until this command ends.
+    let faulty = world.faulty.map(|index| world.machines[index].name());
+    let blocked = faulty.map(|name| format!("the key rotation is still waiting for {name}\n"));
+    if !blocked.is_some_and(|blocked| output.stderr.contains(&blocked)) {
+        output.ok().context("`engenho rotate` failed")?;
+    }
     world.rotated = replicas;
     world.snapshot.iter_mut().for_each(|saved| saved.has_old_keys = true);
     Ok(())
