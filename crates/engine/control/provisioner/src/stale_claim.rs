@@ -32,7 +32,8 @@ pub(crate) async fn check(write: &Write<'_>, object: &Value) -> Result<(), Statu
     if let (Some(namespace), Some(name)) = (part("namespace"), part("name")) {
         // The local replica may not have a new claim yet.
         let path = format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims/{name}");
-        let (server, reader) = (write.server(), (CONTROLLER, "system:masters"));
+        let server = write.server();
+        let reader = (CONTROLLER, "system:masters");
         let (code, found) = server.request(reader, Method::GET, &path, &Value::Null).await?;
         if !matches!(code, 200 | 404) {
             return Err(Status::internal(format!(

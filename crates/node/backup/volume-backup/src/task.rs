@@ -65,7 +65,7 @@ pub(crate) struct Choice {
     pub namespace: Option<Incarnation>,
 }
 
-/// What tells a namespace from the earlier ones of its name.
+/// The identity of a namespace, which differs from that of earlier ones with its name.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Incarnation {

@@ -292,7 +292,8 @@ pub fn evacuate(volume: &Volume, node: &str, cancel: bool) -> Option<Value> {
 
 /// Fails if the evacuation of `node`, which moves `moving` replicas, leaves data there that exists nowhere else.
 pub fn check_evacuation(volumes: &[Volume], node: &str, alive: &Alive, moving: usize) -> Result<(), String> {
-    let (mut titles, mut remedies) = (Vec::new(), BTreeSet::new());
+    let mut titles = Vec::new();
+    let mut remedies = BTreeSet::new();
     for volume in volumes {
         let title = row(volume, alive).title().to_owned();
         if !volume
