@@ -164,7 +164,7 @@ pub struct NodeFlags {
     #[arg(long, value_name = "K=V", value_parser = values::label, value_delimiter = ',')]
     pub label: Vec<(String, String)>,
 
-    /// Node taint; repeatable
+    /// Node taint; repeatable. It is added once, and stays away if you or a controller remove it
     #[arg(long, value_name = "K=V:EFFECT", value_parser = values::taint, value_delimiter = ',')]
     pub taint: Vec<Taint>,
 

@@ -40,7 +40,9 @@ impl Faults {
             own.retain(|key| key.as_str() != Some(NOT_READY));
             other.is_alive
                 && !is_faulty(other)
-                && node_of(other).is_some_and(|node| barriers(node).iter().all(|key| own.contains(key)))
+                && node_of(other).is_some_and(|node| {
+                    !is_plugin_down(&node["status"]) && barriers(node).iter().all(|key| own.contains(key))
+                })
         };
         let has_alternative = is_faulty(member) && members.iter().any(is_alternative);
         // The last usable Node does not wait out its recovery.
@@ -73,4 +75,10 @@ pub(super) fn cause_of(condition: &Value) -> Option<Cause> {
 pub(super) fn shows_fault(status: &Value) -> bool {
     let mut conditions = status["conditions"].as_array().into_iter().flatten();
     conditions.any(|condition| condition["type"] == "Ready" && cause_of(condition).is_some())
+}
+
+/// Returns whether another writer, such as a CNI plugin, reports in a Node's status that its network is unavailable.
+pub(super) fn is_plugin_down(status: &Value) -> bool {
+    let mut conditions = status["conditions"].as_array().into_iter().flatten();
+    conditions.any(|it| it["type"] == "NetworkUnavailable" && it["status"] == "True" && cause_of(it).is_none())
 }

@@ -35,7 +35,10 @@ pub(super) fn is_member_node(node: &Value) -> bool {
 
 /// Updates the labels that the controller manages.
 pub(super) fn merge(node: &mut Value, member_info: &MemberInfo) {
-    set(node, "labels", MEMBER, Some(&member_info.member_id.short()));
+    // The label tells whose taints were registered, so a successor takes it over with its first report.
+    if member_info.report.is_some() || !is_member_node(node) {
+        set(node, "labels", MEMBER, Some(&member_info.member_id.short()));
+    }
     set(node, "labels", ROLE, Some(member_info.role.as_str()));
     let has_replica = matches!(member_info.role, Role::Voter | Role::Standby);
     // Manifests for k3s and k0s select the value `true`, which an import or an administrator may set.

@@ -122,6 +122,21 @@ impl Nodes {
         );
         Ok(())
     }
+
+    /// Deletes the Node of a removed member. While a finalizer keeps it, each write triggers the next reconcile.
+    async fn remove_node(&self, node: &Value) -> Result<(), ControlError> {
+        let (name, uid) = (plan::name(node), node["metadata"]["uid"].as_str().unwrap_or_default());
+        let path = format!("{PATH}/{}", segment(name));
+        if !node["metadata"]["deletionTimestamp"].is_string() {
+            tracing::info!(node = name, "deleting Node of a removed member");
+            return self.client.delete(&path, uid).await;
+        }
+        match plan::next_write_to_departed(node, self.client.features(), self.clock.unix_ms()) {
+            Some(Write::Status(node)) => self.client.replace(&format!("{path}/status"), &node).await.map(drop),
+            Some(Write::Replace(node)) => self.client.replace(&path, &node).await.map(drop),
+            Some(Write::Create(_)) | None => Ok(()),
+        }
+    }
 }
 
 impl Reconciler for Nodes {
@@ -167,9 +182,7 @@ impl Reconciler for Nodes {
             }
         }
         for node in plan::departed(&existing.objects, &members) {
-            let (name, uid) = (plan::name(node), node["metadata"]["uid"].as_str().unwrap_or_default());
-            tracing::info!(node = name, "deleting Node of a removed member");
-            if let Err(error) = self.client.delete(&format!("{PATH}/{}", segment(name)), uid).await {
+            if let Err(error) = self.remove_node(node).await {
                 errors.push(error);
             }
         }

@@ -9,7 +9,7 @@ use foundation::ordered::Order;
 use std::collections::BTreeMap;
 
 use engenho_features::Features;
-use revoada_core::Class;
+use revoada_core::{Class, MemberId, Role};
 use serde_json::{Value, json};
 
 use super::faults::Faults;
@@ -66,11 +66,32 @@ pub(super) fn departed<'v>(existing: &'v [Value], members: &[MemberInfo]) -> Vec
             .iter()
             .any(|m| m.class != Class::Witness && m.name == name(node))
     };
-    let all = existing
+    existing
         .iter()
-        .filter(|node| metadata::is_member_node(node) && !stays(node));
-    all.filter(|node| !node["metadata"]["deletionTimestamp"].is_string())
+        .filter(|node| metadata::is_member_node(node) && !stays(node))
         .collect()
+}
+
+/// Returns the next write to a removed member's Node that another controller's finalizer keeps. The Node must show as
+/// unreachable, or it would keep its pods and attract new ones.
+pub(super) fn next_write_to_departed(node: &Value, features: Features, now_unix_ms: u64) -> Option<Write> {
+    let gone = MemberInfo {
+        name: name(node).to_owned(),
+        member_id: MemberId([0; 32]),
+        role: Role::Worker,
+        class: Class::Node,
+        is_alive: false,
+        liveness_since_unix_ms: 0,
+        pod_cidr: None,
+        report: None,
+    };
+    let mut new = node.clone();
+    status::merge(&mut new, &gone, &Faults::default(), features, now_unix_ms);
+    if new != *node {
+        return Some(Write::Status(new));
+    }
+    taints::merge(&mut new, &gone, &Faults::default(), now_unix_ms);
+    (new != *node).then_some(Write::Replace(new))
 }
 
 /// Returns the next write to a member's Node, or `None` if the Node is up to date.
@@ -93,9 +114,6 @@ pub(super) fn next_write(
         merge(&mut node, member_info, faults, now_unix_ms);
         return Some(Write::Create(node));
     };
-    if node["metadata"]["deletionTimestamp"].is_string() {
-        return None;
-    }
     // Status first, because clients wait for the condition.
     let mut new = node.clone();
     status::merge(&mut new, member_info, faults, features, now_unix_ms);
@@ -107,8 +125,8 @@ pub(super) fn next_write(
 }
 
 fn merge(node: &mut Value, member_info: &MemberInfo, faults: &Faults, now_unix_ms: u64) {
-    metadata::merge(node, member_info);
     taints::merge(node, member_info, faults, now_unix_ms);
+    metadata::merge(node, member_info);
     if let Some(cidr) = &member_info.pod_cidr {
         node["spec"]["podCIDR"] = cidr.as_str().into();
         node["spec"]["podCIDRs"] = json!([cidr]);

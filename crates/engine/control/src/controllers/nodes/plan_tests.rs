@@ -6,7 +6,6 @@ use engenho_features::{KubernetesVersion, declared};
 use k8s_openapi::api::core::v1::Node;
 use proptest::prelude::*;
 use revoada_core::health::Cause;
-use revoada_core::{MemberId, Role};
 
 use super::*;
 
@@ -587,4 +586,100 @@ fn network_taint_is_left_out_if_no_other_node_takes_pods() {
     three.1[2]["spec"]["unschedulable"] = true.into();
     three.with(&[]);
     assert!(taints(&three.with(&[("n1", cause), ("n2", cause)])).is_empty());
+}
+
+#[test]
+fn network_condition_of_a_plugin_sets_and_clears_the_taint() {
+    let mut three = Three::new();
+    let mut report = |at: usize, status: &str| {
+        let conditions = three.1[at]["status"]["conditions"].as_array_mut().unwrap();
+        conditions.retain(|it| it["type"] != "NetworkUnavailable");
+        conditions.push(json!({"type": "NetworkUnavailable", "status": status, "reason": "Calico"}));
+        taints(&three.with(&[]))
+    };
+    assert_eq!(report(0, "True"), [NETWORK_TAINT]);
+    assert!(report(0, "False").is_empty());
+
+    // Nodes whose plugin is down cannot take the pods of a faulty one.
+    report(1, "True");
+    report(2, "True");
+    assert!(taints(&three.with(&[("n1", Cause::NetworkLossy)])).is_empty());
+}
+
+#[test]
+fn removed_startup_taint_stays_away_until_it_is_configured_anew() {
+    const GPU: &str = "gpu=yes:NoSchedule";
+    let changed = |change: fn(&mut MemberInfo)| {
+        let mut member_info = member_info();
+        change(&mut member_info);
+        member_info
+    };
+    let mut node = settled(None, &member_info(), NOW);
+    node["spec"]["taints"].as_array_mut().unwrap().pop();
+    // The member restarts, is unreachable for a while, and a new leader has no report yet.
+    for member_info in [
+        member_info(),
+        changed(|it| it.is_alive = false),
+        changed(|it| it.report = None),
+        member_info(),
+    ] {
+        node = settled(Some(node), &member_info, NOW);
+        assert!(!taints(&node).contains(&GPU.to_owned()));
+    }
+
+    let successor = changed(|it| it.member_id = MemberId([8; 32]));
+    assert_eq!(taints(&settled(Some(node.clone()), &successor, NOW)), [NO_RUNTIME, GPU]);
+    let unheard = MemberInfo {
+        report: None,
+        ..successor.clone()
+    };
+    let admitted = settled(Some(node.clone()), &unheard, NOW);
+    assert_eq!(taints(&settled(Some(admitted), &successor, NOW)), [NO_RUNTIME, GPU]);
+
+    let without = changed(|it| it.report.as_mut().unwrap().taints.clear());
+    let node = settled(Some(settled(Some(node), &without, NOW)), &member_info(), NOW);
+    assert_eq!(taints(&node), [NO_RUNTIME, GPU]);
+    let other_value = changed(|it| it.report.as_mut().unwrap().taints[0].value = "no".into());
+    let node = settled(Some(node), &other_value, NOW);
+    assert_eq!(taints(&node), [NO_RUNTIME, "gpu=no:NoSchedule"]);
+    assert_eq!(taints(&settled(Some(node), &without, NOW)), [NO_RUNTIME]);
+}
+
+#[test]
+fn addresses_of_other_writers_are_kept() {
+    let address = |kind: &str, address: &str| json!({"type": kind, "address": address});
+    let (external, dns) = (address("ExternalIP", "198.51.100.1"), address("InternalDNS", "n1.lan"));
+    let (hostname, v6) = (address("Hostname", "machine"), address("InternalIP", "fd00::1"));
+    let mut node = settled(None, &member_info(), NOW);
+    node["status"]["addresses"] = json!([hostname, external, address("InternalIP", "10.0.0.1"), dns, v6]);
+    assert_eq!(settled(Some(node.clone()), &member_info(), NOW), node);
+
+    let mut moved = member_info();
+    moved.report.as_mut().unwrap().internal_addresses = vec!["10.0.0.2".parse().unwrap()];
+    assert_eq!(
+        settled(Some(node), &moved, NOW)["status"]["addresses"],
+        json!([address("InternalIP", "10.0.0.2"), hostname, external, dns])
+    );
+}
+
+#[test]
+fn node_that_a_finalizer_keeps_still_shows_its_health() {
+    let mut node = settled(None, &member_info(), NOW);
+    node["metadata"]["deletionTimestamp"] = "2023-11-14T22:13:20Z".into();
+    let dead = MemberInfo {
+        is_alive: false,
+        ..member_info()
+    };
+    let unreachable = settled(Some(node.clone()), &dead, NOW);
+    assert_eq!(condition(&unreachable, "Ready")["status"], "Unknown");
+
+    for _ in 0..2 {
+        let Some(Write::Status(new) | Write::Replace(new)) = next_write_to_departed(&node, Features::V1_34, NOW) else {
+            panic!("expected an update");
+        };
+        node = new;
+    }
+    assert_eq!(next_write_to_departed(&node, Features::V1_34, NOW), None);
+    assert_eq!(condition(&node, "Ready")["status"], "Unknown");
+    assert_eq!(taints(&node), taints(&unreachable));
 }

@@ -6,6 +6,7 @@
 use engenho_apimachinery::quantity::canonical;
 use engenho_controller_runtime::{MemberInfo, NodeReport, times};
 use engenho_features::{Feature, Features, declared};
+use foundation::ordered::Order;
 use revoada_core::health::Finding;
 use serde_json::{Map, Value, json};
 
@@ -114,6 +115,8 @@ fn declared_features(status: &mut Value, features: Features) {
     }
 }
 
+/// Updates the `InternalIP` and `Hostname` addresses, on which the overlay and the kubelet's certificate depend.
+/// Addresses of other types belong to other writers, such as a cloud controller.
 fn addresses(status: &mut Value, report: &NodeReport, name: &str) {
     if report.internal_addresses.is_empty() {
         return;
@@ -131,7 +134,16 @@ fn addresses(status: &mut Value, report: &NodeReport, name: &str) {
         &report.hostname
     };
     list.push(json!({"type": "Hostname", "address": hostname}));
-    status["addresses"] = list.into();
+    let current = status["addresses"].as_array().cloned().unwrap_or_default();
+    let (mut own, others): (Vec<_>, Vec<_>) = current
+        .into_iter()
+        .partition(|address| address["type"] == "InternalIP" || address["type"] == "Hostname");
+    // Only the order within a type has a meaning, so another writer's order of the types stays.
+    own.order_by_key(|address| address["type"] == "Hostname");
+    if own != list {
+        list.extend(others);
+        status["addresses"] = list.into();
+    }
 }
 
 /// Updates capacity and allocatable. Extended resources, which others write, are preserved.

@@ -1,11 +1,14 @@
 //! Node taints: condition taints as in upstream's node lifecycle controller, the taint of a member without a container
 //! runtime, and taints from the member's configuration.
+//!
+//! A configured taint is added once, because network plugins, CSI drivers and cloud controllers remove their startup
+//! taints when they are ready. The Node's annotation tells a taint that was removed from one that is new.
 
 use engenho_controller_runtime::{MemberInfo, times};
 use serde_json::{Map, Value, json};
 
-use super::faults::{Faults, NETWORK_UNAVAILABLE, shows_fault};
-use super::metadata::{OWNED_TAINTS, annotate, owned, remember};
+use super::faults::{Faults, NETWORK_UNAVAILABLE, is_plugin_down, shows_fault};
+use super::metadata::{MEMBER, OWNED_TAINTS, annotate, owned, remember};
 
 /// Key of the taint on a Node that cannot run pods, and of the annotation that explains the taint.
 const NO_RUNTIME: &str = "engenho.io/no-runtime";
@@ -24,7 +27,7 @@ const NO_EXECUTE: &str = "NoExecute";
 /// Key, value, effect, and whether `timeAdded` is set.
 struct Taint<'a>(&'a str, &'a str, &'a str, bool);
 
-/// Updates the taints that the controller manages.
+/// Updates the taints that the controller manages. Call it before the Node's labels are updated.
 pub(super) fn merge(node: &mut Value, member_info: &MemberInfo, faults: &Faults, now_unix_ms: u64) {
     let mut wanted = Vec::new();
     if !member_info.is_alive {
@@ -83,15 +86,21 @@ pub(super) fn merge(node: &mut Value, member_info: &MemberInfo, faults: &Faults,
             wanted.push(Taint(NETWORK_UNAVAILABLE, "", NO_SCHEDULE, true));
             own.push(format!("{NETWORK_UNAVAILABLE}:{NO_SCHEDULE}"));
         }
+        let recorded = owned(node, OWNED_TAINTS);
+        // A machine that joins under the name of an earlier member registers anew.
+        let is_registered = node["metadata"]["labels"][MEMBER] == member_info.member_id.short();
         for taint in &report.taints {
             let id = format!("{}:{}", taint.key, taint.effect);
             let is_taken = wanted.iter().any(|w| w.0 == taint.key && w.2 == taint.effect);
             if !is_taken && !own.contains(&id) {
-                wanted.push(Taint(&taint.key, &taint.value, &taint.effect, false));
+                let was_removed = is_registered && recorded.contains(&id) && !has(node, &taint.key, &taint.effect);
+                if !was_removed {
+                    wanted.push(Taint(&taint.key, &taint.value, &taint.effect, false));
+                }
                 own.push(id);
             }
         }
-        remove.extend(owned(node, OWNED_TAINTS).iter().filter_map(|id| {
+        remove.extend(recorded.iter().filter_map(|id| {
             let (key, effect) = id.rsplit_once(':')?;
             Some((key.to_owned(), effect.to_owned()))
         }));
@@ -115,12 +124,17 @@ pub(super) fn merge(node: &mut Value, member_info: &MemberInfo, faults: &Faults,
 /// Returns whether the Node should have the controller's network taint. Another writer's taint is not taken over.
 fn wants_network_taint(node: &Value, faults: &Faults) -> bool {
     let is_owned = owned(node, OWNED_TAINTS).contains(&format!("{NETWORK_UNAVAILABLE}:{NO_SCHEDULE}"));
-    let mut taints = node["spec"]["taints"].as_array().into_iter().flatten();
-    let exists = taints.any(|taint| taint["key"] == NETWORK_UNAVAILABLE && taint["effect"] == NO_SCHEDULE);
+    let may_set = is_owned || !has(node, NETWORK_UNAVAILABLE, NO_SCHEDULE);
     match faults.network {
-        Some(_) => faults.has_alternative && (is_owned || !exists),
+        _ if is_plugin_down(&node["status"]) => may_set,
+        Some(_) => faults.has_alternative && may_set,
         None => faults.is_unknown && is_owned,
     }
+}
+
+fn has(node: &Value, key: &str, effect: &str) -> bool {
+    let mut taints = node["spec"]["taints"].as_array().into_iter().flatten();
+    taints.any(|taint| taint["key"] == key && taint["effect"] == effect)
 }
 
 /// Merges the desired taints into the list. Existing taints keep their position, and unchanged ones keep their
