@@ -227,17 +227,14 @@ impl MemberProcess {
         if self.flags.iter().any(|flag| flag.starts_with("--api-vip")) {
             api.set_ip(Ipv4Addr::UNSPECIFIED.into());
         }
-        if !self
-            .flags
-            .iter()
-            .any(|flag| flag.split('=').next() == Some("--metrics"))
-        {
-            child.args(["--metrics", "off"]);
+        for (name, default) in [("--metrics", "off".to_owned()), ("--api", api.to_string())] {
+            if !self.flags.iter().any(|flag| flag.split('=').next() == Some(name)) {
+                child.args([name, &default]);
+            }
         }
         child
             .args(["--name", &self.name, "--runtime", &self.runtime])
             .args(["--log", "text"])
-            .args(["--api", &api.to_string()])
             .args(["--mesh", &self.addresses.mesh.to_string()])
             .args(&self.flags)
             .envs(self.environment.iter().map(|(name, value)| (name, value)))
