@@ -143,6 +143,7 @@ async fn attempt(
         None => (read_live(context, current).await?, Ownership::default()),
     };
     let mut new = build(context, make, Some(&old), &mut ownership).await?;
+    strategy::placeholders::hand_over(context, &mut new, &mut old)?;
     // For admission and validation. `prepare` does it again for storage.
     if plan.input != Input::Admitted {
         context.strategy(plan.subresource).canonicalize(&mut new);

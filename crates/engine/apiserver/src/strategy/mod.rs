@@ -10,6 +10,7 @@ pub(crate) mod fields;
 pub(crate) mod leases;
 mod manager_versions;
 pub(crate) mod ownership;
+pub(crate) mod placeholders;
 mod pods;
 mod policy_params;
 mod protected;

@@ -20,6 +20,7 @@ mod objects;
 mod outbound;
 mod ownership;
 mod permissions;
+mod placeholders;
 mod policies;
 mod protobuf;
 mod protocol;

@@ -7,7 +7,7 @@ use crate::handlers::item::Item;
 use crate::protocol::body::Body;
 use crate::protocol::options::parse_revision;
 use crate::protocol::status::Status;
-use crate::strategy::{custom, virtual_object};
+use crate::strategy::{custom, placeholders, virtual_object};
 
 pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> {
     if context.info.query.bool("export") == Some(true) {
@@ -25,6 +25,9 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
     let name = &context.info.path_name;
     if let Some(object) = virtual_object(context, name) {
         return context.object(StatusCode::OK, &object);
+    }
+    if placeholders::is_hidden(context, name)? {
+        return Err(context.not_found(name));
     }
     let found = context.storage().client().store.get(context.key(name).as_bytes());
     let stored = Item::of(context, &found.ok_or_else(|| context.not_found(name))?)?;

@@ -16,7 +16,7 @@ use crate::protocol::options::{FieldValidation, WriteOptions};
 use crate::protocol::status::{FieldError, Status};
 use crate::registry::check_name;
 use crate::registry::update::{self, Input, Plan};
-use crate::strategy::{self, fields};
+use crate::strategy::{self, fields, placeholders};
 
 /// The kind of patch, by its media type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -304,11 +304,14 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
         options,
         create: is_apply && subresource.is_empty(),
         input: Input::Patch,
-        needs_managed_fields: patch.may_touch_managed_fields(),
+        needs_managed_fields: patch.may_touch_managed_fields() || placeholders::applies(context, name),
     };
 
     let (code, stored) = update::run(context, &plan, &mut |live, ownership| {
         let mut object = match (patch, live) {
+            (Patch::Apply(config), Some(live)) if placeholders::gives_way(context, live, config) => {
+                placeholders::succeed(live, ownership.apply(context, None, config, options)?)
+            }
             (Patch::Apply(config), live) => ownership.apply(context, live, config, options)?,
             (patch, Some(live)) => patch.apply(live, IndexedSchema::of(resource))?,
             (_, None) => return Err(context.not_found(name)),

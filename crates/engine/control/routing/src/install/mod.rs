@@ -1,13 +1,17 @@
 //! The controller that installs the CRDs of Gateway API, the GatewayClass and the IngressClass.
 //!
-//! It runs once in each term. It creates what is missing, and upgrades only CRDs that nobody has replaced.
+//! It runs once in each term, and after the deletion of a CRD. It creates what is missing, and upgrades only CRDs that
+//! nobody has replaced. The API server lets a user's CRDs take their place: see its `strategy/placeholders.rs`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::{Client, ControlError, ControllerContext, Key, Reconciler, Requeue, Watches};
 use engenho_typed::ObjectMeta;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use crate::api::GROUP;
 use crate::names::{CLASS, CONTROLLER, DEFAULT_CLASS};
@@ -19,12 +23,27 @@ const VERSION_ANNOTATION: &str = "gateway.networking.k8s.io/bundle-version";
 /// Holds the revision of `crds.yaml` and the bundle version. Raise the revision with each change of that file.
 const OWN_ANNOTATION: &str = "engenho.io/bundled";
 const REVISION: u32 = 1;
-/// The field manager of `kubectl apply --server-side`. Sharing it lets a user apply upstream's CRDs without conflicts.
+/// The field manager of `kubectl apply --server-side`, which then has no conflicts on earlier releases either.
 const FIELD_MANAGER: &str = "kubectl";
+/// Delay before a deleted CRD is created again, so that `helm uninstall --wait` sees it gone.
+const RESTORE_DELAY: Duration = Duration::from_secs(30);
 
 pub struct Installer {
     client: Client,
     has_legacy_defaults: bool,
+    phase: Mutex<Phase>,
+}
+
+#[derive(Clone, Copy)]
+enum Phase {
+    Installing,
+    Installed,
+    /// A CRD has been missing since this time.
+    Deleted(Instant),
+}
+
+fn crd_names() -> impl Iterator<Item = String> {
+    crate::api::gateway_kinds().map(|kind| format!("{}.{GROUP}", kind.plural()))
 }
 
 /// Returns the CRDs.
@@ -108,6 +127,7 @@ impl Installer {
         Self {
             client,
             has_legacy_defaults: context.deps.members.has_legacy_defaults(),
+            phase: Mutex::new(Phase::Installing),
         }
     }
 
@@ -125,13 +145,34 @@ impl Installer {
         })
     }
 
-    async fn install_crds(&self) -> Result<(), ControlError> {
+    /// Returns the names of the CRDs that are missing or outdated.
+    fn due(&self) -> Result<Vec<String>, ControlError> {
         let mut due = Vec::new();
-        for kind in crate::api::gateway_kinds() {
-            let name = format!("{}.{GROUP}", kind.plural());
+        for name in crd_names() {
             let installed = self.metadata(&storage_key::cluster_scoped(storage_key::CRDS, &name))?;
             due.extend(installed.as_ref().is_none_or(is_outdated).then_some(name));
         }
+        Ok(due)
+    }
+
+    /// Returns when to look again, unless it is time to install.
+    fn postpone(&self) -> Result<Option<Requeue>, ControlError> {
+        let mut phase = self.phase.lock();
+        let (next, requeue) = match *phase {
+            Phase::Installing => return Ok(None),
+            _ if self.due()?.is_empty() => (Phase::Installed, Some(Requeue::OnChange)),
+            Phase::Installed => (Phase::Deleted(Instant::now()), Some(Requeue::After(RESTORE_DELAY))),
+            Phase::Deleted(since) => match RESTORE_DELAY.checked_sub(since.elapsed()) {
+                Some(left) if !left.is_zero() => (*phase, Some(Requeue::After(left))),
+                _ => (Phase::Installing, None),
+            },
+        };
+        *phase = next;
+        Ok(requeue)
+    }
+
+    async fn install_crds(&self) -> Result<(), ControlError> {
+        let due = self.due()?;
         for crd in if due.is_empty() { Vec::new() } else { definitions() } {
             if let Some(name) = due.iter().find(|name| crd["metadata"]["name"] == **name) {
                 self.client
@@ -174,10 +215,16 @@ impl Reconciler for Installer {
     const NAME: &'static str = "gateway-install";
 
     fn watch(self: Arc<Self>, on: &Watches) {
-        on.singleton();
+        let mut sources = on.singleton();
+        for name in crd_names() {
+            sources = sources.key(storage_key::cluster_scoped(storage_key::CRDS, &name));
+        }
     }
 
     async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
+        if let Some(requeue) = self.postpone()? {
+            return Ok(requeue);
+        }
         self.create_class(
             "networking.k8s.io",
             "IngressClass",
@@ -196,8 +243,12 @@ impl Reconciler for Installer {
             .await
         {
             // The CRD is not established yet.
-            Err(error) if error.is_not_found() => Ok(Requeue::After(std::time::Duration::from_millis(200))),
-            created => created.map(|()| Requeue::Done),
+            Err(error) if error.is_not_found() => Ok(Requeue::After(Duration::from_millis(200))),
+            created => {
+                created?;
+                *self.phase.lock() = Phase::Installed;
+                Ok(Requeue::OnChange)
+            }
         }
     }
 }
@@ -232,6 +283,19 @@ mod tests {
             assert_eq!(class["metadata"]["annotations"][DEFAULT_CLASS], expected);
             term.stop().await;
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn missing_crds_are_restored_after_a_delay() {
+        let world = World::new(Vec::new());
+        let mut installer = None;
+        let term = world.run(1, |manager| installer = Some(Installer::new(manager.context())));
+        let installer = installer.unwrap();
+        *installer.phase.lock() = Phase::Installed;
+        assert!(matches!(installer.postpone(), Ok(Some(Requeue::After(RESTORE_DELAY)))));
+        tokio::time::advance(RESTORE_DELAY).await;
+        assert!(matches!(installer.postpone(), Ok(None)));
+        term.stop().await;
     }
 
     #[test]
