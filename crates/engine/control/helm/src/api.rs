@@ -140,6 +140,11 @@ impl<'a> Chart<'a> {
             .filter(|bytes| bytes.starts_with(&[0x1f, 0x8b]))
     }
 
+    /// Returns whether the chart is a file that k3s's API server serves. Only an import brings such a HelmChart.
+    pub fn is_static(self) -> bool {
+        non_empty(&self.spec()["chartContent"]).is_none() && text(&self.spec()["chart"]).contains("%{KUBERNETES_API}%")
+    }
+
     /// Returns the first invalid field, and the rule that it breaks.
     pub fn invalid_field(self) -> Option<(&'static str, &'static str)> {
         let (spec, account) = (self.spec(), self.service_account());
@@ -158,11 +163,6 @@ impl<'a> Chart<'a> {
             ("spec.chart", "either chart or chartContent is required")
         } else if has("chartContent") && self.archive().is_none() {
             ("spec.chartContent", "must be a .tgz archive in base64")
-        } else if !has("chartContent") && text(&spec["chart"]).contains("%{KUBERNETES_API}%") {
-            (
-                "spec.chart",
-                "the API server serves no static charts; use repo or chartContent",
-            )
         } else if !names::dns_label(self.target_namespace()).is_empty() {
             ("spec.targetNamespace", "must be the name of a namespace")
         } else if account.is_some() && self.target_namespace() != object::namespace(self.0) {

@@ -231,8 +231,8 @@ impl<'a> Inputs<'a> {
         blake3::keyed_hash(key, approval::digest(all).as_bytes()).to_hex()[..32].to_owned()
     }
 
-    /// Returns the invocation that installs or upgrades the release.
-    pub fn invocation(&self) -> Result<Invocation, String> {
+    /// Returns the invocation that installs or upgrades the release, whose latest record is `record`.
+    pub fn invocation(&self, record: &Value) -> Result<Invocation, String> {
         let (spec, mut run) = (self.chart.spec(), Invocation::default());
         for (field, name) in [
             ("createNamespace", "--create-namespace"),
@@ -278,6 +278,7 @@ impl<'a> Inputs<'a> {
         );
         let source = match self.chart.archive() {
             Some(archive) => run.file("chart.tgz", archive),
+            None if self.chart.is_static() => run.file("chart.tgz", crate::repack::archive(record)?),
             None => self.remote_source(&mut run),
         };
         run.args

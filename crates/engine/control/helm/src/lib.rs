@@ -17,6 +17,7 @@ mod inputs;
 mod job;
 mod plan;
 mod release;
+mod repack;
 mod status;
 #[cfg(test)]
 mod tests;

@@ -130,6 +130,16 @@ fn check_chart(write: &Write<'_>, new: Chart<'_>) -> Result<(), Status> {
     if let Some((field, rule)) = new.invalid_field() {
         return Err(write.invalid(new.0, field, rule));
     }
+    // The release has a copy of the static chart that it was installed from, and of no other.
+    let is_same = |old: Chart<'_>| {
+        old.is_static()
+            && old.spec()["chart"] == new.spec()["chart"]
+            && old.target_namespace() == new.target_namespace()
+    };
+    if new.is_static() && !write.old.map(Chart).is_some_and(is_same) {
+        let rule = "the API server serves no static charts; use repo or chartContent";
+        return Err(write.invalid(new.0, "spec.chart", rule));
+    }
     let Some(old) = write.old.map(Chart) else { return Ok(()) };
     if old.driver() != new.driver() {
         return Err(write.invalid(new.0, "spec.driver", "field is immutable"));

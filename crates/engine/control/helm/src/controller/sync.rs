@@ -146,7 +146,7 @@ impl Pass<'_> {
             };
             return self.report(State::Applied(digest), reason, message).await;
         }
-        match inputs.invocation() {
+        match inputs.invocation(&self.release) {
             Ok(invocation) => {
                 self.drive(&digest, text(inputs.option("failurePolicy")), invocation)
                     .await

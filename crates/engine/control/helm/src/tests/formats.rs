@@ -50,7 +50,7 @@ fn values_are_in_the_order_of_k3s_and_credentials_in_files() {
             .unwrap();
     }
     assert_eq!(inputs.digest(&[0; 32]), digest);
-    let run = inputs.invocation().unwrap();
+    let run = inputs.invocation(&Value::Null).unwrap();
     assert_eq!(
         run.args.join(" ").replace("--values=/inputs/", ""),
         "chart-valuesContent.yaml chart-values.json chart-valuesSecrets-0.yaml config-valuesContent.yaml \

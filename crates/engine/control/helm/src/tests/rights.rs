@@ -199,6 +199,27 @@ async fn imported_chart_runs_nothing_before_its_approval() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn imported_static_chart_is_upgraded_from_the_copy_in_its_release() {
+    let cluster = Cluster::new().await;
+    let spec = json!({"chart": "https://%{KUBERNETES_API}%/static/charts/web-1.tgz"});
+    cluster.import(api::CHARTS, manifest("HelmChart", spec)).await;
+    let (mut stored, copy) = (record(3, "deployed"), json!({"chart": {"metadata": {"name": "web"}}}));
+    stored["data"]["release"] = release::encode(copy.to_string().as_bytes(), true).into();
+    cluster.send("POST", SECRETS, stored).await;
+    cluster.send("PATCH", CHART, annotated(api::APPROVE, "1")).await;
+    cluster.expect("Deployed", "").await;
+    assert!(cluster.job().await.is_null());
+    let config = manifest("HelmChartConfig", json!({"valuesContent": "a: b"}));
+    cluster.send("POST", CONFIGS, config).await;
+    let job = cluster.job().await;
+    let args = items(&job["spec"]["template"]["spec"]["containers"][0]["args"]);
+    assert_eq!(args.last().unwrap(), "/inputs/chart.tgz");
+    cluster.send("PATCH", CHART, json!({"spec": {"timeout": "9m"}})).await;
+    let other = json!({"spec": {"chart": "https://%{KUBERNETES_API}%/static/charts/web-2.tgz"}});
+    assert_eq!(cluster.world.send("PATCH", CHART, other).await.0, 422);
+}
+
+#[tokio::test(start_paused = true)]
 async fn tenant_cannot_claim_the_release_of_an_administrator() {
     let cluster = Cluster::new().await;
     let system = CHARTS.replace("shop", "kube-system");
