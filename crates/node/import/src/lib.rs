@@ -13,6 +13,7 @@ mod import;
 mod meter;
 mod reader;
 mod stopped;
+mod switch;
 
 #[cfg(test)]
 #[path = "../tests/it/main.rs"]
@@ -25,3 +26,4 @@ pub use export::export;
 pub use finish::Finish;
 pub use import::{Copied, Import};
 pub use reader::{List, Reader};
+pub use switch::{Answer, GatewaySwitch};

@@ -52,6 +52,26 @@ pub enum ImportCommand {
     #[command(after_help = "Examples:\n  engenho import uninstall-source\n\n\
         This machine's member and its pods stop while the source's uninstaller runs.")]
     UninstallSource(ImportUninstallSourceArgs),
+    /// Replace the cluster's Traefik or ingress-nginx with the built-in gateway
+    #[command(after_help = "Examples:\n  engenho import gateway --dry-run\n  engenho import gateway --undo")]
+    Gateway(ImportGatewayArgs),
+}
+
+/// Arguments of `import gateway`.
+#[derive(Debug, Args)]
+#[non_exhaustive]
+pub struct ImportGatewayArgs {
+    /// Only print what would change for each Ingress and route
+    #[arg(long, conflicts_with = "undo")]
+    pub dry_run: bool,
+    /// Go back to the earlier ingress controller
+    #[arg(long)]
+    pub undo: bool,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub output: OutputFlag,
 }
 
 /// Arguments of `import uninstall-source`.

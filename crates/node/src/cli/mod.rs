@@ -48,7 +48,8 @@ pub use data_flags::registries;
 pub use effective::{ConfigKey, EffectiveConfig, Origin, member_keys};
 pub use host::{ConfigCommand, DevArgs, DoctorArgs, Init, InstallArgs, ResetArgs, SupportBundleArgs, UninstallArgs};
 pub use import::{
-    ExportArgs, ImportArgs, ImportCommand, ImportFinishArgs, ImportUninstallSourceArgs, ImportVolumesArgs,
+    ExportArgs, ImportArgs, ImportCommand, ImportFinishArgs, ImportGatewayArgs, ImportUninstallSourceArgs,
+    ImportVolumesArgs,
 };
 pub use inspect::{ComplianceCommand, ReportFormat, UiArgs};
 pub use keys::{KeyKind, KeysCommand, RotateArgs};

@@ -37,6 +37,7 @@ pub async fn import(mut args: ImportArgs, data_dir: &Path, target: &Target) -> R
         Some(ImportCommand::UninstallSource(args)) => {
             Box::pin(super::install::uninstall_source(&args, data_dir, target)).await
         }
+        Some(ImportCommand::Gateway(args)) => Box::pin(super::import_gateway::run(&args, &destination.await?)).await,
         None if args.dry_run => dry_run(&args, &from, Some(&destination.await?)).await,
         None => copy(args, from, &destination.await?).await,
     }
@@ -212,7 +213,7 @@ fn print_volumes(outcomes: &[Outcome], summary: Option<Value>) -> Result<(), Com
     }
 }
 
-fn print_finding(finding: &Finding) -> Result<(), CommandError> {
+pub(super) fn print_finding(finding: &Finding) -> Result<(), CommandError> {
     let severity = format!("{:?}", finding.severity).to_lowercase();
     print(&format!("{severity}: {}", finding.problem))?;
     if finding.count > 0 {
@@ -227,6 +228,6 @@ fn report_json(report: &Report) -> Value {
     json
 }
 
-fn progress(line: &str) {
+pub(super) fn progress(line: &str) {
     super::snapshot::note(&clean(line));
 }

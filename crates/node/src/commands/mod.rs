@@ -18,6 +18,7 @@ mod forward;
 mod hints;
 mod image;
 mod import;
+mod import_gateway;
 mod install;
 mod keys;
 mod kubeconfig;

@@ -1,7 +1,7 @@
 //! Recognition of a distribution, and of the components that it installs.
 //!
 //! An installer's mark on an object decides first, so that a user's own copy of the same software is kept. Names decide
-//! only where the distribution leaves no mark.
+//! only where the distribution leaves no mark. An ingress controller that runs is kept like the user's own.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -113,8 +113,7 @@ const MICROK8S: Names = &[
     ("ConfigMap", "calico-config"),
     (
         "ServiceAccount ClusterRole ClusterRoleBinding",
-        "calico-node calico-cni-plugin calico-kube-controllers microk8s-hostpath microk8s-admin \
-         nginx-ingress-microk8s*",
+        "calico-node calico-cni-plugin calico-kube-controllers microk8s-hostpath microk8s-admin",
     ),
 ];
 const ENGENHO: Names = &[
@@ -151,7 +150,7 @@ pub struct Components {
     has_addon_marks: bool,
     /// The releases of k3s's packaged charts.
     charts: BTreeSet<String>,
-    has_microk8s_nginx: bool,
+    has_traefik_workload: bool,
 }
 
 impl Components {
@@ -171,6 +170,10 @@ impl Components {
 
     pub fn observe(&mut self, resource: &Resource, object: &Value) {
         self.has_addon_marks |= k3s_addon(object).is_some_and(|addon| is_in(K3S_ADDONS, addon));
+        // Its replicas do not count, because users scale workloads to 0 before the last pass.
+        self.has_traefik_workload |= matches!(resource.group_kind(), ("apps", "Deployment" | "DaemonSet"))
+            && (release(object) == Some((SYSTEM, "traefik"))
+                || (namespace(object), name(object)) == (SYSTEM, "traefik"));
         let sign = match (resource.group_kind(), namespace(object), name(object)) {
             (("", "Node"), ..) if label(object, "microk8s.io/cluster") == "true" => MicroK8s,
             (("", "Node"), ..) if text(at(object, "status.nodeInfo.osImage")).starts_with("Talos") => Talos,
@@ -183,10 +186,7 @@ impl Components {
                 self.charts.insert(name.to_owned());
                 K3s
             }
-            (("apps", "DaemonSet"), "ingress", "nginx-ingress-microk8s-controller") => {
-                self.has_microk8s_nginx = true;
-                MicroK8s
-            }
+            (("apps", "DaemonSet"), "ingress", "nginx-ingress-microk8s-controller") => MicroK8s,
             _ if self.has_addon_marks => K3s,
             _ => Other,
         };
@@ -195,13 +195,31 @@ impl Components {
         }
     }
 
-    pub fn has_traefik(&self) -> bool {
-        self.charts.contains("traefik")
+    /// Returns whether k3s's packaged charts are copied, which needs Traefik's workload.
+    pub fn keeps_traefik(&self) -> bool {
+        self.charts.contains("traefik") && self.has_traefik_workload
     }
 
-    /// Returns whether the distribution's ingress controller answers to a class name.
+    /// Returns whether k3s's Traefik is enabled but not installed, so that the built-in gateway takes its place.
+    pub fn replaces_traefik(&self) -> bool {
+        self.charts.contains("traefik") && !self.has_traefik_workload
+    }
+
+    /// Returns whether the built-in gateway takes over a class name of the distribution.
     pub fn serves_class(&self, class: &str) -> bool {
-        self.has_traefik() && class == "traefik" || self.has_microk8s_nginx && is_in("public nginx", class)
+        self.replaces_traefik() && class == "traefik"
+    }
+
+    /// Returns the names of k3s's packaged HelmCharts that are copied.
+    pub fn kept_charts(&self) -> impl Iterator<Item = &String> {
+        self.charts.iter().filter(|_| self.keeps_traefik())
+    }
+
+    /// Returns whether an object is one of k3s's packaged charts, its settings, or part of its release.
+    pub fn is_packaged(&self, resource: &Resource, object: &Value) -> bool {
+        let own = (resource.group == HELM).then(|| (namespace(object), name(object)));
+        own.or_else(|| release(object))
+            .is_some_and(|(namespace, name)| namespace == SYSTEM && self.charts.contains(name))
     }
 
     /// Returns whether the distribution installed an object.
@@ -212,19 +230,18 @@ impl Components {
             CRD => return is_own_group(text(&object["spec"]["group"])),
             ("", "Namespace" | "PersistentVolume" | "PersistentVolumeClaim") => return false,
             ("apps", "DaemonSet") if !label(object, "svccontroller.k3s.cattle.io/svcname").is_empty() => return true,
-            (HELM, _) => return namespace == SYSTEM && self.charts.contains(name),
+            (HELM, _) => return self.is_packaged(resource, object) && !self.keeps_traefik(),
             (group, _) if is_own_group(group) => return true,
             _ => {}
         }
         let is_system = match namespace {
             "" | SYSTEM => true,
-            "ingress" => return self.has_microk8s_nginx && is_in("nginx-ingress-microk8s* *-microk8s-conf", name),
             "default" => return self.distribution == Talos && name == "talos" && label(object, "provider") == "talos",
             "k0s-system" | "k0s-autopilot" | "kube-public" => false,
             _ => return false,
         };
-        if let Some((namespace, release)) = release(object) {
-            return namespace == SYSTEM && self.charts.contains(release);
+        if release(object).is_some() {
+            return self.is_packaged(resource, object) && !self.keeps_traefik();
         }
         // An earlier import leaves the marks of the first source on the objects that it keeps.
         match (self.distribution, k3s_addon(object), label(object, K0S_STACK)) {

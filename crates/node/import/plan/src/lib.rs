@@ -9,6 +9,7 @@
 //! | objects that every Kubernetes cluster makes for itself | `generated.rs` |
 //! | each distribution's own components | `distribution.rs` |
 //! | changes and findings of an import, by subject | `import/` |
+//! | the later change to the built-in gateway | `switch/` |
 //! | manifests for upstream Kubernetes | `export.rs` |
 
 mod decision;
@@ -22,6 +23,7 @@ mod report;
 mod resources;
 mod software;
 mod survey;
+mod switch;
 mod table;
 
 pub use decision::{Decision, Reason, Rule};
@@ -31,3 +33,4 @@ pub use facts::{AnnotationCheck, Resource, Source, Target};
 pub use import::Plan;
 pub use report::{Counts, Finding, Report, Severity};
 pub use survey::{Read, Survey};
+pub use switch::{Inventory, Site, Switch, Write};

@@ -113,6 +113,12 @@ pub fn has_address(service: &Value) -> bool {
     !items(at(service, "status.loadBalancer.ingress")).is_empty()
 }
 
+/// Returns the IP addresses in the status of a Service or an Ingress.
+pub fn balanced_addresses(object: &Value) -> impl Iterator<Item = &str> {
+    let entries = items(at(object, "status.loadBalancer.ingress")).iter();
+    entries.filter_map(|entry| entry["ip"].as_str())
+}
+
 pub fn has_node_port_outside(service: &Value, range: &RangeInclusive<u16>) -> bool {
     let ports = items(&service["spec"]["ports"]).iter().map(|port| &port["nodePort"]);
     ports

@@ -1,6 +1,6 @@
 //! Software of the user's own that overlaps with a built-in component.
 
-use engenho_apimachinery::json::text;
+use engenho_apimachinery::json::{items, text, texts};
 use serde_json::Value;
 
 use crate::object::{containers, is_in};
@@ -14,6 +14,11 @@ pub enum Software {
     KubeVip,
     MetricsServer,
     Traefik,
+    IngressNginx,
+    /// An ingress controller other than those two.
+    Ingress,
+    /// A load balancer other than MetalLB, set up to serve Services.
+    LoadBalancer,
     HelmController,
     LocalPath,
     Upgrader,
@@ -33,6 +38,19 @@ const IMAGES: &[(&str, Software)] = &[
     ("*/metrics-server */mirrored-metrics-server", Software::MetricsServer),
     ("traefik */traefik *-library-traefik", Software::Traefik),
     (
+        "*ingress-nginx/controller *ingress-nginx/controller-chroot */nginx-ingress-controller",
+        Software::IngressNginx,
+    ),
+    (
+        "*nginx/nginx-ingress *haproxytech/kubernetes-ingress */haproxy-ingress *projectcontour/contour \
+         *kong/kubernetes-ingress-controller *caddy/ingress */apisix-ingress-controller",
+        Software::Ingress,
+    ),
+    (
+        "*purelb/allocator */openelb */openelb-controller",
+        Software::LoadBalancer,
+    ),
+    (
         "*rancher/helm-controller *k3s-io/helm-controller",
         Software::HelmController,
     ),
@@ -40,13 +58,35 @@ const IMAGES: &[(&str, Software)] = &[
     ("*/system-upgrade-controller", Software::Upgrader),
 ];
 
+impl Software {
+    pub fn is_ingress_controller(self) -> bool {
+        matches!(self, Self::Traefik | Self::IngressNginx | Self::Ingress)
+    }
+}
+
+/// Returns an image's name without its tag and digest.
+pub fn repository(image: &str) -> &str {
+    let image = image.split('@').next().unwrap_or_default();
+    let tagged = image.rsplit_once(':').filter(|(_, tag)| !tag.contains('/'));
+    tagged.map_or(image, |(repository, _)| repository)
+}
+
+/// Returns the known software of a container.
+pub fn of_container(container: &Value) -> Option<Software> {
+    let repository = repository(text(&container["image"]));
+    Some(IMAGES.iter().find(|(images, _)| is_in(images, repository))?.1)
+}
+
 /// Returns the known software among the images of a pod spec.
 pub fn of(spec: &Value) -> Vec<Software> {
-    let identify = |container: &Value| {
-        let image = text(&container["image"]).split('@').next()?;
-        let tagged = image.rsplit_once(':').filter(|(_, tag)| !tag.contains('/'));
-        let repository = tagged.map_or(image, |(repository, _)| repository);
-        Some(IMAGES.iter().find(|(images, _)| is_in(images, repository))?.1)
-    };
-    containers(spec).filter_map(identify).collect()
+    containers(spec).filter_map(of_container).collect()
+}
+
+/// Returns whether a pod spec has kube-vip with its load balancer for Services turned on.
+pub fn is_kube_vip_for_services(spec: &Value) -> bool {
+    let is_on = |variable: &Value| variable["name"] == "svc_enable" && is_in("true True 1", text(&variable["value"]));
+    containers(spec).any(|container| {
+        of_container(container) == Some(Software::KubeVip)
+            && (items(&container["env"]).iter().any(is_on) || texts(&container["args"]).any(|arg| arg == "--services"))
+    })
 }

@@ -22,6 +22,7 @@ const READS: &[(&str, &str, Option<&str>)] = &[
     ("", "namespaces", None),
     (CRD.0, "customresourcedefinitions", None),
     (HELM, "helmcharts", Some(SYSTEM)),
+    (HELM, "helmchartconfigs", Some(SYSTEM)),
     (RBAC, "clusterrolebindings", None),
     ("", "configmaps", Some(SYSTEM)),
     ("", "serviceaccounts", Some(SYSTEM)),
@@ -35,6 +36,7 @@ const READS: &[(&str, &str, Option<&str>)] = &[
     (NETWORKING, "servicecidrs", None),
     (NETWORKING, "ingressclasses", None),
     (STORAGE, "storageclasses", None),
+    ("cilium.io", "ciliumloadbalancerippools", None),
 ];
 
 /// One list that a survey needs.
@@ -84,6 +86,14 @@ pub struct Survey {
     pub(crate) terminating_namespaces: Fingerprints,
     /// The uids of the distribution's objects.
     pub(crate) replaced: Fingerprints,
+    /// Those of them that belong to k3s's packaged charts, until it is known that these are copied.
+    packaged: Fingerprints,
+    /// A hash of the specs of the packaged charts and their settings.
+    pub(crate) packaged_settings: u64,
+    /// True if k3s's ServiceLB serves a Service.
+    pub(crate) has_service_lb: bool,
+    /// The host ports of ingress controllers, such as `80/TCP`.
+    pub(crate) ingress_host_ports: BTreeSet<String>,
     /// The uids of the pods that no controller would create again.
     pub(crate) bare_pods: Fingerprints,
     pub(crate) bare_pods_use_runtime_class: bool,
@@ -148,6 +158,10 @@ impl Survey {
         if is_replaced {
             self.replaced.insert(uid(object));
         }
+        if self.components.is_packaged(resource, object) {
+            self.observe_packaged(resource, object);
+        }
+        self.has_service_lb |= is_replaced && !label(object, "svccontroller.k3s.cattle.io/svcname").is_empty();
         let (name, spec) = (name(object), &object["spec"]);
         match resource.group_kind() {
             ("", "Node") => self.observe_node(object),
@@ -155,7 +169,10 @@ impl Survey {
             ("", "ConfigMap") if name == "coredns" => self.domain = domain(text(&object["data"]["Corefile"])),
             ("", "Pod") => self.observe_pod(object),
             ("", "Service") => self.observe_service(object, is_replaced),
-            ("apps", _) if !is_replaced => self.software.extend(software::of(pod_spec(resource, object))),
+            ("apps", _) if !is_replaced => self.observe_workload(pod_spec(resource, object)),
+            ("cilium.io", "CiliumLoadBalancerIPPool") if spec["disabled"] != true => {
+                self.software.insert(Software::LoadBalancer);
+            }
             CRD => {
                 let stored = items(&spec["versions"])
                     .iter()
@@ -201,6 +218,49 @@ impl Survey {
                 resource.group_kind(),
                 ("apps", "ReplicaSet" | "ControllerRevision") | ("", "Pod")
             ) && has_replaced_owner()
+    }
+
+    /// Traefik's workload decides on all objects of the packaged charts, some of which are read before it.
+    fn observe_packaged(&mut self, resource: &Resource, object: &Value) {
+        if resource.group == HELM {
+            self.packaged_settings = Fingerprints::of(&format!("{} {}", self.packaged_settings, object["spec"]));
+        }
+        self.packaged.insert(uid(object));
+        if self.components.keeps_traefik() {
+            for uid in std::mem::take(&mut self.packaged.0) {
+                self.replaced.0.remove(&uid);
+            }
+        }
+    }
+
+    fn observe_workload(&mut self, spec: &Value) {
+        let found = software::of(spec);
+        if found.iter().any(|software| software.is_ingress_controller()) {
+            let field = if spec["hostNetwork"] == true {
+                "containerPort"
+            } else {
+                "hostPort"
+            };
+            for port in containers(spec).flat_map(|container| items(&container["ports"])) {
+                let protocol = port["protocol"].as_str().unwrap_or("TCP");
+                self.ingress_host_ports
+                    .extend(port[field].as_u64().map(|number| format!("{number}/{protocol}")));
+            }
+        }
+        self.software.extend(found);
+        self.software
+            .extend(software::is_kube_vip_for_services(spec).then_some(Software::LoadBalancer));
+    }
+
+    /// Returns whether an ingress controller is copied.
+    pub(crate) fn has_ingress_controller(&self) -> bool {
+        self.components.keeps_traefik() || self.software.iter().any(|software| software.is_ingress_controller())
+    }
+
+    /// Returns whether a load balancer that is copied assigns the addresses of Services without a class.
+    pub(crate) fn has_load_balancer(&self) -> bool {
+        self.software.contains(&Software::MetalLb)
+            || self.software.contains(&Software::LoadBalancer) && !self.has_service_lb
     }
 
     fn observe_node(&mut self, node: &Value) {

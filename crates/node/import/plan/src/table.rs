@@ -7,6 +7,14 @@ use crate::report::{Report, Row, Severity, Tally, printable};
 
 /// Objects that are named for one finding, or for one reason and resource.
 const SHOWN_MAX: usize = 5;
+/// The findings that name all their objects, because the user has to check each.
+const SHOWN_WHOLE: [&str; 5] = [
+    "ingress-changes",
+    "address-lost",
+    "annotation-ignored",
+    "annotation-refused",
+    "needs-traefik",
+];
 
 impl Display for Report {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
@@ -39,7 +47,12 @@ impl Display for Report {
             for finding in self.findings().filter(|finding| finding.severity == severity) {
                 writeln!(f, "\n{word}: {}", finding.problem)?;
                 if finding.count > 0 {
-                    writeln!(f, "  affects: {}", list(&finding.examples, finding.count))?;
+                    let shown = if SHOWN_WHOLE.contains(&&*finding.code) {
+                        usize::MAX
+                    } else {
+                        SHOWN_MAX
+                    };
+                    writeln!(f, "  affects: {}", list(&finding.examples, finding.count, shown))?;
                 }
                 writeln!(f, "  remedy: {}", finding.remedy)?;
             }
@@ -59,7 +72,7 @@ impl Report {
         for (resource, row) in &self.resources {
             for tally in of(row).values() {
                 let plural = printable(resource.split('.').next().unwrap_or_default());
-                let line = format!("  {plural}: {}", list(&tally.examples, tally.count));
+                let line = format!("  {plural}: {}", list(&tally.examples, tally.count, SHOWN_MAX));
                 reasons.entry(&tally.reason).or_default().push(line);
             }
         }
@@ -69,8 +82,8 @@ impl Report {
     }
 }
 
-fn list(examples: &[String], count: u64) -> String {
-    let shown = &examples[..examples.len().min(SHOWN_MAX)];
+fn list(examples: &[String], count: u64, shown_max: usize) -> String {
+    let shown = &examples[..examples.len().min(shown_max)];
     match count.saturating_sub(shown.len() as u64) {
         0 => shown.join(", "),
         more => format!("{} and {more} more", shown.join(", ")),

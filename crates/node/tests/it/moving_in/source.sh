@@ -42,6 +42,8 @@ for chart in ${ENGENHO_IMPORT_CHARTS:+"$ENGENHO_IMPORT_CHARTS"/*}; do
   fi
   helm install "$name" "$chart" -n "$namespace" --no-hooks
 done
+# No registry has Traefik's image. Without its workload, the import leaves its Ingresses to the gateway.
+kubectl -n kube-system delete deployment traefik --ignore-not-found --cascade foreground
 kubectl get ingressclass traefik || kubectl create -f - <<END
 {"apiVersion": "networking.k8s.io/v1", "kind": "IngressClass", "metadata": {"name": "traefik"}, "spec": {"controller": "traefik.io/ingress-controller"}}
 END

@@ -1,13 +1,14 @@
 //! Rules for Ingresses and Gateways.
 //!
-//! The classes of a replaced controller keep their names and pass to the built-in gateway. Ingresses then need no
-//! change, which the next `helm upgrade` would undo.
+//! An ingress controller is copied, and keeps its Ingresses. If k3s's Traefik has no workload to copy, its classes keep
+//! their names and pass to the built-in gateway. Ingresses then need no change, which the next `helm upgrade` would undo.
 
 use engenho_apimachinery::json::{at, fields, text};
 
-use super::Plan;
 use super::network::NEW_ADDRESS;
+use super::{Plan, addresses};
 use crate::decision::{Edit, Reason, reason};
+use crate::distribution::Distribution;
 use crate::object::*;
 use crate::software::Software;
 use crate::survey::Survey;
@@ -44,7 +45,7 @@ pub fn serves_default(survey: &Survey) -> bool {
     let mut candidates = classes
         .iter()
         .filter(|(name, _)| defaults.is_empty() || defaults.contains(*name));
-    classes.is_empty() || candidates.any(|(_, is_ours)| *is_ours)
+    classes.is_empty() && !survey.has_ingress_controller() || candidates.any(|(_, is_ours)| *is_ours)
 }
 
 pub fn ingress(plan: &Plan, edit: &mut Edit<'_>) {
@@ -58,6 +59,8 @@ pub fn ingress(plan: &Plan, edit: &mut Edit<'_>) {
             edit.remove("metadata.annotations", INGRESS_CLASS, RECLASSED);
             edit.put("spec", "ingressClassName", OUR_CLASS.into(), RECLASSED)
         }
+        // Controllers also answer to the class annotation without an IngressClass.
+        None if plan.survey.has_ingress_controller() => return,
         None => {
             edit.warn(
                 "ingress-class",
@@ -68,6 +71,16 @@ pub fn ingress(plan: &Plan, edit: &mut Edit<'_>) {
         }
     };
     if is_served {
+        if plan.distribution() != Distribution::Engenho {
+            edit.warn(
+                "ingress-changes",
+                "no ingress controller is copied for these Ingresses, so the built-in gateway serves them, and differently: \
+                 it redirects hosts with a certificate to HTTPS and serves all others also over HTTP, obeys the annotations of \
+                 ingress-nginx but not Traefik's, and speaks plain HTTP to backends, also on ports named https",
+                "to keep the source's controller, make it run there and repeat the import; otherwise test each site",
+            );
+        }
+        addresses::report_lost(plan, edit);
         edit.remove("status.loadBalancer", "ingress", NEW_ADDRESS);
     } else if class.is_empty() || plan.survey.ingress_classes.contains_key(&class) {
         return;
@@ -89,7 +102,7 @@ pub fn ingress(plan: &Plan, edit: &mut Edit<'_>) {
 }
 
 pub fn traefik_object(plan: &Plan, edit: &mut Edit<'_>) {
-    if !plan.runs(Software::Traefik) {
+    if !plan.runs(Software::Traefik) && !plan.survey.components.keeps_traefik() {
         edit.warn(
             "needs-traefik",
             "Traefik's own kinds are copied, but have no effect without Traefik",

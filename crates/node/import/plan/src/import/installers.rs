@@ -1,9 +1,9 @@
 //! Rules for Helm, for manifest folders, and for the user's settings of replaced components.
 
-use engenho_apimachinery::json::{at, is_empty, items, text, texts};
-use serde_json::Value;
+use engenho_apimachinery::json::{at, items, text, texts};
+use serde_json::{Value, json};
 
-use super::{Plan, network};
+use super::{Plan, addresses, network};
 use crate::decision::{Edit, Reason, reason};
 use crate::distribution::{Distribution, K0S_STACK, K0S_STACKS, K3S_CHART_URL, OWNER_KIND, k3s_addon};
 use crate::object::*;
@@ -25,10 +25,17 @@ pub fn is_of_helm_controller(plan: &Plan, edit: &Edit<'_>) -> bool {
 }
 
 pub fn helm_chart(plan: &Plan, edit: &mut Edit<'_>) {
-    if text(at(edit.object, "spec.chart")).starts_with(K3S_CHART_URL) {
+    let is_packaged = plan.survey.components.is_packaged(edit.resource, edit.object);
+    if is_packaged && edit.resource.kind == "HelmChart" && name(edit.object) == "traefik" {
+        edit.note(
+            "packaged-traefik",
+            "k3s's Traefik is copied with its settings and serves your sites; its HelmCharts are approved, and keep their version",
+            "to upgrade it, give its HelmCharts a `repo`, `chart` and `version`; to replace it, run `engenho import gateway`",
+        );
+    } else if !is_packaged && text(at(edit.object, "spec.chart")).starts_with(K3S_CHART_URL) {
         edit.warn(
             "chart-url",
-            "a chart comes from k3s's static folder, so its release cannot be upgraded here",
+            "a chart comes from k3s's static folder, so only its values can change here, and only if it has no subcharts",
             "put the chart into a repository, or into `spec.chartContent`",
         );
     }
@@ -38,13 +45,25 @@ pub fn helm_chart(plan: &Plan, edit: &mut Edit<'_>) {
     if plan.distribution() != Distribution::Engenho && at(edit.object, "spec.failurePolicy") == "reinstall" {
         edit.remove("spec", "failurePolicy", NO_REINSTALL);
     }
-    if edit.resource.kind == "HelmChart" {
+    if edit.resource.kind == "HelmChart" && !is_packaged {
         edit.note(
             "helm-chart",
             "Helm runs for an imported HelmChart once an administrator changes or approves it",
             "review them, and run `kubectl annotate helmcharts -A --all helm.engenho.io/approve=1`",
         );
     }
+}
+
+/// Returns the patches that approve k3s's packaged charts, so that a later change of a HelmChartConfig takes effect.
+/// The value changes with their settings, because only a new one approves.
+pub fn approvals(plan: &Plan) -> impl Iterator<Item = (String, Value)> {
+    let value = format!("import-{:x}", plan.survey.packaged_settings);
+    plan.survey.components.kept_charts().map(move |name| {
+        (
+            format!("/apis/{HELM}/v1/namespaces/{SYSTEM}/helmcharts/{name}"),
+            json!({"metadata": {"annotations": {"helm.engenho.io/approve": value}}}),
+        )
+    })
 }
 
 pub fn release(edit: &mut Edit<'_>) {
@@ -61,6 +80,9 @@ pub fn release(edit: &mut Edit<'_>) {
 pub fn report_manifest(plan: &Plan, edit: &mut Edit<'_>) {
     let stack = label(edit.object, K0S_STACK);
     let folder = match plan.distribution() {
+        _ if edit.resource.kind == "HelmChart" && plan.survey.components.is_packaged(edit.resource, edit.object) => {
+            return;
+        }
         Distribution::K3s if k3s_addon(edit.object).is_some() => "/var/lib/rancher/k3s/server/manifests",
         Distribution::K0s if !stack.is_empty() && !is_in(K0S_STACKS, stack) => "/var/lib/k0s/manifests",
         _ => return,
@@ -75,19 +97,14 @@ pub fn report_manifest(plan: &Plan, edit: &mut Edit<'_>) {
 }
 
 /// Reports the settings that the user made in an object of a replaced component.
-pub fn report_lost_settings(edit: &mut Edit<'_>) {
+pub fn report_lost_settings(plan: &Plan, edit: &mut Edit<'_>) {
     match (edit.resource.group_kind(), name(edit.object)) {
         ((HELM, "HelmChartConfig"), _) => edit.warn(
             "ingress-settings",
             "your settings of the packaged Traefik, such as ports and certificate resolvers, are not copied",
             "use the ConfigMap kube-system/engenho-gateway, and the annotation engenho.io/acme for certificates",
         ),
-        (("", "ConfigMap"), name) if name.ends_with("-microk8s-conf") && !is_empty(at(edit.object, "data")) => edit
-            .warn(
-                "ingress-settings",
-                "your settings of the packaged ingress-nginx are not copied",
-                "use the ConfigMap kube-system/engenho-gateway, and LoadBalancer Services for TCP and UDP",
-            ),
+        (("", "Service"), _) => addresses::report_lost(plan, edit),
         (("", "ConfigMap"), "local-path-config") => {
             let config: Value = serde_json::from_str(text(&at(edit.object, "data")["config.json"])).unwrap_or_default();
             let paths = items(&config["nodePathMap"])

@@ -1,11 +1,13 @@
 //! The plan of an import: the objects to skip, and the dispatch of the others to the rules of their subject.
 
+mod addresses;
 mod cluster;
 mod ingress;
 mod installers;
 mod network;
 mod nodes;
 mod storage;
+mod unsupported;
 mod workloads;
 
 use std::collections::BTreeSet;
@@ -139,6 +141,7 @@ impl Plan {
                 DEFAULT_INGRESS_CLASS,
             );
         }
+        patches.extend(installers::approvals(self));
         patches
     }
 
@@ -177,7 +180,7 @@ impl Plan {
         );
         if self.survey.is_replaced(resource, edit.object) {
             if !is_kept {
-                installers::report_lost_settings(edit);
+                installers::report_lost_settings(self, edit);
                 return Some(REPLACED);
             }
             ingress::take_over(edit);
@@ -185,6 +188,9 @@ impl Plan {
         }
         if installers::is_of_helm_controller(self, edit) {
             return Some(REPLACED);
+        }
+        if let Some(reason) = unsupported::skip(edit) {
+            return Some(reason);
         }
         if let Some(reason) = generated::skip(&self.survey, &self.bootstrap, edit) {
             workloads::check_skipped_pod(edit);
@@ -252,6 +258,7 @@ impl Plan {
     fn adapt(&self, edit: &mut Edit<'_>) {
         self.prune(edit);
         workloads::check_pod_spec(self, edit);
+        unsupported::report(edit);
         match edit.resource.group_kind() {
             ("", "Pod") => workloads::pod(self, edit),
             ("apps", _) | ("", "ReplicationController") => workloads::replicas(edit),
@@ -265,7 +272,12 @@ impl Plan {
             (HELM, _) => installers::helm_chart(self, edit),
             ("", "Namespace") => network::namespace(self, edit),
             ("", "ConfigMap") => network::dns_settings(edit),
-            ("", "Service") => network::service(self, edit),
+            ("", "Service") => {
+                if !network::has_other_load_balancer(self, edit.object) {
+                    addresses::report_lost(self, edit);
+                }
+                network::service(self, edit);
+            }
             ("", "Endpoints") | ("discovery.k8s.io", _) => network::endpoints(self, edit),
             (NETWORKING, "NetworkPolicy") => network::policy(self, edit),
             ("crd.projectcalico.org", "NetworkPolicy" | "GlobalNetworkPolicy") => network::calico_policy(self, edit),

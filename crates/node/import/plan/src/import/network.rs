@@ -17,7 +17,7 @@ pub const NEW_ADDRESS: Reason = reason(
 );
 const METALLB: Reason = reason(
     "own-load-balancer",
-    "an annotation leaves LoadBalancer Services to MetalLB",
+    "an annotation leaves LoadBalancer Services to your load balancer",
 );
 const STILL_PENDING: Reason = reason(
     "load-balancer-pending",
@@ -26,12 +26,12 @@ const STILL_PENDING: Reason = reason(
 const NODE_LOAD_BALANCER: &str = "engenho.io/node-load-balancer";
 
 pub fn has_other_load_balancer(plan: &Plan, service: &Value) -> bool {
-    plan.runs(Software::MetalLb) || service["spec"]["loadBalancerClass"].is_string()
+    plan.survey.has_load_balancer() || service["spec"]["loadBalancerClass"].is_string()
 }
 
 pub fn namespace(plan: &Plan, edit: &mut Edit<'_>) {
     if name(edit.object) == SYSTEM
-        && plan.runs(Software::MetalLb)
+        && plan.survey.has_load_balancer()
         && annotation(edit.object, NODE_LOAD_BALANCER).is_empty()
     {
         edit.put("metadata.annotations", NODE_LOAD_BALANCER, "false".into(), METALLB);
@@ -67,9 +67,10 @@ pub fn service(plan: &Plan, edit: &mut Edit<'_>) {
 /// Leaves each port of the nodes to its present user. Every address is assigned again, and the first Service would win.
 fn check_balanced_ports(plan: &Plan, edit: &mut Edit<'_>) {
     let (survey, is_served) = (&plan.survey, has_address(edit.object));
-    let has_gateway = survey.components.has_traefik() || survey.ingress_classes.values().any(|is_ours| *is_ours);
+    let has_gateway = survey.components.replaces_traefik() || survey.ingress_classes.values().any(|is_ours| *is_ours);
     let is_contested = |port: &String| {
         has_gateway && is_in("80/TCP 443/TCP", port)
+            || !is_served && survey.ingress_host_ports.contains(port)
             || survey
                 .balanced_ports
                 .get(port)
@@ -92,7 +93,7 @@ fn check_balanced_ports(plan: &Plan, edit: &mut Edit<'_>) {
             edit.warn(
                 STILL_PENDING.code,
                 &format!(
-                    "a LoadBalancer Service stays pending, because the gateway or another Service has port {port}"
+                    "a LoadBalancer Service stays pending, because an ingress controller or another Service has port {port}"
                 ),
                 &format!("change its port or use `--lb-pool`, then remove its annotation {NODE_LOAD_BALANCER}"),
             );
@@ -158,8 +159,7 @@ pub fn policy(plan: &Plan, edit: &mut Edit<'_>) {
         let labels = &peer["podSelector"]["matchLabels"];
         let whole = text(&peer["namespaceSelector"]["matchLabels"]["kubernetes.io/metadata.name"]);
         let is_whole = |namespace: &str| is_empty(labels) && whole == namespace;
-        components.has_traefik() && (labels["app.kubernetes.io/name"] == "traefik" || is_whole(SYSTEM))
-            || components.serves_class("public") && (labels["name"] == "nginx-ingress-microk8s" || is_whole("ingress"))
+        components.replaces_traefik() && (labels["app.kubernetes.io/name"] == "traefik" || is_whole(SYSTEM))
     };
     if from.iter().any(is_controller) {
         edit.warn(

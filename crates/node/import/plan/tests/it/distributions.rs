@@ -34,7 +34,7 @@ copy APIService v1beta1.metrics.k8s.io spec: {group: metrics.k8s.io, service: {n
 -replaced Secret kube-system/sh.helm.release.v1.traefik.v1 type: helm.sh/release.v1, labels: {name: traefik}
 copy Secret edge/sh.helm.release.v1.traefik.v1 type: helm.sh/release.v1, labels: {name: traefik}
 ~class-controller IngressClass traefik TRAEFIK, spec: {controller: traefik.io/ingress-controller}
-copy!annotation-ignored!annotation-refused Ingress a/web spec: {ingressClassName: traefik},
+copy!annotation-ignored!annotation-refused!ingress-changes Ingress a/web spec: {ingressClassName: traefik},
   annotations: {ignored: x, refused: z}
 copy CRD middlewares.traefik.io TRAEFIK
 copy!needs-traefik Middleware.traefik.io a/login
@@ -81,7 +81,7 @@ fn k3s_without_marks_is_recognised_by_names() {
 -replaced HelmChart.helm.cattle.io kube-system/traefik spec: {chart: 'https://%{KUBERNETES_API}%/static/t.tgz'}
 -replaced Deployment kube-system/local-path-provisioner
 -replaced APIService v1beta1.metrics.k8s.io spec: {service: {}}
-~ingress-class Ingress a/old annotations: {kubernetes.io/ingress.class: traefik}
+~ingress-class!ingress-changes Ingress a/old annotations: {kubernetes.io/ingress.class: traefik}
 copy!ingress-class Ingress a/lost spec: {ingressClassName: haproxy}";
     let (plan, objects) = import("v1.36.1", None, text);
     assert_eq!(plan.distribution(), Distribution::K3s);
@@ -118,14 +118,10 @@ copy Deployment kube-system/coredns";
 }
 
 #[test]
-fn microk8s_classes_pass_to_built_in_components() {
+fn microk8s_storage_classes_pass_to_the_built_in_provisioner() {
     let text = "
 unread Node n1 labels: {microk8s.io/cluster: 'true'}
 -replaced DaemonSet kube-system/calico-node spec: {template: {spec: {containers: [{image: calico/node}]}}}
--replaced DaemonSet ingress/nginx-ingress-microk8s-controller
--replaced!ingress-settings ConfigMap ingress/nginx-ingress-tcp-microk8s-conf data: {'22': a/git}
-copy Secret ingress/certificate
-~class-controller IngressClass public
 copy CRD networkpolicys.crd.projectcalico.org
 copy!calico-policy NetworkPolicy.crd.projectcalico.org a/deny
 ~provisioner StorageClass ssd provisioner: microk8s.io/hostpath, parameters: {pvDir: /ssd},

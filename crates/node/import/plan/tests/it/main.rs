@@ -7,8 +7,10 @@
 mod cluster;
 mod distributions;
 mod export;
+mod ingress;
 mod objects;
 mod report;
+mod switch;
 
 use std::collections::BTreeMap;
 

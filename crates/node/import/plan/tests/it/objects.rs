@@ -99,7 +99,7 @@ fn load_balancer_address_is_kept_only_for_metallb() {
     import(
         "v1.36.1",
         None,
-        &format!("~address-reset!load-balancer {service}\ncopy Namespace kube-system"),
+        &format!("~address-reset!address-lost!load-balancer {service}\ncopy Namespace kube-system"),
     );
     let metallb = "
 ~own-load-balancer Namespace kube-system
@@ -113,11 +113,11 @@ fn pending_load_balancer_takes_no_port_from_the_gateway_or_another_service() {
 copy IngressClass ours spec: {controller: engenho.io/gateway}
 ~load-balancer-pending!load-balancer-pending Service a/web PORT 443}]}
 ~load-balancer-pending!load-balancer-pending Service a/loser PORT 1883}]}
-~address-reset!load-balancer Service a/mqtt PORT 1883}]}, SERVED
+~address-reset!address-lost!load-balancer Service a/mqtt PORT 1883}]}, SERVED
 copy!load-balancer-exposed Service a/udp PORT 1883, protocol: UDP}]}
 copy Service a/classed PORT 443}], loadBalancerClass: other}
-~address-reset!load-balancer-port!load-balancer Service a/one PORT 5432}]}, SERVED
-~address-reset!load-balancer-port!load-balancer Service a/two PORT 5432}]}, SERVED"
+~address-reset!address-lost!load-balancer-port!load-balancer Service a/one PORT 5432}]}, SERVED
+~address-reset!address-lost!load-balancer-port!load-balancer Service a/two PORT 5432}]}, SERVED"
         .replace("PORT", "spec: {type: LoadBalancer, ports: [{port:")
         .replace("SERVED", "status: {loadBalancer: {ingress: [{ip: 192.0.2.1}]}}");
     let (_, objects) = import("v1.36.1", None, &text);
