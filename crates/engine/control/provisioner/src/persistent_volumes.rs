@@ -183,7 +183,9 @@ impl PersistentVolumes {
 }
 
 fn lacks_mark(volume: &PersistentVolume) -> bool {
-    keep::directory_of(volume).is_some() && annotation(&volume.metadata, keep::MARK).is_none()
+    // No single node could keep and erase a directory on a shared file system.
+    let lacks = |key: &str| annotation(&volume.metadata, key).is_none();
+    keep::directory_of(volume).is_some() && lacks(keep::MARK) && lacks(engenho_volume_api::local_path::SHARED)
 }
 
 fn unmarked(cache: &Cache) -> Vec<Key> {

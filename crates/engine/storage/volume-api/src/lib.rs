@@ -14,6 +14,7 @@
 mod class;
 mod copies;
 mod deleted;
+pub mod local_path;
 mod node;
 mod object;
 mod persistent_volume;

@@ -3,11 +3,12 @@
 //! It follows the protocol of external provisioners: the binder annotates the claim, and then finds a volume pre-bound
 //! to it. Queue keys with a namespace are claims; keys without one are volumes.
 //!
-//! The kubelet creates the directory when the first Pod starts. Its path ends with the volume's name, which is never
-//! reused, so a node can always tell which volume a directory belonged to. This controller then marks the volume as
+//! The kubelet creates the directory when the first Pod starts. It deletes only one whose path ends with the volume's
+//! name, which is never reused, so it can tell which volume that belonged to. This controller marks the volume as
 //! used, so that no kubelet replaces a lost directory with an empty one.
 
 mod default_class;
+mod location;
 mod plan;
 mod rancher;
 
@@ -20,8 +21,9 @@ use std::time::Duration;
 use engenho_controller_runtime::{
     ControlError, ControllerContext, EventKind, Key, Reconciler, Requeue, TypedClient, Watches, reference,
 };
+use engenho_volume_api::local_path::{CONFIG_MAP, CONFIG_NAMESPACES, Config, RANCHER};
 use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{ConfigMap, Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding};
 use k8s_openapi::api::storage::v1::StorageClass;
 
@@ -32,8 +34,8 @@ use crate::step::{self, Step};
 use crate::storage::{SELECTED_NODE, annotation, claim_ref, name, referred, remove_annotation, uid, volume_name};
 use crate::users::ClaimUsers;
 
-/// Interval between checks whether Rancher's provisioner is still installed, while a claim waits for it.
-const RANCHER_RECHECK: Duration = Duration::from_secs(5);
+/// Interval between checks of a waiting claim, for changes of external provisioners, nodes and other volumes.
+const RECHECK: Duration = Duration::from_secs(5);
 
 /// Provisions and deletes local-path volumes.
 pub(crate) struct LocalPath {
@@ -66,6 +68,16 @@ impl LocalPath {
         is_used.then(|| Step::Volume(Box::new(mark_used(volume))))
     }
 
+    /// Returns `local-path-config`, unless it configures Rancher's own provisioner.
+    fn config(&self) -> Option<Config> {
+        let cache = &self.context.cache;
+        let mut keys = CONFIG_NAMESPACES
+            .into_iter()
+            .map(|namespace| Key::new(namespace, CONFIG_MAP));
+        let map = keys.find_map(|key| cache.get::<ConfigMap>(&key))?;
+        rancher::installed(cache, RANCHER).is_none().then(|| Config::of(&map))
+    }
+
     fn provision(&self, claim: &PersistentVolumeClaim) -> Vec<Step> {
         let cache = &self.context.cache;
         let made = plan::volume_name_for(claim);
@@ -76,8 +88,6 @@ impl LocalPath {
         let Some(class) = class.filter(|class| plan::serves(class)) else {
             return Vec::new();
         };
-        let node = annotation(&claim.metadata, SELECTED_NODE);
-        let node = node.and_then(|node| cache.get::<Node>(&Key::new("", node)));
         let event = |kind, reason, message| {
             Step::Event(PlannedEvent {
                 about: reference(claim),
@@ -86,27 +96,50 @@ impl LocalPath {
                 message,
             })
         };
-        if class.provisioner == plan::RANCHER
-            && let Some(deployment) = rancher::installed(cache)
-        {
+        if let Some(deployment) = rancher::installed(cache, &class.provisioner) {
             let message = format!("Waiting for the local-path-provisioner of Deployment {deployment}");
             return vec![event(EventKind::Normal, "ProvisioningDelegated", message)];
         }
-        match plan::volume(claim, &class, node.as_deref(), self.context.deps.members.format_level()) {
-            Ok(volume) => {
+        let around = plan::Surroundings {
+            format_level: self.context.deps.members.format_level(),
+            config: self.config(),
+            volumes: cache.all::<PersistentVolume>(),
+        };
+        let selected = annotation(&claim.metadata, SELECTED_NODE);
+        let node = match selected {
+            Some(node) => cache.get::<Node>(&Key::new("", node)),
+            None if class.provisioner == PROVISIONER => None,
+            // The scheduler has yet to select a node again.
+            None if class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer") => return Vec::new(),
+            None => {
+                let pods = self.users.of(&Key::of(claim), cache);
+                location::choose_node(claim, &class, around.config.as_ref(), &pods, cache.all::<Node>())
+            }
+        };
+        match plan::provision(claim, &class, node.as_deref(), &around) {
+            Ok(planned) => {
                 let begins = format!(
                     "External provisioner is provisioning volume for claim \"{}\"",
                     Key::of(claim)
                 );
-                vec![
+                let mut steps = vec![
                     event(EventKind::Normal, "Provisioning", begins),
-                    Step::CreateVolume(Box::new(volume)),
+                    Step::CreateVolume(Box::new(planned.volume)),
                     event(
                         EventKind::Normal,
                         "ProvisioningSucceeded",
                         format!("Successfully provisioned volume {made}"),
                     ),
-                ]
+                ];
+                for (kind, reason, messages) in [
+                    (EventKind::Warning, "SettingIgnored", planned.warnings),
+                    (EventKind::Normal, "VolumeLocation", planned.notes),
+                ] {
+                    if !messages.is_empty() {
+                        steps.push(event(kind, reason, messages.join("; ")));
+                    }
+                }
+                steps
             }
             Err(refusal) => {
                 let class = name(&class.metadata);
@@ -115,7 +148,7 @@ impl LocalPath {
                     refusal.reason
                 );
                 let mut steps = vec![event(EventKind::Warning, "ProvisioningFailed", message)];
-                if refusal.is_node_specific {
+                if refusal.is_node_specific && selected.is_some() {
                     // Removing the annotation makes the scheduler select a node again.
                     let mut claim = claim.clone();
                     remove_annotation(&mut claim.metadata, SELECTED_NODE);
@@ -151,6 +184,14 @@ impl Reconciler for LocalPath {
                 .filter(|claim| needs_provisioning(claim) && class_key(claim) == change.key);
             asking.map(|claim| Key::of(&**claim)).collect()
         });
+        on.watches::<ConfigMap>(|change, cache| {
+            if &*change.key.name != CONFIG_MAP {
+                return Vec::new();
+            }
+            let claims = cache.all::<PersistentVolumeClaim>();
+            let asking = claims.iter().filter(|claim| needs_provisioning(claim));
+            asking.map(|claim| Key::of(&**claim)).collect()
+        });
         on.watches::<Pod>(|change, cache| {
             let claims = change.after.as_deref().map(mounted_claims).unwrap_or_default();
             let bound = claims
@@ -178,8 +219,8 @@ impl Reconciler for LocalPath {
             let claim = cache.get::<PersistentVolumeClaim>(key);
             let waiting = claim.as_deref().filter(|claim| needs_provisioning(claim));
             let class = waiting.and_then(|claim| cache.get::<StorageClass>(&class_key(claim)));
-            if class.is_some_and(|class| class.provisioner == plan::RANCHER) {
-                requeue = Requeue::After(RANCHER_RECHECK);
+            if class.is_some_and(|class| class.provisioner != PROVISIONER) {
+                requeue = Requeue::After(RECHECK);
             }
             claim.map(|claim| self.provision(&claim)).unwrap_or_default()
         };

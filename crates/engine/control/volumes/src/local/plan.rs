@@ -1,8 +1,11 @@
 //! Validation of local-path claims, and construction of their PersistentVolumes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use engenho_controller_runtime::Key;
+pub(crate) use engenho_volume_api::local_path::PROVISIONER;
+use engenho_volume_api::local_path::{Config, MICROK8S, Root, SHARED, is_known_parameter, is_provisioner};
 use k8s_openapi::api::core::v1::{
     HostPathVolumeSource, LocalVolumeSource, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm,
     PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, Pod, VolumeNodeAffinity,
@@ -11,26 +14,21 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
+use super::location;
 use crate::binder::reference;
 use crate::storage::{
     BIND_COMPLETED, PROVISIONED_BY, SELECTED_NODE, STORAGE, STORAGE_PROVISIONER, annotate, annotation,
-    claim_access_modes, claim_class, claim_spec, default_annotation, is_default, is_terminating, uid, volume_name,
-    volume_phase,
+    claim_access_modes, claim_class, claim_spec, default_annotation, is_default, is_terminating, name, uid,
+    volume_name, volume_phase,
 };
 use crate::users::{claim_of, volumes};
 
-/// The provisioner name in StorageClasses.
-pub(crate) const PROVISIONER: &str = "engenho.io/local-path";
-/// The provisioner name in StorageClasses from k3s.
-pub(super) const RANCHER: &str = "rancher.io/local-path";
-/// StorageClass annotation whose value `false` leaves a [`RANCHER`] class to an external provisioner.
+/// StorageClass annotation whose value `false` leaves a class of another distribution to an external provisioner.
 const BUILT_IN: &str = "engenho.io/built-in-provisioner";
 /// Name of the initial StorageClass.
 pub(super) const CLASS: &str = "local-path";
-/// Default parent directory of volumes on a node.
-const ROOT: &str = "/var/lib/engenho/volumes";
-/// StorageClass parameter that overrides the parent directory.
-const ROOT_PARAMETER: &str = "nodePath";
+/// PV annotation that makes a directory without the volume's name a local-path volume. No node deletes it.
+pub(super) const ADOPTED: &str = "engenho.io/local-path-adopted";
 /// PV annotation that tells the kubelet whether it may create the directory. Once that has held data, a missing
 /// directory means lost data.
 const DIRECTORY: &str = "engenho.io/local-path-directory";
@@ -42,6 +40,23 @@ const VOLUME_TYPE: &str = "volumeType";
 const DEFAULT_VOLUME_TYPE: &str = "defaultVolumeType";
 /// Format level from which every kubelet creates and reclaims the directories of `local` volumes.
 const LOCAL_TYPE_LEVEL: u32 = 5;
+
+/// The cluster's state that a new volume depends on.
+#[derive(Default)]
+pub(super) struct Surroundings {
+    pub format_level: u32,
+    pub config: Option<Config>,
+    pub volumes: Vec<Arc<PersistentVolume>>,
+}
+
+/// A new volume.
+pub(super) struct Planned {
+    pub volume: PersistentVolume,
+    /// The settings that it does not honour.
+    pub warnings: Vec<String>,
+    /// Facts on its place that the claim's owner may not expect.
+    pub notes: Vec<String>,
+}
 
 /// Reason that a volume cannot be provisioned.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,15 +86,13 @@ impl ProvisionError {
 /// Returns whether this provisioner may serve a class.
 pub(super) fn serves(class: &StorageClass) -> bool {
     class.provisioner == PROVISIONER
-        || (class.provisioner == RANCHER && annotation(&class.metadata, BUILT_IN) != Some("false"))
+        || (is_provisioner(&class.provisioner) && annotation(&class.metadata, BUILT_IN) != Some("false"))
 }
 
 /// Returns whether an unbound claim is assigned to this provisioner.
 pub(super) fn needs_provisioning(claim: &PersistentVolumeClaim) -> bool {
-    matches!(
-        annotation(&claim.metadata, STORAGE_PROVISIONER),
-        Some(PROVISIONER | RANCHER)
-    ) && annotation(&claim.metadata, BIND_COMPLETED).is_none()
+    annotation(&claim.metadata, STORAGE_PROVISIONER).is_some_and(is_provisioner)
+        && annotation(&claim.metadata, BIND_COMPLETED).is_none()
         && volume_name(claim).is_empty()
         && !is_terminating(&claim.metadata)
         && !is_restored(claim)
@@ -96,16 +109,8 @@ pub(super) fn volume_name_for(claim: &PersistentVolumeClaim) -> String {
     format!("pvc-{}", uid(&claim.metadata))
 }
 
-/// Builds the volume for a claim: a dedicated directory on the selected node.
-///
-/// # Errors
-/// The claim or its class requests an unsupported feature, or the node is missing.
-pub(super) fn volume(
-    claim: &PersistentVolumeClaim,
-    class: &StorageClass,
-    node: Option<&Node>,
-    format_level: u32,
-) -> Result<PersistentVolume, ProvisionError> {
+/// Refuses a claim that no directory can serve.
+fn check(claim: &PersistentVolumeClaim, class: &StorageClass) -> Result<(), ProvisionError> {
     let spec = claim_spec(claim);
     let refused = |reason: &str| Err(ProvisionError::of_claim(reason));
     if spec.volume_mode.as_deref() == Some("Block") {
@@ -117,30 +122,112 @@ pub(super) fn volume(
     if spec.data_source.is_some() || spec.data_source_ref.is_some() {
         return refused("data sources are not supported");
     }
-    if claim_access_modes(claim)
-        .iter()
-        .any(|mode| !matches!(mode.as_str(), "ReadWriteOnce" | "ReadWriteOncePod"))
-    {
-        return refused("only the access modes ReadWriteOnce and ReadWriteOncePod are supported");
-    }
     if class.mount_options.as_ref().is_some_and(|options| !options.is_empty()) {
         return refused("mount options are not supported");
     }
-    let root = root(class)?;
-    let is_local = wants_local_type(claim, class)? && format_level >= LOCAL_TYPE_LEVEL;
-    let Some(selected) = annotation(&claim.metadata, SELECTED_NODE) else {
-        return refused("no node was selected: the StorageClass needs volumeBindingMode WaitForFirstConsumer");
+    Ok(())
+}
+
+/// Returns a volume's root, and its host unless all nodes share that.
+fn place<'a>(
+    claim: &PersistentVolumeClaim,
+    class: &StorageClass,
+    node: Option<&'a Node>,
+    config: Option<&Config>,
+) -> Result<(Root, Option<&'a String>), ProvisionError> {
+    let node_name = node.map_or("", |node| name(&node.metadata));
+    let root = match Root::choose(class, config, node_name, uid(&claim.metadata)) {
+        Ok(root) if root.is_shared => return Ok((root, None)),
+        Err(error) if !error.is_node_specific => return Err(ProvisionError::of_claim(error.message)),
+        root => root,
     };
+    // MicroK8s's provisioner accepts every mode, and the pods then share one node.
+    let is_exclusive = |mode: &String| matches!(mode.as_str(), "ReadWriteOnce" | "ReadWriteOncePod");
+    if class.provisioner != MICROK8S && !claim_access_modes(claim).iter().all(is_exclusive) {
+        return Err(ProvisionError::of_claim(
+            "only the access modes ReadWriteOnce and ReadWriteOncePod are supported",
+        ));
+    }
     let Some(node) = node else {
-        return Err(ProvisionError::of_node(format!("node {selected:?} not found")));
+        return Err(match annotation(&claim.metadata, SELECTED_NODE) {
+            Some(selected) => ProvisionError::of_node(format!("node {selected:?} not found")),
+            None if class.provisioner == PROVISIONER => ProvisionError::of_claim(
+                "no node was selected: the StorageClass needs volumeBindingMode WaitForFirstConsumer",
+            ),
+            None => ProvisionError::of_claim("no node is in the class's allowedTopologies and has a path for it"),
+        });
     };
-    let Some(hostname) = node.metadata.labels.as_ref().and_then(|labels| labels.get(HOSTNAME)) else {
-        return Err(ProvisionError::of_node(format!(
-            "node {selected:?} has no label {HOSTNAME}"
-        )));
-    };
-    let volume = volume_name_for(claim);
-    let path = format!("{root}/{volume}");
+    let hostname = node.metadata.labels.as_ref().and_then(|labels| labels.get(HOSTNAME));
+    let hostname =
+        hostname.ok_or_else(|| ProvisionError::of_node(format!("node {node_name:?} has no label {HOSTNAME}")))?;
+    let root = root.map_err(|error| ProvisionError::of_node(error.message))?;
+    Ok((root, Some(hostname)))
+}
+
+/// Returns a warning for each setting of the class and of the configuration that has no effect.
+fn ignored_settings(class: &StorageClass, config: Option<&Config>) -> Vec<String> {
+    let keys = class.parameters.iter().flat_map(BTreeMap::keys);
+    let unknown = keys.filter(|key| !is_known_parameter(&class.provisioner, key));
+    let mut warnings = Vec::from_iter(unknown.map(|key| format!("the parameter {key} of the StorageClass is ignored")));
+    warnings.extend(config.filter(|config| !config.ignored().is_empty()).map(|config| {
+        format!(
+            "your {} in {config} does not run, so the volume is a plain directory: install Rancher's \
+             local-path-provisioner if you need it",
+            config.ignored().join(", ")
+        )
+    }));
+    warnings
+}
+
+/// Builds the volume for a claim: a dedicated directory on the given node, or on a shared file system.
+///
+/// # Errors
+/// The claim or its class requests an unsupported feature, or the node is missing or has no directory.
+pub(super) fn provision(
+    claim: &PersistentVolumeClaim,
+    class: &StorageClass,
+    node: Option<&Node>,
+    around: &Surroundings,
+) -> Result<Planned, ProvisionError> {
+    check(claim, class)?;
+    let (spec, volume) = (claim_spec(claim), volume_name_for(claim));
+    let is_local = wants_local_type(claim, class)? && around.format_level >= LOCAL_TYPE_LEVEL;
+    let (root, hostname) = place(claim, class, node, around.config.as_ref())?;
+    let path = location::directory(claim, class, &root, &around.volumes).map_err(ProvisionError::of_claim)?;
+    let mut annotations = BTreeMap::from([
+        (PROVISIONED_BY.to_owned(), PROVISIONER.to_owned()),
+        (DIRECTORY.to_owned(), DIRECTORY_PENDING.to_owned()),
+    ]);
+    let scripts = around.config.as_ref().filter(|_| class.provisioner != MICROK8S);
+    let mut warnings = ignored_settings(class, scripts);
+    let mut retained = scripts
+        .filter(|config| config.has_own_teardown())
+        .map(|_| "your teardown script might have kept the data");
+    if path.rsplit('/').next() != Some(volume.as_str()) {
+        if around.format_level < LOCAL_TYPE_LEVEL {
+            let reason = format!("this pathPattern needs format level {LOCAL_TYPE_LEVEL}: finish the upgrade");
+            return Err(ProvisionError::of_claim(reason));
+        }
+        annotations.insert(ADOPTED.to_owned(), path.clone());
+        retained = Some("pathPattern does not end with /{{ .PVName }}");
+    }
+    let mut policy = class.reclaim_policy.clone();
+    if let Some(reason) = retained.filter(|_| policy.as_deref() == Some("Delete")) {
+        policy = Some("Retain".to_owned());
+        warnings.push(format!(
+            "the volume gets the reclaim policy Retain, because {reason}: remove {path} yourself after the claim"
+        ));
+    }
+    let mut notes = Vec::from_iter(root.replaced.iter().map(|replaced| {
+        format!(
+            "the volume is in {}, because an uninstaller deletes {replaced}",
+            root.path
+        )
+    }));
+    if root.is_shared {
+        annotations.insert(SHARED.to_owned(), "true".to_owned());
+        notes.push("a volume in sharedFileSystemPath is not backed up, nor kept after its claim's deletion".to_owned());
+    }
     let requests = spec
         .resources
         .as_ref()
@@ -149,13 +236,10 @@ pub(super) fn volume(
         .and_then(|requests| requests.get(STORAGE))
         .cloned()
         .unwrap_or(Quantity("0".into()));
-    Ok(PersistentVolume {
+    let volume = PersistentVolume {
         metadata: ObjectMeta {
-            name: Some(volume.clone()),
-            annotations: Some(BTreeMap::from([
-                (PROVISIONED_BY.to_owned(), PROVISIONER.to_owned()),
-                (DIRECTORY.to_owned(), DIRECTORY_PENDING.to_owned()),
-            ])),
+            name: Some(volume),
+            annotations: Some(annotations),
             ..ObjectMeta::default()
         },
         spec: Some(PersistentVolumeSpec {
@@ -170,14 +254,19 @@ pub(super) fn volume(
                 path,
                 type_: Some("DirectoryOrCreate".into()),
             }),
-            node_affinity: Some(only_on(hostname)),
-            persistent_volume_reclaim_policy: class.reclaim_policy.clone(),
+            node_affinity: hostname.map(|hostname| only_on(hostname)),
+            persistent_volume_reclaim_policy: policy,
             storage_class_name: claim_class(claim).map(str::to_owned),
             volume_attributes_class_name: spec.volume_attributes_class_name,
             volume_mode: Some("Filesystem".into()),
             ..PersistentVolumeSpec::default()
         }),
         status: None,
+    };
+    Ok(Planned {
+        volume,
+        warnings,
+        notes,
     })
 }
 
@@ -185,36 +274,13 @@ pub(super) fn volume(
 fn wants_local_type(claim: &PersistentVolumeClaim, class: &StorageClass) -> Result<bool, ProvisionError> {
     let of_class = annotation(&class.metadata, DEFAULT_VOLUME_TYPE);
     match annotation(&claim.metadata, VOLUME_TYPE).or(of_class) {
-        None => Ok(true),
+        None => Ok(class.provisioner != MICROK8S),
         Some(asked) if asked.eq_ignore_ascii_case("local") => Ok(true),
         Some(asked) if asked.eq_ignore_ascii_case("hostPath") => Ok(false),
         Some(_) => Err(ProvisionError::of_claim(format!(
             "the annotations {VOLUME_TYPE} and {DEFAULT_VOLUME_TYPE} must be local or hostPath"
         ))),
     }
-}
-
-/// Returns the parent directory of a class's volumes.
-fn root(class: &StorageClass) -> Result<&str, ProvisionError> {
-    let mut root = ROOT;
-    for (key, value) in class.parameters.iter().flatten() {
-        if key != ROOT_PARAMETER {
-            return Err(ProvisionError::of_claim(format!(
-                "unknown parameter {key:?} of the StorageClass"
-            )));
-        }
-        root = value.trim_end_matches('/');
-    }
-    let is_plain = root.strip_prefix('/').is_some_and(|path| {
-        let mut parts = path.split('/');
-        parts.all(|part| !matches!(part, "" | "." | ".."))
-    });
-    if is_plain {
-        return Ok(root);
-    }
-    let reason =
-        format!("parameter {ROOT_PARAMETER} of the StorageClass must be an absolute, normalized directory path");
-    Err(ProvisionError::of_claim(reason))
 }
 
 fn only_on(hostname: &str) -> VolumeNodeAffinity {

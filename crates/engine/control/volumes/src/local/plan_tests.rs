@@ -1,9 +1,35 @@
 //! Tests of the local-path provisioner.
 
+use engenho_volume_api::local_path::RANCHER;
 use serde_json::{Value, json};
 
 use super::*;
 use crate::binder::testing::{claim, class};
+
+fn volume(
+    claim: &PersistentVolumeClaim,
+    class: &StorageClass,
+    node: Option<&Node>,
+    format_level: u32,
+) -> Result<PersistentVolume, ProvisionError> {
+    let around = Surroundings {
+        format_level,
+        ..Surroundings::default()
+    };
+    provision(claim, class, node, &around).map(|planned| planned.volume)
+}
+
+fn configured(namespace: &str, json: &Value, teardown: &str) -> Surroundings {
+    let data = [
+        ("config.json".into(), json.to_string()),
+        ("teardown".into(), teardown.into()),
+    ];
+    Surroundings {
+        format_level: 5,
+        config: Some(Config::parse(namespace, &BTreeMap::from(data))),
+        volumes: Vec::new(),
+    }
+}
 
 fn node() -> Node {
     let node = json!({"metadata": {"name": "n1", "labels": {"kubernetes.io/hostname": "host-1"}}});
@@ -153,4 +179,63 @@ fn volumes_of_ranchers_provisioner_are_never_deleted() {
             "spec": {"persistentVolumeReclaimPolicy": "Delete"}, "status": {"phase": "Released"}});
         assert_eq!(needs_deletion(&serde_json::from_value(volume).unwrap()), expected);
     }
+}
+
+#[test]
+fn data_that_no_node_may_delete_is_retained_with_a_warning() {
+    let paths = json!({"nodePathMap": [{"node": "n1", "paths": ["/d"]}]});
+    for (pattern, teardown, path, policy) in [
+        ("{{ .PVC.Name }}/{{ .PVName }}", "", "/d/c/pvc-c1", "Delete"),
+        ("{{ .PVC.Namespace }}/{{ .PVC.Name }}/", "", "/d/n/c", "Retain"),
+        ("{{ .PVName }}", "true", "/d/pvc-c1", "Retain"),
+    ] {
+        let more = json!({"reclaimPolicy": "Delete", "parameters": {"pathPattern": pattern}});
+        let (class, around) = (
+            class("fast", RANCHER, &more),
+            configured("kube-system", &paths, teardown),
+        );
+        let planned = provision(&asking(&json!({})), &class, Some(&node()), &around).unwrap();
+        let spec = planned.volume.spec.unwrap();
+        assert_eq!(spec.local.unwrap().path, path);
+        assert_eq!(spec.persistent_volume_reclaim_policy.unwrap(), policy);
+        assert_eq!(planned.warnings.is_empty(), policy == "Delete");
+    }
+}
+
+#[test]
+fn volume_never_gets_the_directory_of_other_data() {
+    let paths = json!({"nodePathMap": [{"node": "n1", "paths": ["/d"]}]});
+    let class = class(
+        "fast",
+        RANCHER,
+        &json!({"parameters": {"pathPattern": "{{ .PVC.Namespace }}/{{ .PVC.Name }}"}}),
+    );
+    for (namespace, path, owner, is_provisioned) in [
+        ("kube-system", "/d/n/c", "c", true),
+        ("kube-system", "/d/n/c", "other", false),
+        ("kube-system", "/d/n", "other", false),
+        ("kube-system", "/d/n/c/x", "other", false),
+        ("kube-system", "/d/n/cc", "other", true),
+        ("local-path-storage", "/elsewhere", "other", false),
+    ] {
+        let other = json!({"metadata": {"annotations": {PROVISIONED_BY: PROVISIONER}},
+            "spec": {"local": {"path": path}, "claimRef": {"namespace": "n", "name": owner}}});
+        let mut around = configured(namespace, &paths, "");
+        around.volumes.push(Arc::new(serde_json::from_value(other).unwrap()));
+        let planned = provision(&asking(&json!({})), &class, Some(&node()), &around);
+        assert_eq!(planned.is_ok(), is_provisioned, "{namespace} {path} {owner}");
+    }
+}
+
+#[test]
+fn volume_on_a_shared_file_system_needs_no_node() {
+    let claim = claim(&json!({"spec": {"accessModes": ["ReadWriteMany"]}}));
+    let around = configured("kube-system", &json!({"sharedFileSystemPath": "/nas"}), "");
+    let planned = provision(&claim, &class("fast", RANCHER, &json!({})), None, &around).unwrap();
+    assert_eq!(annotation(&planned.volume.metadata, SHARED), Some("true"));
+    let spec = planned.volume.spec.unwrap();
+    assert_eq!(
+        (spec.local.unwrap().path.as_str(), spec.node_affinity),
+        ("/nas/pvc-c1", None)
+    );
 }

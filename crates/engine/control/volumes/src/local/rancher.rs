@@ -1,19 +1,23 @@
-//! Detection of Rancher's local-path-provisioner, whose StorageClasses the built-in provisioner serves in its absence.
+//! Detection of Rancher's and MicroK8s's provisioners, whose StorageClasses the built-in one serves in their absence.
 //!
-//! Both name a volume after its claim's UID, so a claim never gets two. Each deletes only the volumes that are annotated
+//! All name a volume after its claim's UID, so a claim never gets two. Each deletes only the volumes that are annotated
 //! with its own name.
 
 use engenho_controller_runtime::{Cache, Key};
+use engenho_volume_api::local_path::{MICROK8S, RANCHER};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding};
 
-use super::plan::RANCHER;
-
 const PROGRAM: &str = "local-path-provisioner";
 
-/// Returns the Deployment of Rancher's provisioner, even if it has no running pod.
-pub(super) fn installed(cache: &Cache) -> Option<Key> {
+/// Returns the Deployment of a provisioner, even if it has no running pod.
+pub(super) fn installed(cache: &Cache, provisioner: &str) -> Option<Key> {
+    let is_provisioner: fn(&Container) -> bool = match provisioner {
+        RANCHER => is_ranchers,
+        MICROK8S => is_of_microk8s,
+        _ => return None,
+    };
     cache.all::<Deployment>().into_iter().find_map(|deployment| {
         let pod = &deployment.spec.as_ref()?.template;
         let pod = pod
@@ -25,8 +29,13 @@ pub(super) fn installed(cache: &Cache) -> Option<Key> {
     })
 }
 
-/// Returns whether a container runs the provisioner under its default name.
-fn is_provisioner(container: &Container) -> bool {
+fn is_of_microk8s(container: &Container) -> bool {
+    let image = container.image.as_deref().unwrap_or_default();
+    image.contains("hostpath-provisioner") && container.env.iter().flatten().any(|variable| variable.name == "PV_DIR")
+}
+
+/// Returns whether a container runs Rancher's provisioner under its default name.
+fn is_ranchers(container: &Container) -> bool {
     let arguments = || container.command.iter().chain(&container.args).flatten();
     let words = arguments().flat_map(|argument| argument.split('='));
     let flag = words.skip_while(|word| *word != "--provisioner-name").nth(1);

@@ -117,3 +117,25 @@ async fn k3s_class_is_served_unless_an_authorized_provisioner_is_installed() {
     assert_eq!(annotations["pv.kubernetes.io/provisioned-by"], "engenho.io/local-path");
     running.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn microk8s_class_binds_immediately_on_a_node_without_taints() {
+    let (world, running) = cluster().await;
+    for name in ["n1", "n2", "n3"] {
+        world.create("/api/v1/nodes", node(name)).await;
+        let taints = json!([{"key": "CriticalAddonsOnly", "effect": "NoSchedule"}]);
+        let spec = json!({"taints": if name == "n2" { Value::Null } else { taints }});
+        patch(&world, &format!("/api/v1/nodes/{name}"), json!({"spec": spec})).await;
+    }
+    let class = json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "ssd"},
+        "provisioner": "microk8s.io/hostpath", "parameters": {"pvDir": "/ssd"}});
+    world.create(CLASSES, class).await;
+    wait_until_idle(&world).await;
+    world.create(CLAIMS, crate::it::claim("c", Some("ssd"))).await;
+    let is_bound = |list: &Value| list["items"][0]["status"]["phase"] == "Bound";
+    let list = wait(&world, VOLUMES, "a volume", is_bound).await;
+    let spec = &list["items"][0]["spec"];
+    assert!(spec["hostPath"]["path"].as_str().unwrap().starts_with("/ssd/pvc-"));
+    assert!(spec["nodeAffinity"].to_string().contains("n2"));
+    running.stop().await;
+}

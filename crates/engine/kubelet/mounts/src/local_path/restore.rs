@@ -25,6 +25,7 @@ use crate::layout::is_component;
 
 /// The provisioners of the StorageClasses whose claims can be restored.
 pub const PROVISIONERS: [&str; 2] = ["engenho.io/local-path", "rancher.io/local-path"];
+const MICROK8S: &str = "microk8s.io/hostpath";
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 const PROVISIONING_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -142,7 +143,7 @@ impl Restorer {
                 .filter(|class| !class.is_empty())
                 .ok_or_else(|| refused("has no StorageClass"))?;
             let class = with_timeout(self.client.all::<StorageClass>().get(&class)).await?;
-            if !PROVISIONERS.contains(&class.provisioner.as_str()) {
+            if !PROVISIONERS.contains(&class.provisioner.as_str()) && class.provisioner != MICROK8S {
                 return Err(refused("does not have a local-path StorageClass"));
             }
             return Ok(Target {

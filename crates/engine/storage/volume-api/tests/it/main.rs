@@ -3,6 +3,7 @@
 mod class;
 mod copies;
 mod deleted;
+mod local_path;
 mod snapshot;
 
 use engenho_volume_api::Volume;

@@ -8,7 +8,8 @@ use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::{
     Client, ControlError, ControllerContext, EventRecorder, Key, Kind, Reconciler, Requeue, Watches,
 };
-use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Secret};
+use engenho_volume_api::local_path::{CONFIG_MAP, CONFIG_NAMESPACES, Config};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Secret};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
 use revoada_core::Class;
@@ -114,6 +115,10 @@ impl Controller {
                 .collect(),
             persistent_volumes: self.by_name(),
             classes: self.by_name(),
+            local_path_config: CONFIG_NAMESPACES
+                .into_iter()
+                .find_map(|namespace| cache.get::<ConfigMap>(&Key::new(namespace, CONFIG_MAP)))
+                .map(|map| Config::of(&map)),
             summary,
             ..View::default()
         };
@@ -172,7 +177,7 @@ impl Reconciler for Controller {
     const NAME: &'static str = "volume-backup-controller";
 
     fn watch(self: Arc<Self>, on: &Watches) {
-        on.reads::<Namespace>().reads::<StorageClass>();
+        on.reads::<Namespace>().reads::<StorageClass>().reads::<ConfigMap>();
         on.reads::<PersistentVolume>().reads::<PersistentVolumeClaim>();
         let mut sources = on.singleton().kind::<Node>();
         for plural in [REPOSITORIES, SCHEDULES, BACKUPS, RESTORES] {

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use engenho_mounts::local_path::{PROVISIONERS, directory_of, is_on};
+use engenho_mounts::local_path::{directory_of, is_on};
+use engenho_volume_api::local_path::{Config, SHARED, is_provisioner};
 use engenho_volume_api::{Volume, handle_of, is_ours};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -37,6 +38,7 @@ pub(super) struct View {
     pub persistent_volumes: BTreeMap<String, Arc<PersistentVolume>>,
     pub volumes: BTreeMap<String, Volume>,
     pub classes: BTreeMap<String, Arc<StorageClass>>,
+    pub local_path_config: Option<Config>,
     /// By the name of each repository, the revision of its Secret, or what that lacks.
     pub secrets: BTreeMap<String, Result<u64, InvalidSecret>>,
     /// The stored summary.
@@ -54,7 +56,7 @@ pub(super) struct Tenant {
 pub(super) struct Bound<'a> {
     pub claim: &'a PersistentVolumeClaim,
     pub volume: &'a PersistentVolume,
-    /// The nodes with a current copy, best first; `None` if the volume is of another provisioner.
+    /// The nodes with a current copy, best first; `None` if the volume is shared or of another provisioner.
     pub holders: Option<Vec<&'a str>>,
 }
 
@@ -93,7 +95,7 @@ impl View {
         let name = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_deref());
         name.filter(|name| !name.is_empty()).is_some_and(|name| {
             let provisioner = self.classes.get(name).map(|class| class.provisioner.as_str());
-            provisioner.is_none_or(|provisioner| PROVISIONERS.contains(&provisioner) || is_ours(provisioner))
+            provisioner.is_none_or(|provisioner| is_provisioner(provisioner) || is_ours(provisioner))
         })
     }
 
@@ -103,7 +105,9 @@ impl View {
         let volume = self.volume_of(claim)?;
         // A volume that has had backups to make was used, even if it is marked as new again.
         let is_new = || Ledger::of(volume).is_none();
-        let holders = if directory_of(volume).is_some() {
+        let holders = if volume.annotations().contains_key(SHARED) {
+            None
+        } else if directory_of(volume).is_some() {
             let state = volume.annotations().get(DIRECTORY);
             if state.is_some_and(|state| state == "pending") && is_new() {
                 return None;

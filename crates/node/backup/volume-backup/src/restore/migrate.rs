@@ -6,16 +6,17 @@
 
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use engenho_client::Patch;
 use engenho_mounts::local_path::{DEFAULT_ROOT, VolumeLock, directory_of, is_on};
 use engenho_versioned::Format;
+use engenho_volume_api::local_path::{CONFIG_MAP, CONFIG_NAMESPACES, Config, Root};
 use engenho_volume_api::{Parameters, Volume, VolumeSpec, record_former_claims};
 use foundation::{Wait, mountinfo};
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -233,6 +234,15 @@ impl LocalNode {
         Ok(binding.rebound(name, true, Vec::from_iter(note)))
     }
 
+    async fn local_path_config(&self) -> Result<Option<Config>> {
+        for namespace in CONFIG_NAMESPACES {
+            if let Some(map) = super::read(self.client.namespaced::<ConfigMap>(namespace), CONFIG_MAP).await? {
+                return Ok(Some(Config::of(&map)));
+            }
+        }
+        Ok(None)
+    }
+
     /// `name` is that of the new PersistentVolume.
     async fn change_class(
         &self,
@@ -256,7 +266,10 @@ impl LocalNode {
         };
         let old_volume = old.volume.as_deref().context("the claim has no PersistentVolume")?;
         let root = if new.kind() == Kind::Directory {
-            Some(directory_root(&new, to)?)
+            let config = Box::pin(self.local_path_config()).await?;
+            // A repeated command must find its earlier copy.
+            let seed = old_volume.uid().unwrap_or_default();
+            Some(directory_root(&new, to, config.as_ref(), (&self.node, &seed))?)
         } else {
             self.check_storage().await?;
             None
@@ -628,20 +641,19 @@ fn carry_over(old: &PersistentVolume, new: &mut PersistentVolume) {
 }
 
 /// Returns the parent directory of a local-path class, if the claim can have that class.
-fn directory_root(new: &Binding, to: &Destination) -> Result<PathBuf> {
+fn directory_root(
+    new: &Binding,
+    to: &Destination,
+    config: Option<&Config>,
+    (node, seed): (&str, &str),
+) -> Result<PathBuf> {
     let is_single_node = |mode: &String| mode == "ReadWriteOnce" || mode == "ReadWriteOncePod";
     ensure!(
         !new.is_block() && new.access_modes().iter().all(is_single_node) && to.replicas.is_none_or(|count| count == 1),
         "a local-path class has no raw block volumes, shared access or replicas: choose another class"
     );
-    let mut root = PathBuf::from(DEFAULT_ROOT);
-    for (key, value) in new.class.iter().flat_map(|class| class.parameters.iter().flatten()) {
-        root = Path::new(value).components().collect();
-        ensure!(
-            key == "nodePath" && root.is_absolute() && root.components().all(|part| part != Component::ParentDir),
-            "the StorageClass has the unsupported parameter {key:?}, or an invalid value: choose another class"
-        );
-    }
+    let class = new.class.as_deref().context("the claim has no StorageClass")?;
+    let root = PathBuf::from(Root::choose(class, config, node, seed)?.path);
     if let Some(point) = fstab::unmounted_above(&root) {
         bail!("{} is in /etc/fstab, but not mounted: mount it", point.display());
     }

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use anyhow::{Result, bail, ensure};
 use engenho_admin::remote::KubeContext;
 use engenho_client::{Api, Client, Kind as _, Selector};
-use engenho_mounts::local_path::{DEFAULT_ROOT, Inventory, LocalVolume, PROVISIONERS, Restorer, directory_of};
+use engenho_mounts::local_path::{DEFAULT_ROOT, Inventory, LocalVolume, Restorer, directory_of};
 use engenho_replica_store::Store;
 use engenho_restic::{Repository, SnapshotSize};
 use engenho_volume_agent::Directories;
@@ -79,7 +79,7 @@ enum Kind {
 impl Kind {
     fn of(class: &StorageClass) -> Self {
         match class.provisioner.as_str() {
-            provisioner if PROVISIONERS.contains(&provisioner) => Self::Directory,
+            provisioner if engenho_volume_api::local_path::is_provisioner(provisioner) => Self::Directory,
             provisioner if is_ours(provisioner) => Self::Image,
             _ => Self::Foreign,
         }

@@ -5,15 +5,16 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use engenho_client::Client;
-use engenho_mounts::local_path::{DEFAULT_ROOT, Inventory};
+use engenho_mounts::local_path::Inventory;
 use engenho_replica_store::Store;
 use engenho_restic::Repository;
 use engenho_volume_agent::{Directories, missing_disk};
 use engenho_volume_api::VolumeSpec;
+use engenho_volume_api::local_path::{Config, Root};
 use foundation::input;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -75,7 +76,12 @@ fn binding(claim: &PersistentVolumeClaim, class: &StorageClass) -> Binding {
 }
 
 /// Returns the target of an unbound claim on a node. It refuses what the claim's provisioner would.
-pub(crate) fn target(claim: &PersistentVolumeClaim, class: &StorageClass, node: &str) -> Result<Target> {
+pub(crate) fn target(
+    claim: &PersistentVolumeClaim,
+    class: &StorageClass,
+    config: Option<&Config>,
+    node: &str,
+) -> Result<Target> {
     let binding = binding(claim, class);
     let is_shared = binding
         .access_modes()
@@ -95,17 +101,9 @@ pub(crate) fn target(claim: &PersistentVolumeClaim, class: &StorageClass, node: 
                 !is_shared && !binding.is_block(),
                 "a local-path volume needs the volumeMode Filesystem and the access mode ReadWriteOnce"
             );
-            let root = class
-                .parameters
-                .as_ref()
-                .and_then(|parameters| parameters.get("nodePath"));
-            let root = Path::new(root.map_or(DEFAULT_ROOT, String::as_str));
-            ensure!(
-                root.is_absolute() && root.components().all(|part| part != Component::ParentDir),
-                "the parameter nodePath of the StorageClass must be an absolute, normalized path"
-            );
+            let root = Root::choose(class, config, node, &claim.uid().unwrap_or_default())?;
             Ok(Target::Directory {
-                path: root.join(volume_name(claim)),
+                path: Path::new(&root.path).join(volume_name(claim)),
             })
         }
     }

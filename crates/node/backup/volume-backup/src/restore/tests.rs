@@ -111,7 +111,7 @@ impl World {
         let inventory = Inventory::new(&home.path().join("kubelet"), &home.path().join("saved"));
         let local = LocalNode::with_client(client, "n1", home.path(), inventory);
         let class = |name: &str| {
-            let class = json!({"metadata": {"name": name}, "provisioner": PROVISIONERS[0], "reclaimPolicy": "Delete",
+            let class = json!({"metadata": {"name": name}, "provisioner": "engenho.io/local-path", "reclaimPolicy": "Delete",
                 "parameters": {"nodePath": home.path().join(name)}});
             (format!("/apis/storage.k8s.io/v1/storageclasses/{name}"), class)
         };

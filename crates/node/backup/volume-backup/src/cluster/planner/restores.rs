@@ -116,7 +116,7 @@ fn advance(
             let work = Work::Restore {
                 claim: restore.claim(&restore.spec.claim_name),
                 choice,
-                target: target(claim, class, node)?,
+                target: target(view, claim, class, node)?,
             };
             plan.wish(view, Subject::Restore(index), node, repository.name(), work);
             Err((
@@ -230,7 +230,7 @@ fn node_for<'a>(
     plan: &mut Plan,
 ) -> Result<&'a str, Obstacle> {
     let Some(selected) = claim.annotations().get(SELECTED_NODE) else {
-        target(claim, class, "")?;
+        populate::target(claim, class, None, "").map_err(unsupported)?;
         if class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer") {
             return Err((
                 "WaitForFirstConsumer",
@@ -266,8 +266,8 @@ fn unsupported(error: anyhow::Error) -> Obstacle {
     ("UnsupportedClaim", format!("{error:#}"))
 }
 
-fn target(claim: &PersistentVolumeClaim, class: &StorageClass, node: &str) -> Result<Target, Obstacle> {
-    populate::target(claim, class, node).map_err(unsupported)
+fn target(view: &View, claim: &PersistentVolumeClaim, class: &StorageClass, node: &str) -> Result<Target, Obstacle> {
+    populate::target(claim, class, view.local_path_config.as_ref(), node).map_err(unsupported)
 }
 
 /// Creates the objects for the data that a node has written.
@@ -284,7 +284,7 @@ fn bind(
     if view.persistent_volumes.contains_key(&name) {
         return waiting("the claim is being bound");
     }
-    let volume = match (target(claim, class, &status.node)?, view.volumes.get(&name)) {
+    let volume = match (target(view, claim, class, &status.node)?, view.volumes.get(&name)) {
         (Target::Directory { path }, _) => {
             *populate::directory_volume(claim, class, &path, &view.nodes[&status.node]).map_err(unsupported)?
         }
