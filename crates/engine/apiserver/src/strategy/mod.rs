@@ -9,6 +9,7 @@ pub(crate) mod custom;
 pub(crate) mod fields;
 pub(crate) mod leases;
 mod manager_versions;
+pub(crate) mod originals;
 pub(crate) mod ownership;
 pub(crate) mod placeholders;
 mod pods;

@@ -17,6 +17,7 @@ mod listener;
 mod mutating_policies;
 mod node_access;
 mod objects;
+mod originals;
 mod outbound;
 mod ownership;
 mod permissions;

@@ -16,7 +16,7 @@ use crate::protocol::options::{FieldValidation, WriteOptions};
 use crate::protocol::status::{FieldError, Status};
 use crate::registry::check_name;
 use crate::registry::update::{self, Input, Plan};
-use crate::strategy::{self, fields, placeholders};
+use crate::strategy::{self, fields, originals, placeholders};
 
 /// The kind of patch, by its media type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -312,7 +312,10 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
             (Patch::Apply(config), Some(live)) if placeholders::gives_way(context, live, config) => {
                 placeholders::succeed(live, ownership.apply(context, None, config, options)?)
             }
-            (Patch::Apply(config), live) => ownership.apply(context, live, config, options)?,
+            (Patch::Apply(config), live) => {
+                let adapted = originals::in_config(context, live, config);
+                ownership.apply(context, live, adapted.as_ref().unwrap_or(config), options)?
+            }
             (patch, Some(live)) => patch.apply(live, IndexedSchema::of(resource))?,
             (_, None) => return Err(context.not_found(name)),
         };
@@ -322,6 +325,7 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
             fields::mark_reset(&mut object);
         }
         strategy::default_decoded(context, &mut object);
+        originals::in_object(context, live, &mut object);
         if is_apply {
             return Ok(object);
         }

@@ -9,7 +9,7 @@ use crate::protocol::options::WriteOptions;
 use crate::protocol::status::Status;
 use crate::registry::update::{self, Input, Plan};
 use crate::registry::{check_name, check_namespace};
-use crate::strategy::hooks;
+use crate::strategy::{hooks, originals};
 
 /// Updates an object, or one of its subresources that has the object's own kind.
 pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> {
@@ -31,7 +31,8 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
     };
     let mut first = Some(object);
     let (code, stored) = update::run(context, &plan, &mut |live, ownership| {
-        let object = first.take().map_or_else(|| sent.decode(context, &options), Ok)?;
+        let mut object = first.take().map_or_else(|| sent.decode(context, &options), Ok)?;
+        originals::in_object(context, live, &mut object);
         Ok(ownership.update(context, live, object, &options))
     })
     .await?;
