@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::copy::{Meter, Source, Staging};
 use crate::member::{Imported, Member};
-use crate::plan::{apply, uninstaller_warning};
+use crate::plan::{apply, is_from_file, uninstaller_warning};
 use crate::record::{Method, State, claim, name};
 use crate::transfer::{Outcome, Pass, Stage};
 use crate::{Progress, api};
@@ -132,6 +132,21 @@ async fn move_one(
             "the data is in {}, but its PersistentVolume was not replaced ({error}): repeat the command",
             new.display()
         );
+    }
+    // The creation has made this command the manager of every field, with which the user's next apply could conflict.
+    let managers = &volume.object["metadata"]["managedFields"];
+    if is_from_file(&volume.object) {
+        let path = format!("/api/v1/persistentvolumes/{}", volume.name());
+        if managers.is_array()
+            && let Err(error) = member
+                .patch(&path, &json!({"metadata": {"managedFields": managers}}))
+                .await
+        {
+            meter.say(&format!(
+                "warning: {error:#}: a server-side apply of it may need --force-conflicts"
+            ));
+        }
+        meter.say("its file still applies; update the path there before you create the volume from it again");
     }
     Ok(
         match [old.with_added_extension(RETIRED), old]

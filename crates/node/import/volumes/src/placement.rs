@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use crate::flags::PlacementFlags;
 use crate::machines::{HOSTNAME, Machine};
+use crate::plan::PROVISIONED_BY;
 use crate::record::{Method, Origin, Record, State, claim, is_called, name};
 
 /// Directories of the operating system, whose content belongs to the machine.
@@ -77,7 +78,12 @@ impl Facts {
         let terms = terms(volume);
         let mut nodes = self.sources.clone();
         nodes.retain(|node| terms.is_empty() || terms.iter().any(|term| node.matches(term)));
-        if let Some(users) = claim(volume).and_then(|claim| self.users.get(&claim))
+        // Rancher's provisioner gives no affinity to a volume in its `sharedFileSystemPath`.
+        let is_on_share =
+            terms.is_empty() && volume["metadata"]["annotations"][PROVISIONED_BY] == "rancher.io/local-path";
+        let is_everywhere = is_on_share && nodes.iter().all(|node| self.twin(node).is_some());
+        if !is_everywhere
+            && let Some(users) = claim(volume).and_then(|claim| self.users.get(&claim))
             && nodes.iter().any(|node| users.contains(&node.name))
         {
             nodes.retain(|node| users.contains(&node.name));
@@ -93,6 +99,11 @@ impl Facts {
             nodes.extend(naming.flat_map(|one| texts(&one["values"])).map(Machine::named));
         }
         nodes
+    }
+
+    /// Returns whether every machine that may hold a volume's data has a member.
+    pub fn has_all_twins(&self, volume: &Value) -> bool {
+        self.holders(volume).iter().all(|holder| self.twin(holder).is_some())
     }
 
     pub fn target(&self, name: &str) -> Option<&Machine> {

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use engenho_apimachinery::json::{items, text};
+use engenho_apimachinery::json::{at, items, items_mut, text, texts};
 use engenho_apimachinery::names::dns_subdomain;
-use engenho_import_plan::{Decision, Finding, Reason, Report, Severity};
+use engenho_import_plan::{Decision, Finding, ORIGINALS, Reason, Report, Severity, rewrite_immutable};
 use engenho_mounts::local_path::{ADOPTED, MOVED_TO, PROVISIONERS};
 use serde_json::{Value, json};
 
@@ -14,7 +14,11 @@ use crate::machines::{HOSTNAME, Machine};
 use crate::placement::{Facts, Placement, path_of, source_field, terms};
 use crate::record::{ANNOTATION, Method, Record, claim, name};
 
-const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+/// PV annotation of a volume that its source would never have deleted, although it had the policy `Delete`. It gets no
+/// provisioner here either, because applying its file brings that policy back.
+const UNDELETABLE: &str = "engenho.io/import-undeletable";
+const POLICY: &str = "persistentVolumeReclaimPolicy";
+pub(crate) const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 const DIRECTORY: &str = "engenho.io/local-path-directory";
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 const PROVISIONER_FINALIZER: &str = "external-provisioner.volume.kubernetes.io/finalizer";
@@ -33,7 +37,12 @@ impl Volumes {
     /// Adapts a local PersistentVolume or an unbound claim to the target. Other objects stay as they are.
     pub fn decide(&self, object: &mut Value, report: &mut Report) -> Decision {
         let change = match (text(&object["apiVersion"]), text(&object["kind"])) {
-            ("v1", "PersistentVolume") => self.volume(object, report),
+            ("v1", "PersistentVolume") => {
+                let before = object.clone();
+                let change = self.volume(object, report);
+                check_file(&before, object, report);
+                change
+            }
             ("v1", "PersistentVolumeClaim") if text(&object["spec"]["volumeName"]).is_empty() => {
                 remove_annotation(object, SELECTED_NODE).map(|_| ("claim-unscheduled", "its node is selected again"))
             }
@@ -119,13 +128,49 @@ impl Volumes {
         if is_directory || !terms(volume).is_empty() || volume["spec"]["hostPath"]["type"] == "FileOrCreate" {
             pin(volume, &nodes);
         }
-        if is_directory && volume["spec"]["hostPath"]["type"] == "DirectoryOrCreate" {
-            volume["spec"]["hostPath"]["type"] = "Directory".into();
+        // The data may be on a machine that has no member, and the others must not start with an empty directory.
+        if is_directory
+            && volume["spec"]["hostPath"]["type"] == "DirectoryOrCreate"
+            && !self.facts.has_all_twins(volume)
+        {
+            rewrite_immutable(volume, "spec.hostPath.type", "Directory".into());
         }
         retain(volume);
         add(finding);
         Some(("volume-kept", "left on its machines, with the policy Retain"))
     }
+}
+
+/// Reports a volume whose immutable fields now differ from those in the user's file.
+fn check_file(before: &Value, after: &Value, report: &mut Report) {
+    let fields = ["spec.hostPath", "spec.local", "spec.nodeAffinity"];
+    let differs = |field: &&str| !at(before, field).is_null() && at(before, field) != at(after, field);
+    let changed = Vec::from_iter(fields.into_iter().filter(differs));
+    if !changed.is_empty() && (is_from_file(before) || before["metadata"]["annotations"][PROVISIONED_BY].is_null()) {
+        let problem = format!(
+            "a PersistentVolume gets another {}; its file still applies, but Argo CD shows a difference",
+            changed.join(" and ")
+        );
+        let remedy =
+            "update the file from `kubectl get pv -o yaml`, at the latest before you create the volume from it again";
+        report.add_for(
+            Finding::new(Severity::Warning, "volume-differs-from-file", problem, remedy),
+            name(after),
+        );
+    }
+}
+
+/// Returns whether kubectl, Helm or a server-side apply manages a PV.
+pub(crate) fn is_from_file(volume: &Value) -> bool {
+    let metadata = &volume["metadata"];
+    let marks = [
+        "kubectl.kubernetes.io/last-applied-configuration",
+        "meta.helm.sh/release-name",
+    ];
+    marks.iter().any(|mark| metadata["annotations"][*mark].is_string())
+        || items(&metadata["managedFields"])
+            .iter()
+            .any(|entry| entry["operation"] == "Apply")
 }
 
 /// Warns of a StatefulSet that loses its data if it is stopped in the usual way.
@@ -214,26 +259,48 @@ pub(crate) fn uninstaller_warning(record: &Record) -> Option<Finding> {
 /// Makes a PV a local-path volume whose directory no kubelet creates. Its type stays, because `fsGroup` depends on it.
 pub(crate) fn apply(volume: &mut Value, record: &Record) {
     let path = json!(record.directory());
-    prepare_export(volume);
+    forget_import(volume);
     remove_annotation(volume, PROVISIONED_BY);
+    disown(volume, "/f:metadata/f:annotations", PROVISIONED_BY);
     let annotations = &mut volume["metadata"]["annotations"];
     annotations[ANNOTATION] = record.encode().into();
     annotations[DIRECTORY] = "created".into();
-    match record.method {
-        Method::Adopt => annotations[ADOPTED] = path.clone(),
-        Method::Copy => annotations[PROVISIONED_BY] = PROVISIONERS[0].into(),
+    // A copy has this too, because the user's file may name the source's provisioner again.
+    annotations[ADOPTED] = path.clone();
+    if record.method == Method::Adopt {
+        return;
     }
-    match source_field(volume) {
-        Some("hostPath") => volume["spec"]["hostPath"] = json!({"path": path, "type": "Directory"}),
-        _ => volume["spec"]["local"]["path"] = path,
+    if annotations[UNDELETABLE].is_null() {
+        annotations[PROVISIONED_BY] = PROVISIONERS[0].into();
+    }
+    if source_field(volume) == Some("hostPath") {
+        rewrite_immutable(volume, "spec.hostPath.path", path);
+        rewrite_immutable(volume, "spec.hostPath.type", "Directory".into());
+    } else {
+        rewrite_immutable(volume, "spec.local.path", path);
+    }
+}
+
+/// Takes a changed field from its managers, with which the user's next server-side apply would conflict.
+fn disown(volume: &mut Value, parent: &str, field: &str) {
+    for entry in items_mut(&mut volume["metadata"], "managedFields") {
+        if let Some(Value::Object(owned)) = entry.pointer_mut(&format!("/fieldsV1{parent}")) {
+            owned.remove(&format!("f:{field}"));
+        }
     }
 }
 
 /// Takes a PV away from its provisioner, and from any earlier import.
 fn retain(volume: &mut Value) {
-    prepare_export(volume);
+    forget_import(volume);
     remove_annotation(volume, MOVED_TO);
-    volume["spec"]["persistentVolumeReclaimPolicy"] = "Retain".into();
+    if volume["spec"][POLICY] == "Delete" && volume["metadata"]["annotations"][PROVISIONED_BY].is_null() {
+        volume["metadata"]["annotations"][UNDELETABLE] = "true".into();
+    }
+    if volume["spec"][POLICY] != "Retain" {
+        volume["spec"][POLICY] = "Retain".into();
+        disown(volume, "/f:spec", POLICY);
+    }
     if let Some(Value::Array(finalizers)) = volume.pointer_mut("/metadata/finalizers") {
         finalizers.retain(|finalizer| finalizer != PROVISIONER_FINALIZER);
     }
@@ -244,12 +311,37 @@ fn pin(volume: &mut Value, nodes: &[&Machine]) {
     if names.is_empty() {
         names.insert(NO_NODE);
     }
+    if named_hosts(volume).is_some_and(|named| named == names) {
+        return;
+    }
     let term = json!({"matchExpressions": [{"key": HOSTNAME, "operator": "In", "values": names}]});
-    volume["spec"]["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": [term]}});
+    rewrite_immutable(
+        volume,
+        "spec.nodeAffinity",
+        json!({"required": {"nodeSelectorTerms": [term]}}),
+    );
+}
+
+/// Returns the hosts of a node affinity that consists of lists of host names.
+fn named_hosts(volume: &Value) -> Option<BTreeSet<&str>> {
+    let mut names = BTreeSet::new();
+    for term in terms(volume) {
+        match (items(&term["matchExpressions"]), items(&term["matchFields"])) {
+            ([one], []) if one["key"] == HOSTNAME && one["operator"] == "In" => names.extend(texts(&one["values"])),
+            _ => return None,
+        }
+    }
+    Some(names)
 }
 
 /// Removes the annotations of an import from a PersistentVolume.
 pub fn prepare_export(object: &mut Value) {
+    forget_import(object);
+    remove_annotation(object, ORIGINALS);
+    remove_annotation(object, UNDELETABLE);
+}
+
+fn forget_import(object: &mut Value) {
     remove_annotation(object, ANNOTATION);
     remove_annotation(object, ADOPTED);
 }

@@ -10,6 +10,8 @@ use serde_json::{Map, Value};
 pub(super) const MEMBER: &str = "engenho.io/member";
 const ROLE: &str = "engenho.io/role";
 const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
+/// Annotation whose value `true` leaves [`CONTROL_PLANE`] to the administrator, whatever the member's role.
+const MANUAL_CONTROL_PLANE: &str = "engenho.io/manual-control-plane-label";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 const ZONE: &str = "topology.kubernetes.io/zone";
 /// Annotations that record which labels and taints came from the member's configuration.
@@ -42,7 +44,8 @@ pub(super) fn merge(node: &mut Value, member_info: &MemberInfo) {
     set(node, "labels", ROLE, Some(member_info.role.as_str()));
     let has_replica = matches!(member_info.role, Role::Voter | Role::Standby);
     // Manifests for k3s and k0s select the value `true`, which an import or an administrator may set.
-    if !has_replica || node["metadata"]["labels"][CONTROL_PLANE] != "true" {
+    let is_manual = node["metadata"]["annotations"][MANUAL_CONTROL_PLANE] == "true";
+    if !is_manual && (!has_replica || node["metadata"]["labels"][CONTROL_PLANE] != "true") {
         set(node, "labels", CONTROL_PLANE, has_replica.then_some(""));
     }
     // The node name, not the hostname: several members may share a host, and the scheduler must distinguish them.

@@ -1,6 +1,6 @@
 //! Rules for Helm, for manifest folders, and for the user's settings of replaced components.
 
-use engenho_apimachinery::json::{at, items, text, texts};
+use engenho_apimachinery::json::{at, text};
 use serde_json::{Value, json};
 
 use super::{Plan, addresses, network};
@@ -105,19 +105,6 @@ pub fn report_lost_settings(plan: &Plan, edit: &mut Edit<'_>) {
             "use the ConfigMap kube-system/engenho-gateway, and the annotation engenho.io/acme for certificates",
         ),
         (("", "Service"), _) => addresses::report_lost(plan, edit),
-        (("", "ConfigMap"), "local-path-config") => {
-            let config: Value = serde_json::from_str(text(&at(edit.object, "data")["config.json"])).unwrap_or_default();
-            let paths = items(&config["nodePathMap"])
-                .iter()
-                .flat_map(|node| texts(&node["paths"]));
-            for path in paths.filter(|path| *path != "/var/lib/rancher/k3s/storage") {
-                edit.warn(
-                    "local-path-root",
-                    &format!("new local volumes are created in /var/lib/engenho/volumes, and not in {path}"),
-                    "create the StorageClass again with the parameter `nodePath`",
-                );
-            }
-        }
         (("", "ConfigMap"), _) => network::dns_settings(edit),
         (("helm.k0sproject.io", _), _) => edit.note(
             "k0s-chart",

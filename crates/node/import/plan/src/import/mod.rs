@@ -2,6 +2,7 @@
 
 mod addresses;
 mod cluster;
+mod host_paths;
 mod ingress;
 mod installers;
 mod network;
@@ -179,6 +180,9 @@ impl Plan {
             (STORAGE, "StorageClass") | (NETWORKING, "IngressClass") | (GATEWAY, _)
         );
         if self.survey.is_replaced(resource, edit.object) {
+            if storage::is_config(edit) {
+                return None;
+            }
             if !is_kept {
                 installers::report_lost_settings(self, edit);
                 return Some(REPLACED);
@@ -259,6 +263,7 @@ impl Plan {
         self.prune(edit);
         workloads::check_pod_spec(self, edit);
         unsupported::report(edit);
+        storage::check_config(self, edit);
         match edit.resource.group_kind() {
             ("", "Pod") => workloads::pod(self, edit),
             ("apps", _) | ("", "ReplicationController") => workloads::replicas(edit),

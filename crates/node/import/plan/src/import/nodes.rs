@@ -16,9 +16,9 @@ const MACHINE_LABELS: &str = "kubernetes.io/hostname kubernetes.io/os kubernetes
 const SOURCE_KEYS: &str = "node.kubernetes.io/instance-type node.kubernetes.io/microk8s-* microk8s.io/* k3s.io/* \
     egress.k3s.io/* svccontroller.k3s.cattle.io/* node.k0sproject.io/* extensions.talos.dev/* plan.upgrade.cattle.io/* \
     node.kubernetes.io/exclude-from-external-load-balancers node.cloudprovider.kubernetes.io/* node.cilium.io/*";
-/// The source's roles. Their labels move, because workloads select them, but their taints do not.
-const ROLES: &str = "node-role.kubernetes.io/control-plane node-role.kubernetes.io/master node-role.kubernetes.io/etcd";
 const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
+/// Node annotation that keeps the label [`CONTROL_PLANE`] from following the member's role.
+const MANUAL_CONTROL_PLANE: &str = "engenho.io/manual-control-plane-label";
 
 #[derive(Default)]
 pub struct Nodes {
@@ -39,6 +39,9 @@ impl Nodes {
             return nodes;
         };
         nodes.expected = target.nodes.clone();
+        // Only engenho moves its control plane. Workloads of the others count on the label, or its absence, to stay.
+        let has_label = |key: &str| source.iter().any(|node| node["metadata"]["labels"][key].is_string());
+        let has_fixed_roles = has_label(CONTROL_PLANE) && !has_label("engenho.io/member");
         for old in source {
             let Some(at) = successor(old, source, &target.nodes) else {
                 let problem = "a Node has no successor here, so its labels and taints are not copied";
@@ -48,9 +51,20 @@ impl Nodes {
             };
             let new = &mut nodes.expected[at];
             nodes.successors.insert(name(old).to_owned(), name(new).to_owned());
-            let patch = inherit(old, new);
+            let mut patch = inherit(old, new);
+            if has_fixed_roles {
+                fix_role(old, new, &mut patch);
+            }
+            if old["spec"]["unschedulable"] == true {
+                let problem = "a Node is cordoned in the source, and its successor is not";
+                let remedy = "to keep pods off it, run `kubectl cordon` before `engenho import finish`";
+                report.add_for(
+                    Finding::new(Severity::Warning, "node-cordoned", problem, remedy),
+                    name(new),
+                );
+            }
             if patch != json!({}) {
-                let problem = "Nodes get the labels and taints that you gave their predecessors";
+                let problem = "Nodes get the labels and taints of their predecessors, also those of a control plane";
                 let remedy = "review them with `kubectl describe node`";
                 report.add_for(Finding::new(Severity::Note, "node-labels", problem, remedy), name(new));
                 nodes.patches.push((format!("/api/v1/nodes/{}", name(new)), patch));
@@ -100,12 +114,40 @@ fn inherit(old: &Value, new: &mut Value) -> Value {
         let is_present = taints
             .iter()
             .any(|other| other["key"] == key && other["effect"] == taint["effect"]);
-        if is_users(key) && !is_in(ROLES, key) && !key.starts_with("node.kubernetes.io/") && !is_present {
+        if is_users(key) && !key.starts_with("node.kubernetes.io/") && !is_present {
             taints.push(taint.clone());
             put(&mut patch, "spec", "taints", taints.clone().into());
+            put(new, "spec", "taints", taints.clone().into());
         }
     }
     patch
+}
+
+/// Gives `new` the control plane's label exactly as `old` has it, for good.
+fn fix_role(old: &Value, new: &mut Value, patch: &mut Value) {
+    let value = &old["metadata"]["labels"][CONTROL_PLANE];
+    put(patch, "metadata.annotations", MANUAL_CONTROL_PLANE, "true".into());
+    put(patch, "metadata.labels", CONTROL_PLANE, value.clone());
+    if value.is_null() {
+        remove(new, "metadata.labels", CONTROL_PLANE);
+    } else {
+        put(new, "metadata.labels", CONTROL_PLANE, value.clone());
+    }
+}
+
+/// Returns whether a pod spec tolerates a Node's taints, other than those of its conditions.
+pub fn is_tolerated(spec: &Value, node: &Value) -> bool {
+    items(&node["spec"]["taints"]).iter().all(|taint| {
+        let tolerates = |toleration: &Value| {
+            let fits = |field: &str| text(&toleration[field]).is_empty() || toleration[field] == taint[field];
+            fits("key")
+                && fits("effect")
+                && (toleration["operator"] == "Exists" || text(&toleration["value"]) == text(&taint["value"]))
+        };
+        !is_in("NoSchedule NoExecute", text(&taint["effect"]))
+            || text(&taint["key"]).starts_with("node.kubernetes.io/")
+            || items(&spec["tolerations"]).iter().any(tolerates)
+    })
 }
 
 /// Returns whether a Node satisfies a pod spec's `nodeSelector` and required node affinity.

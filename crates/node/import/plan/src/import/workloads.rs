@@ -4,10 +4,11 @@ use engenho_apimachinery::json::{at, int, items, text};
 use engenho_apimachinery::json_selector::format_labels;
 use serde_json::Value;
 
-use super::{Plan, nodes, storage};
+use super::{Plan, host_paths, nodes, storage};
 use crate::decision::{Edit, Reason, reason};
 use crate::distribution::Distribution;
 use crate::object::*;
+use crate::originals::rewrite_immutable;
 use crate::software::{self, Software};
 
 const RESTARTED: Reason = reason("pod-restarted", "the pod loses its node and status, and starts again");
@@ -18,24 +19,15 @@ const UNBOUND: Reason = reason(
 const NOT_READY: Reason = reason("status-reset", "its status no longer counts the source's pods");
 const DEALLOCATED: Reason = reason("devices-released", "its devices are allocated again");
 
-/// Host paths of the source's kubelet and container runtime.
-const RUNTIME_PATHS: &str = "/run/k3s* /var/run/k3s* /var/lib/rancher/k3s* /etc/rancher* /run/k0s* /var/lib/k0s* \
-    /var/snap/microk8s* /etc/kubernetes* /run/containerd* /var/run/containerd* /var/lib/containerd* *crio.sock";
-/// Host paths that every node has.
-const SYSTEM_PATHS: &str =
-    "/ /proc* /sys* /dev* /run* /var/run* /etc* /lib* /usr* /boot* /var/log* /var/lib/kubelet* /opt/cni*";
-
 pub fn pod(plan: &Plan, edit: &mut Edit<'_>) {
     if is_finished(edit.object) {
         // Pod garbage collection deletes the pods of a Node that does not exist.
-        edit.remove("spec", "nodeName", UNBOUND);
+        set_node(edit, None, UNBOUND);
         return;
     }
     let node = text(at(edit.object, "spec.nodeName")).to_owned();
-    match plan.target_node(&node).filter(|_| is_pinned(edit.object)) {
-        Some(successor) => edit.put("spec", "nodeName", successor.into(), RESTARTED),
-        None => edit.remove("spec", "nodeName", RESTARTED),
-    };
+    let successor = plan.target_node(&node).filter(|_| is_pinned(edit.object));
+    set_node(edit, successor, RESTARTED);
     edit.remove("spec", "ephemeralContainers", RESTARTED);
     let mut status = serde_json::json!({"phase": "Pending"});
     for field in ["qosClass", "resourceClaimStatuses"] {
@@ -45,6 +37,15 @@ pub fn pod(plan: &Plan, edit: &mut Edit<'_>) {
     if !node.is_empty() && is_in("Never OnFailure", text(at(edit.object, "spec.restartPolicy"))) {
         warn_of_rerun(edit);
     }
+}
+
+/// Sets or removes a pod's `nodeName`. If its author chose the node, the author's file must still apply.
+fn set_node(edit: &mut Edit<'_>, node: Option<&str>, reason: Reason) {
+    let is_changed = match is_pinned(edit.object) {
+        true => rewrite_immutable(edit.object, "spec.nodeName", node.map_or(Value::Null, Value::from)),
+        false => remove(edit.object, "spec", "nodeName"),
+    };
+    edit.record(is_changed, reason);
 }
 
 /// Removes the readiness from a status, which would satisfy `kubectl wait` before any pod runs. Revisions stay.
@@ -154,20 +155,8 @@ pub fn check_pod_spec(plan: &Plan, edit: &mut Edit<'_>) {
     }
     for volume in items(&spec["volumes"]) {
         storage::check_type(edit, storage::unsupported_type(volume));
-        match text(&volume["hostPath"]["path"]) {
-            path if is_in(RUNTIME_PATHS, path) => edit.warn(
-                "host-path",
-                &format!("the hostPath {path} belongs to the source's kubelet or container runtime"),
-                "change it; the kubelet here uses /var/lib/kubelet, and there is no containerd by default",
-            ),
-            path if path.is_empty() || is_in(SYSTEM_PATHS, path) => {}
-            _ => edit.note(
-                "host-path",
-                "the data of a hostPath in a pod spec is not copied",
-                "copy it yourself if these pods move to another machine",
-            ),
-        }
     }
+    host_paths::check_pod_spec(edit, spec);
 }
 
 fn check_placement(plan: &Plan, edit: &mut Edit<'_>, spec: &Value) {
@@ -186,6 +175,15 @@ fn check_placement(plan: &Plan, edit: &mut Edit<'_>, spec: &Value) {
             "no-matching-node",
             &format!("no Node here matches {wanted}"),
             "change the workload, label a Node with kubectl, or join a member with that `--name`",
+        );
+        return;
+    }
+    let admits = |node: &Value| fits(node) && nodes::is_tolerated(spec, node);
+    if pinned.is_empty() && !plan.nodes.expected.iter().any(admits) && plan.survey.nodes.iter().any(admits) {
+        edit.warn(
+            "no-matching-node",
+            "every Node here that could run these pods has a taint that they do not tolerate",
+            "join the source's other machines, or remove the taint with `kubectl taint`",
         );
     }
 }

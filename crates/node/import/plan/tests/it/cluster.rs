@@ -75,7 +75,8 @@ copy!no-matching-node Deployment a/ml spec: {template: {spec: {affinity: {nodeAf
   {nodeSelectorTerms: [{matchExpressions: [{key: gpu, operator: Exists}]}]}}}}}}";
     let target = target("_ Node n1 labels: {zone: b}, spec: {taints: [{key: own}]}");
     let (plan, _) = import("v1.36.1", Some(target), text);
-    let patch = json!({"metadata": {"labels": {"disk": "ssd"}}, "spec": {"taints": [{"key": "own"}, {"key": "db"}]}});
+    let taints = json!([{"key": "own"}, {"key": "db"}, {"key": "node-role.kubernetes.io/control-plane"}]);
+    let patch = json!({"metadata": {"labels": {"disk": "ssd"}}, "spec": {"taints": taints}});
     assert_eq!(plan.patches(), [("/api/v1/nodes/n1".to_owned(), patch)]);
     assert_eq!(finding(&plan, "node-missing").unwrap().examples, ["n2"]);
 }
@@ -90,10 +91,32 @@ fn selectors_for_the_sources_roles_still_match() {
         import("v1.36.1", Some(voter), &text).0.patches()[0].1["metadata"]["labels"],
         labels
     );
+    import("v1.36.1", Some(target("_ Node n1")), &text);
+}
+
+#[test]
+fn workers_stay_workers_and_a_tainted_control_plane_is_reported() {
+    let text = "
+unread Node n1 labels: {ROLE: ''}, spec: {taints: [{key: ROLE, effect: NoSchedule}]}
+unread Node n2
+copy Deployment a/vip spec: {template: {spec: {nodeSelector: {ROLE: ''}, tolerations: [{operator: Exists}]}}}
+EXPECTED Deployment a/web spec: {template: {spec: {affinity: {nodeAffinity:
+  {requiredDuringSchedulingIgnoredDuringExecution:
+  {nodeSelectorTerms: [{matchExpressions: [{key: ROLE, operator: DoesNotExist}]}]}}}}}}
+EXPECTED Deployment a/any spec: {template: {spec: {containers: []}}}";
+    let role = "node-role.kubernetes.io/control-plane";
+    let text = text.replace("ROLE", role);
+    let both = target(&format!("_ Node n1\n_ Node n2 labels: {{{role}: ''}}"));
+    let (plan, _) = import("v1.36.1", Some(both), &text.replace("EXPECTED", "copy"));
+    let manual = json!({"engenho.io/manual-control-plane-label": "true"});
+    assert_eq!(
+        plan.patches()[1].1,
+        json!({"metadata": {"annotations": manual, "labels": {role: null}}})
+    );
     import(
         "v1.36.1",
         Some(target("_ Node n1")),
-        &text.replace("restarted", "restarted!no-matching-node"),
+        &text.replace("EXPECTED", "copy!no-matching-node"),
     );
 }
 

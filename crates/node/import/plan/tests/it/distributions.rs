@@ -1,7 +1,6 @@
 //! Each distribution's components, beside the user's objects of similar names.
 
 use engenho_import_plan::Distribution;
-use serde_json::json;
 
 use super::import;
 
@@ -17,8 +16,9 @@ fn k3s_components_are_replaced_and_the_users_are_kept() {
 ~owner-removed ConfigMap kube-system/scan ownerReferences: [{uid: ReplicaSet-coredns-1, controller: true}]
 -replaced ConfigMap kube-system/coredns ADDON coredns}, data: {Corefile: "forward . /etc/resolv.conf"}
 copy!dns-settings ConfigMap kube-system/coredns-custom data: {a.server: x}
--replaced!local-path-root ConfigMap kube-system/local-path-config ADDON local-storage},
-  data: {config.json: '{"nodePathMap": [{"paths": ["/mnt/disk"]}]}'}
+copy!local-path-script!local-path-root ConfigMap kube-system/local-path-config ADDON local-storage},
+  data: {config.json: '{"nodePathMap": [{"paths": ["/var/lib/rancher/k3s/storage"]}]}', teardown: sync}
+copy!path-pattern-retained StorageClass named provisioner: rancher.io/local-path, parameters: {pathPattern: '{{ .PVC.Name }}'}
 copy StorageClass local-path ADDON local-storage}, provisioner: rancher.io/local-path,
   volumeBindingMode: WaitForFirstConsumer
 copy Deployment kube-system/metrics-server
@@ -124,11 +124,9 @@ unread Node n1 labels: {microk8s.io/cluster: 'true'}
 -replaced DaemonSet kube-system/calico-node spec: {template: {spec: {containers: [{image: calico/node}]}}}
 copy CRD networkpolicys.crd.projectcalico.org
 copy!calico-policy NetworkPolicy.crd.projectcalico.org a/deny
-~provisioner StorageClass ssd provisioner: microk8s.io/hostpath, parameters: {pvDir: /ssd},
+copy StorageClass ssd provisioner: microk8s.io/hostpath, parameters: {pvDir: /ssd},
   annotations: {storageclass.kubernetes.io/is-default-class: 'true'}";
-    let (plan, objects) = import("v1.36.1", None, text);
-    assert_eq!(objects["StorageClass-ssd"]["provisioner"], "engenho.io/local-path");
-    assert_eq!(objects["StorageClass-ssd"]["parameters"], json!({"nodePath": "/ssd"}));
+    let (plan, _) = import("v1.36.1", None, text);
     assert!(matches!(&plan.patches()[..], [(path, _)] if path.ends_with("/storageclasses/local-path")));
 }
 

@@ -56,6 +56,10 @@ fn finished_work_stays_finished_and_other_pods_start_again() {
     );
     assert_eq!(objects["Pod-bare"]["spec"]["nodeName"], Value::Null);
     assert_eq!(objects["Pod-pinned"]["spec"]["nodeName"], "new");
+    assert_eq!(
+        objects["Pod-pinned"]["metadata"]["annotations"]["engenho.io/import-originals"],
+        r#"{"spec.nodeName":["old"]}"#
+    );
     assert_eq!(objects["Pod-done"]["status"]["phase"], "Succeeded");
     assert_eq!(objects["Job-half"]["status"], json!({"succeeded": 2}));
     assert_eq!(objects["StatefulSet-web"]["status"]["currentRevision"], "r");
@@ -135,4 +139,32 @@ fn unfinished_pod_of_an_operator_is_reported() {
 -derived Pod a/job ONCE batch/v1}]";
     let once = "spec: {restartPolicy: Never}, ownerReferences: [{controller: true, apiVersion:";
     import("v1.36.1", None, &text.replace("ONCE", once));
+}
+
+#[test]
+fn host_paths_of_the_source_are_reported_with_their_remedy() {
+    for (path, argument, remedy) in [
+        ("/var/run/k3s/containerd/containerd.sock", "", Some("cri.sock")),
+        (
+            "/run",
+            "--cri=unix:///host/run/containerd/containerd.sock",
+            Some("cri.sock"),
+        ),
+        ("/var/lib/k0s/kubelet/plugins", "", Some("/var/lib/kubelet")),
+        ("/var/lib/rancher/k3s/agent/etc/cni/net.d", "", Some("--cni")),
+        ("/opt/cni/bin", "", Some("--cni")),
+        ("/etc/rancher/k3s/k3s.yaml", "", Some("ServiceAccount")),
+        ("/var/snap/microk8s/common/mine", "", Some("elsewhere")),
+        ("/var/lib/kubelet/plugins_registry", "", None),
+        ("/var/run/dbus", "", None),
+    ] {
+        let spec = json!({"containers": [{"args": [argument]}], "volumes": [{"hostPath": {"path": path}}]});
+        let mut entries = super::parse(&format!("_ DaemonSet a/agent spec: {{template: {{spec: {spec}}}}}"));
+        let plan = super::Plan::new(super::survey("v1.36.1", &entries), None, super::check_annotations);
+        let (entry, mut report) = (&mut entries[0], super::Report::default());
+        plan.decide(&entry.resource, &mut entry.object, &mut report);
+        let found = Vec::from_iter(report.findings().map(|finding| finding.remedy.as_str()));
+        assert_eq!(found.len(), usize::from(remedy.is_some()), "{path}");
+        assert!(remedy.is_none_or(|remedy| found[0].contains(remedy)), "{path}");
+    }
 }

@@ -185,6 +185,11 @@ async fn control_plane_label_keeps_the_value_of_k3s() {
         target.restart_controllers().await;
         assert_eq!(target.stored("core/nodes/n1")["metadata"]["labels"][key], expected);
     }
+    let manual = json!({"engenho.io/manual-control-plane-label": "true"});
+    let patch = json!({"metadata": {"labels": {key: null}, "annotations": manual}});
+    assert_eq!(target.world.send("PATCH", "/api/v1/nodes/n1", patch).await.0, 200);
+    target.restart_controllers().await;
+    assert!(target.stored("core/nodes/n1")["metadata"]["labels"][key].is_null());
 }
 
 #[tokio::test(start_paused = true)]

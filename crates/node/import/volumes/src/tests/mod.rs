@@ -170,7 +170,12 @@ impl World {
     }
 
     fn has_path(&self, path: &Path) -> bool {
-        self.spec()["hostPath"] == json!({"path": path, "type": "Directory"})
+        let kind = if path == self.data {
+            "DirectoryOrCreate"
+        } else {
+            "Directory"
+        };
+        self.spec()["hostPath"] == json!({"path": path, "type": kind})
     }
 
     async fn import(&self, flags: &str) -> Result<Report> {

@@ -168,3 +168,45 @@ async fn stateful_set_that_deletes_claims_when_stopped_is_reported() {
         assert_eq!(world.import("").await.unwrap().findings().count(), count);
     }
 }
+
+#[tokio::test]
+async fn immutable_fields_change_only_where_needed_and_keep_their_originals() {
+    for (flags, is_changed) in [("", false), ("--volume-node n1=n2", true)] {
+        let world = World::new("m1");
+        world.source.lock().nodes = vec![node("n1", "m1")];
+        world.source.lock().volume.as_mut().unwrap()["spec"]["nodeAffinity"] = affinity("n1");
+        let report = world.import(flags).await.unwrap();
+        let is_reported = report
+            .findings()
+            .any(|finding| finding.code == "volume-differs-from-file");
+        let volume = world.target.lock().volume.clone().unwrap();
+        let originals = volume["metadata"]["annotations"]["engenho.io/import-originals"].as_str();
+        let expected = json!({"spec.hostPath.path": [world.data], "spec.hostPath.type": ["DirectoryOrCreate"],
+            "spec.nodeAffinity": [affinity("n1")]});
+        let originals = originals.map(|text| serde_json::from_str::<Value>(text).unwrap());
+        assert_eq!((originals, is_reported), (is_changed.then_some(expected), is_changed));
+    }
+}
+
+#[tokio::test]
+async fn copy_can_be_deleted_with_its_claim_only_if_the_source_would_have() {
+    let key = crate::plan::PROVISIONED_BY;
+    for (old, new) in [
+        (None, None),
+        (Some("rancher.io/local-path"), Some("engenho.io/local-path")),
+    ] {
+        let world = World::new("other");
+        if let Some(volume) = &mut world.source.lock().volume {
+            volume["metadata"]["annotations"][key] = json!(old);
+            let owned = json!({"f:spec": {"f:capacity": {}, "f:persistentVolumeReclaimPolicy": {}}});
+            volume["metadata"]["managedFields"] = json!([{"fieldsV1": owned}]);
+        }
+        world.import("").await.unwrap();
+        let metadata = world.target.lock().volume.as_ref().unwrap()["metadata"].clone();
+        assert_eq!(metadata["annotations"][key].as_str(), new);
+        assert_eq!(
+            metadata["managedFields"][0]["fieldsV1"],
+            json!({"f:spec": {"f:capacity": {}}})
+        );
+    }
+}
