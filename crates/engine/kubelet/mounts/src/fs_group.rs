@@ -3,15 +3,25 @@
 //! It is applied only before the first use, as upstream. Later, it would undo the modes that a running program has set,
 //! and PostgreSQL, for one, would not start again. It would also block on a stalled volume.
 
+use std::io;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
 
+use crate::blocking::blocking;
 use crate::layout::{Layout, PodLayout};
 use crate::local_path::set_up::has_started;
 use crate::mounting::{GROUP_MAY_ENTER, is_mounted, make_dir};
-use crate::tree::{Ownership, apply_ownership, remove_tree};
-use crate::{VolumeError, stats};
+use crate::tree::{Ownership, Refusals, apply_ownership, remove_tree};
+use crate::{VolumeError, VolumeEvent, stats};
+
+/// Time after which a change that still runs is reported, and the interval of further reports, as upstream.
+const FIRST_REPORT: Duration = Duration::from_secs(30);
+const REPORT_EVERY: Duration = Duration::from_secs(60);
 
 /// One pod's request for the ownership of a volume.
 pub(crate) struct FsGroup {
@@ -34,19 +44,30 @@ impl FsGroup {
         }
     }
 
-    /// Applies the group to the volume at `path`, unless a pod already uses it with that group. It blocks.
-    pub fn apply_once(self, path: &Path) -> Result<(), VolumeError> {
-        let has_mark = |uid: &String| {
-            self.layout
-                .pod(uid)
-                .fs_group_mark(&self.volume, self.ownership.group)
-                .exists()
-        };
-        if !self.has_started && !stats::pods_on_disk(self.layout.pods())?.iter().any(has_mark) {
-            return self.apply(path);
+    /// Applies the group to the volume at `path`, unless a pod already uses it with that group.
+    pub async fn apply_once(
+        self,
+        path: &Path,
+        pod: &Pod,
+        events: &mpsc::Sender<VolumeEvent>,
+    ) -> Result<(), VolumeError> {
+        let unused = blocking(move || {
+            let has_mark = |uid: &String| {
+                self.layout
+                    .pod(uid)
+                    .fs_group_mark(&self.volume, self.ownership.group)
+                    .exists()
+            };
+            if !self.has_started && !stats::pods_on_disk(self.layout.pods())?.iter().any(has_mark) {
+                return Ok(Some(self));
+            }
+            self.set_mark();
+            Ok(None)
+        });
+        match unused.await? {
+            Some(request) => request.apply(path, pod, events).await,
+            None => Ok(()),
         }
-        self.set_mark();
-        Ok(())
     }
 
     /// Returns the request, unless the pod already uses a mount at `target`. Call it before the volume is mounted.
@@ -61,10 +82,43 @@ impl FsGroup {
         Ok(Some(self))
     }
 
-    /// Applies the group to the volume at `path`. It blocks.
-    pub fn apply(self, path: &Path) -> Result<(), VolumeError> {
-        apply_ownership(path, self.ownership)?;
-        self.set_mark();
+    /// Applies the group to the volume at `path`. The pod gets an Event if that is slow, or if the volume refuses.
+    pub async fn apply(self, path: &Path, pod: &Pod, events: &mpsc::Sender<VolumeEvent>) -> Result<(), VolumeError> {
+        let warn = |reason, message| {
+            let event = VolumeEvent {
+                pod: pod.clone().into(),
+                is_warning: true,
+                reason,
+                message,
+            };
+            event.record(events);
+        };
+        let (path, volume, group) = (path.to_owned(), self.volume.clone(), self.ownership.group);
+        let mut applying = pin!(blocking(move || {
+            let refusals = apply_ownership(&path, self.ownership)?;
+            self.set_mark();
+            Ok(refusals)
+        }));
+        let mut wait = FIRST_REPORT;
+        let refusals = loop {
+            if let Ok(done) = timeout(wait, &mut applying).await {
+                break done?;
+            }
+            let message = format!(
+                "Setting volume ownership for {volume} is taking longer than expected: the volume has many files, or its \
+                 server does not answer. Consider fsGroupChangePolicy: OnRootMismatch"
+            );
+            warn("VolumePermissionChangeInProgress", message);
+            wait = REPORT_EVERY;
+        };
+        if let Some(Refusals { count, cause }) = refusals {
+            let cause = io::Error::from(cause);
+            let message = format!(
+                "Volume {volume} refused {count} of the changes for fsGroup {group}: {cause}. This is normal for NFS \
+                 with root_squash. The pod starts; if it cannot use its files, set their owner on the server"
+            );
+            warn("FSGroupNotApplied", message);
+        }
         Ok(())
     }
 
@@ -73,4 +127,12 @@ impl FsGroup {
             tracing::warn!(volume = self.volume, %error, "failed to record that fsGroup is applied");
         }
     }
+}
+
+/// Applies `fsGroup` to an emptyDir or a file volume, and logs refusals. It blocks.
+pub(crate) fn apply_to_own(path: &Path, ownership: Ownership) -> Result<(), VolumeError> {
+    if let Some(Refusals { count, cause }) = apply_ownership(path, ownership)? {
+        tracing::warn!(path = %path.display(), count, %cause, "failed to apply fsGroup to some files");
+    }
+    Ok(())
 }

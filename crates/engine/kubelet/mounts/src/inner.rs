@@ -25,7 +25,7 @@ pub(crate) struct Inner {
     pub origins: SourceCaches,
     pub csi: Csi,
     pub local_paths: Records,
-    events: mpsc::Sender<VolumeEvent>,
+    pub events: mpsc::Sender<VolumeEvent>,
     pods: Mutex<HashMap<String, Arc<PodSlot>>>,
     /// Stops all tasks.
     pub stop: CancellationToken,
@@ -49,7 +49,14 @@ impl Inner {
         };
         let drivers = WatchManager::new(client.clone(), stop.clone(), tasks.clone());
         Arc::new_cyclic(|this| Self {
-            csi: Csi::new(layout.clone(), client.clone(), options.node_name, drivers, tokens),
+            csi: Csi::new(
+                layout.clone(),
+                client.clone(),
+                options.node_name,
+                drivers,
+                tokens,
+                options.events.clone(),
+            ),
             local_paths: Records::new(&layout),
             layout,
             client,
@@ -82,12 +89,6 @@ impl Inner {
 
     /// Sends an Event for a pod, and logs it if it is a warning.
     pub fn record_event(&self, event: VolumeEvent) {
-        let pod = event.pod.metadata.name.clone();
-        if event.is_warning {
-            tracing::warn!(pod, reason = event.reason, "{}", event.message);
-        }
-        if self.events.try_send(event).is_err() {
-            tracing::debug!(pod, "dropped volume event: the queue is full or closed");
-        }
+        event.record(&self.events);
     }
 }

@@ -5,6 +5,7 @@ use std::fs::{DirBuilder, Permissions};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
+use rustix::fs::{StatVfsMountFlags, statvfs};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags, mount, mount_bind, mount_remount, unmount};
 
@@ -31,6 +32,21 @@ pub(crate) fn make_dir(path: &Path, mode: u32) -> Result<(), VolumeError> {
 /// Returns whether `path` is a mount point.
 pub(crate) fn is_mounted(path: &Path) -> Result<bool, VolumeError> {
     Ok(mountinfo::at(&mountinfo::read()?, path).is_some())
+}
+
+/// Returns true if `path` is a mount point, and otherwise creates the directory. A mount is not accessed, because that
+/// fails if it is stale, and blocks while its server is down.
+pub(crate) fn ensure_mount_point(path: &Path) -> Result<bool, VolumeError> {
+    if is_mounted(path)? {
+        return Ok(true);
+    }
+    make_dir(path, GROUP_MAY_ENTER).map(|()| false)
+}
+
+/// Returns whether this process is in a user namespace, as in an unprivileged LXC container.
+pub(crate) fn is_in_user_namespace() -> bool {
+    let map = std::fs::read_to_string("/proc/self/uid_map");
+    map.is_ok_and(|map| !map.split_whitespace().eq(["0", "0", "4294967295"]))
 }
 
 fn data(options: &str, target: &Path) -> Result<CString, VolumeError> {
@@ -63,16 +79,38 @@ pub(crate) fn mount_tmpfs(target: &Path, size: u64) -> Result<(), VolumeError> {
 
 /// Bind-mounts `source` at `target`.
 pub(crate) fn bind(source: &Path, target: &Path, is_read_only: bool) -> Result<(), VolumeError> {
+    let mut flags = MountFlags::empty();
+    flags.set(MountFlags::RDONLY, is_read_only);
+    bind_with(source, target, flags)
+}
+
+/// Bind-mounts `source` at `target`, and adds `flags` to those of the source's mount.
+pub(crate) fn bind_with(source: &Path, target: &Path, flags: MountFlags) -> Result<(), VolumeError> {
     mount_bind(source, target).map_err(VolumeError::os("mount", source))?;
-    if is_read_only {
-        let remounted = mount_remount(target, MountFlags::BIND | MountFlags::RDONLY, c"");
-        if let Err(error) = remounted.map_err(VolumeError::os("remount read-only", target)) {
-            let undone = unmount(target, UnmountFlags::NOFOLLOW);
-            tracing::debug!(?undone, "unmounted bind mount after failing to remount it read-only");
-            return Err(error);
-        }
+    if flags.is_empty() {
+        return Ok(());
     }
-    Ok(())
+    // A remount clears the restrictions that it does not name. In a user namespace it fails instead.
+    let remounted = restrictions(target).and_then(|kept| mount_remount(target, MountFlags::BIND | flags | kept, c""));
+    remounted.map_err(|error| {
+        let undone = unmount(target, UnmountFlags::NOFOLLOW);
+        tracing::debug!(?undone, "unmounted bind mount after failing to set its flags");
+        VolumeError::os("set the mount flags of", target)(error)
+    })
+}
+
+/// Returns which of `ro`, `nosuid`, `nodev` and `noexec` a mount has.
+fn restrictions(path: &Path) -> rustix::io::Result<MountFlags> {
+    let (found, mut flags) = (statvfs(path)?.f_flag, MountFlags::empty());
+    for (status, flag) in [
+        (StatVfsMountFlags::RDONLY, MountFlags::RDONLY),
+        (StatVfsMountFlags::NOSUID, MountFlags::NOSUID),
+        (StatVfsMountFlags::NODEV, MountFlags::NODEV),
+        (StatVfsMountFlags::NOEXEC, MountFlags::NOEXEC),
+    ] {
+        flags.set(flag, found.contains(status));
+    }
+    Ok(flags)
 }
 
 /// Unmounts `target`. Succeeds if nothing is mounted there.
@@ -107,7 +145,9 @@ pub(crate) fn split_options<'a>(options: impl IntoIterator<Item = &'a str>) -> (
     let mut rest = Vec::new();
     for option in options.into_iter().flat_map(|options| options.split(',')) {
         let (flag, is_set) = match option {
-            "" | "defaults" | "auto" | "noauto" | "user" | "nouser" | "_netdev" => continue,
+            "" | "defaults" | "auto" | "noauto" | "user" | "nouser" | "_netdev" | "nofail" => continue,
+            // Options for systemd and other programs.
+            _ if option.starts_with("x-") => continue,
             "ro" => (MountFlags::RDONLY, true),
             "rw" => (MountFlags::RDONLY, false),
             "nosuid" => (MountFlags::NOSUID, true),
@@ -143,7 +183,15 @@ mod tests {
 
     #[test]
     fn options_are_split_into_flags_and_data() {
-        let (flags, rest) = split_options(["ro,noatime", "vers=4.1", "", "nosuid", "suid", "hard,timeo=600"]);
+        let (flags, rest) = split_options([
+            "ro,noatime",
+            "vers=4.1",
+            "",
+            "nosuid",
+            "suid",
+            "hard,timeo=600",
+            "nofail,x-systemd.automount",
+        ]);
         assert_eq!(flags, MountFlags::RDONLY | MountFlags::NOATIME);
         assert_eq!(rest, ["vers=4.1", "hard", "timeo=600"]);
     }

@@ -55,3 +55,16 @@ pub struct VolumeEvent {
     /// Event message.
     pub message: String,
 }
+
+impl VolumeEvent {
+    /// Sends the Event, and logs it if it is a warning.
+    pub(crate) fn record(self, events: &mpsc::Sender<Self>) {
+        let pod = self.pod.metadata.name.clone();
+        if self.is_warning {
+            tracing::warn!(pod, reason = self.reason, "{}", self.message);
+        }
+        if events.try_send(self).is_err() {
+            tracing::debug!(pod, "dropped volume event: the queue is full or closed");
+        }
+    }
+}

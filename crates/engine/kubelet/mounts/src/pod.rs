@@ -263,22 +263,24 @@ async fn set_up_in_tree(
         Kind::LocalPath(volume) => {
             let (records, name) = (inner.local_paths.clone(), planned.spec_name.clone());
             let dir = dir.clone();
-            blocking(move || {
+            let path = blocking(move || {
                 volume.acquire(&name, &records, &dir)?;
                 volume.publish(&name, &dir)?;
-                group.map_or(Ok(()), |group| group.apply_once(&volume.path))?;
                 Ok(volume.path)
             })
-            .await?
+            .await?;
+            if let Some(group) = group {
+                Box::pin(group.apply_once(&path, pod, &inner.events)).await?;
+            }
+            path
         }
         Kind::Local { path, fs_type, options } => {
             let target = dir.volume(LOCAL, &planned.spec_name);
             let (shown, is_read_only) = (target.clone(), planned.is_read_only);
-            blocking(move || {
-                local::set_up(&path, &fs_type, &options, &shown, is_read_only)?;
-                group.map_or(Ok(()), |group| group.apply_once(&shown))
-            })
-            .await?;
+            blocking(move || local::set_up(&path, &fs_type, &options, &shown, is_read_only)).await?;
+            if let Some(group) = group {
+                Box::pin(group.apply_once(&target, pod, &inner.events)).await?;
+            }
             target
         }
         Kind::LocalDevice(path) => blocking(move || local::device(&path)).await?,

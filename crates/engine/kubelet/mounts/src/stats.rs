@@ -83,7 +83,11 @@ async fn renew(inner: &Inner, pod_uid: &str, up: &ReadyVolume, measuring: OwnedM
                 ..stats
             });
         }
-        Err(error) => tracing::debug!(pod_uid, volume = planned.name, %error, "failed to measure volume usage"),
+        Err(error) => {
+            tracing::debug!(pod_uid, volume = planned.name, %error, "failed to measure volume usage");
+            // As upstream, a stale or broken volume has no stats.
+            *up.meter.last.lock() = None;
+        }
     }
 }
 

@@ -4,7 +4,7 @@
 //! the kernel with `RESOLVE_BENEATH`, and the result is bind-mounted by file descriptor, so that it cannot be swapped
 //! afterwards.
 
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, ResolveFlags, Stat, chmod, mkdirat, openat2, statat};
@@ -19,6 +19,8 @@ use crate::{HostVolume, VolumeError};
 const TRIES_MAX: usize = 32;
 /// Mode bits that new directories inherit from the volume, including setgid and sticky.
 const INHERITED: u32 = 0o7777;
+/// Confines a lookup to the volume.
+const BELOW: ResolveFlags = ResolveFlags::BENEATH.union(ResolveFlags::NO_MAGICLINKS);
 
 /// A container's subPath mount.
 #[derive(Debug, Clone, Copy)]
@@ -51,17 +53,25 @@ pub(crate) fn prepare(pod: &PodLayout, volume: &HostVolume, mount: SubPath<'_>) 
     if !is_component(container) {
         return Err(VolumeError::Invalid(format!("invalid container name {container:?}")));
     }
-    // Log the cause but keep it out of the error, which must not reveal host paths to users.
+    // The error must not reveal host paths to users.
     let refused = |what: &str, error: Errno| {
         tracing::warn!(volume = %volume.path.display(), path, %error, "failed to prepare subPath");
+        let cause = match error {
+            Errno::XDEV => "a symlink leads out of the volume".to_owned(),
+            Errno::ACCESS | Errno::PERM => {
+                format!("{error}: root needs access; on NFS with root_squash, create the directory on the server")
+            }
+            _ => error.to_string(),
+        };
         VolumeError::Invalid(format!(
-            "failed to {what} subPath for volumeMount {:?} of container {container:?}",
+            "failed to {what} subPath for volumeMount {:?} of container {container:?}: {cause}",
             volume.spec_name
         ))
     };
     let root = open(CWD, &volume.path, ResolveFlags::empty()).map_err(|error| refused("prepare", error))?;
-    let part = match open(&root, path, ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS) {
-        Err(Errno::NOENT) => make(&root, path).map_err(|error| refused("create", error))?,
+    let part = match open(&root, Path::new(path), BELOW) {
+        Err(Errno::NOENT) => make(&root, &volume.path, path).map_err(|error| refused("create", error))?,
+        Err(Errno::XDEV) => make(&root, &volume.path, path).map_err(|error| refused("prepare", error))?,
         part => part.map_err(|error| refused("prepare", error))?,
     };
     let stat = stat_of(&part).map_err(|error| refused("prepare", error))?;
@@ -74,14 +84,12 @@ pub(crate) fn prepare(pod: &PodLayout, volume: &HostVolume, mount: SubPath<'_>) 
     Ok(target)
 }
 
-fn open(
-    dir: impl std::os::fd::AsFd,
-    path: impl rustix::path::Arg + Copy,
-    resolve: ResolveFlags,
-) -> rustix::io::Result<OwnedFd> {
-    let mut last = Errno::AGAIN;
+/// Opens a path as a directory if it is one, because only that triggers an automount.
+fn open(dir: impl AsFd, path: &Path, resolve: ResolveFlags) -> rustix::io::Result<OwnedFd> {
+    let (mut flags, mut last) = (OFlags::PATH | OFlags::CLOEXEC | OFlags::DIRECTORY, Errno::AGAIN);
     for _ in 0..TRIES_MAX {
-        match openat2(&dir, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), resolve) {
+        match openat2(&dir, path, flags, Mode::empty(), resolve) {
+            Err(Errno::NOTDIR) if flags.contains(OFlags::DIRECTORY) => flags.remove(OFlags::DIRECTORY),
             Err(error @ (Errno::AGAIN | Errno::INTR)) => last = error,
             opened => return opened,
         }
@@ -89,29 +97,42 @@ fn open(
     Err(last)
 }
 
-/// Creates the missing directories of a path.
-fn make(root: &OwnedFd, path: &str) -> rustix::io::Result<OwnedFd> {
-    let mode = stat_of(root)?.st_mode & INHERITED;
-    let below = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
-    let mut here = open(root, ".", below)?;
-    let parts: Vec<&str> = path.split('/').filter(|part| !matches!(*part, "" | ".")).collect();
-    for end in 1..=parts.len() {
+/// Opens a path in the volume `root`, which is at `volume` on the host, and creates its missing directories.
+fn make(root: &OwnedFd, volume: &Path, path: &str) -> rustix::io::Result<OwnedFd> {
+    let mode = Mode::from_raw_mode(stat_of(root)?.st_mode & INHERITED);
+    let mut prefix = PathBuf::from(".");
+    let mut here = open(root, &prefix, BELOW)?;
+    for part in path.split('/').filter(|part| !matches!(*part, "" | ".")) {
         // Resolve from the volume root each time: a symlink may point upwards as long as it stays inside the volume.
-        let prefix = parts[..end].join("/");
-        here = match open(root, prefix.as_str(), below) {
+        prefix.push(part);
+        here = match open(root, &prefix, BELOW) {
             Err(Errno::NOENT) => {
-                match mkdirat(&here, parts[end - 1], Mode::from_raw_mode(mode)) {
+                match mkdirat(&here, part, mode) {
                     Err(error) if error != Errno::EXIST => return Err(error),
                     _ => {}
                 }
-                let made = open(root, prefix.as_str(), below)?;
-                chmod(format!("/proc/self/fd/{}", made.as_raw_fd()), Mode::from_raw_mode(mode))?;
+                let made = open(root, &prefix, BELOW)?;
+                // Some shares choose the mode themselves. Upstream fails here, and uses the directory at its next attempt.
+                if let Err(error) = chmod(format!("/proc/self/fd/{}", made.as_raw_fd()), mode) {
+                    tracing::warn!(volume = %volume.display(), path, %error, "failed to set the mode of a subPath");
+                }
                 made
+            }
+            Err(Errno::XDEV) => {
+                prefix = resolve_on_host(volume, &prefix).ok_or(Errno::XDEV)?;
+                open(root, &prefix, BELOW)?
             }
             found => found?,
         };
     }
     Ok(here)
+}
+
+/// Returns the path in the volume to which an absolute symlink leads, or one that leaves the volume and comes back.
+/// Upstream accepts those. The result is only a hint, which the caller opens with [`BELOW`].
+fn resolve_on_host(volume: &Path, path: &Path) -> Option<PathBuf> {
+    let (volume, resolved) = (volume.canonicalize().ok()?, volume.join(path).canonicalize().ok()?);
+    Some(Path::new(".").join(resolved.strip_prefix(volume).ok()?))
 }
 
 /// Bind-mounts the opened file at `target`, unless the same inode is already mounted there.

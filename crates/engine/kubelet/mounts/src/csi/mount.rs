@@ -12,6 +12,7 @@ use engenho_sync::KeyedMutex;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec, VolumeAttachment};
 use serde_json::{Map, Value, json};
+use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -27,15 +28,14 @@ use super::v1::{
 };
 use super::{capability, names};
 use crate::api::with_timeout;
-use crate::blocking::blocking;
 use crate::error::ATTACH_LIMIT;
 use crate::fs_group::FsGroup;
 use crate::layout::{CSI, Layout};
-use crate::mounting::{GROUP_MAY_ENTER, make_dir};
+use crate::mounting::{GROUP_MAY_ENTER, ensure_mount_point, make_dir};
 use crate::plan::{CsiVolume, Owners};
 use crate::tokens::Tokens;
 use crate::watch_manager::WatchManager;
-use crate::{VolumeError, pods};
+use crate::{VolumeError, VolumeEvent, pods};
 
 /// Time that one attempt waits for a volume to be attached.
 const ATTACH_MAX: Duration = Duration::from_secs(60);
@@ -53,6 +53,7 @@ pub(crate) struct Csi {
     pub tokens: Arc<Tokens>,
     /// Serialises staging and unstaging of a volume, by its unique name.
     pub locks: KeyedMutex<String>,
+    events: mpsc::Sender<VolumeEvent>,
 }
 
 /// Request to set up a CSI volume for a pod.
@@ -85,6 +86,7 @@ impl Csi {
         node_name: String,
         infos: WatchManager<CSIDriver>,
         tokens: Arc<Tokens>,
+        events: mpsc::Sender<VolumeEvent>,
     ) -> Self {
         let staged = super::teardown::staged(&layout);
         let in_use = staged.iter().map(|(_, data)| data.unique_name());
@@ -97,6 +99,7 @@ impl Csi {
             infos,
             tokens,
             locks: KeyedMutex::default(),
+            events,
         }
     }
 
@@ -254,7 +257,8 @@ impl Csi {
         if volume.is_ephemeral {
             return Ok(None);
         }
-        make_dir(&path, GROUP_MAY_ENTER)?;
+        // The driver also gets the call for a stale mount, which it may repair.
+        ensure_mount_point(&path)?;
         if !volume.is_device {
             let staged = VolumeData {
                 driver_name: data.driver_name.clone(),
@@ -340,10 +344,11 @@ impl Csi {
         };
         driver.publish(publish).await?;
         if let Some(group) = group {
-            let path = target.clone();
-            blocking(move || group.apply(&path)).await.map_err(|error| {
-                VolumeError::Invalid(format!("applyFSGroup failed for vol {}: {error}", volume.handle))
-            })?;
+            Box::pin(group.apply(&target, request.pod, &self.events))
+                .await
+                .map_err(|error| {
+                    VolumeError::Invalid(format!("applyFSGroup failed for vol {}: {error}", volume.handle))
+                })?;
         }
         Ok(target)
     }

@@ -22,11 +22,11 @@ use tokio::time::{Instant, timeout_at};
 
 use self::payload::{Content, Source};
 use crate::blocking::blocking;
+use crate::fs_group;
 use crate::kinds::empty_dir::{Medium, create_on_medium};
 use crate::layout::{CONFIG_MAP, PodLayout};
 use crate::plan::{Owners, memory_bytes};
 use crate::tokens::Tokens;
-use crate::tree::apply_ownership;
 use crate::watch_manager::{ObjectWatch, WatchManager};
 use crate::{VolumeError, pods};
 
@@ -133,7 +133,7 @@ impl WatchedVolume {
         blocking(move || {
             create_on_medium(&target, medium)?;
             atomic::write(&target, &payload, &mut |whole| match ownership {
-                Some(ownership) => apply_ownership(whole, ownership),
+                Some(ownership) => fs_group::apply_to_own(whole, ownership),
                 None => Ok(()),
             })?;
             for below in nested {

@@ -6,8 +6,8 @@ use rustix::mount::MountFlags;
 
 use crate::layout::{EMPTY_DIR, PodLayout};
 use crate::mounting::{OPEN_TO_ALL, is_mounted, make_dir, mount_new, mount_tmpfs};
-use crate::tree::{Ownership, apply_ownership};
-use crate::{VolumeError, mountinfo};
+use crate::tree::Ownership;
+use crate::{VolumeError, fs_group, mountinfo};
 
 /// Marker file that is written when setup is complete.
 const READY: &str = "ready";
@@ -37,7 +37,7 @@ pub(crate) fn set_up(
     }
     create_on_medium(&path, medium)?;
     if let Some(ownership) = ownership {
-        apply_ownership(&path, ownership)?;
+        fs_group::apply_to_own(&path, ownership)?;
     }
     make_dir(&ready_dir, crate::mounting::GROUP_MAY_ENTER)?;
     std::fs::write(&ready, "").map_err(VolumeError::io("write", &ready))

@@ -50,7 +50,10 @@ pub(crate) fn set_up(path: &Path, r#type: &str) -> Result<(), VolumeError> {
         return Ok(());
     }
     let path = path.display();
+    // Upstream's message alone would mislead for a stale mount, or a share that root may not search.
+    let cause = kind.err().filter(|error| error.kind() != ErrorKind::NotFound);
+    let cause = cause.map(|error| format!(": {error}")).unwrap_or_default();
     Err(VolumeError::Invalid(format!(
-        "hostPath type check failed: {path} is not {what}"
+        "hostPath type check failed: {path} is not {what}{cause}"
     )))
 }

@@ -4,8 +4,10 @@ use std::fs;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
+use rustix::mount::MountFlags;
+
 use crate::VolumeError;
-use crate::mounting::{GROUP_MAY_ENTER, bind, is_mounted, make_dir, mount_new, split_options};
+use crate::mounting::{bind_with, ensure_mount_point, is_in_user_namespace, mount_new, split_options};
 
 /// Mounts the directory, or the device's filesystem, at `target`.
 pub(crate) fn set_up(
@@ -15,18 +17,19 @@ pub(crate) fn set_up(
     target: &Path,
     is_read_only: bool,
 ) -> Result<(), VolumeError> {
+    if ensure_mount_point(target)? {
+        return Ok(());
+    }
     let metadata = fs::metadata(path).map_err(|error| {
         if error.kind() == std::io::ErrorKind::NotFound {
             return VolumeError::Invalid(format!("path {:?} does not exist", path.display().to_string()));
         }
         VolumeError::io("access", path)(error)
     })?;
-    make_dir(target, GROUP_MAY_ENTER)?;
-    if is_mounted(target)? {
-        return Ok(());
-    }
+    let (mut flags, rest) = split_options(options.iter().map(String::as_str));
+    flags.set(MountFlags::RDONLY, is_read_only || flags.contains(MountFlags::RDONLY));
     if metadata.is_dir() {
-        return bind(path, target, is_read_only);
+        return bind_with(path, target, flags);
     }
     if !metadata.file_type().is_block_device() {
         let path = path.display();
@@ -34,14 +37,17 @@ pub(crate) fn set_up(
             "{path} is neither a directory nor a block device"
         )));
     }
-    let (mut flags, rest) = split_options(options.iter().map(String::as_str));
-    flags.set(rustix::mount::MountFlags::RDONLY, is_read_only);
     let fs_type = if fs_type.is_empty() { "ext4" } else { fs_type };
     mount_new(&path.to_string_lossy(), target, fs_type, flags, &rest.join(",")).map_err(|error| {
         let path = path.display();
-        VolumeError::Invalid(format!(
-            "{error}: {path} must already contain a {fs_type} filesystem; local volumes are not formatted"
-        ))
+        VolumeError::Invalid(match is_in_user_namespace() {
+            true => {
+                format!("{error}: {path} cannot be mounted in a user namespace; pass its directory in from the host")
+            }
+            false => {
+                format!("{error}: {path} must already contain a {fs_type} filesystem; local volumes are not formatted")
+            }
+        })
     })
 }
 

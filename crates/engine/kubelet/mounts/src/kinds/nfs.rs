@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use crate::VolumeError;
 use crate::blocking::blocking;
-use crate::mounting::{self, GROUP_MAY_ENTER, make_dir, split_options};
+use crate::mounting::{self, ensure_mount_point, is_in_user_namespace, split_options};
 
 const PORT: u16 = 2049;
 const HELPERS: [&str; 2] = ["/sbin/mount.nfs", "/usr/sbin/mount.nfs"];
@@ -48,13 +48,19 @@ impl Export {
 /// The server cannot be resolved, refuses the mount or times out, or the host lacks NFS support.
 pub(crate) async fn set_up(export: &Export, target: &Path) -> Result<(), VolumeError> {
     let path = target.to_owned();
-    let is_mounted = blocking(move || {
-        make_dir(&path, GROUP_MAY_ENTER)?;
-        mounting::is_mounted(&path)
-    });
-    if is_mounted.await? {
+    if blocking(move || ensure_mount_point(&path)).await? {
         return Ok(());
     }
+    mount(export, target).await.map_err(|error| match is_in_user_namespace() {
+        true => VolumeError::Invalid(format!(
+            "{error}: the kernel mounts no NFS in a user namespace, such as an unprivileged container; mount the share \
+             on the host, pass it in, and use a hostPath or local volume"
+        )),
+        false => error,
+    })
+}
+
+async fn mount(export: &Export, target: &Path) -> Result<(), VolumeError> {
     if HELPERS.iter().any(|helper| Path::new(helper).exists()) {
         return by_helper(export, target).await;
     }
@@ -114,7 +120,12 @@ fn attempts(export: &Export, server: IpAddr, client: Option<IpAddr>) -> (MountFl
         .iter()
         .find(|option| is_version(option))
         .map(|option| option.split_once('=').map_or("", |o| o.1));
-    let versions = asked.map_or_else(|| vec!["4.2", "4.1", "4.0", "3"], |version| vec![version]);
+    let versions = match asked {
+        None => vec!["4.2", "4.1", "4.0", "3"],
+        // The kernel takes this as 4.0, and `mount.nfs` as any minor version.
+        Some("4") if !rest.iter().any(|option| option.starts_with("minorversion=")) => vec!["4.2", "4.1", "4.0"],
+        Some(version) => vec![version],
+    };
     let others: String = rest
         .iter()
         .filter(|option| !is_version(option))
@@ -149,7 +160,7 @@ fn by_kernel(export: &Export, server: SocketAddr, target: &Path) -> Result<(), V
         socket.local_addr()
     })();
     let (flags, attempts) = attempts(export, server.ip(), client.ok().map(|address| address.ip()));
-    let mut last = Errno::NODEV;
+    let (mut last, mut refusal) = (Errno::NODEV, None);
     for options in attempts {
         let source = export.source();
         let data = std::ffi::CString::new(options);
@@ -158,14 +169,18 @@ fn by_kernel(export: &Export, server: SocketAddr, target: &Path) -> Result<(), V
             Ok(()) => return Ok(()),
             // The server or the kernel does not support this NFS version.
             Err(error @ (Errno::PROTONOSUPPORT | Errno::INVAL | Errno::OPNOTSUPP)) => last = error,
+            // A server may export the path for NFSv3 only, or under another name for NFSv4.
+            Err(error @ (Errno::NOENT | Errno::PERM | Errno::ACCESS | Errno::CONNREFUSED)) => {
+                refusal.get_or_insert(error);
+            }
             Err(Errno::NODEV) => {
                 let why = "the kernel has no NFS support: run `modprobe nfs`, or install the NFS client package";
                 return Err(VolumeError::Invalid(format!("failed to mount {source}: {why}")));
             }
-            Err(error) => return Err(VolumeError::os("mount", &source)(error)),
+            Err(error) => return Err(VolumeError::os("mount", &source)(refusal.unwrap_or(error))),
         }
     }
-    Err(VolumeError::os("mount", export.source())(last))
+    Err(VolumeError::os("mount", export.source())(refusal.unwrap_or(last)))
 }
 
 /// Unmounts an export, by force if its server is unresponsive.
@@ -203,6 +218,11 @@ mod tests {
         assert_eq!(tried[3], "vers=3,addr=10.0.0.1,nolock,hard");
         let (_, tried) = attempts(&export(&["nfsvers=4.1"]), server, None);
         assert_eq!(tried, ["vers=4.1,addr=10.0.0.1"]);
+        let (_, tried) = attempts(&export(&["vers=4"]), server, None);
+        assert_eq!(
+            tried,
+            ["4.2", "4.1", "4.0"].map(|minor| format!("vers={minor},addr=10.0.0.1"))
+        );
         assert_eq!(export(&[]).source(), "[fd00::1]:/x");
     }
 }

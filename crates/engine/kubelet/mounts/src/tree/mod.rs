@@ -5,7 +5,7 @@ mod prune;
 mod remove;
 mod usage;
 
-pub(crate) use ownership::{Ownership, apply as apply_ownership};
+pub(crate) use ownership::{Ownership, Refusals, apply as apply_ownership};
 pub use prune::Protected;
 pub(crate) use remove::remove_tree;
 pub(crate) use usage::of as usage_of;
@@ -44,17 +44,23 @@ pub(crate) fn open_dir(path: &Path) -> Result<OwnedFd> {
 }
 
 /// Visits everything below a directory, children before their parent, except beyond `DEPTH_MAX`, where the parent comes
-/// first. Other mounts are skipped.
+/// first. Other mounts are skipped, and so are entries that vanish. `unreadable` gets the error of each entry that cannot
+/// be inspected or entered, and may return `Ok` to go on.
 ///
 /// # Errors
-/// Returns the first error from the kernel or from `visit`. Entries that vanish during the walk are ignored.
-pub(crate) fn walk(dir: BorrowedFd<'_>, visit: &mut dyn FnMut(&Entry<'_>) -> Result<()>) -> Result<()> {
+/// Returns the first error from a callback.
+pub(crate) fn walk(
+    dir: BorrowedFd<'_>,
+    visit: &mut dyn FnMut(&Entry<'_>) -> Result<()>,
+    unreadable: &mut dyn FnMut(Errno) -> Result<()>,
+) -> Result<()> {
     let mut waiting: Vec<OwnedFd> = Vec::new();
     let mut deeper: Option<OwnedFd> = None;
     loop {
         let here = deeper.as_ref().map_or(dir, AsFd::as_fd);
         let mut steps = WalkCallbacks {
             visit: &mut *visit,
+            unreadable: &mut *unreadable,
             at_mount: &mut || Ok(()),
             too_deep: &mut |_, dir| {
                 if waiting.len() == WAITING_MAX {
@@ -73,6 +79,8 @@ pub(crate) fn walk(dir: BorrowedFd<'_>, visit: &mut dyn FnMut(&Entry<'_>) -> Res
 /// Callbacks of a directory walk.
 struct WalkCallbacks<'a> {
     visit: &'a mut dyn FnMut(&Entry<'_>) -> Result<()>,
+    /// Called for an entry that cannot be inspected or entered. An error ends the walk.
+    unreadable: &'a mut dyn FnMut(Errno) -> Result<()>,
     /// Called at a mount point. An error ends the walk; otherwise the mount is skipped.
     at_mount: &'a mut dyn FnMut() -> Result<()>,
     /// Called with an open directory beyond the depth limit, which is visited but not entered.
@@ -80,16 +88,26 @@ struct WalkCallbacks<'a> {
 }
 
 fn enter(dir: BorrowedFd<'_>, depth_left: usize, steps: &mut WalkCallbacks<'_>) -> Result<()> {
-    let mut entries = Dir::read_from(dir)?;
+    let mut entries = match Dir::read_from(dir) {
+        Ok(entries) => entries,
+        Err(error) => return (steps.unreadable)(error),
+    };
     while let Some(entry) = entries.read() {
-        let entry = entry?;
+        let entry = match entry {
+            Ok(entry) => entry,
+            Err(error) => return (steps.unreadable)(error),
+        };
         let name = entry.file_name();
         if matches!(name.to_bytes(), b"." | b"..") {
             continue;
         }
         let stat = match statat(dir, name, AtFlags::SYMLINK_NOFOLLOW) {
+            Ok(stat) => stat,
             Err(Errno::NOENT) => continue,
-            stat => stat?,
+            Err(error) => {
+                (steps.unreadable)(error)?;
+                continue;
+            }
         };
         let found = Entry {
             parent: dir,
@@ -108,7 +126,7 @@ fn enter(dir: BorrowedFd<'_>, depth_left: usize, steps: &mut WalkCallbacks<'_>) 
                 }
                 // The entry was removed or replaced concurrently.
                 Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => continue,
-                Err(error) => return Err(error),
+                Err(error) => (steps.unreadable)(error)?,
             }
         }
         (steps.visit)(&found)?;

@@ -1,13 +1,14 @@
 //! `fsGroup`: recursive change of a volume's group and permissions.
 
+use std::cell::Cell;
 use std::ffi::CStr;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::path::Path;
 
 use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, chmod, chownat, openat};
-use rustix::io;
+use rustix::io::{self, Errno};
 
-use super::{open_dir, stat_of, walk};
+use super::{Entry, open_dir, stat_of, walk};
 use crate::VolumeError;
 
 /// Permission bits for both the owner and the group.
@@ -41,52 +42,81 @@ impl Ownership {
     }
 }
 
-/// Applies `ownership` to a directory and everything in it.
+/// The entries that kept their group or mode, because the file system refused to change or to list them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Refusals {
+    pub count: u64,
+    /// The error of the first.
+    pub cause: Errno,
+}
+
+/// Applies `ownership` to a directory and everything in it. As upstream, it goes on after a failed chown or chmod, which
+/// is normal on NFS with `root_squash`, on SMB and on FAT. It also goes on past directories that root may not read.
 ///
 /// # Errors
-/// A system call failed.
-pub(crate) fn apply(path: &Path, ownership: Ownership) -> Result<(), VolumeError> {
-    let refused = VolumeError::os("change ownership of", path);
-    let changed = (|| {
-        let root = open_dir(path)?;
+/// The volume cannot be read, for a reason other than permissions.
+pub(crate) fn apply(path: &Path, ownership: Ownership) -> Result<Option<Refusals>, VolumeError> {
+    let refusals = Cell::new(None);
+    let note = |cause: Errno| {
+        let before = refusals.get().unwrap_or(Refusals { count: 0, cause });
+        let count = before.count + 1;
+        refusals.set(Some(Refusals { count, ..before }));
+    };
+    let visit = |parent: BorrowedFd<'_>, name: &CStr| match change(parent, name, ownership) {
+        // NFS reports a file that another client has removed as stale.
+        Ok(()) | Err(Errno::NOENT | Errno::STALE) => {}
+        Err(error) => note(error),
+    };
+    let mut unreadable = |error: Errno| match error {
+        Errno::STALE => Ok(()),
+        Errno::ACCESS | Errno::PERM => {
+            note(error);
+            Ok(())
+        }
+        error => Err(error),
+    };
+    let mut run = || {
+        let root = match open_dir(path) {
+            Err(error @ (Errno::ACCESS | Errno::PERM)) => return unreadable(error),
+            root => root?,
+        };
         let stat = stat_of(&root)?;
         if ownership.is_done(stat.st_mode, stat.st_gid) {
             return Ok(());
         }
-        walk(root.as_fd(), &mut |found| change(found.parent, found.name, ownership))?;
-        change(root.as_fd(), c".", ownership)
-    })();
-    changed.map_err(refused)
+        let mut each = |found: &Entry<'_>| {
+            visit(found.parent, found.name);
+            Ok(())
+        };
+        walk(root.as_fd(), &mut each, &mut unreadable)?;
+        visit(root.as_fd(), c".");
+        Ok(())
+    };
+    run().map_err(VolumeError::os("change ownership of", path))?;
+    Ok(refusals.get())
 }
 
-/// Changes one entry through a descriptor, so that it cannot be swapped between the check and the change.
+/// Changes one entry through a descriptor, so that it cannot be swapped between the check and the change. The mode is
+/// changed even if the group cannot be.
 fn change(parent: BorrowedFd<'_>, name: &CStr, ownership: Ownership) -> io::Result<()> {
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let file = match openat(parent, name, flags, Mode::empty()) {
-        Err(io::Errno::NOENT) => return Ok(()),
-        file => file?,
-    };
+    let file = openat(parent, name, flags, Mode::empty())?;
     let stat = stat_of(&file)?;
-    if stat.st_gid != ownership.group {
-        chownat(
-            &file,
-            c"",
-            None,
-            Some(Gid::from_raw(ownership.group)),
-            AtFlags::EMPTY_PATH,
-        )?;
-    }
+    let is_other_group = stat.st_gid != ownership.group;
+    let group = Some(Gid::from_raw(ownership.group));
+    let chowned = match is_other_group {
+        true => chownat(&file, c"", None, group, AtFlags::EMPTY_PATH),
+        false => Ok(()),
+    };
     let kind = FileType::from_raw_mode(stat.st_mode);
     let mode = stat.st_mode & MODE_BITS;
     let wanted = mode | ownership.bits(kind.is_dir());
     // chown clears the setuid and setgid bits of files.
-    if !kind.is_symlink() && (wanted != mode || stat.st_gid != ownership.group) {
-        chmod(
-            format!("/proc/self/fd/{}", file.as_raw_fd()),
-            Mode::from_raw_mode(wanted),
-        )?;
+    if kind.is_symlink() || (wanted == mode && !(is_other_group && chowned.is_ok())) {
+        return chowned;
     }
-    Ok(())
+    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+    chowned.and(chmod(path, Mode::from_raw_mode(wanted)))
 }
 
 #[cfg(test)]

@@ -59,6 +59,7 @@ fn remove_below(path: &Path) -> Result<(), VolumeError> {
                     other => other,
                 }
             },
+            unreadable: &mut Err,
             at_mount: &mut || Err(Errno::BUSY),
             too_deep: &mut |found, _| raise(found, dir.as_fd(), &mut moved),
         };

@@ -4,7 +4,9 @@ use std::collections::HashSet;
 use std::os::fd::AsFd;
 use std::path::Path;
 
-use super::{open_dir, stat_of, walk};
+use rustix::io::Errno;
+
+use super::{Entry, open_dir, stat_of, walk};
 use crate::VolumeError;
 
 /// Unit of `st_blocks`, regardless of the filesystem's block size.
@@ -28,7 +30,7 @@ pub(crate) fn of(path: &Path) -> Result<Usage, VolumeError> {
         let root = open_dir(path)?;
         usage.bytes = u64::try_from(stat_of(&root)?.st_blocks).unwrap_or(0) * BLOCK_BYTES;
         usage.inodes = 1;
-        walk(root.as_fd(), &mut |found| {
+        let mut count = |found: &Entry<'_>| {
             let stat = &found.stat;
             let is_known = !found.is_dir() && stat.st_nlink > 1 && !linked.insert((stat.st_dev, stat.st_ino));
             if !is_known {
@@ -36,6 +38,11 @@ pub(crate) fn of(path: &Path) -> Result<Usage, VolumeError> {
                 usage.inodes += 1;
             }
             Ok(())
+        };
+        walk(root.as_fd(), &mut count, &mut |error| match error {
+            // The mount of another user's FUSE daemon, or one whose server is gone, must not hide the rest.
+            Errno::ACCESS | Errno::NOTCONN | Errno::STALE | Errno::HOSTDOWN | Errno::NODEV => Ok(()),
+            error => Err(error),
         })
     })();
     counted.map_err(VolumeError::os("measure", path))?;

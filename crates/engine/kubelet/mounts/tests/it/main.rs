@@ -8,6 +8,7 @@ mod dirs;
 mod files;
 mod local_path;
 mod removal;
+mod shares;
 
 use std::collections::BTreeSet;
 use std::future::Future;
