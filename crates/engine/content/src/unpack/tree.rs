@@ -286,7 +286,8 @@ impl LayerWriter {
     /// Sets the owner and timestamps of a symlink or special file, which cannot be opened.
     fn own(&self, parent: &OwnedFd, name: &[u8], entry: &TarEntry) -> io::Result<()> {
         let (uid, gid) = (Uid::from_raw(entry.uid), Gid::from_raw(entry.gid));
-        rustix::fs::chownat(parent, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
+        rustix::fs::chownat(parent, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)
+            .map_err(owner_error(entry))?;
         Ok(rustix::fs::utimensat(
             parent,
             name,
@@ -682,8 +683,23 @@ fn times((secs, nanos): (i64, u32)) -> Timestamps {
 
 /// Sets owner, xattrs and mode. The owner comes first, because chown clears file capabilities and setuid.
 fn set_attributes(file: impl AsFd + Copy, entry: &TarEntry) -> io::Result<()> {
-    rustix::fs::fchown(file, Some(Uid::from_raw(entry.uid)), Some(Gid::from_raw(entry.gid)))?;
+    rustix::fs::fchown(file, Some(Uid::from_raw(entry.uid)), Some(Gid::from_raw(entry.gid)))
+        .map_err(owner_error(entry))?;
     set_xattrs_and_mode(file, entry)
+}
+
+/// Explains chown's EINVAL, which means that this process is in a user namespace without the ID.
+fn owner_error(entry: &TarEntry) -> impl FnOnce(Errno) -> io::Error {
+    let (uid, gid) = (entry.uid, entry.gid);
+    move |error| match error {
+        Errno::INVAL => io::Error::new(
+            io::ErrorKind::InvalidInput,
+            format!(
+                "owner {uid}:{gid} does not exist in this node's user namespace: extend the ID map of its container"
+            ),
+        ),
+        error => error.into(),
+    }
 }
 
 fn set_xattrs_and_mode(file: impl AsFd + Copy, entry: &TarEntry) -> io::Result<()> {

@@ -9,6 +9,8 @@ use engenho_cri::v1::security_profile::ProfileType;
 const DEFAULT: &str = "engenho-default";
 /// Installed with AppArmor 3 and later.
 const ABI_FILE: &str = "/etc/apparmor.d/abi/3.0";
+/// The file through which profiles are loaded. Many system containers may not write to it.
+const REPLACE_FILE: &str = "/sys/kernel/security/apparmor/.replace";
 /// Rules of the default profile. Regardless of its capabilities, a container cannot mount, trace or signal host
 /// processes, or change host-wide kernel settings. See apparmor.d(5).
 const RULES: &str = "
@@ -45,7 +47,13 @@ impl AppArmor {
 
     /// Dry run of [`AppArmor::load`].
     pub(crate) fn check() -> Self {
-        Self::after("--skip-kernel-load")
+        let checked = Self::after("--skip-kernel-load");
+        match std::fs::File::options().write(true).open(REPLACE_FILE) {
+            Err(error) if checked == Self::On => {
+                Self::WithoutDefault(format!("failed to open {REPLACE_FILE}: {error}"))
+            }
+            _ => checked,
+        }
     }
 
     fn after(action: &str) -> Self {

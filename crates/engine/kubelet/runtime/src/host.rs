@@ -11,6 +11,7 @@ use rustix::mount::{FsOpenFlags, fsopen};
 use crate::apparmor::AppArmor;
 use crate::cgroup::Hierarchies;
 use crate::cgroup::limits::ENABLE_MEMORY;
+use crate::nesting::Nesting;
 use crate::spec::{Host, capabilities};
 use crate::{mounts, namespaces};
 
@@ -71,7 +72,8 @@ pub(crate) fn detect(run_dir: &Path, dirs: &[&Path]) -> Host {
 /// Returns this process's limits, without the optional features.
 pub(crate) fn limits() -> Host {
     let capabilities = available_capabilities();
-    let unlimited = capabilities & capabilities::bit("SYS_RESOURCE") != 0;
+    let nesting = Nesting::detect();
+    let unlimited = nesting.is_none() && capabilities & capabilities::bit("SYS_RESOURCE") != 0;
     let own_score = fs::read_to_string("/proc/self/oom_score_adj").ok();
     let own_score = own_score.and_then(|score| score.trim().parse().ok());
     let open_files = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
@@ -81,6 +83,7 @@ pub(crate) fn limits() -> Host {
         open_files_max: open_files.unwrap_or(1 << 20),
         user_namespaces: false,
         apparmor: AppArmor::Off,
+        nesting,
     }
 }
 
@@ -140,6 +143,12 @@ pub fn missing() -> Vec<MissingPrerequisite> {
         let consequence =
             "oom_score_adj cannot be lowered to protect important pods, and containers cannot get this capability";
         lacks(false, "capability CAP_SYS_RESOURCE", consequence);
+    }
+    if Nesting::detect().is_some() {
+        let what = "the host's privileges (engenho runs in a user namespace, as in an unprivileged container)";
+        let consequence = "pods run without a device filter and without protection from the OOM killer, only with \
+                           mapped user and group IDs, and cannot mount NFS or block devices";
+        lacks(false, what, consequence);
     }
 
     // `fsopen` loads the kernel module if it is available.
@@ -222,7 +231,7 @@ pub fn try_overlay(dir: &Path) -> io::Result<()> {
         let overlay = mounts::Overlay {
             layers: &[lower.to_string_lossy().into_owned()],
             upper: Some((&upper, &work)),
-            userxattr: false,
+            userxattr: Nesting::detect().is_some(),
         };
         overlay.mount_by(None, &merged, &scratch.join("names"))?;
         // Removing a file of a lower layer needs a whiteout.
@@ -252,11 +261,41 @@ fn controllers(cgroups: &Hierarchies, lacks: &mut impl FnMut(bool, &str, &str)) 
             lacks(false, &format!("the {name} cgroup controller"), consequence);
         }
     }
+    if matches!(cgroups, Hierarchies::Unified(mount) if is_memory_blocked(mount)) {
+        let consequence = "pods cannot start, because processes are in the top cgroup of this container: move them to a \
+                           child cgroup, as systemd does";
+        lacks(false, "a usable memory cgroup controller", consequence);
+    }
+}
+
+/// Returns whether a cgroup v2 hierarchy has the memory controller but cannot pass it on. Only the real root, which has
+/// no `cgroup.type`, may both hold processes and do that.
+fn is_memory_blocked(mount: &Path) -> bool {
+    let read = |name: &str| fs::read_to_string(mount.join(name)).unwrap_or_default();
+    let has_memory = |name: &str| read(name).split_whitespace().any(|controller| controller == "memory");
+    !read("cgroup.type").is_empty()
+        && has_memory("cgroup.controllers")
+        && !has_memory("cgroup.subtree_control")
+        && !read("cgroup.procs").is_empty()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn processes_in_the_top_cgroup_of_a_container_block_the_memory_controller() {
+        let dir = tempfile::tempdir().expect("a directory");
+        for (file, text, is_blocked) in [
+            ("cgroup.controllers", "cpu memory pids\n", false),
+            ("cgroup.procs", "1\n", false),
+            ("cgroup.type", "domain\n", true),
+            ("cgroup.procs", "", false),
+        ] {
+            fs::write(dir.path().join(file), text).expect("a file");
+            assert_eq!(is_memory_blocked(dir.path()), is_blocked, "{file}");
+        }
+    }
 
     #[test]
     fn kernel_versions_are_compared_numerically() {

@@ -32,6 +32,7 @@ mod layout;
 mod mount_points;
 mod mounts;
 mod namespaces;
+mod nesting;
 mod network;
 pub mod nvidia;
 mod os;

@@ -132,8 +132,9 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Creates the device nodes outside `/dev` or in a volume, and returns the others for libcontainer.
-    pub(crate) fn create_devices(self, nodes: Vec<DeviceNode>) -> io::Result<Vec<DeviceNode>> {
+    /// Creates the device nodes outside `/dev` or in a volume, and returns the others for libcontainer. Without
+    /// `can_mknod` it creates only a mount point for each, and returns those too.
+    pub(crate) fn create_devices(self, nodes: Vec<DeviceNode>, can_mknod: bool) -> io::Result<Vec<DeviceNode>> {
         let mut left = Vec::new();
         let has_dev = self.bind_at(Path::new("/dev")).is_some();
         for mut node in nodes {
@@ -148,6 +149,10 @@ impl<'a> View<'a> {
                 // A mount supplies the file.
                 Some((_, inside)) if inside.as_os_str().is_empty() => Ok(()),
                 Some((root, inside)) if mounts::open_target_in(root, inside).is_ok() => Ok(()),
+                Some((root, inside)) if is_writable && !can_mknod => {
+                    left.push(node.clone());
+                    mounts::create_target_in(root, inside, false, (0, 0)).map(drop)
+                }
                 Some((root, inside)) if is_writable => mounts::create_device_in(root, inside, &node),
                 _ => Err(io::ErrorKind::ReadOnlyFilesystem.into()),
             };

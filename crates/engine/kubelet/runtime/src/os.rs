@@ -195,6 +195,18 @@ pub(crate) fn set_window_size(terminal: BorrowedFd<'_>, width: u16, height: u16)
     check(unsafe { libc::ioctl(terminal.as_raw_fd(), libc::TIOCSWINSZ, &raw const size) }.into()).map(drop)
 }
 
+/// Unlocks a pseudoterminal and opens its slave, without a path that could be swapped.
+pub(crate) fn open_terminal_peer(master: BorrowedFd<'_>) -> io::Result<OwnedFd> {
+    let locked: libc::c_int = 0;
+    // SAFETY: the kernel reads one `int`.
+    check(unsafe { libc::ioctl(master.as_raw_fd(), libc::TIOCSPTLCK, &raw const locked) }.into())?;
+    let flags = libc::O_RDWR | libc::O_NOCTTY | libc::O_CLOEXEC;
+    // SAFETY: the argument is a number, and the kernel reads no memory.
+    let peer = check(unsafe { libc::ioctl(master.as_raw_fd(), libc::TIOCGPTPEER, flags) }.into())?;
+    // SAFETY: the kernel has just created this descriptor.
+    Ok(unsafe { OwnedFd::from_raw_fd(peer as RawFd) })
+}
+
 /// Brings up the loopback interface in this thread's network namespace.
 pub(crate) fn loopback_up() -> io::Result<()> {
     let socket = std::net::UdpSocket::bind((std::net::Ipv4Addr::UNSPECIFIED, 0))?;

@@ -240,6 +240,11 @@ impl Embedded {
             group: &group,
         };
         let mut identity = identity(&security, &parts.image.user, accounts).map_err(invalid)?;
+        let nesting = self.0.host.nesting.as_ref();
+        if let Some(nesting) = nesting.filter(|_| users.is_none()) {
+            let checked = nesting.check(&identity, &security.supplemental_groups);
+            checked.map_err(RuntimeError::Invalid)?;
+        }
         let binds = binds(dirs, sandbox, &parts, users.as_deref())?;
         let implicit = binds.len() - config.mounts.len();
         let binds =
@@ -262,11 +267,11 @@ impl Embedded {
         edits.set_ownership(&mut nodes, identity.uid, identity.gid);
         if users.is_none() {
             nodes = view
-                .create_devices(nodes)
+                .create_devices(nodes, nesting.is_none())
                 .map_err(error_context("failed to create a device node"))?;
         }
         let cgroups = &self.0.cgroups;
-        let mut settings = devices::settings(cgroups, &parts.group, &rules);
+        let (mut settings, device_program) = self.0.host.device_filter(cgroups, &parts.group, &rules);
         settings.extend(limits::settings(cgroups, &parts.group, &spec::resources(config)));
         let bounding = capabilities::bounding(
             security.capabilities.as_ref(),
@@ -289,10 +294,7 @@ impl Embedded {
             hooks: &edits.hooks,
             filters: filters(&security, bounding)?,
             settings,
-            device_program: match cgroups.unified() && !security.privileged {
-                true => devices::program(&rules),
-                false => Vec::new(),
-            },
+            device_program,
             users: users.map(|namespace| PodUserNamespace {
                 namespace: namespace.to_string_lossy().into_owned(),
                 root_uid: root.0,
@@ -533,7 +535,8 @@ fn host_path(mount: &v1::Mount) -> Result<String, RuntimeError> {
     if !Path::new(path).is_absolute() {
         return Err(refuse(format!("host path {path:?} is not absolute")));
     }
-    if !Path::new(path).exists() {
+    let exists = fs::exists(path).map_err(|error| refuse(format!("failed to access host path {path}: {error}")))?;
+    if !exists {
         fs::create_dir_all(path).map_err(|error| refuse(format!("failed to create host path {path}: {error}")))?;
     }
     if mount.propagation() == v1::MountPropagation::PropagationBidirectional {

@@ -185,12 +185,14 @@ impl Trial {
             ..Default::default()
         };
         let (group, accounts) = (self.group(), Accounts { passwd: "", group: "" });
+        let host = host::limits();
+        let (settings, device_program) = host.device_filter(&cgroups, &group, &devices::DEFAULT);
         let bundle = identity(&spec::security(&config), "", accounts).and_then(|identity| {
             spec::bundle(Input {
                 config: &config,
                 image: &ImageDefaults::default(),
                 identity: &identity,
-                host: &host::limits(),
+                host: &host,
                 apparmor_profile: None,
                 hostname: NAME,
                 rootfs,
@@ -201,11 +203,8 @@ impl Trial {
                 devices: &[],
                 hooks: &[],
                 filters: Vec::new(),
-                settings: devices::settings(&cgroups, &group, &devices::DEFAULT),
-                device_program: match cgroups.unified() {
-                    true => devices::program(&devices::DEFAULT),
-                    false => Vec::new(),
-                },
+                settings,
+                device_program,
                 users: None,
             })
         });
@@ -289,8 +288,8 @@ fn refused(step: &str, error: &dyn std::fmt::Display) -> HostFault {
              namespaces and mounts (in a container, a privileged one)"
         }
         false => {
-            "engenho runs in a user namespace, as in an unprivileged container: use a privileged container or a \
-             virtual machine, or --runtime none"
+            "engenho runs in a user namespace, as in an unprivileged container: allow nesting (`nesting=1` in Proxmox, \
+             `security.nesting=true` in Incus), or use a virtual machine, or --runtime none"
         }
     };
     HostFault {

@@ -8,6 +8,7 @@ use std::fs;
 use std::io::{self, PipeWriter, Write as _};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::rc::Rc;
 
@@ -21,6 +22,7 @@ use rustix::process::{DumpableBehavior, Gid, Uid, set_dumpable_behavior};
 use rustix::thread::{CapabilitySet, CapabilitySets};
 
 use super::guest::Guest;
+use super::terminal;
 use crate::mounts;
 use crate::os;
 use crate::protocol::Failure;
@@ -44,6 +46,8 @@ pub(super) struct HostHandles {
     pub(super) users: Option<OwnedFd>,
     /// A read-only mount of a guest program's compiled form.
     pub(super) compiled: Option<OwnedFd>,
+    /// Set if the launcher opens a terminal: the socket that takes its master.
+    pub(super) terminal: Option<UnixStream>,
 }
 
 impl Launcher {
@@ -98,6 +102,9 @@ impl Launcher {
             restrict_device_dir(dir).map_err(failed(&format!("failed to set the mode of {dir}")))?;
         }
         self.finish_mounts()?;
+        if let Some(socket) = &self.taken.terminal {
+            terminal::open(socket).map_err(failed("failed to open a terminal in /dev/pts"))?;
+        }
         enter(Path::new(&launch.working_dir)).map_err(failed(&format!(
             "failed to change to working directory {}",
             launch.working_dir

@@ -44,17 +44,23 @@ impl LogFile {
         if let Some(limits) = self.limits
             && self.file.metadata()?.len() + lines.len() as u64 > limits.bytes_max.max(LIMIT_BYTES_MIN)
         {
-            self.rotate(limits.files_max, now)?;
+            self.rotate(limits, now)?;
         }
         self.file.write_all(lines)
     }
 
-    fn rotate(&mut self, files_max: usize, now: i64) -> io::Result<()> {
+    fn rotate(&mut self, limits: LogLimits, now: i64) -> io::Result<()> {
         // Leave room for the current file and the next.
-        ignore_missing(self.prune(files_max.saturating_sub(2)))?;
-        self.rotated_at = now.max(self.rotated_at.saturating_add(1));
+        ignore_missing(self.prune(limits.files_max.saturating_sub(2)))?;
+        let before = self.rotated_at;
+        self.rotated_at = now.max(before.saturating_add(1));
         let time = Timestamp::from_nanosecond(self.rotated_at.into()).map_err(io::Error::other)?;
-        let suffix = format!("{}-{:09}", time.strftime("%Y%m%d-%H%M%S"), time.subsec_nanosecond());
+        // Log collectors parse upstream's names, which end with the second. That name may be taken: by the last rotation,
+        // or by the kubelet if it rotates too.
+        let mut suffix = time.strftime("%Y%m%d-%H%M%S").to_string();
+        if before.div_euclid(1_000_000_000) == time.as_second() || limits.bytes_max < LIMIT_BYTES_MIN {
+            suffix = format!("{suffix}-{:09}", time.subsec_nanosecond());
+        }
         ignore_missing(fs::rename(&self.path, self.path.with_added_extension(suffix)))?;
         self.reopen()
     }
@@ -121,6 +127,17 @@ mod tests {
             assert!(files.iter().all(|file| file.len() as u64 <= LIMIT_BYTES_MIN));
             assert!(written.ends_with(&files.concat()));
         }
+    }
+
+    #[test]
+    fn rotated_files_have_upstream_names_unless_one_second_has_several() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = open(dir.path(), 5);
+        for now in [0, 1_000_000_001, 1_000_000_002, 2_000_000_003] {
+            log.append(&vec![b'\n'; LIMIT_BYTES_MIN as usize], now).unwrap();
+        }
+        let expected = ["", ".19700101-000001", ".19700101-000001-000000002", ".19700101-000002"];
+        assert_eq!(names(dir.path()), expected.map(|suffix| format!("0.log{suffix}")));
     }
 
     #[test]

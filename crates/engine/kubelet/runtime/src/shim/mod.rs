@@ -11,6 +11,7 @@ mod plain_text;
 mod pod;
 mod streams;
 mod task;
+mod terminal;
 mod unreadable_mounts;
 mod worker;
 

@@ -24,8 +24,9 @@ use tracing::span;
 use super::launcher::{HostHandles, Launcher};
 use super::log::now;
 use super::plain_text::plain;
-use super::unreadable_mounts;
+use super::{terminal, unreadable_mounts};
 use crate::cgroup::limits;
+use crate::nesting::Nesting;
 use crate::os;
 use crate::protocol::{Failure, Response, Start, line};
 use crate::spec::{LateMount, Launch, PodUserNamespace};
@@ -132,18 +133,20 @@ fn work(job: &Job, streams: Streams) -> Result<StartedProcess, Failure> {
         } => (container, state, dir, *terminal),
     };
     let launch = Rc::new(read_launch(&dir.join("launch"))?);
-    let taken = open_host_handles(&launch, &streams)?;
+    let mut taken = open_host_handles(&launch, &streams)?;
     unreadable_mounts::hide(matches!(job, Job::Start(_)).then_some(dir.as_path()))?;
     let (mut reports, report) =
         io::pipe().map_err(|error| Failure::other(format!("failed to create pipe: {error}")))?;
-    let console = with_terminal.then(|| Console::listen(state)).transpose();
+    let console = with_terminal
+        .then(|| Console::new(job, state, &launch, &mut taken))
+        .transpose();
     let console = console.map_err(|error| Failure::other(format!("failed to create the console socket: {error}")))?;
 
     let mut builder = ContainerBuilder::new(container.clone(), SyscallType::Linux)
         .with_root_path(state)
         .map_err(|error| error_log.failure(&error))?
         .with_executor(Launcher::new(Rc::clone(&launch), taken, report))
-        .with_console_socket(console.as_ref().map(|console| console.path.clone()));
+        .with_console_socket(console.as_ref().and_then(Console::path));
     builder.stdin = streams.input;
     builder.stdout = streams.output;
     builder.stderr = streams.errors;
@@ -159,7 +162,8 @@ fn work(job: &Job, streams: Streams) -> Result<StartedProcess, Failure> {
                 .build();
             let mut made = made.map_err(|error| error_log.failure(&error))?;
             let pid = made.pid().map_or(0, Pid::as_raw);
-            let started = limit(&launch).and_then(|()| made.start().map_err(|error| error_log.failure(&error)));
+            let limited = check_cgroup(pid, container).and_then(|()| limit(&launch));
+            let started = limited.and_then(|()| made.start().map_err(|error| error_log.failure(&error)));
             if let Err(failure) = started {
                 let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
                 return Err(failure);
@@ -241,6 +245,7 @@ fn open_host_handles(launch: &Launch, streams: &Streams) -> Result<HostHandles, 
             .guest
             .as_ref()
             .and_then(|guest| crate::mounts::protected(Path::new(guest.compiled.as_ref()?)).ok()),
+        terminal: None,
     })
 }
 
@@ -261,6 +266,18 @@ fn take_mount(mount: &LateMount, users: Option<&OwnedFd>) -> Result<OwnedFd, Fai
         Ok(taken)
     });
     taken.map_err(|error| Failure::other(format!("failed to mount {}: {error}", mount.source)))
+}
+
+/// Fails if a container is not in its own cgroup, which is named after it. In a user namespace, libcontainer goes on
+/// without one, and the container could then be neither limited nor killed.
+fn check_cgroup(pid: i32, container: &str) -> Result<(), Failure> {
+    let is_inside = || fs::read_to_string(format!("/proc/{pid}/cgroup")).is_ok_and(|groups| groups.contains(container));
+    match Nesting::detect().is_none() || is_inside() {
+        true => Ok(()),
+        false => Err(Failure::other(
+            "failed to create the container's cgroup: /sys/fs/cgroup is not writable",
+        )),
+    }
 }
 
 /// Applies the cgroup limits between create and start, so that the workload never runs unlimited and the limits do not
@@ -284,13 +301,28 @@ fn first_report(reports: &mut PipeReader) -> Option<Failure> {
     serde_json::from_str(report.lines().next()?).ok()
 }
 
-/// Console socket on which libcontainer passes the pty master of a new process.
-struct Console {
-    listener: UnixListener,
-    path: PathBuf,
+/// Socket on which a new process passes its pty master.
+enum Console {
+    /// libcontainer opens the terminal, and mounts it on `/dev/console`.
+    Libcontainer { listener: UnixListener, path: PathBuf },
+    /// The launcher opens it: see [`terminal`].
+    Launcher(UnixStream),
 }
 
 impl Console {
+    fn new(job: &Job, state: &Path, launch: &Launch, taken: &mut HostHandles) -> io::Result<Console> {
+        let has_dev_volume = launch.late_mounts.iter().any(|mount| mount.target == "/dev");
+        let (file, pointer) = match job {
+            Job::Exec { dir, .. } => (dir.join("process.json"), "/terminal"),
+            Job::Start(start) if has_dev_volume => (start.bundle.join("config.json"), "/process/terminal"),
+            Job::Start(_) => return Console::listen(state),
+        };
+        terminal::hide_from_libcontainer(&file, pointer)?;
+        let (ours, theirs) = UnixStream::pair()?;
+        taken.terminal = Some(theirs);
+        Ok(Console::Launcher(ours))
+    }
+
     fn listen(dir: &Path) -> io::Result<Console> {
         fs::create_dir_all(dir)?;
         let name = format!("console-{}", std::process::id());
@@ -299,18 +331,28 @@ impl Console {
         let _ = fs::remove_file(&name);
         let listener = UnixListener::bind(&name)?;
         std::env::set_current_dir("/")?;
-        Ok(Console {
+        Ok(Console::Libcontainer {
             listener,
             path: dir.join(name),
         })
     }
 
+    fn path(&self) -> Option<PathBuf> {
+        match self {
+            Console::Libcontainer { path, .. } => Some(path.clone()),
+            Console::Launcher(_) => None,
+        }
+    }
+
     fn terminal(self) -> io::Result<OwnedFd> {
-        let (connection, _) = self.listener.accept()?;
-        let _ = fs::remove_file(&self.path);
-        let mut terminals = Vec::new();
-        os::receive(connection.as_fd(), &mut [0; 64], &mut terminals)?;
-        terminals.pop().ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+        match self {
+            Console::Libcontainer { listener, path } => {
+                let (connection, _) = listener.accept()?;
+                let _ = fs::remove_file(path);
+                terminal::receive(&connection)
+            }
+            Console::Launcher(socket) => terminal::receive(&socket),
+        }
     }
 }
 

@@ -14,7 +14,8 @@ use engenho_cri::v1;
 use serde_json::{Value, json};
 
 use crate::cdi::Hook;
-use crate::cgroup::devices::Rule;
+use crate::cgroup::Hierarchies;
+use crate::cgroup::devices::{self, Rule};
 use crate::cgroup::limits::CgroupWrite;
 use mounts::{Bind, MountPlan};
 use process::ImageDefaults;
@@ -59,6 +60,36 @@ pub(crate) struct Host {
     /// True if pods can use user namespaces.
     pub(crate) user_namespaces: bool,
     pub(crate) apparmor: crate::apparmor::AppArmor,
+    /// Set if this process is itself in a user namespace.
+    pub(crate) nesting: Option<crate::nesting::Nesting>,
+}
+
+impl Host {
+    /// Returns the supplementary groups to set: none if the kernel forbids that.
+    fn groups<'a>(&self, groups: &'a [u32]) -> &'a [u32] {
+        match &self.nesting {
+            Some(nesting) if !nesting.can_set_groups => &[],
+            _ => groups,
+        }
+    }
+
+    /// Returns the cgroup v1 writes and the cgroup v2 program that allow only these devices. Both are empty in a user
+    /// namespace, where the kernel accepts neither.
+    pub(crate) fn device_filter(
+        &self,
+        cgroups: &Hierarchies,
+        group: &str,
+        rules: &[Rule],
+    ) -> (Vec<CgroupWrite>, Vec<u64>) {
+        if self.nesting.is_some() {
+            return (Vec::new(), Vec::new());
+        }
+        let program = match cgroups.unified() && !rules.contains(&devices::EVERYTHING) {
+            true => devices::program(rules),
+            false => Vec::new(),
+        };
+        (devices::settings(cgroups, group, rules), program)
+    }
 }
 
 /// Soft `RLIMIT_NOFILE` of containers. Programs that close every possible descriptor would take minutes with typical
@@ -262,9 +293,9 @@ pub(crate) fn bundle(input: Input<'_>) -> Result<Bundle, SpecError> {
         shared,
     } = mounts::plan(&input, privileged)?;
     // `mknod` is not permitted in a user namespace, so devices are bind-mounted there.
-    let (devices, taken_along) = match input.users {
-        None => (input.devices, &[][..]),
-        Some(_) => (&[][..], input.devices),
+    let (devices, taken_along) = match input.users.is_some() || input.host.nesting.is_some() {
+        false => (input.devices, &[][..]),
+        true => (&[][..], input.devices),
     };
     let late = taken_along.iter().map(device_mount).chain(late).collect();
     // libcontainer creates devices after the mounts, and fails where a mount already supplies one.
@@ -338,7 +369,7 @@ pub(crate) fn pause(rootfs: &Path, group: &str, joined: &Namespaces, host: &Host
         }],
         "process": {
             "terminal": false,
-            "user": { "uid": NOBODY, "gid": NOBODY, "additionalGids": [NOBODY] },
+            "user": { "uid": NOBODY, "gid": NOBODY, "additionalGids": host.groups(&[NOBODY]) },
             "args": ["pause"],
             "env": ["PATH=/", "HOME=/"],
             "cwd": "/",
@@ -367,7 +398,7 @@ fn process(input: &Input<'_>, security: &v1::LinuxContainerSecurityContext) -> V
         "user": {
             "uid": input.identity.uid,
             "gid": input.identity.gid,
-            "additionalGids": input.identity.groups,
+            "additionalGids": input.host.groups(&input.identity.groups),
             "umask": 0o022,
         },
         // Placeholders: the launcher has the real values. Setting HOME prevents a home directory lookup that could load

@@ -10,7 +10,17 @@ fn host() -> Host {
         oom_score_adj_min: Some(0),
         open_files_max: 4096,
         user_namespaces: true,
+        nesting: None,
     }
+}
+
+#[test]
+fn device_filter_is_left_out_only_in_a_user_namespace() {
+    let cgroups = Hierarchies::Unified("/c".into());
+    let has_filter = |host: Host| !host.device_filter(&cgroups, "/g", &devices::DEFAULT).1.is_empty();
+    let nesting = crate::nesting::Nesting::parse("0 100000 65536", "0 100000 65536", "allow");
+    assert!(has_filter(host()));
+    assert!(!has_filter(Host { nesting, ..host() }));
 }
 
 fn made(config: &v1::ContainerConfig, legacy: bool) -> Result<Bundle, SpecError> {

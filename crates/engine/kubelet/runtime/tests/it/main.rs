@@ -5,6 +5,7 @@ mod images;
 mod limits;
 mod measure;
 mod mounts;
+mod nested;
 mod parity;
 mod restart;
 mod setup;

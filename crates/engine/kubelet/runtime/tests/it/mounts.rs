@@ -4,9 +4,10 @@ use std::fs;
 use std::path::Path;
 
 use engenho_content::testing::ImageBuilder;
-use engenho_cri::v1;
+use engenho_cri::{Runtime, v1};
+use tokio::io::AsyncReadExt;
 
-use crate::it::setup::{BUSYBOX, Fixture, Pod};
+use crate::it::setup::{BUSYBOX, Fixture, Pod, words};
 
 #[tokio::test]
 async fn mounts_on_links_and_devices_work_as_with_runc() {
@@ -85,4 +86,37 @@ async fn device_directories_are_writable_only_by_root() {
     let main = pod.start(config).await;
     let script = "echo $(stat -c %a:%u /dev/net /dev/net/inner)";
     assert_eq!(pod.exec_script(&main, script).await, "755:0 755:0");
+}
+
+#[tokio::test]
+async fn terminals_work_with_the_dev_of_the_host() {
+    let Some(fixture) = Fixture::new().await else { return };
+    let runtime = fixture.start().await;
+    let pod = Pod::new(&runtime, "host-dev", fixture.dir.path()).await;
+    let mut config = pod.container("main", "sleep 1000");
+    config.tty = true;
+    config.mounts = vec![v1::Mount {
+        host_path: "/dev".to_owned(),
+        container_path: "/dev".to_owned(),
+        readonly: true,
+        ..Default::default()
+    }];
+    let linux = config.linux.get_or_insert_default();
+    linux.security_context.get_or_insert_default().run_as_user = Some(v1::Int64Value { value: 1000 });
+    let main = pod.start(config).await;
+    let name = pod.exec_script(&main, "tty </proc/1/fd/0").await;
+    assert!(name.starts_with("/dev/pts/"), "{name}");
+
+    let request = v1::ExecRequest {
+        container_id: main,
+        cmd: words(&["/bin/sh", "-c", "stat -c %u $(tty) >/dev/tty"]),
+        stdout: true,
+        tty: true,
+        ..Default::default()
+    };
+    let session = runtime.exec(request).await.expect("a session");
+    let mut output = String::new();
+    let mut stdout = session.stdout.expect("a stream");
+    stdout.read_to_string(&mut output).await.expect("output");
+    assert_eq!(output.trim(), "1000");
 }
