@@ -324,6 +324,7 @@ impl Components {
                 user_namespaces: user_namespaces.clone(),
                 checkpoints: store.clone(),
                 pods_dir: self.dir.join("pods"),
+                log_links: self.log_links.clone(),
             },
             prober: Arc::new(prober::Context {
                 runtime: self.runtime.clone(),

@@ -56,6 +56,19 @@ impl NodeState {
         self.runtime_name.get().map_or("", String::as_str)
     }
 
+    pub fn is_embedded_runtime(&self) -> bool {
+        self.runtime_name() == "engenho"
+    }
+
+    /// Returns the scheme of new `containerID`s. Log collectors choose their parser by it, and know only Docker,
+    /// containerd and CRI-O. The embedded runtime has containerd's IDs, log format and cgroup names.
+    pub fn container_id_scheme(&self) -> &str {
+        match self.is_embedded_runtime() {
+            true => "containerd",
+            false => self.runtime_name(),
+        }
+    }
+
     /// Records the name and version of the container runtime.
     pub fn set_runtime(&self, name: String, version: &str) {
         self.update_status(|status| &mut status.runtime_version, format!("{name}://{version}"));

@@ -62,12 +62,21 @@ pub(crate) fn remove(log: &Path) -> io::Result<()> {
     }
 }
 
-/// Removes the dangling symlinks in a directory.
+/// Removes the dangling symlinks in a directory. The link to a log that is missing during its rotation stays.
 pub(crate) fn remove_dead_links(dir: &Path) -> io::Result<()> {
     for entry in std::fs::read_dir(dir)?.flatten() {
         let is_link = entry.file_type().is_ok_and(|kind| kind.is_symlink());
-        if is_link && !entry.path().exists() {
-            std::fs::remove_file(entry.path())?;
+        if !is_link || entry.path().exists() {
+            continue;
+        }
+        let rotated = std::fs::read_link(entry.path()).and_then(|log| rotated_files(&log));
+        let removed = match rotated {
+            Ok(rotated) if !rotated.is_empty() => Ok(()),
+            _ => std::fs::remove_file(entry.path()),
+        };
+        match removed {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
         }
     }
     Ok(())
@@ -88,8 +97,11 @@ pub(crate) fn rotated_files(log: &Path) -> io::Result<Vec<PathBuf>> {
         name.is_some_and(|name| name.starts_with(&prefix))
     };
     let mut all: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).filter(is_old).collect();
-    // The names end in a timestamp.
-    all.order();
+    // The names end in a timestamp, which may have a fraction.
+    all.order_by_key(|path| {
+        let name = path.to_string_lossy();
+        (name.trim_end_matches(".gz").to_owned(), name.len())
+    });
     Ok(all)
 }
 
@@ -116,7 +128,21 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let link = dir.path().join("a.log");
         std::os::unix::fs::symlink(dir.path().join("none"), &link).unwrap();
+        let rotated = dir.path().join("none.20250102-030405");
+        std::fs::write(&rotated, "").unwrap();
+        remove_dead_links(dir.path()).unwrap();
+        assert!(link.is_symlink());
+        std::fs::remove_file(rotated).unwrap();
         remove_dead_links(dir.path()).unwrap();
         assert!(link.symlink_metadata().is_err());
+    }
+
+    #[test]
+    fn rotated_files_of_one_second_are_in_order() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = ["05", "05.gz", "05-000000001.gz", "06"];
+        let files = files.map(|end| dir.path().join(format!("0.log.20250102-0304{end}")));
+        files.iter().for_each(|file| std::fs::write(file, "").unwrap());
+        assert_eq!(rotated_files(&dir.path().join("0.log")).unwrap(), files);
     }
 }

@@ -26,6 +26,10 @@ use crate::source_sync::Progress;
 /// Interval between checks of the log sizes. A container can write a hundred megabytes a second.
 const PERIOD: Duration = Duration::from_secs(1);
 
+/// Name of a compressed file until it is complete. Collectors such as Vector read every `*.log*` except `*.gz` and
+/// `*.tmp`, so the name of its temporary file must not derive from the log's.
+const STAGED: &str = "compressed.tmp";
+
 /// The inode and size of each log at the last check.
 type Seen = BTreeMap<PathBuf, (u64, u64)>;
 
@@ -204,11 +208,13 @@ fn compress_all(rotated: &[PathBuf]) -> io::Result<()> {
 fn compress(path: &Path, target: &Path) -> io::Result<()> {
     let mut plain = File::open(path)?;
     // Compress fast and without fsync, because the live log grows until this is done.
-    let mut encoder = GzEncoder::new(Staged::create(target, file::PUBLIC)?, Compression::fast());
+    let staged = path.with_file_name(STAGED);
+    let mut encoder = GzEncoder::new(Staged::create(&staged, file::PUBLIC)?, Compression::fast());
     io::copy(&mut plain, &mut encoder)?;
     encoder.finish()?.commit_volatile()?;
     // A follower that has fallen behind finds its place by this time.
-    File::open(target)?.set_modified(plain.metadata()?.modified()?)?;
+    File::open(&staged)?.set_modified(plain.metadata()?.modified()?)?;
+    std::fs::rename(staged, target)?;
     std::fs::remove_file(path)
 }
 

@@ -35,6 +35,8 @@ pub(crate) struct PodCleanup {
     pub checkpoints: CheckpointStore,
     /// The directory that has one subdirectory per pod UID.
     pub pods_dir: PathBuf,
+    /// Directory of the container log symlinks.
+    pub log_links: Option<PathBuf>,
 }
 
 impl PodCleanup {
@@ -68,6 +70,7 @@ impl PodCleanup {
         // These directories belong to the pod alone and contain no volumes.
         let dirs = [log_dir, self.pods_dir.join(uid).join("containers")];
         let (checkpoints, pod_uid) = (self.checkpoints.clone(), uid.to_owned());
+        let links = self.log_links.clone();
         let removing = tokio::task::spawn_blocking(move || {
             for path in dirs {
                 match std::fs::remove_dir_all(&path) {
@@ -77,6 +80,8 @@ impl PodCleanup {
                     _ => {}
                 }
             }
+            // Housekeeping repeats this, and logs a failure.
+            let _ = links.as_deref().map(crate::logs::remove_dead_links);
             checkpoints.remove(&pod_uid).map_err(|error| error.to_string())
         });
         removing.await.map_err(|error| error.to_string())??;

@@ -77,7 +77,7 @@ impl SandboxCreator {
         for notice in sandbox.notices {
             self.recorder.warning(pod, notice.reason, notice.message);
         }
-        if settings.selinux && self.node.runtime_name() == "engenho" && has_selinux_options(pod) {
+        if settings.selinux && self.node.is_embedded_runtime() && has_selinux_options(pod) {
             let message = "seLinuxOptions have no effect: the embedded runtime does not label containers";
             self.recorder.warning(pod, "SELinuxOptionsIgnored", message);
         }

@@ -262,10 +262,12 @@ impl ContainerStarter {
         let name = logs::link_name(pod_name, namespace, container, id);
         let linked = blocking::run("log symlink creation", move || {
             std::fs::create_dir_all(&dir)?;
-            std::os::unix::fs::symlink(log, dir.join(name))
+            std::os::unix::fs::symlink(log, dir.join(name))?;
+            // A restart removes the log of an earlier instance.
+            logs::remove_dead_links(&dir)
         });
         if let Some(Err(error)) = linked.await {
-            tracing::debug!(container, %error, "failed to create container log symlink");
+            tracing::warn!(container, %error, "failed to update the container log symlinks");
         }
     }
 

@@ -113,6 +113,11 @@ impl StatsProvider {
         }
     }
 
+    /// Returns the directory whose file system is the node's.
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
     /// Returns the current summary. Concurrent callers share one collection.
     pub async fn summary(&self) -> Arc<Summary> {
         let mut last = self.last.lock().await;

@@ -1,5 +1,8 @@
 //! Scenarios with one kubelet that do not disturb each other. See [`super::fixture`] for the cluster that they share.
 
+use engenho_harness::eventually;
+
+use super::SOON;
 use super::fixture::on_shared_cluster;
 use super::namespaced::Namespaced;
 use super::{clients, containerd, host_access, images, lifecycle, objects, plugins, reachability, resources, volumes};
@@ -150,6 +153,32 @@ fn kubelet_metrics_are_in_the_reference() {
             crate::reference::ensure_documented(std::str::from_utf8(&reply.want(200)?.body)?)?;
         }
         Ok(())
+    });
+}
+
+/// Grafana's k8s-monitoring chart picks its log parser by the ID's scheme, and drops network series without an image.
+#[test]
+fn collectors_recognise_containers_and_pods() {
+    on_shared_cluster(async |world: &Namespaced<'_>| {
+        world.session().apply(&[objects::pod("collected", &["serve"])]).await?;
+        let pods = world.session().ready("app=collected", 1).await?;
+        let id = pods[0]["status"]["containerStatuses"][0]["containerID"].as_str();
+        let id = id.and_then(|id| id.strip_prefix("containerd://"));
+        anyhow::ensure!(id.is_some_and(|id| id.len() == 64), "{pods:?}");
+        let api = world.cluster.member("n1")?.api()?;
+        eventually("the pod's network series has an image", SOON, async || {
+            let reply = api.get("/api/v1/nodes/n1/proxy/metrics/cadvisor").await?;
+            let text = String::from_utf8_lossy(&reply.want(200)?.body).into_owned();
+            let parts = [
+                "container_network_receive_bytes_total{",
+                "image=\"pause\"",
+                "pod=\"collected\"",
+            ];
+            let has_parts = |line: &str| parts.iter().all(|part| line.contains(part));
+            anyhow::ensure!(text.lines().any(has_parts), "no such series");
+            Ok(())
+        })
+        .await
     });
 }
 

@@ -131,9 +131,32 @@ pub(super) fn state(
     }
 }
 
-/// Returns the `containerID` of an instance.
+/// Returns the `containerID` of an instance. One that has been reported keeps its scheme, because clients take another
+/// ID for a restart.
 pub(super) fn id(observed: &Observed<'_>, run: &ContainerRun<'_>) -> String {
-    format!("{}://{}", observed.runtime, run.status.id)
+    let reported = observed.previous.into_iter().chain(&observed.pod.status);
+    let lists = reported.flat_map(|status| {
+        [
+            &status.container_statuses,
+            &status.init_container_statuses,
+            &status.ephemeral_container_statuses,
+        ]
+    });
+    let statuses = lists.flatten().flatten().filter(|status| status.name == run.name);
+    let mut ids = statuses.flat_map(|status| {
+        let last = status.last_state.as_ref().and_then(|state| state.terminated.as_ref());
+        status
+            .container_id
+            .iter()
+            .chain(last.and_then(|last| last.container_id.as_ref()))
+    });
+    let is_same = |id: &&String| {
+        id.split_once("://")
+            .is_some_and(|(scheme, id)| !scheme.is_empty() && id == run.status.id)
+    };
+    ids.find(is_same)
+        .cloned()
+        .unwrap_or_else(|| format!("{}://{}", observed.runtime, run.status.id))
 }
 
 /// Joins the runtime's message and the container's termination message. The size limit is divided among the pod's

@@ -156,6 +156,22 @@ fn one(restart_policy: &str) -> Fixture {
 }
 
 #[test]
+fn reported_container_id_keeps_its_scheme() {
+    let mut fixture = one("Always");
+    let reported = json!({"containerStatuses": [{"name": "a", "containerID": "old://a-0"}]});
+    fixture.pod.status = serde_json::from_value(reported).unwrap();
+    let container = |fixture: &Fixture| json!(fixture.status())["containerStatuses"][0].clone();
+    assert_eq!(container(fixture.ended("a", 1))["containerID"], "old://a-0");
+    fixture.run("a", 1, ContainerState::ContainerRunning, 0);
+    for _ in 0..2 {
+        let status = container(&fixture);
+        assert_eq!(status["containerID"], "test://a-1");
+        assert_eq!(status["lastState"]["terminated"]["containerID"], "old://a-0");
+        fixture.pod.status = Some(fixture.status());
+    }
+}
+
+#[test]
 fn running_pod_has_the_full_status() {
     let status = one("Always").runs("a").status();
     let value = serde_json::to_value(&status).unwrap();

@@ -160,7 +160,7 @@ impl StatusState {
         pod_status(&status::Observed {
             pod: input.pod,
             node: &settings,
-            runtime: node.runtime_name(),
+            runtime: node.container_id_scheme(),
             sandboxes: &observed.sandboxes,
             containers: instances
                 .map(|instance| (instance.sandbox.as_str(), &instance.status))

@@ -18,6 +18,10 @@ use crate::stats::cgroup::{CgroupStats, container_cgroup};
 use crate::stats::pressure::Psi;
 use crate::stats::{FsStats, NodeStats, PodStats, Summary, block_io};
 
+/// The `image` of a pod's network series. cAdvisor has them from the pause container, and dashboards and Grafana's
+/// k8s-monitoring chart drop the series without an image.
+const SANDBOX_IMAGE: &str = "pause";
+
 /// Returns all metric families. Blocks on file reads.
 pub(super) fn gather(kubelet: &KubeletHandle, summary: &Summary) -> Vec<MetricFamily> {
     let settings = kubelet.settings();
@@ -25,6 +29,7 @@ pub(super) fn gather(kubelet: &KubeletHandle, summary: &Summary) -> Vec<MetricFa
         families: Families::default(),
         cgroups: &kubelet.server.cgroups,
         version: settings.cgroup_version,
+        fs_device: fs_device(kubelet.stats.dir()),
         has_psi: settings.features.enabled(Feature::KubeletPSI),
     };
     for (metric, resource) in [
@@ -65,10 +70,24 @@ fn labels<'l>(
     ]
 }
 
+/// Returns the path of the block device `MAJOR:MINOR`, or those numbers if there is none.
+fn device_name(numbers: String) -> String {
+    let link = std::fs::read_link(format!("/sys/dev/block/{numbers}")).unwrap_or_default();
+    link.file_name()
+        .map_or(numbers, |name| format!("/dev/{}", name.display()))
+}
+
+fn fs_device(dir: &Path) -> String {
+    let device = rustix::fs::stat(dir).map_or(0, |stat| stat.st_dev);
+    device_name(format!("{}:{}", rustix::fs::major(device), rustix::fs::minor(device)))
+}
+
 struct Collector<'a> {
     families: Families,
     cgroups: &'a Cgroups,
     version: CgroupVersion,
+    /// The device of the node's file system.
+    fs_device: String,
     has_psi: bool,
 }
 
@@ -100,6 +119,7 @@ impl Collector<'_> {
 
     fn file_system(&mut self, labels: Labels<'_>, fs: Option<&FsStats>) {
         let Some(fs) = fs else { return };
+        let labels = [labels, &[("device", self.fs_device.as_str())]].concat();
         #[rustfmt::skip]
         let samples = [
             ("container_fs_usage_bytes", "Used bytes of the writable layer or the node's file system", fs.used_bytes),
@@ -107,7 +127,7 @@ impl Collector<'_> {
             ("container_fs_inodes_free", "Free inodes of the file system", fs.inodes_free),
         ];
         for (name, help, value) in samples {
-            self.families.add((name, help), labels, number(value), Some(&fs.time));
+            self.families.add((name, help), &labels, number(value), Some(&fs.time));
         }
     }
 
@@ -140,8 +160,10 @@ impl Collector<'_> {
             self.families.add(started, &own, seconds(&container.start_time), None);
             self.file_system(&own, container.rootfs.as_ref());
         }
-        if let Some(pid) = pid.filter(|_| stats.network.is_some()) {
-            self.network(&of_pod, pid, |name| name != "lo");
+        if let (Some(pid), Some(sandbox), Some(_)) = (pid, &view.sandbox, &stats.network) {
+            let id = container_cgroup(self.cgroups, group, sandbox);
+            let of_sandbox = labels(&id, sandbox, SANDBOX_IMAGE, "", namespace, pod);
+            self.network(&of_sandbox, pid, |name| name != "lo");
         }
     }
 
@@ -279,10 +301,7 @@ impl Collector<'_> {
             ("container_fs_writes_total", "Writes to a block device"),
         ];
         for (numbers, counts) in stats.io {
-            let link = std::fs::read_link(format!("/sys/dev/block/{numbers}")).unwrap_or_default();
-            let device = link
-                .file_name()
-                .map_or(numbers, |name| format!("/dev/{}", name.display()));
+            let device = device_name(numbers);
             let labels = [labels, &[("device", device.as_str())]].concat();
             for (metric, count) in io.into_iter().zip(counts) {
                 self.families.add(metric, &labels, Some(count), None);
