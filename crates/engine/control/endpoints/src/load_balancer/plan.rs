@@ -198,12 +198,13 @@ pub(super) fn plan(view: &View<'_>) -> Result<Vec<LoadBalancerIngress>, NoAddres
         !occupied.contains(name) && serving.as_ref().is_none_or(|serving| serving.contains(name))
     });
     let external_addresses: Vec<(bool, IpAddr)> = nodes.filter_map(|node| external_addresses(node)).flatten().collect();
-    // If any node has an ExternalIP, only ExternalIPs are used.
-    let has_external = external_addresses.iter().any(|(is_external, _)| *is_external);
-    let addresses = external_addresses
-        .iter()
-        .filter(|(is_external, _)| *is_external == has_external);
-    let addresses: BTreeSet<IpAddr> = addresses.map(|(_, address)| *address).collect();
+    // The proxy serves only published addresses, and an ExternalIP is often NATed to the InternalIP, so both are used.
+    let of_kind = |is_external: bool| -> BTreeSet<IpAddr> {
+        let found = external_addresses.iter().filter(|(kind, _)| *kind == is_external);
+        found.map(|(_, address)| *address).collect()
+    };
+    let (external, internal) = (of_kind(true), of_kind(false));
+    let addresses: Vec<IpAddr> = external.iter().chain(internal.difference(&external)).copied().collect();
     let families = view.service.spec.as_ref().and_then(|spec| spec.ip_families.as_deref());
     let mut ingress = Vec::new();
     let mut is_taken = false;

@@ -73,7 +73,7 @@ fn only_eligible_nodes_are_published() {
         ),
         (
             vec![(1, json!({"/status/addresses": external}))],
-            vec!["192.0.2.1".to_owned()],
+            [vec!["192.0.2.1".to_owned()], ips(&[1, 2, 3])].concat(),
         ),
     ];
     for (changes, wanted) in cases {
