@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use engenho_engine::{network, runtime};
-use engenho_pods::{cri_socket, dns};
+use engenho_pods::{cri_socket, dns, kubelet_marker};
 use engenho_upgrade::trial;
 use engenho_volume_agent::datapath;
 
@@ -22,7 +22,7 @@ struct EntryPoint {
     main: Main,
 }
 
-static ENTRY_POINTS: [EntryPoint; 13] = [
+static ENTRY_POINTS: [EntryPoint; 14] = [
     EntryPoint {
         subcommand: "cni",
         accepts_arguments: false,
@@ -82,6 +82,11 @@ static ENTRY_POINTS: [EntryPoint; 13] = [
         subcommand: engenho_volume_agent::SHUTDOWN_COMMAND,
         accepts_arguments: true,
         main: |arguments| engenho_volume_agent::shutdown_main(&arguments[2..]),
+    },
+    EntryPoint {
+        subcommand: kubelet_marker::COMMAND,
+        accepts_arguments: true,
+        main: |_| kubelet_marker::main(),
     },
     EntryPoint {
         subcommand: demo::server::COMMAND,

@@ -22,7 +22,7 @@ EOF
 refusal() { ! rule 'sum(' 2>&1; }
 
 check() {
-  local started=$EPOCHSECONDS
+  local job started=$EPOCHSECONDS
   available deployment/stack-operator
   await --for=condition=Available prometheus/stack-prometheus
   backend "$ROUND" --labels="round=$ROUND"
@@ -42,6 +42,11 @@ EOF
   # The chart's own monitors and rules. Each kubelet has three endpoints.
   eventually prints '^3$' query "sum(up{job='apiserver'} and timestamp(up) > $started)"
   eventually prints '^9$' query "sum(up{job='kubelet'} and timestamp(up) > $started)"
+  for job in kube-controller-manager kube-scheduler kube-proxy; do
+    eventually prints '^3$' query "sum(up{job='$job'} and timestamp(up) > $started)"
+  done
+  eventually prints '^2$' query 'sum(leader_election_master_status)'
+  eventually prints '^$' query 'ALERTS{alertname=~"Kube(API|let|Proxy|Scheduler|ControllerManager)Down|TargetDown|etcd.*"}'
   eventually prints '^[1-9]' query 'count(code_resource:apiserver_request_total:rate5m)'
   prints '^0$' query 'sum(prometheus_rule_evaluation_failures_total)'
 }

@@ -14,9 +14,3 @@ alertmanager: {enabled: false}
 grafana: {enabled: false}
 kubeStateMetrics: {enabled: false}
 nodeExporter: {enabled: false}
-# The values from docs/MONITORING.md.
-kubeEtcd: {enabled: false}
-kubeScheduler: {enabled: false}
-kubeControllerManager: {enabled: false}
-kubeProxy: {enabled: false}
-coreDns: {enabled: false}

@@ -20,6 +20,7 @@ pub use engenho_controller_runtime::{
     Capacity, ClusterHealth, ControlDeps, ControllerHealth, KubeletHealth, LastError, Machine, MemberInfo, Members,
     NodeReport, NodeTaint, NodeVersions, PortUser, StuckKey, UsedPort,
 };
+pub use engenho_endpoints::Component;
 pub use engenho_lifecycle::{Authority, AuthorityError};
 pub use engenho_scheduler::{Config as SchedulerConfig, ConfigError as SchedulerConfigError, NodeVerdict, Verdict};
 pub use scheduler::{ExplainError, Scheduler, SchedulerStats};

@@ -97,5 +97,5 @@ pub use logs::LogRotation;
 pub use node_report::{NodeStatusReport, Pressure};
 pub use options::{KubeletSetup, Tuning};
 pub use pod_view::{ContainerView, LookupError, PodView};
-pub use server::{Body, Caller, Server, ServerOptions};
+pub use server::{Body, Caller, MetricsSource, Server, ServerOptions};
 pub use shutdown::ShutdownGrace;

@@ -15,6 +15,8 @@ use ipnet::IpNet;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
+use crate::ComponentMetrics;
+
 /// Handles of the running kubelet and its companions.
 #[derive(Clone)]
 pub struct KubeletHandles {
@@ -48,6 +50,7 @@ pub struct KubeletSlot {
     network: Mutex<ClusterNetwork>,
     reserved: watch::Sender<Arc<Reserved>>,
     volume_agent: Mutex<Weak<Agent>>,
+    component_metrics: Mutex<Option<Weak<dyn ComponentMetrics>>>,
     is_separated: Mutex<Option<bool>>,
     pub(super) no_quorum: crate::no_quorum::State,
     watches: WatchGroup,
@@ -63,6 +66,15 @@ impl KubeletSlot {
 
     pub(super) fn set(&self, handles: Option<KubeletHandles>) {
         *self.handles.write() = handles;
+    }
+
+    /// Sets the source of the components' metrics. Call it before the kubelet starts.
+    pub fn set_component_metrics(&self, source: Weak<dyn ComponentMetrics>) {
+        *self.component_metrics.lock() = Some(source);
+    }
+
+    pub(super) fn component_metrics(&self) -> Option<Arc<dyn ComponentMetrics>> {
+        self.component_metrics.lock().as_ref()?.upgrade()
     }
 
     /// Subscribes to the correction of EndpointSlices, which exists while the pods' readiness cannot be recorded.

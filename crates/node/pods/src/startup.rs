@@ -65,7 +65,7 @@ pub(super) async fn start(deps: &KubeletDeps, stop: &CancellationToken) -> Resul
         .with_context(|| format!("failed to assign the cluster DNS address {dns_address}"))?;
     let dns = start_dns(deps, &cluster.domain, served_dns, &reader, stop).await;
     let dns = dns.context("failed to set up the cluster DNS")?;
-    let proxy = start_proxy(deps, served_dns, reader, client.clone(), stop)?;
+    let proxy = start_proxy(deps, served_dns, reader.clone(), client.clone(), stop)?;
     let (own, services) = (deps.clone(), proxy.clone());
     let follow_nat = move |_, network| nat::follow(own.clone(), network, services.clone());
     spawn_follower("NAT follower", deps, &network, stop, follow_nat);
@@ -107,6 +107,7 @@ pub(super) async fn start(deps: &KubeletDeps, stop: &CancellationToken) -> Resul
         kubelet: kubelet.handle(),
     })?;
     let listening = listen(deps, &server, stop).await?;
+    super::component_metrics::start(deps, &reader, &server, stop);
 
     deps.slot.set(Some(KubeletHandles {
         kubelet: kubelet.handle(),

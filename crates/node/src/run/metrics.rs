@@ -1,6 +1,7 @@
 //! The member's Prometheus endpoint (`--metrics`).
 
 mod cluster;
+mod components;
 mod control;
 mod data_path;
 mod families;
@@ -15,6 +16,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use engenho_attest::Attestation;
+use engenho_engine::control::Component;
 use engenho_host::process_metrics;
 use engenho_images::ImageService;
 use engenho_member::api::{LocalApi, Stores};
@@ -50,6 +52,8 @@ pub struct Metrics {
     volume_backups: Arc<engenho_volume_backup::VolumeBackups>,
     attestation: Arc<Attestation>,
     data_dir: std::path::PathBuf,
+    /// The components that are not disabled.
+    components: Vec<Component>,
 }
 
 impl Metrics {
@@ -71,11 +75,13 @@ impl Metrics {
             volume_backups: Arc::clone(&pods.volume_backups),
             attestation: Arc::clone(&control_plane.attestation),
             data_dir: cx.data_dir.path().to_owned(),
+            components: components::enabled(cx.config),
         })
     }
 
     /// Starts the listener, if one is configured. The member runs without it if the address is in use.
     pub async fn start(self: Arc<Self>, cx: &Context<'_>) {
+        cx.kubelet.set_component_metrics(Arc::<Self>::downgrade(&self));
         let Some(address) = cx.config.metrics else { return };
         match bind(address).await {
             Ok(listener) => {
@@ -104,7 +110,10 @@ impl Metrics {
         }
         cluster::collect_store(&mut out, &self.stores);
         if let Some(controllers) = self.local.controllers() {
-            control::collect(&mut out, &controllers);
+            control::collect_controllers(&mut out, &controllers);
+            if let Some(scheduler) = controllers.scheduler() {
+                control::collect_scheduler(&mut out, scheduler);
+            }
         }
         let mut records = self.volume_backups.records();
         // Below that level, or without the built-in controllers, no leader tells whether there are backups.

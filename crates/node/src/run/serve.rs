@@ -62,7 +62,7 @@ pub(super) async fn serve(
     let maintenance = Maintenance::start(cx);
     let metrics = Metrics::new(cx, &control_plane, &credentials, &pods, &maintenance);
     let admin = AdminSocket::start(cx, &control_plane, &credentials, &pods, &maintenance, &metrics).await?;
-    metrics.start(cx).await;
+    Arc::clone(&metrics).start(cx).await;
 
     let mut exit = ExitSignals::new(&cx.member, stop, cx.settings.must_restart.clone(), admin.leave);
     if let Err(ended) = exit.unless_ended(wait_for_settings(cx)).await {

@@ -11,9 +11,11 @@
 //! | `service_cidr` | the default ServiceCIDR; finalizer and `Ready` condition of each |
 //! | `ipam` | `spec.podCIDRs` of Nodes |
 //!
-//! The first two share one index of the Pods that each Service selects, `selector_index`.
+//! The first two share one index of the Pods that each Service selects, `selector_index`. `components` adds the
+//! built-in components that a Service selects.
 
 mod budget;
+mod components;
 mod dns;
 mod endpoint_slices;
 mod endpoints;
@@ -36,6 +38,7 @@ mod it;
 
 use engenho_controller_runtime::Manager;
 
+pub use self::components::Component;
 pub use self::load_balancer::{ADDRESS_SETTINGS, POOL_KEY, is_eligible_node, is_excluded_node, uses_pool};
 
 /// Adds the endpoints controllers and the load balancer controller.

@@ -6,7 +6,9 @@ use engenho_authz::{Identity, identity_from_certificate};
 use engenho_client::{Client, Kind};
 use http::{HeaderMap, Method, Request, StatusCode, header};
 use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec};
-use k8s_openapi::api::authorization::v1::{ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec};
+use k8s_openapi::api::authorization::v1::{
+    NonResourceAttributes, ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec,
+};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use moka::Expiry;
 use moka::policy::EvictionPolicy;
@@ -107,15 +109,18 @@ impl Auth {
         request: &Request<B>,
         certificate: Option<&CertificateDer<'static>>,
     ) -> Result<(), RequestError> {
-        let unauthorized = || RequestError::Plain(StatusCode::UNAUTHORIZED, "Unauthorized".to_owned());
-        let identity = self.authenticate(request.headers(), certificate).await;
-        let mut identity = identity.ok_or_else(unauthorized)?;
-        if !identity.groups.iter().any(|group| group == AUTHENTICATED) {
-            identity.groups.push(AUTHENTICATED.to_owned());
-        }
+        let identity = self.identify(request.headers(), certificate).await?;
         let (verb, subresources) = (verb(request.method()), subresources(request.uri().path()));
         for subresource in subresources {
-            let allowed = self.authorize(&identity, node, verb, subresource).await;
+            let resource = ResourceAttributes {
+                verb: Some(verb.to_owned()),
+                version: Some("v1".to_owned()),
+                resource: Some("nodes".to_owned()),
+                subresource: Some((*subresource).to_owned()),
+                name: Some(node.to_owned()),
+                ..ResourceAttributes::default()
+            };
+            let allowed = self.authorize(&identity, Some(resource), None).await;
             let allowed = allowed.map_err(|problem| {
                 tracing::warn!(
                     problem,
@@ -137,6 +142,49 @@ impl Auth {
             subresources.join(" ")
         );
         Err(RequestError::Plain(StatusCode::FORBIDDEN, message))
+    }
+
+    /// Like [`Self::check`], for a request to a non-resource URL.
+    pub async fn check_path(
+        &self,
+        request: &http::request::Parts,
+        certificate: Option<&CertificateDer<'static>>,
+    ) -> Result<(), RequestError> {
+        let identity = self.identify(&request.headers, certificate).await?;
+        let (verb, path) = (request.method.as_str().to_lowercase(), request.uri.path());
+        let subject = format!("(user={}, verb={verb}, path={path})", identity.user);
+        let url = NonResourceAttributes {
+            path: Some(path.to_owned()),
+            verb: Some(verb),
+        };
+        match self.authorize(&identity, None, Some(url)).await {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(RequestError::Plain(
+                StatusCode::FORBIDDEN,
+                format!("Forbidden {subject}\n"),
+            )),
+            Err(problem) => {
+                tracing::warn!(
+                    problem,
+                    user = identity.user,
+                    "SubjectAccessReview failed; rejecting the request"
+                );
+                Err(RequestError::internal(format!("Authorization error {subject}")))
+            }
+        }
+    }
+
+    async fn identify(
+        &self,
+        headers: &HeaderMap,
+        certificate: Option<&CertificateDer<'static>>,
+    ) -> Result<Identity, RequestError> {
+        let unauthorized = || RequestError::Plain(StatusCode::UNAUTHORIZED, "Unauthorized".to_owned());
+        let mut identity = self.authenticate(headers, certificate).await.ok_or_else(unauthorized)?;
+        if !identity.groups.iter().any(|group| group == AUTHENTICATED) {
+            identity.groups.push(AUTHENTICATED.to_owned());
+        }
+        Ok(identity)
     }
 
     async fn authenticate(
@@ -185,21 +233,19 @@ impl Auth {
         }))
     }
 
-    async fn authorize(&self, identity: &Identity, node: &str, verb: &str, subresource: &str) -> Result<bool, String> {
+    async fn authorize(
+        &self,
+        identity: &Identity,
+        resource_attributes: Option<ResourceAttributes>,
+        non_resource_attributes: Option<NonResourceAttributes>,
+    ) -> Result<bool, String> {
         let spec = SubjectAccessReviewSpec {
             user: Some(identity.user.clone()),
             uid: Some(identity.uid.clone()).filter(|uid| !uid.is_empty()),
             groups: Some(identity.groups.clone()),
             extra: Some(identity.extra.clone().into_iter().collect()),
-            resource_attributes: Some(ResourceAttributes {
-                verb: Some(verb.to_owned()),
-                version: Some("v1".to_owned()),
-                resource: Some("nodes".to_owned()),
-                subresource: Some(subresource.to_owned()),
-                name: Some(node.to_owned()),
-                ..ResourceAttributes::default()
-            }),
-            non_resource_attributes: None,
+            resource_attributes,
+            non_resource_attributes,
         };
         let review = SubjectAccessReview {
             metadata: ObjectMeta::default(),

@@ -7,6 +7,7 @@
 //! `route` parses the path, and the other modules hold the handlers.
 
 mod auth;
+mod component;
 mod config;
 mod health;
 mod listen;
@@ -28,6 +29,8 @@ use rustls::pki_types::CertificateDer;
 use tokio::sync::Semaphore;
 
 use self::auth::Auth;
+use self::component::Component;
+pub use self::component::MetricsSource;
 use self::request_metrics::RequestMetrics;
 pub use self::response::Body;
 use self::response::RequestError;

@@ -76,11 +76,15 @@ impl ProxyHealth {
         );
     }
 
+    /// Returns false if the rules have been out of sync for too long.
+    pub fn is_healthy(&self, now: Instant) -> bool {
+        let pending_since = self.0.lock().pending_since;
+        pending_since.is_none_or(|since| now.duration_since(since) < SYNC_TIMEOUT)
+    }
+
     fn respond(&self, path: &str, now: Instant) -> Response {
         let state = *self.0.lock();
-        let is_healthy = state
-            .pending_since
-            .is_none_or(|since| now.duration_since(since) < SYNC_TIMEOUT);
+        let is_healthy = self.is_healthy(now);
         let mut body = json!({
             "lastUpdated": state.last_updated.to_string(),
             "currentTime": Timestamp::now().to_string(),

@@ -103,6 +103,7 @@ pub struct Proxy {
     without_policies: bool,
     local_api: watch::Sender<Option<SocketAddr>>,
     stats: Arc<SharedStats>,
+    health: ProxyHealth,
     warnings: Sender<Warning>,
     tasks: TaskTracker,
 }
@@ -135,6 +136,7 @@ impl Proxy {
             without_policies: options.without_policies,
             local_api: watch::Sender::default(),
             stats: Arc::default(),
+            health: ProxyHealth::new(),
             tasks: TaskTracker::new(),
         };
         if let Some(client) = options.events.take() {
@@ -215,7 +217,7 @@ impl Proxy {
             syncer,
             stats: self.stats.clone(),
         };
-        let health = ProxyHealth::new();
+        let health = self.health.clone();
         let serving = options.stop.clone().run_until_cancelled_owned(health.clone().serve());
         task::critical("kube-proxy healthz server", serving).spawn_tracked(&self.tasks);
         let syncing = services::run(worker, receiver, ports, health, options.stop);
@@ -265,6 +267,11 @@ impl Proxy {
     pub fn set_local_api(&self, address: Option<SocketAddr>) {
         self.local_api
             .send_if_modified(|current| std::mem::replace(current, address) != address);
+    }
+
+    /// Returns whether `/livez` passes, which means that the Service rules are in sync.
+    pub fn is_healthy(&self) -> bool {
+        self.health.is_healthy(std::time::Instant::now())
     }
 
     /// Returns the current statistics.

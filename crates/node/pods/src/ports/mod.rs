@@ -24,6 +24,7 @@ use revoada_mesh::QuicMesh;
 use self::plan::{Host, Peer};
 use self::recent::RecentPorts;
 use self::sockets::Scanner;
+pub use self::sockets::{OpenPorts, open_ports};
 use crate::KubeletSlot;
 
 /// Interval between checks of the host's sockets, the members' addresses and the nftables ruleset.

@@ -150,22 +150,60 @@ fn parse_address(text: &str) -> Option<SocketAddr> {
     ))
 }
 
+/// The ports on which a member and its gateway accept traffic from other hosts.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct OpenPorts {
+    /// The member's TCP ports.
+    pub tcp: BTreeSet<u16>,
+    /// The member's UDP ports.
+    pub udp: BTreeSet<u16>,
+    /// The gateway's TCP ports.
+    pub gateway_tcp: BTreeSet<u16>,
+    /// The gateway's UDP ports.
+    pub gateway_udp: BTreeSet<u16>,
+}
+
+/// Returns the open ports of the member with this process ID, in the caller's network namespace. Blocking.
+pub fn open_ports(pid: i32) -> OpenPorts {
+    let member = inodes([PathBuf::from(format!("/proc/{pid}"))].into_iter());
+    let gateway = inodes(gateways());
+    let ports = |name, protocol, inodes: &BTreeSet<u64>| {
+        let mut sockets = read_tables(name, protocol);
+        sockets.retain(|(address, inode)| inodes.contains(inode) && !address.ip().is_loopback());
+        let ports = sockets.into_iter().map(|(address, _)| address.port());
+        // Leave out the ephemeral ports of UDP clients.
+        BTreeSet::from_iter(ports.filter(|port| scans_needed(protocol, *port) < SCANS_MAX))
+    };
+    OpenPorts {
+        tcp: ports("tcp", Protocol::Tcp, &member),
+        udp: ports("udp", Protocol::Udp, &member),
+        gateway_tcp: ports("tcp", Protocol::Tcp, &gateway),
+        gateway_udp: ports("udp", Protocol::Udp, &gateway),
+    }
+}
+
 /// Returns the inodes of the sockets that this process and the gateway have open.
 fn our_inodes() -> BTreeSet<u64> {
-    let entries = |dir: &Path| {
-        std::fs::read_dir(dir)
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(|entry| entry.path())
-    };
+    inodes(gateways().chain([PathBuf::from("/proc/self")]))
+}
+
+fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.map(|entry| entry.path())
+}
+
+/// Returns the directories in `/proc` of the gateway's processes.
+fn gateways() -> impl Iterator<Item = PathBuf> {
     let is_gateway = |process: &PathBuf| {
         input::read_to_string(process.join("comm"), input::FILE_BYTES_MAX).is_ok_and(|name| name.trim() == GATEWAY)
     };
-    let processes = entries(Path::new("/proc")).filter(is_gateway);
-    let descriptors = processes
-        .chain([PathBuf::from("/proc/self")])
-        .flat_map(|process| Vec::from_iter(entries(&process.join("fd"))));
+    entries(Path::new("/proc")).filter(is_gateway)
+}
+
+/// Returns the inodes of the sockets that these processes have open.
+fn inodes(processes: impl Iterator<Item = PathBuf>) -> BTreeSet<u64> {
+    let descriptors = processes.flat_map(|process| Vec::from_iter(entries(&process.join("fd"))));
     let inode = |descriptor: PathBuf| {
         let target = std::fs::read_link(descriptor).ok()?;
         target

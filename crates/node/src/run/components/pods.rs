@@ -109,6 +109,10 @@ impl Pods {
                 vec![format!("failed to start volume backups: {error:#}")],
             );
         }
+        cx.supervise(
+            "kubelet marker",
+            engenho_pods::kubelet_marker::keep(cx.paths.kubelet.clone()),
+        );
         cx.member
             .supervise("kubelet", engenho_pods::run(deps, cx.ending.clone()));
     }

@@ -1,6 +1,6 @@
 //! Metrics of the controllers and the scheduler, which run on the leader. They use upstream's names where those exist.
 
-use engenho_engine::control::{ControllerHealth, Controllers};
+use engenho_engine::control::{ControllerHealth, Controllers, Scheduler};
 use prometheus::proto::MetricType::{self, COUNTER, GAUGE};
 
 use super::Families;
@@ -47,7 +47,7 @@ const FAMILIES: [(&str, &str, MetricType, Value); 6] = [
     ),
 ];
 
-pub(super) fn collect(out: &mut Families, controllers: &Controllers) {
+pub(super) fn collect_controllers(out: &mut Families, controllers: &Controllers) {
     let all = controllers.health();
     for (name, help, kind, value) in FAMILIES {
         let series = all
@@ -55,9 +55,9 @@ pub(super) fn collect(out: &mut Families, controllers: &Controllers) {
             .filter_map(|health| Some((health.name, value(health)? as f64)));
         out.labelled(name, help, kind, "name", series);
     }
-    let Some(scheduler) = controllers.scheduler() else {
-        return;
-    };
+}
+
+pub(super) fn collect_scheduler(out: &mut Families, scheduler: &Scheduler) {
     let stats = scheduler.stats();
     let waiting = stats.waiting;
     out.labelled(

@@ -39,7 +39,7 @@ const API_SERVER: &[&str] = &["engine/apiserver/"];
 const KUBELET: &[&str] = &["engine/kubelet/", "node/pods/"];
 
 /// The sections in page order. The longest matching path decides, and then a matching name.
-const SECTIONS: [Section; 17] = [
+const SECTIONS: [Section; 18] = [
     Section {
         title: "Raft and mesh",
         served_at: MEMBER,
@@ -57,6 +57,12 @@ const SECTIONS: [Section; 17] = [
         served_at: "`http://127.0.0.1:7445/metrics` (`--metrics`), on the leader",
         paths: NODE,
         names: &["workqueue_", "engenho_controller_", "scheduler_"],
+    },
+    Section {
+        title: "Leader election",
+        served_at: "`https://NODE:10257/metrics` and `https://NODE:10259/metrics`, while a Service leads there",
+        paths: NODE,
+        names: &["leader_election_"],
     },
     Section {
         title: "Images",

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_controller_runtime::{
-    Cache, Change, ControlError, ControllerContext, EventRecorder, Key, Reconciler, Requeue, TypedClient, Watches,
+    Cache, Change, ControlError, ControllerContext, EventRecorder, Key, Members, Reconciler, Requeue, TypedClient,
+    Watches,
 };
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -23,7 +24,7 @@ use crate::pods;
 use crate::selector_index::{SelectorIndex, selector};
 use crate::slice::{managed_by, service_of};
 use crate::trigger_time::TriggerTimes;
-use crate::watch;
+use crate::{components, watch};
 
 /// Batch period per selected Pod, and its maximum.
 const BATCH_PER_POD: Duration = Duration::from_micros(250);
@@ -32,6 +33,7 @@ const BATCH_MAX: Duration = Duration::from_millis(250);
 /// The EndpointSlice controller.
 pub(crate) struct EndpointSliceController {
     cache: Arc<Cache>,
+    members: Arc<dyn Members>,
     objects: TypedClient,
     recorder: EventRecorder,
     selection: Arc<SelectorIndex>,
@@ -44,6 +46,7 @@ impl EndpointSliceController {
     pub fn new(context: &ControllerContext, selection: Arc<SelectorIndex>) -> Self {
         Self {
             cache: context.cache.clone(),
+            members: context.deps.members.clone(),
             objects: context.client(Self::NAME),
             recorder: context.recorder_as("endpoint-slice-controller", Self::NAME),
             selection,
@@ -141,6 +144,7 @@ impl Reconciler for EndpointSliceController {
             };
             self.recorder.warning(&*service, "LimitExceeded", message);
         }
+        let requeue = components::add_instances(&service, &self.cache, &*self.members, &mut pods);
         let mut slices = self.cache.by_index::<EndpointSlice>(&key.name);
         slices.retain(|slice| {
             slice.metadata.namespace.as_deref() == Some(&key.namespace)
@@ -172,7 +176,7 @@ impl Reconciler for EndpointSliceController {
             return Err(error);
         }
         self.record_hint_events(key, &service, plan.outcomes);
-        Ok(Requeue::OnChange)
+        Ok(requeue)
     }
 }
 

@@ -177,10 +177,15 @@ fn endpoint(pod: &Pod, service: &Service, addresses: Vec<String>, zone: Option<S
     }
 }
 
-/// Returns an endpoint's `targetRef` for a Pod.
+/// Returns an endpoint's `targetRef` for a Pod, or for the Node that a Pod without a namespace stands for.
 pub(crate) fn pod_reference(pod: &Pod) -> ObjectReference {
+    let kind = if pod.metadata.namespace.is_some() {
+        "Pod"
+    } else {
+        "Node"
+    };
     ObjectReference {
-        kind: Some("Pod".to_owned()),
+        kind: Some(kind.to_owned()),
         name: pod.metadata.name.clone(),
         namespace: pod.metadata.namespace.clone(),
         uid: pod.metadata.uid.clone(),

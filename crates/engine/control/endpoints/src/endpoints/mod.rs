@@ -7,14 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_controller_runtime::{
-    Cache, ControlError, ControllerContext, Delete, EventRecorder, Key, Reconciler, Requeue, TypedClient, Watches,
+    Cache, ControlError, ControllerContext, Delete, EventRecorder, Key, Members, Reconciler, Requeue, TypedClient,
+    Watches,
 };
-use k8s_openapi::api::core::v1::{Endpoints, Service};
+use k8s_openapi::api::core::v1::{Endpoints, Node, Service};
 
 use self::plan::Write;
 use crate::selector_index::{SelectorIndex, selector};
 use crate::trigger_time::TriggerTimes;
-use crate::watch;
+use crate::{components, watch};
 
 /// Annotation of legacy leader election locks. Such Endpoints have no Service and are never deleted.
 pub(crate) const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
@@ -25,6 +26,7 @@ const BATCH_MAX: Duration = Duration::from_secs(1);
 /// The endpoints controller.
 pub(crate) struct EndpointsController {
     cache: Arc<Cache>,
+    members: Arc<dyn Members>,
     objects: TypedClient,
     recorder: EventRecorder,
     selection: Arc<SelectorIndex>,
@@ -35,6 +37,7 @@ impl EndpointsController {
     pub fn new(context: &ControllerContext, selection: Arc<SelectorIndex>) -> Self {
         Self {
             cache: context.cache.clone(),
+            members: context.deps.members.clone(),
             objects: context.client(Self::NAME),
             recorder: context.recorder(Self::NAME),
             selection,
@@ -64,7 +67,7 @@ impl Reconciler for EndpointsController {
     const NAME: &'static str = "endpoint-controller";
 
     fn watch(self: Arc<Self>, on: &Watches) {
-        on.for_kind::<Service>();
+        on.for_kind::<Service>().reads::<Node>();
         // Endpoints created before their Service must survive. Endpoints without a Service in the initial list are
         // leftovers of a Service that was deleted while no controller ran.
         watch::later::<Endpoints>(on, watch::OWN_WRITE_DELAY, |change, cache| {
@@ -97,10 +100,11 @@ impl Reconciler for EndpointsController {
         }
         let (mut pods, limit) = self.selection.pods(key, |pod| self.cache.get(pod));
         crate::pods::limit(&service, &mut pods, limit);
+        let requeue = components::add_instances(&service, &self.cache, &*self.members, &mut pods);
         let existing = self.cache.get::<Endpoints>(key);
         let trigger = self.triggers.take(key, &service);
         let Some(write) = plan::plan(&service, &pods, existing.as_deref(), trigger) else {
-            return Ok(Requeue::OnChange);
+            return Ok(requeue);
         };
         let (result, reason, what) = match &write {
             Write::Create(new) => {
@@ -117,7 +121,7 @@ impl Reconciler for EndpointsController {
             }
         };
         match result {
-            Ok(_) => Ok(Requeue::OnChange),
+            Ok(_) => Ok(requeue),
             Err(error) if matches!(write, Write::Create(_)) && error.is_namespace_terminating() => {
                 Ok(Requeue::OnChange)
             }
