@@ -1,5 +1,6 @@
 //! Preflight checks of a host, for `engenho doctor`. The checks leave the host unchanged.
 
+mod firewall;
 mod network;
 mod pods;
 mod saved_ruleset;

@@ -12,13 +12,10 @@ use engenho_engine::{network, proxy, runtime};
 use engenho_host::paths::Paths;
 use engenho_host::runtime::{KUBELET_PORT, Runtime};
 
-use super::{Check, CheckOptions, Level};
+use super::{Check, CheckOptions, Level, firewall};
 
 /// Timeout of requests to an external CRI runtime.
 const CRI_DEADLINE: Duration = Duration::from_secs(5);
-
-/// The TCP ports on which the gateway serves Ingresses.
-const INGRESS_PORTS: [u16; 2] = [80, 443];
 
 /// Runs the pod checks. None has the level `Fail`, because a member also runs without pods. Ports are not checked while
 /// a member is running. `program` is the executable of pod shims.
@@ -37,6 +34,7 @@ pub fn checks(args: &CheckOptions, program: &Path) -> Vec<Check> {
     };
     let all = async {
         let mut checks = match runtime {
+            Runtime::None if rustix::process::geteuid().is_root() => return firewall::checks(args, &options).await,
             Runtime::None => return Vec::new(),
             Runtime::Embedded => embedded(),
             Runtime::Cri(socket) => {
@@ -52,7 +50,7 @@ pub fn checks(args: &CheckOptions, program: &Path) -> Vec<Check> {
                 checks.extend([overlay(&paths.containers), container(&paths, program).await]);
             }
             checks.extend(network(&options).await);
-            checks.extend(firewall(args, &options).await);
+            checks.extend(firewall::checks(args, &options).await);
             for found in network::interfering_managers(&options).await {
                 checks.push(Check::new("network manager", Level::Warn, found, ""));
             }
@@ -114,75 +112,6 @@ fn overlay(dir: &Path) -> Check {
             format!("failed to mount in {}: {error}", place.display()),
             "containers cannot start: choose a --data-dir on ext4, XFS, Btrfs or ZFS 2.2",
         ),
-    }
-}
-
-/// Reports host firewalls that drop pod traffic, and the ports that other members and clients need.
-async fn firewall(args: &CheckOptions, options: &Options) -> Vec<Check> {
-    let found = network::inspect_firewalls(options).await;
-    let mut failures = found.failures;
-    let policy = network::iptables_input().await.unwrap_or_else(|error| {
-        if error.kind() != io::ErrorKind::NotFound {
-            failures.push(format!(
-                "failed to read the iptables rules, which may close the members' ports: {error}"
-            ));
-        }
-        String::new()
-    });
-    let tunnel = options.tunnel.as_ref().map_or(0, |tunnel| tunnel.port);
-    let tcp = [args.api.port(), KUBELET_PORT, engenho_volume_agent::PORT];
-    let mut udp = vec![args.mesh.port(), 7444, tunnel];
-    udp.extend(options.encryption.as_ref().map(|encryption| encryption.port));
-    let ports = port_advice(&found.filtering_input, &policy, &tcp, &udp);
-    let ingress_ports = port_advice(&found.filtering_input, &policy, &INGRESS_PORTS, &[]);
-    let mut checks: Vec<Check> = found
-        .blocking
-        .into_iter()
-        .chain(failures)
-        .map(|found| Check::new("firewall", Level::Warn, found, ""))
-        .collect();
-    if found.lacks_nft {
-        let found = "nftables rules were not checked, because `nft` is not on the PATH";
-        checks.push(Check::new(
-            "firewall",
-            Level::Info,
-            found,
-            "install nftables if this host has a firewall",
-        ));
-    }
-    let found = "the host firewall filters incoming connections, and other members need these ports";
-    checks.extend(ports.map(|advice| Check::new("firewall", Level::Info, found, advice)));
-    let found = "the host firewall filters incoming connections: on a control member, clients need these ports for \
-        Ingresses, and the ports of any Gateways";
-    checks.extend(ingress_ports.map(|advice| Check::new("firewall", Level::Info, found, advice)));
-    checks
-}
-
-/// Returns the way to open these ports, if nftables `tables` or the iptables `policy` filter incoming connections.
-fn port_advice(tables: &[String], policy: &str, tcp: &[u16], udp: &[u16]) -> Option<String> {
-    let each = |format: fn(u16, &str) -> String, separator| {
-        let all = tcp
-            .iter()
-            .map(|port| format(*port, "tcp"))
-            .chain(udp.iter().map(|port| format(*port, "udp")));
-        all.collect::<Vec<_>>().join(separator)
-    };
-    if tables.iter().any(|table| table == "inet firewalld") {
-        Some(format!(
-            "run `firewall-cmd --permanent {} && firewall-cmd --reload`",
-            each(|port, kind| format!("--add-port={port}/{kind}"), " ")
-        ))
-    } else if policy.contains("-j ufw-") && policy.contains("-P INPUT DROP") {
-        Some(format!(
-            "run `{}`",
-            each(|port, kind| format!("ufw allow {port}/{kind}"), "; ")
-        ))
-    } else {
-        let is_closed = !tables.is_empty()
-            || ["-P INPUT DROP", "-A INPUT -j REJECT", "-A INPUT -j DROP"]
-                .iter()
-                .any(|rule| policy.contains(rule));
-        is_closed.then(|| format!("allow {}", each(|port, kind| format!("{port}/{kind}"), ", ")))
     }
 }
 
@@ -271,18 +200,4 @@ fn ports(args: &CheckOptions, options: &Options) -> Vec<Check> {
         )
     }));
     checks
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn firewalld_advice_takes_effect_at_once() {
-        assert_eq!(
-            port_advice(&["inet firewalld".to_owned()], "", &[6443], &[7443]).unwrap(),
-            "run `firewall-cmd --permanent --add-port=6443/tcp --add-port=7443/udp && firewall-cmd --reload`"
-        );
-        assert_eq!(port_advice(&[], "-P INPUT ACCEPT", &[6443], &[7443]), None);
-    }
 }

@@ -35,7 +35,9 @@ pub(super) async fn inspect(nft: &str, options: &Options) -> Firewalls {
         // The `iptables` module can open only iptables' own table.
         let is_of_iptables =
             async || family != "inet" && name == "filter" && iptables::run(program, "-S INPUT").await.is_ok();
-        if name.starts_with("engenho") || is_of_iptables().await {
+        // firewalld has such tables only during a reload.
+        let is_transient = name.starts_with("firewalld_policy_") || name.starts_with("firewalld_probe");
+        if name.starts_with("engenho") || is_transient || is_of_iptables().await {
             continue;
         }
         examined += 1;
@@ -93,7 +95,8 @@ fn describe(table: &str, json: &str, options: &Options) -> Option<String> {
             .into_iter()
             .map(|name| format!(" --add-interface={name}"))
             .collect();
-        format!("run `firewall-cmd --permanent --zone=trusted{flags} && firewall-cmd --reload`")
+        // A reload would interrupt traffic, and several of them look like a flapping link.
+        format!("run `firewall-cmd --permanent --zone=trusted{flags} && firewall-cmd --zone=trusted{flags}`")
     } else {
         let commands = closed.iter().flat_map(|chain| {
             let sides: &[&str] = if chain["hook"] == "input" {
@@ -175,6 +178,14 @@ mod tests {
         let found = inspect_script(&format!("[ $1 = list ] && echo table inet firewalld || echo '{json}'")).await;
         assert!(found.blocking.is_empty());
         assert_eq!(found.filtering_input, ["inet firewalld"]);
+    }
+
+    #[tokio::test]
+    async fn table_of_a_firewalld_reload_is_not_reported() {
+        let json = json!({"nftables": [{"chain": {"name": "in", "hook": "input", "policy": "drop"}}]});
+        let script = format!("[ $1 = list ] && echo table inet firewalld_policy_drop || echo '{json}'");
+        let found = inspect_script(&script).await;
+        assert!(found.blocking.is_empty() && found.filtering_input.is_empty());
     }
 
     #[tokio::test]
