@@ -191,8 +191,9 @@ pub(super) fn provision(
 ) -> Result<Planned, ProvisionError> {
     check(claim, class)?;
     let (spec, volume) = (claim_spec(claim), volume_name_for(claim));
-    let is_local = wants_local_type(claim, class)? && around.format_level >= LOCAL_TYPE_LEVEL;
     let (root, hostname) = place(claim, class, node, around.config.as_ref())?;
+    // The type `local` needs a node affinity.
+    let is_local = wants_local_type(claim, class)? && around.format_level >= LOCAL_TYPE_LEVEL && !root.is_shared;
     let path = location::directory(claim, class, &root, &around.volumes).map_err(ProvisionError::of_claim)?;
     let mut annotations = BTreeMap::from([
         (PROVISIONED_BY.to_owned(), PROVISIONER.to_owned()),

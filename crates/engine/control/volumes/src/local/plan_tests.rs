@@ -235,7 +235,7 @@ fn volume_on_a_shared_file_system_needs_no_node() {
     assert_eq!(annotation(&planned.volume.metadata, SHARED), Some("true"));
     let spec = planned.volume.spec.unwrap();
     assert_eq!(
-        (spec.local.unwrap().path.as_str(), spec.node_affinity),
+        (spec.host_path.unwrap().path.as_str(), spec.node_affinity),
         ("/nas/pvc-c1", None)
     );
 }

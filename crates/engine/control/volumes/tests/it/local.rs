@@ -139,3 +139,31 @@ async fn microk8s_class_binds_immediately_on_a_node_without_taints() {
     assert!(spec["nodeAffinity"].to_string().contains("n2"));
     running.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn corrected_configuration_provisions_a_waiting_claim() {
+    let (world, running) = cluster().await;
+    wait(&world, &format!("{CLASSES}/local-path"), "the first class", |_| true).await;
+    world.create("/api/v1/nodes", node("n1")).await;
+    let maps = "/api/v1/namespaces/kube-system/configmaps";
+    let map = |path: &str| {
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "local-path-config"},
+            "data": {"config.json": json!({"sharedFileSystemPath": path}).to_string()}})
+    };
+    world.create(maps, map("/etc")).await;
+    wait_until_idle(&world).await;
+    let mut claim = crate::it::claim("c", Some("local-path"));
+    claim["metadata"]["annotations"] = json!({"volume.kubernetes.io/selected-node": "n1"});
+    world.create(CLAIMS, claim).await;
+    assert!(
+        event(&world, "ProvisioningFailed", "c")
+            .await
+            .contains("system directory")
+    );
+    patch(&world, &format!("{maps}/local-path-config"), map("/nas")).await;
+    let is_bound = |list: &Value| list["items"][0]["status"]["phase"] == "Bound";
+    let list = wait(&world, VOLUMES, "a volume", is_bound).await;
+    let path = list["items"][0]["spec"]["hostPath"]["path"].as_str().unwrap();
+    assert!(path.starts_with("/nas/pvc-"));
+    running.stop().await;
+}

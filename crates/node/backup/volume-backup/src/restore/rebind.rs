@@ -143,7 +143,8 @@ pub(super) fn directory_volume(
     let path_text = path.to_str().context("the volume's path is not UTF-8")?;
     let old = binding.volume.as_deref();
     let mut annotations = old.map_or_else(BTreeMap::new, |old| old.annotations().clone());
-    annotations.retain(|key, _| key != ADOPTED && key != PROVISIONED_BY);
+    annotations
+        .retain(|key, _| ![ADOPTED, PROVISIONED_BY, engenho_volume_api::local_path::SHARED].contains(&key.as_str()));
     annotations.insert("engenho.io/local-path-directory".into(), "created".into());
     let of_class = binding.class.as_ref().and_then(|class| class.reclaim_policy.as_deref());
     let mut policy = old.and_then(reclaim_policy).or(of_class);
