@@ -29,7 +29,7 @@ fi
 job=$scratch/job shares=() n=0
 mkdir "$job"
 {
-  echo 'exec >>/mnt/output 2>&1; trap "echo \$? >/mnt/status" EXIT; set -e; export HOME=/root'
+  echo 'exec >>/mnt/output 2>&1; trap "echo \$? >/mnt/status" EXIT; set -e; export HOME=/root ENGENHO_IN_DEBIAN_VM=1'
   for dir in "$PWD" ${SHARE:-}; do
     n=$((n + 1)) at=/srv/$n
     shares+=(-virtfs "local,path=$dir,mount_tag=share$n,security_model=none,readonly=on")

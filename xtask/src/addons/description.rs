@@ -24,6 +24,8 @@ pub struct Addon {
     pub flags: Vec<String>,
     /// Gives it a cluster of its own, because it would disturb other add-ons.
     pub alone: bool,
+    /// It needs Debian's kernel and changes the machine, so it runs only in `scripts/debian-vm.sh`, alone on one member.
+    pub vm: bool,
     /// The name of upstream's chart.
     chart: Option<String>,
     /// Upstream's plain manifests: files or folders next to the charts.

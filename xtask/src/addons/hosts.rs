@@ -1,4 +1,4 @@
-//! Three members on hosts whose mounts and pods outlive the member's process.
+//! Members on hosts whose mounts and pods outlive the member's process.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use engenho_harness::{MemberProcess, NetnsTestbed, StatusReport};
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::AsyncReadExt;
 use tokio::process::{Child, Command};
 
@@ -24,12 +25,12 @@ for folder in /etc /opt; do
   mount -t overlay overlay -o "lowerdir=$folder,upperdir=/mnt$folder,workdir=/mnt$folder.work" "$folder"
 done
 "#;
-/// Gives log collectors their usual folder, and waits. `--standard-paths` would make all members share one cgroup.
-const HOLD: &str = r#"ln -s "$0" /var/log/pods && echo && exec sleep infinity"#;
 
 /// The members, and the processes that keep their hosts' namespaces alive.
 pub struct Hosts {
     pub members: Vec<MemberProcess>,
+    /// True if each host has a PID namespace. The process of a member is then a child of `nsenter`.
+    has_own_pids: bool,
     _inits: Vec<Child>,
 }
 
@@ -55,22 +56,33 @@ impl Hosts {
         fs::hard_link(binary, &installed).or_else(|_| fs::copy(binary, &installed).map(drop))?;
 
         let script = [OVERLAYS, INIT].concat();
+        let has_standard_paths = flags.iter().any(|flag| flag == "--standard-paths");
+        // Add-ons that expect the standard paths also search the host's processes, and enter the namespaces of PID 1.
+        let own_pids = has_standard_paths.then_some(["--pid", "--mount-proc", "--kill-child"]);
         let (mut members, mut inits) = (Vec::new(), Vec::new());
         for host in testbed.hosts() {
             let mut init = Command::from(host.netns.command("unshare"))
+                .args(own_pids.iter().flatten())
                 .args(["--mount", "--uts", "--ipc", "sh", "-c", &script, "init", &host.name])
                 .arg(root)
-                .args(["sh", "-c", HOLD])
-                .arg(host.data_dir.join(POD_LOGS))
+                .args([
+                    "sh",
+                    "-c",
+                    &fs::read_to_string(super::folder().join("host.sh"))?,
+                    "host",
+                ])
+                .arg(&host.data_dir)
+                .args(has_standard_paths.then(|| host.cgroup_name()))
                 .stdout(Stdio::piped())
                 .kill_on_drop(true)
                 .spawn()?;
             let booted = init.stdout.take().context("no output")?.read_u8().await;
             booted.with_context(|| format!("failed to create the mounts of {}", host.name))?;
-            let enter = format!(
-                "nsenter --mount --uts --ipc --target {}",
-                init.id().context("the host is gone")?
-            );
+            let pid = init.id().context("the host is gone")?;
+            let enter = match has_standard_paths {
+                true => format!("nsenter --mount --uts --ipc --pid --target {}", only_child(pid)?),
+                false => format!("nsenter --mount --uts --ipc --target {pid}"),
+            };
             let mut member = MemberProcess::new(&installed, root, &host.name);
             member.runtime = "embedded".to_owned();
             member.wrapper = enter.split(' ').map(Into::into).collect();
@@ -85,7 +97,11 @@ impl Hosts {
         let (first, others) = members.split_first_mut().context("no hosts")?;
         testbed.found(first).await?;
         testbed.join(first, others).await?;
-        let hosts = Self { members, _inits: inits };
+        let hosts = Self {
+            members,
+            has_own_pids: own_pids.is_some(),
+            _inits: inits,
+        };
         hosts.settled().await?;
         Ok(hosts)
     }
@@ -98,7 +114,7 @@ impl Hosts {
             .collect()
     }
 
-    /// Waits until every member sees three voters, and returns the index of the leader.
+    /// Waits until every member sees all voters, and returns the index of the leader.
     pub async fn settled(&self) -> anyhow::Result<usize> {
         let settled = |status: &StatusReport| match status.live_votes() == self.members.len() {
             true => status.unsettled().map_or(Ok(()), Err),
@@ -116,20 +132,35 @@ impl Hosts {
         leader.context("the cluster has no leader")
     }
 
-    /// Kills the leader's process, and starts it again once another member leads.
+    /// Kills the leader's process, and starts it again once another member leads, if there is one.
     pub async fn fail_over(&mut self) -> anyhow::Result<()> {
         let leader = self.settled().await?;
-        self.members[leader].kill().await?;
+        let member = &mut self.members[leader];
+        if self.has_own_pids {
+            let pid = only_child(member.pid().context("the leader is not running")?)?;
+            kill_process(Pid::from_raw(pid).context("invalid process ID")?, Signal::KILL)?;
+            member.exit(DEADLINE).await?;
+        } else {
+            member.kill().await?;
+        }
         let killed = self.members[leader].name.clone();
         println!("killed the leader {killed}");
         let replaced = |status: &StatusReport| match status.leader_name() {
             Some(name) if name != killed => Ok(()),
             name => Err(format!("the leader is {name:?}")),
         };
-        let survivor = &self.members[(leader + 1) % self.members.len()];
-        survivor.until("another member leads", DEADLINE, replaced).await?;
+        if let Some(survivor) = self.members.iter().find(|member| member.name != killed) {
+            survivor.until("another member leads", DEADLINE, replaced).await?;
+        }
         self.members[leader].up()?;
         self.members[leader].ready(DEADLINE).await?;
         self.settled().await.map(drop)
     }
+}
+
+/// Returns the ID of the only child of a process.
+fn only_child(parent: u32) -> anyhow::Result<i32> {
+    let children = fs::read_to_string(format!("/proc/{parent}/task/{parent}/children"))?;
+    let child = children.trim().parse();
+    child.with_context(|| format!("want one child of the process {parent}, not {children:?}"))
 }

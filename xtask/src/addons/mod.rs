@@ -23,6 +23,8 @@ use self::packages::Roots;
 use crate::conformance::existing;
 
 const FAULTS_SHOWN_MAX: usize = 40;
+/// The variable that `scripts/debian-vm.sh` sets in its machine.
+const IN_VM: &str = "ENGENHO_IN_DEBIAN_VM";
 
 /// Arguments of `addons`.
 #[derive(clap::Args)]
@@ -173,7 +175,9 @@ fn fetch(args: &Args, programs: Option<&Path>, totals: &mut Totals) -> anyhow::R
             .or_else(|| addon.e2e.clone().filter(|suite| args.e2e && is_absent(suite)))
             .map(|path| format!("--programs has no {}", path.display()));
         let manager = packages::missing_manager(&addon).map(|name| format!("{name} is not installed"));
-        match file.or(manager) {
+        let machine = (addon.vm && !args.prepare && std::env::var_os(IN_VM).is_none())
+            .then(|| "it runs only in scripts/debian-vm.sh".to_owned());
+        match file.or(manager).or(machine) {
             Some(reason) if args.names.is_empty() => {
                 totals.skipped += 1;
                 println!("{}: skipped: {reason}", addon.name);
@@ -181,7 +185,7 @@ fn fetch(args: &Args, programs: Option<&Path>, totals: &mut Totals) -> anyhow::R
             Some(reason) => totals.fail(&addon.name, &[reason]),
             None => {
                 let name = addon.name.clone();
-                let cluster = (addon.alone.then(|| name.clone()), addon.flags.clone());
+                let cluster = ((addon.alone || addon.vm).then(|| name.clone()), addon.flags.clone());
                 match Fetched::new(addon, programs) {
                     Ok(fetched) => clusters.entry(cluster).or_default().push(fetched),
                     Err(error) => totals.fail(&name, &[format!("{error:#}")]),

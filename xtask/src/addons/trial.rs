@@ -46,7 +46,8 @@ pub fn run(setup: &Setup, addons: &[Fetched], out: &Path) -> anyhow::Result<Faul
     // Avoid /tmp and /run, because each host mounts its own.
     let root = PathBuf::from(format!("/var/tmp/engenho-addons-{}", std::process::id()));
     fs::create_dir(&root).with_context(|| format!("failed to create {}", root.display()))?;
-    let testbed = NetnsTestbed::new(HOSTS, &root)?;
+    let is_emulated = addons.iter().any(|fetched| fetched.addon.vm);
+    let testbed = NetnsTestbed::new(if is_emulated { 1 } else { HOSTS }, &root)?;
     // The runtime's threads and their child processes inherit the network namespace of the creating thread.
     let faults = testbed.outside().run(|| {
         let trial = Trial {

@@ -337,6 +337,11 @@ impl Host {
         numbers.filter(|pid| self.netns.has(*pid)).collect()
     }
 
+    /// Returns the name of the cgroup that is removed with the host.
+    pub fn cgroup_name(&self) -> String {
+        cleanup::MemberPaths::of(&self.data_dir).group
+    }
+
     /// Returns the parent cgroup of the host's pods, in each hierarchy.
     pub fn cgroups(&self) -> Vec<PathBuf> {
         cleanup::MemberPaths::of(&self.data_dir).groups()
