@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
 use crate::blocking::blocking;
+use crate::carried::Carried;
 use crate::digest::Digest;
 use crate::error::ContentError;
 use crate::go_json;
@@ -29,7 +30,7 @@ use crate::pull::{UnvalidatedImage, content_digests, no_matching_platform};
 use crate::reference::{Reference, Version};
 use crate::signatures::layout::LayoutSignatures;
 use crate::store::records::{Image, Origin};
-use crate::store::{Store, WorkDir, files};
+use crate::store::{Store, WorkDir, files, now_secs};
 use crate::tags::Build;
 use crate::unpack::decode::CompressionFormat;
 use crate::unpack::{self, Limits, names, tree};
@@ -38,6 +39,8 @@ use crate::unpack::{self, Limits, names, tree};
 const INDEXES_MAX: usize = 4;
 /// Number of tags that are looked up at a time among the members and in their registries.
 const LOOKUPS_MAX: usize = 16;
+/// Maximum time for which a layout can exempt its image from garbage collection.
+const RESERVED_SECS_MAX: u64 = 30 * 86_400;
 
 /// Annotation with the fully qualified reference, as written by containerd, BuildKit and Docker.
 const NAME: &str = "io.containerd.image.name";
@@ -95,7 +98,8 @@ pub(crate) async fn import(
         Images(inner.clone()).keep_signatures(&subject, signatures).await?;
     }
     let mut lookups = Vec::new();
-    for StagedImage { image, .. } in &staged {
+    for staged in &staged {
+        let image = &staged.image;
         // An image that is stored already keeps its manifest.
         let build = Build::of(
             inner
@@ -106,7 +110,15 @@ pub(crate) async fn import(
                 .map_or(image, |stored| stored),
         );
         for name in &image.names {
-            lookups.push(Box::pin(inner.import_record(name.parse()?, build.clone())));
+            let (tag, build): (Reference, _) = (name.parse()?, build.clone());
+            let top = staged.content.first().map(|(top, _)| top.clone());
+            let pulled = top.zip(staged.pulled_secs);
+            lookups.push(Box::pin(async move {
+                match pulled {
+                    Some((top, secs)) => (tag.to_string(), inner.carried_record(&tag, build, top, secs).await),
+                    None => inner.import_record(tag, build).await,
+                }
+            }));
         }
     }
     let records: BTreeMap<_, _> = stream::iter(lookups).buffered(LOOKUPS_MAX).collect().await;
@@ -115,8 +127,20 @@ pub(crate) async fn import(
         mut image,
         content,
         layers,
+        pulled_secs,
     } in staged
     {
+        let mut tags = Vec::from_iter(
+            image
+                .names
+                .iter()
+                .filter_map(|name| Some((name.clone(), records.get(name)?.clone()))),
+        );
+        tags.retain(|(_, record)| record.build.is(&image));
+        if pulled_secs.is_some() {
+            // The tag stays with a later build.
+            image.names.retain(|name| tags.iter().any(|(tag, _)| tag == name));
+        }
         let references = image.names.iter().chain(&image.digests);
         image.origins = references.map(|name| (name.clone(), Origin::Import)).collect();
         let claim = inner.store.claim(content_digests(&image));
@@ -141,13 +165,6 @@ pub(crate) async fn import(
             drop(claim);
             return Err(inner.abandon(&image, error).await);
         }
-        let mut tags = Vec::from_iter(
-            image
-                .names
-                .iter()
-                .filter_map(|name| Some((name.clone(), records.get(name)?.clone()))),
-        );
-        tags.retain(|(_, record)| record.build.is(&image));
         let image = inner.keep(image, tags).await?;
         images.insert(image.id.clone(), image);
     }
@@ -165,6 +182,8 @@ struct StagedImage {
     /// Manifests, indexes and config.
     content: Vec<(Digest, Vec<u8>)>,
     layers: Vec<StagedFile>,
+    /// See [`Carried::pulled_secs`].
+    pulled_secs: Option<u64>,
 }
 
 impl StagedImage {
@@ -422,10 +441,13 @@ impl<'a> ImportSource<'a> {
     fn stage_from_index(&self, index: &ImageIndex) -> Result<StagedImage, ContentError> {
         let mut index = index.clone();
         let mut content: Vec<(Digest, Vec<u8>)> = Vec::new();
-        let mut name = None;
+        let (mut name, mut carried) = (None, None);
         for _ in 0..=INDEXES_MAX {
             let entry = manifest::choose(&index, &self.host)
                 .map_err(|offered| no_matching_platform(&self.host, self.name.clone(), &offered))?;
+            if content.is_empty() {
+                carried = Carried::of(entry);
+            }
             name = name.or_else(|| name_of(entry));
             let digest = manifest::digest_of(entry).map_err(|reason| self.invalid_image(reason))?;
             let document = self.document(&digest, MANIFEST_BYTES_MAX)?;
@@ -437,7 +459,10 @@ impl<'a> ImportSource<'a> {
                     let (id, _) = manifest::config_of(&manifest).map_err(|reason| self.invalid_image(reason))?;
                     let config = self.document(&id, CONFIG_BYTES_MAX)?;
                     let names: Vec<Reference> = name.into_iter().collect();
-                    let image = self.image(&manifest, digest, &content, &config, &names, entry.platform().is_some())?;
+                    let is_listed = entry.platform().is_some();
+                    let mut image = self.image(&manifest, digest, &content, &config, &names, is_listed)?;
+                    let reserved_secs = carried.as_ref().and_then(|carried| carried.reserved_secs);
+                    image.reserved_secs = reserved_secs.map(|secs| secs.min(now_secs() + RESERVED_SECS_MAX));
                     content.push((id, config));
                     let stage = |layer: &Layer| {
                         let path = format!("blobs/{}/{}", layer.blob.algorithm(), layer.blob.hex());
@@ -448,6 +473,7 @@ impl<'a> ImportSource<'a> {
                         layers: layers?,
                         image,
                         content,
+                        pulled_secs: carried.and_then(|carried| carried.pulled_secs),
                     });
                 }
             }
@@ -485,7 +511,12 @@ impl<'a> ImportSource<'a> {
         let mut content = vec![(digest.clone(), document)];
         let image = self.image(&manifest, digest, &content, &config, &names?, false)?;
         content.push((id, config));
-        Ok(StagedImage { image, content, layers })
+        Ok(StagedImage {
+            image,
+            content,
+            layers,
+            pulled_secs: None,
+        })
     }
 
     fn image(
@@ -533,5 +564,5 @@ fn name_of(entry: &Descriptor) -> Option<Reference> {
             .parse()
             .ok()
     };
-    whole.or_else(short)
+    whole.or_else(short).or_else(|| Some(Carried::of(entry)?.name))
 }

@@ -18,6 +18,7 @@ use crate::images::Images;
 use crate::pull::{REGISTRY_HEAD_START, sources};
 use crate::reference::Reference;
 use crate::source::SourceError;
+use crate::store::now_secs;
 use crate::store::records::{Image, Origin};
 
 /// Time for which a decision to keep an image is reused. The kubelet asks every few seconds under disk pressure.
@@ -75,6 +76,9 @@ impl Images {
 
     /// Returns true if the removal of `image` could leave a workload without it.
     pub(crate) async fn is_needed(&self, image: &Image) -> bool {
+        if image.reserved_secs > Some(now_secs()) {
+            return true;
+        }
         let Some(workloads) = self.0.workloads.get().filter(|_| !image.is_from_registry()) else {
             return false;
         };

@@ -30,13 +30,14 @@
 //! | `go_json` | JSON decoding by Go's rules; pure |
 //! | `window` | limit on the bytes in flight during a layer transfer |
 //! | `unpack` | unpacking of layers into overlayfs lower directories |
-//! | `import`, `export` | image archives and OCI layouts |
+//! | `import`, `export`, `carried` | image archives and OCI layouts |
 //! | `signatures` | cosign signatures, which are stored and shared but not verified |
 //! | `gc`, `last_copy` | image garbage collection; protection of images that exist nowhere else |
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 mod blocking;
+mod carried;
 mod compat;
 mod digest;
 mod download;
@@ -72,6 +73,7 @@ mod window;
 #[path = "../tests/it/main.rs"]
 mod it;
 
+pub use carried::Carried;
 #[allow(deprecated)]
 pub use compat::{CollectPolicy, Collected, NoDigest, NoReference};
 pub use digest::{Digest, Hasher, InvalidDigest};

@@ -624,6 +624,7 @@ impl UnvalidatedImage<'_> {
             private: false,
             added_secs: now_secs,
             used_secs: now_secs,
+            reserved_secs: None,
             documents: self.documents,
             config_size,
             layers,

@@ -30,6 +30,7 @@ pub(crate) fn image(layers: &[&str], names: &[&str]) -> Image {
         pinned: false,
         added_secs: 0,
         used_secs: 0,
+        reserved_secs: None,
         documents: BTreeMap::from([(manifest.clone(), 10)]),
         manifest,
         config_size: 10,

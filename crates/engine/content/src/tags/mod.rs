@@ -329,6 +329,34 @@ impl Inner {
         (name, TagRecord::new(build, change))
     }
 
+    /// Returns the record for a tag that another runtime pulled as `top`, or the later one that the members know of.
+    pub(crate) async fn carried_record(
+        &self,
+        tag: &Reference,
+        build: Build,
+        top: Digest,
+        pulled_secs: u64,
+    ) -> TagRecord {
+        let survey = self.survey(tag, SurveyScope::All).await;
+        let stamp = pulled_secs.min(now_secs());
+        let later = survey.latest().filter(|latest| latest.change.stamp >= stamp);
+        let stamp = match later {
+            Some(later) if later.change.is_untrusted => stamp,
+            Some(later) if later.build.is_same(&build) || survey.latest_manifest().is_some() || survey.silent > 0 => {
+                return later.clone();
+            }
+            // The later build has been removed everywhere.
+            Some(later) => later.change.stamp.saturating_add(1),
+            None => stamp,
+        };
+        let change = Change {
+            stamp,
+            registry: Some(top),
+            ..Change::default()
+        };
+        TagRecord::new(build, change)
+    }
+
     fn announcement(&self, name: &str) -> Option<String> {
         let record = serde_json::to_string(self.store.records().tags.get(name)?).ok()?;
         Some(format!("moved {} {name} {record}", self.options.platform))

@@ -1,7 +1,9 @@
 //! A tag means the build that was last pushed or imported, on every member.
 
 use engenho_content::testing::{Access, Faults, TestImage};
-use engenho_content::{Credentials, Images, ImagesOptions, Platform, Reference, Signature, SignatureFormat, TagSource};
+use engenho_content::{
+    Carried, Credentials, Images, ImagesOptions, Platform, Reference, Signature, SignatureFormat, TagSource,
+};
 use futures_util::FutureExt as _;
 
 use crate::it::{Machine, World};
@@ -13,6 +15,20 @@ impl Machine {
         (0..4)
             .find(|seed| TestImage::noise(1_000, *seed).blobs.contains_key(id))
             .unwrap()
+    }
+
+    /// Takes a build that another runtime has pulled.
+    async fn carry(&self, name: &str, seed: u8, pulled_secs: u64, reserved_secs: Option<u64>) {
+        let layout = tempfile::tempdir().unwrap();
+        TestImage::write_layout(layout.path(), &[(&TestImage::noise(1_000, seed), None)]).unwrap();
+        let mut carried = Carried::new(name.parse().unwrap());
+        (carried.pulled_secs, carried.reserved_secs) = (Some(pulled_secs), reserved_secs);
+        let path = layout.path().join("index.json");
+        let mut index: serde_json::Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+        index["manifests"][0]["annotations"] = serde_json::json!(carried.annotations());
+        std::fs::write(path, index.to_string()).unwrap();
+        self.images.import(layout.path()).await.unwrap();
+        self.exchange.announce(name).await;
     }
 
     /// Acts as for the pull policy `Always`.
@@ -287,4 +303,33 @@ async fn member_without_sharing_warns_of_an_imported_tag() {
     assert!(matches!(machine.cached(name).await, (1, Some(why)) if why.contains("--content off")));
     assert!(matches!(machine.pulled(name).await, (0, TagSource::Fallback(why)) if why.contains("replaced")));
     assert_eq!(machine.cached(name).await, (0, None));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn carried_build_runs_only_while_the_registry_is_down() {
+    let world = World::new(3, 1_000).await;
+    let (machines, name) = (&world.machines, &world.name);
+    machines[0].carry(name, 1, 100, None).await;
+    machines[1].carry(name, 2, 300, None).await;
+    machines[1].carry(name, 3, 200, None).await;
+    world.close_registry();
+    for machine in machines {
+        assert!(matches!(machine.pulled(name).await, (2, TagSource::Fallback(_))));
+    }
+    world.registry.fail(Faults::default());
+    machines[0].carry(name, 3, 400, None).await;
+    assert_eq!(machines[0].pulled(name).await, (0, TagSource::Registry));
+    machines[0].carry(name, 3, 400, None).await;
+    assert_eq!(machines[0].cached(name).await, (0, None));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn gc_keeps_a_carried_image_while_it_is_reserved() {
+    let world = World::new(1, 1_000).await;
+    let machine = &world.machines[0];
+    let names = ["reserved:1", "expired:1"].map(|tag| world.name.replace("app:1", tag));
+    machine.carry(&names[0], 1, 100, Some(u64::MAX)).await;
+    machine.carry(&names[1], 2, 100, Some(200)).await;
+    machine.collect_all().await;
+    assert_eq!(names.map(|name| machine.images.find(&name).is_some()), [true, false]);
 }

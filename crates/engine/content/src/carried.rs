@@ -1,0 +1,54 @@
+//! Images that come from another runtime's store, with their history in the annotations of an OCI layout.
+
+use std::collections::BTreeMap;
+
+use oci_spec::image::Descriptor;
+
+use crate::reference::Reference;
+
+/// Holds the name in place of the usual annotations, so that a release that would ignore the history moves no tag.
+const NAME: &str = "io.engenho.carried.name";
+const PULLED: &str = "io.engenho.carried.pulled";
+const RESERVED: &str = "io.engenho.carried.reserved";
+
+/// The history of an image in another runtime's store.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Carried {
+    /// The image's name.
+    pub name: Reference,
+    /// Unix time in seconds at which that runtime pulled it from a registry. Its tag then counts as pulled at that
+    /// time, and not as imported, so it never hides the registry's build.
+    pub pulled_secs: Option<u64>,
+    /// Unix time in seconds until which garbage collection keeps it, whether or not a workload names it.
+    pub reserved_secs: Option<u64>,
+}
+
+impl Carried {
+    /// Returns the history of an image that was built or loaded there.
+    pub fn new(name: Reference) -> Self {
+        Self {
+            name,
+            pulled_secs: None,
+            reserved_secs: None,
+        }
+    }
+
+    /// Returns the annotations of the image's entry in `index.json`.
+    pub fn annotations(&self) -> BTreeMap<&'static str, String> {
+        let mut annotations = BTreeMap::from([(NAME, self.name.to_string())]);
+        annotations.extend(self.pulled_secs.map(|secs| (PULLED, secs.to_string())));
+        annotations.extend(self.reserved_secs.map(|secs| (RESERVED, secs.to_string())));
+        annotations
+    }
+
+    pub(crate) fn of(entry: &Descriptor) -> Option<Self> {
+        let annotations = entry.annotations().as_ref()?;
+        let secs = |key: &str| annotations.get(key).and_then(|text| text.parse().ok());
+        Some(Self {
+            name: annotations.get(NAME)?.parse().ok()?,
+            pulled_secs: secs(PULLED),
+            reserved_secs: secs(RESERVED),
+        })
+    }
+}
