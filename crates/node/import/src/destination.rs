@@ -15,6 +15,8 @@ pub struct Destination {
     pub(crate) client: Client,
     pub(crate) reader: Reader,
     pub(crate) member: Member,
+    /// The admin API, through the API server.
+    pub(crate) members: engenho_admin::Client,
     /// The cluster's state when it was opened.
     pub(crate) facts: Facts,
 }
@@ -54,6 +56,7 @@ impl Destination {
                 client,
                 reader,
                 member,
+                members: engenho_admin::Client::open(&engenho_admin::Target::Cluster(context.clone())).await?,
                 facts,
             })
         })

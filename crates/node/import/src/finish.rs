@@ -6,6 +6,8 @@ use futures_util::future::LocalBoxFuture;
 
 use crate::destination::{Destination, failure};
 use crate::import::refuse_blockers;
+use crate::inventory::Inventory;
+use crate::verify::{self, Baseline};
 
 /// The one blocker that cannot be forced, because two writers would corrupt the volume.
 const VOLUME_IN_USE: &str = "volume-in-use";
@@ -15,6 +17,7 @@ pub struct Finish<'a> {
     target: &'a Destination,
     force: bool,
     findings: Vec<Finding>,
+    baseline: Option<Baseline>,
 }
 
 impl<'a> Finish<'a> {
@@ -22,9 +25,24 @@ impl<'a> Finish<'a> {
     pub fn prepare(target: &'a Destination, force: bool) -> LocalBoxFuture<'a, anyhow::Result<Self>> {
         Box::pin(async move {
             let (import, mut findings) = (target.import()?, Vec::new());
+            let baseline = Baseline::read(target, &import.source).await.unwrap_or_else(|error| {
+                findings.push(unverifiable(&error));
+                None
+            });
             if import.phase < Phase::Finishing {
-                findings = check_objects(import);
+                findings.extend(check_objects(import));
                 findings.extend(engenho_import_volumes::check(&target.member).await?);
+                match Inventory::read(&target.reader).await {
+                    Ok(inventory) => {
+                        findings.extend(crate::images::check(&inventory, baseline.as_ref(), Some(target)).await)
+                    }
+                    Err(error) => findings.push(Finding::new(
+                        Severity::Warning,
+                        "images-unchecked",
+                        format!("failed to check the images that workloads need ({error:#})"),
+                        "run `engenho import images` on each machine that ran the source",
+                    )),
+                }
             }
             for finding in findings
                 .iter_mut()
@@ -36,8 +54,35 @@ impl<'a> Finish<'a> {
                 target,
                 force,
                 findings,
+                baseline,
             })
         })
+    }
+
+    /// Probes the recorded addresses, and notes in the record which of them the source has left. Without this,
+    /// `engenho import verify` cannot tell the source's answers from the new cluster's.
+    pub fn probe_source(&mut self) -> LocalBoxFuture<'_, ()> {
+        Box::pin(async move {
+            let target = self.target;
+            let is_open = target.import().is_ok_and(|import| import.phase < Phase::Finishing);
+            let is_possible = is_open && refuse_blockers(self.findings.iter()).is_ok();
+            let Some(baseline) = self.baseline.as_mut().filter(|_| is_possible) else {
+                return;
+            };
+            let written = match verify::release(baseline, target.member.node.is_some()).await {
+                Ok(finding) => {
+                    self.findings.extend(finding);
+                    baseline.write(target).await
+                }
+                Err(error) => Err(error),
+            };
+            self.findings.extend(written.err().as_ref().map(unverifiable));
+        })
+    }
+
+    /// Returns whether there is a record for `engenho import verify`.
+    pub fn can_verify(&self) -> bool {
+        self.baseline.is_some()
     }
 
     /// Returns the results of the checks.
@@ -49,9 +94,14 @@ impl<'a> Finish<'a> {
     pub fn question(&self) -> anyhow::Result<Option<String>> {
         refuse_blockers(self.findings.iter())?;
         let import = self.target.import()?;
+        let is_stuck = |finding: &Finding| finding.severity == Severity::Warning && finding.code.starts_with("image-");
+        let images = match self.findings.iter().any(is_stuck) {
+            true => " Some may not start, because their images are missing: see the warnings above.",
+            false => "",
+        };
         Ok((import.phase < Phase::Finishing).then(|| {
             format!(
-                "This starts the imported workloads, and allows no further pass. Stop those of {} first, or they run twice.",
+                "This starts the imported workloads, and allows no further pass. Stop those of {} first, or they run twice.{images}",
                 import.server
             )
         }))
@@ -64,6 +114,16 @@ impl<'a> Finish<'a> {
             self.target.client.finish(self.force).await.map_err(failure)
         })
     }
+}
+
+fn unverifiable(error: &anyhow::Error) -> Finding {
+    let problem = format!("`engenho import verify` may not be able to compare ({error:#})");
+    Finding::new(
+        Severity::Warning,
+        "record-failed",
+        problem,
+        "check your sites yourself after the finish",
+    )
 }
 
 fn check_objects(import: &Progress) -> Vec<Finding> {

@@ -12,9 +12,11 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::destination::{Destination, failure};
+use crate::inventory::Inventory;
 use crate::meter::Meter;
 use crate::reader::{List, Reader};
 use crate::stopped::Running;
+use crate::verify::{self, RecordOptions};
 
 /// Size of the JSON at which a batch is sent. Two batches are in memory.
 const BATCH_BYTES: usize = 512 << 10;
@@ -24,6 +26,7 @@ pub struct Import {
     source: Reader,
     rules: Rules,
     report: Report,
+    inventory: Inventory,
     begin: Begin,
     /// The API groups that the source failed to serve.
     unavailable: Vec<String>,
@@ -100,18 +103,30 @@ impl Import {
                 source,
                 rules,
                 report,
+                inventory: Inventory::default(),
                 begin,
                 unavailable,
             };
             import.count(Meter::new(progress)).await?;
+            for finding in crate::images::check(&import.inventory, None, target).await {
+                import.report.add(finding);
+            }
             Ok(import)
         })
     }
 
     async fn count(&mut self, mut meter: Meter<'_>) -> anyhow::Result<()> {
+        for node in self.rules.plan.source_nodes() {
+            self.inventory.observe("Node", node, false);
+        }
         for resource in self.rules.plan.resources() {
             let mut list = self.source.list(resource, None);
-            while let Some((batch, bytes)) = self.rules.batch(resource, &mut list, &mut self.report).await? {
+            let mut inventory = Inventory::wants(resource).then_some(&mut self.inventory);
+            while let Some((batch, bytes)) = self
+                .rules
+                .batch(resource, &mut list, &mut self.report, inventory.as_deref_mut())
+                .await?
+            {
                 self.begin.objects += batch.len() as u64;
                 self.begin.bytes += bytes as u64;
                 meter.tick(format_args!(
@@ -140,6 +155,24 @@ impl Import {
         ))
     }
 
+    /// Records in the target how the source behaves, and returns the findings. A failure is one of them. Call it before
+    /// [`Self::copy`], because a member's machine leads the addresses of imported Services to the target.
+    pub fn record<'a>(&'a self, target: &'a Destination, options: RecordOptions) -> LocalBoxFuture<'a, Vec<Finding>> {
+        Box::pin(async move {
+            let recorded = verify::record(&self.inventory, &self.begin.source, target, options).await;
+            recorded.unwrap_or_else(|error| {
+                let problem =
+                    format!("failed to record the source's behaviour for `engenho import verify` ({error:#})");
+                vec![Finding::new(
+                    Severity::Warning,
+                    "record-failed",
+                    problem,
+                    "repeat the pass while the source still serves",
+                )]
+            })
+        })
+    }
+
     /// Reads the source again, and makes the target's objects match it.
     pub fn copy<'a>(
         &'a self,
@@ -157,12 +190,12 @@ impl Import {
             let (mut meter, total) = (Meter::new(progress), self.begin.objects);
             for resource in self.rules.plan.resources() {
                 let mut list = self.source.list(resource, None);
-                let mut next = self.rules.batch(resource, &mut list, &mut copied.report).await?;
+                let mut next = self.rules.batch(resource, &mut list, &mut copied.report, None).await?;
                 while let Some((batch, _)) = next {
                     let write = async { target.client.write(number, &batch).await.map_err(failure) };
                     let written;
                     (written, next) =
-                        try_join(write, self.rules.batch(resource, &mut list, &mut copied.report)).await?;
+                        try_join(write, self.rules.batch(resource, &mut list, &mut copied.report, None)).await?;
                     copied.add(written);
                     let done = copied.created + copied.updated + copied.unchanged;
                     meter.tick(format_args!(
@@ -223,6 +256,7 @@ impl Rules {
         resource: &Resource,
         list: &mut List<'_>,
         report: &mut Report,
+        mut inventory: Option<&mut Inventory>,
     ) -> anyhow::Result<Option<(Vec<Value>, usize)>> {
         let mut rule = |object: &mut Value, report: &mut Report| match self.running.restore(resource, object, report) {
             Some(reason) => Decision::Change(vec![reason]),
@@ -232,10 +266,15 @@ impl Rules {
         while bytes < BATCH_BYTES
             && let Some((mut object, size)) = list.next_sized().await?
         {
-            if !matches!(
-                self.plan.decide_with(resource, &mut object, report, &mut rule),
-                Decision::Skip(_)
-            ) {
+            let original = inventory.is_some().then(|| object.clone());
+            let skip = match self.plan.decide_with(resource, &mut object, report, &mut rule) {
+                Decision::Skip(reason) => Some(reason.code),
+                _ => None,
+            };
+            if let Some((inventory, original)) = inventory.as_deref_mut().zip(original) {
+                inventory.observe(&resource.kind, &original, matches!(skip, None | Some("derived")));
+            }
+            if skip.is_none() {
                 batch.push(object);
                 bytes += size;
             }

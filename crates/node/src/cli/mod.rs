@@ -48,8 +48,8 @@ pub use data_flags::registries;
 pub use effective::{ConfigKey, EffectiveConfig, Origin, member_keys};
 pub use host::{ConfigCommand, DevArgs, DoctorArgs, Init, InstallArgs, ResetArgs, SupportBundleArgs, UninstallArgs};
 pub use import::{
-    ExportArgs, ImportArgs, ImportCommand, ImportFinishArgs, ImportGatewayArgs, ImportUninstallSourceArgs,
-    ImportVolumesArgs,
+    ExportArgs, ImportArgs, ImportCommand, ImportFinishArgs, ImportGatewayArgs, ImportImagesArgs,
+    ImportUninstallSourceArgs, ImportVerifyArgs, ImportVolumesArgs,
 };
 pub use inspect::{ComplianceCommand, ReportFormat, UiArgs};
 pub use keys::{KeyKind, KeysCommand, RotateArgs};
@@ -341,7 +341,9 @@ pub enum Command {
     #[command(after_help = "Examples:\n  \
         engenho import --from k3s.yaml --dry-run  # see what would be copied, and what will not work\n  \
         engenho import --from k3s.yaml            # copy; repeat it to resume, or to copy changes\n  \
-        engenho import finish                     # start the workloads, once the source's have stopped\n\n\
+        engenho import images                     # copy the images, on each machine that ran the source\n  \
+        engenho import finish                     # start the workloads, once the source's have stopped\n  \
+        engenho import verify --wait 10m          # compare sites and workloads with the source's\n\n\
         The source is never changed. --kubeconfig and --context select the target.")]
     Import(ImportArgs),
     /// Write the cluster's objects as manifests for any Kubernetes cluster

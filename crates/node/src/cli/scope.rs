@@ -46,9 +46,8 @@ impl Scope {
             | ("keys", "passphrase")
             | ("snapshot", "save" | "list" | "inspect" | "restore")
             | ("volume", "list" | "delete" | "backup" | "check" | "rehearse" | "usage") => Self::Member,
-            ("import", "" | "volumes" | "finish" | "uninstall-source") | ("volume", "restore" | "adopt" | "move") => {
-                Self::MemberAndCluster
-            }
+            ("import", "" | "volumes" | "images" | "finish" | "verify" | "uninstall-source")
+            | ("volume", "restore" | "adopt" | "move") => Self::MemberAndCluster,
             ("dev" | "doctor", "") | ("config", "show") => Self::Host,
             ("forward", "") => Self::Kubeconfig,
             ("volume", "backups" | "forget") => Self::Repository,

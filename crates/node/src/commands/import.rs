@@ -1,15 +1,22 @@
 //! `engenho import` and `engenho export`: confirmations and output.
 
 use std::path::Path;
+use std::time::Duration;
 
 use engenho_admin::remote::KubeContext;
 use engenho_admin::{Client, Target};
 use engenho_host::paths::Paths;
-use engenho_import::{Destination, Finding, Finish, Import, LocalMember, Outcome, Pass, Report, Stage};
+use engenho_import::{
+    CarriedImages, Destination, Finding, Finish, ImageOptions, Import, LocalMember, Outcome, Pass, RecordOptions,
+    Report, Stage, Verdict, Verification, VerifyOptions,
+};
 use serde_json::{Value, json};
 
 use super::{confirm, print_json};
-use crate::cli::{ExportArgs, ImportArgs, ImportCommand, ImportFinishArgs, ImportVolumesArgs, Output};
+use crate::cli::{
+    ExportArgs, ImportArgs, ImportCommand, ImportFinishArgs, ImportImagesArgs, ImportVerifyArgs, ImportVolumesArgs,
+    Output,
+};
 use crate::output::{CommandError, clean, print};
 
 const LAST_STEP: &str = "to remove the source from a member's machine, run `engenho import uninstall-source` there: the \
@@ -33,6 +40,8 @@ pub async fn import(mut args: ImportArgs, data_dir: &Path, target: &Target) -> R
     let destination = Box::pin(destination(data_dir, target));
     match args.command {
         Some(ImportCommand::Volumes(args)) => volumes(args, &destination.await?).await,
+        Some(ImportCommand::Images(args)) => images(args, data_dir, &destination.await?).await,
+        Some(ImportCommand::Verify(args)) => verify(&args, &destination.await?).await,
         Some(ImportCommand::Finish(args)) => finish(&args, &destination.await?).await,
         Some(ImportCommand::UninstallSource(args)) => {
             Box::pin(super::install::uninstall_source(&args, data_dir, target)).await
@@ -117,9 +126,19 @@ async fn copy(args: ImportArgs, from: KubeContext, target: &Destination) -> Resu
     }
     let question = import.question(target)?;
     if !args.yes {
-        confirm("importing a cluster", &question, "type `yes` to import")?;
+        let probes = match args.no_probes {
+            true => "",
+            false => {
+                " Its sites and load balancers get a few requests without credentials, unless you pass --no-probes."
+            }
+        };
+        confirm("importing a cluster", &(question + probes), "type `yes` to import")?;
     }
-    let copied = import.copy(target, &progress).await?;
+    let mut options = RecordOptions::default();
+    (options.no_probes, options.replace) = (args.no_probes, args.replace_record);
+    let recorded = import.record(target, options).await;
+    let mut copied = import.copy(target, &progress).await?;
+    recorded.into_iter().for_each(|finding| copied.report.add(finding));
     if !is_json {
         let is_new = |new: &&Finding| import.report().findings().all(|old| old.problem != new.problem);
         copied.report.findings().filter(is_new).try_for_each(print_finding)?;
@@ -175,7 +194,10 @@ async fn volumes(args: ImportVolumesArgs, target: &Destination) -> Result<(), Co
 
 async fn finish(args: &ImportFinishArgs, target: &Destination) -> Result<(), CommandError> {
     let is_json = args.output.output == Output::Json;
-    let finish = Finish::prepare(target, args.force).await?;
+    let mut finish = Finish::prepare(target, args.force).await?;
+    if !args.no_probes {
+        finish.probe_source().await;
+    }
     if !is_json {
         finish.findings().iter().try_for_each(print_finding)?;
     }
@@ -192,10 +214,68 @@ async fn finish(args: &ImportFinishArgs, target: &Destination) -> Result<(), Com
             import.webhooks.join(", ")
         )))?;
     }
+    let verify = match finish.can_verify() {
+        true => "compare the sites, load balancers and workloads with the source's: `engenho import verify --wait 10m`",
+        false => {
+            "there is no record of the source's behaviour for `engenho import verify`, so check your sites yourself"
+        }
+    };
     print(&format!(
-        "finished the import of {} objects; follow the workloads with `kubectl get pods -A --watch`\n{LAST_STEP}",
+        "finished the import of {} objects; follow the workloads with `kubectl get pods -A --watch`\n{verify}\n{LAST_STEP}",
         import.objects
     ))
+}
+
+async fn images(args: ImportImagesArgs, data_dir: &Path, target: &Destination) -> Result<(), CommandError> {
+    let mut options = ImageOptions::default();
+    (options.root, options.all, options.pull) = (args.containerd_root, args.all, args.pull);
+    let carried = CarriedImages::run(target, data_dir, &options, &progress).await?;
+    if args.output.output == Output::Json {
+        print_json(&json!(carried))?;
+    } else {
+        carried
+            .images
+            .iter()
+            .try_for_each(|image| print(&clean(&image.to_string())))?;
+        carried.findings.iter().try_for_each(print_finding)?;
+        if carried.images.is_empty() {
+            print("this machine has none of the images that workloads need")?;
+        } else if carried.images.iter().any(|image| image.result == "copied") {
+            print("any pod can use the copied images, even those that needed a pull secret")?;
+        }
+    }
+    match carried.images.iter().filter(|image| image.error.is_some()).count() {
+        0 => Ok(()),
+        count => Err(CommandError::failed(
+            format!("failed to take {count} of the images"),
+            "run the command on another machine that has them, or add --pull while their registry answers",
+        )),
+    }
+}
+
+async fn verify(args: &ImportVerifyArgs, target: &Destination) -> Result<(), CommandError> {
+    let mut options = VerifyOptions::default();
+    (options.no_probes, options.source_stopped) = (args.no_probes, args.source_stopped);
+    options.wait = Duration::from_secs(args.wait.as_ref().map_or(0, |wait| wait.0));
+    let verification = Verification::run(target, options, &progress).await?;
+    match args.output.output {
+        Output::Json => print_json(&json!(verification))?,
+        _ => verification
+            .to_string()
+            .lines()
+            .try_for_each(|line| print(&clean(line)))?,
+    }
+    match [Verdict::Different, Verdict::Unchecked].map(|result| verification.count(result)) {
+        _ if verification.verified => Ok(()),
+        [0, 0] => Err(CommandError::failed(
+            "nothing could be compared with the source",
+            "check your sites and workloads yourself",
+        )),
+        [different, unchecked] => Err(CommandError::failed(
+            format!("the move is not verified: {different} different, {unchecked} unchecked"),
+            "check each listed object; while pods are starting, repeat the command with --wait 10m",
+        )),
+    }
 }
 
 /// Prints the outcomes as lines, or as a field of `summary`. Fails if one has failed.
@@ -217,7 +297,11 @@ pub(super) fn print_finding(finding: &Finding) -> Result<(), CommandError> {
     let severity = format!("{:?}", finding.severity).to_lowercase();
     print(&format!("{severity}: {}", finding.problem))?;
     if finding.count > 0 {
-        print(&format!("  affects: {}", finding.examples.join(", ")))?;
+        let more = match finding.count.saturating_sub(finding.examples.len() as u64) {
+            0 => String::new(),
+            more => format!(" and {more} more"),
+        };
+        print(&format!("  affects: {}{more}", finding.examples.join(", ")))?;
     }
     print(&format!("  remedy: {}", finding.remedy))
 }

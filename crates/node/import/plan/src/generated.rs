@@ -12,7 +12,7 @@ use crate::survey::Survey;
 
 pub const SERVICES: &str = "default/kubernetes kube-system/kube-dns";
 const CONFIG_MAPS: &str = "*/kube-root-ca.crt kube-public/cluster-info kube-system/extension-apiserver-authentication \
-    kube-system/kube-apiserver-legacy-service-account-token-tracking";
+    kube-system/kube-apiserver-legacy-service-account-token-tracking kube-system/engenho-import-baseline";
 const TOKEN: &str = "kubernetes.io/service-account-token";
 pub const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 

@@ -16,13 +16,23 @@ impl Reader {
     ///
     /// Only an aggregated API may be unavailable. Any other failure is an error, because objects would be left behind.
     pub async fn discover(&self) -> anyhow::Result<Source> {
+        self.discover_groups(&|_| true).await
+    }
+
+    /// Like [`Self::discover`], for the core group and some others.
+    pub(crate) async fn discover_groups(&self, is_wanted: &(dyn Fn(&str) -> bool + Sync)) -> anyhow::Result<Source> {
         let groups = self.json("/apis").await?;
         let mut versions = vec![("", "v1")];
         for group in groups["groups"].as_array().context("/apis lists no API groups")? {
             let name = group["name"].as_str().context("an API group has no name")?;
             let mut served = Vec::from_iter(elements(&group["versions"]).filter_map(|entry| entry["version"].as_str()));
             served.sort_by_key(|version| group["preferredVersion"]["version"] != *version);
-            versions.extend(served.into_iter().map(|version| (name, version)));
+            versions.extend(
+                served
+                    .into_iter()
+                    .filter(|_| is_wanted(name))
+                    .map(|version| (name, version)),
+            );
         }
         let mut source = Source {
             version: self.version.clone(),

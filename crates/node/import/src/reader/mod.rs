@@ -94,6 +94,15 @@ impl Reader {
         uid.with_context(|| format!("{}{path} has no uid", self.server()))
     }
 
+    /// Returns the object at a path, if it exists.
+    pub(crate) async fn optional(&self, path: &str) -> anyhow::Result<Option<Value>> {
+        match self.get(path, RetryPolicy::PERSISTENT).await {
+            Ok(body) => serde_json::from_slice(&body).with_context(|| format!("{}{path} is not JSON", self.server())),
+            Err(ReadError::Status { code: 404, .. }) => Ok(None),
+            Err(error) => Err(self.explain(path, &error)),
+        }
+    }
+
     async fn read(&self, path: &str) -> anyhow::Result<Bytes> {
         let body = self.get(path, RetryPolicy::PERSISTENT).await;
         body.map_err(|error| self.explain(path, &error))

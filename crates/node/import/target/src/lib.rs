@@ -31,4 +31,4 @@ pub use client::{Client, Error};
 pub use controller::{add_held_controller, warning};
 pub use service::{Cluster, install};
 pub use webhooks::add_webhook_controller;
-pub use wire::{Begin, Facts, PATH, Phase, Problem, Progress, Sample, Written};
+pub use wire::{BASELINE, Begin, Facts, PATH, Phase, Problem, Progress, Sample, Written};

@@ -13,6 +13,9 @@ pub(crate) const END_PASS: &str = "/end-pass";
 /// `POST` [`Finish`]: [`Progress`].
 pub(crate) const FINISH: &str = "/finish";
 
+/// The ConfigMap in `kube-system` with the behaviour of the source. Members only store it.
+pub const BASELINE: &str = "engenho-import-baseline";
+
 /// Maximum size of a batch, which is that of any API request.
 pub(crate) const BATCH_BYTES_MAX: usize = engenho_apiserver::status::BODY_BYTES_MAX;
 /// Maximum number of objects in a batch.

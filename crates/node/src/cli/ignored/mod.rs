@@ -179,7 +179,8 @@ impl<'a> Audit<'a> {
                 self.ignore(self.is("all", "true"), "yes", "with --all, which never replaces data");
             }
             Command::Import(_) => {
-                self.ignore_with("dry-run", "true", "volumes-from ssh-command");
+                self.ignore_with("dry-run", "true", "volumes-from ssh-command replace-record");
+                self.ignore_with("no-probes", "true", "source-stopped");
                 self.ignore_with("move", "true", "from from-context volumes-from ssh-command");
             }
             _ => {}

@@ -149,8 +149,8 @@ pub fn check_pod_spec(plan: &Plan, edit: &mut Edit<'_>) {
     {
         edit.warn(
             "local-image",
-            "images that exist only on the source's nodes are not copied",
-            "save them to a file, and load it with `engenho image import`",
+            "images that exist only on the source's nodes are not copied with the objects",
+            "run `engenho import images` on each machine that ran the source",
         );
     }
     for volume in items(&spec["volumes"]) {

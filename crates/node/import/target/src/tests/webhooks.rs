@@ -185,3 +185,22 @@ async fn stalled_webhook_gets_the_unchanged_workloads_that_it_may_need() {
         assert_eq!(target.started().join(" "), started);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn record_of_the_source_passes_a_webhook_until_the_finish() {
+    let target = Target::begun().await;
+    let objects = [
+        core("ConfigMap", &format!("kube-system/{BASELINE}")),
+        core("ConfigMap", "kube-system/other"),
+    ];
+    target
+        .copy(&[webhook("Validating", "hook", "Fail", "configmaps"), objects.to_vec()].concat())
+        .await;
+    for (name, code) in [(BASELINE, 200), ("other", 500)] {
+        let path = format!("/api/v1/namespaces/kube-system/configmaps/{name}");
+        assert_eq!(
+            target.world.send("PATCH", &path, json!({"data": {"a": "b"}})).await.0,
+            code
+        );
+    }
+}

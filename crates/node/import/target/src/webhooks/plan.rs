@@ -39,6 +39,9 @@ pub fn need(user: &Identity, info: &RequestInfo, is_held: bool) -> Need {
         {
             Need::Infrastructure
         }
+        ("", "configmaps", "") if is_held && info.namespace == "kube-system" && info.name == crate::wire::BASELINE => {
+            Need::Infrastructure
+        }
         ("", "configmaps" | "events" | "secrets", "") | ("coordination.k8s.io" | "events.k8s.io", _, "") => {
             match (is_component, namespace == Some(&info.namespace)) {
                 (true, _) => Need::Infrastructure,
