@@ -39,10 +39,7 @@ pub(super) async fn run(shared: Arc<Shared>, replica: Arc<Replica>) {
             return;
         }
         let term = leading(&shared, &replica).await;
-        shared
-            .lifecycle
-            .leadership
-            .send_if_modified(|current| std::mem::replace(current, term) != term);
+        shared.lifecycle.set_leadership(&replica, term);
         if let Some(term) = term {
             tracing::info!(term, "became the Raft leader");
             tokio::select! {
@@ -51,7 +48,7 @@ pub(super) async fn run(shared: Arc<Shared>, replica: Arc<Replica>) {
                 () = shared.stop.cancelled() => return,
             }
             tracing::info!(term, "no longer the Raft leader");
-            shared.lifecycle.leadership.send_replace(None);
+            shared.lifecycle.set_leadership(&replica, None);
             continue;
         }
         let is_elected = server_state.leader() == Some(shared.me);

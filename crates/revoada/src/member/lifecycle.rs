@@ -57,7 +57,7 @@ pub(crate) struct Lifecycle<R = Replica> {
     state: watch::Sender<State<R>>,
     /// Follows `state`, for the layer above.
     phase: watch::Sender<ReplicaPhase>,
-    /// The term in which this member leads. The leader loop sets it, and closing the replica clears it.
+    /// The term in which this member leads. The leader loop sets it, and a restart or close of the replica clears it.
     pub(super) leadership: watch::Sender<Option<u64>>,
     /// Held for the whole of an open, restart or close, including its I/O.
     changing: Mutex<()>,
@@ -117,6 +117,17 @@ impl<R> Lifecycle<R> {
         });
     }
 
+    /// Publishes the term in which `replica` leads, unless it is no longer the open one. The leader loop of a restarted
+    /// instance can end after its successor has won an election.
+    pub(super) fn set_leadership(&self, replica: &R, term: Option<u64>) {
+        // Holding the state's lock keeps this before a concurrent restart or close.
+        let state = self.state.borrow();
+        if state.replica().is_some_and(|open| std::ptr::eq(&**open, replica)) {
+            self.leadership
+                .send_if_modified(|current| std::mem::replace(current, term) != term);
+        }
+    }
+
     /// Waits until no other task opens, restarts or closes the replica.
     pub(super) async fn lock(&self) -> LifecycleGuard<'_, R> {
         LifecycleGuard {
@@ -171,13 +182,14 @@ impl<R> LifecycleGuard<'_, R> {
         self.lifecycle.state.send_replace(State::Opening(replica));
     }
 
-    /// Replaces the open replica with its restarted instance, and keeps the phase.
+    /// Replaces the open replica with its restarted instance, keeps the phase, and ends its leadership.
     pub(super) fn restart(&self, restarted: Arc<R>) {
         self.lifecycle.state.send_modify(|state| {
             if let State::Opening(replica) | State::Ready(replica) = state {
                 *replica = restarted;
             }
         });
+        self.lifecycle.leadership.send_replace(None);
     }
 
     /// Moves to `Closed`, or to `Lost` with a new or an earlier loss. Returns the replica that was open, which the
@@ -243,6 +255,25 @@ mod tests {
         lifecycle.leadership.send_replace(Some(7));
         assert_eq!(guard.close(None), Some(Arc::new(3)));
         assert_eq!(seen(&lifecycle), (None, ReplicaPhase::None, None));
+        assert_eq!(*lifecycle.leadership.borrow(), None);
+    }
+
+    #[tokio::test]
+    async fn only_the_open_instance_changes_leadership() {
+        let lifecycle = Lifecycle::<u8>::closed();
+        let guard = lifecycle.lock().await;
+        let (old, new) = (Arc::new(1), Arc::new(2));
+        guard.open(Arc::clone(&old));
+        lifecycle.set_leadership(&old, Some(2));
+        guard.restart(Arc::clone(&new));
+        assert_eq!(*lifecycle.leadership.borrow(), None);
+
+        lifecycle.set_leadership(&new, Some(3));
+        lifecycle.set_leadership(&old, None);
+        assert_eq!(*lifecycle.leadership.borrow(), Some(3));
+
+        assert!(guard.close(None).is_some());
+        lifecycle.set_leadership(&new, Some(3));
         assert_eq!(*lifecycle.leadership.borrow(), None);
     }
 
