@@ -6,6 +6,7 @@ use std::io;
 use std::net::IpAddr;
 use std::path::Path;
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -44,14 +45,18 @@ pub(super) async fn start(
     address: IpAddr,
     domain: &str,
     client: Client,
-    slot: &super::KubeletSlot,
+    events: Client,
+    deps: &super::KubeletDeps,
     stop: &CancellationToken,
 ) -> Result<(Dns, StandInTask)> {
     StandIn::dismiss(dir)
         .await
         .context("failed to stop the DNS stand-in process")?;
     let mut setup = options(dir, address, domain, Some(client), stop.clone());
-    setup.slice_amendment = slot.slice_amendment();
+    setup.slice_amendment = deps.slot.slice_amendment();
+    setup.events = Some((events, deps.name.clone()));
+    let warnings = Arc::clone(&deps.warnings);
+    setup.warn = Arc::new(move |source, found| warnings.set(source, found));
     let dns = Dns::start(setup).await?;
     let mut stand_in = spawn_stand_in(dir, address, domain).context("failed to start the DNS stand-in process")?;
     let (dir, domain, stop) = (dir.to_owned(), domain.to_owned(), stop.clone());

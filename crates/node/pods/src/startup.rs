@@ -63,7 +63,7 @@ pub(super) async fn start(deps: &KubeletDeps, stop: &CancellationToken) -> Resul
         .bind_service_addresses(served_dns.as_slice())
         .await
         .with_context(|| format!("failed to assign the cluster DNS address {dns_address}"))?;
-    let dns = start_dns(deps, &cluster.domain, served_dns, &reader, stop).await;
+    let dns = start_dns(deps, &cluster.domain, served_dns, &reader, &client, stop).await;
     let dns = dns.context("failed to set up the cluster DNS")?;
     let proxy = start_proxy(deps, served_dns, reader.clone(), client.clone(), stop)?;
     let (own, services) = (deps.clone(), proxy.clone());
@@ -206,11 +206,12 @@ async fn start_dns(
     domain: &str,
     served_dns: Option<IpAddr>,
     reader: &Client,
+    client: &Client,
     stop: &CancellationToken,
 ) -> Result<Option<(Dns, dns::StandInTask)>> {
     let dir = deps.paths.dns();
     match served_dns {
-        Some(address) => dns::start(&dir, address, domain, reader.clone(), &deps.slot, stop)
+        Some(address) => dns::start(&dir, address, domain, reader.clone(), client.clone(), deps, stop)
             .await
             .map(Some),
         None => StandIn::dismiss(&dir).await.map(|()| None).map_err(Into::into),

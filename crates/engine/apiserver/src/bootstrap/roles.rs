@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 pub const NODE_CONTROLLER: &str = "system:engenho:node-controller";
 /// User of the controller that fills Secrets of the type `kubernetes.io/service-account-token`.
 pub const TOKEN_CONTROLLER: &str = "system:engenho:token-controller";
-/// User of the controller of the Service `kube-dns`.
+/// User of the controller of the Service `kube-dns` and its pods.
 pub const DNS_CONTROLLER: &str = "system:engenho:dns-controller";
 /// User of the controller that creates the first StorageClass.
 pub const STORAGE_CLASS_CONTROLLER: &str = "system:engenho:storage-class-controller";
@@ -27,11 +27,12 @@ pub(super) fn of_node_controller() -> [Value; 2] {
 
 /// Returns the roles and bindings of the other controllers, and of [`NETWORK`].
 pub(super) fn of_other_controllers() -> Vec<Value> {
-    let named = |resource: &str, name: &str, verbs: &[&str]| {
-        let mut rule = rule("", resource, verbs);
+    let named_in = |group: &str, resource: &str, name: &str, verbs: &[&str]| {
+        let mut rule = rule(group, resource, verbs);
         rule["resourceNames"] = json!([name]);
         rule
     };
+    let named = |resource: &str, name: &str, verbs: &[&str]| named_in("", resource, name, verbs);
     let tokens = [
         rule("", "secrets", &["delete", "update"]),
         rule("", "serviceaccounts", &["update"]),
@@ -39,6 +40,11 @@ pub(super) fn of_other_controllers() -> Vec<Value> {
     let dns = [
         rule("", "services", &["create"]),
         named("services", "kube-dns", &["delete", "patch"]),
+        rule("", "events", &["create", "patch", "update"]),
+        rule("apps", "daemonsets", &["create"]),
+        named_in("apps", "daemonsets", "engenho-dns", &["delete"]),
+        rule("networking.k8s.io", "networkpolicies", &["create"]),
+        named_in("networking.k8s.io", "networkpolicies", "engenho-dns", &["delete"]),
     ];
     let mut network = [
         ("", "namespaces"),
@@ -61,7 +67,7 @@ pub(super) fn of_other_controllers() -> Vec<Value> {
         ("batch", "jobs"),
     ];
     network.extend(workloads.map(|(group, resource)| rule(group, resource, &["list"])));
-    network.push(named("configmaps", "kube-dns", &["list", "watch"]));
+    network.extend(["kube-dns", "coredns", "coredns-custom"].map(|name| named("configmaps", name, &["list", "watch"])));
     let classes = [
         rule("storage.k8s.io", "storageclasses", &["create"]),
         named("namespaces", "kube-system", &["patch"]),

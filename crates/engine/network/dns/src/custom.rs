@@ -1,10 +1,11 @@
 //! The ConfigMap `kube-system/kube-dns`: forwarders, stub domains and host records. Pure.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
-use hickory_server::proto::rr::rdata::PTR;
-use hickory_server::proto::rr::{Name, RData, Record, RecordType};
+use hickory_server::proto::rr::{Name, Record, RecordType};
+
+use crate::corefile::{HostTable, host_line, name, server};
 
 /// TTL of host records, in seconds.
 const TTL: u32 = 30;
@@ -15,22 +16,11 @@ const DOMAINS_MAX: usize = 256;
 pub(crate) struct Custom {
     /// Servers by domain. The root holds `upstreamNameservers`.
     pub forwarders: BTreeMap<Name, Vec<SocketAddr>>,
-    hosts: BTreeMap<Name, Vec<RData>>,
-}
-
-fn name(text: &str) -> Result<Name, String> {
-    let mut name = Name::from_ascii(text.trim()).map_err(|_| format!("{text:?} is not a DNS name"))?;
-    name.set_fqdn(true);
-    Ok(name)
+    hosts: HostTable,
 }
 
 fn servers(texts: &[String]) -> Result<Vec<SocketAddr>, String> {
-    let server = |text: &String| {
-        let with_port = text.trim().parse::<SocketAddr>();
-        let server = with_port.or_else(|_| text.trim().parse().map(|ip| SocketAddr::new(ip, 53)));
-        server.map_err(|_| format!("{text:?} is neither IP nor IP:PORT"))
-    };
-    texts.iter().map(server).collect()
+    texts.iter().map(|text| server(text)).collect()
 }
 
 impl Custom {
@@ -71,32 +61,17 @@ impl Custom {
 
     /// Reads a line of hosts(5).
     fn read_host(&mut self, line: &str) -> Result<(), String> {
-        let mut words = line.split('#').next().unwrap_or_default().split_whitespace();
-        let Some(address) = words.next() else { return Ok(()) };
-        let address: IpAddr = address
-            .parse()
-            .map_err(|_| format!("{address:?} is not an IP address"))?;
-        for (at, host) in words.enumerate() {
-            let host = name(host)?;
-            if at == 0 {
-                self.hosts
-                    .entry(address.into())
-                    .or_default()
-                    .push(RData::PTR(PTR(host.clone())));
+        if let Some((address, names)) = host_line(line)? {
+            for (at, host) in names.into_iter().enumerate() {
+                self.hosts.add(address, host, at == 0);
             }
-            self.hosts.entry(host).or_default().push(address.into());
         }
         Ok(())
     }
 
     /// Returns the records of a name that `hosts` lists. Such a name is never forwarded, whatever the type.
     pub fn host_records(&self, name: &Name, kind: RecordType) -> Option<Vec<Record>> {
-        let wanted = self.hosts.get(name)?.iter().filter(|data| data.record_type() == kind);
-        Some(
-            wanted
-                .map(|data| Record::from_rdata(name.clone(), TTL, data.clone()))
-                .collect(),
-        )
+        self.hosts.records(name, kind, TTL)
     }
 }
 

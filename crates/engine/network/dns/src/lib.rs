@@ -4,13 +4,18 @@
 //!
 //! [`Dns::start`] binds the listen addresses and watches Services, EndpointSlices and Namespaces. Queries are answered
 //! from memory, also while the API server is unavailable. While the daemon is down, a [`StandIn`] process answers. The
-//! logic is pure: [`zone`] holds the records, `answer` looks them up, and `resolvers` selects the upstream servers.
+//! logic is pure: [`zone`] holds the records, `answer` looks them up, `corefile` reads CoreDNS's configuration, and
+//! `resolvers` selects the upstream servers.
 
 mod answer;
 mod compat;
+mod corefile;
 mod custom;
+mod reply;
+mod resolve;
 mod resolvers;
 mod server;
+mod settings;
 mod snapshot;
 mod stand_in;
 mod stats;
@@ -23,6 +28,7 @@ pub mod zone;
 #[path = "../tests/it/main.rs"]
 mod it;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -45,6 +51,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 #[allow(deprecated)]
 pub use compat::{DnsOptions, Figures};
+pub use corefile::review_coredns;
 pub use stand_in::StandIn;
 pub use stats::{Counters, DnsStats};
 
@@ -54,6 +61,9 @@ use zone::Zone;
 
 /// A correction of EndpointSlices, if they need one.
 pub type SliceAmendment = Option<Arc<dyn Fn(&mut EndpointSlice) + Send + Sync>>;
+
+/// Replaces the current warnings of one source.
+pub type Warn = Arc<dyn Fn(&'static str, Vec<String>) + Send + Sync>;
 
 /// Options of the cluster DNS server.
 #[derive(Clone)]
@@ -75,6 +85,10 @@ pub struct DnsSetup {
     pub resolv_conf: PathBuf,
     /// The correction of EndpointSlices while no controller can update them.
     pub slice_amendment: Receiver<SliceAmendment>,
+    /// Receives the warnings about settings and forwarding loops. By default they are logged.
+    pub warn: Warn,
+    /// The client that writes Events about settings, and the name of its node.
+    pub events: Option<(Client, String)>,
     /// Stops the server.
     pub stop: CancellationToken,
 }
@@ -90,6 +104,12 @@ impl DnsSetup {
             upstreams: Vec::new(),
             resolv_conf: "/etc/resolv.conf".into(),
             slice_amendment: tokio::sync::watch::channel(None).1,
+            warn: Arc::new(|source, warnings| {
+                for warning in warnings {
+                    tracing::warn!(source, "{warning}");
+                }
+            }),
+            events: None,
             stop,
         }
     }
@@ -128,7 +148,10 @@ struct Shared {
     zone: RwLock<Zone>,
     /// Notified when the zone may have changed.
     changed: Notify,
+    /// The host records of the Nodes.
+    nodes: RwLock<corefile::HostTable>,
     upstream: Upstream,
+    warn: Warn,
     counters: Arc<Counters>,
 }
 
@@ -179,14 +202,17 @@ impl Dns {
             if let Some(snapshot) = options.memory.as_deref().and_then(snapshot::load) {
                 zone.restore(snapshot);
             }
+            let (corefile, _) = corefile::load(&zone.domain, &[], &BTreeMap::new(), &BTreeMap::new());
             let shared = Arc::new(Shared {
                 zone: RwLock::new(zone),
                 changed: Notify::new(),
-                upstream: Upstream::new(counters.clone(), &addresses),
+                nodes: RwLock::default(),
+                upstream: Upstream::new(counters.clone(), &addresses, corefile),
+                warn: options.warn.clone(),
                 counters,
             });
-            if let Some(data) = options.memory.as_deref().and_then(snapshot::load_custom) {
-                shared.upstream.customise(&custom::Custom::parse(&data).0);
+            if let Some(path) = &options.memory {
+                snapshot::load_settings(path).apply(&shared, None);
             }
             let mut server = Server::new(Handler::new(shared.clone()));
             let mut listeners = Vec::new();
@@ -244,6 +270,7 @@ async fn run(
         upstreams,
         resolv_conf,
         slice_amendment,
+        events,
         stop,
         ..
     } = options;
@@ -252,13 +279,17 @@ async fn run(
         .map(|tcp| tcp::serve(tcp, Handler::new(shared.clone())));
     let _informers = client.map(|client| {
         let shared = shared.clone();
-        let start = move || watch_cluster(client.clone(), shared.clone(), memory.clone(), slice_amendment.clone());
+        let start = move || {
+            let (amendments, events) = (slice_amendment.clone(), events.clone());
+            watch_cluster(client.clone(), shared.clone(), memory.clone(), amendments, events)
+        };
         AbortOnDropHandle::new(task::restarting("DNS informers", stop.clone(), start).spawn())
     });
     let following = async {
         tokio::join!(
             join_all(conversations),
             upstream::follow(&shared.upstream, upstreams, &resolv_conf, &addresses),
+            Box::pin(shared.upstream.report_loops(&shared.warn)),
         )
     };
     tokio::select! {
@@ -280,10 +311,11 @@ async fn watch_cluster(
     shared: Arc<Shared>,
     memory: Option<PathBuf>,
     amendments: Receiver<SliceAmendment>,
+    events: Option<(Client, String)>,
 ) {
     tokio::join!(
         watch::records(&client, &shared, amendments),
-        watch::custom(&client, &shared, memory.as_deref()),
+        settings::follow(&client, &shared, memory.as_deref(), events.as_ref()),
         OptionFuture::from(memory.as_deref().map(|path| snapshot::save_on_change(path, &shared))),
     );
 }

@@ -1,4 +1,4 @@
-//! DNS request handler: answers cluster names from the zone, and forwards other names upstream.
+//! DNS request handler: checks a request, and sends the response.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -6,30 +6,20 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use async_trait::async_trait;
 use hickory_server::net::runtime::Time;
 use hickory_server::proto::op::{Edns, Header, HeaderCounts, Metadata, OpCode, ResponseCode};
-use hickory_server::proto::rr::{DNSClass, Name, RData, Record, RecordType};
+use hickory_server::proto::rr::DNSClass;
 use hickory_server::server::{Request, RequestHandler, ResponseHandler, ResponseInfo};
 use hickory_server::zone_handler::MessageResponseBuilder;
 
 use crate::Shared;
-use crate::answer::Answer;
+use crate::reply::Reply;
+use crate::resolve::Resolution;
 
-/// Maximum length of a CNAME chain of ExternalName Services.
-const ALIASES_MAX: usize = 8;
 /// Maximum EDNS UDP payload, in bytes. This size avoids IP fragmentation.
 const UDP_BYTES_MAX: u16 = 1232;
 
 pub(crate) struct Handler {
     shared: Arc<Shared>,
     rotation: AtomicUsize,
-}
-
-#[derive(Default)]
-struct Reply {
-    code: ResponseCode,
-    authoritative: bool,
-    answers: Vec<Record>,
-    authorities: Vec<Record>,
-    additionals: Vec<Record>,
 }
 
 impl Handler {
@@ -41,10 +31,7 @@ impl Handler {
     }
 
     async fn reply(&self, request: &Request) -> Reply {
-        let refused = |code| Reply {
-            code,
-            ..Reply::default()
-        };
+        let refused = Reply::code;
         if request.metadata.op_code != OpCode::Query {
             return refused(ResponseCode::NotImp);
         }
@@ -58,59 +45,16 @@ impl Handler {
         if query.query_class() != DNSClass::IN {
             return refused(ResponseCode::Refused);
         }
-        self.resolve(query.original().name().clone(), query.query_type()).await
-    }
-
-    async fn resolve(&self, mut name: Name, kind: RecordType) -> Reply {
-        let rotation = self.rotation.fetch_add(1, Ordering::Relaxed);
-        let mut reply = Reply::default();
-        for _ in 0..=ALIASES_MAX {
-            let (answer, authority, complete) = {
-                let zone = self.shared.zone.read();
-                let answer = zone.answer(&name, kind, rotation);
-                let authority = matches!(answer, Answer::NoData | Answer::NxDomain).then(|| zone.authority());
-                (answer, authority, zone.complete())
-            };
-            if answer == Answer::Forward {
-                if matches!(kind, RecordType::AXFR | RecordType::IXFR) {
-                    reply.code = ResponseCode::Refused;
-                    return reply;
-                }
-                let forwarded = self.shared.upstream.ask(&name, kind).await;
-                reply.code = forwarded.code;
-                reply.answers.extend(forwarded.answers);
-                reply.authorities = forwarded.authorities;
-                return reply;
-            }
-            reply.authoritative = true;
-            match answer {
-                Answer::Alias(record) => {
-                    if let RData::CNAME(target) = &record.data {
-                        name = target.0.clone();
-                    }
-                    reply.answers.push(record);
-                    continue;
-                }
-                Answer::Records { answers, additionals } => {
-                    reply.answers.extend(answers);
-                    reply.additionals = additionals;
-                }
-                Answer::NoData => reply.authorities.extend(authority),
-                Answer::NxDomain if complete => {
-                    reply.code = ResponseCode::NXDomain;
-                    reply.authorities.extend(authority);
-                }
-                // The name may exist, because the zone has not synced yet.
-                Answer::NxDomain => reply.code = ResponseCode::ServFail,
-                Answer::Refused | Answer::Forward => reply.code = ResponseCode::Refused,
-            }
+        let (name, kind) = (query.original().name(), query.query_type());
+        if let Some(reply) = self.shared.upstream.answer_loop_check(name, kind) {
             return reply;
         }
-        // The ExternalName Services form a CNAME loop.
-        Reply {
-            code: ResponseCode::ServFail,
-            ..Reply::default()
-        }
+        let resolution = Resolution {
+            shared: &self.shared,
+            routing: &self.shared.upstream.routing(),
+            rotation: self.rotation.fetch_add(1, Ordering::Relaxed),
+        };
+        resolution.resolve(name, kind, 0).await
     }
 
     /// Responds to a request, over UDP or TCP.

@@ -1,6 +1,5 @@
 //! DNS zone snapshot on disk, loaded by the stand-in process and by the next daemon.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::time::Duration;
@@ -8,12 +7,16 @@ use std::time::Duration;
 use foundation::{file, input};
 
 use crate::Shared;
+use crate::settings::Settings;
 use crate::zone::ZoneSnapshot;
 
 /// Minimum interval between writes. The snapshot may lag by this much.
 const PAUSE: Duration = Duration::from_secs(1);
 /// Maximum size of a snapshot, in bytes.
 const BYTES_MAX: u64 = 256 << 20;
+/// Extensions of the files with the settings.
+const KUBE_DNS_EXTENSION: &str = "custom.json";
+const COREDNS_EXTENSION: &str = "coredns.json";
 
 /// Loads the last snapshot. An unreadable file only delays startup, because the zone is rebuilt from the API server.
 pub(crate) fn load(path: &Path) -> Option<ZoneSnapshot> {
@@ -23,17 +26,21 @@ pub(crate) fn load(path: &Path) -> Option<ZoneSnapshot> {
         .ok()
 }
 
-/// Returns the data of the `kube-dns` ConfigMap that [`save_custom`] wrote last.
-pub(crate) fn load_custom(path: &Path) -> Option<BTreeMap<String, String>> {
-    serde_json::from_slice(&input::read(path.with_extension("custom.json"), BYTES_MAX).ok()?).ok()
+/// Returns the settings that [`save_settings`] wrote last.
+pub(crate) fn load_settings(path: &Path) -> Settings {
+    let read = |extension| input::read(path.with_extension(extension), BYTES_MAX).unwrap_or_default();
+    let mut settings: Settings = serde_json::from_slice(&read(COREDNS_EXTENSION)).unwrap_or_default();
+    settings.kube_dns = serde_json::from_slice(&read(KUBE_DNS_EXTENSION)).unwrap_or_default();
+    settings
 }
 
-/// Writes the data of the `kube-dns` ConfigMap next to the zone snapshot.
-pub(crate) async fn save_custom(path: &Path, data: BTreeMap<String, String>) {
-    let path = path.with_extension("custom.json");
+/// Writes the settings next to the zone snapshot.
+pub(crate) async fn save_settings(path: &Path, settings: Settings) {
+    let path = path.to_owned();
     let written = tokio::task::spawn_blocking(move || {
         path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
-        write(&path, &data)
+        write(&path.with_extension(KUBE_DNS_EXTENSION), &settings.kube_dns)?;
+        write(&path.with_extension(COREDNS_EXTENSION), &settings)
     });
     if let Err(error) = written.await.unwrap_or_else(|error| Err(error.into())) {
         tracing::warn!(%error, "failed to save the DNS configuration");

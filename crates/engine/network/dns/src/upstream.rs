@@ -3,26 +3,34 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use foundation::ordered::Order;
 use hickory_server::net::runtime::TokioRuntimeProvider;
 use hickory_server::net::{DnsError, NetError};
 use hickory_server::proto::op::{Message, Query, ResponseCode};
-use hickory_server::proto::rr::{Name, Record, RecordType};
+use hickory_server::proto::rr::rdata::TXT;
+use hickory_server::proto::rr::{Name, RData, Record, RecordType};
 use hickory_server::resolver::config::{
     ConnectionConfig, NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts,
 };
 use hickory_server::resolver::{Resolver, ResponseCache, TokioResolver, TtlConfig};
 use parking_lot::RwLock;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 
+use crate::Warn;
+use crate::corefile::{Corefile, Forward, Target};
 use crate::custom::Custom;
+use crate::reply::Reply;
 use crate::resolvers::{RESOLVED_CONF, resolvers};
 use crate::stats::{Counters, count};
+use crate::zone::dashed;
 
-/// Maximum number of cached responses.
+/// Maximum number of cached responses of all forwards together.
 const CACHE_ANSWERS_MAX: u64 = 8192;
+/// Interval between checks for a forwarding loop, while queries fail or there is one.
+const LOOP_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Upper bounds on the positive and negative TTL of cached responses.
 const TTL_MAX: Duration = Duration::from_secs(3600);
 const TTL_MISSING_MAX: Duration = Duration::from_secs(30);
@@ -37,113 +45,219 @@ const REREAD: Duration = Duration::from_secs(5);
 const RESOLV_CONF_BYTES_MAX: u64 = 64 * 1024;
 
 pub(crate) struct Upstream {
+    /// The resolver of the host's servers.
     resolver: RwLock<Option<TokioResolver>>,
-    overrides: RwLock<Arc<Overrides>>,
+    routing: RwLock<Arc<Routing>>,
     /// This server's own addresses, which it never forwards to.
     own: Vec<IpAddr>,
+    /// The first label of the name that every node of this cluster answers itself.
+    loop_label: String,
+    failed: Notify,
     in_flight: Semaphore,
     counters: Arc<Counters>,
 }
 
-/// The `kube-dns` ConfigMap in force, with the responses that were cached under it.
-struct Overrides {
-    custom: Custom,
-    /// Resolvers by domain, the longest first. The root stands for `upstreamNameservers`.
-    routes: Vec<(Name, Option<TokioResolver>)>,
-    cache: ResponseCache,
+/// The settings in force, with the responses that were cached under them.
+pub(crate) struct Routing {
+    pub corefile: Corefile,
+    pub custom: Custom,
+    /// One for each of the Corefile's forwards.
+    forwarders: Vec<Forwarder>,
 }
 
-impl Overrides {
-    fn new(custom: &Custom, own: &[IpAddr]) -> Self {
-        let route = |(domain, servers): (&Name, &Vec<SocketAddr>)| {
+struct Forwarder {
+    /// One for all servers, or one for each if their order matters.
+    resolvers: Vec<TokioResolver>,
+    cache: ResponseCache,
+    /// True if a query has failed since the last check for a loop, or that check found one.
+    is_suspect: AtomicBool,
+}
+
+impl Routing {
+    fn new(mut corefile: Corefile, custom: Custom, own: &[IpAddr]) -> Self {
+        let mut preferred = Vec::from_iter(&custom.forwarders);
+        preferred.order_by_key(|(domain, _)| domain.num_labels());
+        for (domain, servers) in preferred {
             let is_loop = |server: &SocketAddr| server.port() == 53 && own.contains(&server.ip());
-            let others: Vec<SocketAddr> = servers.iter().copied().filter(|server| !is_loop(server)).collect();
-            (domain.clone(), resolver(&others))
+            let others = servers.iter().copied().filter(|server| !is_loop(server)).collect();
+            corefile.prefer(Forward::new(domain.clone(), Target::Servers(others)));
+        }
+        // A forward for a zone gets far fewer names than one for the root.
+        let weight = |forward: &Forward| if forward.zone.is_root() { 16 } else { 1 };
+        let total: u64 = corefile.forwards.iter().map(weight).sum();
+        let forwarder = |forward: &Forward| {
+            let mut options = options();
+            if let Some(ttl) = forward.ttl_max.map(|ttl| Duration::from_secs(ttl.into())) {
+                options.positive_max_ttl = Some(ttl.min(TTL_MAX));
+                options.negative_max_ttl = Some(ttl.min(TTL_MISSING_MAX));
+            }
+            let cache = ResponseCache::new(
+                CACHE_ANSWERS_MAX * weight(forward) / total,
+                TtlConfig::from_opts(&options),
+            );
+            let servers = match &forward.target {
+                Target::Servers(servers) => servers.as_slice(),
+                Target::Host | Target::Itself => &[],
+            };
+            let groups = servers.chunks(if forward.is_sequential { 1 } else { usize::MAX });
+            Forwarder {
+                resolvers: Vec::from_iter(groups.filter_map(|group| resolver(group, forward.is_tcp_only))),
+                cache,
+                is_suspect: AtomicBool::new(false),
+            }
         };
-        let mut routes: Vec<_> = custom.forwarders.iter().map(route).collect();
-        routes.order_by_key(|(domain, _)| std::cmp::Reverse(domain.num_labels()));
         Self {
-            custom: custom.clone(),
-            routes,
-            cache: ResponseCache::new(CACHE_ANSWERS_MAX, TtlConfig::from_opts(&options())),
+            forwarders: corefile.forwards.iter().map(forwarder).collect(),
+            corefile,
+            custom,
         }
     }
 }
 
-/// The upstream response to a forwarded query.
-#[derive(Debug)]
-pub(crate) struct Forwarded {
-    pub code: ResponseCode,
-    pub answers: Vec<Record>,
-    pub authorities: Vec<Record>,
-}
-
 impl Upstream {
-    /// Creates a forwarder without upstream servers. [`follow`] sets them.
-    pub(crate) fn new(counters: Arc<Counters>, own: &[SocketAddr]) -> Self {
+    /// Creates a forwarder without the host's servers. [`follow`] sets them.
+    pub(crate) fn new(counters: Arc<Counters>, own: &[SocketAddr], corefile: Corefile) -> Self {
+        let own = Vec::from_iter(own.iter().map(SocketAddr::ip));
         Self {
             resolver: RwLock::new(None),
-            overrides: RwLock::new(Arc::new(Overrides::new(&Custom::default(), &[]))),
-            own: own.iter().map(SocketAddr::ip).collect(),
+            routing: RwLock::new(Arc::new(Routing::new(corefile, Custom::default(), &own))),
+            loop_label: format!("engenho-loop-{}", own.first().copied().map(dashed).unwrap_or_default()),
+            own,
+            failed: Notify::new(),
             in_flight: Semaphore::new(IN_FLIGHT_MAX),
             counters,
         }
     }
 
-    pub(crate) async fn ask(&self, name: &Name, kind: RecordType) -> Forwarded {
-        let overrides = Arc::clone(&self.overrides.read());
-        if let Some(answers) = overrides.custom.host_records(name, kind) {
-            return Forwarded {
-                code: ResponseCode::NoError,
-                answers,
-                authorities: Vec::new(),
-            };
+    pub(crate) fn routing(&self) -> Arc<Routing> {
+        Arc::clone(&self.routing.read())
+    }
+
+    fn resolvers(&self, routing: &Routing, index: usize) -> Vec<TokioResolver> {
+        match routing.corefile.forwards[index].target {
+            Target::Host => Vec::from_iter(self.resolver.read().clone()),
+            _ => routing.forwarders[index].resolvers.clone(),
         }
-        let query = Query::query(name.clone(), kind);
-        if let Some(known) = overrides.cache.get(&query, Instant::now()) {
+    }
+
+    /// Asks the servers of a forward. A query that comes back through them joins the one in flight, so a loop ends.
+    pub(crate) async fn ask(&self, routing: &Routing, index: usize, name: &Name, kind: RecordType) -> Reply {
+        let (forwarder, query) = (&routing.forwarders[index], Query::query(name.clone(), kind));
+        if let Some(known) = forwarder.cache.get(&query, Instant::now()) {
             count(&self.counters.cache_hits);
             return forwarded(known);
         }
         count(&self.counters.forwarded);
-        let route = overrides.routes.iter().find(|(domain, _)| domain.zone_of(name));
-        let resolver = route.map_or_else(|| self.resolver.read().clone(), |(_, resolver)| resolver.clone());
-        let answer = match (resolver, self.in_flight.try_acquire()) {
-            (Some(resolver), Ok(_permit)) => {
-                let lookup = tokio::time::timeout(ANSWER_TIMEOUT, resolver.lookup(name.clone(), kind));
-                lookup
-                    .await
-                    .unwrap_or(Err(NetError::Timeout))
-                    .map(|lookup| lookup.message().clone())
-            }
-            (None, _) => Err(NetError::NoConnections),
-            (_, Err(_)) => Err(NetError::Busy),
+        let answer = match self.in_flight.try_acquire() {
+            Ok(_permit) => lookup(&self.resolvers(routing, index), name, kind).await,
+            Err(_) => Err(NetError::Busy),
         };
-        overrides.cache.insert(query, answer.clone(), Instant::now());
+        forwarder.cache.insert(query, answer.clone(), Instant::now());
         if let Err(error) = &answer
             && !matches!(error, NetError::Dns(DnsError::NoRecordsFound(_)))
         {
             count(&self.counters.forward_failures);
+            forwarder.is_suspect.store(true, Ordering::Relaxed);
+            self.failed.notify_one();
             tracing::debug!(%name, %kind, %error, "failed to forward a DNS query");
         }
         forwarded(answer)
     }
 
-    /// Replaces the upstream servers. The cache is kept.
+    /// Replaces the host's servers. The caches are kept.
     fn set(&self, servers: &[SocketAddr]) {
-        *self.resolver.write() = resolver(servers);
+        *self.resolver.write() = resolver(servers, false);
     }
 
-    /// Applies the `kube-dns` ConfigMap, and empties the cache.
-    pub(crate) fn customise(&self, custom: &Custom) {
-        *self.overrides.write() = Arc::new(Overrides::new(custom, &self.own));
+    /// Applies the ConfigMaps, and empties the caches.
+    pub(crate) fn configure(&self, corefile: Corefile, custom: Custom) {
+        let routing = Arc::new(Routing::new(corefile, custom, &self.own));
+        *self.routing.write() = routing;
+    }
+
+    /// Answers the query of [`Self::report_loops`], which may come back to any node.
+    pub(crate) fn answer_loop_check(&self, name: &Name, kind: RecordType) -> Option<Reply> {
+        let label = self.loop_label.as_bytes();
+        if kind != RecordType::TXT || !name.iter().next()?.eq_ignore_ascii_case(label) {
+            return None;
+        }
+        let record = Record::from_rdata(name.clone(), 0, self.loop_mark()?);
+        Some(Reply::authoritative(vec![record]))
+    }
+
+    fn loop_mark(&self) -> Option<RData> {
+        let text = TXT::try_new(std::iter::once(self.loop_label.as_bytes()));
+        text.ok().map(RData::TXT)
+    }
+
+    /// Warns of servers that pass queries back to cluster DNS. Only those that fail are checked. Never returns.
+    pub(crate) async fn report_loops(&self, warn: &Warn) {
+        let mut warnings = Vec::new();
+        loop {
+            warn("DNS forwarding", warnings.clone());
+            match warnings.is_empty() {
+                true => self.failed.notified().await,
+                false => tokio::time::sleep(LOOP_CHECK_INTERVAL).await,
+            }
+            warnings.clear();
+            let routing = self.routing();
+            for (index, forwarder) in routing.forwarders.iter().enumerate() {
+                if forwarder.is_suspect.swap(false, Ordering::Relaxed) && self.is_loop(&routing, index).await {
+                    forwarder.is_suspect.store(true, Ordering::Relaxed);
+                    warnings.push(loop_warning(&routing.corefile.forwards[index]));
+                }
+            }
+            if warnings.is_empty() {
+                warn("DNS forwarding", Vec::new());
+                tokio::time::sleep(LOOP_CHECK_INTERVAL).await;
+            }
+        }
+    }
+
+    async fn is_loop(&self, routing: &Routing, index: usize) -> bool {
+        // A second label, because LAN resolvers keep plain names to themselves.
+        let name = Name::from_ascii(format!("{}.check", self.loop_label));
+        let name = name.and_then(|name| name.append_domain(&routing.corefile.forwards[index].zone));
+        let Ok(name) = name else { return false };
+        let answer = lookup(&self.resolvers(routing, index), &name, RecordType::TXT).await;
+        let mark = self.loop_mark();
+        answer.is_ok_and(|message| message.answers.iter().any(|record| Some(&record.data) == mark.as_ref()))
     }
 }
 
-fn resolver(servers: &[SocketAddr]) -> Option<TokioResolver> {
+fn loop_warning(forward: &Forward) -> String {
+    let servers = match &forward.target {
+        Target::Servers(servers) => Vec::from_iter(servers.iter().map(ToString::to_string)).join(", "),
+        Target::Host | Target::Itself => "the host's resolver".to_owned(),
+    };
+    format!(
+        "forwarding loop: cluster DNS asks {servers} for the zone {}, which asks cluster DNS in turn, so those names do \
+         not resolve; give that server an upstream outside the cluster",
+        forward.zone
+    )
+}
+
+/// Asks the resolvers in turn, until one answers.
+async fn lookup(resolvers: &[TokioResolver], name: &Name, kind: RecordType) -> Result<Message, NetError> {
+    let mut answer = Err(NetError::NoConnections);
+    for resolver in resolvers {
+        let timeout = ANSWER_TIMEOUT / resolvers.len() as u32;
+        let lookup = tokio::time::timeout(timeout, resolver.lookup(name.clone(), kind)).await;
+        answer = lookup
+            .unwrap_or(Err(NetError::Timeout))
+            .map(|lookup| lookup.message().clone());
+        if matches!(answer, Ok(_) | Err(NetError::Dns(DnsError::NoRecordsFound(_)))) {
+            break;
+        }
+    }
+    answer
+}
+
+fn resolver(servers: &[SocketAddr], is_tcp_only: bool) -> Option<TokioResolver> {
     let servers = servers.iter().map(|server| {
         let (mut udp, mut tcp) = (ConnectionConfig::udp(), ConnectionConfig::tcp());
         (udp.port, tcp.port) = (server.port(), server.port());
-        NameServerConfig::new(server.ip(), true, vec![udp, tcp])
+        NameServerConfig::new(server.ip(), true, if is_tcp_only { vec![tcp] } else { vec![udp, tcp] })
     });
     let config = ResolverConfig::from_name_servers(servers.collect());
     let builder = Resolver::builder_with_config(config, TokioRuntimeProvider::default());
@@ -166,26 +280,22 @@ fn options() -> ResolverOpts {
     options
 }
 
-fn forwarded(answer: Result<Message, NetError>) -> Forwarded {
-    let nothing = |code| Forwarded {
-        code,
-        answers: Vec::new(),
-        authorities: Vec::new(),
-    };
+fn forwarded(answer: Result<Message, NetError>) -> Reply {
     match answer {
-        Ok(message) => Forwarded {
+        Ok(message) => Reply {
             code: message.metadata.response_code,
             answers: message.answers,
             authorities: message.authorities,
+            ..Reply::default()
         },
         Err(NetError::Dns(DnsError::NoRecordsFound(none))) => {
             let soa = none.soa.map(|soa| soa.into_record_of_rdata());
-            Forwarded {
+            Reply {
                 authorities: soa.into_iter().collect(),
-                ..nothing(none.response_code)
+                ..Reply::code(none.response_code)
             }
         }
-        Err(_) => nothing(ResponseCode::ServFail),
+        Err(_) => Reply::code(ResponseCode::ServFail),
     }
 }
 

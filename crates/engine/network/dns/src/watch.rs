@@ -1,13 +1,11 @@
-//! Watches that feed the DNS zone: Namespaces, Services, EndpointSlices and the `kube-dns` ConfigMap.
+//! Watches that feed the DNS zone: Namespaces, Services and EndpointSlices.
 
 use std::collections::HashSet;
 
-use engenho_client::{Client, Kind, Selector, Subscription, Watch, WatchEvent};
-use k8s_openapi::api::core::v1::ConfigMap;
+use engenho_client::{Client, Kind, Subscription, Watch, WatchEvent};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use tokio::sync::watch::Receiver;
 
-use crate::custom::Custom;
 use crate::zone::{ResourceKind, Zone, key};
 use crate::{Shared, SliceAmendment};
 
@@ -39,39 +37,6 @@ async fn slices(client: &Client, shared: &Shared, mut amendments: Receiver<Slice
             () = follow(client.all().watch(watch.clone()), ResourceKind::EndpointSlices, shared, apply) => {}
             // A streaming list could be older than the last event.
             Ok(()) = amendments.changed() => watch = watch.paged(),
-        }
-    }
-}
-
-/// Watches the ConfigMap `kube-system/kube-dns`. Never returns.
-pub(crate) async fn custom(client: &Client, shared: &Shared, memory: Option<&std::path::Path>) {
-    let watch = Watch::new(Selector::name("kube-dns")).paged().uncached();
-    let mut events = client.namespaced::<ConfigMap>("kube-system").watch(watch);
-    let mut applied = None;
-    loop {
-        let data = match events.next().await {
-            WatchEvent::Listed(list) if list.skipped().is_empty() => list.objects().last().and_then(|map| map.data),
-            WatchEvent::Applied(map) => map.data.clone(),
-            WatchEvent::Deleted(_) => None,
-            WatchEvent::Listed(_) | WatchEvent::Failed(_) => continue,
-        };
-        let data = data.unwrap_or_default();
-        if applied.as_ref() == Some(&data) {
-            continue;
-        }
-        applied = Some(data.clone());
-        let (custom, errors) = Custom::parse(&data);
-        if !errors.is_empty() {
-            let errors = errors.join("; ");
-            tracing::error!(
-                errors,
-                "ConfigMap kube-system/kube-dns is invalid; the last valid one stays in force"
-            );
-            continue;
-        }
-        shared.upstream.customise(&custom);
-        if let Some(path) = memory {
-            crate::snapshot::save_custom(path, data).await;
         }
     }
 }

@@ -1,0 +1,291 @@
+//! Assembly of server blocks from a Corefile and the keys that it imports.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::net::IpAddr;
+
+use hickory_server::proto::rr::Name;
+
+use super::forward::Forward;
+use super::hosts::Hosts;
+use super::rewrite::Rewrite;
+use super::syntax::{self, Directive};
+use super::template::Template;
+use super::words::{Zones, unsupported};
+use super::{Corefile, Data, Server};
+
+pub(crate) const COREDNS: &str = "coredns";
+pub(crate) const COREDNS_CUSTOM: &str = "coredns-custom";
+
+/// Plugins that do not change answers.
+const HARMLESS: &str = "any autopath bufsize cancel debug errors health loadbalance log loop metadata minimal \
+    multisocket nsid pprof prometheus ready reload";
+/// Maximum number of server blocks, directives and options.
+const DIRECTIVES_MAX: usize = 2_000;
+
+/// Returns the Corefile of a cluster that has none. It reads `coredns-custom` as k3s's does.
+fn built_in(domain: &Name) -> String {
+    format!(
+        ". {{
+            kubernetes {}
+            hosts /etc/coredns/NodeHosts {{
+                ttl 30
+                fallthrough
+            }}
+            import /etc/coredns/custom/*.override
+            forward . /etc/resolv.conf
+        }}
+        import /etc/coredns/custom/*.server",
+        domain.to_ascii()
+    )
+}
+
+/// A setting that is not in force.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Problem {
+    /// The name of its ConfigMap.
+    pub map: &'static str,
+    pub text: String,
+    /// True if a key could not be read at all.
+    pub is_malformed: bool,
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ConfigMap kube-system/{}, {}", self.map, self.text)
+    }
+}
+
+/// A ConfigMap's name and one of its keys.
+type Origin<'a> = (&'static str, &'a str);
+
+struct Loader<'a> {
+    domain: &'a Name,
+    own: &'a [IpAddr],
+    coredns: &'a Data,
+    custom: &'a Data,
+    /// The keys of `custom` that were read.
+    used: BTreeSet<&'a str>,
+    count: usize,
+    has_root: bool,
+    corefile: Corefile,
+    problems: Vec<Problem>,
+}
+
+/// Returns the configuration, without the settings that it also returns. `own` holds the addresses of cluster DNS.
+pub(crate) fn load(domain: &Name, own: &[IpAddr], coredns: &Data, custom: &Data) -> (Corefile, Vec<Problem>) {
+    let mut loader = Loader {
+        domain,
+        own,
+        coredns,
+        custom,
+        used: BTreeSet::new(),
+        count: 0,
+        has_root: false,
+        corefile: Corefile {
+            servers: vec![Server::default()],
+            zones: BTreeMap::new(),
+            forwards: Vec::new(),
+        },
+        problems: Vec::new(),
+    };
+    let origin = (COREDNS, "Corefile");
+    // Without this plugin, it belongs to a CoreDNS that has another job, such as serving the LAN.
+    let text = coredns.get("Corefile").filter(|text| text.contains("kubernetes"));
+    let blocks = text.and_then(|text| loader.read(origin, text));
+    let blocks = blocks.or_else(|| loader.parse(origin, &built_in(domain)));
+    for (origin, block) in loader.expand(origin, blocks.unwrap_or_default()) {
+        if let Err(error) = loader.add_server(origin, &block) {
+            loader.report(origin, &block, &error);
+        }
+    }
+    for (key, text) in custom {
+        if !loader.used.contains(key.as_str()) && !syntax::parse(text).is_ok_and(|lines| lines.is_empty()) {
+            loader.problems.push(Problem {
+                map: COREDNS_CUSTOM,
+                text: format!("key {key}: the Corefile does not import it"),
+                is_malformed: false,
+            });
+        }
+    }
+    loader.corefile.servers[0].has_kubernetes = true;
+    (loader.corefile, loader.problems)
+}
+
+/// Counts a directive with those in its block. Host entries are cheap, and do not count.
+fn weight(directive: &Directive) -> usize {
+    let options = directive.options().iter().filter(|_| directive.words[0] != "hosts");
+    1 + options.map(weight).sum::<usize>()
+}
+
+impl<'a> Loader<'a> {
+    fn parse(&mut self, (map, key): Origin<'_>, text: &str) -> Option<Vec<Directive>> {
+        let report = |error: &String| {
+            self.problems.push(Problem {
+                map,
+                text: format!("key {key}, {error}"),
+                is_malformed: true,
+            });
+        };
+        syntax::parse(text).inspect_err(report).ok()
+    }
+
+    fn report(&mut self, (map, key): Origin<'_>, directive: &Directive, error: &str) {
+        self.problems.push(Problem {
+            map,
+            text: format!("key {key}, line {}: {}: {error}", directive.line, directive.words[0]),
+            is_malformed: false,
+        });
+    }
+
+    /// Returns the directives of a key, unless they would exceed the limit.
+    fn read(&mut self, origin: Origin<'_>, text: &str) -> Option<Vec<Directive>> {
+        let directives = self.parse(origin, text)?;
+        let count: usize = directives.iter().map(weight).sum();
+        if self.count + count > DIRECTIVES_MAX {
+            self.problems.push(Problem {
+                map: origin.0,
+                text: format!(
+                    "key {}: it is beyond the limit of {DIRECTIVES_MAX} directives",
+                    origin.1
+                ),
+                is_malformed: true,
+            });
+            return None;
+        }
+        self.count += count;
+        Some(directives)
+    }
+
+    /// Replaces the Corefile's imports of `coredns-custom`.
+    fn expand(&mut self, origin: Origin<'a>, directives: Vec<Directive>) -> Vec<(Origin<'a>, Directive)> {
+        let (mut expanded, custom) = (Vec::new(), self.custom);
+        for directive in directives {
+            let pattern = match directive.words.as_slice() {
+                [import, path] if import == "import" && origin.0 == COREDNS => path.rsplit_once("custom/"),
+                _ => None,
+            };
+            let Some((_, pattern)) = pattern else {
+                expanded.push((origin, directive));
+                continue;
+            };
+            let matches = |key: &str| match pattern.split_once('*') {
+                Some((start, end)) => key.strip_prefix(start).is_some_and(|rest| rest.ends_with(end)),
+                None => key == pattern,
+            };
+            for (key, text) in custom.iter().filter(|(key, _)| matches(key)) {
+                let origin = (COREDNS_CUSTOM, key.as_str());
+                self.used.insert(key);
+                let imported = self.read(origin, text).into_iter().flatten();
+                expanded.extend(imported.map(|directive| (origin, directive)));
+            }
+        }
+        expanded
+    }
+
+    fn add_server(&mut self, origin: Origin<'a>, block: &Directive) -> Result<(), String> {
+        let directives = block
+            .block
+            .clone()
+            .ok_or("expected a server block, as in `ZONE { ... }`")?;
+        let zones = Zones::parse(&block.words(), &Zones::everything())?;
+        let directives = self.expand(origin, directives);
+        // Without these, the block would answer clients that it is not meant for.
+        let is_selective = |directive: &&Directive| ["view", "bind"].contains(&directive.words[0].as_str());
+        let mut own = block.options().iter().filter(|_| !zones.has(&Name::root()));
+        if let Some(directive) = own.find(is_selective) {
+            return Err(unsupported(&directive.words()));
+        }
+        let is_taken = |zone: &Name| zone.is_root() && self.has_root || self.corefile.zones.contains_key(zone);
+        if let Some(zone) = zones.0.iter().find(|zone| is_taken(zone)) {
+            return Err(format!("the zone {zone} already has a server block"));
+        }
+        let mut server = Server::default();
+        for (origin, directive) in directives {
+            if let Err(error) = self.add_plugin(&mut server, &zones, origin, &directive) {
+                self.report(origin, &directive, &error);
+            }
+        }
+        for index in &server.forwards {
+            self.corefile.forwards[*index].ttl_max = server.ttl_max;
+        }
+        let mut index = 0;
+        if zones.has(&Name::root()) {
+            (self.has_root, self.corefile.servers[0]) = (true, server);
+        } else {
+            index = self.corefile.servers.len();
+            self.corefile.servers.push(server);
+        }
+        let zones = zones.0.into_iter().filter(|zone| !zone.is_root());
+        self.corefile.zones.extend(zones.map(|zone| (zone, index)));
+        Ok(())
+    }
+
+    fn add_plugin(
+        &mut self,
+        server: &mut Server,
+        zones: &Zones,
+        origin: Origin<'_>,
+        directive: &Directive,
+    ) -> Result<(), String> {
+        match directive.words().as_slice() {
+            ["rewrite", ..] => server.rewrites.push(Rewrite::parse(directive)?),
+            ["template", ..] => server.templates.push(Template::parse(directive, zones)?),
+            ["hosts", arguments @ ..] => {
+                let file = arguments.first().map_or(Ok(""), |path| self.hosts_file(path))?;
+                let (hosts, errors) = Hosts::parse(directive, file, zones)?;
+                server.hosts.push(hosts);
+                if let Some(error) = errors.first() {
+                    self.report(origin, directive, &format!("{error} ({} such entries)", errors.len()));
+                }
+            }
+            ["kubernetes", served @ ..] => {
+                server.has_kubernetes = true;
+                self.check_kubernetes(&Zones::parse(served, zones)?, directive)?;
+            }
+            ["forward", ..] => {
+                let forward = Forward::parse(directive, self.own)?;
+                server.forwards.push(self.corefile.forwards.len());
+                self.corefile.forwards.push(forward);
+            }
+            ["cache", arguments @ ..] => server.ttl_max = arguments.first().and_then(|ttl| ttl.parse().ok()),
+            [plugin, ..] if HARMLESS.split(' ').any(|known| known == *plugin) => {}
+            _ => return Err("this plugin is not supported".to_owned()),
+        }
+        Ok(())
+    }
+
+    /// Returns the content that a file has in CoreDNS's pod.
+    fn hosts_file(&mut self, path: &str) -> Result<&'a str, String> {
+        let (coredns, custom) = (self.coredns, self.custom);
+        let key = path.strip_prefix("/etc/coredns/");
+        if let Some(key) = key.and_then(|key| key.strip_prefix("custom/")) {
+            let found = custom.get_key_value(key);
+            self.used.extend(found.map(|(key, _)| key.as_str()));
+            return Ok(found.map_or("", |(_, text)| text.as_str()));
+        }
+        match key.and_then(|key| coredns.get(key)) {
+            Some(text) => Ok(text),
+            // CoreDNS's manual has a relative file that does not exist, and people copy that.
+            None if key == Some("NodeHosts") || ["/etc/hosts", "/dev/null"].contains(&path) || !path.contains('/') => {
+                Ok("")
+            }
+            None => Err(format!("the file {path} is in neither ConfigMap")),
+        }
+    }
+
+    fn check_kubernetes(&self, served: &Zones, directive: &Directive) -> Result<(), String> {
+        let is_reverse = |zone: &Name| {
+            let text = zone.to_ascii();
+            text.ends_with("in-addr.arpa.") || text.ends_with("ip6.arpa.")
+        };
+        if let Some(zone) = served.0.iter().find(|zone| *zone != self.domain && !is_reverse(zone)) {
+            return Err(format!("{zone} is not the cluster domain"));
+        }
+        let is_supported = |words: &Vec<&str>| matches!(words[0], "pods" | "ttl" | "fallthrough" | "startup_timeout");
+        let mut options = directive.options().iter().map(Directive::words);
+        options
+            .find(|words| !is_supported(words))
+            .map_or(Ok(()), |words| Err(unsupported(&words)))
+    }
+}

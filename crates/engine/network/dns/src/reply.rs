@@ -1,0 +1,36 @@
+//! The content of a DNS response.
+
+use hickory_server::proto::op::ResponseCode;
+use hickory_server::proto::rr::Record;
+
+#[derive(Debug, Default)]
+pub(crate) struct Reply {
+    pub code: ResponseCode,
+    pub authoritative: bool,
+    pub answers: Vec<Record>,
+    pub authorities: Vec<Record>,
+    pub additionals: Vec<Record>,
+}
+
+impl Reply {
+    /// Returns a response without records.
+    pub fn code(code: ResponseCode) -> Self {
+        Self {
+            code,
+            ..Self::default()
+        }
+    }
+
+    pub fn authoritative(answers: Vec<Record>) -> Self {
+        Self {
+            authoritative: true,
+            answers,
+            ..Self::default()
+        }
+    }
+
+    pub fn records_mut(&mut self) -> impl Iterator<Item = &mut Record> {
+        let others = self.authorities.iter_mut().chain(&mut self.additionals);
+        self.answers.iter_mut().chain(others)
+    }
+}
