@@ -7,7 +7,7 @@
 //! | `mirroring` | EndpointSlices that mirror user-managed Endpoints |
 //! | `kubernetes_service` | Endpoints and EndpointSlice of the Service `kubernetes` |
 //! | `load_balancer` | `status.loadBalancer` of Services, without a cloud provider |
-//! | `dns` | the Service `kube-dns` |
+//! | `dns` | the Service `kube-dns`, and the DaemonSet of `dns_pods` |
 //! | `service_cidr` | the default ServiceCIDR; finalizer and `Ready` condition of each |
 //! | `ipam` | `spec.podCIDRs` of Nodes |
 //!
@@ -17,6 +17,7 @@
 mod budget;
 mod components;
 mod dns;
+mod dns_pods;
 mod endpoint_slices;
 mod endpoints;
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Integration tests against an in-process API server and store. The tests play the kubelet's part.
 
 mod addresses;
+mod dns;
 mod services;
 
 use std::time::Duration;
