@@ -7,11 +7,12 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use foundation::file;
 
 use crate::manifest::FILE_BYTES_MAX;
 use crate::secret;
+use crate::skip::SKIP;
 
 /// Subdirectory for the last version of each removed file.
 pub const REMOVED: &str = ".removed";
@@ -25,6 +26,8 @@ const STAGED: &str = ".staged";
 const FILES_MAX: usize = 1_000;
 /// Maximum number of entries of any kind in the directory.
 const ENTRIES_MAX: usize = 10_000;
+/// Maximum number of nested subfolders.
+const DEPTH_MAX: usize = 16;
 /// Maximum number of earlier versions of one file.
 const VERSIONS_MAX: usize = 10;
 /// Maximum size of the earlier versions of all files.
@@ -34,7 +37,7 @@ const DESCRIPTORS_MAX: usize = 200_000;
 
 /// The inode, size and ctime of a file, after following symlinks.
 pub type Stamp = (u64, u64, i64, i64);
-/// File names with their stamps. A dangling symlink has none.
+/// Paths with their stamps. A dangling symlink has none. `PATH/` stands for a subfolder whose files are unknown.
 pub type Listing = BTreeMap<String, Option<Stamp>>;
 
 fn stamp(found: &fs::Metadata) -> Stamp {
@@ -44,26 +47,56 @@ fn stamp(found: &fs::Metadata) -> Stamp {
 pub struct Folder(pub PathBuf);
 
 impl Folder {
-    /// Lists the manifests and conflict files. A missing directory has none.
-    pub fn list(&self) -> std::io::Result<Listing> {
-        let entries = match fs::read_dir(&self.0) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Listing::new()),
-            entries => entries?,
-        };
-        let mut listing = Listing::new();
-        for (count, entry) in entries.enumerate() {
-            let name = entry?.file_name().to_string_lossy().into_owned();
-            if secret::is_manifest(name.trim_end_matches(CONFLICT)) {
-                let stamp = self.stamp(&name);
-                listing.insert(name, stamp);
-            }
-            if listing.len() > FILES_MAX || count >= ENTRIES_MAX {
-                return Err(Error::other(format!(
-                    "it has more than {FILES_MAX} manifests or {ENTRIES_MAX} entries; combine manifests into fewer files"
-                )));
+    /// Lists the manifests, conflict files and `.skip` files. A missing directory has none.
+    pub fn list(&self, with_subfolders: bool) -> std::io::Result<Listing> {
+        let (mut listing, mut count) = (Listing::new(), 0);
+        // Each folder's prefix, and whether a symlink leads to it. As on k3s, further ones are not followed from there.
+        let mut folders = vec![(String::new(), false)];
+        while let Some((prefix, is_linked)) = folders.pop() {
+            let entries = match fs::read_dir(self.0.join(&prefix)) {
+                Err(error) if error.kind() == ErrorKind::NotFound && prefix.is_empty() => break,
+                Err(error) if !prefix.is_empty() => return Err(Error::other(format!("{prefix}: {error}"))),
+                entries => entries?,
+            };
+            for entry in entries {
+                let entry = entry?;
+                let name = entry.file_name().to_string_lossy().into_owned();
+                let path = format!("{prefix}{name}");
+                let is_link = entry.file_type().is_ok_and(|kind| kind.is_symlink());
+                let may_be_folder = is_link && !is_linked || entry.file_type().is_ok_and(|kind| kind.is_dir());
+                if name.starts_with('.') {
+                    // Hidden files and folders are never add-ons.
+                } else if name.ends_with(SKIP) || secret::is_manifest(name.trim_end_matches(CONFLICT)) {
+                    let stamp = self.stamp(&path);
+                    listing.insert(path, stamp);
+                } else if may_be_folder && self.0.join(format!("{path}{SKIP}")).symlink_metadata().is_err() {
+                    match fs::read_dir(entry.path()).map(|mut entries| entries.next().is_none()) {
+                        Err(error) if error.kind() == ErrorKind::NotADirectory => {}
+                        // The target of such a link may be a file system that is not mounted.
+                        Err(_) | Ok(true) if is_link => drop(listing.insert(path + "/", None)),
+                        _ if !with_subfolders => drop(listing.insert(path + "/", None)),
+                        _ => folders.push((path + "/", is_linked || is_link)),
+                    }
+                }
+                count += 1;
+                if listing.len() > FILES_MAX || count > ENTRIES_MAX || prefix.matches('/').count() > DEPTH_MAX {
+                    return Err(Error::other(format!(
+                        "it has more than {FILES_MAX} manifests, {ENTRIES_MAX} entries or {DEPTH_MAX} levels; combine \
+                         manifests into fewer files"
+                    )));
+                }
             }
         }
         Ok(listing)
+    }
+
+    /// Fails if a symlink leads to the folder of a file. Its target, such as a Git checkout, is not ours to change.
+    pub fn require_unlinked(&self, name: &str) -> Result<()> {
+        let mut folders = name.match_indices('/').map(|(at, _)| &name[..at]);
+        match folders.find(|folder| self.0.join(folder).is_symlink()) {
+            Some(link) => bail!("it changed on another member, and {link} is a symlink: make the same change there"),
+            None => Ok(()),
+        }
     }
 
     pub fn stamp(&self, name: &str) -> Option<Stamp> {
@@ -73,11 +106,11 @@ impl Folder {
     /// Opens the directory and returns a path that follows it across renames, or `None` if it no longer matches
     /// `listing`. Otherwise, moving the directory during a sync would write the state into a new directory, whose files
     /// would count as removed.
-    pub fn pin(&self, listing: &Listing) -> Result<Option<(fs::File, Self)>> {
+    pub fn pin(&self, listing: &Listing, with_subfolders: bool) -> Result<Option<(fs::File, Self)>> {
         let open = fs::create_dir_all(&self.0).and_then(|()| fs::File::open(&self.0));
         let open = open.with_context(|| format!("failed to open {}", self.0.display()))?;
         let folder = Self(format!("/proc/self/fd/{}", open.as_raw_fd()).into());
-        Ok((folder.list()? == *listing).then_some((open, folder)))
+        Ok((folder.list(with_subfolders)? == *listing).then_some((open, folder)))
     }
 
     /// Reads a regular file. It never opens a device, or waits for the writer of a FIFO.
@@ -148,14 +181,18 @@ impl Folder {
 
     /// Renames a file. A file that is in the way is moved among the earlier versions.
     pub fn rename(&self, from: &str, to: &str, now_ms: u64) -> Result<()> {
-        let name = to.rsplit('/').next().unwrap_or(to);
-        if let Some((subdirectory, _)) = to.split_once('/') {
-            self.create(subdirectory)?;
-        }
+        let name = to.strip_prefix(REMOVED).map_or(to, |rest| rest.trim_start_matches('/'));
+        let parent = match to.rsplit_once('/') {
+            Some((subdirectory, _)) => self.create(subdirectory)?,
+            None => self.0.clone(),
+        };
         if self.0.join(to).symlink_metadata().is_ok() {
             self.archive(to, name, now_ms)?;
         }
         fs::rename(self.0.join(from), self.0.join(to)).with_context(|| format!("failed to write {to}"))?;
+        if parent != self.0 {
+            file::sync_directory(&parent)?;
+        }
         Ok(file::sync_directory(&self.0)?)
     }
 
@@ -185,6 +222,7 @@ impl Folder {
         let time_ms = versions
             .last()
             .map_or(now_ms, |last| now_ms.max(last.0.saturating_add(1)));
+        let name = name.replace('/', "_");
         let name = &name[..name.floor_char_boundary(230)];
         fs::rename(self.0.join(from), directory.join(format!("{name}.{time_ms}")))
             .with_context(|| format!("failed to move {from} to {REPLACED}"))?;
@@ -211,16 +249,16 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (folder, moved) = (Folder(dir.path().join("addons")), dir.path().join("moved"));
         folder.write("a.yaml", b"", None, 0).unwrap();
-        let listing = folder.list().unwrap();
-        let (_open, pinned) = folder.pin(&listing).unwrap().unwrap();
+        let listing = folder.list(true).unwrap();
+        let (_open, pinned) = folder.pin(&listing, true).unwrap().unwrap();
         fs::rename(&folder.0, &moved).unwrap();
         pinned.write_state(".state", b"{}").unwrap();
         assert!(moved.join(".state").exists() && !folder.0.exists());
 
         // The directory reappears after it was listed as missing.
-        let empty = folder.list().unwrap();
+        let empty = folder.list(true).unwrap();
         fs::rename(&moved, &folder.0).unwrap();
-        assert!(folder.pin(&empty).unwrap().is_none());
+        assert!(folder.pin(&empty, true).unwrap().is_none());
     }
 
     #[test]
@@ -251,7 +289,7 @@ mod tests {
         (0..FILES_MAX).for_each(|number| fs::write(dir.path().join(format!("{number}.yaml")), "").unwrap());
         assert!(
             folder
-                .list()
+                .list(true)
                 .unwrap_err()
                 .to_string()
                 .contains("more than 1000 manifests")

@@ -11,6 +11,7 @@ mod plan;
 mod prune;
 pub mod refusal;
 mod secret;
+mod skip;
 mod sync;
 #[cfg(test)]
 mod tests;
@@ -89,8 +90,10 @@ pub fn manage(
                     continue;
                 }
             }
+            // The leader of an earlier release would not see a file that moves into a subfolder, and prune its objects.
+            let with_subfolders = member.membership_view().state().level() >= revoada_core::format::STORAGE;
             if member.class() == Some(revoada_core::Class::Node) {
-                let has_files = folder.list().is_ok_and(|listing| !listing.is_empty());
+                let has_files = folder.list(with_subfolders).is_ok_and(|listing| !listing.is_empty());
                 let warning = || {
                     format!(
                         "{} is ignored on a member of class node: move the manifests to a control member",
@@ -104,7 +107,7 @@ pub fn manage(
                 continue;
             }
             let listing = folder
-                .list()
+                .list(with_subfolders)
                 .map_err(|error| format!("failed to read {}: {error}", folder.0.display()));
             let view = member.membership_view();
             let is_replica = view.chain().member(&member.id()).is_some_and(|me| me.role.is_replica());
@@ -137,6 +140,7 @@ pub fn manage(
                             secrets: &secrets,
                             listing,
                             is_replica,
+                            with_subfolders,
                             origin: &current_origin,
                             now: now(),
                         };

@@ -36,13 +36,14 @@ pub fn hash(content: &[u8]) -> String {
     blake3::hash(content).to_hex().to_string()
 }
 
-/// Returns whether a file of this name is an add-on.
+/// Returns whether a file with this path in the folder is an add-on.
 pub fn is_manifest(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     let has_extension = [".yaml", ".yml", ".json"]
         .iter()
         .any(|extension| name.ends_with(extension));
-    has_extension && !name.starts_with('.') && !name.contains('/')
+    // This also keeps a path from a Secret inside the folder.
+    has_extension && name.split('/').all(|part| !part.is_empty() && !part.starts_with('.'))
 }
 
 /// Everything that the cluster stores about add-ons.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Result, anyhow, bail, ensure};
 use engenho_client::Api;
 use engenho_host::paths::{ADDON_EPOCH_FILE, ADDON_HASHES_FILE};
+use foundation::file;
 use k8s_openapi::api::core::v1::Secret;
 
 use crate::folder::{CONFLICT, Folder, Listing, REMOVED, Stamp};
@@ -12,6 +13,7 @@ use crate::manifest;
 use crate::plan::Pending;
 use crate::prune::Now;
 use crate::secret::{self, Addon, Stored, Upload};
+use crate::skip::{self, SKIP, SUBFOLDER_NOTE};
 
 /// Time for which a file must be missing to count as removed. Editors rename a file away while they save it.
 const MISSING_S: u64 = 3;
@@ -53,6 +55,8 @@ pub struct Context<'a> {
     pub listing: &'a Listing,
     /// Only a replica downloads files that it never had.
     pub is_replica: bool,
+    /// False while members of an earlier release may be in the cluster.
+    pub with_subfolders: bool,
     /// Identifies the cluster's epoch. A restore or a recovery starts a new epoch, whose files may be older than ours.
     pub origin: &'a (dyn Fn() -> String + Sync),
     pub now: Now,
@@ -81,6 +85,8 @@ enum Synced {
     At(Option<String>),
     /// A change that removes objects: a new version, or the removal of the file.
     Shrinks(Option<Upload>),
+    /// The file is one of k3s's components, and is not applied.
+    Packaged,
 }
 
 /// The state of one synchronisation.
@@ -95,7 +101,7 @@ struct Pass<'a> {
 impl Syncer {
     /// Synchronises both sides. Returns `None` if the directory has changed since it was listed, or the epoch changes.
     pub async fn sync(&mut self, folder: &Folder, cx: &Context<'_>) -> Result<Option<Report>> {
-        let Some((_open, folder)) = folder.pin(cx.listing)? else {
+        let Some((_open, folder)) = folder.pin(cx.listing, cx.with_subfolders)? else {
             return Ok(None);
         };
         let current = (cx.origin)();
@@ -128,11 +134,20 @@ impl Syncer {
             open: None,
         };
         let (mut base, mut problems, mut shrinking) = (before.clone(), Vec::new(), Vec::new());
+        let (mut packaged, mut unlisted) = (Vec::new(), BTreeSet::new());
         for name in names.into_iter().filter(|name| secret::is_manifest(name)) {
+            if skip::is_skipped(cx.listing, name) {
+                continue;
+            }
+            if let Some(subfolder) = skip::unlisted_folder(cx.listing, name) {
+                unlisted.insert(subfolder);
+                continue;
+            }
             let addon = addons.get(name);
             match (self.sync_file(&mut pass, name, addon, before.get(name)).await, addon) {
                 (Ok(Synced::At(Some(hash))), _) => drop(base.insert(name.clone(), hash)),
                 (Ok(Synced::Shrinks(upload)), Some(addon)) => shrinking.push((name, addon, upload)),
+                (Ok(Synced::Packaged), _) => packaged.push(name.as_str()),
                 (Ok(_), _) => drop(base.remove(name)),
                 (Err(error), _) => problems.push(format!("add-on {name}: {error:#}")),
             }
@@ -176,6 +191,7 @@ impl Syncer {
         );
         let needs_retry = is_waiting || !problems.is_empty();
         let warnings = [
+            shorten(notices(&folder, cx, &packaged, &unlisted), "subfolders are left out"),
             shorten(problems, "add-on files have errors"),
             announcements(queue.pending),
         ];
@@ -205,6 +221,13 @@ impl Syncer {
             remote,
             base.map(String::as_str),
         );
+        // A copy that is already in force, as after an upgrade, goes on being applied.
+        if matches!(step, Step::Upload | Step::Conflict)
+            && skip::is_packaged(name, || folder.read(name).ok())
+            && !skip::is_packaged(name, || addon?.content().ok())
+        {
+            return Ok(Synced::Packaged);
+        }
         match (step, known, addon) {
             (Step::Upload, Some((.., Some(error))), _) => bail!("{error}"),
             (Step::Upload, Some((.., error)), _) => {
@@ -233,11 +256,13 @@ impl Syncer {
                 if known.is_some() {
                     pass.require_closed(name).await?;
                 }
+                folder.require_unlinked(name)?;
                 pass.require_unchanged(name)?;
                 let conflict = (step == Step::Conflict).then(|| format!("{name}{CONFLICT}"));
                 folder.write(name, &addon.content()?, conflict.as_deref(), now_ms)?;
             }
             (Step::RemoveLocal, ..) => {
+                folder.require_unlinked(name)?;
                 pass.require_unchanged(name)?;
                 folder.rename(name, &format!("{REMOVED}/{name}"), now_ms)?;
                 tracing::info!(
@@ -250,6 +275,43 @@ impl Syncer {
         }
         Ok(Synced::At(remote.map(str::to_owned)))
     }
+}
+
+/// Returns the warnings about files that are left out without the user's `.skip` file.
+///
+/// Earlier releases ignored subfolders, so they may hold old or disabled files. Each gets a `.skip` file before the
+/// cluster can apply subfolders.
+fn notices(folder: &Folder, cx: &Context<'_>, packaged: &[&str], unlisted: &BTreeSet<&str>) -> Vec<String> {
+    let mut notices = Vec::from_iter((!packaged.is_empty()).then(|| {
+        format!(
+            "add-ons {}: these are k3s's own components, and are not applied; remove the files, or rename one to apply it",
+            packaged.join(", ")
+        )
+    }));
+    notices.extend(unlisted.iter().map(|subfolder| {
+        format!(
+            "add-ons in {subfolder}: the symlink's target is empty or unreadable, so their last versions stay in force"
+        )
+    }));
+    for (path, stamp) in cx.listing {
+        if let Some(subfolder) = path.strip_suffix('/').filter(|_| !cx.with_subfolders) {
+            let marker = folder.0.join(format!("{subfolder}{SKIP}"));
+            let written = file::replace(&marker, SUBFOLDER_NOTE.as_bytes(), file::PRIVATE);
+            notices.extend(
+                written
+                    .err()
+                    .map(|error| format!("add-ons: failed to write {subfolder}{SKIP}: {error}")),
+            );
+        }
+        let is_note = stamp.is_some_and(|(_, size, ..)| size == SUBFOLDER_NOTE.len() as u64);
+        if let Some(subfolder) = path.strip_suffix(SKIP).filter(|_| is_note) {
+            notices.push(format!(
+                "add-ons in {subfolder}/ are not applied, as before format level 6; to apply them, raise the level and \
+                 remove {path}; to leave them out, empty that file"
+            ));
+        }
+    }
+    notices
 }
 
 /// Checks a file, and returns it with the kinds and names of its objects.

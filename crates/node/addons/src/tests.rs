@@ -28,6 +28,7 @@ struct Rig {
     pruner: Pruner,
     origin: &'static str,
     now: Now,
+    with_subfolders: bool,
 }
 
 impl Rig {
@@ -57,6 +58,7 @@ impl Rig {
             syncer: Syncer::default(),
             pruner: Pruner::default(),
             origin: "cluster 0",
+            with_subfolders: true,
             now: Now {
                 unix_s: 1_700_000_000,
                 uptime_s: 0,
@@ -70,6 +72,7 @@ impl Rig {
 
     /// Replaces the inode too, because two writes can have the same ctime.
     fn write(&self, name: &str, text: &str) {
+        fs::create_dir_all(self.path(name).parent().unwrap()).unwrap();
         fs::write(self.path("new"), text).unwrap();
         fs::rename(self.path("new"), self.path(name)).unwrap();
     }
@@ -88,11 +91,12 @@ impl Rig {
         let folder = Folder(self.path(""));
         let (now, origin, mut warnings) = (self.now, self.origin, Vec::new());
         for _ in 0..2 {
-            let listing = &folder.list().unwrap();
+            let listing = &folder.list(self.with_subfolders).unwrap();
             let cx = sync::Context {
                 secrets: &secrets,
                 listing,
                 is_replica: true,
+                with_subfolders: self.with_subfolders,
                 origin: &|| origin.to_owned(),
                 now,
             };
@@ -397,4 +401,120 @@ async fn extension_can_be_in_capitals() {
     rig.write("APP.YAML", &map("a"));
     assert_eq!(rig.after(0).await, "");
     assert!(rig.has_map("a").await);
+}
+
+#[tokio::test]
+async fn subfolders_are_applied_downloaded_and_pruned() {
+    let mut rig = Rig::new().await;
+    rig.write("one/app.yaml", &map("a"));
+    rig.write("two/deep/app.yaml", &map("b"));
+    rig.write(".git/app.yaml", &map("hidden"));
+    rig.write("one/.app.yaml", &map("hidden"));
+    assert_eq!(rig.after(0).await, "");
+    assert!(rig.has_map("a").await && rig.has_map("b").await && !rig.has_map("hidden").await);
+
+    // Another member.
+    (rig.dir, rig.syncer) = (tempfile::tempdir().unwrap(), Syncer::default());
+    assert_eq!(rig.after(0).await, "");
+    assert_eq!(rig.read("two/deep/app.yaml"), map("b"));
+    fs::rename(rig.path("one/app.yaml"), rig.path("app.yaml")).unwrap();
+    fs::remove_dir_all(rig.path("two")).unwrap();
+    assert_eq!(rig.much_later().await, "");
+    assert!(rig.has_map("a").await && !rig.has_map("b").await);
+    assert_eq!(rig.read(".removed/two/deep/app.yaml"), map("b"));
+}
+
+#[tokio::test]
+async fn skip_file_stops_changes_and_deletes_nothing() {
+    let mut rig = Rig::new().await;
+    for (file, name) in [("a.yaml", "a"), ("sub/b.yaml", "b"), ("other/c.yaml", "c")] {
+        rig.write(file, &map(name));
+    }
+    rig.after(0).await;
+    fs::rename(rig.path("a.yaml"), rig.path("a.yaml.skip")).unwrap();
+    for marker in ["b.yaml.skip", "other.skip", "new.yaml.skip"] {
+        rig.write(marker, "");
+    }
+    rig.write("sub/b.yaml", &map("changed"));
+    rig.write("new.yaml", &map("new"));
+    assert_eq!(rig.much_later().await, "");
+    assert!(rig.has_map("a").await && rig.has_map("b").await && rig.has_map("c").await);
+    assert!(!rig.has_map("changed").await && !rig.has_map("new").await);
+
+    fs::remove_file(rig.path("b.yaml.skip")).unwrap();
+    rig.much_later().await;
+    assert!(rig.has_map("changed").await && !rig.has_map("b").await);
+}
+
+#[tokio::test]
+async fn subfolder_from_before_an_upgrade_is_not_applied() {
+    let mut rig = Rig::new().await;
+    rig.with_subfolders = false;
+    rig.write("old/app.yaml", &map("old"));
+    assert!(rig.after(0).await.contains("remove old.skip"));
+    rig.with_subfolders = true;
+    assert!(rig.after(0).await.contains("remove old.skip"));
+    rig.write("old.skip", "");
+    assert_eq!(rig.after(0).await, "");
+    assert!(!rig.has_map("old").await);
+    fs::remove_file(rig.path("old.skip")).unwrap();
+    rig.after(0).await;
+    assert!(rig.has_map("old").await);
+}
+
+#[tokio::test]
+async fn linked_folder_is_read_but_never_written_or_taken_as_removed() {
+    let (mut rig, checkout) = (Rig::new().await, tempfile::tempdir().unwrap());
+    let file = checkout.path().join("app.yaml");
+    fs::write(&file, map("a")).unwrap();
+    std::os::unix::fs::symlink(checkout.path(), checkout.path().join("cycle")).unwrap();
+    std::os::unix::fs::symlink(checkout.path(), rig.path("git")).unwrap();
+    assert_eq!(rig.after(0).await, "");
+    assert!(rig.has_map("a").await);
+
+    let secrets = rig.client.namespaced("kube-system");
+    let stored = secret::list(&secrets).await.unwrap().addons;
+    let upload = secret::Upload::new((map("a") + &map("b")).as_bytes()).unwrap();
+    let name = "git/app.yaml";
+    upload.store(&secrets, name, stored.get(name)).await.unwrap();
+    assert!(rig.after(0).await.contains("git is a symlink"));
+    assert_eq!(fs::read_to_string(&file).unwrap(), map("a"));
+
+    drop(checkout);
+    assert!(rig.much_later().await.contains("git/: the symlink's target"));
+    assert!(rig.has_map("a").await);
+}
+
+#[tokio::test]
+async fn packaged_files_of_k3s_are_left_out() {
+    let mut rig = Rig::new().await;
+    let chart = map("packaged") + "# https://%{KUBERNETES_API}%/static/charts/traefik.tgz\n";
+    rig.write("traefik.yaml", &chart);
+    rig.write(
+        "k3s/metrics-server/metrics-apiservice.yaml",
+        &map("v1beta1.metrics.k8s.io"),
+    );
+    rig.write("coredns.yaml", &map("own"));
+    let warning = rig.after(0).await;
+    assert!(
+        warning.contains("metrics-apiservice.yaml, traefik.yaml: these are k3s's"),
+        "{warning}"
+    );
+    assert!(rig.has_map("own").await && !rig.has_map("packaged").await);
+    fs::rename(rig.path("traefik.yaml"), rig.path("my-traefik.yaml")).unwrap();
+    rig.after(0).await;
+    assert!(rig.has_map("packaged").await);
+}
+
+#[test]
+fn paths_from_secrets_stay_inside_the_folder() {
+    for path in [
+        "../a.yaml",
+        "/etc/a.yaml",
+        "a/../../b.yaml",
+        "a//b.yaml",
+        ".removed/a.yaml",
+    ] {
+        assert!(!secret::is_manifest(path), "{path}");
+    }
 }
