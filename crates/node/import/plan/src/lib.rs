@@ -14,6 +14,7 @@
 
 mod decision;
 mod distribution;
+mod dns;
 mod export;
 mod facts;
 mod generated;
@@ -29,6 +30,7 @@ mod table;
 
 pub use decision::{Decision, Reason, Rule};
 pub use distribution::Distribution;
+pub use dns::DnsCheck;
 pub use export::Export;
 pub use facts::{AnnotationCheck, Resource, Source, Target};
 pub use import::Plan;

@@ -111,6 +111,7 @@ pub struct Survey {
     pub(crate) added_service_cidrs: Vec<IpNet>,
     pub(crate) pod_cidrs: Vec<IpNet>,
     pub(crate) domain: Option<String>,
+    pub(crate) dns: crate::dns::Dns,
     /// The IngressClasses, with true for those that the built-in gateway will serve.
     pub(crate) ingress_classes: BTreeMap<String, bool>,
     pub(crate) default_ingress_classes: BTreeSet<String>,
@@ -154,6 +155,8 @@ impl Survey {
     /// Takes the facts from one object.
     pub fn observe(&mut self, resource: &Resource, object: &Value) {
         self.components.observe(resource, object);
+        self.dns
+            .observe(resource, object, self.components.contains(resource, object));
         let is_replaced = self.is_replaced(resource, object);
         if is_replaced {
             self.replaced.insert(uid(object));
@@ -212,6 +215,9 @@ impl Survey {
 
     /// Returns whether an object is one of the distribution's, or a revision of its workloads.
     pub(crate) fn is_replaced(&self, resource: &Resource, object: &Value) -> bool {
+        if self.dns.keeps(resource, object) {
+            return false;
+        }
         let has_replaced_owner = || controller(object).is_some_and(|owner| self.replaced.contains(text(&owner["uid"])));
         self.components.contains(resource, object)
             || matches!(
@@ -310,7 +316,7 @@ pub fn cidrs<'a>(texts: impl Iterator<Item = &'a str>) -> Vec<IpNet> {
 }
 
 /// Returns the first forward zone of a Corefile's `kubernetes` plugin.
-fn domain(corefile: &str) -> Option<String> {
+pub fn domain(corefile: &str) -> Option<String> {
     corefile.lines().find_map(|line| {
         let mut words = line.split(['#', '{']).next()?.split_whitespace();
         words.next().filter(|plugin| *plugin == "kubernetes")?;

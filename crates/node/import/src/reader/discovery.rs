@@ -68,7 +68,7 @@ impl Reader {
 
     /// Reads the objects on which the rules for all others depend.
     pub(crate) async fn survey(&self, source: Source) -> anyhow::Result<Survey> {
-        let mut survey = Survey::new(source);
+        let mut survey = Survey::new(source).with_dns_check(engenho_dns::review_coredns);
         for read in survey.reads() {
             let mut list = self.list(&read.resource, read.namespace);
             while let Some(object) = list.next().await? {

@@ -241,7 +241,9 @@ impl Batch<'_> {
     /// Frees the cluster IPs and node ports of a Service, by removing its earlier version and the Services that had
     /// them in an earlier pass. This pass sends those again if they still exist.
     async fn free_allocations(&mut self, key: &str, json: &Bytes) -> Result<(), Failure> {
-        let wanted = allocations(&serde_json::from_slice(json).unwrap_or_default());
+        let service: Value = serde_json::from_slice(json).unwrap_or_default();
+        let is_dns = items(&service["spec"]["ports"]).iter().any(|port| port["port"] == 53);
+        let wanted = allocations(&service);
         if wanted.is_empty() || wanted.iter().any(|(key, _)| self.txn.touches(key)) {
             // The allocator has to see the allocations of this batch.
             self.commit().await?;
@@ -259,7 +261,9 @@ impl Batch<'_> {
             }
             self.commit().await?;
             let mark = Mark::read(self.server, &holder_key)?;
-            if !mark.is_stored() || mark.pass == self.pass {
+            // The source's own DNS server takes the address from the built-in one.
+            let is_built_in_dns = holder == "kube-system/kube-dns" && !mark.is_stored() && is_dns;
+            if !is_built_in_dns && (!mark.is_stored() || mark.pass == self.pass) {
                 return Err(Failure::Rejected(format!(
                     "{what} belongs to the Service {holder}: give one of the two another, and run the import again"
                 )));

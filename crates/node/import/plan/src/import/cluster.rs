@@ -122,7 +122,7 @@ fn check_service_ranges(survey: &Survey, target: Option<&Target>, create: &str, 
         {
             report.add_for(outside.clone(), &ip.to_string());
         }
-        if is_reserved(ip) {
+        if is_reserved(ip) && !survey.dns.addresses.contains(ip) {
             report.add_for(taken.clone(), &ip.to_string());
         }
     }

@@ -161,7 +161,10 @@ impl Plan {
         rule: &mut Rule<'_>,
     ) -> Decision {
         let mut edit = Edit::new(resource, object, report);
-        let skip = self.skip(&mut edit).or_else(|| self.adapt_metadata(&mut edit));
+        crate::dns::report(&self.survey, &mut edit);
+        let is_dns = self.survey.dns.keeps_service(resource, edit.object);
+        let skip = if is_dns { None } else { self.skip(&mut edit) };
+        let skip = skip.or_else(|| self.adapt_metadata(&mut edit));
         if skip.is_none() {
             self.adapt(&mut edit);
         }

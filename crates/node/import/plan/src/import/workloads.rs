@@ -195,11 +195,6 @@ fn report_overlap(edit: &mut Edit<'_>, software: Software) {
             "your pod network is copied, and conflicts with the built-in one",
             "uninstall it here before `engenho import finish`, or run the members with `--cni /etc/cni/net.d`",
         ),
-        Software::Dns if namespace(edit.object) == SYSTEM => edit.warn(
-            "own-dns",
-            "your DNS server is copied, but the built-in one has the address of the Service kube-dns",
-            "uninstall it here, or run the members with `--disable dns` and create its Service again",
-        ),
         Software::KubeVip => edit.warn(
             "kube-vip",
             "kube-vip is copied, and announces the source's addresses",

@@ -135,7 +135,8 @@ proptest! {
 
     #[test]
     fn domain_is_read_from_the_corefile(domain in "[a-z]{1,6}\\.home\\.arpa", dot in "\\.?", noise in "[ -~]{0,30}") {
-        let corefile = json!(format!("# kubernetes old {noise}\n\tkubernetes ip6.arpa {domain}{dot} {{\n"));
+        let corefile = format!(". {{\n# kubernetes old {noise}\n\tkubernetes ip6.arpa {domain}{dot} {{\n}}\n");
+        let corefile = json!(corefile + "forward . /etc/resolv.conf\n}");
         let text = format!("-replaced ConfigMap kube-system/coredns data: {{Corefile: {corefile}}}");
         let remedy = finding(&import(&noise, None, &text).0, "cluster-domain").unwrap().remedy;
         let flag = format!("--cluster-domain {domain}`");

@@ -6,6 +6,7 @@
 
 mod cluster;
 mod distributions;
+mod dns;
 mod export;
 mod ingress;
 mod objects;
@@ -79,7 +80,8 @@ fn survey(version: &str, entries: &[Entry]) -> Survey {
         version: version.to_owned(),
         resources: entries.iter().map(|entry| entry.resource.clone()).collect(),
         unavailable: Vec::new(),
-    });
+    })
+    .with_dns_check(engenho_dns::review_coredns);
     for read in survey.reads() {
         for Entry { resource, object, .. } in entries {
             if *resource == read.resource
