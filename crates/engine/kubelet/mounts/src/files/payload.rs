@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use engenho_apimachinery::quantity::amounts::Amounts;
 use engenho_podspec::downward;
-use foundation::ordered::Order;
 use k8s_openapi::api::core::v1::{
     ConfigMap, DownwardAPIVolumeFile, KeyToPath, Pod, ProjectedVolumeSource, Secret, ServiceAccountTokenProjection,
     Volume,
@@ -216,9 +215,7 @@ impl FilesVolume {
     ) -> Result<(), String> {
         for item in items {
             let value = downward::file(pod, allocatable, item).map_err(|error| error.to_string())?;
-            let mut lines: Vec<&str> = value.split('\n').collect();
-            lines.order();
-            payload.insert(&item.path, self.file(lines.join("\n").as_bytes(), item.mode))?;
+            payload.insert(&item.path, self.file(value.as_bytes(), item.mode))?;
         }
         Ok(())
     }

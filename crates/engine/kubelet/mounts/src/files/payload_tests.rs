@@ -19,7 +19,7 @@ fn volume(source: Value) -> FilesVolume {
 }
 
 fn pod() -> Pod {
-    let metadata = json!({"name": "p", "labels": {"a": "1", "a-b": "2"}});
+    let metadata = json!({"name": "p", "labels": {"a": "1", "a-b": "2"}, "annotations": {"text": "b\na\n"}});
     serde_json::from_value(json!({"metadata": metadata, "spec": {"containers": []}})).unwrap()
 }
 
@@ -126,9 +126,16 @@ fn projected_sources_are_merged() {
             projected.fill(files, &pod(), &Amounts::new(), &contents, Some(7), false)
         })
         .unwrap();
-    assert_eq!(payload["labels"].data, b"a-b=\"2\"\na=\"1\"", "lines are in order");
+    assert_eq!(payload["labels"].data, b"a=\"1\"\na-b=\"2\"", "keys are in order");
     assert_eq!((payload["token"].mode, payload["token"].owner), (0o600, Some(7)));
     assert_eq!((payload["a"].mode, payload["a"].owner), (0o644, None));
+}
+
+#[test]
+fn annotation_keeps_the_order_of_its_lines() {
+    let item = json!({"path": "text", "fieldRef": {"fieldPath": "metadata.annotations['text']"}});
+    let found = files(&volume(json!({"downwardAPI": {"items": [item]}})), &[Content::Downward]);
+    assert_eq!(found.unwrap()["text"].0, b"b\na\n");
 }
 
 #[test]
