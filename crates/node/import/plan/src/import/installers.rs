@@ -3,7 +3,7 @@
 use engenho_apimachinery::json::{at, text};
 use serde_json::{Value, json};
 
-use super::{Plan, addresses, network};
+use super::{Plan, addresses};
 use crate::decision::{Edit, Reason, reason};
 use crate::distribution::{Distribution, K0S_STACK, K0S_STACKS, K3S_CHART_URL, OWNER_KIND, k3s_addon};
 use crate::object::*;
@@ -105,7 +105,6 @@ pub fn report_lost_settings(plan: &Plan, edit: &mut Edit<'_>) {
             "use the ConfigMap kube-system/engenho-gateway, and the annotation engenho.io/acme for certificates",
         ),
         (("", "Service"), _) => addresses::report_lost(plan, edit),
-        (("", "ConfigMap"), _) => network::dns_settings(edit),
         (("helm.k0sproject.io", _), _) => edit.note(
             "k0s-chart",
             "the releases of k0s's Charts are copied, but nothing upgrades them",

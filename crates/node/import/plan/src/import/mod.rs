@@ -279,7 +279,6 @@ impl Plan {
             }
             (HELM, _) => installers::helm_chart(self, edit),
             ("", "Namespace") => network::namespace(self, edit),
-            ("", "ConfigMap") => network::dns_settings(edit),
             ("", "Service") => {
                 if !network::has_other_load_balancer(self, edit.object) {
                     addresses::report_lost(self, edit);

@@ -1,4 +1,4 @@
-//! Rules for Services, endpoints, network policies and DNS.
+//! Rules for Services, endpoints and network policies.
 
 use std::net::IpAddr;
 
@@ -176,27 +176,6 @@ pub fn calico_policy(plan: &Plan, edit: &mut Edit<'_>) {
             "calico-policy",
             "Calico's own policies are not enforced here",
             "write them as Kubernetes NetworkPolicies, or install Calico and use `--cni /etc/cni/net.d`",
-        );
-    }
-}
-
-/// Reports CoreDNS settings beyond those that the distributions ship.
-pub fn dns_settings(edit: &mut Edit<'_>) {
-    let is_custom = |line: &str| match Vec::from_iter(line.split_whitespace()).as_slice() {
-        ["forward", ".", "/etc/resolv.conf", ..] | ["hosts", "/etc/coredns/NodeHosts", ..] => false,
-        [plugin, ..] => is_in("forward hosts rewrite template file k8s_external", plugin),
-        [] => false,
-    };
-    let has_settings = match key(edit.object).as_str() {
-        "kube-system/coredns" => text(at(edit.object, "data.Corefile")).lines().any(is_custom),
-        "kube-system/coredns-custom" => !is_empty(at(edit.object, "data")),
-        _ => false,
-    };
-    if has_settings {
-        edit.warn(
-            "dns-settings",
-            "the built-in DNS server does not read your CoreDNS settings",
-            "set `upstreamNameservers`, `stubDomains` and `hosts` in the ConfigMap kube-system/kube-dns",
         );
     }
 }

@@ -15,7 +15,7 @@ fn k3s_components_are_replaced_and_the_users_are_kept() {
 -replaced ReplicaSet kube-system/coredns-1 ownerReferences: [{uid: Deployment-coredns, controller: true}]
 ~owner-removed ConfigMap kube-system/scan ownerReferences: [{uid: ReplicaSet-coredns-1, controller: true}]
 -replaced ConfigMap kube-system/coredns ADDON coredns}, data: {Corefile: "forward . /etc/resolv.conf"}
-copy!dns-settings ConfigMap kube-system/coredns-custom data: {a.server: x}
+copy ConfigMap kube-system/coredns-custom data: {a.override: log}
 copy!local-path-script!local-path-root ConfigMap kube-system/local-path-config ADDON local-storage},
   data: {config.json: '{"nodePathMap": [{"paths": ["/var/lib/rancher/k3s/storage"]}]}', teardown: sync}
 copy!path-pattern-retained StorageClass named provisioner: rancher.io/local-path, parameters: {pathPattern: '{{ .PVC.Name }}'}
@@ -92,7 +92,7 @@ copy!ingress-class Ingress a/lost spec: {ingressClassName: haproxy}";
 fn kubeadm_components_are_replaced() {
     let text = "
 -replaced ConfigMap kube-system/kubeadm-config
--replaced!dns-settings ConfigMap kube-system/coredns data: {Corefile: forward . 192.0.2.1}
+-replaced ConfigMap kube-system/coredns
 -replaced Role kube-public/kubeadm:bootstrap-signer-clusterinfo
 -replaced DaemonSet kube-system/kube-proxy
 -replaced ControllerRevision kube-system/kube-proxy-1 ownerReferences: [{uid: DaemonSet-kube-proxy, controller: true}]

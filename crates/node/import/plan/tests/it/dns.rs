@@ -74,3 +74,9 @@ copy Deployment kube-system/coredns annotations: {{meta.helm.sh/release-name: co
         assert_eq!(finding(&plan, "service-address"), None);
     }
 }
+
+#[test]
+fn unsupported_setting_is_named_if_there_is_no_coredns_to_keep() {
+    let text = "copy!dns-settings ConfigMap kube-system/coredns-custom data: {a.server: x}";
+    import("v1.36.1+k3s1", None, text);
+}
