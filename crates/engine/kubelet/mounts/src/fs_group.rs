@@ -5,23 +5,16 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::pin::pin;
-use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::mpsc;
-use tokio::time::timeout;
 
-use crate::blocking::blocking;
+use crate::blocking::{blocking, reporting};
 use crate::layout::{Layout, PodLayout};
 use crate::local_path::set_up::has_started;
 use crate::mounting::{GROUP_MAY_ENTER, is_mounted, make_dir};
 use crate::tree::{Ownership, Refusals, apply_ownership, remove_tree};
 use crate::{VolumeError, VolumeEvent, stats};
-
-/// Time after which a change that still runs is reported, and the interval of further reports, as upstream.
-const FIRST_REPORT: Duration = Duration::from_secs(30);
-const REPORT_EVERY: Duration = Duration::from_secs(60);
 
 /// One pod's request for the ownership of a volume.
 pub(crate) struct FsGroup {
@@ -84,34 +77,21 @@ impl FsGroup {
 
     /// Applies the group to the volume at `path`. The pod gets an Event if that is slow, or if the volume refuses.
     pub async fn apply(self, path: &Path, pod: &Pod, events: &mpsc::Sender<VolumeEvent>) -> Result<(), VolumeError> {
-        let warn = |reason, message| {
-            let event = VolumeEvent {
-                pod: pod.clone().into(),
-                is_warning: true,
-                reason,
-                message,
-            };
-            event.record(events);
-        };
+        let warn = |reason, message| VolumeEvent::warning(pod, reason, message).record(events);
         let (path, volume, group) = (path.to_owned(), self.volume.clone(), self.ownership.group);
-        let mut applying = pin!(blocking(move || {
+        let applying = blocking(move || {
             let refusals = apply_ownership(&path, self.ownership)?;
             self.set_mark();
             Ok(refusals)
-        }));
-        let mut wait = FIRST_REPORT;
-        let refusals = loop {
-            if let Ok(done) = timeout(wait, &mut applying).await {
-                break done?;
-            }
+        });
+        let report = || {
             let message = format!(
                 "Setting volume ownership for {volume} is taking longer than expected: the volume has many files, or its \
                  server does not answer. Consider fsGroupChangePolicy: OnRootMismatch"
             );
             warn("VolumePermissionChangeInProgress", message);
-            wait = REPORT_EVERY;
         };
-        if let Some(Refusals { count, cause }) = refusals {
+        if let Some(Refusals { count, cause }) = reporting(applying, report).await? {
             let cause = io::Error::from(cause);
             let message = format!(
                 "Volume {volume} refused {count} of the changes for fsGroup {group}: {cause}. This is normal for NFS \

@@ -57,6 +57,15 @@ pub struct VolumeEvent {
 }
 
 impl VolumeEvent {
+    pub(crate) fn warning(pod: &Pod, reason: &'static str, message: String) -> Self {
+        Self {
+            pod: Arc::new(pod.clone()),
+            is_warning: true,
+            reason,
+            message,
+        }
+    }
+
     /// Sends the Event, and logs it if it is a warning.
     pub(crate) fn record(self, events: &mpsc::Sender<Self>) {
         let pod = self.pod.metadata.name.clone();

@@ -8,10 +8,10 @@ use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::blocking::blocking;
+use crate::blocking::{blocking, reporting};
 use crate::claims::{BoundClaim, look_up};
 use crate::csi::{Request, StepError};
-use crate::error::{SetUpError, VolumeFailure};
+use crate::error::{FAILED_MOUNT, SetUpError, VolumeFailure};
 use crate::files::{PodFiles, WatchedVolume};
 use crate::fs_group::FsGroup;
 use crate::inner::Inner;
@@ -21,7 +21,7 @@ use crate::plan::{Kind, Owners, VolumePlan, plan};
 use crate::pod_volumes::{HostVolume, PodVolumes};
 use crate::pods::{self, UsedVolumes};
 use crate::stats::UsageCache;
-use crate::{VolumeError, expand};
+use crate::{VolumeError, VolumeEvent, expand};
 
 /// Entry of a pod in the volume manager.
 pub(crate) struct PodSlot {
@@ -248,6 +248,12 @@ async fn set_up_in_tree(
     let owners = Owners::of(pod);
     let ownership = owners.ownership(planned.is_read_only).filter(|_| !planned.is_read_only);
     let group = ownership.map(|ownership| FsGroup::new(&inner.layout, pod, dir, &planned.spec_name, ownership));
+    let report = || {
+        let name = &planned.spec_name;
+        let message =
+            format!("{SET_UP} is still waiting for volume {name:?}: the disk or server of its path does not answer");
+        inner.record_event(VolumeEvent::warning(pod, FAILED_MOUNT, message));
+    };
     let path = match planned.kind.clone() {
         Kind::EmptyDir(medium) => {
             let (pod, name) = (dir.clone(), planned.name.clone());
@@ -257,18 +263,18 @@ async fn set_up_in_tree(
         }
         Kind::HostPath { path, r#type } => {
             let checked = path.clone();
-            blocking(move || host_path::set_up(&checked, &r#type)).await?;
+            reporting(blocking(move || host_path::set_up(&checked, &r#type)), report).await?;
             path
         }
         Kind::LocalPath(volume) => {
             let (records, name) = (inner.local_paths.clone(), planned.spec_name.clone());
             let dir = dir.clone();
-            let path = blocking(move || {
+            let published = blocking(move || {
                 volume.acquire(&name, &records, &dir)?;
                 volume.publish(&name, &dir)?;
                 Ok(volume.path)
-            })
-            .await?;
+            });
+            let path = reporting(published, report).await?;
             if let Some(group) = group {
                 Box::pin(group.apply_once(&path, pod, &inner.events)).await?;
             }
@@ -277,7 +283,8 @@ async fn set_up_in_tree(
         Kind::Local { path, fs_type, options } => {
             let target = dir.volume(LOCAL, &planned.spec_name);
             let (shown, is_read_only) = (target.clone(), planned.is_read_only);
-            blocking(move || local::set_up(&path, &fs_type, &options, &shown, is_read_only)).await?;
+            let mounted = blocking(move || local::set_up(&path, &fs_type, &options, &shown, is_read_only));
+            reporting(mounted, report).await?;
             if let Some(group) = group {
                 Box::pin(group.apply_once(&target, pod, &inner.events)).await?;
             }

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use foundation::ordered::Order;
 use foundation::task;
-use rustix::fs::statvfs;
+use rustix::fs::{CWD, fstatvfs, statvfs};
+use rustix::mount::{OpenTreeFlags, open_tree};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 
@@ -101,7 +102,7 @@ fn measure(up: &ReadyVolume) -> Result<Option<VolumeStats>, VolumeError> {
         Kind::Local { .. } | Kind::LocalPath(_) | Kind::Nfs(_) => Method::Statvfs,
         _ => return Ok(None),
     };
-    let mut stats = of_filesystem(path)?;
+    let mut stats = of_filesystem(path, matches!(up.planned.kind, Kind::Local { .. } | Kind::Nfs(_)))?;
     if method == Method::Walk {
         let usage = usage_of(path)?;
         (stats.used_bytes, stats.inodes_used) = (Some(usage.bytes), Some(usage.inodes));
@@ -110,8 +111,14 @@ fn measure(up: &ReadyVolume) -> Result<Option<VolumeStats>, VolumeError> {
     Ok(Some(stats))
 }
 
-fn of_filesystem(path: &Path) -> Result<VolumeStats, VolumeError> {
-    let found = statvfs(path).map_err(VolumeError::os("measure", path))?;
+/// A mount that `may_hang` is measured through a copy, because a blocked call would keep it busy and its pod terminating.
+fn of_filesystem(path: &Path, may_hang: bool) -> Result<VolumeStats, VolumeError> {
+    let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
+    let found = match may_hang.then(|| open_tree(CWD, path, flags)) {
+        Some(Ok(copy)) => fstatvfs(copy),
+        _ => statvfs(path),
+    };
+    let found = found.map_err(VolumeError::os("measure", path))?;
     let bytes = |blocks: u64| Some(blocks.saturating_mul(found.f_frsize));
     Ok(VolumeStats {
         capacity_bytes: bytes(found.f_blocks),

@@ -32,6 +32,15 @@ pub fn probe() -> Vec<Lack> {
             is_fatal: true,
         });
     }
+    // Even with loop devices passed in, the kernel mounts no disk file system there.
+    let uid_map = std::fs::read_to_string("/proc/self/uid_map");
+    if uid_map.is_ok_and(|map| !map.split_whitespace().eq(["0", "0", "4294967295"])) {
+        lacks.push(Lack {
+            problem: "volumes cannot be mounted in a user namespace, such as an unprivileged container".to_owned(),
+            advice: "use the StorageClass local-path, or a virtual machine",
+            is_fatal: true,
+        });
+    }
     let mut require = |result: io::Result<()>, advice| {
         lacks.extend(result.err().map(|error| Lack {
             problem: format!("failed to use {error}"),

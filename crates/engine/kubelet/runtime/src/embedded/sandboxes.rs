@@ -40,9 +40,13 @@ impl Embedded {
             .ok_or_else(|| invalid("sandbox config has no metadata"))?;
         let plan = SandboxPlan::new(&config, &self.0.options.cgroup)?;
         if plan.users.is_some() && !self.0.host.user_namespaces {
-            let what =
-                "user namespaces are not supported on this node: they require Linux 5.19 or later and idmapped mounts";
-            return Err(invalid(what));
+            let needs = match self.0.host.nesting {
+                Some(_) => "more IDs than the node's own user namespace has",
+                None => "Linux 5.19 or later and idmapped mounts",
+            };
+            return Err(invalid(&format!(
+                "user namespaces are not supported on this node: they require {needs}"
+            )));
         }
         let record = SandboxRecord {
             id: new_id()?,
