@@ -23,6 +23,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::destination::Destination;
 use crate::import::refuse_blockers;
+use crate::verify::is_allowed;
 
 const SECRETS: &str = "/api/v1/namespaces/kube-system/secrets";
 const RECORD: &str = "engenho-import-gateway";
@@ -64,7 +65,7 @@ impl Answer {
 
     /// Asks the site's address, whatever DNS says. Certificates are not verified, and redirects not followed.
     async fn probe(&self) -> Option<u16> {
-        let address: IpAddr = self.site.address.as_ref()?.parse().ok()?;
+        let address: IpAddr = self.site.address.as_ref()?.parse().ok().filter(|ip| is_allowed(*ip))?;
         let mut options = Options::new(Trust::Unverified);
         (options.proxies, options.timeout) = (Proxies::default(), Some(PROBE_TIMEOUT));
         options.addresses = vec![(self.site.host.clone(), SocketAddr::new(address, 0))];

@@ -237,7 +237,12 @@ impl<'a> Review<'a> {
                 .filter(|entry| entry["type"] != "Hostname")
                 .map(|entry| text(&entry["address"])),
         );
-        let lost = list(balanced_addresses(ingress).filter(|ip| pool.is_some() || !ips.contains(ip)));
+        let lost = list(
+            self.inventory
+                .addresses(ingress)
+                .into_iter()
+                .filter(|ip| pool.is_some() || !ips.contains(ip)),
+        );
         if !lost.is_empty() {
             let new = match pool {
                 Some(pool) => format!("an address from the pool {pool}"),

@@ -58,7 +58,7 @@ pub struct Site {
     pub host: String,
     /// A path that it matches.
     pub path: String,
-    /// The first address in the Ingress's status.
+    /// An address at which it is served.
     pub address: Option<String>,
 }
 
@@ -222,6 +222,19 @@ impl Inventory {
         self.all(kind).iter().find(|object| key(object) == wanted)
     }
 
+    /// Returns the addresses of an Ingress. MicroK8s publishes 127.0.0.1, which stands for the host ports of every Node.
+    fn addresses<'a>(&'a self, ingress: &'a Value) -> Vec<&'a str> {
+        if !balanced_addresses(ingress).eq(["127.0.0.1"]) {
+            return balanced_addresses(ingress).collect();
+        }
+        let entries = self
+            .all("Node")
+            .iter()
+            .flat_map(|node| items(at(node, "status.addresses")));
+        let internal = entries.filter(|entry| entry["type"] == "InternalIP");
+        internal.map(|entry| text(&entry["address"])).collect()
+    }
+
     fn controllers(&self) -> Vec<Controller<'_>> {
         let workloads = self.all("Deployment").iter().chain(self.all("DaemonSet"));
         workloads.filter_map(Controller::of).collect()
@@ -331,7 +344,8 @@ impl Inventory {
             // An address in the status then shows that the gateway has taken the Ingress.
             let cleared = json!({"status": {"loadBalancer": {"ingress": null}}});
             switch.start.push(patch(format!("{path}/status"), cleared));
-            switch.sites.extend(sites(ingress, &path));
+            let address = self.addresses(ingress).first().copied();
+            switch.sites.extend(sites(ingress, &path, address));
         }
         switch.undo = stop.iter().chain(&start).rev().map(|[_, undo]| undo.clone()).collect();
         switch.stop = stop.into_iter().map(|[write, _]| write).collect();
@@ -346,7 +360,7 @@ impl Inventory {
 }
 
 /// Returns a site for each host of an Ingress, with its first path up to any special character.
-fn sites(ingress: &Value, api_path: &str) -> Vec<Site> {
+fn sites(ingress: &Value, api_path: &str, address: Option<&str>) -> Vec<Site> {
     let mut first = BTreeMap::new();
     for (host, path) in paths(ingress) {
         first.entry(host).or_insert(text(&path["path"]));
@@ -365,7 +379,7 @@ fn sites(ingress: &Value, api_path: &str) -> Vec<Site> {
                 host.replace('*', "any")
             },
             path: format!("/{path}"),
-            address: balanced_addresses(ingress).next().map(str::to_owned),
+            address: address.map(str::to_owned),
         }
     };
     first.into_iter().map(site).collect()

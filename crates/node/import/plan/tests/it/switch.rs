@@ -74,6 +74,15 @@ route-stops HTTPRoute.gateway.networking.k8s.io a/on spec: {parentRefs: [{name: 
 }
 
 #[test]
+fn loopback_address_stands_for_the_nodes() {
+    let text = "
+- Node worker status: {addresses: [{type: InternalIP, address: 192.0.2.2}]}
+address Ingress a/web status: {loadBalancer: {ingress: [{ip: 127.0.0.1}]}}";
+    let switch = plan(&format!("{TRAEFIK}{text}"));
+    assert_eq!(switch.sites[0].address.as_deref(), Some("192.0.2.2"));
+}
+
+#[test]
 fn flags_of_traefik_concern_every_site() {
     for (flag, code) in [
         ("web.http.redirections.entryPoint.to=websecure", "plain-http"),
