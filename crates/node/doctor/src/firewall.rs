@@ -118,10 +118,15 @@ fn groups(args: &CheckOptions, options: &Options, open: &OpenPorts) -> Vec<Group
         tcp: &open.gateway_tcp | &BTreeSet::from(INGRESS_PORTS),
         udp: open.gateway_udp.clone(),
     };
+    // The member holds the gateway's sockets too.
+    let rest = |open: &BTreeSet<u16>, named: [&BTreeSet<u16>; 2]| -> BTreeSet<u16> {
+        let is_named = |port: &u16| POD_PORTS.contains(port) || named.iter().any(|ports| ports.contains(port));
+        open.iter().copied().filter(|port| !is_named(port)).collect()
+    };
     let others = Group {
         purpose: ": if Prometheus, a load balancer or another client uses these further ports of the member, it needs them too",
-        tcp: &(&open.tcp - &members.tcp) - &BTreeSet::from(POD_PORTS),
-        udp: &(&open.udp - &members.udp) - &BTreeSet::from(POD_PORTS),
+        tcp: rest(&open.tcp, [&members.tcp, &gateway.tcp]),
+        udp: rest(&open.udp, [&members.udp, &gateway.udp]),
     };
     let mut groups = vec![members, gateway, others];
     groups.retain(|group| !group.tcp.is_empty() || !group.udp.is_empty());
@@ -199,7 +204,7 @@ mod tests {
             ["allow 6443/tcp, 7443/udp, 7444/udp, 26471/udp", "allow 80/tcp, 443/tcp"]
         );
         let mut open = OpenPorts::default();
-        (open.tcp, open.udp) = ([2379, 6443, 10_253, 10_259].into(), [7443, 10_253].into());
+        (open.tcp, open.udp) = ([2379, 6443, 8443, 10_253, 10_259].into(), [7443, 10_253].into());
         (open.gateway_tcp, open.gateway_udp) = ([80, 8443].into(), [53].into());
         let expected = [
             "allow 6443/tcp, 10250/tcp, 10271/tcp, 7443/udp, 7444/udp, 8472/udp, 26471/udp",

@@ -64,7 +64,8 @@ fn remove(group: &Path) {
     let _ = std::fs::remove_dir(group);
 }
 
-/// Returns an API client for which the token `good` belongs to bob. bob may read metrics, and alice may do everything.
+/// Returns an API client for which the token `good` belongs to bob, and `best` to alice. bob may read the kubelet's
+/// metrics, and alice may do everything.
 fn client(api: &Arc<Api>, reviews: &Reviews) -> kube::Client {
     let (inner, reviews) = (api.client(), reviews.clone());
     let service = tower::service_fn(move |request: Request<kube::client::Body>| {
@@ -78,6 +79,7 @@ fn client(api: &Arc<Api>, reviews: &Reviews) -> kube::Client {
             reviews.lock().push(review["spec"].clone());
             review["status"] = match &review["spec"] {
                 spec if spec["token"] == "good" => json!({"authenticated": true, "user": {"username": "bob"}}),
+                spec if spec["token"] == "best" => json!({"authenticated": true, "user": {"username": "alice"}}),
                 spec if spec["token"].is_string() => json!({"authenticated": false}),
                 spec => {
                     let subresource = &spec["resourceAttributes"]["subresource"];
@@ -329,6 +331,38 @@ fn leaf(name: &str, issuer: &Issuer<'_, KeyPair>) -> (CertificateDer<'static>, P
     params.distinguished_name.push(DnType::CommonName, name);
     let signed = params.signed_by(&key, issuer).unwrap();
     (signed.into(), PrivateKeyDer::try_from(key.serialize_der()).unwrap())
+}
+
+#[tokio::test]
+async fn component_port_checks_access_and_fails_with_its_component() {
+    let Some(fixture) = Fixture::new("component").await else {
+        return;
+    };
+    for (is_protected, is_working, path, token, expected) in [
+        (true, true, "/metrics", "best", 200),
+        (true, true, "/metrics", "good", 403),
+        (true, true, "/metrics", "bad", 401),
+        (true, true, "/healthz", "bad", 200),
+        (true, false, "/metrics", "best", 503),
+        (true, false, "/healthz", "bad", 503),
+        (false, true, "/metrics", "bad", 200),
+        (false, true, "/pods", "best", 404),
+    ] {
+        let metrics: MetricsSource = Arc::new(move || match is_working {
+            true => Ok("a 1\n".to_owned()),
+            false => Err("no leader".to_owned()),
+        });
+        let request = Request::get(path).header("authorization", format!("Bearer {token}"));
+        let (component, caller) = (Component { metrics, is_protected }, Caller::Other(None));
+        let handled = fixture
+            .server
+            .handle_component(&component, request.body(()).unwrap(), &caller);
+        let response = handled.await.unwrap_or_else(RequestError::into_response);
+        assert_eq!(response.status().as_u16(), expected, "{path} {token}");
+    }
+    let asked = fixture.reviews.lock().clone();
+    let url = json!({"path": "/metrics", "verb": "get"});
+    assert!(asked.iter().any(|spec| spec["nonResourceAttributes"] == url));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
