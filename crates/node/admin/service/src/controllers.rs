@@ -31,22 +31,34 @@ pub fn own(local: &LocalApi) -> Vec<ControllerStatus> {
 
 /// Returns the status of the leader's controllers; empty if the leader is unreachable.
 pub async fn of_leader(member: &Member, local: &Arc<LocalApi>) -> Vec<ControllerStatus> {
-    let Some(leader) = member.status().leader else {
-        return Vec::new();
-    };
+    ask_leader(member, local).await.unwrap_or_default()
+}
+
+/// Returns the status of the leader's controllers, or `None` if no leader answers.
+pub(crate) async fn ask_leader(member: &Member, local: &LocalApi) -> Option<Vec<ControllerStatus>> {
+    let leader = member.status().leader?;
     if leader == member.id() {
-        return own(local);
+        return Some(own(local));
     }
     match member
         .call(leader, METHOD_CONTROLLERS, bytes::Bytes::new(), DEADLINE)
         .await
     {
-        Ok(answer) => serde_json::from_slice(&answer).unwrap_or_default(),
+        Ok(answer) => serde_json::from_slice(&answer).ok(),
         Err(error) => {
             tracing::debug!(%error, "failed to get controller status from the leader");
-            Vec::new()
+            None
         }
     }
+}
+
+/// Returns the warning of `engenho status` if the leader has answered that it runs no controller.
+pub(crate) fn warning(answer: Option<&[ControllerStatus]>) -> Option<String> {
+    answer?.is_empty().then(|| {
+        "the leader has not started its controllers, so no pod is created or scheduled; if this lasts for a minute, \
+         restart the leader"
+            .to_owned()
+    })
 }
 
 /// The scheduler's explanation for a Pod.
@@ -124,5 +136,25 @@ fn status(health: ControllerHealth) -> ControllerStatus {
                 error: stuck.error.text,
             })
             .collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_leader_without_controllers_causes_a_warning() {
+        let running = ControllerStatus {
+            name: "nodes".to_owned(),
+            waiting: 0,
+            succeeded: 1,
+            failures_in_row: 0,
+            error: None,
+            stuck: Vec::new(),
+        };
+        assert!(warning(Some(&[])).is_some_and(|text| text.contains("restart the leader")));
+        assert_eq!(warning(Some(&[running])), None);
+        assert_eq!(warning(None), None);
     }
 }

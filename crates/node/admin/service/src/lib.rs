@@ -220,7 +220,8 @@ impl AdminService {
 /// The async methods of [`AdminApi`].
 impl AdminService {
     async fn status(&self) -> FullStatus {
-        let controllers = controllers::of_leader(&self.member, &self.local).await;
+        let answer = controllers::ask_leader(&self.member, &self.local).await;
+        let (idle_leader, controllers) = (controllers::warning(answer.as_deref()), answer.unwrap_or_default());
         let (mut cluster, snapshot) = (self.member.status(), self.snapshots.last());
         let failed_snapshot =
             |error| revoada::Alarm::new("SnapshotFailed", format!("the latest snapshot failed: {error}"));
@@ -252,7 +253,7 @@ impl AdminService {
             snapshot,
             upgrade: self.upgrades.status(),
             warnings: [
-                Vec::from_iter(import),
+                Vec::from_iter(idle_leader.into_iter().chain(import)),
                 self.warnings.all(&self.member),
                 recovery::warnings(&self.member),
                 links::warnings(&self.member, |ids| self.names(ids)),
