@@ -41,7 +41,7 @@ pub struct Entry {
 }
 
 pub struct Store {
-    root: PathBuf,
+    blobs: PathBuf,
     /// The images of Kubernetes.
     pub images: BTreeMap<Reference, Entry>,
 }
@@ -52,9 +52,17 @@ impl Store {
         let images = snapshot(&path).and_then(|file| images(&file));
         let images = images.with_context(|| format!("failed to read containerd's metadata {}", path.display()))?;
         Ok(Self {
-            root: root.to_owned(),
+            blobs: root.join(BLOBS),
             images,
         })
+    }
+
+    /// Returns a store without names, for a directory of blobs in the layout of OCI.
+    pub fn of_blobs(blobs: PathBuf) -> Self {
+        Self {
+            blobs,
+            images: BTreeMap::new(),
+        }
     }
 
     /// Returns an image. A digest is found under any name, and also as one platform of an index.
@@ -70,7 +78,7 @@ impl Store {
     }
 
     fn blob(&self, digest: &Digest) -> PathBuf {
-        self.root.join(BLOBS).join(digest.algorithm()).join(digest.hex())
+        self.blobs.join(digest.algorithm()).join(digest.hex())
     }
 
     /// Returns the blobs of those platforms of an image that are complete, or `None` if none is.

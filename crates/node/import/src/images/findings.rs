@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use engenho_admin::api::ImagePeers;
 use engenho_admin::{Client, ClientError};
 use engenho_import_plan::{Finding, Severity};
 use futures_util::{StreamExt, stream};
@@ -16,28 +17,36 @@ const LOOKUPS_TIMEOUT: Duration = Duration::from_secs(30);
 const CARRY: &str = "run `engenho import images` on each machine that ran the source, or `engenho import images --pull` \
     on one member while the source still serves";
 
-/// Asks whether any member has an image. `None` means that the members could not be asked.
-pub async fn is_held(members: &Client, image: &str) -> Option<bool> {
+/// The names of the members that have all of an image.
+type Holders = BTreeSet<String>;
+
+/// Returns `None` if the members could not be asked.
+async fn holders(members: &Client, image: &str) -> Option<Holders> {
     match members.image_peers(image).await {
-        Ok(peers) => Some(
-            peers
-                .blobs
-                .iter()
-                .all(|blob| blob.members.values().any(|bytes| *bytes == blob.bytes)),
-        ),
-        Err(ClientError::Failed(failure)) if failure.message.starts_with("no member has the image") => Some(false),
+        Ok(ImagePeers { blobs, .. }) => {
+            let has_all = |name: &&String| blobs.iter().all(|blob| blob.members.get(*name) == Some(&blob.bytes));
+            Some(blobs.first()?.members.keys().filter(has_all).cloned().collect())
+        }
+        Err(ClientError::Failed(failure)) if failure.message.starts_with("no member has the image") => {
+            Some(Holders::new())
+        }
         Err(_) => None,
     }
 }
 
-/// Returns [`is_held`] for the images that could be looked up. Without a cluster, none is held.
-pub async fn look_up(members: Option<&Client>, needs: &BTreeMap<String, Need>) -> BTreeMap<String, bool> {
+/// Returns whether a member is known to have an image.
+pub async fn is_held(members: &Client, image: &str) -> bool {
+    holders(members, image).await.is_some_and(|holders| !holders.is_empty())
+}
+
+/// Returns the holders of the images that could be looked up. Without a cluster, there are none.
+pub async fn look_up(members: Option<&Client>, needs: &BTreeMap<String, Need>) -> BTreeMap<String, Holders> {
     let Some(members) = members else {
-        return needs.keys().map(|image| (image.clone(), false)).collect();
+        return needs.keys().map(|image| (image.clone(), Holders::new())).collect();
     };
     let (mut held, deadline) = (BTreeMap::new(), Instant::now() + LOOKUPS_TIMEOUT);
     let mut lookups = stream::iter(needs.keys())
-        .map(async |image| (image, is_held(members, image).await))
+        .map(async |image| (image, holders(members, image).await))
         .buffer_unordered(CONCURRENT_LOOKUPS);
     while let Ok(Some((image, answer))) = timeout_at(deadline, lookups.next()).await {
         held.extend(answer.map(|answer| (image.clone(), answer)));
@@ -46,7 +55,12 @@ pub async fn look_up(members: Option<&Client>, needs: &BTreeMap<String, Need>) -
 }
 
 /// Returns the findings on the needed images. A warning's code starts with `image-` and means that pods cannot start.
-pub fn findings(inventory: &Inventory, needs: &BTreeMap<String, Need>, held: &BTreeMap<String, bool>) -> Vec<Finding> {
+pub fn findings(
+    inventory: &Inventory,
+    needs: &BTreeMap<String, Need>,
+    held: &BTreeMap<String, Holders>,
+    nodes: &[&str],
+) -> Vec<Finding> {
     let (dns_servers, mut servers) = (inventory.dns_servers(), BTreeMap::new());
     let mut groups = BTreeMap::<(Severity, &str, String, &str), BTreeSet<String>>::new();
     for (image, need) in needs {
@@ -60,7 +74,18 @@ pub fn findings(inventory: &Inventory, needs: &BTreeMap<String, Need>, held: &BT
             Some(_) => "no member has these images",
             None => "failed to ask the members for these images",
         };
-        let group = match (held.get(image) == Some(&true), server, dns_server) {
+        let holders = held.get(image).filter(|holders| !holders.is_empty());
+        let lacking = nodes
+            .iter()
+            .filter(|node| holders.is_some_and(|holders| !holders.contains(**node)));
+        let lacking = Vec::from_iter(lacking.copied()).join(", ");
+        let group = match (holders.is_some(), server, dns_server) {
+            (true, ..) if need.is_never_pulled && !lacking.is_empty() => (
+                Severity::Warning,
+                "image-never-pulled",
+                format!("pods with these images cannot start on {lacking}, because `imagePullPolicy: Never` also forbids a fetch from other members"),
+                "if they can be scheduled there, run `engenho image pull IMAGE` on those nodes",
+            ),
             (true, None, None) => continue,
             (true, ..) if !need.is_always_pulled => continue,
             (true, ..) => (
@@ -155,11 +180,14 @@ mod tests {
                 balancer("registry", "192.0.2.8", json!([{"port": 5000}])),
             ),
         ];
-        let codes = |objects: &[(&str, serde_json::Value)], held: Option<bool>| {
+        let codes = |objects: &[(&str, serde_json::Value)], holders: Option<&str>| {
             let inventory = inventory(objects);
-            let needs = inventory.images();
-            let held = BTreeMap::from_iter(needs.keys().filter_map(|image| Some((image.clone(), held?))));
-            let found = findings(&inventory, &needs, &held);
+            let (needs, holders) = (
+                inventory.images(),
+                holders.map(|names| Holders::from_iter(names.split_whitespace().map(str::to_owned))),
+            );
+            let held = BTreeMap::from_iter(needs.keys().filter_map(|image| Some((image.clone(), holders.clone()?))));
+            let found = findings(&inventory, &needs, &held, &["n1", "n2"]);
             Vec::from_iter(
                 found
                     .iter()
@@ -168,9 +196,10 @@ mod tests {
         };
         let loud = ["dns-inside", "never-pulled", "registry-inside", "waits-for-dns"]
             .map(|code| format!("Warning image-{code} 1"));
-        assert_eq!(codes(&objects, Some(false)), loud);
+        assert_eq!(codes(&objects, Some("")), loud);
         assert_eq!(codes(&objects, None), loud);
-        assert_eq!(codes(&objects, Some(true)), ["Note image-pulled-always 2"]);
-        assert_eq!(codes(&objects[..2], Some(false)), ["Note image-missing 2"]);
+        assert_eq!(codes(&objects, Some("n1"))[0], "Warning image-never-pulled 1");
+        assert_eq!(codes(&objects, Some("n1 n2")), ["Note image-pulled-always 2"]);
+        assert_eq!(codes(&objects[..2], Some("")), ["Note image-missing 2"]);
     }
 }

@@ -12,8 +12,9 @@ use std::{fmt, io};
 use anyhow::{Context, Result, ensure};
 use engenho_admin::Client;
 use engenho_admin::api::ImageRequest;
-use engenho_content::{Carried, Reference, Version};
+use engenho_content::{Carried, Digest, Reference, Version};
 use engenho_host::failure::refused;
+use engenho_host::paths::Paths;
 use engenho_import_plan::Finding;
 use engenho_import_target::Phase;
 use engenho_import_volumes::Progress;
@@ -38,7 +39,9 @@ pub(crate) async fn check(
 ) -> Vec<Finding> {
     let needs = needs(inventory, baseline);
     let held = findings::look_up(target.map(|target| &target.members), &needs).await;
-    findings::findings(inventory, &needs, &held)
+    let nodes = target.iter().flat_map(|target| &target.facts.nodes);
+    let nodes = Vec::from_iter(nodes.filter_map(|node| node["metadata"]["name"].as_str()));
+    findings::findings(inventory, &needs, &held, &nodes)
 }
 
 fn needs(inventory: &Inventory, baseline: Option<&Baseline>) -> BTreeMap<String, Need> {
@@ -131,6 +134,7 @@ impl CarriedImages {
             );
             let carrier = Carrier {
                 member: Client::connect(data_dir).await?,
+                own: Store::of_blobs(Paths::new(data_dir).images.join("blobs")),
                 staging: Staging::lock(data_dir)?,
                 is_finished: import.phase >= Phase::Finishing,
                 progress,
@@ -138,12 +142,12 @@ impl CarriedImages {
             let mut images = Vec::new();
             for name in names {
                 let (image, is_needed) = (name.to_string(), needs.contains_key(&name.to_string()));
-                let mut result = carrier.carry(&stores, name, is_needed).await.transpose();
+                let mut result = carrier.carry(&stores, name.clone(), is_needed).await.transpose();
                 if !matches!(result, Some(Ok(_))) && is_needed {
-                    if findings::is_held(&carrier.member, &image).await == Some(true) {
+                    if findings::is_held(&carrier.member, &image).await {
                         result = Some(Ok("present"));
                     } else if options.pull {
-                        result = Some(carrier.pull(&image).await);
+                        result = Some(carrier.pull(name).await);
                     }
                 }
                 images.extend(result.map(|result| ImageOutcome::new(image, result)));
@@ -207,6 +211,8 @@ impl Drop for Staging {
 
 struct Carrier<'a> {
     member: Client,
+    /// The member's blobs.
+    own: Store,
     staging: Staging,
     /// True once pods can have pulled later builds than the source's.
     is_finished: bool,
@@ -218,11 +224,10 @@ impl Carrier<'_> {
     async fn carry(&self, stores: &[Store], name: Reference, is_needed: bool) -> Result<Option<&'static str>> {
         let found = stores.iter().filter_map(|store| Some((store, store.find(&name)?)));
         // Of equal ones, the last wins, which must be the distribution's.
-        let Some((store, Entry { digest, pulled_secs })) = found.rev().max_by_key(|(_, entry)| entry.pulled_secs)
-        else {
+        let Some((store, entry)) = found.rev().max_by_key(|(_, entry)| entry.pulled_secs) else {
             return Ok(None);
         };
-        let (image, pinned) = (name.to_string(), name.at(&digest).to_string());
+        let (image, pinned) = (name.to_string(), name.at(&entry.digest).to_string());
         let is_tag = matches!(name.version(), Version::Tag(_));
         let own = self.member.images().await?;
         let is_named = |tags: &[String]| !is_tag || tags.contains(&image);
@@ -232,17 +237,11 @@ impl Carrier<'_> {
         {
             return Ok(Some("present"));
         }
-        let blobs = store.blobs(&digest)?.context(
+        let blobs = store.blobs(&entry.digest)?.context(
             "containerd has discarded its layers (discard_unpacked_layers); use --pull while the registry answers",
         )?;
         (self.progress)(&format!("copying {image}"));
-        let (layout, mut carried) = (self.staging.fresh()?, Carried::new(name));
-        carried.pulled_secs = pulled_secs;
-        carried.reserved_secs = is_needed.then(|| jiff::Timestamp::now().as_second().unsigned_abs() + RESERVED_SECS);
-        store.write_layout(&layout, &digest, &blobs, &carried)?;
-        self.member
-            .image_work(&ImageRequest::Import(layout), &mut |_, _| {})
-            .await?;
+        self.import(store, name, &entry, &blobs, is_needed).await?;
         let is_stored = self
             .member
             .images()
@@ -250,17 +249,64 @@ impl Carrier<'_> {
             .iter()
             .any(|own| own.digests.contains(&pinned));
         ensure!(
-            is_stored || findings::is_held(&self.member, &pinned).await == Some(true),
+            is_stored || findings::is_held(&self.member, &pinned).await,
             "the member did not take its name; restart the member with this version of engenho"
         );
         Ok(Some("copied"))
     }
 
-    async fn pull(&self, image: &str) -> Result<&'static str> {
-        (self.progress)(&format!("pulling {image}"));
+    async fn import(
+        &self,
+        store: &Store,
+        name: Reference,
+        entry: &Entry,
+        blobs: &BTreeSet<Digest>,
+        is_needed: bool,
+    ) -> Result<()> {
+        let (layout, mut carried) = (self.staging.fresh()?, Carried::new(name));
+        carried.pulled_secs = entry.pulled_secs;
+        carried.reserved_secs = is_needed.then(|| now_secs() + RESERVED_SECS);
+        store.write_layout(&layout, &entry.digest, blobs, &carried)?;
         self.member
-            .image_work(&ImageRequest::Pull(image.to_owned()), &mut |_, _| {})
+            .image_work(&ImageRequest::Import(layout), &mut |_, _| {})
             .await?;
+        Ok(())
+    }
+
+    async fn pull(&self, name: Reference) -> Result<&'static str> {
+        (self.progress)(&format!("pulling {name}"));
+        let (request, started_secs) = (ImageRequest::Pull(name.to_string()), now_secs());
+        self.member.image_work(&request, &mut |_, _| {}).await?;
+        let reserved = self.reserve(name, started_secs).await;
+        reserved.context("it was pulled, but garbage collection may remove it; pin it with --pin-image")?;
         Ok("pulled")
     }
+
+    /// Imports a pulled image from the member's own blobs. Garbage collection would rely on a registry that is about to stop.
+    async fn reserve(&self, name: Reference, pulled_secs: u64) -> Result<()> {
+        let digest = match name.version() {
+            Version::Digest(digest) => digest.clone(),
+            Version::Tag(_) => {
+                let (own, repository) = (self.member.images().await?, format!("{}@", name.name()));
+                let tagged = own.iter().filter(|own| own.tags.contains(&name.to_string()));
+                let digest = tagged
+                    .flat_map(|own| &own.digests)
+                    .find_map(|pinned| pinned.strip_prefix(&repository));
+                digest.context("the member does not list it")?.parse()?
+            }
+        };
+        let blobs = self
+            .own
+            .blobs(&digest)?
+            .context("the member's store lacks its layers")?;
+        let entry = Entry {
+            digest,
+            pulled_secs: Some(pulled_secs),
+        };
+        self.import(&self.own, name, &entry, &blobs, true).await
+    }
+}
+
+fn now_secs() -> u64 {
+    jiff::Timestamp::now().as_second().unsigned_abs()
 }

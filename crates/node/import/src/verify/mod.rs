@@ -188,13 +188,16 @@ impl Verification {
             let baseline = Baseline::read(target, &import.source).await?.ok_or_else(|| {
                 refused("the import left no record of the source's behaviour, so nothing can be compared: check your sites yourself")
             })?;
+            let mut awaited = 0;
             loop {
                 let verification = Self::once(target, &baseline, options).await?;
                 let open = verification.checks.iter().filter(|check| check.may_improve).count();
                 if open == 0 || Instant::now() >= deadline {
                     return Ok(verification);
                 }
-                progress(&format!("waiting for {open} of {} checks", verification.checks.len()));
+                if std::mem::replace(&mut awaited, open) != open {
+                    progress(&format!("waiting for {open} of {} checks", verification.checks.len()));
+                }
                 tokio::time::sleep_until(deadline.min(Instant::now() + WAIT_INTERVAL)).await;
             }
         })
