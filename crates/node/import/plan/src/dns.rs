@@ -51,6 +51,8 @@ pub struct Dns {
     need: Option<&'static str>,
     /// True if the Service kube-dns selects the pods of the user's own DNS server.
     has_own_server: bool,
+    /// The cluster IPs of the Services on port 53 that select one of the user's workloads in kube-system.
+    own_addresses: BTreeSet<IpAddr>,
     /// The cluster IPs of Services on port 53. The one of cluster DNS takes its address from the built-in server.
     pub addresses: BTreeSet<IpAddr>,
 }
@@ -89,10 +91,13 @@ impl Dns {
                 }
             }
             ("", "Service") if items(at(object, "spec.ports")).iter().any(|port| port["port"] == 53) => {
-                let ips = texts(&object["spec"]["clusterIPs"]);
-                self.addresses.extend(ips.filter_map(|ip| ip.parse::<IpAddr>().ok()));
+                let ips = texts(&object["spec"]["clusterIPs"]).filter_map(|ip| ip.parse::<IpAddr>().ok());
+                let ips = Vec::from_iter(ips);
+                let is_own = is_system && self.own.iter().any(|labels| selects(object, labels));
+                self.own_addresses.extend(ips.iter().filter(|_| is_own));
+                self.addresses.extend(ips);
                 if key(object) == SERVICE {
-                    self.has_own_server = self.own.iter().any(|labels| selects(object, labels));
+                    self.has_own_server = is_own;
                 } else if is_system && self.packaged.as_ref().is_some_and(|labels| selects(object, labels)) {
                     self.need = Some("another Service sends queries to its pods");
                 }
@@ -155,6 +160,12 @@ pub fn report(survey: &Survey, edit: &mut Edit<'_>) {
     if namespace(edit.object) != SYSTEM {
         return;
     }
+    let tenth = survey.api_ip.map(|api| match api {
+        IpAddr::V4(api) => IpAddr::from(api.to_bits().saturating_add(9).to_be_bytes()),
+        IpAddr::V6(api) => IpAddr::from(api.to_bits().saturating_add(9).to_be_bytes()),
+    });
+    // Otherwise a CoreDNS that is copied reads the settings.
+    let is_built_in = || reason().is_none() && !tenth.is_some_and(|tenth| dns.own_addresses.contains(&tenth));
     match (edit.resource.group_kind(), name(edit.object)) {
         (("apps", "Deployment" | "DaemonSet"), "coredns") => {
             if let Some(reason) = reason() {
@@ -168,13 +179,13 @@ pub fn report(survey: &Survey, edit: &mut Edit<'_>) {
                 edit.note("coredns-kept", &problem, remedy);
             }
         }
-        (("", "ConfigMap"), name @ ("coredns" | "coredns-custom")) if reason().is_none() && !dns.has_own_server => {
+        (("", "ConfigMap"), name @ ("coredns" | "coredns-custom")) if is_built_in() => {
             let (start, is_corefile) = (format!("ConfigMap {SYSTEM}/{name},"), name == "coredns");
             for problem in dns.problems.iter().filter(|problem| problem.starts_with(&start)) {
                 edit.warn(
                     "dns-settings",
                     &format!("the built-in DNS server leaves out a setting: {problem}"),
-                    "change the setting, unless a CoreDNS of your own serves the cluster",
+                    "change the setting, or install CoreDNS",
                 );
             }
             if is_corefile && dns.is_edited() {
@@ -187,10 +198,6 @@ pub fn report(survey: &Survey, edit: &mut Edit<'_>) {
         }
         (("", "Service"), "kube-dns") if dns.keeps_service(edit.resource, edit.object) => {
             let address = texts(&edit.object["spec"]["clusterIPs"]).find_map(|ip| ip.parse::<IpAddr>().ok());
-            let tenth = survey.api_ip.map(|api| match api {
-                IpAddr::V4(api) => IpAddr::from(api.to_bits().saturating_add(9).to_be_bytes()),
-                IpAddr::V6(api) => IpAddr::from(api.to_bits().saturating_add(9).to_be_bytes()),
-            });
             if let Some((address, tenth)) = address.zip(tenth).filter(|(address, tenth)| address != tenth) {
                 edit.warn(
                     "dns-address",

@@ -70,6 +70,8 @@ copy Deployment kube-system/coredns annotations: {{meta.helm.sh/release-name: co
   spec: {{template: {{metadata: {{labels: {{a: b}}}}, spec: {{containers: [{{image: coredns/coredns}}]}}}}}}
 {expected} Service kube-system/{name} spec: {{clusterIPs: [{ip}], selector: {{a: b}}, ports: [{{port: 53}}]}}"
         );
+        let settings = "\ncopy ConfigMap kube-system/coredns-custom data: {a.override: whoami}";
+        let text = text + if expected == "copy" { settings } else { "" };
         let (plan, _) = import("v1.36.1", Some(target("")), &text);
         assert_eq!(finding(&plan, "service-address"), None);
     }
