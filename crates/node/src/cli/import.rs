@@ -79,7 +79,7 @@ pub enum ImportCommand {
 #[non_exhaustive]
 pub struct ImportGatewayArgs {
     /// Only print what would change for each Ingress and route
-    #[arg(long, conflicts_with = "undo")]
+    #[arg(long, conflicts_with_all = ["undo", "yes"])]
     pub dry_run: bool,
     /// Go back to the earlier ingress controller
     #[arg(long)]

@@ -46,7 +46,7 @@ impl Scope {
             | ("keys", "passphrase")
             | ("snapshot", "save" | "list" | "inspect" | "restore")
             | ("volume", "list" | "delete" | "backup" | "check" | "rehearse" | "usage") => Self::Member,
-            ("import", "" | "volumes" | "images" | "finish" | "verify" | "uninstall-source")
+            ("import", "" | "volumes" | "images" | "finish" | "verify" | "gateway" | "uninstall-source")
             | ("volume", "restore" | "adopt" | "move") => Self::MemberAndCluster,
             ("dev" | "doctor", "") | ("config", "show") => Self::Host,
             ("forward", "") => Self::Kubeconfig,
