@@ -108,9 +108,9 @@ impl LocalPath {
         let selected = annotation(&claim.metadata, SELECTED_NODE);
         let node = match selected {
             Some(node) => cache.get::<Node>(&Key::new("", node)),
-            None if class.provisioner == PROVISIONER => None,
             // The scheduler has yet to select a node again.
             None if class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer") => return Vec::new(),
+            None if class.provisioner == PROVISIONER => None,
             None => {
                 let pods = self.users.of(&Key::of(claim), cache);
                 location::choose_node(claim, &class, around.config.as_ref(), &pods, cache.all::<Node>())
