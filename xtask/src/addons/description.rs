@@ -1,6 +1,6 @@
 //! The format of `addon.yaml`. `xtask/addons/README.md` describes it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -142,13 +142,16 @@ impl Addon {
         if let Some(name) = wanted.iter().find(|name| !found.contains(name)) {
             bail!("unknown add-on {name}; use one of: {}", found.join(", "));
         }
-        let (mut all, mut names) = (Vec::new(), BTreeSet::new());
+        let (mut all, mut names) = (Vec::new(), BTreeMap::new());
         for name in found.iter().filter(|name| wanted.is_empty() || wanted.contains(name)) {
             let addon = Self::read(&folder.join(name))?;
-            for (name, _) in addon.images.keys().filter_map(|image| image.split_once(':')) {
+            for (reference, image) in &addon.images {
+                let name = reference.split(':').next().unwrap_or_default();
+                // Add-ons can share an image that the members ask for by name.
+                let content = format!("{reference} {image:?}");
                 ensure!(
-                    names.insert(name.to_owned()),
-                    "two images are called {name}; rename that of {}",
+                    *names.entry(name.to_owned()).or_insert_with(|| content.clone()) == content,
+                    "two different images are called {name}; rename that of {}",
                     addon.name
                 );
             }
