@@ -1,0 +1,2 @@
+vm: true
+flags: [--standard-paths]
