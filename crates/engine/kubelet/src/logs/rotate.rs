@@ -209,7 +209,8 @@ fn compress(path: &Path, target: &Path) -> io::Result<()> {
     let mut plain = File::open(path)?;
     // Compress fast and without fsync, because the live log grows until this is done.
     let staged = path.with_file_name(STAGED);
-    let mut encoder = GzEncoder::new(Staged::create(&staged, file::PUBLIC)?, Compression::fast());
+    let mode = plain.metadata()?.mode() & 0o777;
+    let mut encoder = GzEncoder::new(Staged::create(&staged, mode)?, Compression::fast());
     io::copy(&mut plain, &mut encoder)?;
     encoder.finish()?.commit_volatile()?;
     // A follower that has fallen behind finds its place by this time.
@@ -243,6 +244,19 @@ mod tests {
         let expected = ["1.gz", "2.gz", "3"].map(|suffix| with_suffix(&log, suffix));
         assert_eq!(rotated_files(&log).unwrap(), expected);
         assert_eq!(expected[0].metadata().unwrap().modified().unwrap(), time);
+    }
+
+    #[test]
+    fn compressed_file_has_the_mode_of_its_log() {
+        use std::os::unix::fs::PermissionsExt as _;
+        let dir = tempfile::tempdir().unwrap();
+        let (plain, packed) = (dir.path().join("0.log.1"), dir.path().join("0.log.1.gz"));
+        for mode in [0o640, 0o600] {
+            let log = File::create(&plain).unwrap();
+            log.set_permissions(std::fs::Permissions::from_mode(mode)).unwrap();
+            compress(&plain, &packed).unwrap();
+            assert_eq!(packed.metadata().unwrap().mode() & 0o777, mode);
+        }
     }
 
     #[test]
