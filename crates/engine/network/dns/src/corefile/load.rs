@@ -282,10 +282,28 @@ impl<'a> Loader<'a> {
         if let Some(zone) = served.0.iter().find(|zone| *zone != self.domain && !is_reverse(zone)) {
             return Err(format!("{zone} is not the cluster domain"));
         }
-        let is_supported = |words: &Vec<&str>| matches!(words[0], "pods" | "ttl" | "fallthrough" | "startup_timeout");
-        let mut options = directive.options().iter().map(Directive::words);
-        options
-            .find(|words| !is_supported(words))
-            .map_or(Ok(()), |words| Err(unsupported(&words)))
+        let options = directive.options().iter().map(Directive::words);
+        let ignored = options.filter(|words| !self.is_in_force(words));
+        let errors = Vec::from_iter(ignored.map(|words| unsupported(&words)));
+        if errors.is_empty() {
+            Ok(())
+        } else {
+            Err(errors.join(", "))
+        }
+    }
+
+    /// Returns whether cluster DNS behaves as an option of `kubernetes` asks.
+    fn is_in_force(&self, option: &[&str]) -> bool {
+        let overlaps = |zone: &Name| zone.zone_of(self.domain) || self.domain.zone_of(zone);
+        match option {
+            ["pods", "insecure"] | ["startup_timeout", ..] => true,
+            // Distributions set 5 or 30. Answers have 5, which only makes clients ask sooner.
+            ["ttl", seconds] => matches!(seconds.parse::<u32>(), Ok(5..=30)),
+            // Unknown addresses are forwarded, but unknown names of the cluster domain never are.
+            ["fallthrough", zones @ ..] => {
+                Zones::parse(zones, &Zones::everything()).is_ok_and(|zones| !zones.0.iter().any(overlaps))
+            }
+            _ => false,
+        }
     }
 }

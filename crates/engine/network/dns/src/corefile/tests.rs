@@ -287,6 +287,31 @@ async fn corefile_is_followed_only_if_it_serves_the_cluster() {
 }
 
 #[test]
+fn kubernetes_options_that_would_change_answers_are_reported() {
+    let (pods, ttl, fallthrough) = ("pods insecure", "ttl 30", "fallthrough in-addr.arpa ip6.arpa");
+    for (stock, option, is_reported) in [
+        (pods, "pods verified", true),
+        (pods, "pods disabled", true),
+        (ttl, "ttl 0", true),
+        (ttl, "ttl 5", false),
+        (ttl, "ttl 3600", true),
+        (fallthrough, "fallthrough", true),
+        (fallthrough, "fallthrough in-addr.arpa cluster.local", true),
+        (fallthrough, "fallthrough svc.cluster.local", true),
+        (fallthrough, "fallthrough in-addr.arpa", false),
+    ] {
+        let text = KUBEADM.replace(stock, option);
+        let problems = review_coredns("cluster.local", &data(&[("Corefile", text.as_str())]), &Data::new()).0;
+        assert_eq!(problems.len(), usize::from(is_reported), "{option}: {problems:?}");
+        let expected = format!("`{option}` is not supported");
+        assert!(
+            problems.iter().all(|problem| problem.ends_with(&expected)),
+            "{problems:?}"
+        );
+    }
+}
+
+#[test]
 fn each_setting_that_is_left_out_is_reported() {
     for (key, text, expected) in [
         (
