@@ -129,6 +129,15 @@ impl DnsService {
     }
 }
 
+/// Returns whether this is the Service `kube-dns` without pods. Endpoints that remain from its selector are stale.
+pub(crate) fn is_without_pods(service: &Service) -> bool {
+    let metadata = &service.metadata;
+    metadata.namespace.as_deref() == Some(NAMESPACE)
+        && metadata.name.as_deref() == Some(NAME)
+        && label(metadata, PROXY_NAME) == Some(OURS)
+        && !has_selector(service)
+}
+
 fn label<'a>(metadata: &'a ObjectMeta, key: &str) -> Option<&'a str> {
     metadata.labels.as_ref()?.get(key).map(String::as_str)
 }

@@ -22,9 +22,9 @@ use self::zones::{Zones, zone_of};
 use crate::budget::NAMESPACE_MAX;
 use crate::pods;
 use crate::selector_index::{SelectorIndex, selector};
-use crate::slice::{managed_by, service_of};
+use crate::slice::{Changes, managed_by, service_of};
 use crate::trigger_time::TriggerTimes;
-use crate::{components, watch};
+use crate::{components, dns, watch};
 
 /// Batch period per selected Pod, and its maximum.
 const BATCH_PER_POD: Duration = Duration::from_micros(250);
@@ -125,6 +125,19 @@ impl Reconciler for EndpointSliceController {
 
     async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
         let service = self.cache.get::<Service>(key);
+        if service.as_deref().is_some_and(dns::is_without_pods) {
+            let mut slices = self.cache.by_index::<EndpointSlice>(&key.name);
+            slices.retain(|slice| {
+                slice.metadata.namespace.as_deref() == Some(&key.namespace)
+                    && slice.metadata.deletion_timestamp.is_none()
+                    && managed_by(slice) == Some(MANAGER)
+            });
+            let stale = Changes {
+                delete: slices.iter().map(|slice| (**slice).clone()).collect(),
+                ..Changes::default()
+            };
+            stale.write(&self.objects).await?;
+        }
         let Some(service) = service.filter(|service| selector(service).is_some()) else {
             // The slices are garbage collected with the Service, or are now managed by another controller.
             self.triggers.forget(key);

@@ -15,7 +15,7 @@ use k8s_openapi::api::core::v1::{Endpoints, Node, Service};
 use self::plan::Write;
 use crate::selector_index::{SelectorIndex, selector};
 use crate::trigger_time::TriggerTimes;
-use crate::{components, watch};
+use crate::{components, dns, watch};
 
 /// Annotation of legacy leader election locks. Such Endpoints have no Service and are never deleted.
 pub(crate) const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
@@ -93,6 +93,18 @@ impl Reconciler for EndpointsController {
             self.without_service(key).await?;
             return Ok(Requeue::OnChange);
         };
+        if dns::is_without_pods(&service)
+            && let Some(stale) = self.cache.get::<Endpoints>(key)
+            && let Some(labels) = &stale.metadata.labels
+            && labels.get(plan::MANAGED_BY).is_some_and(|by| by == plan::MANAGER)
+        {
+            // They would be mirrored into a slice.
+            let how = Delete {
+                uid: stale.metadata.uid.as_deref(),
+                ..Delete::default()
+            };
+            self.objects.delete::<Endpoints>(key, &how).await?;
+        }
         if selector(&service).is_none() {
             // The Endpoints of a Service without a selector are managed by the user.
             self.triggers.forget(key);

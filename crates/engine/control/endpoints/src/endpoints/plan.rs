@@ -14,7 +14,7 @@ use crate::trigger_time;
 
 /// Label that names the controller managing the Endpoints.
 pub(super) const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
-const MANAGER: &str = "endpoint-controller";
+pub(super) const MANAGER: &str = "endpoint-controller";
 /// Annotation on Endpoints whose addresses were truncated.
 const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 /// Maximum number of addresses in one Endpoints object.

@@ -56,3 +56,21 @@ async fn annotation_removes_the_dns_pods() {
     assert!(service["spec"]["selector"].is_null() && service["metadata"]["labels"][PROXY_NAME].is_string());
     assert_eq!(world.get(POLICY).await, None);
 }
+
+#[tokio::test]
+async fn endpoints_go_with_the_selector() {
+    const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/kube-system/endpointslices";
+    const ENDPOINTS: &str = "/api/v1/namespaces/kube-system/endpoints/kube-dns";
+    let (world, term) = world(Vec::new(), 0).await;
+    let service = json!({
+        "metadata": {"name": "kube-dns", "labels": {PROXY_NAME: "engenho-dns"}},
+        "spec": {"selector": {"k8s-app": "kube-dns"}, "ports": [{"port": 53}]},
+    });
+    world.create("/api/v1/namespaces/kube-system/services", service).await;
+    wait_for(&world, SLICES, "a slice", |list| list["items"][0].is_object()).await;
+    wait_for(&world, ENDPOINTS, "the Endpoints", |_| true).await;
+    patch(&world, SERVICE, json!({"spec": {"selector": null}})).await;
+    wait_for(&world, SLICES, "no slice", |list| list["items"][0].is_null()).await;
+    settled(&world, &term).await;
+    assert_eq!(world.get(ENDPOINTS).await, None);
+}
