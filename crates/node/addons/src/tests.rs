@@ -425,6 +425,30 @@ async fn subfolders_are_applied_downloaded_and_pruned() {
 }
 
 #[tokio::test]
+async fn fixture_of_a_subfolder_is_read_and_written_alike() {
+    const SECRETS: &str = "/api/v1/namespaces/kube-system/secrets";
+    const FILE: &str = "shop/web/app.yaml";
+    let fixture: Value = serde_json::from_str(include_str!("../fixtures/subfolder-level-6.json")).unwrap();
+    let mut reader = Rig::new().await;
+    reader.world.send("POST", SECRETS, fixture.clone()).await;
+    let secrets = reader.client.namespaced("kube-system");
+    let stored = secret::list(&secrets).await.unwrap().addons;
+    assert!(stored[FILE].is_applied());
+    assert_eq!(stored[FILE].inventory().unwrap()[0].name, "a");
+    assert_eq!(reader.after(0).await, "");
+    assert_eq!(reader.read(FILE), map("a"));
+
+    let mut writer = Rig::new().await;
+    writer.write(FILE, &map("a"));
+    assert_eq!(writer.after(0).await, "");
+    let path = format!("{SECRETS}/{}", fixture["metadata"]["name"].as_str().unwrap());
+    let written = writer.world.get(&path).await.unwrap();
+    for field in ["labels", "annotations", "finalizers"] {
+        assert_eq!(written["metadata"][field], fixture["metadata"][field]);
+    }
+}
+
+#[tokio::test]
 async fn skip_file_stops_changes_and_deletes_nothing() {
     let mut rig = Rig::new().await;
     for (file, name) in [("a.yaml", "a"), ("sub/b.yaml", "b"), ("other/c.yaml", "c")] {
