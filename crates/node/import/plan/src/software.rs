@@ -90,3 +90,17 @@ pub fn is_kube_vip_for_services(spec: &Value) -> bool {
             && (items(&container["env"]).iter().any(is_on) || texts(&container["args"]).any(|arg| arg == "--services"))
     })
 }
+
+/// Returns the literal value of a container's environment variable, or an empty string.
+pub fn variable<'a>(container: &'a Value, name: &str) -> &'a str {
+    let found = items(&container["env"]).iter().rfind(|entry| entry["name"] == name);
+    found.map_or("", |entry| text(&entry["value"]))
+}
+
+/// Returns the address that a container of kube-vip holds for the control plane.
+pub fn kube_vip_address(container: &Value) -> Option<&str> {
+    let is_on =
+        of_container(container) == Some(Software::KubeVip) && is_in("true True 1", variable(container, "cp_enable"));
+    let addresses = ["address", "vip_address"].map(|name| variable(container, name));
+    addresses.into_iter().find(|address| is_on && !address.is_empty())
+}

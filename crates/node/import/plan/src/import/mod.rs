@@ -2,6 +2,7 @@
 
 mod addresses;
 mod cluster;
+mod control_plane;
 mod host_paths;
 mod ingress;
 mod installers;
@@ -266,6 +267,7 @@ impl Plan {
         self.prune(edit);
         workloads::check_pod_spec(self, edit);
         unsupported::report(edit);
+        control_plane::report(self, edit);
         storage::check_config(self, edit);
         match edit.resource.group_kind() {
             ("", "Pod") => workloads::pod(self, edit),
@@ -291,7 +293,7 @@ impl Plan {
             (NETWORKING, "Ingress") => ingress::ingress(self, edit),
             ("traefik.io" | "traefik.containo.us", _) => ingress::traefik_object(self, edit),
             (STORAGE, "StorageClass") => storage::class(self, edit),
-            ("", "PersistentVolume") => storage::volume(edit),
+            ("", "PersistentVolume") => storage::volume(self, edit),
             (SNAPSHOT, "VolumeSnapshotContent") => storage::snapshot(edit),
             _ => {}
         }

@@ -135,7 +135,8 @@ fn fix_role(old: &Value, new: &mut Value, patch: &mut Value) {
     }
 }
 
-/// Returns whether a pod spec tolerates a Node's taints, other than those of its conditions.
+/// Returns whether a pod spec tolerates a Node's taints, other than those of its conditions and that of
+/// `--runtime none`, with which members wait beside the source.
 pub fn is_tolerated(spec: &Value, node: &Value) -> bool {
     items(&node["spec"]["taints"]).iter().all(|taint| {
         let tolerates = |toleration: &Value| {
@@ -145,7 +146,7 @@ pub fn is_tolerated(spec: &Value, node: &Value) -> bool {
                 && (toleration["operator"] == "Exists" || text(&toleration["value"]) == text(&taint["value"]))
         };
         !is_in("NoSchedule NoExecute", text(&taint["effect"]))
-            || text(&taint["key"]).starts_with("node.kubernetes.io/")
+            || is_in("node.kubernetes.io/* engenho.io/no-runtime", text(&taint["key"]))
             || items(&spec["tolerations"]).iter().any(tolerates)
     })
 }

@@ -137,7 +137,18 @@ pub fn check_type(edit: &mut Edit<'_>, unsupported: Option<&str>) {
     }
 }
 
-pub fn volume(edit: &mut Edit<'_>) {
+/// Returns whether each of the source's Nodes has a member of its name on the same running machine.
+fn keeps_machines(plan: &Plan) -> bool {
+    let ours = plan.target.iter().flat_map(|target| &target.nodes);
+    let is_kept = |old: &Value| {
+        let boot = text(at(old, "status.nodeInfo.bootID"));
+        let is_same = |new: &Value| name(new) == name(old) && at(new, "status.nodeInfo.bootID") == boot;
+        !boot.is_empty() && ours.clone().any(is_same)
+    };
+    !plan.survey.nodes.is_empty() && plan.survey.nodes.iter().all(is_kept)
+}
+
+pub fn volume(plan: &Plan, edit: &mut Edit<'_>) {
     check_type(edit, unsupported_type(at(edit.object, "spec")));
     if at(edit.object, "spec.nfs").is_object() {
         edit.note(
@@ -153,10 +164,16 @@ pub fn volume(edit: &mut Edit<'_>) {
             "the data of sized and replicated volumes is not copied, so their pods wait",
             "run `engenho volume backup` in the source; here, create the claim again and run `engenho volume restore`",
         ),
+        driver if is_in(IN_CLUSTER_DRIVERS, driver) && keeps_machines(plan) => edit.note(
+            "volume-data",
+            &format!("the data of the CSI driver {driver} needs no copy, because all machines are members under their names"),
+            "back it up with the driver's tools, and stop all of the source's pods before `engenho import finish`",
+        ),
         driver if is_in(IN_CLUSTER_DRIVERS, driver) => edit.warn(
             "volume-data",
             &format!("the CSI driver {driver} keeps its data on the source's machines, and that data is not copied"),
-            "back it up with the driver's tools; join the same machines under the same names, or restore it here",
+            "back it up with the driver's tools; it needs no copy if all those machines join under their names, and otherwise \
+             you must restore it here",
         ),
         driver => edit.warn(
             "csi-volume",

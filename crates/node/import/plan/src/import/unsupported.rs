@@ -93,7 +93,7 @@ fn of_kind(group_kind: (&str, &str)) -> Option<Advice> {
         ("upgrade.cattle.io", "Plan") => (
             "upgrade-plan",
             "this Plan runs again on every Node that it selects, as root, and may drain or reboot it",
-            "delete it here before `engenho import finish`, unless that is what you want",
+            "delete it here and from your files before `engenho import finish`, unless that is what you want",
         ),
         ("ceph.rook.io", "CephCluster") => (
             "rook",

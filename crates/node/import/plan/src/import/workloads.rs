@@ -129,7 +129,7 @@ pub fn check_pod_spec(plan: &Plan, edit: &mut Edit<'_>) {
     let spec = &spec.clone();
     check_placement(plan, edit, spec);
     for software in software::of(spec) {
-        report_overlap(edit, software);
+        report_overlap(edit, spec, software);
     }
     match text(&spec["runtimeClassName"]) {
         "" | "runc" | "wasi" | "tlisp" => {}
@@ -188,14 +188,16 @@ fn check_placement(plan: &Plan, edit: &mut Edit<'_>, spec: &Value) {
     }
 }
 
-fn report_overlap(edit: &mut Edit<'_>, software: Software) {
+fn report_overlap(edit: &mut Edit<'_>, spec: &Value, software: Software) {
+    let is_only_for_api =
+        || !software::is_kube_vip_for_services(spec) && containers(spec).find_map(software::kube_vip_address).is_some();
     match software {
         Software::Calico | Software::PodNetwork => edit.warn(
             "pod-network",
             "your pod network is copied, and conflicts with the built-in one",
             "uninstall it here before `engenho import finish`, or run the members with `--cni /etc/cni/net.d`",
         ),
-        Software::KubeVip => edit.warn(
+        Software::KubeVip if !is_only_for_api() => edit.warn(
             "kube-vip",
             "kube-vip is copied, and announces the source's addresses",
             "replace it with `--api-vip` and `--lb-pool`, or run the members with `--disable load-balancer`",
@@ -208,7 +210,7 @@ fn report_overlap(edit: &mut Edit<'_>, software: Software) {
         Software::Upgrader => edit.warn(
             "system-upgrade",
             "system-upgrade-controller would run the source's upgrade Plans on these nodes",
-            "delete those Plans here before `engenho import finish`, and use `engenho upgrade`",
+            "remove those Plans from the files that you or Flux or Argo CD apply, before `engenho import finish`; use `engenho upgrade`",
         ),
         _ => {}
     }

@@ -322,6 +322,7 @@ impl Inventory {
         let ingresses = Vec::from_iter(self.all("Ingress").iter().filter(moves));
         let (stop, mut start) = (self.stop(controller), Vec::new());
         for class in classes {
+            switch.report.add(class_finding(name(class)));
             let metadata = json!({
                 "name": name(class), "labels": class["metadata"]["labels"], "annotations": class["metadata"]["annotations"],
             });
@@ -357,6 +358,19 @@ impl Inventory {
         switch.selector = format_labels(labels[usize::from(is_empty(labels[0]))]);
         ingresses
     }
+}
+
+/// Helm reads `helm.sh/resource-policy` from the release's manifest when it uninstalls, so no annotation protects a class.
+fn class_finding(class: &str) -> Finding {
+    Finding::new(
+        Severity::Warning,
+        "class-uninstall",
+        format!("if you uninstall the stopped controller, its IngressClass {class} is deleted, and its sites go down"),
+        format!(
+            "before you uninstall it, run `kubectl get ingressclass {class} -o yaml > class.yaml`; afterwards, run \
+             `kubectl create -f class.yaml`"
+        ),
+    )
 }
 
 /// Returns a site for each host of an Ingress, with its first path up to any special character.

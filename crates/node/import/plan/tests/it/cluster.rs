@@ -2,11 +2,11 @@
 
 use std::net::Ipv4Addr;
 
-use engenho_import_plan::{Plan, Source, Survey, Target};
+use engenho_import_plan::{Plan, Severity, Source, Survey, Target};
 use proptest::prelude::*;
 use serde_json::json;
 
-use super::{check_annotations, finding, import, target};
+use super::{check_annotations, finding, import, parse, survey, target};
 
 #[test]
 fn resources_are_read_once_in_a_version_that_needs_no_conversion() {
@@ -118,6 +118,33 @@ EXPECTED Deployment a/any spec: {template: {spec: {containers: []}}}";
         Some(target("_ Node n1")),
         &text.replace("EXPECTED", "copy!no-matching-node"),
     );
+}
+
+#[test]
+fn member_that_waits_without_a_runtime_admits_workloads() {
+    let waiting = target("_ Node n1 spec: {taints: [{key: engenho.io/no-runtime, effect: NoSchedule}]}");
+    let text = "unread Node n1\ncopy Deployment a/web spec: {template: {spec: {containers: []}}}";
+    import("v1.36.1", Some(waiting), text);
+}
+
+#[test]
+fn data_of_a_csi_driver_needs_no_copy_on_the_same_machines() {
+    let text = "
+_ Node n1 status: {nodeInfo: {bootID: a}}
+_ PersistentVolume v spec: {csi: {driver: driver.longhorn.io}}";
+    for (node, boot, severity) in [
+        ("n1", "a", Severity::Note),
+        ("n1", "b", Severity::Warning),
+        ("n2", "a", Severity::Warning),
+    ] {
+        let mut entries = parse(text);
+        let ours = target(&format!("_ Node {node} status: {{nodeInfo: {{bootID: {boot}}}}}"));
+        let plan = Plan::new(survey("v1.36.1", &entries), Some(ours), check_annotations);
+        let (mut volume, mut report) = (entries.pop().unwrap(), plan.report());
+        plan.decide(&volume.resource, &mut volume.object, &mut report);
+        let found = report.findings().find(|found| found.code == "volume-data");
+        assert_eq!(found.unwrap().severity, severity, "{node} {boot}");
+    }
 }
 
 proptest! {

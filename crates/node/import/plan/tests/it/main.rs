@@ -5,6 +5,7 @@
 //! uid is `KIND-NAME`, and the YAML has the fields of `metadata` at its top level.
 
 mod cluster;
+mod control_plane;
 mod distributions;
 mod dns;
 mod export;

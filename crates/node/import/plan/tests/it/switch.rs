@@ -74,6 +74,13 @@ route-stops HTTPRoute.gateway.networking.k8s.io a/on spec: {parentRefs: [{name: 
 }
 
 #[test]
+fn uninstalling_the_controller_is_warned_of() {
+    let switch = plan(TRAEFIK);
+    let found = switch.report.findings().find(|found| found.code == "class-uninstall");
+    assert!(found.unwrap().remedy.contains("kubectl get ingressclass traefik "));
+}
+
+#[test]
 fn loopback_address_stands_for_the_nodes() {
     let text = "
 - Node worker status: {addresses: [{type: InternalIP, address: 192.0.2.2}]}
