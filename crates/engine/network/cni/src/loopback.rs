@@ -70,7 +70,8 @@ fn path(interface: &str) -> String {
 
 fn install(options: &Options, links: &[Link], saved: &SavedSysctls) -> Result<Vec<String>, Error> {
     let ours = options.interfaces();
-    let leads_to_pods = |link: &&Link| ours.contains(&link.name.as_str()) && link.name != options.service_interface;
+    let [service, _] = options.service_interfaces();
+    let leads_to_pods = |link: &&Link| ours.contains(&link.name.as_str()) && link.name != service;
     let links: Vec<&Link> = links.iter().filter(leads_to_pods).collect();
     let guarded = guard(links.iter().map(|link| link.index));
     let (value, otherwise) = match guarded {

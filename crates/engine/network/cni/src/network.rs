@@ -295,8 +295,9 @@ impl Network {
     }
 
     async fn set_service_addresses(&self, addresses: &[IpAddr]) -> Result<(), Error> {
-        let (kernel, name) = (Kernel::open()?, self.inner.options.service_interface.as_str());
+        let (kernel, [name, other]) = (Kernel::open()?, self.inner.options.service_interfaces());
         if addresses.is_empty() {
+            kernel.delete_link(other).await?;
             return kernel.delete_link(name).await;
         }
         // Use a bridge without ports: some kernels lack `dummy` interfaces, and pods need bridge support anyway.
@@ -306,7 +307,8 @@ impl Network {
             as_source: false,
         };
         let placed: Vec<InterfaceAddress> = addresses.iter().map(placed).collect();
-        kernel.set_addresses(&link, &placed, |_| false).await
+        kernel.set_addresses(&link, &placed, |_| false).await?;
+        kernel.delete_link(other).await
     }
 
     /// Watches Nodes and the host's interfaces, and reconciles routes, addresses and sysctls until `cancel` fires.

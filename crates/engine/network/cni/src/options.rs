@@ -10,6 +10,9 @@ use crate::wireguard;
 
 /// The value of `--cni` that selects [`crate::Network::open_chained`]. Any other value is an absolute path.
 pub const CNI_CHAINED: &str = "chained";
+/// Name of the service interface under external plugins. Calico takes its node's address from the newest interface, except
+/// for a few prefixes such as this one.
+const EXTERNAL_SERVICE_INTERFACE: &str = "cni-engenho-dns";
 /// Maximum length of a network interface name, in bytes.
 const INTERFACE_BYTES_MAX: usize = 15;
 /// Maximum VXLAN network identifier (VNI), a 24-bit number.
@@ -30,7 +33,7 @@ pub struct Options {
     pub state_dir: PathBuf,
     /// Name of the pod bridge.
     pub bridge: String,
-    /// Name of the interface for the addresses of [`crate::Network::bind_service_addresses`].
+    /// Name of the interface for the addresses of [`crate::Network::bind_service_addresses`]. See [`Self::service_interfaces`].
     pub service_interface: String,
     /// VXLAN overlay, for nodes that share no link with this one. Without it only `direct_routes` reach other nodes.
     pub tunnel: Option<VxlanOptions>,
@@ -167,11 +170,19 @@ impl CniInstall {
 }
 
 impl Options {
+    /// Returns the name of the interface for Service addresses, and the name that it has with the other kind of pod network.
+    pub fn service_interfaces(&self) -> [&str; 2] {
+        match self.foreign {
+            None => [&self.service_interface, EXTERNAL_SERVICE_INTERFACE],
+            Some(_) => [EXTERNAL_SERVICE_INTERFACE, &self.service_interface],
+        }
+    }
+
     /// Returns the names of the interfaces that engenho creates, except those of pods.
     pub(crate) fn interfaces(&self) -> Vec<&str> {
         let mut all = self.forwarding_interfaces();
         // Include WireGuard even if encryption is off: the interface may be left over from when it was on.
-        all.extend([self.service_interface.as_str(), wireguard::INTERFACE]);
+        all.extend([self.service_interfaces()[0], wireguard::INTERFACE]);
         all
     }
 

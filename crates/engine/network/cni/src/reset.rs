@@ -35,7 +35,10 @@ pub fn reset(options: &Options) -> BoxFuture<'_, Result<(), Error>> {
         let tunnel = options.tunnel.as_ref().map(|tunnel| tunnel.interface.as_str());
         first = first.and(overlay::clear(&kernel, tunnel).await);
         first = first.and(Pods::new(&dir).clear(&options.bridge).await);
-        for name in [&options.bridge, &options.service_interface] {
+        for name in [options.bridge.as_str()]
+            .into_iter()
+            .chain(options.service_interfaces())
+        {
             first = first.and(kernel.delete_link(name).await);
         }
         first = first.and(blocking(|| Ok(engenho_nft::hostports::reset()?)).await);

@@ -94,7 +94,13 @@ impl Reservation {
         let extra = deps.announcer.extra();
         let (options, mut network) = (Options::default(), deps.slot.cluster_network());
         // After a restart, the DNS stand-in already serves the address before the kubelet starts.
-        let served = || addresses::of_interface(&options.service_interface).into_iter().next();
+        let served = || {
+            options
+                .service_interfaces()
+                .into_iter()
+                .flat_map(addresses::of_interface)
+                .next()
+        };
         network.dns = network.dns.or_else(served);
         let host = Host {
             addresses: addresses::of_host().unwrap_or_default(),

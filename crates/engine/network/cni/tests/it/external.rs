@@ -186,6 +186,28 @@ fn reference_plugins_attach_a_pod_with_a_host_port() {
     assert!(!node.dir.path().join("leases/usual/10.5.0.2").exists());
 }
 
+#[test]
+fn service_addresses_move_to_an_interface_that_calico_ignores() {
+    let Some(mut testbed) = Testbed::new() else { return };
+    let [a] = testbed.machines(["a"]);
+    let node = Node::start(&a, "a", &Nodes::new(&[]), |options, dir| {
+        options.foreign = Some(ExternalCni {
+            conf_dir: dir.path().join("net.d"),
+            bin_dirs: vec![dir.path().join("bin")],
+        });
+        fs::create_dir(dir.path().join("net.d")).unwrap();
+        script(dir.path(), "first", "true");
+        configure(dir.path(), &["first"]);
+    });
+    node.netns.ip("link add engenho-dns type bridge");
+    let addresses = ["10.96.0.10".parse().unwrap()];
+    node.netns
+        .block_on(async || node.network.bind_service_addresses(&addresses).await)
+        .unwrap();
+    assert!(node.netns.ip("addr show cni-engenho-dns").contains("10.96.0.10"));
+    assert!(!node.netns.ip("link").contains(" engenho-dns"));
+}
+
 fn configure(dir: &Path, plugins: &[&str]) {
     let plugins: Vec<Value> = plugins.iter().map(|plugin| json!({"type": plugin})).collect();
     let list = json!({"cniVersion": "1.0.0", "name": "net", "plugins": plugins});
