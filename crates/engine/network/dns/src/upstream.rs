@@ -34,8 +34,9 @@ const LOOP_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Upper bounds on the positive and negative TTL of cached responses.
 const TTL_MAX: Duration = Duration::from_secs(3600);
 const TTL_MISSING_MAX: Duration = Duration::from_secs(30);
-/// Maximum number of forwarded queries in flight. Each uses one or two sockets.
-const IN_FLIGHT_MAX: usize = 512;
+/// Number of queries in flight that all forwards share, and the least share of one. Each query uses one or two sockets.
+const IN_FLIGHT_MAX: u64 = 512;
+const IN_FLIGHT_MIN: u64 = 128;
 /// Timeouts that fit two attempts into the 5 seconds after which clients retry.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(4500);
@@ -53,7 +54,6 @@ pub(crate) struct Upstream {
     /// The first label of the name that every node of this cluster answers itself.
     loop_label: String,
     failed: Notify,
-    in_flight: Semaphore,
     counters: Arc<Counters>,
 }
 
@@ -69,6 +69,8 @@ struct Forwarder {
     /// One for all servers, or one for each if their order matters.
     resolvers: Vec<TokioResolver>,
     cache: ResponseCache,
+    /// This forward's share of the queries in flight, so that a server that hangs blocks no other.
+    in_flight: Semaphore,
     /// True if a query has failed since the last check for a loop, or that check found one.
     is_suspect: AtomicBool,
 }
@@ -103,6 +105,7 @@ impl Routing {
             Forwarder {
                 resolvers: Vec::from_iter(groups.filter_map(|group| resolver(group, forward.is_tcp_only))),
                 cache,
+                in_flight: Semaphore::new((IN_FLIGHT_MAX * weight(forward) / total).max(IN_FLIGHT_MIN) as usize),
                 is_suspect: AtomicBool::new(false),
             }
         };
@@ -124,7 +127,6 @@ impl Upstream {
             loop_label: format!("engenho-loop-{}", own.first().copied().map(dashed).unwrap_or_default()),
             own,
             failed: Notify::new(),
-            in_flight: Semaphore::new(IN_FLIGHT_MAX),
             counters,
         }
     }
@@ -148,7 +150,7 @@ impl Upstream {
             return forwarded(known);
         }
         count(&self.counters.forwarded);
-        let answer = match self.in_flight.try_acquire() {
+        let answer = match forwarder.in_flight.try_acquire() {
             Ok(_permit) => lookup(&self.resolvers(routing, index), name, kind).await,
             Err(_) => Err(NetError::Busy),
         };
@@ -335,4 +337,26 @@ async fn read(path: &Path) -> Option<String> {
     let path = path.to_owned();
     let read = move || foundation::input::read_to_string(path, RESOLV_CONF_BYTES_MAX);
     tokio::task::spawn_blocking(read).await.ok()?.ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_forward_has_its_own_share_of_the_queries_in_flight() {
+        let shares = |server: &str| {
+            let custom = [("lan.server".to_owned(), server.to_owned())].into();
+            let domain = Name::from_ascii("cluster.local.").unwrap();
+            let (corefile, _) = crate::corefile::load(&domain, &[], &[].into(), &custom);
+            let routing = Routing::new(corefile, Custom::default(), &[]);
+            let mut shares = Vec::from_iter(routing.forwarders.iter().map(|it| it.in_flight.available_permits()));
+            shares.sort_unstable();
+            shares
+        };
+        assert_eq!(shares(""), [512]);
+        let zones = ["a", "b", "c", "d"].map(|zone| format!("{zone}.lan:53 {{\n forward . 192.0.2.1\n}}\n"));
+        assert_eq!(shares(&zones[0]), [256, 256]);
+        assert_eq!(shares(&zones.concat()), [128; 5]);
+    }
 }

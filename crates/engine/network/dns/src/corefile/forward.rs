@@ -88,7 +88,9 @@ fn target(words: &[&str], own: &[IpAddr]) -> Result<Target, String> {
     for word in words {
         let address = word.strip_prefix("dns://").unwrap_or(word);
         if address.contains('/') {
-            return Err(format!("{word} is not supported: give addresses of plain DNS servers"));
+            return Err(format!(
+                "{word} is not supported, so these names go unencrypted to other servers: give addresses of plain DNS servers"
+            ));
         }
         let server = server(address)?;
         // Loopback is that of CoreDNS's pod.
