@@ -63,7 +63,8 @@ impl Folder {
                 let name = entry.file_name().to_string_lossy().into_owned();
                 let path = format!("{prefix}{name}");
                 let is_link = entry.file_type().is_ok_and(|kind| kind.is_symlink());
-                let may_be_folder = is_link && !is_linked || entry.file_type().is_ok_and(|kind| kind.is_dir());
+                let is_followed = is_link && !is_linked && !self.is_within(&entry.path());
+                let may_be_folder = is_followed || entry.file_type().is_ok_and(|kind| kind.is_dir());
                 if name.starts_with('.') {
                     // Hidden files and folders are never add-ons.
                 } else if name.ends_with(SKIP) || secret::is_manifest(name.trim_end_matches(CONFLICT)) {
@@ -88,6 +89,11 @@ impl Folder {
             }
         }
         Ok(listing)
+    }
+
+    /// Returns whether a link leads to this directory or a parent, through which every file would be listed twice.
+    fn is_within(&self, link: &Path) -> bool {
+        matches!((self.0.canonicalize(), link.canonicalize()), (Ok(own), Ok(target)) if own.starts_with(&target))
     }
 
     /// Fails if a symlink leads to the folder of a file. Its target, such as a Git checkout, is not ours to change.
@@ -275,6 +281,18 @@ mod tests {
         let kept: BTreeSet<u8> = kept.map(|entry| fs::read(entry.unwrap().path()).unwrap()[0]).collect();
         assert_eq!(kept, (4..14).collect());
         assert_eq!(folder.read("a.tmp").unwrap(), b"mine");
+    }
+
+    #[test]
+    fn links_to_the_folder_and_its_parents_are_not_followed() {
+        let dir = tempfile::tempdir().unwrap();
+        let folder = Folder(dir.path().join("addons"));
+        fs::create_dir(&folder.0).unwrap();
+        fs::write(folder.0.join("a.yaml"), "").unwrap();
+        for (link, target) in [("own", "."), ("parent", "..")] {
+            std::os::unix::fs::symlink(target, folder.0.join(link)).unwrap();
+        }
+        assert_eq!(Vec::from_iter(folder.list(true).unwrap().into_keys()), ["a.yaml"]);
     }
 
     #[test]

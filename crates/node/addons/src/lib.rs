@@ -32,7 +32,7 @@ use tokio::time::Instant;
 
 #[allow(deprecated)]
 pub use self::compat::run;
-use self::folder::Folder;
+use self::folder::{Folder, Listing};
 use self::prune::{Now, Pruner};
 use self::sync::Syncer;
 
@@ -42,6 +42,32 @@ const RETRY_MAX: Duration = Duration::from_secs(30);
 /// Interval of the check whether an import has finished.
 const HELD_RECHECK: Duration = Duration::from_secs(5);
 const RECONCILE_DEADLINE: Duration = Duration::from_secs(600);
+/// Time after which a listing that has not ended causes a warning.
+const LISTING_PATIENCE: Duration = Duration::from_secs(10);
+
+/// Lists the directory on the blocking pool, because a symlink in it can lead to a share that hangs.
+async fn list(folder: &Folder, with_subfolders: bool, warnings: &Warnings) -> Result<Listing, String> {
+    let (copy, path) = (Folder(folder.0.clone()), folder.0.display());
+    let listing = tokio::task::spawn_blocking(move || copy.list(with_subfolders));
+    let report = |is_slow: bool| {
+        let warning = || format!("no add-on is applied, because reading {path} hangs: check its disk and its symlinks");
+        warnings.set("add-on folder", Vec::from_iter(is_slow.then(warning)));
+    };
+    let listing = report_if_slow(listing, report).await;
+    let listing = listing.unwrap_or_else(|error| Err(error.into()));
+    listing.map_err(|error| format!("failed to read {path}: {error}"))
+}
+
+/// Awaits `work`. If that outlasts [`LISTING_PATIENCE`], it reports true then, and false at the end.
+async fn report_if_slow<T>(mut work: impl Future<Output = T> + Unpin, report: impl Fn(bool)) -> T {
+    if let Ok(done) = tokio::time::timeout(LISTING_PATIENCE, &mut work).await {
+        return done;
+    }
+    report(true);
+    let done = work.await;
+    report(false);
+    done
+}
 
 /// Returns the task that synchronises and applies the add-ons in `dir`. The task never ends.
 pub fn manage(
@@ -93,7 +119,8 @@ pub fn manage(
             // The leader of an earlier release would not see a file that moves into a subfolder, and prune its objects.
             let with_subfolders = member.membership_view().state().level() >= revoada_core::format::STORAGE;
             if member.class() == Some(revoada_core::Class::Node) {
-                let has_files = folder.list(with_subfolders).is_ok_and(|listing| !listing.is_empty());
+                let listing = list(&folder, with_subfolders, &warnings).await;
+                let has_files = listing.is_ok_and(|listing| !listing.is_empty());
                 let warning = || {
                     format!(
                         "{} is ignored on a member of class node: move the manifests to a control member",
@@ -106,9 +133,7 @@ pub fn manage(
                 (seen, changes) = (None, None);
                 continue;
             }
-            let listing = folder
-                .list(with_subfolders)
-                .map_err(|error| format!("failed to read {}: {error}", folder.0.display()));
+            let listing = list(&folder, with_subfolders, &warnings).await;
             let view = member.membership_view();
             let is_replica = view.chain().member(&member.id()).is_some_and(|me| me.role.is_replica());
             let origin = current_origin();

@@ -542,3 +542,13 @@ fn paths_from_secrets_stay_inside_the_folder() {
         assert!(!secret::is_manifest(path), "{path}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_a_listing_that_hangs_is_reported() {
+    for (seconds, expected) in [(9, &[][..]), (11, &[true, false])] {
+        let reports = std::cell::RefCell::new(Vec::new());
+        let listing = Box::pin(tokio::time::sleep(std::time::Duration::from_secs(seconds)));
+        crate::report_if_slow(listing, |is_slow| reports.borrow_mut().push(is_slow)).await;
+        assert_eq!(reports.into_inner(), expected);
+    }
+}
