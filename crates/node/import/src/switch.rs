@@ -59,6 +59,11 @@ impl Answer {
         self.now.is_some() && self.now == self.before
     }
 
+    /// Returns whether the URL answered neither before nor now, so that nothing could be compared.
+    pub fn is_silent(&self) -> bool {
+        self.before.is_none() && self.now.is_none()
+    }
+
     fn url(&self) -> String {
         format!("{}://{}{}", self.scheme, self.site.host, self.site.path)
     }
@@ -158,10 +163,7 @@ impl GatewaySwitch {
                 })
             };
             let mut answers = Vec::from_iter(self.plan.sites.iter().flat_map(both));
-            probe_changed(&mut answers).await;
-            for answer in &mut answers {
-                answer.before = answer.now.take();
-            }
+            take_baseline(&mut answers).await;
             let record = Record {
                 undo: self.plan.undo.clone(),
                 answers: answers.clone(),
@@ -169,6 +171,7 @@ impl GatewaySwitch {
             let data = BASE64.encode(&serde_json::to_vec(&record)?);
             let secret = json!({"metadata": {"name": RECORD}, "data": {VERSION: data}});
             self.api.create(SECRETS, &secret).await?;
+            progress("stopping the controller; after an interruption, run `engenho import gateway --undo`");
             if let Err(error) = self.change(&mut answers, progress).await {
                 progress("the change failed; going back");
                 return Err(match self.api.revert(&record.undo).await {
@@ -241,11 +244,28 @@ impl GatewaySwitch {
                     ));
                 }
             }
+            // Without an earlier answer, the gateway's show whether going back breaks a site.
+            if answers.iter().all(Answer::is_silent) {
+                for answer in &mut answers {
+                    let ingress = api.get(&answer.site.ingress).await?;
+                    let address = ingress["status"]["loadBalancer"]["ingress"][0]["ip"].as_str();
+                    answer.site.address = address.map(str::to_owned);
+                }
+                take_baseline(&mut answers).await;
+            }
             api.revert(&undo).await?;
             progress("comparing the answers of the sites");
             settle(&mut answers).await;
             Ok(answers)
         })
+    }
+}
+
+/// Asks all URLs, and keeps their answers as the earlier ones.
+async fn take_baseline(answers: &mut [Answer]) {
+    probe_changed(answers).await;
+    for answer in answers {
+        answer.before = answer.now.take();
     }
 }
 

@@ -46,12 +46,16 @@ pub(super) async fn run(args: &ImportGatewayArgs, target: &Destination) -> Resul
         summary["answers"] = json!(answers);
         print_json(&summary)?;
     } else {
-        let changed = Vec::from_iter(answers.iter().filter(|answer| !answer.is_same()));
+        let compared = Vec::from_iter(answers.iter().filter(|answer| !answer.is_silent()));
+        let changed = Vec::from_iter(compared.iter().filter(|answer| !answer.is_same()));
         changed
             .iter()
             .try_for_each(|answer| print(&clean(&answer.to_string())))?;
-        let (same, all) = (answers.len() - changed.len(), answers.len());
-        print(&format!("{same} of {all} URLs answer with the same status as before"))?;
+        let (same, all) = (compared.len() - changed.len(), compared.len());
+        print(&match all {
+            0 => "no URL answered before or now, so nothing was compared: check your sites yourself".to_owned(),
+            _ => format!("{same} of {all} URLs answer with the same status as before"),
+        })?;
     }
     match answers.iter().filter(|answer| answer.is_broken()).count() {
         0 if is_json => Ok(()),
