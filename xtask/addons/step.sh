@@ -105,6 +105,7 @@ undeploy() {
 }
 
 # steps.sh can replace these functions, and must define `check`.
+pod_network() { :; }
 setup() { deploy; }
 teardown() { undeploy; }
 
@@ -143,6 +144,7 @@ install)
     printf -- '---\n{apiVersion: v1, kind: Namespace, metadata: {name: %s}}\n' "$NAME" "$NAMESPACE" |
       kubectl apply --server-side --validate=false --filename -
     await --for=create serviceaccount/default
+    pod_network
     backend client
     touch "$STATE/prepared"
   fi
