@@ -33,7 +33,7 @@ trait Connection: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Connection for T {}
 
-/// What a listener serves.
+/// The routes that a listener serves.
 #[derive(Clone)]
 struct Port {
     tls: Option<TlsAcceptor>,

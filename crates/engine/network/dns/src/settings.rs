@@ -89,7 +89,7 @@ impl Settings {
 struct Observed {
     settings: Settings,
     uids: BTreeMap<&'static str, Option<String>>,
-    /// Whether another DNS server, which reads CoreDNS's ConfigMaps itself, has a Service with our address.
+    /// True if another DNS server, which reads CoreDNS's ConfigMaps itself, has a Service with our address.
     is_replaced: Option<bool>,
 }
 

@@ -64,7 +64,7 @@ pub struct ImageOptions {
     pub pull: bool,
 }
 
-/// What became of one image.
+/// The outcome for one image.
 #[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
 pub struct ImageOutcome {
