@@ -4,6 +4,7 @@ mod api;
 mod content;
 mod control;
 mod deadlines;
+mod envtest;
 mod failover;
 mod faults;
 mod gateway;
@@ -41,6 +42,8 @@ enum Benchmark {
     Gossip(gossip::Args),
     /// Measure API server lists, watches, writes and memory
     Api(ApiArgs),
+    /// Run operators' test programs on `engenho envtest` and on upstream's assets; compare results and times
+    Envtest(envtest::Args),
     /// Measure the controllers and scheduler with many pods on fake nodes
     Control(ControlArgs),
     /// Measure pod startup, memory, idle CPU and Services on one host; compare with containerd if installed
@@ -188,6 +191,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         Benchmark::Faults(faults) => return faults::run(&binary, &faults, args.output),
         Benchmark::Gossip(args) => runtime.block_on(gossip::measure(&binary, &args)),
         Benchmark::Api(args) => runtime.block_on(api::measure(&binary, &args)),
+        Benchmark::Envtest(args) => runtime.block_on(envtest::measure(&binary, &args)),
         Benchmark::Control(args) => runtime.block_on(control::measure(&binary, &args)),
         Benchmark::Node(args) => node::measure(&binary, &args),
         Benchmark::Small(args) => node::measure_small(&binary, &args),

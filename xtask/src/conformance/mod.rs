@@ -1,6 +1,7 @@
 //! `cargo xtask conformance`: runs upstream's e2e suite against three members in namespaces and prints the failures.
 
 pub mod cluster;
+pub mod compare;
 pub mod debian;
 pub mod images;
 pub mod report;

@@ -41,6 +41,17 @@ pub fn parse(json: &[u8]) -> serde_json::Result<Vec<Spec>> {
 }
 
 impl Spec {
+    /// Returns the result of a test that Ginkgo did not run.
+    pub fn test(name: &str, state: &str) -> Self {
+        Self {
+            container_hierarchy_texts: None,
+            leaf_node_type: "It".to_owned(),
+            leaf_node_text: name.to_owned(),
+            state: state.to_owned(),
+            failure: None,
+        }
+    }
+
     /// Returns true for a test, and false for setup or teardown.
     pub fn is_test(&self) -> bool {
         self.leaf_node_type == "It"

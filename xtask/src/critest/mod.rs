@@ -1,7 +1,6 @@
 //! `cargo xtask critest`: runs cri-tools' validation suite against the embedded runtime and containerd, and compares them.
 
 mod cgroups;
-mod compare;
 mod hosts;
 mod images;
 
@@ -13,10 +12,19 @@ use anyhow::{Context, bail};
 use engenho_harness::NetnsTestbed;
 use engenho_harness::images::{TestImage, TestRegistry, test_server};
 
-use self::compare::{Comparison, EXCEPTIONS};
 use self::hosts::{Plan, Runtime};
+use crate::conformance::compare::{Comparison, Names};
 use crate::conformance::images::Sources;
 use crate::conformance::{debian, existing};
+
+/// Tests that may fail only on the embedded runtime: the full name, and the reason.
+const EXCEPTIONS: &[(&str, &str)] = &[];
+
+const NAMES: Names<'static> = Names {
+    suite: "critest",
+    ours: "the embedded runtime",
+    reference: "containerd",
+};
 
 /// Arguments of `critest`.
 #[derive(clap::Args)]
@@ -108,7 +116,7 @@ async fn test(plan: &Plan<'_>, testbed: &NetnsTestbed, images: &[(String, TestIm
         plan.run(Runtime::Containerd, &hosts[1], registry.address),
     );
     let (embedded, containerd) = (embedded?, containerd?);
-    let comparison = Comparison::new(&embedded.specs, &containerd.specs, EXCEPTIONS);
+    let comparison = Comparison::new(NAMES, &embedded.specs, &containerd.specs, EXCEPTIONS);
     print!("{comparison}");
     for (name, outcome) in [("embedded", &embedded), ("containerd", &containerd)] {
         if !outcome.crictl_works {
