@@ -10,7 +10,7 @@ set -euo pipefail
 
 vm=${ENGENHO_TOOLS:-$HOME/.cache/engenho-tools}/debian-vm
 packages=linux-image-amd64,systemd-sysv,dbus,apparmor,iproute2,nftables,procps,busybox-static
-packages+=,containerd,containernetworking-plugins,iptables,nfs-kernel-server,sudo,e2fsprogs
+packages+=,containerd,containernetworking-plugins,iptables,nfs-kernel-server,sudo,e2fsprogs,podman,catatonit,netavark,aardvark-dns,crun
 scratch=$(mktemp -d)
 trap 'rm -rf --one-file-system "$scratch"' EXIT
 

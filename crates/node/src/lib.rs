@@ -5,6 +5,7 @@ mod allocator;
 pub mod cli;
 pub mod commands;
 mod compat;
+mod container;
 mod entry_points;
 mod init;
 mod logging;

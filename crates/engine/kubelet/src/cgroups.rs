@@ -147,7 +147,14 @@ impl Cgroups {
             tracing::debug!(file = %file.display(), "cgroup file does not exist; skipping the limit");
             return Ok(());
         }
-        std::fs::write(&file, &setting.value).map_err(|error| at(&file, &error))
+        let written = match std::fs::write(&file, &setting.value) {
+            // cgroup v1 refuses a quota above that of the node's container, which then is the limit.
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput && file.ends_with("cpu.cfs_quota_us") => {
+                std::fs::write(&file, "-1")
+            }
+            written => written,
+        };
+        written.map_err(|error| at(&file, &error))
     }
 
     /// Kills the processes left in a cgroup, and removes it and its descendants from all hierarchies.

@@ -212,6 +212,11 @@ impl KubeletHandle {
     /// Runs a graceful node shutdown: stops all pods within the [`ShutdownGrace`](crate::ShutdownGrace). Keep the
     /// kubelet running until this completes, then stop it.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.shutdown.run())
+        Box::pin(self.shutdown.run(None))
+    }
+
+    /// Like [`Self::shutdown`], for a node that has only `limit` for its pods, such as a container.
+    pub fn shutdown_within(&self, limit: std::time::Duration) -> BoxFuture<'_, ()> {
+        Box::pin(self.shutdown.run(Some(limit)))
     }
 }

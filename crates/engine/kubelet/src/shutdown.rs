@@ -21,6 +21,8 @@ use crate::status_manager::StatusManager;
 const POLL: Duration = Duration::from_millis(200);
 /// Maximum wait for the final pod statuses to reach the API server.
 const STATUS_FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same under a time limit, which the volumes need more.
+const LIMITED_STATUS_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Grace periods for graceful node shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,27 +99,39 @@ pub(crate) struct ShutdownManager {
 
 impl ShutdownManager {
     /// Terminates the pods group by group. Returns when all have terminated or the time is up.
-    pub async fn run(&self) {
-        let total = self.grace.total_with(&self.by_priority);
-        if total.is_zero() {
+    ///
+    /// `limit` replaces the default time, and shortens configured periods in proportion.
+    pub async fn run(&self, limit: Option<Duration>) {
+        let configured = self.grace.total_with(&self.by_priority);
+        if configured.is_zero() {
             return;
         }
+        let total = match limit {
+            Some(limit) if self.suspends() => limit,
+            limit => limit.map_or(configured, |limit| limit.min(configured)),
+        };
+        let scaled = |period: Duration| period.mul_f64(total.div_duration_f64(configured));
         let began = Instant::now();
         if self.suspends() {
             self.workers.defer_rejections();
         }
         self.node.begin_shutdown();
         if self.by_priority.is_empty() {
-            let for_regular = total.saturating_sub(self.grace.for_critical);
+            let has_critical = self.active_pods(Group::All).iter().any(|view| is_critical(&view.pod));
+            let for_regular = match limit {
+                Some(_) if !has_critical => total,
+                _ => total.saturating_sub(scaled(self.grace.for_critical)),
+            };
             self.terminate_pods(for_regular.saturating_sub(began.elapsed()), Group::NotCritical)
                 .await;
             self.terminate_pods(total.saturating_sub(began.elapsed()), Group::All)
                 .await;
         }
         for (group, period) in priority_groups(&self.by_priority) {
-            self.terminate_pods(period, group).await;
+            self.terminate_pods(scaled(period), group).await;
         }
-        let deadline = (Instant::now() + STATUS_FLUSH_TIMEOUT).min(began + total);
+        let flush_timeout = limit.map_or(STATUS_FLUSH_TIMEOUT, |_| LIMITED_STATUS_FLUSH_TIMEOUT);
+        let deadline = (Instant::now() + flush_timeout).min(began + total);
         while Instant::now() < deadline && !self.status_manager.is_idle() {
             tokio::time::sleep(POLL).await;
         }

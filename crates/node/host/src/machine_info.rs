@@ -1,6 +1,6 @@
-//! Machine information for the Node status: memory, OS image and architecture.
+//! Machine information for the Node status: capacity, OS image and architecture.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use foundation::input;
 
@@ -32,21 +32,66 @@ pub fn cache_bytes(full_bytes: usize) -> usize {
     (full_bytes as u64 * known.fold(AMPLE_MEMORY_BYTES, u64::min) / AMPLE_MEMORY_BYTES) as usize
 }
 
+/// Returns the node's CPU in millicores and its memory in bytes: the machine's, within the limits of its container.
+///
+/// The top cgroup always counts, because it holds the pods. This process's own cgroup counts if `is_whole_node`.
+pub fn capacity(is_whole_node: bool) -> (u64, u64) {
+    let root = Path::new("/sys/fs/cgroup");
+    let groups = match is_whole_node {
+        true => read_trimmed("/proc/self/cgroup"),
+        false => "0::/\n1:cpu:/\n2:memory:/".to_owned(),
+    };
+    // This rounds a quota down to whole cores.
+    let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
+    let cpu_milli = match cgroup_cpu_milli(root, &groups) {
+        Some(quota) if quota < (cores + 1) * 1000 => {
+            let allowed = rustix::thread::sched_getaffinity(None).map_or(cores, |set| set.count().into());
+            quota.min(allowed * 1000)
+        }
+        _ => cores * 1000,
+    };
+    let limit = cgroup_memory_bytes(root, &groups).unwrap_or(u64::MAX);
+    (cpu_milli, memory_bytes().min(limit))
+}
+
 /// Returns the lowest memory limit of a process's cgroup and its ancestors. `groups` is its `/proc/PID/cgroup`.
 fn cgroup_memory_bytes(root: &Path, groups: &str) -> Option<u64> {
-    let limits = groups.lines().filter_map(|line| {
-        let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
-        let file = match controllers {
-            "" => "memory.max",
-            "memory" => "memory.limit_in_bytes",
-            _ => return None,
+    let limit = |group: PathBuf| number(&group, "memory.max", 0).or_else(|| number(&group, "memory.limit_in_bytes", 0));
+    cgroups(root, groups, "memory").into_iter().filter_map(limit).min()
+}
+
+/// Returns their lowest CPU quota, in millicores.
+fn cgroup_cpu_milli(root: &Path, groups: &str) -> Option<u64> {
+    let limit = |group: PathBuf| {
+        let quota = number(&group, "cpu.max", 0).or_else(|| number(&group, "cpu.cfs_quota_us", 0))?;
+        let period = number(&group, "cpu.max", 1).or_else(|| number(&group, "cpu.cfs_period_us", 0))?;
+        quota.checked_mul(1000)?.checked_div(period)
+    };
+    cgroups(root, groups, "cpu").into_iter().filter_map(limit).min()
+}
+
+/// Returns the directories of a process's cgroup and its ancestors, for one controller. In a container, only the
+/// topmost may exist.
+fn cgroups(root: &Path, groups: &str, controller: &str) -> Vec<PathBuf> {
+    let mut dirs = Vec::new();
+    for (controllers, group) in groups
+        .lines()
+        .filter_map(|line| line.split_once(':')?.1.split_once(":/"))
+    {
+        let hierarchy = match controllers {
+            "" => root.to_owned(),
+            _ if controllers.split(',').any(|name| name == controller) => root.join(controller),
+            _ => continue,
         };
-        let read =
-            |group| input::read_to_string(root.join(controllers).join(group).join(file), input::FILE_BYTES_MAX).ok();
-        let texts = Path::new(group).ancestors().filter_map(read);
-        texts.filter_map(|text| text.trim().parse::<u64>().ok()).min()
-    });
-    limits.min()
+        dirs.extend(Path::new(group).ancestors().map(|group| hierarchy.join(group)));
+    }
+    dirs
+}
+
+/// Reads one word of a cgroup's file. No limit, which is `max` or -1, gives `None`.
+fn number(group: &Path, file: &str, index: usize) -> Option<u64> {
+    let text = input::read_to_string(group.join(file), input::KIB).ok()?;
+    text.split_whitespace().nth(index)?.parse().ok()
 }
 
 /// Returns the name of the operating system release, for `nodeInfo.osImage`.
@@ -79,6 +124,10 @@ mod tests {
             ("a/b/memory.max", "300\n"),
             ("a/b/c/memory.max", "max\n"),
             ("memory/memory.limit_in_bytes", "100\n"),
+            ("a/cpu.max", "150000 100000\n"),
+            ("a/b/cpu.max", "max 100000\n"),
+            ("cpu/cpu.cfs_quota_us", "25000\n"),
+            ("cpu/cpu.cfs_period_us", "50000\n"),
         ] {
             let file = root.path().join(file);
             std::fs::create_dir_all(file.parent().unwrap()).unwrap();
@@ -92,5 +141,10 @@ mod tests {
         ] {
             assert_eq!(cgroup_memory_bytes(root.path(), groups), expected, "{groups}");
         }
+        let quotas = ["0::/a/b/c", "3:cpu,cpuacct:/docker/1", "3:cpuset:/"];
+        assert_eq!(
+            quotas.map(|groups| cgroup_cpu_milli(root.path(), groups)),
+            [Some(1500), Some(500), None]
+        );
     }
 }

@@ -64,6 +64,10 @@ impl Host for KubeletDeps {
             handles.kubelet.make_room_for_volumes(bytes).await;
         }
     }
+
+    fn is_shutting_down(&self, node: &str) -> bool {
+        crate::node_shutdown::is_announced(&self.member, node)
+    }
 }
 
 /// This node's volumes, as the kubelet sees them. It works before the agent runs.

@@ -179,7 +179,9 @@ pub enum Command {
     #[command(after_help = "Examples:\n  \
         engenho status\n  \
         engenho status --watch\n  \
+        engenho status --ready    # for a health check\n  \
         engenho status -o json | jq -r .leader")]
+    #[command(arg = ready())]
     Status(StatusArgs),
     /// Open the web console
     #[command(after_help = "Examples:\n  \
@@ -605,6 +607,16 @@ pub struct MemberArgs {
 fn force(action: &str) -> Arg {
     let help = format!("{action} even if the member has the last good copy of a volume");
     Arg::new("force").long("force").action(ArgAction::SetTrue).help(help)
+}
+
+/// Returns the flag `--ready` of `status`, whose value is in [`Cli::effective`] too.
+fn ready() -> Arg {
+    let help = "Only check that this member has a quorum, serves the API and can run its pods; fail if not";
+    Arg::new("ready")
+        .long("ready")
+        .action(ArgAction::SetTrue)
+        .conflicts_with("watch")
+        .help(help)
 }
 
 /// Arguments of `leave`.

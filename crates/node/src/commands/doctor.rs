@@ -1,4 +1,4 @@
-//! `engenho doctor`: read-only preflight checks of this host.
+//! `engenho doctor`: preflight checks of this host. They change nothing, except that they delegate a container's cgroups.
 
 use std::path::Path;
 
@@ -28,7 +28,8 @@ pub fn doctor(args: &DoctorArgs, data_dir: &Path, flags: &EffectiveConfig) -> Re
         is_encrypted: args.pod_encryption == Switch::On,
     };
     ip_family::adapt_checks(&mut options, flags);
-    let checks = engenho_doctor::run(&options);
+    let mut checks = crate::container::checks(data_dir, &options.runtime);
+    checks.extend(engenho_doctor::run(&options));
     let failed = checks.iter().filter(|check| check.level == Level::Fail).count();
     match args.output.output {
         Output::Json => print_json(&json!({ "ok": failed == 0, "checks": checks }))?,

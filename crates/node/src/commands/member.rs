@@ -148,6 +148,7 @@ fn serve(
         LogFormat::Text => Arc::new(TextProgress::default()),
     };
     configure_process();
+    crate::container::prepare(data_dir, &config.runtime, config.standard_paths)?;
     let cores = std::thread::available_parallelism().map_or(2, usize::from);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(cores.clamp(2, WORKERS_MAX))
@@ -182,6 +183,9 @@ fn serve(
     runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
     // Flushes spans now, because an upgrade replaces this process without running destructors.
     drop(exporter);
+    if stop.is_cancelled() || !(must_restart || matches!(ended, Ok(ExitReason::Upgrade(_)))) {
+        crate::container::release_volumes(data_dir);
+    }
     if must_restart {
         if stop.is_cancelled() {
             return Ok(());

@@ -25,6 +25,7 @@ mod kubeconfig;
 mod kubeconfig_file;
 mod member;
 mod missing_sudo;
+mod ready;
 mod recover;
 mod reset;
 mod role;
@@ -106,6 +107,7 @@ fn dispatch(cli: Cli) -> Result<(), CommandError> {
             )
         }),
         Command::Ticket(args) => block_on(ticket::ticket(args, cli.effective.values("dial").first(), target)),
+        Command::Status(args) if cli.effective.values("ready") == ["true"] => block_on(ready::ready(&args, target)),
         Command::Status(args) => block_on(status::status(args, target)),
         Command::Explain { command } => block_on(explain::explain(command, target)),
         Command::Binary { command } => block_on(binary::binary(command, target)),

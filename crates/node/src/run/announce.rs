@@ -1,16 +1,18 @@
 //! Host information that a member announces through gossip: capacity, kernel, OS, labels and taints.
 
-use engenho_host::machine_info::{architecture, memory_bytes, os_image, read_trimmed};
+use engenho_host::machine_info::{architecture, capacity, os_image, read_trimmed};
 use engenho_host::runtime::Runtime;
 use engenho_member::announce::{KubeletReport, NodeAnnouncement};
 
 use super::config::RunConfig;
+use crate::container;
 
 /// Collects the host information. The addresses are left empty.
 pub fn find(config: &RunConfig) -> NodeAnnouncement {
     let uname = rustix::system::uname();
     let disk_bytes =
         rustix::fs::statvfs(&config.data_dir).map_or(0, |stat| stat.f_blocks.saturating_mul(stat.f_frsize));
+    let (cpu_milli, memory_bytes) = capacity(container::is_main_process());
     NodeAnnouncement {
         content: Vec::new(),
         etcd: None,
@@ -31,14 +33,14 @@ pub fn find(config: &RunConfig) -> NodeAnnouncement {
             .iter()
             .map(|taint| (taint.key.clone(), taint.value.clone(), taint.effect.clone()))
             .collect(),
-        cpu_milli: std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64) * 1000,
-        memory_bytes: memory_bytes(),
+        cpu_milli,
+        memory_bytes,
         disk_bytes,
         pods_max: config.kubelet.pods_max,
         kernel: uname.release().to_string_lossy().into_owned(),
         os_image: os_image(),
         machine_id: read_trimmed("/etc/machine-id"),
-        boot_id: foundation::boot::id().unwrap_or_default(),
+        boot_id: container::boot_id(),
         architecture: architecture().to_owned(),
         no_self_upgrade: config.no_self_upgrade || !engenho_upgrade::is_replaceable(),
         agent: (config.runtime != Runtime::None).then(|| KubeletReport {

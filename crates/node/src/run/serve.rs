@@ -19,6 +19,8 @@ use super::components::{
 use super::exit::ExitSignals;
 use super::metrics::Metrics;
 use super::reload::{ConfigSource, Reloader};
+use crate::container;
+use crate::settings::restart::Restart;
 
 /// Time for the response to `engenho leave` to reach its client.
 const LEAVE_RESPONSE_GRACE: Duration = Duration::from_millis(300);
@@ -105,8 +107,17 @@ pub(super) async fn serve(
 
     match ended {
         Ok(ExitReason::Left) => tokio::time::sleep(LEAVE_RESPONSE_GRACE).await,
-        Ok(ExitReason::Stopped) => engenho_pods::graceful_node_shutdown(&cx.kubelet).await,
+        Ok(ExitReason::Stopped) if !container::is_main_process() => {
+            engenho_pods::graceful_node_shutdown(&cx.kubelet).await;
+        }
         _ => {}
+    }
+    let is_restart = match &ended {
+        Ok(reason) => matches!(reason, ExitReason::Upgrade(_)),
+        Err(error) => error.is::<Restart>(),
+    };
+    if !is_restart && let Some(timeout) = container::stop_timeout() {
+        engenho_pods::container_shutdown(&cx.kubelet, &cx.host.announcer, timeout).await;
     }
     cx.member.set_api_ready(false);
     // Transfer leadership first, so that the next leader serves the requests in flight.

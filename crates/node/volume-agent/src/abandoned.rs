@@ -77,14 +77,34 @@ pub fn hung_devices(directories: &Directories) -> Result<Vec<Stalled>> {
     Ok(if has_data_path(&runs)? { Vec::new() } else { stalled })
 }
 
-/// Fails the I/O of the [hung devices](hung_devices), so that their users can exit. Returns their volumes. Blocks.
+/// Fails the I/O of the [hung devices](hung_devices), so that their users can exit, and frees the devices of an earlier
+/// container. Returns the volumes of the hung ones. Blocks.
 pub(crate) fn release(directories: &Directories) -> Result<Vec<String>> {
     let abort = |device: Stalled| {
         device.abort()?;
         Ok(device.name)
     };
-    let released = hung_devices(directories).and_then(|hung| hung.into_iter().map(abort).collect());
-    released.context("failed to release the hung devices of volumes")
+    let released: Result<Vec<String>> =
+        hung_devices(directories).and_then(|hung| hung.into_iter().map(abort).collect());
+    let released = released.context("failed to release the hung devices of volumes")?;
+    unbind_orphans(directories)?;
+    Ok(released)
+}
+
+/// Unbinds the devices that a killed container has left on the host. No data path would adopt them, because their
+/// labels are those of its runtime directory. Blocks.
+fn unbind_orphans(directories: &Directories) -> Result<()> {
+    let Some(attached) = recall(directories) else {
+        return Ok(());
+    };
+    let own = engenho_blockdev::labels(&directories.run)?;
+    if has_data_path(&[attached.run, std::path::absolute(&directories.run)?])? {
+        return Ok(());
+    }
+    for label in attached.labels.iter().filter(|label| !own.contains(label)) {
+        engenho_blockdev::release_orphan(label).with_context(|| format!("failed to free the loop device {label}"))?;
+    }
+    Ok(())
 }
 
 /// The control socket cannot tell: a process that hangs in its exit has not released that either.

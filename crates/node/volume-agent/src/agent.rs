@@ -41,6 +41,10 @@ pub trait Host: Send + Sync {
     }
     /// Removes unused container images of `bytes` from that disk.
     async fn remove_images(&self, _bytes: u64) {}
+    /// Returns whether another node is alive, and has announced that it is shutting down.
+    fn is_shutting_down(&self, _node: &str) -> bool {
+        false
+    }
 }
 
 /// The agent's dependencies.
@@ -186,7 +190,13 @@ impl Agent {
     /// Unmounts all volumes and stops the data path. It waits up to five minutes for volumes that are still being
     /// written. Call it when the host shuts down, after the pods have stopped, and keep the agent running meanwhile.
     pub fn shut_down(&self) -> BoxFuture<'_, ()> {
-        Box::pin(release::shut_down(self))
+        Box::pin(release::shut_down(self, None))
+    }
+
+    /// Like [`Self::shut_down`], for a node that is about to be killed, such as a container. Volumes that stall past
+    /// `deadline` are cut off. Until then, the replicas here serve the nodes that shut down at the same time.
+    pub fn shut_down_by(&self, deadline: tokio::time::Instant) -> BoxFuture<'_, ()> {
+        Box::pin(release::shut_down(self, Some(deadline)))
     }
 
     /// Logs a warning if a shutdown of the host would not release the open volumes. Call it when only the member stops.

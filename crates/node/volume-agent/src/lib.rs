@@ -54,7 +54,7 @@ pub use engenho_datapath as datapath;
 pub use engenho_volume_api::{DRIVER, FORMAT_LEVEL};
 pub use filesystem::{missing_programs, mkfs};
 pub use offer::Space;
-pub use release::{Reset, shutdown_main};
+pub use release::{Reset, release_at_exit, shutdown_main};
 pub use room::KubeletShare;
 pub use shutdown_unit::{SHUTDOWN_COMMAND, is_host_shutting_down};
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use engenho_datapath::{Client, Device, Status};
+use engenho_volume_api::Volume;
 use foundation::task::Thread;
 use foundation::{file, input};
 use futures_util::future::join_all;
@@ -24,6 +25,11 @@ const STALL_MAX: Duration = Duration::from_secs(30);
 /// Time for unmounting while writes go on.
 const UNMOUNT_MAX: Duration = Duration::from_secs(300);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// Time until the shutdown of a node that was signalled together with this one is known here.
+const NOTICE_DELAY: Duration = Duration::from_secs(2);
+/// Time to record that a volume is closed, under a deadline. There may be no quorum.
+const REPORT_MAX: Duration = Duration::from_secs(2);
+const PEER_INTERVAL: Duration = Duration::from_millis(100);
 /// Time for the data path to stop at a shutdown.
 const STOP_MAX: Duration = Duration::from_secs(25);
 /// Time for which the next member warns of volumes that were cut off.
@@ -32,35 +38,64 @@ const NOTICE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 const WARNINGS: &str = "volume cut-off";
 
 /// Unmounts the volumes while their peers can still be reached, and stops the data path.
-pub(crate) async fn shut_down(agent: &Agent) {
+pub(crate) async fn shut_down(agent: &Agent, deadline: Option<Instant>) {
     agent.shutdown.cancel();
+    let (began, report_max) = (Instant::now(), deadline.map_or(UNMOUNT_MAX, |_| REPORT_MAX));
     let client = &agent.options.data_path;
     let unmounting = async {
         let volumes = client.watch(0).await.unwrap_or_default().volumes;
         join_all(volumes.keys().map(|volume| async move {
-            if let Err(error) = release(agent, volume).await {
+            if let Err(error) = release(agent, volume, report_max).await {
                 tracing::warn!(volume, %error, "failed to release volume before shutdown");
             }
         }))
         .await
     };
+    let overdue = async {
+        let Some(deadline) = deadline else {
+            return stall(client).await;
+        };
+        tokio::time::sleep_until(deadline - PROGRESS_INTERVAL).await;
+        stall_for(client, PROGRESS_INTERVAL).await;
+    };
     tokio::select! {
         _ = unmounting => {}
-        () = stall(client) => {}
+        () = overdue => {}
+    }
+    if let Some(deadline) = deadline {
+        let _ = tokio::time::timeout_at(deadline, serve_stopping_peers(agent, began)).await;
     }
     for problem in stop(client, &agent.options.directories.state).await {
         tracing::warn!("{problem}");
     }
 }
 
-async fn release(agent: &Agent, name: &str) -> Result<()> {
+/// Returns once no node that is shutting down uses a replica here. Its last writes would otherwise wait for a quorum to
+/// drop the replica, and there is none when all members stop together.
+async fn serve_stopping_peers(agent: &Agent, began: Instant) {
+    let own = &agent.options.node;
+    let is_needed = |volume: &Volume| {
+        let mut users = volume
+            .status
+            .nodes
+            .iter()
+            .filter(|(node, status)| *node != own && status.in_use);
+        users.any(|(node, _)| began.elapsed() < NOTICE_DELAY || agent.options.host.is_shutting_down(node))
+    };
+    while agent.own_volumes().iter().any(|volume| is_needed(volume)) {
+        tokio::time::sleep(PEER_INTERVAL).await;
+    }
+}
+
+async fn release(agent: &Agent, name: &str, report_max: Duration) -> Result<()> {
     let _lock = agent.locks.lock(name.to_owned()).await;
     let Some(device) = agent.device(name).await? else {
         return Ok(());
     };
     unmount(name, &device).await?;
     staging::close(agent, name).await?;
-    staging::report_use(agent, name).await
+    let reported = timeout(report_max, staging::report_use(agent, name)).await;
+    reported.context("the volume is closed, but the API did not answer")?
 }
 
 async fn unmount(name: &str, device: &Device) -> Result<()> {
@@ -86,13 +121,17 @@ async fn devices(client: &Client) -> BTreeMap<String, Device> {
 
 /// Returns once no device has been written for [`STALL_MAX`], or after [`UNMOUNT_MAX`].
 async fn stall(client: &Client) {
+    stall_for(client, STALL_MAX).await;
+}
+
+async fn stall_for(client: &Client, stall_max: Duration) {
     let written = |status: Status| {
         let counters = status.volumes.into_values().map(|volume| volume.statistics);
         counters.map(|count| count.writes + count.flushes).sum::<u64>()
     };
     let began = Instant::now();
     let (mut seen, mut progress_at) = (None, began);
-    while progress_at.elapsed() < STALL_MAX && began.elapsed() < UNMOUNT_MAX {
+    while progress_at.elapsed() < stall_max && began.elapsed() < UNMOUNT_MAX {
         if let Ok(now) = client.watch(0).await.map(written)
             && seen.replace(now) != Some(now)
         {
@@ -169,6 +208,17 @@ pub fn shutdown_main(arguments: &[OsString]) -> ExitCode {
     let problems = block_on(releasing).unwrap_or_else(|error| vec![error.to_string()]);
     problems.iter().for_each(|problem| print(problem));
     ExitCode::from(u8::from(!problems.is_empty()))
+}
+
+/// Does the same for a member that has stopped, and whose exit ends the data path. Returns the problems. Blocks.
+pub fn release_at_exit(directories: &Directories, kubelet: &Path) -> Vec<String> {
+    let releasing = async {
+        if devices(&directories.client()).await.is_empty() {
+            return Vec::new();
+        }
+        Box::pin(release_without_member(&directories.run, &directories.state, kubelet)).await
+    };
+    block_on(releasing).unwrap_or_else(|error| vec![error.to_string()])
 }
 
 async fn release_without_member(run: &Path, state: &Path, kubelet: &Path) -> Vec<String> {

@@ -17,6 +17,8 @@ const SEARCHES_BYTES_MAX: usize = 2048;
 const FILE_BYTES_MAX: usize = 10 << 20;
 /// Names with fewer than five dots are tried in the cluster's search domains first.
 const CLUSTER_OPTION: &str = "ndots:5";
+/// Docker's resolver, which exists only in the network namespace of the node's container.
+const DOCKER_RESOLVER: &str = "127.0.0.11";
 
 /// Parses a `resolv.conf`. Unknown lines are skipped. The last `search` line wins, as does the last value of an option.
 /// Only the first 10 MiB are read.
@@ -62,7 +64,8 @@ pub(crate) fn pod_dns(context: &PodContext<'_>) -> (DnsConfig, Vec<WarningEvent>
     let mut notices = Vec::new();
     let mut config = match policy {
         "None" => DnsConfig::default(),
-        "Default" => of_host(context),
+        "Default" if on_host => of_host(context),
+        "Default" => reachable_from_pod(of_host(context), &context.node.cluster_dns),
         "ClusterFirst" if on_host => of_host(context),
         _ if context.node.cluster_dns.is_empty() => {
             let pod = pods::described(context.pod);
@@ -99,6 +102,14 @@ fn of_host(context: &PodContext<'_>) -> DnsConfig {
         searches: vec![".".to_owned()],
         options: Vec::new(),
     }
+}
+
+/// Replaces Docker's resolver with the cluster DNS, which forwards to it.
+fn reachable_from_pod(mut config: DnsConfig, cluster_dns: &[IpAddr]) -> DnsConfig {
+    if config.servers == [DOCKER_RESOLVER] && !cluster_dns.is_empty() {
+        config.servers = cluster_dns.iter().map(IpAddr::to_string).collect();
+    }
+    config
 }
 
 fn of_cluster(context: &PodContext<'_>) -> DnsConfig {

@@ -27,6 +27,18 @@ fn dns(node: &NodeSettings, spec: Value) -> (String, Vec<WarningEvent>) {
 }
 
 #[test]
+fn resolver_of_docker_is_reached_through_the_cluster_dns() {
+    let node = NodeSettings {
+        host_dns: Some(parse_resolv_conf("nameserver 127.0.0.11\n")),
+        ..node()
+    };
+    for (on_host, expected) in [(false, "10.96.0.10||"), (true, "127.0.0.11||")] {
+        let spec = json!({"dnsPolicy": "Default", "hostNetwork": on_host});
+        assert_eq!(dns(&node, spec).0, expected);
+    }
+}
+
+#[test]
 fn dns_policy_selects_the_resolver_config() {
     let cluster = "10.96.0.10|ns.svc.cluster.local svc.cluster.local cluster.local example.com b.org|ndots:5";
     let host = "192.0.2.1 192.0.2.2|example.com b.org|ndots:2 rotate";

@@ -2,6 +2,7 @@
 
 pub(crate) mod block_io;
 pub(crate) mod cgroup;
+mod container;
 mod node;
 pub(crate) mod pressure;
 mod provider;

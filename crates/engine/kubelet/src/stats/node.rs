@@ -6,6 +6,7 @@ use engenho_podspec::NodeSettings;
 use foundation::ordered::Order;
 use procfs::{Current, CurrentSI, KernelStats, LoadAverage, Meminfo, net};
 
+use super::container;
 use super::provider::CpuRates;
 use super::{CpuStats, FsStats, InterfaceStats, MemoryStats, NetworkStats, NodeStats, RlimitStats};
 use crate::clock;
@@ -36,7 +37,9 @@ pub(super) fn brief(settings: &NodeSettings, dir: &Path) -> NodeStats {
         node_name: settings.name.clone(),
         start_time: clock::time(now_ms),
         cpu: None,
-        memory: Meminfo::current().ok().as_ref().map(memory),
+        memory: Meminfo::current().ok().map(|host| {
+            container::memory(Path::new(container::ROOT), host.mem_total).map_or_else(|| memory(&host), limited_memory)
+        }),
         network: None,
         fs: fs(dir, None),
         runtime: None,
@@ -60,6 +63,7 @@ pub(super) fn node(settings: &NodeSettings, dir: &Path, cores: &mut CpuRates) ->
         ];
         busy_ms.into_iter().flatten().sum::<u64>().saturating_mul(1_000_000)
     });
+    let busy_ns = container::cpu_ns(Path::new(container::ROOT)).or(busy_ns);
     let cpu = busy_ns.map(|busy| CpuStats {
         time: clock::time(now_ms),
         usage_nano_cores: cores.rate(NODE_KEY, now_ms.saturating_mul(1_000_000), busy),
@@ -95,6 +99,21 @@ fn memory(info: &Meminfo) -> MemoryStats {
         usage_bytes: Some(usage),
         working_set_bytes: Some(working_set),
         rss_bytes: info.anon_pages,
+        page_faults: None,
+        major_page_faults: None,
+    }
+}
+
+/// Returns the same stats for a node in a container, so that pods are evicted before its limit is reached.
+fn limited_memory(group: container::Memory) -> MemoryStats {
+    let usage = group.anonymous.saturating_add(group.cache);
+    let working_set = usage.saturating_sub(group.inactive_cache);
+    MemoryStats {
+        time: clock::time(clock::now_ms()),
+        available_bytes: Some(group.limit.saturating_sub(working_set)),
+        usage_bytes: Some(usage),
+        working_set_bytes: Some(working_set),
+        rss_bytes: Some(group.anonymous),
         page_faults: None,
         major_page_faults: None,
     }
@@ -158,6 +177,30 @@ mod tests {
         assert_eq!(memory(&info).available_bytes, Some(50));
         info.hugetlb = Some(30);
         assert_eq!(memory(&info).available_bytes, Some(20));
+    }
+
+    #[test]
+    fn available_memory_of_a_container_follows_its_limit() {
+        for (limit, stat, text) in [
+            (
+                "memory.max",
+                "memory.stat",
+                "anon 200\nfile_mapped 9\nfile 100\ninactive_file 50\n",
+            ),
+            (
+                "memory/memory.limit_in_bytes",
+                "memory/memory.stat",
+                "total_cache 100\ntotal_rss 200\ntotal_inactive_file 50\n",
+            ),
+        ] {
+            let root = tempfile::tempdir().unwrap();
+            std::fs::create_dir(root.path().join("memory")).unwrap();
+            std::fs::write(root.path().join(limit), "1000\n").unwrap();
+            std::fs::write(root.path().join(stat), text).unwrap();
+            let group = container::memory(root.path(), 4000).unwrap();
+            assert_eq!(limited_memory(group).available_bytes, Some(750));
+            assert_eq!(container::memory(root.path(), 900), None);
+        }
     }
 
     #[test]

@@ -88,9 +88,12 @@ pub fn labels(owner: &Path) -> io::Result<Vec<String>> {
 /// Unbinds the loop devices that the servers of `owner` left behind. Call it after the keeper and the server have
 /// ended, and before the directory is removed.
 pub fn release_orphans(owner: &Path) -> io::Result<()> {
-    labels(owner)?
-        .iter()
-        .try_for_each(|label| loop_device::unbind(label, false))
+    labels(owner)?.iter().try_for_each(|label| release_orphan(label))
+}
+
+/// Unbinds the loop device with this [label](labels), if there is one. A device that is in use goes at its last close.
+pub fn release_orphan(label: &str) -> io::Result<()> {
+    loop_device::unbind(label, false)
 }
 
 fn validate(name: &str, tag: &[u8], size_bytes: u64) -> Result<(), Error> {

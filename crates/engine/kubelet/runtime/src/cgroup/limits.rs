@@ -184,7 +184,13 @@ pub(crate) fn apply(settings: &[CgroupWrite]) -> io::Result<()> {
     };
     let failed: Vec<&CgroupWrite> = settings.iter().filter(|setting| write(setting).is_err()).collect();
     for setting in failed {
-        write(&setting).map_err(|error| {
+        let written = match write(&setting) {
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput && exceeds_ancestor_quota(setting) => {
+                fs::write(&setting.path, "-1")
+            }
+            written => written,
+        };
+        written.map_err(|error| {
             let mut what = format!("failed to write {:?} to {}: {error}", setting.value, setting.path);
             if error.kind() == io::ErrorKind::NotFound && setting.path.contains("/memory.") {
                 what = format!("{what}: the memory cgroup controller is disabled; {ENABLE_MEMORY}");
@@ -193,6 +199,20 @@ pub(crate) fn apply(settings: &[CgroupWrite]) -> io::Result<()> {
         })?;
     }
     Ok(())
+}
+
+/// Returns whether this is a CPU quota above that of an ancestor, such as the node's container. cgroup v1 refuses it,
+/// although the ancestor's is the tighter limit.
+fn exceeds_ancestor_quota(setting: &CgroupWrite) -> bool {
+    const QUOTA: &str = "cpu.cfs_quota_us";
+    let path = std::path::Path::new(&setting.path);
+    let number = |file: PathBuf| fs::read_to_string(file).ok()?.trim().parse::<u64>().ok();
+    let share =
+        |group: &std::path::Path, quota: u64| Some(quota as f64 / number(group.join("cpu.cfs_period_us"))? as f64);
+    let mut groups = path.ancestors().skip(1);
+    let wanted = groups.next().and_then(|own| share(own, setting.value.parse().ok()?));
+    let mut above = groups.filter_map(|group| share(group, number(group.join(QUOTA))?));
+    path.ends_with(QUOTA) && above.any(|limit| wanted > Some(limit))
 }
 
 #[cfg(test)]
