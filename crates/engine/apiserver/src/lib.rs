@@ -79,7 +79,7 @@ pub use compat::{
 pub use context::heartbeat::{Heartbeat, Heartbeats, NoHeartbeats};
 pub use context::observers::Observers;
 pub use context::{extension, heartbeat};
-pub use engenho_admission::is_restricted_node_label;
+pub use engenho_admission::{Plugin as AdmissionPlugin, Plugins as AdmissionPlugins, is_restricted_node_label};
 pub use engenho_audit::{Policy as AuditPolicy, chain as audit_chain};
 pub use engenho_podsecurity as pod_security;
 pub use handlers::proxy::passes_through;
@@ -95,7 +95,7 @@ pub use protocol::status::Status;
 pub use protocol::{body, identity, stale_read, status};
 pub use registry::validate;
 pub use router::{RemoteApi, RemoteError, Router, Target};
-pub use server::{ApiServer, Deps, Options, VersionInfo};
+pub use server::{ApiServer, Deps, Options, ServerFlags, ServerSetup, VersionInfo};
 pub use storage::Fence;
 pub use storage::encryption::{EncryptionError, EncryptionPolicy, Encryptor};
 pub use storage::quota::StoreQuota;

@@ -14,7 +14,7 @@ mod it;
 
 #[allow(deprecated)]
 pub use compat::{AgentHealth, NodeFacts, SchedulerFigures, frame};
-pub use controllers::{Controllers, Extension, FakeNodes, Settings};
+pub use controllers::{ControllerSet, Controllers, Extension, FakeNodes, Settings, StandaloneControllers};
 pub use engenho_controller_runtime as runtime;
 pub use engenho_controller_runtime::{
     Capacity, ClusterHealth, ControlDeps, ControllerHealth, KubeletHealth, LastError, Machine, MemberInfo, Members,

@@ -2,6 +2,7 @@
 //! replica.
 
 mod components;
+mod deps;
 mod encryption;
 mod forwarded;
 mod heartbeats;
@@ -16,16 +17,15 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use engenho_apiserver::authorizer::{AuthorizerChain, StoreAuthorizer};
+use engenho_apiserver::authorizer::AuthorizerChain;
 use engenho_apiserver::body;
 use engenho_apiserver::outbound::Outbound;
 use engenho_apiserver::retry::take_unclear;
 use engenho_apiserver::stale_read::{allow_stale, take_behind};
 use engenho_apiserver::{
-    ApiServer, Attempt, Body, Deps, Observers, Options, RemoteApi, RemoteError, Status, StoreQuota, TokenAuthenticator,
+    ApiServer, Attempt, Body, Deps, Observers, RemoteApi, RemoteError, Status, StoreQuota, TokenAuthenticator,
     VersionInfo, passes_through,
 };
-use engenho_catalog::discovery::ServerAddress;
 use engenho_control::{ControllerHealth, Controllers};
 use engenho_features::Features;
 use engenho_store::{Store, StoreClient, StoreOptions};
@@ -400,44 +400,24 @@ fn deps(
     config: ApiServerConfig,
 ) -> Deps {
     let names = member.clone();
-    Deps {
-        store: StoreClient::new(Arc::clone(&store), member.consensus()),
-        clock: member.clock(),
-        entropy: member.entropy(),
-        authorizer: Arc::new(StoreAuthorizer::for_cluster(
-            store,
-            config.authorizers,
-            cluster.features,
-        )),
-        heartbeats: Arc::new(ClusterLiveness {
-            gossip: GossipHeartbeats(member.clone()),
-            local: Arc::downgrade(local),
-        }),
-        encryption: encryption::policy(Arc::clone(key_store), member.entropy(), config.encrypted_resources),
-        member_name: Arc::new(move |id: &MemberId| member_name(&names, id)),
-        tokens: Some(config.tokens),
-        issuer: key_store.issuer(&cluster.issuer),
-        further_tokens: config.further_tokens,
-        outbound: config.outbound,
-        proxy_certificate: Some(Arc::new(ProxyCertificates::new(Arc::clone(key_store), &member.clock()))),
-        version: config.version.for_version(cluster.features.version()),
-        observers: config.observers,
-        options: Options {
-            features: cluster.features,
-            cluster_domain: cluster.domain.clone(),
-            service_cidr: opened.stored.info.service_cidr.clone(),
-            advertised_port: config.address.port(),
-            without_metrics_api: config.without_metrics_api,
-            without_token_extension: config.without_token_extension,
-            extensions: config.extensions,
-            pod_security: config.pod_security,
-            addresses: vec![ServerAddress {
-                client_cidr: "0.0.0.0/0".to_owned(),
-                server_address: config.address.to_string(),
-            }],
-            ..Options::default()
-        },
-    }
+    let encrypted = config.encrypted_resources.clone();
+    let mut deps = config.into_deps(
+        StoreClient::new(store, member.consensus()),
+        cluster.features,
+        encryption::policy(Arc::clone(key_store), member.entropy(), encrypted),
+        member.clock(),
+        member.entropy(),
+    );
+    deps.heartbeats = Arc::new(ClusterLiveness {
+        gossip: GossipHeartbeats(member.clone()),
+        local: Arc::downgrade(local),
+    });
+    deps.member_name = Arc::new(move |id: &MemberId| member_name(&names, id));
+    deps.issuer = key_store.issuer(&cluster.issuer);
+    deps.proxy_certificate = Some(Arc::new(ProxyCertificates::new(Arc::clone(key_store), &member.clock())));
+    deps.options.cluster_domain = cluster.domain.clone();
+    deps.options.service_cidr = opened.stored.info.service_cidr.clone();
+    deps
 }
 
 /// Returns true if this replica has the bootstrap objects. The `kubernetes` Service is created last, so only it is

@@ -17,6 +17,7 @@ mod lookup;
 mod meta;
 mod node_fit;
 mod node_restriction;
+mod plugins;
 mod pod;
 mod pod_resources;
 mod pod_topology_labels;
@@ -41,6 +42,7 @@ pub use error::AdmissionError;
 pub use lookup::Lookup;
 pub use node_fit::{ResizeDenial, validate_resize};
 pub use node_restriction::is_restricted_node_label;
+pub use plugins::{Plugin, Plugins};
 pub use request::{FeatureGates, Operation, Request};
 
 /// The result of admission.
@@ -60,17 +62,7 @@ pub fn mutate<L: Lookup>(
     lookup: &L,
     random_suffix: &mut dyn FnMut() -> String,
 ) -> Outcome<L::Error> {
-    limit_ranger::mutate(request, object, old, lookup)?;
-    service_account::mutate(request, object, lookup, random_suffix)?;
-    node_restriction::check(request, object, old, lookup)?;
-    taint_nodes::mutate(request, object);
-    priority::mutate(request, object, old, lookup)?;
-    toleration_seconds::mutate(request, object);
-    storage_class::mutate(request, object, lookup)?;
-    in_use_protection::mutate(request, object);
-    runtime_class::mutate(request, object, lookup)?;
-    ingress_class::mutate(request, object, lookup)?;
-    pod_topology_labels::mutate(request, object, lookup)
+    Plugins::default().mutate(request, object, old, lookup, random_suffix)
 }
 
 /// Runs the validating admission plugins that come before PodSecurity, in upstream's order, on the object as it would
@@ -84,8 +76,7 @@ pub fn validate_first<L: Lookup>(
     old: Option<&Value>,
     lookup: &L,
 ) -> Outcome<L::Error> {
-    limit_ranger::validate(request, object, old, lookup)?;
-    service_account::validate(request, object, lookup)
+    Plugins::default().validate_first(request, object, old, lookup)
 }
 
 /// Runs the validating admission plugins that come after PodSecurity.
@@ -98,11 +89,7 @@ pub fn validate_last<L: Lookup>(
     old: Option<&Value>,
     lookup: &L,
 ) -> Outcome<L::Error> {
-    priority::validate(request, object, lookup)?;
-    claim_resize::validate(request, object, old, lookup)?;
-    runtime_class::validate(request, object, lookup)?;
-    certificates::validate(request, object)?;
-    node_fit::validate_declared_features(request, object, old, lookup)
+    Plugins::default().validate_last(request, object, old, lookup)
 }
 
 /// Returns the additional authorization check that a write requires, if any. Approving or signing a CSR requires one.
@@ -121,4 +108,103 @@ pub fn token_authorization<L: Lookup>(
     lookup: &L,
 ) -> Result<Option<Authorization>, AdmissionError<L::Error>> {
     node_restriction::audience(request, object, lookup)
+}
+
+impl Plugins {
+    /// Like [`mutate`], with only these plugins.
+    pub fn mutate<L: Lookup>(
+        self,
+        request: &Request<'_>,
+        object: &mut Value,
+        old: Option<&Value>,
+        lookup: &L,
+        random_suffix: &mut dyn FnMut() -> String,
+    ) -> Outcome<L::Error> {
+        if self.has(Plugin::LimitRanger) {
+            limit_ranger::mutate(request, object, old, lookup)?;
+        }
+        if self.has(Plugin::ServiceAccount) {
+            service_account::mutate(request, object, lookup, random_suffix)?;
+        }
+        if self.has(Plugin::NodeRestriction) {
+            node_restriction::check(request, object, old, lookup)?;
+        }
+        if self.has(Plugin::TaintNodesByCondition) {
+            taint_nodes::mutate(request, object);
+        }
+        if self.has(Plugin::Priority) {
+            priority::mutate(request, object, old, lookup)?;
+        }
+        if self.has(Plugin::DefaultTolerationSeconds) {
+            toleration_seconds::mutate(request, object);
+        }
+        if self.has(Plugin::DefaultStorageClass) {
+            storage_class::mutate(request, object, lookup)?;
+        }
+        if self.has(Plugin::StorageObjectInUseProtection) {
+            in_use_protection::mutate(request, object);
+        }
+        if self.has(Plugin::RuntimeClass) {
+            runtime_class::mutate(request, object, lookup)?;
+        }
+        if self.has(Plugin::DefaultIngressClass) {
+            ingress_class::mutate(request, object, lookup)?;
+        }
+        if self.has(Plugin::PodTopologyLabels) {
+            pod_topology_labels::mutate(request, object, lookup)?;
+        }
+        Ok(())
+    }
+
+    /// Like [`validate_first`], with only these plugins.
+    pub fn validate_first<L: Lookup>(
+        self,
+        request: &Request<'_>,
+        object: &Value,
+        old: Option<&Value>,
+        lookup: &L,
+    ) -> Outcome<L::Error> {
+        if self.has(Plugin::LimitRanger) {
+            limit_ranger::validate(request, object, old, lookup)?;
+        }
+        if self.has(Plugin::ServiceAccount) {
+            service_account::validate(request, object, lookup)?;
+        }
+        Ok(())
+    }
+
+    /// Like [`validate_last`], with only these plugins.
+    pub fn validate_last<L: Lookup>(
+        self,
+        request: &Request<'_>,
+        object: &Value,
+        old: Option<&Value>,
+        lookup: &L,
+    ) -> Outcome<L::Error> {
+        if self.has(Plugin::Priority) {
+            priority::validate(request, object, lookup)?;
+        }
+        if self.has(Plugin::PersistentVolumeClaimResize) {
+            claim_resize::validate(request, object, old, lookup)?;
+        }
+        if self.has(Plugin::RuntimeClass) {
+            runtime_class::validate(request, object, lookup)?;
+        }
+        if self.has(Plugin::CertificateSubjectRestriction) {
+            certificates::validate(request, object)?;
+        }
+        if self.has(Plugin::NodeDeclaredFeatureValidator) {
+            node_fit::validate_declared_features(request, object, old, lookup)?;
+        }
+        Ok(())
+    }
+
+    /// Like [`authorization`], with only these plugins.
+    pub fn authorization(self, request: &Request<'_>, object: &Value, old: Option<&Value>) -> Option<Authorization> {
+        let plugin = match request.subresource {
+            "approval" => Plugin::CertificateApproval,
+            _ => Plugin::CertificateSigning,
+        };
+        authorization(request, object, old).filter(|_| self.has(plugin))
+    }
 }

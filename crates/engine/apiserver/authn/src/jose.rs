@@ -8,8 +8,8 @@ use jsonwebtoken::signature::{Error as SignatureError, Signer, Verifier};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, DecodingKeyKind, EncodingKey};
 use ring::rand::SystemRandom;
 use ring::signature::{
-    self, ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey,
-    VerificationAlgorithm,
+    self, ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, RsaKeyPair, RsaParameters, RsaPublicKeyComponents,
+    UnparsedPublicKey, VerificationAlgorithm,
 };
 
 /// Signature algorithms accepted from OIDC providers. Symmetric (HMAC) algorithms are excluded, because anyone with the
@@ -58,8 +58,30 @@ impl JwtSigner for Es256 {
     }
 }
 
-/// Returns a signer. Only ES256 (ECDSA on P-256) is supported for signing.
+struct Rs256(RsaKeyPair);
+
+impl Signer<Vec<u8>> for Rs256 {
+    fn try_sign(&self, message: &[u8]) -> Result<Vec<u8>, SignatureError> {
+        let mut out = vec![0; self.0.public().modulus_len()];
+        let signed = self
+            .0
+            .sign(&signature::RSA_PKCS1_SHA256, &SystemRandom::new(), message, &mut out);
+        signed.map(|()| out).map_err(|_| SignatureError::new())
+    }
+}
+
+impl JwtSigner for Rs256 {
+    fn algorithm(&self) -> Algorithm {
+        Algorithm::RS256
+    }
+}
+
+/// Returns a signer of ES256 (ECDSA on P-256) or RS256. The key is in PKCS #8.
 fn signer(algorithm: &Algorithm, key: &EncodingKey) -> Result<Box<dyn JwtSigner>, Error> {
+    if *algorithm == Algorithm::RS256 && key.family() == AlgorithmFamily::Rsa {
+        let key = RsaKeyPair::from_pkcs8(key.inner()).map_err(|_| ErrorKind::InvalidKeyFormat)?;
+        return Ok(Box::new(Rs256(key)));
+    }
     if *algorithm != Algorithm::ES256 || key.family() != AlgorithmFamily::Ec {
         return Err(ErrorKind::InvalidAlgorithm.into());
     }
@@ -105,7 +127,7 @@ impl JwtVerifier for Verifying {
 }
 
 /// Strips the leading zero bytes of a big-endian number.
-fn significant(number: &[u8]) -> &[u8] {
+pub(crate) fn significant(number: &[u8]) -> &[u8] {
     let zeros = number.iter().take_while(|byte| **byte == 0).count();
     &number[zeros..]
 }

@@ -6,23 +6,23 @@ use data_encoding::BASE64URL_NOPAD;
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
 use ring::digest::{SHA256, digest};
 use ring::rand::SystemRandom;
-use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
+use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _, RsaKeyPair};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use x509_parser::prelude::FromDer as _;
+use x509_parser::public_key::RSAPublicKey;
 use zeroize::Zeroizing;
 
 use crate::jose;
+use crate::key_files::{self, Key};
 
 /// Maximum number of verification keys.
 pub const KEYS_MAX: usize = 16;
 
-/// DER prefix of a P-256 SubjectPublicKeyInfo, up to the point (RFC 5480).
-const SPKI_P256: [u8; 26] = [
-    0x30, 0x59, 0x30, 0x13, 0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01, 0x06, 0x08, 0x2a, 0x86, 0x48, 0xce,
-    0x3d, 0x03, 0x01, 0x07, 0x03, 0x42, 0x00,
-];
 /// Length of an uncompressed point: a tag byte and two coordinates.
 const POINT_BYTES: usize = 65;
+/// Size of the smallest RSA modulus that can verify.
+const MODULUS_BYTES_MIN: usize = 256;
 
 /// An error from service account token keys. It never includes key material.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -44,32 +44,67 @@ pub enum KeysError {
     Sign,
 }
 
-/// A P-256 public key.
+const UNSUPPORTED: KeysError = KeysError::Read {
+    reason: "a key is neither P-256 nor RSA of 2048 to 4096 bits",
+};
+
+/// A public key.
 #[derive(Clone)]
 struct PublicKey {
     /// The key ID (`kid`): a hash of the key, from which the key cannot be derived.
     id: String,
-    point: [u8; POINT_BYTES],
+    /// An uncompressed P-256 point, or an RSAPublicKey.
+    bits: Vec<u8>,
+    algorithm: Algorithm,
+    parameters: Parameters,
 }
 
 impl PublicKey {
     fn of(point: &[u8]) -> Option<Self> {
-        let point: [u8; POINT_BYTES] = point.try_into().ok().filter(|p: &[u8; POINT_BYTES]| p[0] == 4)?;
-        let der = [SPKI_P256.as_slice(), &point].concat();
-        let id = BASE64URL_NOPAD.encode(digest(&SHA256, &der).as_ref());
-        Some(Self { id, point })
-    }
-
-    fn jwk(&self) -> Jwk<'_> {
-        let (x, y) = self.point[1..].split_at(32);
-        Jwk {
-            usage: "sig",
-            kty: "EC",
-            kid: &self.id,
+        if point.len() != POINT_BYTES || point[0] != 4 {
+            return None;
+        }
+        let (x, y) = point[1..].split_at(32);
+        let parameters = Parameters::Ec {
             crv: "P-256",
             alg: "ES256",
             x: BASE64URL_NOPAD.encode(x),
             y: BASE64URL_NOPAD.encode(y),
+        };
+        Some(Self::new(point, Algorithm::ES256, parameters))
+    }
+
+    fn rsa(bits: &[u8]) -> Option<Self> {
+        let (_, key) = RSAPublicKey::from_der(bits).ok()?;
+        let modulus = jose::significant(key.modulus);
+        let parameters = Parameters::Rsa {
+            alg: "RS256",
+            n: BASE64URL_NOPAD.encode(modulus),
+            e: BASE64URL_NOPAD.encode(jose::significant(key.exponent)),
+        };
+        (modulus.len() >= MODULUS_BYTES_MIN).then(|| Self::new(bits, Algorithm::RS256, parameters))
+    }
+
+    fn new(bits: &[u8], algorithm: Algorithm, parameters: Parameters) -> Self {
+        let der = key_files::public_key_info(algorithm == Algorithm::RS256, bits);
+        Self {
+            id: BASE64URL_NOPAD.encode(digest(&SHA256, &der).as_ref()),
+            bits: bits.to_vec(),
+            algorithm,
+            parameters,
+        }
+    }
+
+    fn is_rsa(&self) -> bool {
+        self.algorithm == Algorithm::RS256
+    }
+
+    fn jwk(&self) -> Jwk<'_> {
+        Jwk {
+            usage: "sig",
+            kty: if self.is_rsa() { "RSA" } else { "EC" },
+            kid: &self.id,
+            parameters: &self.parameters,
         }
     }
 }
@@ -81,10 +116,24 @@ struct Jwk<'a> {
     usage: &'static str,
     kty: &'static str,
     kid: &'a str,
-    crv: &'static str,
-    alg: &'static str,
-    x: String,
-    y: String,
+    #[serde(flatten)]
+    parameters: &'a Parameters,
+}
+
+#[derive(Clone, Serialize)]
+#[serde(untagged)]
+enum Parameters {
+    Ec {
+        crv: &'static str,
+        alg: &'static str,
+        x: String,
+        y: String,
+    },
+    Rsa {
+        alg: &'static str,
+        n: String,
+        e: String,
+    },
 }
 
 #[derive(Serialize)]
@@ -145,6 +194,48 @@ impl TokenKeys {
         Self::of(key.to_vec())
     }
 
+    /// Loads the first private key of a PEM file, which is a P-256 or an RSA key. [`Self::from_json`] cannot read RSA
+    /// keys back.
+    pub fn from_pem(pem: &[u8]) -> Result<Self, KeysError> {
+        let private = pem_keys(pem)?.into_iter().find_map(|key| match key {
+            Key::Private(pkcs8) => Some(pkcs8),
+            Key::Public(_) => None,
+        });
+        Self::of_any_type(private.ok_or(KeysError::Read {
+            reason: "the file has no private key",
+        })?)
+    }
+
+    fn of_any_type(pkcs8: Vec<u8>) -> Result<Self, KeysError> {
+        let Ok(pair) = RsaKeyPair::from_pkcs8(&pkcs8) else {
+            return Self::of(pkcs8).map_err(|_| UNSUPPORTED);
+        };
+        jose::install();
+        Ok(Self {
+            public: vec![PublicKey::rsa(pair.public().as_ref()).ok_or(UNSUPPORTED)?],
+            signing: EncodingKey::from_rsa_der(&pkcs8),
+            pkcs8: Zeroizing::new(pkcs8),
+        })
+    }
+
+    /// Adds the public keys, private keys and certificates of a PEM file as verification keys.
+    pub fn accepting_pem(mut self, pem: &[u8]) -> Result<Self, KeysError> {
+        for key in pem_keys(pem)? {
+            let key = match key {
+                Key::Private(pkcs8) => Self::of_any_type(pkcs8)?.public.pop(),
+                Key::Public(bits) => PublicKey::of(&bits).or_else(|| PublicKey::rsa(&bits)),
+            };
+            let key = key.ok_or(UNSUPPORTED)?;
+            if self.public.iter().all(|known| known.id != key.id) {
+                self.public.push(key);
+            }
+            if self.public.len() > KEYS_MAX {
+                return Err(KeysError::TooMany);
+            }
+        }
+        Ok(self)
+    }
+
     /// Returns a new signing key together with the current verification keys, so that existing tokens stay valid.
     pub fn rotated(&self) -> Result<Self, KeysError> {
         Self::generate()?.accepting(self)
@@ -199,7 +290,7 @@ impl TokenKeys {
             signing: BASE64URL_NOPAD.encode(&self.pkcs8),
             verifying: self.public[1..]
                 .iter()
-                .map(|key| BASE64URL_NOPAD.encode(&key.point))
+                .map(|key| BASE64URL_NOPAD.encode(&key.bits))
                 .collect(),
         };
         Zeroizing::new(serde_json::to_string(&stored).unwrap_or_default())
@@ -213,12 +304,16 @@ impl TokenKeys {
 
     /// Returns the signature algorithms in use.
     pub fn algorithms(&self) -> &'static [&'static str] {
-        &["ES256"]
+        match self.public.iter().filter(|key| key.is_rsa()).count() {
+            0 => &["ES256"],
+            count if count == self.public.len() => &["RS256"],
+            _ => &["ES256", "RS256"],
+        }
     }
 
     /// Signs `claims` and returns the JWT.
     pub fn sign(&self, claims: &Value) -> Result<String, KeysError> {
-        let mut header = Header::new(Algorithm::ES256);
+        let mut header = Header::new(self.public[0].algorithm);
         header.typ = None;
         header.kid = Some(self.public[0].id.clone());
         jsonwebtoken::encode(&header, claims, &self.signing).map_err(|_| KeysError::Sign)
@@ -238,13 +333,17 @@ impl TokenKeys {
             return Some(Err("invalid signature, no keys found"));
         }
         for key in candidates {
-            let mut validation = Validation::new(Algorithm::ES256);
+            let mut validation = Validation::new(key.algorithm);
             // The caller checks times and audiences, because this crate has no clock.
             validation.required_spec_claims.clear();
             validation.validate_exp = false;
             validation.validate_aud = false;
-            let decoded =
-                jsonwebtoken::decode::<Map<String, Value>>(token, &DecodingKey::from_ec_der(&key.point), &validation);
+            let decoding = if key.is_rsa() {
+                DecodingKey::from_rsa_der(&key.bits)
+            } else {
+                DecodingKey::from_ec_der(&key.bits)
+            };
+            let decoded = jsonwebtoken::decode::<Map<String, Value>>(token, &decoding, &validation);
             if let Ok(decoded) = decoded {
                 return Some(Ok(decoded.claims));
             }
@@ -271,6 +370,13 @@ impl TokenKeys {
         };
         serde_json::to_string(&configuration).unwrap_or_default()
     }
+}
+
+fn pem_keys(pem: &[u8]) -> Result<Vec<Key>, KeysError> {
+    let keys = key_files::keys(pem).filter(|keys| !keys.is_empty());
+    keys.ok_or(KeysError::Read {
+        reason: "the file has no valid PEM key",
+    })
 }
 
 /// Returns a token's claims without verifying its signature. Use them only to select the authenticator.

@@ -10,6 +10,7 @@
 
 pub mod bootstrap;
 mod jose;
+mod key_files;
 mod keys;
 pub mod legacy;
 mod objects;

@@ -3,12 +3,14 @@
 mod annotation;
 mod csr_signature;
 mod lookup;
+mod owner_references;
 mod plugins;
 mod pod_security;
 mod policies;
 mod reinvocation;
 mod webhooks;
 
+use engenho_admission::Plugin;
 use engenho_apimachinery::storage_key;
 
 pub(crate) use plugins::{Admission, connect};
@@ -42,14 +44,15 @@ pub(crate) fn uses_managed_fields(context: &Context, subresource: &str) -> Resul
 pub(crate) fn create(context: &Context, name: &str) -> Result<TxnExtras, Status> {
     let namespace = &context.info.namespace;
     let mut extras = TxnExtras::default();
-    if !context.resource.namespaced {
+    let has_lifecycle = context.admits_with(Plugin::NamespaceLifecycle);
+    if !context.resource.namespaced || !(has_lifecycle || context.admits_with(Plugin::NamespaceExists)) {
         return Ok(extras);
     }
     let key = storage_key::cluster_scoped(storage_key::NAMESPACES, namespace);
     let Some(stored) = context.storage().get(&key)? else {
         return Err(Status::not_found(NAMESPACES, namespace));
     };
-    if crate::base::object::is_terminating(&*context.server.decoded.get(&stored)?) {
+    if has_lifecycle && crate::base::object::is_terminating(&*context.server.decoded.get(&stored)?) {
         let text = format!("unable to create new content in namespace {namespace} because it is being terminated");
         let cause = Cause {
             reason: "NamespaceTerminating".into(),

@@ -1,6 +1,6 @@
 //! Mutating and validating admission of one write: built-in plugins, policies, webhooks and ResourceQuota.
 
-use engenho_admission::{AdmissionError, FeatureGates, Lookup, Operation, Request, quota};
+use engenho_admission::{AdmissionError, FeatureGates, Lookup, Operation, Plugin, Plugins, Request, quota};
 use engenho_authz::Attributes;
 use engenho_catalog::resource::api_version;
 use engenho_catalog::{SchemaType, Subresource};
@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::lookup::StoreLookup;
 use super::reinvocation::Reinvocation;
-use super::{csr_signature, pod_security, policies, webhooks};
+use super::{csr_signature, owner_references, pod_security, policies, webhooks};
 use crate::base::{object, random};
 use crate::context::Context;
 use crate::context::extension::{Admitter, Write};
@@ -200,6 +200,10 @@ impl<'a> Admission<'a> {
         }
     }
 
+    fn enabled(&self) -> Plugins {
+        self.context.server.flags.admission
+    }
+
     fn refused(&self, refusal: AdmissionError<Status>, object: &Value) -> Status {
         match refusal {
             AdmissionError::Forbidden { message } => {
@@ -290,7 +294,8 @@ impl<'a> Admission<'a> {
     fn plugins(&self, object: &mut Value, old: Option<&Value>) -> Result<(), Status> {
         let entropy = &*self.context.server.deps.entropy;
         let mut suffix = || random::name(entropy, "");
-        engenho_admission::mutate(&self.request(), object, old, &StoreLookup(self.context), &mut suffix)
+        self.enabled()
+            .mutate(&self.request(), object, old, &StoreLookup(self.context), &mut suffix)
             .map_err(|refusal| self.refused(refusal, object))
     }
 
@@ -357,11 +362,20 @@ impl<'a> Admission<'a> {
 
     async fn validate_all(&self, object: &Value, old: Option<&Value>) -> Result<TxnExtras, Status> {
         self.check(object, old).await?;
+        if self.enabled().has(Plugin::OwnerReferencesPermissionEnforcement) {
+            let refusal = owner_references::refusal(self.context, self.subresource, self.name, object, old);
+            if let Some(message) = Box::pin(refusal).await {
+                return Err(self.refused(AdmissionError::Forbidden { message }, object));
+            }
+        }
         let options = self.options();
         self.validate_dynamic(object, old, &options).await?;
         let mut extras = TxnExtras::default();
         for admitter in self.admitters() {
             extras.and(admitter.validate(&self.write(old), object).await?);
+        }
+        if !self.enabled().has(Plugin::ResourceQuota) {
+            return Ok(extras);
         }
         self.timed("ResourceQuota", || {
             let (request, lookup) = (self.request(), StoreLookup(self.context));
@@ -397,6 +411,9 @@ impl<'a> Admission<'a> {
     /// NodeRestriction check of a TokenRequest: authorizes the audiences that a kubelet requests. `object` is the
     /// request as the client sent it.
     pub async fn token(&self, object: &Value) -> Result<(), Status> {
+        if !self.enabled().has(Plugin::NodeRestriction) {
+            return Ok(());
+        }
         let wanted = engenho_admission::token_authorization(&self.request(), object, &StoreLookup(self.context));
         let wanted = wanted.map_err(|refusal| self.refused(refusal, object))?;
         self.authorize(wanted, object).await
@@ -417,16 +434,25 @@ impl<'a> Admission<'a> {
     async fn check(&self, object: &Value, old: Option<&Value>) -> Result<(), Status> {
         let (request, lookup) = (self.request(), StoreLookup(self.context));
         let refused = |refusal| self.refused(refusal, object);
-        self.authorize(engenho_admission::authorization(&request, object, old), object)
+        self.authorize(self.enabled().authorization(&request, object, old), object)
             .await?;
         if old.is_none() && (request.group, request.resource) == ("certificates.k8s.io", "certificatesigningrequests") {
             csr_signature::check(self.context, object)?;
         }
-        engenho_admission::validate_first(&request, object, old, &lookup).map_err(refused)?;
-        self.timed("PodSecurity", || {
-            pod_security::check(self.context, self.operation, self.subresource, object, old)
-        })?;
-        engenho_admission::validate_last(&request, object, old, &lookup).map_err(refused)?;
+        self.enabled()
+            .validate_first(&request, object, old, &lookup)
+            .map_err(refused)?;
+        if self.enabled().has(Plugin::PodSecurity) {
+            self.timed("PodSecurity", || {
+                pod_security::check(self.context, self.operation, self.subresource, object, old)
+            })?;
+        }
+        self.enabled()
+            .validate_last(&request, object, old, &lookup)
+            .map_err(refused)?;
+        if !self.enabled().has(Plugin::PodResizeValidator) {
+            return Ok(());
+        }
         let Some(denial) = engenho_admission::validate_resize(&request, object, old, &lookup).map_err(refused)? else {
             return Ok(());
         };

@@ -4,7 +4,7 @@ mod review;
 
 use std::time::Duration;
 
-use engenho_admission::Lookup;
+use engenho_admission::{Lookup, Plugin};
 use engenho_cel::Bindings;
 use engenho_patch::json_patch;
 use futures_util::future::join_all;
@@ -224,7 +224,7 @@ pub(super) async fn mutate(
     reinvocation: &mut Reinvocation,
 ) -> Result<(), Status> {
     let context = attributes.context;
-    if !webhooks_apply(context) {
+    if !webhooks_apply(context) || !context.admits_with(Plugin::MutatingAdmissionWebhook) {
         return Ok(());
     }
     let webhooks = context.server.webhooks.mutating(&context.server.storage)?;
@@ -331,7 +331,7 @@ async fn change(
 /// Calls the validating webhooks concurrently. Returns the first denial.
 pub(super) async fn validate(attributes: &Attributes<'_>) -> Result<(), Status> {
     let context = attributes.context;
-    if !webhooks_apply(context) {
+    if !webhooks_apply(context) || !context.admits_with(Plugin::ValidatingAdmissionWebhook) {
         return Ok(());
     }
     let webhooks = context.server.webhooks.validating(&context.server.storage)?;

@@ -3,6 +3,7 @@
 mod files;
 mod request;
 
+use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -39,6 +40,8 @@ pub struct AuditLog {
     writer: Mutex<Option<std::thread::JoinHandle<()>>>,
     counters: Counters,
     overflow_reported: Mutex<Option<Instant>>,
+    /// Takes the events in place of the queue.
+    direct: Option<Mutex<Box<dyn Write + Send>>>,
 }
 
 /// Metrics of the audit log.
@@ -93,7 +96,22 @@ impl AuditLog {
             writer: Mutex::new(Some(writer)),
             counters,
             overflow_reported: Mutex::default(),
+            direct: None,
         }))
+    }
+
+    /// Creates a log in kube-apiserver's format, without a hash chain. Each request waits while its event is written to
+    /// `out`, as one line in one call.
+    pub fn blocking(policy: Policy, out: Box<dyn Write + Send>) -> Arc<Self> {
+        Arc::new(Self {
+            policy: policy.into(),
+            queue: Mutex::default(),
+            queued_bytes: Arc::default(),
+            writer: Mutex::default(),
+            counters: Counters::new(),
+            overflow_reported: Mutex::default(),
+            direct: Some(Mutex::new(out)),
+        })
     }
 
     /// Replaces the audit policy for new requests.
@@ -107,8 +125,17 @@ impl AuditLog {
     }
 
     /// Queues an event, or drops it if the queue is full.
-    fn record(&self, event: Vec<u8>) {
+    fn record(&self, mut event: Vec<u8>) {
         self.counters.events.inc();
+        if let Some(out) = &self.direct {
+            event.push(b'\n');
+            let mut out = out.lock();
+            if let Err(error) = out.write_all(&event).and_then(|()| out.flush()) {
+                self.counters.lost("log", 1);
+                tracing::error!(%error, "failed to write audit log");
+            }
+            return;
+        }
         let bytes = event.len();
         let queued = self.queued_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         let sent = match &*self.queue.lock() {

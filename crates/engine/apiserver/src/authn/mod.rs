@@ -118,7 +118,9 @@ async fn by_objects(
             None => Err(Rejected::Unknown),
         };
         match issued {
-            Err(Rejected::Unknown) if for_api => bootstrap::authenticate(token, now_s, &objects),
+            Err(Rejected::Unknown) if for_api && !server.flags.without_bootstrap_tokens => {
+                bootstrap::authenticate(token, now_s, &objects)
+            }
             other => other,
         }
     };

@@ -30,6 +30,7 @@ pub struct StoreAuthorizer {
     nodes: NodeGraphCache,
     chain: Arc<AuthorizerChain>,
     features: Features,
+    aggregates: bool,
 }
 
 #[derive(Default)]
@@ -76,6 +77,16 @@ impl StoreAuthorizer {
             nodes: NodeGraphCache::default(),
             chain,
             features,
+            aggregates: true,
+        }
+    }
+
+    /// Uses only the stored rules of an aggregated ClusterRole, as kube-apiserver does without its controller manager.
+    #[must_use]
+    pub fn without_aggregation(self) -> Self {
+        Self {
+            aggregates: false,
+            ..self
         }
     }
 
@@ -121,7 +132,8 @@ impl StoreAuthorizer {
             }
         }
         // Aggregate ClusterRoles here, so that their rules apply before the controller has written them.
-        match aggregate(&kinds[1]) {
+        let aggregated: &[Value] = if self.aggregates { &kinds[1] } else { &[] };
+        match aggregate(aggregated) {
             Ok(changes) => {
                 for change in changes {
                     let role = kinds[1]

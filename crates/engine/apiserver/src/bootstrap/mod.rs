@@ -34,10 +34,16 @@ const RESTORE_ATTEMPTS_MAX: usize = 3;
 /// Reconciliation only adds rules and subjects, so a server of an older version does not undo that of a newer one.
 pub fn bootstrap(api: &ApiServer, fence: Option<u64>) -> BoxFuture<'_, Result<usize, Status>> {
     Box::pin(async move {
+        let flags = &api.inner.flags;
         let objects = boot::objects_for_version(api.options().features.version())
             .chain([token_tracking(api)])
             .chain((!api.options().without_metrics_api).then(roles::metrics_reader))
-            .chain(roles::of_other_controllers())
+            .chain(
+                roles::of_other_controllers()
+                    .into_iter()
+                    .filter(|_| !flags.without_own_roles),
+            )
+            .chain(flags.is_standalone.then(|| default_service_cidr(api)))
             .chain(kubernetes_service(api));
         let created = create_missing(api, objects.collect(), fence).await?;
         Ok(created + services::claim_all(&api.inner, fence).await?)
@@ -72,7 +78,7 @@ async fn create_missing(api: &ApiServer, objects: Vec<Value>, fence: Option<u64>
         if object["kind"] == "ClusterRoleBinding" && object::name(&object) == "system:public-info-viewer" {
             object = public_info_binding(api, resource, object)?;
         }
-        if object["kind"] == "Namespace" && object::name(&object) == "kube-system" {
+        if object["kind"] == "Namespace" && object::name(&object) == "kube-system" && !api.inner.flags.is_standalone {
             object["metadata"]["annotations"][POD_FAILOVER] = "true".into();
             object["metadata"]["annotations"][KEEP_DELETED_CLAIMS] = "24h".into();
         }
@@ -247,6 +253,19 @@ fn token_tracking(api: &ApiServer) -> Value {
         "kind": "ConfigMap",
         "metadata": {"name": "kube-apiserver-legacy-service-account-token-tracking", "namespace": "kube-system"},
         "data": {"since": today},
+    })
+}
+
+/// Returns the default ServiceCIDR as kube-apiserver creates it. In a cluster, a controller does that.
+fn default_service_cidr(api: &ApiServer) -> Value {
+    let cidrs: Vec<&str> = api.options().service_cidr.split(',').collect();
+    let message = "Kubernetes default Service CIDR is ready";
+    json!({
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "ServiceCIDR",
+        "metadata": {"name": "kubernetes"},
+        "spec": {"cidrs": cidrs},
+        "status": {"conditions": [{"type": "Ready", "status": "True", "reason": "", "message": message}]},
     })
 }
 

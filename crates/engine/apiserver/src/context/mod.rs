@@ -2,6 +2,7 @@
 
 pub(crate) mod deps;
 pub mod extension;
+pub(crate) mod flags;
 pub mod heartbeat;
 pub(crate) mod observers;
 mod recent_heartbeats;
@@ -94,6 +95,11 @@ impl Context {
     pub fn custom_version(&self) -> Option<(&CrdVersion, &Version)> {
         let custom = self.served.custom(&self.resource)?;
         Some((custom, custom.version()?))
+    }
+
+    /// Returns whether an admission plugin is enabled.
+    pub fn admits_with(&self, plugin: engenho_admission::Plugin) -> bool {
+        self.server.flags.admission.has(plugin)
     }
 
     /// Returns the strategy of the requested resource, or of one of its subresources.

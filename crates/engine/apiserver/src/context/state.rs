@@ -15,6 +15,7 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use super::deps::Deps;
+use super::flags::{ServerFlags, ServerSetup};
 use super::recent_heartbeats::RecentHeartbeats;
 use super::usage::UsageCache;
 use crate::admission_config::policies::Policies;
@@ -40,6 +41,9 @@ type Loopback = for<'a> fn(&'a Arc<ServerState>, Request<Body>) -> BoxFuture<'a,
 /// State shared by all requests.
 pub(crate) struct ServerState {
     pub deps: Deps,
+    pub flags: ServerFlags,
+    /// Permits of read-only and of mutating requests, if they replace APF and have a limit.
+    pub in_flight: [Option<Semaphore>; 2],
     pub storage: Storage,
     pub decoded: DecodedCache,
     pub metrics: Metrics,
@@ -78,7 +82,7 @@ pub(crate) struct ServerState {
 
 impl ServerState {
     /// Creates the state with empty caches.
-    pub fn new(mut deps: Deps, loopback: Loopback) -> Self {
+    pub fn new(ServerSetup { mut deps, flags }: ServerSetup, loopback: Loopback) -> Self {
         let version = deps.options.features.version();
         if deps.version.minor.parse::<u32>() != Ok(version.minor()) {
             deps.version = deps.version.for_version(version);
@@ -103,7 +107,10 @@ impl ServerState {
             deps.clock.clone(),
             customs.clone(),
         );
+        let permits = |limit: u32| (limit > 0).then(|| Semaphore::new(limit as usize));
         Self {
+            in_flight: flags.max_in_flight.unwrap_or_default().map(permits),
+            flags,
             storage,
             decoded: DecodedCache::default(),
             authn_permits: Semaphore::new(deps.options.requests_max),

@@ -6,10 +6,10 @@ use engenho_authn::Accepted;
 use http::Request;
 use tokio::time::Instant;
 
-use super::timeout::REQUEST_TIMEOUT_MAX;
 use crate::authn;
 use crate::authorizer::Identity;
 use crate::context::ServerState;
+use crate::context::flags::REQUEST_TIMEOUT_MAX;
 use crate::metrics::AuthnResult;
 use crate::protocol::body::Body;
 use crate::protocol::identity;

@@ -8,6 +8,7 @@ mod authentication;
 mod authorization;
 mod flow_control;
 mod impersonation;
+mod max_in_flight;
 mod metrics;
 mod recovery;
 mod retry;
@@ -22,7 +23,6 @@ use tokio::time::Instant;
 use tracing::{Instrument as _, Span};
 
 use self::audit::Audit;
-pub(crate) use self::timeout::REQUEST_TIMEOUT_MAX;
 use crate::audit::AuditContext;
 use crate::authorizer::Identity;
 use crate::base::random;
@@ -183,6 +183,10 @@ impl Chain<'_> {
         let event: Option<&AuditContext> = audited.map(Arc::as_ref);
         let user = impersonation::apply(server, info, authenticated, request.headers_mut(), event).await?;
         let limits = flow_control::limits(info, &request);
+        let _permit = match max_in_flight::enter(scope, &user, limits) {
+            Ok(permit) => permit,
+            Err(rejection) => return Ok(rejection),
+        };
         // Released when the handler returns, which for a watch is when its stream begins.
         let _seats = match flow_control::enter(scope, &user, limits, timeout, stats).await {
             Ok(seats) => seats,

@@ -11,16 +11,14 @@ use crate::protocol::options;
 use crate::protocol::respond::text;
 use crate::protocol::status::Status;
 
-/// Upper bound of the `timeout` parameter, and its default (as upstream).
-pub(crate) const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(60);
-
 /// Returns the request's timeout.
 pub(super) fn of(scope: &Scope<'_>) -> Result<Duration, Status> {
+    let timeout_max = scope.server.flags.request_timeout;
     if scope.is_long_running {
-        return Ok(REQUEST_TIMEOUT_MAX);
+        return Ok(timeout_max);
     }
     let requested = options::request_timeout(&scope.info.query)?;
-    Ok(requested.map_or(REQUEST_TIMEOUT_MAX, |timeout| timeout.min(REQUEST_TIMEOUT_MAX)))
+    Ok(requested.map_or(timeout_max, |timeout| timeout.min(timeout_max)))
 }
 
 /// Runs the rest of the chain. Returns `None` if the request times out.

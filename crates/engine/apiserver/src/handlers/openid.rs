@@ -36,7 +36,8 @@ pub(crate) fn handle(
     let document = if path == KEYS {
         issuer.keys().jwks()
     } else {
-        let uri = format!("{}{KEYS}", issuer.name().trim_end_matches('/'));
+        let own = || format!("{}{KEYS}", issuer.name().trim_end_matches('/'));
+        let uri = server.flags.jwks_uri.clone().unwrap_or_else(own);
         issuer.keys().openid_configuration(issuer.name(), &uri)
     };
     let mut response = respond::bytes(StatusCode::OK, media, document);

@@ -43,6 +43,7 @@ pub(crate) async fn create(context: &Context) -> Result<Response<Body>, Status> 
     let account = found(context, "serviceaccounts", &context.info.namespace, name)?;
     complete(context, &mut request, &account, &issuer, &at)?;
     admission.validate(&request, None).await?;
+    shorten(context, &mut request);
     let token = issue(context, &request, &account, &issuer)?;
     request["status"] = token;
     if request["spec"].get("boundObjectRef").is_none() {
@@ -54,6 +55,22 @@ pub(crate) async fn create(context: &Context) -> Result<Response<Body>, Status> 
 fn default(request: &mut Value) {
     if request["spec"]["expirationSeconds"].is_null() {
         request["spec"]["expirationSeconds"] = EXPIRATION_S_DEFAULT.into();
+    }
+}
+
+/// Limits the lifetime to the server's maximum.
+fn shorten(context: &Context, request: &mut Value) {
+    let seconds = request["spec"]["expirationSeconds"].as_i64().unwrap_or_default();
+    if let Some(limit) = context
+        .server
+        .flags
+        .token_lifetime_s_max
+        .filter(|limit| seconds > *limit)
+    {
+        context.warn(format!(
+            "requested expiration of {seconds} seconds shortened to {limit} seconds"
+        ));
+        request["spec"]["expirationSeconds"] = limit.into();
     }
 }
 
@@ -217,6 +234,7 @@ fn issue(context: &Context, request: &Value, account: &Value, issuer: &Issuer) -
     // is audited.
     let extended =
         bound.pod.is_some() && seconds == WARN_ONLY_S && own && !context.server.deps.options.without_token_extension;
+    let extended_s = EXTENDED_S.min(context.server.flags.token_lifetime_s_max.unwrap_or(EXTENDED_S));
     let id = random::uuid(&*context.server.deps.entropy);
     let now_s = (context.server.deps.clock.unix_ms() / 1000).cast_signed();
     let token = issuer.issue(&Grant {
@@ -227,7 +245,7 @@ fn issue(context: &Context, request: &Value, account: &Value, issuer: &Issuer) -
         secret: bound.secret,
         node: bound.node,
         now_s,
-        lifetime_s: if extended { EXTENDED_S } else { seconds },
+        lifetime_s: if extended { extended_s } else { seconds },
         warn_after_s: extended.then_some(seconds),
         id: &id,
     });

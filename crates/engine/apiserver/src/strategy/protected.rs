@@ -12,7 +12,7 @@ pub(super) struct Namespaces;
 
 impl Hooks for Namespaces {
     fn check_delete(&self, context: &Context, name: &str) -> Result<(), Status> {
-        if IMMORTAL_NAMESPACES.contains(&name) {
+        if IMMORTAL_NAMESPACES.contains(&name) && context.admits_with(engenho_admission::Plugin::NamespaceLifecycle) {
             return Err(Status::forbidden(
                 context.gr(),
                 name,

@@ -77,6 +77,12 @@ pub fn add_endpoints(manager: &mut Manager) {
     add_cluster_addresses(manager);
 }
 
+/// Adds the part of [`add_endpoints`] that upstream runs in kube-apiserver: the endpoints of the Service `kubernetes`.
+pub fn add_kubernetes_service(manager: &mut Manager) {
+    let context = manager.context().clone();
+    manager.add_reconciler(kubernetes_service::KubernetesService::new(&context));
+}
+
 /// Adds the part of [`add_endpoints`] that members need: ServiceCIDRs, the API's endpoints and node IPAM.
 pub fn add_cluster_addresses(manager: &mut Manager) {
     let context = manager.context().clone();

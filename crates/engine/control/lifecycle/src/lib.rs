@@ -42,6 +42,12 @@ pub fn add(manager: &mut Manager) {
     manager.add_reconciler(leases::LeaseCollector::new(&context));
 }
 
+/// Adds only the garbage collector, which is part of [`add`].
+pub fn add_garbage_collector(manager: &mut Manager) {
+    let context = manager.context().clone();
+    manager.add_reconciler(garbage_collector::GarbageCollector::new(&context));
+}
+
 /// Adds the controller that signs approved CertificateSigningRequests.
 pub fn add_signer(manager: &mut Manager, authority: Arc<dyn Authority>) {
     let context = manager.context().clone();

@@ -19,9 +19,14 @@ pub(crate) struct ClusterAuthenticationTrust {
 
 impl ClusterAuthenticationTrust {
     pub fn new(context: &ControllerContext) -> Self {
+        let deps = &context.deps;
+        Self::publishing(context, entries(&deps.root_ca_pem, deps.front_proxy_ca_pem.as_deref()))
+    }
+
+    pub fn publishing(context: &ControllerContext, entries: BTreeMap<String, String>) -> Self {
         Self {
             client: context.privileged_client("kube-apiserver"),
-            entries: entries(&context.deps.root_ca_pem, context.deps.front_proxy_ca_pem.as_deref()),
+            entries,
         }
     }
 }
@@ -48,7 +53,7 @@ fn entries(root_ca_pem: &str, front_proxy_ca_pem: Option<&str>) -> BTreeMap<Stri
 fn completed(existing: &ConfigMap, entries: &BTreeMap<String, String>) -> Option<ConfigMap> {
     let mut completed = existing.clone();
     completed.data.get_or_insert_default().extend(entries.clone());
-    (completed != *existing).then_some(completed)
+    (!entries.is_empty() && completed != *existing).then_some(completed)
 }
 
 impl Reconciler for ClusterAuthenticationTrust {

@@ -18,6 +18,7 @@ mod quota;
 mod resourceclaims;
 mod rootca;
 mod serviceaccounts;
+mod standalone;
 mod storage_protection;
 mod tokens;
 
@@ -38,6 +39,7 @@ use nodes::Nodes;
 use quota::Quotas;
 use rootca::RootCa;
 use serviceaccounts::ServiceAccounts;
+pub use standalone::{ControllerSet, StandaloneControllers};
 use storage_protection::Protection;
 use tokens::Tokens;
 
@@ -185,9 +187,18 @@ impl Controllers {
 
     /// Adds all enabled controllers to the manager.
     pub fn add(manager: &mut Manager, settings: &Settings) -> Option<Arc<Scheduler>> {
+        let context = manager.context().clone();
+        manager.add_reconciler(Bootstrap::new(&context.deps));
+        Self::add_after_bootstrap(manager, settings, ClusterAuthenticationTrust::new(&context))
+    }
+
+    fn add_after_bootstrap(
+        manager: &mut Manager,
+        settings: &Settings,
+        trust: ClusterAuthenticationTrust,
+    ) -> Option<Arc<Scheduler>> {
         let context = &manager.context().clone();
         let deps = &context.deps;
-        manager.add_reconciler(Bootstrap::new(deps));
         if !settings.without_core_controllers {
             manager.add_reconciler(Nodes::new(deps));
             manager.add_reconciler(Namespaces::new(context));
@@ -202,7 +213,7 @@ impl Controllers {
         manager.add_reconciler(Compaction::new(deps, settings.retention));
         manager.add_reconciler(Crds::new(deps));
         manager.add_reconciler(ApiServices::new(deps));
-        manager.add_reconciler(ClusterAuthenticationTrust::new(context));
+        manager.add_reconciler(trust);
         manager.add_reconciler(FlowControl::new(deps));
         manager.add_reconciler(Leases::new(deps));
         manager.add_reconciler(EventTtl::new(deps));

@@ -25,6 +25,7 @@ const CAUSES_MAX: usize = 64;
 pub(in crate::admission) fn may_mutate(context: &Context) -> Result<bool, Status> {
     let server = &context.server;
     Ok(context.features().enabled(Feature::MutatingAdmissionPolicy)
+        && context.admits_with(engenho_admission::Plugin::MutatingAdmissionPolicy)
         && policies_apply(context)
         && !server.policies.mutating(&server.storage)?.is_empty())
 }

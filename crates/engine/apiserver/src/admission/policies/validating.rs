@@ -44,7 +44,7 @@ impl Denied {
 /// Evaluates all matching policies and records their warnings and audit annotations. Returns the first denial.
 pub(crate) async fn check(attributes: &Attributes<'_>) -> Result<(), Status> {
     let context = attributes.context;
-    if !policies_apply(context) {
+    if !policies_apply(context) || !context.admits_with(engenho_admission::Plugin::ValidatingAdmissionPolicy) {
         return Ok(());
     }
     let hooks = context.server.policies.current(&context.server.storage)?;

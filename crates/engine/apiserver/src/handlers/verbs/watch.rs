@@ -36,9 +36,6 @@ use crate::storage::{is_encrypted_value, parse_stored};
 use crate::strategy::custom::{self, served};
 use crate::strategy::{hooks, leases};
 
-/// Minimum duration of a watch without `timeoutSeconds`. The actual one is random, up to twice this, so that clients do
-/// not all reconnect at once.
-const TIMEOUT_MIN: Duration = Duration::from_secs(1800);
 /// Interval of bookmarks.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -196,7 +193,8 @@ fn timeout(context: &Context, requested: Option<Duration>) -> Duration {
     requested.unwrap_or_else(|| {
         let mut random = [0_u8; 2];
         context.server.deps.entropy.fill(&mut random);
-        TIMEOUT_MIN + TIMEOUT_MIN * u32::from(u16::from_le_bytes(random)) / u32::from(u16::MAX)
+        let shortest = context.server.flags.watch_timeout_min;
+        shortest + shortest * u32::from(u16::from_le_bytes(random)) / u32::from(u16::MAX)
     })
 }
 

@@ -16,14 +16,11 @@ use serde_json::{Value, json};
 
 use super::families::family_of;
 use crate::base::{object, random};
+pub use crate::context::flags::NODE_PORTS;
 use crate::protocol::status::Status;
 use crate::storage::{Storage, TxnExtras};
 use crate::strategy::fields;
 
-/// The node port range.
-pub const NODE_PORTS: RangeInclusive<u16> = 30_000..=32_767;
-/// End of the static band, which is reserved for explicitly requested node ports until the dynamic band is full.
-const NODE_PORTS_STATIC_END: u16 = 30_086;
 /// Key prefix of node port allocations.
 pub const NODE_PORT_KEYS: &str = storage_key::NODE_PORTS;
 /// Field manager of IPAddress objects.
@@ -47,8 +44,8 @@ pub(crate) enum AllocationError {
     #[error("provided port is already allocated")]
     PortTaken,
     /// The port is outside the node port range.
-    #[error("provided port is not in the valid range. The range of valid ports is {}-{}", NODE_PORTS.start(), NODE_PORTS.end())]
-    ForeignPort,
+    #[error("provided port is not in the valid range. The range of valid ports is {0}-{1}")]
+    ForeignPort(u16, u16),
     /// The range has no free address or port.
     #[error("range is full")]
     Full,
@@ -135,7 +132,9 @@ pub(crate) struct Allocator<'a> {
     freed: BTreeSet<String>,
     /// Node ports that a scan of this request has found in use, by offset in the range. Later scans skip the lookup.
     is_port_used: Vec<bool>,
-    /// The node ports that may be requested. Free ones always come from [`NODE_PORTS`].
+    /// The range from which free node ports come.
+    pub ports: RangeInclusive<u16>,
+    /// The node ports that may be requested.
     pub allowed_ports: RangeInclusive<u16>,
 }
 
@@ -159,6 +158,7 @@ impl<'a> Allocator<'a> {
             taken: BTreeSet::new(),
             freed: BTreeSet::new(),
             is_port_used: Vec::new(),
+            ports: NODE_PORTS,
             allowed_ports: NODE_PORTS,
         }
     }
@@ -270,7 +270,7 @@ impl<'a> Allocator<'a> {
     /// Allocates a requested node port.
     pub fn port(&mut self, port: u16) -> Result<(), AllocationError> {
         if !self.allowed_ports.contains(&port) {
-            return Err(AllocationError::ForeignPort);
+            return Err(AllocationError::ForeignPort(*self.ports.start(), *self.ports.end()));
         }
         let key = format!("{NODE_PORT_KEYS}{port}");
         if !self.is_free(&key) {
@@ -282,12 +282,15 @@ impl<'a> Allocator<'a> {
 
     /// Allocates a free node port.
     pub fn any_port(&mut self) -> Result<u16, AllocationError> {
-        let (start, middle) = (u128::from(*NODE_PORTS.start()), u128::from(NODE_PORTS_STATIC_END));
-        let end = u128::from(*NODE_PORTS.end()) + 1;
-        self.is_port_used.resize(NODE_PORTS.len(), false);
-        for part in [middle..end, start..middle] {
+        let (first, count) = (*self.ports.start(), self.ports.len());
+        let (start, size) = (u128::from(first), count as u128);
+        // The static band is left to explicitly requested ports until the rest is full.
+        let band = if size <= 16 { 0 } else { (size / 32).clamp(16, 128) };
+        let (middle, end) = (start + band, start + size);
+        self.is_port_used.resize(count, false);
+        for part in [middle..end, start..middle].into_iter().filter(|part| !part.is_empty()) {
             for port in from_random_offset(part, self.entropy).filter_map(|port| u16::try_from(port).ok()) {
-                let is_used = &mut self.is_port_used[usize::from(port - NODE_PORTS.start())];
+                let is_used = &mut self.is_port_used[usize::from(port - first)];
                 if !std::mem::replace(is_used, true) && self.port(port).is_ok() {
                     return Ok(port);
                 }

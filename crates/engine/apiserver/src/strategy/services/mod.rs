@@ -26,7 +26,7 @@ pub(super) struct Services;
 
 impl Hooks for Services {
     fn begin_create(&self, context: &Context, object: &mut Value) -> Result<TxnExtras, Status> {
-        create(context, object, NODE_PORTS)
+        create(context, object, context.server.flags.node_ports.clone())
     }
 
     fn begin_update(&self, context: &Context, new: &mut Value, old: &Value) -> Result<TxnExtras, Status> {
@@ -58,14 +58,17 @@ fn invalid(context: &Context, service: &Value, errors: &[FieldError]) -> Status 
 }
 
 fn allocator<'a>(context: &'a Context, owner: (&'a str, &'a str), ranges: Vec<Range>) -> Allocator<'a> {
-    Allocator::new(
+    let mut allocator = Allocator::new(
         context.storage(),
         &context.catalog,
         &*context.server.deps.entropy,
         ranges,
         owner,
         context.now(),
-    )
+    );
+    allocator.ports = context.server.flags.node_ports.clone();
+    allocator.allowed_ports = allocator.ports.clone();
+    allocator
 }
 
 /// Returns the CIDRs from which a request may allocate cluster IPs.

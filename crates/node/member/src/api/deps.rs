@@ -1,0 +1,56 @@
+//! The dependencies of an API server that follow from its configuration, with or without a member.
+
+use std::sync::Arc;
+
+use engenho_apiserver::{Deps, EncryptionPolicy, NoHeartbeats, Options, StoreAuthorizer};
+use engenho_catalog::discovery::ServerAddress;
+use engenho_features::Features;
+use engenho_store::StoreClient;
+use revoada_core::MemberId;
+use revoada_core::env::{Clock, Entropy};
+
+use super::ApiServerConfig;
+
+impl ApiServerConfig {
+    /// Returns the dependencies of an API server on `store`. The caller adds what comes from a cluster: heartbeats, the
+    /// token issuer, client certificates and the Service CIDR.
+    pub fn into_deps(
+        self,
+        store: StoreClient,
+        features: Features,
+        encryption: EncryptionPolicy,
+        clock: Arc<dyn Clock>,
+        entropy: Arc<dyn Entropy>,
+    ) -> Deps {
+        let authorizer = StoreAuthorizer::for_cluster(Arc::clone(&store.store), self.authorizers, features);
+        Deps {
+            store,
+            clock,
+            entropy,
+            authorizer: Arc::new(authorizer),
+            heartbeats: Arc::new(NoHeartbeats),
+            encryption,
+            member_name: Arc::new(|id: &MemberId| id.short()),
+            tokens: Some(self.tokens),
+            issuer: None,
+            further_tokens: self.further_tokens,
+            outbound: self.outbound,
+            proxy_certificate: None,
+            version: self.version.for_version(features.version()),
+            observers: self.observers,
+            options: Options {
+                features,
+                advertised_port: self.address.port(),
+                without_metrics_api: self.without_metrics_api,
+                without_token_extension: self.without_token_extension,
+                extensions: self.extensions,
+                pod_security: self.pod_security,
+                addresses: vec![ServerAddress {
+                    client_cidr: "0.0.0.0/0".to_owned(),
+                    server_address: self.address.to_string(),
+                }],
+                ..Options::default()
+            },
+        }
+    }
+}
