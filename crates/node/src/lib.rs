@@ -7,6 +7,7 @@ pub mod commands;
 mod compat;
 mod container;
 mod entry_points;
+mod envtest;
 mod init;
 mod logging;
 pub mod output;
@@ -26,6 +27,9 @@ pub use self::compat::{admin, snapshot, upgrade};
 pub fn main() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().collect();
     // Hidden subcommands come first, because they manage their own children and signals.
+    if let Some(code) = envtest::run(&arguments) {
+        return code;
+    }
     if let Some(code) = entry_points::run(&arguments).or_else(|| init::run(&arguments)) {
         return code;
     }

@@ -50,6 +50,10 @@ impl FromArgMatches for Cli {
                 common: Common::from_arg_matches(matches)?,
                 command,
             },
+            None if matches.subcommand_name() == Some(super::envtest::NAME) => CommandLine {
+                common: Common::from_arg_matches(matches)?,
+                command: super::envtest::stand_in(),
+            },
             None => CommandLine::from_arg_matches(matches)?,
         };
         command.collect_disabled(matches);

@@ -130,6 +130,8 @@ pub enum Origin {
 pub struct EffectiveConfig {
     /// The configuration file that was read.
     pub file: Option<PathBuf>,
+    /// The arguments of `envtest`, for which `Command` has no variant.
+    pub(crate) envtest: Option<super::EnvtestArgs>,
     values: BTreeMap<String, (Vec<String>, Origin)>,
     command: String,
     /// All keys of the file, also those of other commands.
@@ -171,6 +173,7 @@ impl EffectiveConfig {
             Some((name.to_owned(), (texts, origin)))
         };
         Self {
+            envtest: None,
             file: Some(settings.path.clone()).filter(|path| !path.as_os_str().is_empty()),
             values: command.get_arguments().filter_map(value).collect(),
             command: names.join(" "),

@@ -14,6 +14,7 @@ mod config_file;
 mod config_task;
 mod data_flags;
 mod effective;
+mod envtest;
 mod host;
 pub(crate) mod ignored;
 mod import;
@@ -46,6 +47,7 @@ pub use command_line::Cli;
 pub(crate) use config_task::{ChangeFlags, ConfigTask};
 pub use data_flags::registries;
 pub use effective::{ConfigKey, EffectiveConfig, Origin, member_keys};
+pub(crate) use envtest::EnvtestArgs;
 pub use host::{ConfigCommand, DevArgs, DoctorArgs, Init, InstallArgs, ResetArgs, SupportBundleArgs, UninstallArgs};
 pub use import::{
     ExportArgs, ImportArgs, ImportCommand, ImportFinishArgs, ImportGatewayArgs, ImportImagesArgs,

@@ -30,7 +30,8 @@ pub enum ParseError {
 pub fn command() -> Command {
     let log_is_filter = std::env::var("ENGENHO_LOG").is_ok_and(|value| !matches!(value.as_str(), "json" | "text"));
     let level_is_set = std::env::var_os("ENGENHO_LOG_LEVEL").is_some();
-    adjust(Cli::command(), &mut |arg| {
+    let root = Cli::command().subcommand(super::EnvtestArgs::command());
+    adjust(root, &mut |arg| {
         let arg = match arg.get_action() {
             ArgAction::SetTrue => arg.value_parser(BoolishValueParser::new()),
             _ => arg,
@@ -96,6 +97,10 @@ fn with_settings(command: Command, settings: &ConfigFile) -> Result<Command, Com
 
 /// Parses the arguments of the process, which start with the program name.
 pub fn parse(arguments: &[OsString]) -> Result<Cli, ParseError> {
+    // The tests of an operator have nothing to do with a member on the same machine.
+    if arguments.get(1).is_some_and(|name| name == super::envtest::NAME) {
+        return parse_with(arguments, &ConfigFile::default());
+    }
     if let Some(path) = config_path(arguments, std::env::var_os("ENGENHO_CONFIG")) {
         let settings = ConfigFile::read(&path, &keys(&command())).map_err(ParseError::Usage)?;
         return parse_with(arguments, &settings);
@@ -167,6 +172,7 @@ fn parse_once(arguments: &[OsString], settings: &ConfigFile) -> Result<(Cli, Com
     cli.effective.volume_task = volume_task;
     cli.effective.config_task = config_task;
     cli.invoked = format!("engenho {}", cli.effective.command());
+    cli.effective.envtest = super::EnvtestArgs::of(&matches);
     Ok((cli, command, matches))
 }
 

@@ -51,7 +51,7 @@ impl Scope {
             ("dev" | "doctor", "") | ("config", "show") => Self::Host,
             ("forward", "") => Self::Kubeconfig,
             ("volume", "backups" | "forget") => Self::Repository,
-            ("completion" | "man" | "version", "")
+            ("completion" | "envtest" | "man" | "version", "")
             | ("audit", "verify")
             | ("caixa", "convert")
             | ("config", "check" | "schema") => Self::Offline,

@@ -75,6 +75,9 @@ pub fn execute(mut cli: Cli) -> Result<(), CommandError> {
             false => format!("warning: {warning}"),
         });
     }
+    if let Some(args) = &cli.effective.envtest {
+        return crate::envtest::assets::run(args).map_err(|error| error.or_hint(help));
+    }
     dev::discovery::redirect(&mut cli)?;
     let missing_sudo = missing_sudo::MissingSudo::check(&cli);
     let result = dispatch(cli).map_err(|error| match fallback {

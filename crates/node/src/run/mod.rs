@@ -3,7 +3,7 @@
 pub mod announce;
 mod bootstrap;
 mod calls;
-mod components;
+pub(crate) mod components;
 pub mod config;
 mod consensus_threads;
 pub mod etcd;

@@ -155,7 +155,11 @@ impl<'a> Audit<'a> {
             Some(Scope::Offline) => self.ignore(true, "data-dir kubeconfig context", &on),
             Some(Scope::Member | Scope::MemberAndCluster) | None => {}
         }
-        self.ignore(matches!(command, "completion" | "man" | "config schema"), "config", &on);
+        self.ignore(
+            matches!(command, "completion" | "envtest" | "man" | "config schema"),
+            "config",
+            &on,
+        );
         let lacks_wide = self.is("output", "wide") && !WIDE.contains(&command);
         self.ignore(lacks_wide, "output", &format!("{on}, which has no wide format"));
     }

@@ -259,7 +259,8 @@ async fn announce_version(member: Member, local: Arc<api::LocalApi>, announcer: 
     }
 }
 
-fn version_info() -> VersionInfo {
+/// Returns the response of `/version`.
+pub fn version_info() -> VersionInfo {
     VersionInfo::new(
         format!("{KUBERNETES_VERSION}+engenho{VERSION}"),
         COMMIT.to_owned(),

@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::admin_socket::AdminSocket;
 pub use self::api_listener::ApiListener;
-pub use self::control_plane::{ControlPlane, ReloadableConfig};
+pub use self::control_plane::{ControlPlane, ReloadableConfig, version_info};
 pub use self::credentials::{Credentials, ServingIdentity};
 pub use self::endpoint::Endpoint;
 pub use self::maintenance::Maintenance;
