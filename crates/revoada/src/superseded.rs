@@ -7,10 +7,14 @@ use std::collections::BTreeSet;
 
 use data_encoding::HEXLOWER;
 use revoada_core::chain::{AccessChange, Block, Event, Seal, Standing, verify_signature};
+use revoada_core::release::{ReleaseHistory, ReleaseRecord};
 use revoada_core::rotation::{KeyKinds, Step};
 use revoada_core::state::MeshState;
 use revoada_core::{Class, ClusterId, Hash32, MemberId};
 use serde::{Deserialize, Serialize};
+
+/// Reason of the blocks that apply a revocation again.
+pub(crate) const REASON: &str = "applied again after a restore or recovery";
 
 /// Number of latest seals that are kept as proof. A seal covers all earlier blocks.
 const SEALS_MAX: usize = 16;
@@ -109,7 +113,7 @@ impl Superseded {
             seals: seals.map(|(_, seal)| seal.clone()).collect(),
             spent_tickets: Vec::from_iter(issued.filter(|id| is_valid.contains(id) && !was_valid.contains(id))),
         };
-        (!superseded.outstanding(new, 0).is_empty()).then_some(superseded)
+        (!superseded.outstanding(new, 0).is_empty() || superseded.release_keys(new).is_some()).then_some(superseded)
     }
 
     /// Returns the part of an untrusted member's blocks that is proven: they branch off the `current` chain, and one of
@@ -226,6 +230,35 @@ impl Superseded {
         let credentials = serials.into_iter().map(Revocation::Certificate);
         let credentials = credentials.chain(valid.map(|ticket| Revocation::Ticket(ticket.id)));
         credentials.chain(members).chain(rotation).collect()
+    }
+
+    /// Returns the change of release keys that `current` lacks. Removed keys are removed again, unless an operator has added
+    /// them since. Added keys return only to a cluster that would have none, because these blocks may end before a removal.
+    pub(crate) fn release_keys(&self, current: &MeshState) -> Option<ReleaseRecord> {
+        current.chain().filter(|chain| chain.cluster() == self.cluster)?;
+        let key_change = |block: &Block| match ReleaseRecord::of(&block.event)? {
+            ReleaseRecord::Keys { added, removed } => Some((added, removed)),
+            _ => None,
+        };
+        let (mut added, mut removed) = (Vec::new(), Vec::new());
+        for (more, fewer) in self.blocks.iter().filter_map(key_change) {
+            added.retain(|key| !fewer.contains(key));
+            removed.retain(|key| !more.contains(key));
+            added.extend(more);
+            removed.extend(fewer);
+        }
+        let fork = self.blocks.first()?.index;
+        let by_operator = |block: &&Block| block.index >= fork && block.reason != REASON;
+        for (more, _) in current.blocks().iter().filter(by_operator).filter_map(key_change) {
+            removed.retain(|key| !more.contains(key));
+            added.clear();
+        }
+        let history = ReleaseHistory::of(current.blocks());
+        removed.retain(|key| history.keys().contains(key));
+        if !history.keys_after(&[], &removed).is_empty() {
+            added.clear();
+        }
+        (!added.is_empty() || !removed.is_empty()).then_some(ReleaseRecord::Keys { added, removed })
     }
 
     /// Returns the rotation of the keys that these blocks replace and the `later` ones do not.

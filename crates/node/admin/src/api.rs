@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::access::{AccessLists, AccessReply, AccessRequest};
 use super::keys::{KeysRequest, KeysStatus};
 use super::kubernetes::{KubernetesRequest, KubernetesStatus, KubernetesUpgrade};
+use super::release::{ReleaseRequest, ReleaseStatus};
 use super::replicas::{Removal, VolumeRequest, VolumeRow};
 use super::volumes::VolumeBackup;
 
@@ -80,6 +81,9 @@ pub struct StatusReply {
     /// The findings about members that are unhealthy; empty from older releases.
     #[serde(default)]
     pub unhealthy: Vec<HealthStatus>,
+    /// Release keys and verified signatures; `None` if the cluster has neither.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub release: Option<ReleaseStatus>,
 }
 
 /// Names of the members that run pods, grouped by their `--pod-encryption`.
@@ -369,6 +373,19 @@ pub trait AdminApi: Send + Sync + 'static {
 
     /// Starts or stops an upgrade, or raises the format level.
     async fn upgrade(&self, request: UpgradeRequest) -> Result<(), Failure>;
+
+    /// Returns the release keys and the verified signatures, if the cluster has any.
+    fn release_status(&self) -> Option<ReleaseStatus> {
+        None
+    }
+
+    /// Changes the release keys, or starts an upgrade under them.
+    async fn release(&self, _request: ReleaseRequest) -> Result<(), Failure> {
+        Err(Failure {
+            kind: FailureKind::Refused,
+            message: "this member has no release keys".to_owned(),
+        })
+    }
 
     /// Returns the volumes in the local replica of the store. They may be stale.
     fn stored_volumes(&self) -> Vec<VolumeRow> {

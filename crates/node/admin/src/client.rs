@@ -24,6 +24,7 @@ use super::api::{
 use super::caller;
 use super::keys::{KeysRequest, KeysStatus};
 use super::kubernetes::{KubernetesRequest, KubernetesUpgrade};
+use super::release::ReleaseRequest;
 use super::remote::{self, KubeContext};
 use super::replicas::{VolumeRequest, VolumeRow};
 use super::socket::{SOCKET_NAME, ShortPath};
@@ -534,6 +535,14 @@ impl Client {
     pub fn upgrade<'a>(&'a self, request: &'a UpgradeRequest) -> LocalBoxFuture<'a, Result<(), ClientError>> {
         Box::pin(async move {
             let answer = self.call(Method::POST, wire::UPGRADE, self.encode(request)?, wire::FILE_DEADLINE);
+            self.decode(&answer.await?)
+        })
+    }
+
+    /// See [`super::api::AdminApi::release`].
+    pub fn release<'a>(&'a self, request: &'a ReleaseRequest) -> LocalBoxFuture<'a, Result<(), ClientError>> {
+        Box::pin(async move {
+            let answer = self.call(Method::POST, wire::RELEASE, self.encode(request)?, wire::FILE_DEADLINE);
             self.decode(&answer.await?)
         })
     }

@@ -10,6 +10,7 @@ mod client;
 pub mod keys;
 mod kubeconfig;
 pub mod kubernetes;
+pub mod release;
 pub mod remote;
 pub mod replicas;
 mod server;

@@ -241,7 +241,7 @@ async fn respond(request: Request<Incoming>, uid: u32, services: Services) -> Re
             return read(&body).map(|request| stream_events(api.as_ref(), request));
         }
         let deadline = match path {
-            wire::SNAPSHOTS | wire::UPGRADE | wire::UPGRADE_KUBERNETES => wire::FILE_DEADLINE,
+            wire::SNAPSHOTS | wire::UPGRADE | wire::UPGRADE_KUBERNETES | wire::RELEASE => wire::FILE_DEADLINE,
             _ => REQUEST_DEADLINE,
         };
         let routed = async {
@@ -333,6 +333,7 @@ pub(crate) async fn route(method: &Method, path: &str, body: &[u8], api: &dyn Ad
             volumes: api.stored_volumes(),
             links: api.links(),
             unhealthy: api.unhealthy(),
+            release: api.release_status(),
         }),
         ("GET", wire::VOLUMES) => write(&api.volumes().await?),
         ("POST", wire::VOLUMES) => write(&api.change_volumes(read(body)?).await?),
@@ -400,6 +401,7 @@ pub(crate) async fn route(method: &Method, path: &str, body: &[u8], api: &dyn Ad
         }
         ("POST", wire::SNAPSHOTS) => write(&api.snapshot(read(body)?).await?),
         ("POST", wire::UPGRADE) => write(&api.upgrade(read(body)?).await?),
+        ("POST", wire::RELEASE) => write(&api.release(read(body)?).await?),
         ("POST", wire::UPGRADE_KUBERNETES) => write(&api.upgrade_kubernetes(read(body)?).await?),
         _ => Err(usage(format!(
             "this member does not support {method} {path}: use engenho {}, the version that the member runs",

@@ -65,6 +65,8 @@ pub const SNAPSHOTS: &str = "/v1/snapshots";
 pub const UPGRADE: &str = "/v1/upgrade";
 /// `POST` [`super::kubernetes::KubernetesRequest`]: [`super::kubernetes::KubernetesUpgrade`].
 pub const UPGRADE_KUBERNETES: &str = "/v1/upgrade/kubernetes";
+/// `POST` [`super::release::ReleaseRequest`].
+pub const RELEASE: &str = "/v1/upgrade/release";
 
 /// Timeout of a request that writes a large file.
 pub const FILE_DEADLINE: std::time::Duration = std::time::Duration::from_secs(3600);

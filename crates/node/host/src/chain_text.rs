@@ -6,6 +6,7 @@ use revoada_core::MemberId;
 use revoada_core::chain::{AccessChange, Block, Bundle, Event, Genesis, UpgradeStep};
 use revoada_core::command::Hold;
 use revoada_core::formation::{Formation, Spread};
+use revoada_core::release::{ReleaseKey, ReleaseRecord};
 use revoada_core::rotation::Step;
 
 use crate::escape::clean;
@@ -60,6 +61,25 @@ fn describe_access(change: &AccessChange, names: &ChainNames) -> String {
     }
 }
 
+fn describe_release(record: &ReleaseRecord) -> String {
+    match record {
+        ReleaseRecord::Keys { added, removed } => {
+            let change = |key: &ReleaseKey, verb: &str| format!("release key {key:.23} {verb}");
+            let added = added.iter().map(|key| change(key, "added"));
+            Vec::from_iter(added.chain(removed.iter().map(|key| change(key, "removed")))).join(", ")
+        }
+        ReleaseRecord::Upgrade { approval, .. } => match approval.signed() {
+            Some(signed) => format!(
+                "manifest of {} signed by {:.23}",
+                signed.manifest().version(),
+                signed.signer()
+            ),
+            None => "rollback without a signature".to_owned(),
+        },
+        _ => "release record".to_owned(),
+    }
+}
+
 /// Describes an event in a few words.
 pub fn describe_event(event: &Event, names: &ChainNames) -> String {
     match event {
@@ -85,7 +105,11 @@ pub fn describe_event(event: &Event, names: &ChainNames) -> String {
         }
         Event::Formation { formation } => format!("formation: {}", formation_words(formation)),
         Event::Level { level } => format!("format level {level}"),
-        Event::Application { config } => format!("Kubernetes 1.{}", config.version),
+        Event::Application { config } => match ReleaseRecord::of(event) {
+            Some(record) => describe_release(&record),
+            None if config.is_release_record() => "invalid release record".to_owned(),
+            None => format!("Kubernetes 1.{}", config.version),
+        },
         Event::Upgrade { step } => match step {
             UpgradeStep::Begin { version, builds } => {
                 let builds: Vec<_> = builds

@@ -43,6 +43,7 @@ impl Args for Cli {
 impl FromArgMatches for Cli {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let mut effective = EffectiveConfig::default();
+        effective.release_keys_task = super::ReleaseKeysTask::of(matches)?;
         effective.volume_task = VolumeTask::of(matches)?;
         effective.config_task = ConfigTask::of(matches)?;
         let CommandLine { common, mut command } = match Command::of_task(&effective) {
@@ -68,6 +69,7 @@ impl FromArgMatches for Cli {
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
         self.common.update_from_arg_matches(matches)?;
         if matches.subcommand().is_some() {
+            self.effective.release_keys_task = super::ReleaseKeysTask::of(matches)?;
             self.effective.volume_task = VolumeTask::of(matches)?;
             self.effective.config_task = ConfigTask::of(matches)?;
         }
@@ -88,6 +90,7 @@ fn with_helm(root: clap::Command) -> clap::Command {
         "dev" => component_flags::accept_helm(command.mut_arg("disable", |arg| arg)),
         "config" => ConfigTask::augment_subcommands(component_flags::accept_helm(command)),
         "volume" => VolumeTask::augment_subcommands(command),
+        "upgrade" => super::release::augment(command),
         name if Command::has_subcommand(name) => component_flags::accept_helm(command),
         _ => command,
     })
@@ -125,6 +128,9 @@ impl Command {
         if effective.config_task.is_some() {
             let command = ConfigCommand::Schema;
             return Some(Self::Config { command });
+        }
+        if effective.release_keys_task.is_some() {
+            return Some(super::ReleaseKeysTask::stand_in());
         }
         let command = VolumeCommand::List(OutputFlag { output: Output::Table });
         effective.volume_task.as_ref().map(|_| Self::Volume { command })

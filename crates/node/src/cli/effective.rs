@@ -134,6 +134,8 @@ pub struct EffectiveConfig {
     pub(crate) envtest: Option<super::EnvtestArgs>,
     values: BTreeMap<String, (Vec<String>, Origin)>,
     command: String,
+    /// The subcommand of `upgrade keys`.
+    pub(crate) release_keys_task: Option<Box<super::ReleaseKeysTask>>,
     /// All keys of the file, also those of other commands.
     pub(super) file_keys: Vec<String>,
     /// Flags in front of the subcommand that it does not use.
@@ -177,6 +179,7 @@ impl EffectiveConfig {
             file: Some(settings.path.clone()).filter(|path| !path.as_os_str().is_empty()),
             values: command.get_arguments().filter_map(value).collect(),
             command: names.join(" "),
+            release_keys_task: None,
             file_keys: settings.values.keys().cloned().collect(),
             stray: Vec::new(),
             volume_task: None,

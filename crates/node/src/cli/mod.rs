@@ -26,6 +26,7 @@ mod node_flags;
 mod otlp_flags;
 mod parse;
 mod precedence;
+mod release;
 mod scope;
 mod setting_class;
 mod traffic_flags;
@@ -60,6 +61,7 @@ pub use node_flags::{Component, FakeFlags, LogFlags, LogFormat, NodeFlags, hostn
 pub(crate) use node_flags::{FREE_TEXTS, kubelet_config};
 pub use otlp_flags::{OtlpFlags, SAMPLE_RATIO_KEY};
 pub use parse::{CONFIG_FILE, ParseError, command, parse, variable};
+pub(crate) use release::ReleaseKeysTask;
 pub(crate) use scope::Scope;
 pub use setting_class::SettingClass;
 use values::ReplicaCount;
@@ -359,6 +361,7 @@ pub enum Command {
     #[command(after_help = "Examples:\n  \
         engenho upgrade ./engenho-new\n  \
         engenho upgrade ./engenho-amd64 ./engenho-arm64 --yes\n  \
+        engenho upgrade ./engenho-new --manifest ./release/MANIFEST\n  \
         engenho upgrade kubernetes 1.36 --dry-run\n  \
         engenho upgrade status\n\n\
         The upgrade continues if this command is interrupted.")]

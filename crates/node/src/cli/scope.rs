@@ -35,11 +35,11 @@ impl Scope {
             | ("formation", "get" | "set")
             | ("image", "peers")
             | ("keys", "status" | "finish")
-            | ("upgrade", "status" | "abort" | "finalize" | "kubernetes")
+            | ("upgrade", "status" | "abort" | "finalize" | "kubernetes" | "keys list")
             | ("volume", "deleted" | "undelete" | "erase" | "revert")
             | ("volume", "status" | "scrub" | "evacuate" | "recover") => Self::Cluster,
             ("up" | "join" | "install" | "uninstall" | "reset" | "leave" | "recover" | "support-bundle", "")
-            | ("upgrade", "")
+            | ("upgrade", "" | "keys add" | "keys remove")
             | ("binary", "fetch")
             | ("config", "adopt")
             | ("image", "import" | "pull" | "list" | "rm")

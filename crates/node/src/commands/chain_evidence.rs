@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use engenho_tameshi::{Export, cosigning, history};
 use revoada_core::chain::ChainState;
+use revoada_core::release::ReleaseHistory;
 use serde_json::{Value, json};
 
 use crate::cli::ChainVerifyArgs;
-use crate::output::{CommandError, clean, rfc3339, table};
+use crate::output::{ChainNames, CommandError, clean, rfc3339, table};
 
 /// The output of a successful verification.
 pub struct Verification {
@@ -32,11 +33,46 @@ impl Verification {
         }
         self.cosignatures(export, chain, args)?;
         self.receipts(export)?;
+        self.releases(export);
         args.at.map_or(Ok(()), |at_ms| self.roles(export, at_ms))
     }
 
     fn line(&mut self, line: &str) {
         self.text.extend(["\n", &clean(line)]);
+    }
+
+    /// Lists the release keys, and each upgrade under them with the members that verified their binary.
+    fn releases(&mut self, export: &Export) {
+        let (history, names) = (
+            ReleaseHistory::of(&export.bundle.blocks),
+            ChainNames::of(&export.bundle),
+        );
+        if history.keys().is_empty() && history.upgrades().is_empty() {
+            return;
+        }
+        let keys = Vec::from_iter(history.keys().iter().map(ToString::to_string));
+        keys.iter().for_each(|key| self.line(&format!("release key {key}")));
+        let mut upgrades = Vec::new();
+        for upgrade in history.upgrades() {
+            let block = upgrade.block;
+            let Some(signed) = upgrade.approval.signed() else {
+                self.line(&format!("block {block}: rollback without a signature"));
+                upgrades.push(json!({"block": block, "rollback": true}));
+                continue;
+            };
+            let (version, signer) = (signed.manifest().version(), signed.signer().to_string());
+            let members = Vec::from_iter(upgrade.verified.iter().map(|(member, _)| names.name(member)));
+            let list = if members.is_empty() {
+                "no member".to_owned()
+            } else {
+                members.join(", ")
+            };
+            self.line(&format!(
+                "block {block}: upgrade to {version} signed by {signer}, verified by {list}"
+            ));
+            upgrades.push(json!({"block": block, "version": version, "signer": signer, "verifiedBy": members}));
+        }
+        self.json["release"] = json!({"keys": keys, "upgrades": upgrades});
     }
 
     fn cosignatures(

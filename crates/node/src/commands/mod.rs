@@ -27,6 +27,7 @@ mod member;
 mod missing_sudo;
 mod ready;
 mod recover;
+mod release_keys;
 mod reset;
 mod role;
 mod snapshot;
@@ -144,7 +145,10 @@ fn dispatch(cli: Cli) -> Result<(), CommandError> {
         Command::Snapshot { command } => block_on(snapshot::snapshot(command, data_dir)),
         Command::Import(args) => block_on(import::import(args, data_dir, target)),
         Command::Export(args) => block_on(import::export(args, target)),
-        Command::Upgrade(args) => block_on(upgrade::upgrade(args, target)),
+        Command::Upgrade(args) => match &cli.effective.release_keys_task {
+            Some(task) => block_on(release_keys::run(task, target)),
+            None => block_on(upgrade::upgrade(args, &cli.effective, target)),
+        },
         Command::Doctor(args) => doctor::doctor(&args, data_dir, &cli.effective),
         Command::Reset(args) => reset::reset(&args, force, data_dir),
         Command::Dev(args) => block_on(Box::pin(dev::dev(args, data_dir, &cli.effective))),

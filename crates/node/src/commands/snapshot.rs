@@ -160,7 +160,7 @@ fn may_be_valid(manifest: &Manifest) -> String {
          after {} are valid again, as are deleted Secrets, ServiceAccounts and role bindings. Members that still have \
          their data directory apply the revocations, expulsions and rotations again when they start. Check \
          `engenho chain log` afterwards, and repeat any that is missing. Stored settings return too, such as static \
-         tokens and backup locations: see `engenho config get`.",
+         tokens and backup locations: see `engenho config get`, and `engenho upgrade keys list` for release keys.",
         rfc3339(manifest.created_ms / 1000 * 1000)
     )
 }

@@ -106,6 +106,9 @@ fn as_json(reply: &StatusReply) -> Result<Value, CommandError> {
     if !reply.volumes.is_empty() {
         value["volumes"] = json!(reply.volumes);
     }
+    if let Some(release) = &reply.release {
+        value["release"] = json!(release);
+    }
     value["links"] = json!(reply.links);
     value["unhealthy"] = json!(reply.unhealthy);
     Ok(value)

@@ -3,12 +3,14 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use engenho_admin::api::{FullStatus, UpgradeRequest};
+use engenho_admin::api::{StatusReply, UpgradeRequest};
+use engenho_admin::release::{ReleaseRequest, ReleaseStatus};
 use engenho_admin::{Client, Target};
 use serde_json::json;
 
+use super::release_keys::signer_cell;
 use super::{confirm, print_json, upgrade_kubernetes};
-use crate::cli::{Output, UpgradeArgs, UpgradeCommand};
+use crate::cli::{EffectiveConfig, Output, UpgradeArgs, UpgradeCommand};
 use crate::output::{CommandError, clean, print, table, upgrade_words};
 
 const POLL: Duration = Duration::from_millis(500);
@@ -17,10 +19,10 @@ const POLL: Duration = Duration::from_millis(500);
 const UNREACHABLE_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// Runs the command.
-pub async fn upgrade(args: UpgradeArgs, target: &Target) -> Result<(), CommandError> {
+pub async fn upgrade(args: UpgradeArgs, flags: &EffectiveConfig, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
     let output = match args.command {
-        None => return roll_out(&client, args).await,
+        None => return roll_out(&client, args, flags).await,
         Some(UpgradeCommand::Status(output)) => output,
         Some(UpgradeCommand::Kubernetes {
             new_version,
@@ -49,30 +51,38 @@ pub async fn upgrade(args: UpgradeArgs, target: &Target) -> Result<(), CommandEr
             output
         }
     };
-    show(&client.status().await?, output.output)
+    show(&client.status_reply().await?, output.output)
 }
 
-async fn roll_out(client: &Client, args: UpgradeArgs) -> Result<(), CommandError> {
+async fn roll_out(client: &Client, args: UpgradeArgs, flags: &EffectiveConfig) -> Result<(), CommandError> {
     if !args.yes {
         let question = "Members restart with the new binary one at a time. Pods keep running. \
                         engenho 0.1.0 cannot run in this cluster afterwards.";
         confirm("upgrade", question, "type `yes` to upgrade")?;
     }
-    let paths: Result<_, _> = args.binaries.iter().map(std::path::absolute).collect();
-    let paths = paths.context("failed to resolve the binary's path: pass a file name")?;
-    client.upgrade(&UpgradeRequest::Start(paths)).await?;
+    let paths: Result<Vec<_>, _> = args.binaries.iter().map(std::path::absolute).collect();
+    let binaries = paths.context("failed to resolve the binary's path: pass a file name")?;
+    if flags.values("rollback") == ["true"] {
+        client.release(&ReleaseRequest::RollBack(binaries)).await?;
+    } else if let Some(manifest) = flags.values("manifest").first() {
+        let manifest =
+            std::path::absolute(manifest).context("failed to resolve the manifest's path: pass a file name")?;
+        client.release(&ReleaseRequest::Start { binaries, manifest }).await?;
+    } else {
+        client.upgrade(&UpgradeRequest::Start(binaries)).await?;
+    }
     let (output, mut shown, mut answered) = (args.output.output, String::new(), Instant::now());
     loop {
-        match client.status().await {
-            Ok(status) => {
+        match client.status_reply().await {
+            Ok(reply) => {
                 answered = Instant::now();
-                let upgrade = status
-                    .upgrade
-                    .as_ref()
-                    .context("this member has not seen the upgrade yet; run `engenho upgrade status` to follow it")?;
+                let upgrade =
+                    reply.status.upgrade.as_ref().context(
+                        "this member has not seen the upgrade yet; run `engenho upgrade status` to follow it",
+                    )?;
                 let line = upgrade_words(upgrade);
                 match upgrade.phase.as_str() {
-                    "Completed" => return show(&status, output),
+                    "Completed" => return show(&reply, output),
                     "Stopped" => {
                         let hint = "see the log of the member that failed; members that were already upgraded keep the new binary";
                         return Err(CommandError::failed(format!("the upgrade {line}"), hint));
@@ -89,10 +99,30 @@ async fn roll_out(client: &Client, args: UpgradeArgs) -> Result<(), CommandError
     }
 }
 
-fn show(status: &FullStatus, output: Output) -> Result<(), CommandError> {
+/// Returns the lines about release keys and the latest upgrade's signature.
+fn release_lines(release: &ReleaseStatus) -> String {
+    let mut lines = match &release.signer {
+        Some(signer) => format!("Signer      {}\n", signer_cell(release, signer)),
+        None if release.rollback => "Signer      none: a rollback without a signature\n".to_owned(),
+        None => String::new(),
+    };
+    if !release.verified.is_empty() {
+        let names = Vec::from_iter(release.verified.iter().map(|binary| clean(&binary.member)));
+        lines += &format!("Verified    at their last upgrade: {}\n", names.join(", "));
+    }
+    let keys = Vec::from_iter(release.keys.iter().map(|key| signer_cell(release, key))).join(", ");
+    format!("{lines}Keys        {}\n", if keys.is_empty() { "none" } else { &keys })
+}
+
+fn show(reply: &StatusReply, output: Output) -> Result<(), CommandError> {
+    let status = &reply.status;
     let level = status.cluster.format_level;
     if output == Output::Json {
-        return print_json(&json!({ "formatLevel": level, "upgrade": status.upgrade }));
+        let mut value = json!({ "formatLevel": level, "upgrade": status.upgrade });
+        if let Some(release) = &reply.release {
+            value["release"] = json!(release);
+        }
+        return print_json(&value);
     }
     let members = &status.cluster.members;
     let row = |member: &revoada::member::MemberStatus| {
@@ -107,13 +137,14 @@ fn show(status: &FullStatus, output: Output) -> Result<(), CommandError> {
     };
     let can_raise = members.iter().all(|member| member.format_levels.max > level);
     print(&format!(
-        "Format      level {level}{}\nUpgrade     {}\n\n{}",
+        "Format      level {level}{}\nUpgrade     {}\n{}\n{}",
         if can_raise {
             "; `engenho upgrade finalize` raises it"
         } else {
             ""
         },
         status.upgrade.as_ref().map_or_else(|| "none".to_owned(), upgrade_words),
+        reply.release.as_ref().map(release_lines).unwrap_or_default(),
         table(
             &["NAME", "VERSION", "COMMIT", "SUPPORTS"],
             members.iter().map(row).collect()

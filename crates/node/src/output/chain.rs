@@ -4,6 +4,7 @@ use data_encoding::HEXLOWER;
 pub use engenho_host::chain_text::{ChainNames, describe_event, formation_words};
 use revoada_core::MemberId;
 use revoada_core::chain::{Block, Bundle, Event, Seal};
+use revoada_core::release::ReleaseRecord;
 use serde_json::{Value, json};
 
 use super::{clean, rfc3339, table};
@@ -96,6 +97,20 @@ pub fn show_block(bundle: &Bundle, block: &Block) -> String {
             .iter()
             .map(|id| field("Member", &format!("{id} ({})", names.name(id)))),
     );
+    match ReleaseRecord::of(&block.event) {
+        Some(ReleaseRecord::Keys { added, removed }) => {
+            lines.extend(added.iter().map(|key| field("Added", &key.to_string())));
+            lines.extend(removed.iter().map(|key| field("Removed", &key.to_string())));
+        }
+        Some(ReleaseRecord::Upgrade { builds, approval }) => {
+            lines.extend(builds.iter().map(|hash| field("Binary", &hash.to_string())));
+            if let Some(signed) = approval.signed() {
+                lines.push(field("Signer", &signed.signer().to_string()));
+                lines.extend(signed.text().lines().map(|line| field("Manifest", &clean(line))));
+            }
+        }
+        _ => {}
+    }
     if let Event::Recover { signature, .. } = &block.event {
         lines.push(field("Signed", &HEXLOWER.encode(signature)));
     }

@@ -101,6 +101,9 @@ pub fn require(name: &str) -> Result<&'static ConfigKey, Failure> {
             Some(SettingClass::Announced) => {
                 format!("the cluster takes {name} from a member's flag: set --{name} on a control member")
             }
+            None if name.starts_with("release-key") => {
+                "release keys are kept in the chain: use `engenho upgrade keys`".to_owned()
+            }
             _ => format!("there is no setting {name:.64}: see `engenho config show` for the keys and their classes"),
         };
         failure(FailureKind::Usage, message)

@@ -179,6 +179,11 @@ pub fn installed_path() -> std::io::Result<PathBuf> {
     Ok(replaced.map_or_else(|| path.clone(), PathBuf::from))
 }
 
+/// Returns the path at which an upgrade keeps the binary that it replaces.
+pub(super) fn previous_path(installed: &Path) -> PathBuf {
+    installed.with_added_extension("previous")
+}
+
 /// Returns whether this process may replace its binary.
 pub fn is_replaceable() -> bool {
     let is_writable = |dir: &Path| rustix::fs::access(dir, rustix::fs::Access::WRITE_OK).is_ok();

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use engenho_admin::api::UpgradeStatus;
+use engenho_admin::release::{ReleaseRequest, ReleaseStatus};
 use engenho_host::failure::refused;
 use engenho_host::machine_info::architecture;
 use engenho_member::announce::NodeAnnouncement;
@@ -15,6 +16,7 @@ use engenho_snapshot::SnapshotSaver;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use revoada::Member;
 use revoada_core::chain::{Build, UpgradeStep};
+use revoada_core::release::{Approval, ReleaseRecord, verified_reason};
 use revoada_core::state::{Restart, Rollout};
 use revoada_core::{Hash32, MemberId, format};
 use tokio::sync::OnceCell;
@@ -22,8 +24,8 @@ use tokio::time::Instant;
 
 use super::binary::{self, Release};
 use super::plan::{self, Candidate, Next};
-use super::staging;
 use super::trial::{self, Attempt};
+use super::{release_keys, staging, verify};
 
 const TICK: Duration = Duration::from_millis(500);
 
@@ -36,6 +38,16 @@ const FETCH_DEADLINE: Duration = Duration::from_secs(5 * 60);
 
 /// Time for gossip to report a member as healthy that has just started or changed its role.
 const HEALTH_DEADLINE: Duration = Duration::from_secs(10);
+
+/// The operator's choice of how the binaries of a rollout are approved.
+enum Grounds {
+    /// The manifest beside the binaries, if the cluster has a release key.
+    Default,
+    /// The manifest at this path.
+    Manifest(PathBuf),
+    /// The members ran the binaries before.
+    Rollback,
+}
 
 /// The upgrade service of one member.
 pub struct Upgrades {
@@ -94,6 +106,37 @@ impl Upgrades {
         })
     }
 
+    /// Returns the release keys and the verified signatures, if the cluster has any.
+    pub fn release_status(&self) -> Option<ReleaseStatus> {
+        let mut status = release_keys::status(&self.member)?;
+        let skipped = self
+            .candidates()
+            .into_iter()
+            .filter(|member| member.architecture.is_none());
+        status.opted_out = skipped.map(|member| member.name).collect();
+        Some(status)
+    }
+
+    /// Changes the release keys, or begins a rollout under them.
+    pub fn release(&self, request: ReleaseRequest) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            match request {
+                ReleaseRequest::Start { binaries, manifest } => {
+                    self.begin(&binaries, Grounds::Manifest(manifest)).await
+                }
+                ReleaseRequest::RollBack(binaries) => self.begin(&binaries, Grounds::Rollback).await,
+                ReleaseRequest::AddKeys(pem) => release_keys::add(&self.member, &pem).await,
+                ReleaseRequest::RemoveKey(fingerprint) => release_keys::remove(&self.member, &fingerprint).await,
+                _ => Err(refused("this member does not support the request")),
+            }
+        })
+    }
+
+    /// Checks a rollout against the current release keys, and returns its approval if it needs one.
+    fn approval_of(&self, rollout: &Rollout) -> Result<Option<Approval>> {
+        Ok(release_keys::history(&self.member).check(rollout)?.cloned())
+    }
+
     fn running(&self) -> Option<Rollout> {
         self.member
             .membership_view()
@@ -137,6 +180,10 @@ impl Upgrades {
 
     /// Checks and stages one binary for each architecture, and begins the rollout.
     pub fn start<'a>(&'a self, paths: &'a [PathBuf]) -> BoxFuture<'a, Result<()>> {
+        self.begin(paths, Grounds::Default)
+    }
+
+    fn begin<'a>(&'a self, paths: &'a [PathBuf], grounds: Grounds) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let _starting = self.starting.lock().await;
             if self.running().is_some() {
@@ -144,13 +191,17 @@ impl Upgrades {
                     "an upgrade is already in progress: see `engenho upgrade status`, or run `engenho upgrade abort`",
                 ));
             }
-            let staged = self.stage(paths).await;
-            let (version, builds) = staged.map_err(|error| {
+            let staged = self.stage(paths, grounds).await;
+            let (version, builds, approval) = staged.map_err(|error| {
                 self.clean_up();
                 refused(format!("{error:#}"))
             })?;
             if self.member.membership_view().state().level() < format::UPGRADE_BLOCKS {
                 self.member.raise_level().await?;
+            }
+            if let Some(approval) = approval {
+                let builds = builds.iter().map(|build| build.hash).collect();
+                release_keys::record(&self.member, ReleaseRecord::Upgrade { builds, approval }).await?;
             }
             let reason = format!(
                 "started by {} at {}",
@@ -181,10 +232,28 @@ impl Upgrades {
         }
     }
 
-    async fn stage(&self, paths: &[PathBuf]) -> Result<(String, Vec<Build>)> {
+    /// Returns the approval for a new rollout, or `None` if the cluster has no release key.
+    async fn approve(&self, paths: &[PathBuf], grounds: Grounds) -> Result<Option<Approval>> {
+        let (keys, paths) = (release_keys::history(&self.member).keys().to_vec(), paths.to_vec());
+        let given = match grounds {
+            Grounds::Default if keys.is_empty() => return Ok(None),
+            _ if keys.is_empty() => bail!(
+                "the cluster has no release key, so nothing would be verified: add one with `engenho upgrade keys add`, \
+                 or omit --manifest and --rollback"
+            ),
+            Grounds::Rollback => return Ok(Some(Approval::Rollback)),
+            Grounds::Default => None,
+            Grounds::Manifest(path) => Some(path),
+        };
+        let read = move || verify::manifest_of(&paths, given.as_deref(), &keys);
+        Ok(Some(Approval::Signed(tokio::task::spawn_blocking(read).await??)))
+    }
+
+    async fn stage(&self, paths: &[PathBuf], grounds: Grounds) -> Result<(String, Vec<Build>, Option<Approval>)> {
         // A wrong file is reported without a wait.
         let architectures: Result<Vec<_>> = paths.iter().map(|path| binary::architecture(path)).collect();
-        let (architectures, members) = (architectures?, self.healthy_members().await?);
+        let (architectures, approval) = (architectures?, self.approve(paths, grounds).await?);
+        let members = self.healthy_members().await?;
         let mut restarting = members.iter().filter(|member| member.architecture.is_some());
         if let Some(reason) = restarting.find_map(|member| (self.restart_obstacle)(&member.name)) {
             bail!(reason);
@@ -220,19 +289,25 @@ impl Upgrades {
         let level =
             Some(self.member.membership_view().state().level()).filter(|level| *level >= format::UPGRADE_BLOCKS);
         let level = level.unwrap_or(format::IMPLICIT_MAX);
-        let (mut version, mut builds) = ("unknown".to_owned(), Vec::new());
+        let signed = approval.as_ref().and_then(Approval::signed);
+        let mut version = signed
+            .map_or("unknown", |signed| signed.manifest().version())
+            .to_owned();
+        let mut builds = Vec::new();
         for (path, built_for) in paths.iter().zip(given) {
             let hash = staging::add(&self.data_dir, path).await?;
+            let (staged, name) = (staging::path(&self.data_dir, hash), path.display().to_string());
+            // The copy is verified, because the original can change.
+            if let Some(approval) = &approval {
+                verify::check(approval, &staged, &name, built_for).await?;
+            }
             // Members of other architectures run this check before they restart.
             if built_for == architecture() {
-                let staged = staging::path(&self.data_dir, hash);
-                let release = Release::check(
-                    &staged,
-                    &path.display().to_string(),
-                    level,
-                    minor_version(&self.member.membership_view()),
-                )
-                .await?;
+                let release =
+                    Release::check(&staged, &name, level, minor_version(&self.member.membership_view())).await?;
+                if let Some(signed) = signed {
+                    signed.manifest().check_version(&release.version)?;
+                }
                 let relay = self
                     .member
                     .sole_relays()
@@ -244,7 +319,7 @@ impl Upgrades {
             let architecture = built_for.to_owned();
             builds.push(Build { architecture, hash });
         }
-        Ok((version, builds))
+        Ok((version, builds, approval))
     }
 
     /// Stops the running rollout. A member that is restarting finishes its restart.
@@ -293,6 +368,10 @@ impl Upgrades {
                     self.started().await;
                     continue;
                 };
+                if let Err(error) = self.approval_of(&rollout) {
+                    self.fail(error.to_string()).await;
+                    continue;
+                }
                 progress = progress.filter(|(seen, _)| *seen == rollout);
                 let since = progress.get_or_insert_with(|| (rollout.clone(), Instant::now())).1;
                 let in_transition = self.member.membership_view().state().in_flight().is_some();
@@ -355,7 +434,7 @@ impl Upgrades {
                         self.fail(reason.clone()).await;
                         continue;
                     }
-                    match self.step(restart).await {
+                    match self.step(&rollout, restart).await {
                         Ok(Some(candidate)) => return candidate,
                         Ok(None) => {}
                         Err(error) => {
@@ -367,6 +446,7 @@ impl Upgrades {
                     // Prefetch the binary, so that the rollout does not depend on the member that started it.
                     let mine = rollout.builds.iter().find(|build| build.architecture == architecture());
                     if let Some(build) = mine
+                        && self.approval_of(&rollout).is_ok()
                         && let Err(error) = staging::fetch(&self.member, &self.data_dir, build.hash).await
                     {
                         tracing::warn!(error = %format!("{error:#}"), "failed to prefetch the new binary");
@@ -376,8 +456,21 @@ impl Upgrades {
         })
     }
 
+    /// Returns the end of the reason of this member's `Done` block. It names a signer only if the running binary verifies.
+    async fn verified_suffix(&self, rollout: &Rollout) -> String {
+        if let Ok(Some(approval)) = self.approval_of(rollout)
+            && let Some(signed) = approval.signed()
+            && verify::check(&approval, Path::new(binary::RUNNING), "", architecture())
+                .await
+                .is_ok()
+        {
+            return verified_reason(signed.signer());
+        }
+        String::new()
+    }
+
     /// Records this member's completed restart, or prepares the restart and returns the new binary.
-    async fn step(&self, restart: Restart) -> Result<Option<PathBuf>> {
+    async fn step(&self, rollout: &Rollout, restart: Restart) -> Result<Option<PathBuf>> {
         let Restart { block, member, hash } = restart;
         let own_hash = self
             .own_hash
@@ -390,7 +483,8 @@ impl Upgrades {
                 .member(&member)
                 .is_some_and(|me| me.witness);
             if trial::is_healthy(&self.member.status(), is_witness) {
-                let reason = format!("runs engenho {}", engenho_host::VERSION);
+                let suffix = self.verified_suffix(rollout).await;
+                let reason = format!("runs engenho {}{suffix}", engenho_host::VERSION);
                 self.record(UpgradeStep::Done { member, hash }, &reason).await;
             }
             return Ok(None);
@@ -402,6 +496,7 @@ impl Upgrades {
                     .unwrap_or_else(|| "the restart was interrupted".to_owned())
             );
         }
+        self.approval_of(rollout)?;
         let deadline = Instant::now() + FETCH_DEADLINE;
         while let Err(error) = staging::fetch(&self.member, &self.data_dir, hash).await {
             if Instant::now() > deadline || self.running().is_none() {
@@ -415,13 +510,22 @@ impl Upgrades {
             binary::hash(&candidate).await? == hash,
             "its copy of the new binary is damaged"
         );
-        Release::check(
+        // The keys may have changed during the transfer. This copy is the file that runs and is installed.
+        let approval = self.approval_of(rollout)?;
+        if let Some(approval) = &approval {
+            verify::check(approval, &candidate, "the new binary", architecture()).await?;
+        }
+        let release = Release::check(
             &candidate,
             "the new binary",
             self.member.membership_view().state().level(),
             minor_version(&self.member.membership_view()),
         )
         .await?;
+        if let Some(signed) = approval.as_ref().and_then(Approval::signed) {
+            signed.manifest().check_version(&release.version)?;
+        }
+        self.approval_of(rollout)?;
         if self.running().and_then(|rollout| rollout.restart) != Some(restart) {
             return Ok(None);
         }

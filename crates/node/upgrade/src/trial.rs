@@ -20,7 +20,7 @@ use revoada_core::Role;
 use serde::{Deserialize, Serialize};
 use tempfile::TempPath;
 
-use super::binary::{RUNNING, installed_path};
+use super::binary::{RUNNING, installed_path, previous_path};
 use super::staging;
 
 /// First argument of the supervisor.
@@ -192,7 +192,7 @@ fn is_running(path: &Path) -> bool {
 
 /// Renames the candidate into place, and keeps the old binary as `NAME.previous`.
 fn install(candidate: &Path, installed: &Path) -> Result<()> {
-    let previous = installed.with_added_extension("previous");
+    let previous = previous_path(installed);
     if is_running(installed) {
         // Best effort: some file systems do not support hard links.
         let _ = std::fs::remove_file(&previous);

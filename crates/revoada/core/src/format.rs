@@ -21,8 +21,11 @@ pub const RECEIPTS: u32 = 4;
 /// First level with blocks for the application's version and settings.
 pub const APPLICATION: u32 = 5;
 
-/// First level with the second formats of volumes. It adds no command or block.
+/// First level with the second formats of volumes. They add no command or block.
 pub const STORAGE: u32 = 6;
+
+/// First level with release keys, which every binary of this level enforces.
+pub const RELEASE_KEYS: u32 = 6;
 
 /// The level that a command raises a cluster to as a side effect. Only an operator's explicit request goes higher, so
 /// that the previous release can still replace this one.

@@ -20,6 +20,7 @@ pub mod links;
 pub mod model;
 pub mod planner;
 pub mod policy;
+pub mod release;
 pub mod role;
 pub mod rotation;
 pub mod state;

@@ -5,6 +5,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -16,16 +17,13 @@ use revoada_core::{Class, Hash32};
 use revoada_log::Disk;
 
 use super::{AdminError, Member};
-use crate::superseded::{Revocation, Superseded};
+use crate::superseded::{REASON, Revocation, Superseded};
 
 /// Mesh RPC with which a node or a witness hands over its superseded blocks.
 pub const METHOD_SUPERSEDED: &str = "superseded-blocks";
 
 /// Directory of superseded blocks, in the data directory.
 pub const SUPERSEDED_DIR: &str = "superseded";
-
-/// Reason of the blocks that apply a revocation again.
-const REASON: &str = "applied again after a restore or recovery";
 
 /// Maximum size of a file.
 const FILE_BYTES_MAX: u64 = 1 << 30;
@@ -45,6 +43,8 @@ pub(crate) struct SupersededFiles {
     added: tokio::sync::Notify,
     /// The revocations that the latest attempt left.
     outstanding: Mutex<Vec<Revocation>>,
+    /// True if the latest attempt left a change of the release keys.
+    lacks_release_keys: AtomicBool,
 }
 
 impl SupersededFiles {
@@ -54,6 +54,7 @@ impl SupersededFiles {
             dir: data_dir.join(SUPERSEDED_DIR),
             added: tokio::sync::Notify::new(),
             outstanding: Mutex::default(),
+            lacks_release_keys: AtomicBool::new(false),
         }
     }
 
@@ -117,11 +118,17 @@ impl Member {
         let (before, after) = blocks.split_at(blocks.partition_point(|block| block.index < recovery.index));
         let created_ms = view.chain().genesis_block().created_ms;
         let outstanding = self.shared.trust.superseded.outstanding.lock().clone();
+        let lacks_keys = self.shared.trust.superseded.lacks_release_keys.load(Ordering::Relaxed);
         let describe = |is_own: bool| {
             let selected = outstanding
                 .iter()
                 .filter(|revocation| self.is_own(revocation) == is_own);
-            selected.map(|revocation| revocation.describe(view.state())).collect()
+            let keys =
+                (lacks_keys && !is_own).then(|| "change the release keys, which needs format level 6".to_owned());
+            selected
+                .map(|revocation| revocation.describe(view.state()))
+                .chain(keys)
+                .collect()
         };
         let is_reapplied = |block: &&Block| block.reason == REASON;
         Some(RecoveryReport {
@@ -149,6 +156,7 @@ impl Member {
     pub fn reapply_revocations(&self) -> BoxFuture<'_, bool> {
         Box::pin(async move {
             let (files, mut left) = (&self.shared.trust.superseded, Vec::new());
+            let mut lacks_keys = false;
             for (path, superseded) in files.all() {
                 // After a crash, the member file may still hold the superseded blocks themselves.
                 if superseded.is_part_of(self.membership_view().state()) {
@@ -157,18 +165,22 @@ impl Member {
                 let is_handed_over = match self.class() {
                     Some(Class::Control) => {
                         self.reapply(&superseded).await;
+                        self.reapply_release_keys(&superseded).await;
                         false
                     }
                     _ => self.hand_over(&superseded).await,
                 };
                 let outstanding = self.outstanding(&superseded);
-                if !is_handed_over && !outstanding.is_empty() {
+                let keys = superseded.release_keys(self.membership_view().state());
+                if !is_handed_over && (!outstanding.is_empty() || keys.is_some()) {
+                    lacks_keys |= keys.is_some();
                     left.extend(outstanding);
                 } else if let Err(error) = files.disk.remove(&path) {
                     tracing::warn!(path = %path.display(), %error, "failed to remove superseded blocks");
                 }
             }
-            let is_done = left.is_empty();
+            let is_done = left.is_empty() && !lacks_keys;
+            files.lacks_release_keys.store(lacks_keys, Ordering::Relaxed);
             *files.outstanding.lock() = left;
             is_done
         })
@@ -183,7 +195,7 @@ impl Member {
         let claim: Superseded = serde_json::from_slice(payload).map_err(|error| error.to_string())?;
         let proven = claim.verified(self.membership_view().state());
         let proven = proven.ok_or("no control member has signed a seal of the blocks")?;
-        if self.outstanding(&proven).is_empty() {
+        if self.outstanding(&proven).is_empty() && proven.release_keys(self.membership_view().state()).is_none() {
             return Ok(());
         }
         let added = self.shared.trust.superseded.add(&proven);
@@ -223,6 +235,18 @@ impl Member {
                     }
                 }
             }
+        }
+    }
+
+    async fn reapply_release_keys(&self, superseded: &Superseded) {
+        let view = self.membership_view();
+        let Some(record) = superseded.release_keys(view.state()) else {
+            return;
+        };
+        let version = view.state().application().map_or(0, |config| config.version);
+        match self.record_release(record, version, REASON.to_owned()).await {
+            Ok(()) => tracing::warn!("changed the release keys again, as before a restore or recovery"),
+            Err(error) => tracing::debug!(%error, "failed to change the release keys again; retrying"),
         }
     }
 

@@ -3,6 +3,7 @@
 use futures_util::future::BoxFuture;
 use revoada_core::chain::{ApplicationConfig, UpgradeStep};
 use revoada_core::command::MeshCommand;
+use revoada_core::release::{ReleaseHistory, ReleaseRecord};
 use revoada_core::{Class, format};
 
 use super::{AdminError, Member};
@@ -154,6 +155,38 @@ impl Member {
                 .await?;
             self.await_view(|view| view.state().application().is_some_and(|seen| seen.version >= version))
                 .await;
+            Ok(())
+        })
+    }
+
+    /// Appends a change of the release keys, or the approval of an upgrade, to the chain. See [`ReleaseRecord::encode`] for
+    /// `version`.
+    pub fn record_release(
+        &self,
+        record: ReleaseRecord,
+        version: u32,
+        reason: String,
+    ) -> BoxFuture<'_, Result<(), AdminError>> {
+        Box::pin(async move {
+            self.require_control()?;
+            if self.membership_view().state().level() < format::RELEASE_KEYS {
+                return Err(AdminError::Refused(format!(
+                    "release keys need format level {}, so that no member can run a binary that ignores them: upgrade \
+                     every member, and run `engenho upgrade finalize`",
+                    format::RELEASE_KEYS
+                )));
+            }
+            let config = record.encode(version);
+            self.shared
+                .admin(MeshCommand::RaiseApplication { config, reason })
+                .await?;
+            if let ReleaseRecord::Keys { added, removed } = record {
+                self.await_view(|view| {
+                    let history = ReleaseHistory::of(view.state().blocks());
+                    history.keys_after(&added, &removed) == history.keys()
+                })
+                .await;
+            }
             Ok(())
         })
     }

@@ -217,3 +217,31 @@ fn untrusted_blocks_count_up_to_a_seal_that_a_control_member_signed() {
     let current = &new.blocks()[..2];
     assert_eq!(proven(current, vec![seal(&current[1], 2)]), None, "not superseded");
 }
+
+#[test]
+fn release_key_changes_are_applied_again() {
+    let [old, new] = [1, 2].map(|seed| revoada_core::release::ReleaseSigner::from_seed(&[seed; 32]).key());
+    let keys = |added: &[_], removed: &[_]| ReleaseRecord::Keys {
+        added: added.to_vec(),
+        removed: removed.to_vec(),
+    };
+    let with = |state: &MeshState, record: ReleaseRecord, reason: &str| {
+        let (mut state, config, reason) = (state.clone(), record.encode(0), reason.to_owned());
+        apply(&mut state, MeshCommand::RaiseApplication { config, reason });
+        state
+    };
+    let mut without = saved();
+    apply(&mut without, MeshCommand::RaiseLevel { level: 6 });
+    let first = with(&without, keys(&[old], &[]), "");
+    let both = with(&first, keys(&[new], &[]), "");
+    let rotated = with(&both, keys(&[], &[old]), "");
+    let lost = |restored: &MeshState| Superseded::between(&rotated, restored).unwrap();
+    assert_eq!(lost(&without).release_keys(&without), Some(keys(&[new], &[])));
+    assert_eq!(lost(&first).release_keys(&first), Some(keys(&[new], &[old])));
+    assert_eq!(lost(&both).release_keys(&both), Some(keys(&[], &[old])));
+    // A member whose blocks end before the removal does not bring the old key back.
+    let repaired = with(&without, keys(&[new], &[]), REASON);
+    assert_eq!(Superseded::between(&first, &repaired), None);
+    let chosen = with(&without, keys(&[old], &[]), "asked for by ana");
+    assert_eq!(lost(&without).release_keys(&chosen), None);
+}

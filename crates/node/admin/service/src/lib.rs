@@ -25,6 +25,7 @@ use engenho_admin::api::{
 };
 use engenho_admin::keys::{KeysRequest, KeysStatus};
 use engenho_admin::kubernetes::{KubernetesRequest, KubernetesStatus, KubernetesUpgrade};
+use engenho_admin::release::{ReleaseRequest, ReleaseStatus};
 use engenho_admin::replicas::{Removal, VolumeRequest, VolumeRow};
 use engenho_admin::volumes::{VolumeBackup, latest_by_claim};
 use engenho_backup::{Manifest, Snapshots};
@@ -501,6 +502,14 @@ impl AdminService {
         done.map_err(|error| self.failure(error))
     }
 
+    async fn release(&self, request: ReleaseRequest) -> Result<(), Failure> {
+        self.require_control()?;
+        self.upgrades
+            .release(request)
+            .await
+            .map_err(|error| self.failure(error))
+    }
+
     async fn upgrade_kubernetes(&self, request: KubernetesRequest) -> Result<KubernetesUpgrade, Failure> {
         self.require_control()?;
         let upgrade = engenho_upgrade::kubernetes::upgrade(&self.member, &self.local, &*self.snapshots, request);
@@ -573,6 +582,7 @@ impl AdminApi for AdminService {
         fn kubeconfig(request: KubeconfigRequest) -> Result<String, Failure>;
         fn snapshot(request: SnapshotRequest) -> Result<Manifest, Failure>;
         fn upgrade(request: UpgradeRequest) -> Result<(), Failure>;
+        fn release(request: ReleaseRequest) -> Result<(), Failure>;
         fn upgrade_kubernetes(request: KubernetesRequest) -> Result<KubernetesUpgrade, Failure>;
         fn wait_for_failure_detector() -> ();
         fn recover(force: bool) -> Result<RecoverReply, Failure>;
@@ -638,6 +648,10 @@ impl AdminApi for AdminService {
 
     fn chain(&self) -> Result<Bundle, Failure> {
         Ok(self.member.bundle())
+    }
+
+    fn release_status(&self) -> Option<ReleaseStatus> {
+        self.upgrades.release_status()
     }
 
     fn kubernetes(&self) -> Option<KubernetesStatus> {

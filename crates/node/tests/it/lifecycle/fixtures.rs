@@ -7,6 +7,7 @@ use anyhow::ensure;
 use engenho_harness::Cluster;
 use engenho_harness::images::TestImage;
 use revoada_core::format;
+use revoada_core::release::{ReleaseKey, ReleaseSigner};
 
 use super::{cli_json, populate, start, verify};
 use crate::support::{READY, binary, create, side_by_side};
@@ -15,6 +16,10 @@ const IMAGE: &str = "localhost/fixture:1";
 
 fn fixture(level: u64) -> PathBuf {
     Path::new(&std::env::var_os("CARGO_MANIFEST_DIR").unwrap()).join(format!("tests/fixtures/level-{level}.tar.gz"))
+}
+
+fn release_key() -> ReleaseKey {
+    ReleaseSigner::from_seed(&[6; 32]).key()
 }
 
 fn tar(action: &str, archive: &Path, dir: &Path, rest: &[&str]) -> anyhow::Result<()> {
@@ -45,6 +50,9 @@ fn data_of_every_level_opens() {
             ensure!(status["formatLevel"] == level);
             let version = if level < format::APPLICATION { "1.34" } else { "1.36" };
             ensure!(status["kubernetes"]["version"] == version, "{status}");
+            if level >= format::RELEASE_KEYS {
+                ensure!(status["release"]["keys"][0] == release_key().to_string(), "{status}");
+            }
             let bundle = cluster.root().join("chain.json");
             member
                 .cli(&["chain", "verify", "--bundle", &bundle.to_string_lossy()])
@@ -73,6 +81,14 @@ fn write_fixture() {
         if level > 2 {
             member.ticket_with(&["--node"]).await?;
             member.cli(&["kubeconfig", "--user", "ana"]).await?.ok()?;
+        }
+        if level >= u64::from(format::RELEASE_KEYS) {
+            let key = root.join("release.pub");
+            std::fs::write(&key, release_key().to_pem())?;
+            member
+                .cli(&["upgrade", "keys", "add", &key.to_string_lossy()])
+                .await?
+                .ok()?;
         }
         populate(member).await?;
         member.import(&TestImage::noise(1024, 0), IMAGE).await?;

@@ -6,6 +6,7 @@ mod full_disk;
 mod hung_disk;
 mod kubernetes;
 mod s3;
+mod signed_upgrades;
 mod snapshots;
 mod upgrades;
 

@@ -12,7 +12,7 @@ use super::{cli_json, populate, start, verify};
 use crate::support::{READY, SETTLED, binary, gentle, require_all, side_by_side};
 
 const LOADS: &str = "loads";
-const ROLLOUT: Duration = Duration::from_secs(600);
+pub(super) const ROLLOUT: Duration = Duration::from_secs(600);
 
 /// A fake engenho that reports a version but exits when started as a member.
 const FAILS_TO_START: &str = r#"fn main() {
@@ -22,7 +22,7 @@ const FAILS_TO_START: &str = r#"fn main() {
     println!("{}", r"{'version':'9.0.0','kubernetes':'v1.34.0','formatLevels':{'min':1,'max':9}}".replace('\'', "\""));
 }"#;
 
-fn installed(cluster: &Cluster, name: &str) -> PathBuf {
+pub(super) fn installed(cluster: &Cluster, name: &str) -> PathBuf {
     cluster.root().join(format!("{name}-engenho"))
 }
 
@@ -32,7 +32,7 @@ fn install(source: &Path, path: &Path) -> anyhow::Result<()> {
     Ok(fs::hard_link(source, path).or_else(|_| fs::copy(source, path).map(drop))?)
 }
 
-async fn add(cluster: &mut Cluster, source: &Path, flags: &[&str]) -> anyhow::Result<()> {
+pub(super) async fn add(cluster: &mut Cluster, source: &Path, flags: &[&str]) -> anyhow::Result<()> {
     let name = format!("n{}", cluster.members.len() + 1);
     install(source, &installed(cluster, &name))?;
     let mut member = MemberProcess::new(&installed(cluster, &name), cluster.root(), &name);

@@ -180,7 +180,7 @@ impl Block {
     /// Returns the application's configuration, if this block records one.
     pub fn application(&self) -> Option<&ApplicationConfig> {
         match &self.event {
-            Event::Application { config } => Some(config),
+            Event::Application { config } if !config.is_release_record() => Some(config),
             _ => None,
         }
     }

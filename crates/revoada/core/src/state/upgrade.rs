@@ -5,6 +5,7 @@ use super::{CommandContext, MeshOutcome, MeshRefusal, MeshState};
 use crate::chain::{ApplicationConfig, Block, Build, Event, UpgradeStep};
 use crate::format;
 use crate::id::{Hash32, MemberId};
+use crate::release::{KEYS_MAX, ReleaseHistory, ReleaseRecord};
 
 /// The latest upgrade, running or ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -130,6 +131,9 @@ impl MeshState {
         config: &ApplicationConfig,
         reason: &str,
     ) -> Result<MeshOutcome, MeshRefusal> {
+        if config.is_release_record() {
+            return self.record_release(stamp, config, reason);
+        }
         let refusal = match self.application() {
             _ if self.level() < format::APPLICATION => "the cluster's format level has no application version",
             Some(current) if current == config => return Ok(MeshOutcome::Recorded),
@@ -142,6 +146,34 @@ impl MeshState {
         Err(MeshRefusal::Chain {
             message: refusal.to_owned(),
         })
+    }
+
+    fn record_release(
+        &mut self,
+        stamp: CommandContext,
+        config: &ApplicationConfig,
+        reason: &str,
+    ) -> Result<MeshOutcome, MeshRefusal> {
+        let history = ReleaseHistory::of(&self.blocks);
+        let refusal = match ReleaseRecord::decode(config) {
+            _ if self.level() < format::RELEASE_KEYS => Some("the cluster's format level has no release keys"),
+            Some(ReleaseRecord::Keys { added, removed }) => {
+                let keys = history.keys_after(&added, &removed);
+                if keys == history.keys() {
+                    return Ok(MeshOutcome::Recorded);
+                }
+                (keys.len() > KEYS_MAX).then_some("the cluster would have too many release keys: remove one first")
+            }
+            Some(ReleaseRecord::Upgrade { approval, .. }) => {
+                (!history.trusts(&approval)).then_some("the manifest's signer is not a release key")
+            }
+            None => Some("the release record is malformed"),
+        };
+        if let Some(message) = refusal.map(str::to_owned) {
+            return Err(MeshRefusal::Chain { message });
+        }
+        self.append(stamp, Event::Application { config: config.clone() }, reason)?;
+        Ok(MeshOutcome::Recorded)
     }
 
     pub(super) fn upgrade(
