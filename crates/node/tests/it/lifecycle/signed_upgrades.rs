@@ -86,8 +86,8 @@ fn members_run_only_signed_binaries_or_their_previous_one() {
         // If it were run first, the error would be about its output.
         refused("/bin/true --yes --manifest MANIFEST", 4, "its SHA-256 differs").await?;
         let data_dir = cluster.members[1].data_dir();
-        ensure!(engenho_upgrade::check_binary(&data_dir, &new)? == Some(owner.clone()));
-        ensure!(engenho_upgrade::check_binary(&data_dir, Path::new("/bin/true")).is_err());
+        ensure!(engenho_upgrade::check_binary(data_dir, &new)? == Some(owner.clone()));
+        ensure!(engenho_upgrade::check_binary(data_dir, Path::new("/bin/true")).is_err());
 
         let done = upgrade(first, &dir, start).await?;
         done.ok().with_context(|| cluster.tails(30))?;
