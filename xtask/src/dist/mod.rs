@@ -199,7 +199,7 @@ fn add_control(root: &Path, arch: &str, binary: &[u8]) -> Result<()> {
         .replace("@KIB@", &(binary.len() / 1024).to_string())
         .replace("@GLIBC@", &format!("2.{}", glibc_minor(binary)?));
     write(&root.join("DEBIAN/control"), control.as_bytes(), 0o644)?;
-    for script in ["postinst", "prerm"] {
+    for script in ["postinst", "postrm", "prerm"] {
         write(
             &root.join("DEBIAN").join(script),
             &fs::read(sources.join(script))?,

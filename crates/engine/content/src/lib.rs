@@ -92,6 +92,7 @@ pub use registry::credentials::Credentials;
 pub use registry::endpoints::{Registries, RegistryOptions};
 pub use registry::file::read_registries;
 pub use signatures::{Signature, SignatureFormat};
+pub use store::index::check_store_format;
 pub use store::records::Image;
 pub use tags::{Refreshed, SurveyScope, TagObserver, TagSource, TagSurvey};
 pub use window::window_bytes;

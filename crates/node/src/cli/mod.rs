@@ -19,6 +19,7 @@ mod host;
 pub(crate) mod ignored;
 mod import;
 mod inspect;
+mod install_flags;
 pub(crate) mod k3s;
 mod keys;
 mod lifecycle;
@@ -137,8 +138,12 @@ pub enum Command {
     #[command(after_help = "Examples:\n  \
         engenho install                               # create a cluster\n  \
         engenho install --tls-san k8s.example.org     # add a name to the API server certificate\n  \
-        ssh first engenho ticket | engenho install -  # join a cluster\n\n\
-        Flags are saved in /etc/engenho/config.toml. Run the command again to change them; pods keep running.")]
+        ssh first engenho ticket | engenho install -  # join a cluster\n  \
+        engenho install --zone rack-2 --dry-run       # show what would change\n  \
+        engenho install - --wait 10m -o json <ticket  # wait for a cluster that is not up yet\n\n\
+        Flags are saved in /etc/engenho/config.toml. Run the command again to change them; pods keep running.\n\
+        An identical run changes and restarts nothing.")]
+    #[command(args = install_flags::flags())]
     Install(InstallArgs),
     /// Stop the service, remove its pods, and delete the installed files
     #[command(after_help = "Examples:\n  \
@@ -447,6 +452,7 @@ pub enum ImageCommand {
     /// Import images and their signatures from a `docker save` archive or an OCI image layout, or a .wasm, .wat or .tlisp program
     #[command(after_help = "Examples:\n  \
         engenho image import app.tar\n  \
+        docker save app:1 | engenho image import -\n  \
         engenho image import app.wasm --tag localhost/app:1\n  \
         engenho image import ./oci-layout tools.tar.zst")]
     Import(ImageImportArgs),
@@ -480,7 +486,7 @@ pub struct ImagePeersArgs {
 /// Arguments of `image import`.
 #[derive(Debug, Args)]
 pub struct ImageImportArgs {
-    /// Image archives or OCI layout directories
+    /// Image archives, pipes or OCI layout directories, or `-` for standard input
     #[arg(value_name = "FILE|DIR", required = true)]
     pub paths: Vec<PathBuf>,
 

@@ -42,7 +42,13 @@ const MACHINE_DIRS: [&str; 4] = ["addons", "images", "local-volumes", "manifests
 /// Files of the same kind.
 const MACHINE_FILES: [&str; 4] = [LOCK, "standard-paths", "uninstalled-config.toml", "volume-disk.json"];
 /// Prefixes of the member's archives, of the states that restores replaced, and of temporary directories.
-const OWN_PREFIXES: [&str; 4] = [ARCHIVE_PREFIX, "replaced-", ".restore-", ".s3-"];
+const OWN_PREFIXES: [&str; 5] = [
+    ARCHIVE_PREFIX,
+    "replaced-",
+    ".restore-",
+    ".s3-",
+    super::image_stream::PREFIX,
+];
 /// Files of which a data directory has at least one.
 const MARKS: [&str; 5] = [LOCK, "member.key", "member.bin", "pods.json", "uninstalled-config.toml"];
 
@@ -116,6 +122,7 @@ pub(super) fn archive(data_dir: &Path, now_ms: u64) -> Result<Option<PathBuf>> {
         let renamed = fs::rename(&path, archive.join(path.file_name().unwrap_or_default()));
         renamed.with_context(|| format!("failed to move {}", path.display()))?;
     }
+    crate::run::install_guard::set(data_dir, false)?;
     for dir in [&archive, data_dir] {
         let synced = fs::File::open(dir).and_then(|dir| dir.sync_all());
         synced.with_context(|| format!("failed to sync {}", dir.display()))?;

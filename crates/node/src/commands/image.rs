@@ -1,13 +1,16 @@
 //! `engenho image`: import, pull, listing and removal of container images on this member.
 
 use std::io::{IsTerminal, Write};
+use std::path::{Path, PathBuf};
 
 use engenho_admin::api::{BlobPeers, ImagePeers, ImageRequest, ImageRow};
 use engenho_admin::{Client, Target};
+use engenho_engine::content::Reference;
 use serde_json::json;
 
-use super::print_json;
-use crate::cli::{ImageCommand, Output, OutputFlag};
+use super::image_stream::{self, Spool};
+use super::{print_json, stream};
+use crate::cli::{ImageCommand, ImageImportArgs, Output, OutputFlag};
 use crate::output::{CommandError, bytes, clean, print, table};
 
 /// Number of digest digits shown in tables.
@@ -20,34 +23,81 @@ pub async fn image(command: ImageCommand, target: &Target) -> Result<(), Command
     let client = Client::open(target).await?;
     match command {
         ImageCommand::List(output) => list(&client.images().await?, output),
-        ImageCommand::Import(args) => {
-            let mut requests = Vec::with_capacity(args.paths.len());
-            for path in &args.paths {
-                // The member has a different working directory, so the path must be absolute.
-                let whole = std::fs::canonicalize(path).map_err(|error| {
-                    CommandError::failed(
-                        format!("failed to read {}: {error}", path.display()),
-                        "pass the path of a `docker save` archive or an OCI image layout",
-                    )
-                })?;
-                let request = match &args.tag {
-                    Some(_) if args.paths.len() > 1 => {
-                        return Err(CommandError::usage(
-                            "--tag names one image",
-                            "import one path at a time",
-                        ));
-                    }
-                    Some(name) => ImageRequest::ImportAs(whole, name.to_string()),
-                    None => ImageRequest::Import(whole),
-                };
-                requests.push((path.display().to_string(), request));
-            }
-            run_requests(&client, requests, args.output).await
-        }
+        ImageCommand::Import(args) => import(&client, args, target).await,
         ImageCommand::Peers(args) => peers(&client.image_peers(&args.name).await?, args.output),
         ImageCommand::Pull(args) => run_requests(&client, named(args.names, ImageRequest::Pull), args.output).await,
         ImageCommand::Rm(args) => run_requests(&client, named(args.names, ImageRequest::Remove), args.output).await,
     }
+}
+
+/// Imports files, directories and streams in order, after a check that all of them exist.
+async fn import(client: &Client, args: ImageImportArgs, target: &Target) -> Result<(), CommandError> {
+    if args.tag.is_some() && args.paths.len() > 1 {
+        return Err(CommandError::usage(
+            "--tag names one image",
+            "import one path at a time",
+        ));
+    }
+    if args.paths.iter().filter(|path| stream::is_stdin(path)).count() > 1 {
+        return Err(CommandError::usage(
+            "standard input can be read only once",
+            "pass `-` once; one archive can have several images",
+        ));
+    }
+    let files: Result<Vec<_>, _> = args.paths.iter().map(PathBuf::as_path).map(member_path).collect();
+    let mut images = Vec::new();
+    for (source, file) in args.paths.iter().zip(files?) {
+        let (path, mut spool) = match (file, target) {
+            (Some(path), _) => (path, None),
+            (None, Target::Member(data_dir)) => {
+                let spool = Spool::fill(source, data_dir, args.tag.is_some())?;
+                (spool.path().to_owned(), Some(spool))
+            }
+            (None, Target::Cluster(_)) => {
+                return Err(CommandError::usage(
+                    "an image cannot be imported through a kubeconfig",
+                    "run the command on a member",
+                ));
+            }
+        };
+        let (what, copy) = (
+            image_stream::describe(source),
+            spool.is_some().then(|| path.display().to_string()),
+        );
+        let request = match &args.tag {
+            Some(name) => ImageRequest::ImportAs(path, name.to_string()),
+            None => ImageRequest::Import(path),
+        };
+        // The member reports a size only after it has opened the file.
+        let imported = perform(client, what.clone(), &request, &mut || drop(spool.take())).await;
+        let names = imported.map_err(|mut error| {
+            if let Some(copy) = &copy {
+                error.message = error.message.replace(copy, &what);
+            }
+            error
+        })?;
+        show(names, &mut images, &args.output)?;
+    }
+    finish(&images, &args.output)
+}
+
+/// Returns the path at which the member can read a file or directory, or `None` for a stream.
+fn member_path(path: &Path) -> Result<Option<PathBuf>, CommandError> {
+    if stream::is_stdin(path) {
+        return Ok(None);
+    }
+    let found = path.metadata().map_err(|error| {
+        let text = path.display().to_string();
+        let hint = match text.contains(':') && text.parse::<Reference>().is_ok() {
+            true => format!("to import an image of Docker, run `docker save {text} | engenho image import -`"),
+            false => {
+                "pass the path of a `docker save` archive or an OCI image layout, or pipe an archive to `-`".to_owned()
+            }
+        };
+        CommandError::failed(format!("failed to read {text}: {error}"), hint)
+    })?;
+    // The member has another working directory and other file descriptors. An open file can have lost its name.
+    Ok(path.canonicalize().ok().filter(|_| found.is_file() || found.is_dir()))
 }
 
 fn named(names: Vec<String>, request: fn(String) -> ImageRequest) -> Vec<(String, ImageRequest)> {
@@ -62,13 +112,21 @@ async fn run_requests(
 ) -> Result<(), CommandError> {
     let mut images = Vec::new();
     for (what, request) in requests {
-        for name in with_progress(client, what, &request).await? {
-            if output.output != Output::Json {
-                print(&clean(&name))?;
-            }
-            images.push(name);
-        }
+        show(with_progress(client, what, &request).await?, &mut images, &output)?;
     }
+    finish(&images, &output)
+}
+
+/// Adds names to `images`, and prints them unless the output is JSON.
+fn show(names: Vec<String>, images: &mut Vec<String>, output: &OutputFlag) -> Result<(), CommandError> {
+    if output.output != Output::Json {
+        names.iter().try_for_each(|name| print(&clean(name)))?;
+    }
+    images.extend(names);
+    Ok(())
+}
+
+fn finish(images: &[String], output: &OutputFlag) -> Result<(), CommandError> {
     match output.output {
         Output::Json => print_json(&json!({ "images": images })),
         _ => Ok(()),
@@ -80,12 +138,27 @@ pub(super) async fn with_progress(
     what: String,
     request: &ImageRequest,
 ) -> Result<Vec<String>, CommandError> {
+    perform(client, what, request, &mut || {}).await
+}
+
+/// Sends a request and shows its progress. Calls `on_size` whenever the member reports a size.
+async fn perform(
+    client: &Client,
+    what: String,
+    request: &ImageRequest,
+    on_size: &mut dyn FnMut(),
+) -> Result<Vec<String>, CommandError> {
     let mut line = ProgressBar::new(what);
     let mut warnings = Vec::new();
     let done = client
         .image_work_with_warnings(
             request,
-            &mut |bytes, bytes_done| line.show(bytes, bytes_done),
+            &mut |bytes, bytes_done| {
+                if bytes > 0 {
+                    on_size();
+                }
+                line.show(bytes, bytes_done);
+            },
             &mut warnings,
         )
         .await;

@@ -17,6 +17,7 @@ mod formation;
 mod forward;
 mod hints;
 mod image;
+mod image_stream;
 mod import;
 mod import_gateway;
 mod install;
@@ -32,6 +33,7 @@ mod reset;
 mod role;
 mod snapshot;
 mod status;
+mod stream;
 mod sudo;
 mod support_bundle;
 pub(crate) mod target;
@@ -81,7 +83,7 @@ pub fn execute(mut cli: Cli) -> Result<(), CommandError> {
     }
     dev::discovery::redirect(&mut cli)?;
     let missing_sudo = missing_sudo::MissingSudo::check(&cli);
-    let result = dispatch(cli).map_err(|error| match fallback {
+    let result = dispatch(cli).map_err(stream::explain).map_err(|error| match fallback {
         Some(hint) if error.kind != FailureKind::Usage => error.or_hint(hint),
         _ => error.or_hint(help),
     });

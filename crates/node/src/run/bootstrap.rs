@@ -202,6 +202,7 @@ async fn join(
         ),
         Err(error) => return Err(refused(error.to_string())),
     };
+    super::join_wait::record(&config.data_dir, &message);
     let kind = FailureKind::Failed;
     Err(Failure { kind, message }.into())
 }

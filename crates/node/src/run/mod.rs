@@ -11,7 +11,9 @@ mod exit;
 mod fixed_settings;
 mod halt;
 mod host;
+pub(crate) mod install_guard;
 pub(crate) mod ip_family;
+pub(crate) mod join_wait;
 mod metrics;
 pub mod reload;
 mod serve;
@@ -19,6 +21,7 @@ mod startup;
 
 pub use engenho_host::VERSION;
 
+pub(crate) use self::bootstrap::FOUNDING_FILE;
 pub(crate) use self::exit::Removed;
 pub use self::host::listens_at;
 pub use self::startup::run;

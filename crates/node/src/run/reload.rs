@@ -35,6 +35,9 @@ const POLLS_PER_RETRY: u32 = 10;
 /// Number of polls after which a refused authentication configuration is retried, because its issuer may be back.
 const POLLS_PER_ISSUER_RETRY: u32 = 50;
 
+/// Start of the warning about settings in the configuration file that the member has not applied.
+pub(crate) const RESTART_WARNING: &str = "restart the member to apply the change of";
+
 /// The inputs from which the configuration is computed again.
 pub struct ConfigSource {
     /// The command line.
@@ -319,7 +322,7 @@ impl Reloader {
             name => !key.is_live() && self.source.effective.values(name) != current.values(name),
         };
         let names: Vec<&str> = keys.iter().filter(is_pending).map(|key| key.name.as_str()).collect();
-        (!names.is_empty()).then(|| format!("restart the member to apply the change of {}", names.join(", ")))
+        (!names.is_empty()).then(|| format!("{RESTART_WARNING} {}", names.join(", ")))
     }
 
     /// Updates the digests of the shared keys that `wanted` selects, and gossips all digests.

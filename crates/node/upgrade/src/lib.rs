@@ -6,6 +6,7 @@
 //! first checks the binary ([`verify`]) against the signed manifest in the chain.
 
 mod binary;
+mod downgrade;
 mod impact;
 pub mod kubernetes;
 mod plan;
@@ -16,6 +17,7 @@ pub mod trial;
 mod verify;
 
 pub use binary::{Release, installed_path, is_replaceable};
+pub use downgrade::check_replacement;
 pub use rollout::Upgrades;
 pub use staging::{METHOD_PART, answer_part};
 pub use verify::check_binary;

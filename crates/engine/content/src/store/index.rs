@@ -27,16 +27,8 @@ const BYTES_MAX: u64 = 64 << 20;
 pub(super) fn load(dir: &Path, is_whole: impl Fn(&Image) -> bool) -> Result<(Records, bool), ContentError> {
     let path = dir.join(FILE);
     let (content, copy) = (read(&path)?, read(&dir.join(COPY))?);
-    let copy = copy.as_deref().and_then(|copy| {
-        let (checksum, content) = std::str::from_utf8(copy).ok()?.split_once('\n')?;
-        (Digest::of(content.as_bytes()).hex() == checksum).then_some(content.as_bytes())
-    });
-    // The checksum tells a newer version from a damaged digit.
-    if let Some(bytes) = copy.or(content.as_deref())
-        && let Err(error @ engenho_versioned::Error::Version { .. }) = FORMAT.decode::<IgnoredAny>(&path, bytes)
-    {
-        return Err(ContentError::Invalid(error.to_string()));
-    }
+    let copy = copy.as_deref().and_then(verified);
+    check_version(&path, copy, content.as_deref())?;
     let is_stored = content.as_deref() == copy;
     let plain = match content.map(|content| serde_json::from_slice::<Records>(&content)) {
         Some(Err(error)) => {
@@ -75,6 +67,27 @@ pub(super) fn load(dir: &Path, is_whole: impl Fn(&Image) -> bool) -> Result<(Rec
         })
     });
     Ok((records, false))
+}
+
+/// Fails if the image store in `dir` has a format that this build cannot open. It changes nothing, and blocks.
+pub fn check_store_format(dir: &Path) -> Result<(), ContentError> {
+    let path = dir.join(FILE);
+    let (content, copy) = (read(&path)?, read(&dir.join(COPY))?);
+    check_version(&path, copy.as_deref().and_then(verified), content.as_deref())
+}
+
+/// Returns the content of the copy, if its checksum is right.
+fn verified(copy: &[u8]) -> Option<&[u8]> {
+    let (checksum, content) = std::str::from_utf8(copy).ok()?.split_once('\n')?;
+    (Digest::of(content.as_bytes()).hex() == checksum).then_some(content.as_bytes())
+}
+
+fn check_version(path: &Path, copy: Option<&[u8]>, content: Option<&[u8]>) -> Result<(), ContentError> {
+    // The checksum tells a newer version from a damaged digit.
+    match copy.or(content).map(|bytes| FORMAT.decode::<IgnoredAny>(path, bytes)) {
+        Some(Err(error @ engenho_versioned::Error::Version { .. })) => Err(ContentError::Invalid(error.to_string())),
+        _ => Ok(()),
+    }
 }
 
 /// Replaces both files.

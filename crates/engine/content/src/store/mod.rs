@@ -15,7 +15,7 @@
 
 pub(crate) mod blobs;
 pub(crate) mod files;
-mod index;
+pub(crate) mod index;
 mod lock;
 pub(crate) mod records;
 

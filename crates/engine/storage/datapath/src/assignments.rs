@@ -42,6 +42,18 @@ pub fn stored_record(state: &Path, volume: &str) -> io::Result<Record> {
     Ok(Assignments { dir }.load(volume)?.0)
 }
 
+/// Fails if a record in this state directory has a format that this build cannot read. Damage is not reported. Blocks.
+pub fn check_record_formats(state: &Path) -> io::Result<()> {
+    let dir = state.join(DIRECTORY);
+    let assignments = Assignments { dir };
+    for volume in assignments.names().unwrap_or_default() {
+        if let Err(error @ Error::Version { .. }) = FORMAT.read::<serde::de::IgnoredAny>(&assignments.path(&volume)) {
+            return Err(io::Error::other(error));
+        }
+    }
+    Ok(())
+}
+
 /// Returns whether `name` can name a volume's files and device.
 pub(crate) fn is_valid_name(name: &str) -> bool {
     name.len() <= NAME_BYTES_MAX

@@ -21,7 +21,7 @@ mod registry;
 mod server;
 mod volume;
 
-pub use assignments::{has_assignments, stored_record};
+pub use assignments::{check_record_formats, has_assignments, stored_record};
 pub use client::Client;
 pub use control::{
     COMMAND, Config, Device, Error, Info, KEEPER_COMMAND, Refusal, Statistics, Status, VolumeOptions, VolumeStatus,

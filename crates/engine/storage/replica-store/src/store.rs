@@ -152,6 +152,21 @@ impl Store {
         Ok(entries)
     }
 
+    /// Fails with [`Error::Version`] if a volume has a format that this build cannot read. Damage is not reported. It
+    /// changes nothing.
+    pub fn check_formats(&self) -> Result<()> {
+        for volume in layout::children(&self.root)? {
+            let directory = self.root.join(volume);
+            let results = [Label::read(&directory).map(drop), Entry::default().inspect(&directory)];
+            for result in results {
+                if matches!(result, Err(Error::Version { .. })) {
+                    return result;
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Compares a replica with its checksums. Returns the number of regions whose difference may come from an
     /// interrupted write, or `None` without checksums. Fails with [`Error::Corrupt`] at any other difference, and with
     /// [`Error::InUse`] while the volume is open.

@@ -175,6 +175,10 @@ impl<'a> Audit<'a> {
             Command::Config {
                 command: ConfigCommand::Check { file },
             } => self.ignore(file.is_some(), "config", "with a FILE argument"),
+            Command::Install(args) => {
+                self.ignore(args.no_start, "wait no-wait", "with --no-start");
+                self.ignore(args.root.is_some(), "wait no-wait", "with --root");
+            }
             Command::Uninstall(args) => self.ignore(!args.data, "force", "without --data"),
             Command::Reset(args) => self.ignore(!args.data && !args.archive, "force", "without --data or --archive"),
             Command::Snapshot { command } => self.snapshot_flags(command),

@@ -16,8 +16,8 @@ pub const TICKET: &str = "/etc/engenho/ticket";
 pub const ENVIRONMENT: &str = "/etc/engenho/env";
 /// The service's default data directory.
 pub const DATA_DIR: &str = "/var/lib/engenho";
-/// File in the data directory to which `uninstall` moves the configuration, and from which `install` restores it.
-pub const SAVED_CONFIG: &str = "uninstalled-config.toml";
+/// File with the PID of a member that has not been restarted since `install` changed its files.
+pub const PENDING_RESTART: &str = "/run/engenho.restart";
 
 /// The directory that absolute paths are resolved in.
 pub struct Root(Option<PathBuf>);
@@ -49,23 +49,23 @@ impl Root {
             .transpose()
     }
 
-    /// Replaces a file atomically. Returns whether its content changed.
-    pub fn write(&self, path: impl AsRef<Path>, content: &[u8], mode: u32) -> Result<bool> {
-        // Follow a symlink, which configuration management tools often create. Not in an image, where it could escape
-        // the root.
+    /// Returns the file that a write to `path` replaces. A symlink, which configuration management tools often create,
+    /// is followed, except in an image, where it could escape the root.
+    pub fn target(&self, path: impl AsRef<Path>) -> PathBuf {
         let path = self.path(path);
-        let path = path.canonicalize().ok().filter(|_| self.is_live()).unwrap_or(path);
-        if foundation::input::read(&path, content.len() as u64).is_ok_and(|old| old == content) {
-            return Ok(false);
-        }
+        path.canonicalize().ok().filter(|_| self.is_live()).unwrap_or(path)
+    }
+
+    /// Replaces a file atomically.
+    pub fn write(&self, path: impl AsRef<Path>, content: &[u8], mode: u32) -> Result<()> {
+        let path = self.target(path);
         let replaced =
             fs::create_dir_all(path.with_file_name("")).and_then(|()| foundation::file::replace(&path, content, mode));
-        replaced.with_context(|| format!("failed to write {}", path.display()))?;
-        Ok(true)
+        replaced.with_context(|| format!("failed to write {}", path.display()))
     }
 
     /// Makes `path` a symlink to `target`.
-    pub fn link(&self, path: &str, target: &str) -> Result<()> {
+    pub fn link(&self, path: &Path, target: &str) -> Result<()> {
         self.remove(path)?;
         let path = self.path(path);
         let linked =
@@ -81,4 +81,9 @@ impl Root {
             removed => removed.with_context(|| format!("failed to remove {}", path.display())),
         }
     }
+}
+
+/// Returns whether the file at `path` has exactly this content.
+pub fn has_content(path: &Path, content: &[u8]) -> bool {
+    foundation::input::read(path, content.len() as u64).is_ok_and(|found| found == content)
 }

@@ -1,6 +1,13 @@
 //! `engenho install`: sets up a member as a service, starts it, and waits until it is ready.
+//!
+//! The command first lists its [`changes`] without making any, so that a refusal and a dry run leave the host as it is.
 
+mod changes;
+mod data_check;
 mod files;
+mod readiness;
+mod report;
+mod running;
 mod service;
 mod settings;
 mod stop_timeout;
@@ -9,30 +16,84 @@ mod uninstall_source;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Context;
-use engenho_admin::api::FullStatus;
-use engenho_admin::{Client, is_answered};
 use engenho_host::identity;
 use revoada_core::ticket::Ticket;
 
-use self::files::{BINARY, DATA_DIR, ENVIRONMENT, PACKAGED_BINARY, Root, SAVED_CONFIG, TICKET};
+use self::changes::{Action, Changes, Kind};
+use self::files::{BINARY, DATA_DIR, PACKAGED_BINARY, Root, TICKET};
+use self::readiness::{Outcome, State, Waiter};
+use self::report::Report;
+use self::running::Service;
 use self::settings::Configuration;
 pub use self::uninstall::uninstall;
 pub use self::uninstall_source::uninstall_source;
+use super::snapshot::note;
 use super::{block_on, config, member};
+use crate::cli::values::Seconds;
 use crate::cli::{CONFIG_FILE, EffectiveConfig, Init, InstallArgs};
-use crate::output::{CommandError, clean, print};
+use crate::output::CommandError;
+use crate::run::install_guard::{self, SavedFile};
 
 /// Default data directory of a member that runs as root.
 pub(super) const SYSTEM_DATA_DIR: &str = DATA_DIR;
-const READY_DEADLINE: Duration = Duration::from_secs(180);
-const POLL: Duration = Duration::from_millis(500);
 
-/// Runs the command. All input is validated before anything is changed.
+/// An installation that has passed all checks.
+struct Installation {
+    root: Root,
+    init: Init,
+    /// Path of the service's binary.
+    binary: &'static str,
+    data_dir: PathBuf,
+    /// The member joins a cluster, and does not create one.
+    joins: bool,
+    changes: Changes,
+    /// `None` in a disk image.
+    service: Option<Service>,
+    /// The start or restart that the service needs.
+    action: Option<Action>,
+    warnings: Vec<String>,
+}
+
+/// Runs the command.
 pub fn install(args: InstallArgs, given: &EffectiveConfig) -> Result<(), CommandError> {
-    let root = as_root(args.root)?;
+    block_on(Box::pin(run(args, given)))
+}
+
+async fn run(args: InstallArgs, given: &EffectiveConfig) -> Result<(), CommandError> {
+    let root = as_root(args.root.clone())?;
+    if let [binary] = given.values("check-binary") {
+        let data_dir = uninstall::data_dir(root.read(CONFIG_FILE)?.as_deref(), given)?;
+        return data_check::check_other(Path::new(binary), &root.path(data_dir)).await;
+    }
+    let starts = root.is_live() && !args.no_start;
+    let mut installation = prepare(root, &args, given).await?;
+    let is_set = |flag| given.values(flag) == ["true"];
+    let report = Report::new(given.values("output") == ["json"], is_set("dry-run"));
+    if !is_set("dry-run") {
+        installation.apply()?;
+    }
+    report.changes(&installation)?;
+    let wait = given.values("wait").first().and_then(|text| text.parse().ok());
+    let wait = wait.map(|Seconds(seconds)| Duration::from_secs(seconds));
+    let outcome = if is_set("dry-run") {
+        Outcome::unchecked(State::DryRun)
+    } else if !starts {
+        Outcome::unchecked(State::Installed)
+    } else if is_set("no-wait") {
+        Outcome::unchecked(State::Started)
+    } else {
+        report.line("waiting for the member to become ready")?;
+        installation.wait(wait).await?
+    };
+    report.outcome(&installation, &outcome)?;
+    outcome.into_result(wait.is_some())
+}
+
+/// Validates all input, and lists the changes. It changes nothing.
+async fn prepare(root: Root, args: &InstallArgs, given: &EffectiveConfig) -> Result<Installation, CommandError> {
     let init = args.init.or_else(|| Init::detect(&root)).ok_or_else(|| {
         CommandError::failed(
             "found neither systemd nor OpenRC",
@@ -41,15 +102,15 @@ pub fn install(args: InstallArgs, given: &EffectiveConfig) -> Result<(), Command
     })?;
     let ticket = args.ticket.as_deref().map(member::ticket).transpose()?;
     let (mut configuration, data_dir) = configure(&root, given)?;
-    let is_member = identity::has_been_member(&root.path(&data_dir));
+    let stored = root.path(&data_dir);
+    let is_member = identity::has_been_member(&stored);
+    let mut warnings = Vec::new();
+    let view = data_check::check_own(&stored, &mut warnings)?;
     if let Some(ticket) = &ticket {
-        check_ticket(ticket, &root.path(&data_dir), is_member)?;
+        check_ticket(ticket, &stored, is_member)?;
         configuration.set("ticket-file", TICKET);
-        for warning in
-            crate::cli::ignored::admission_warnings(given, revoada_core::Class::of_flag(ticket.witness), None)
-        {
-            super::snapshot::note(&format!("warning: {warning}"));
-        }
+        let class = revoada_core::Class::of_flag(ticket.witness);
+        warnings.extend(crate::cli::ignored::admission_warnings(given, class, None));
     } else if args.witness && !is_member && !configuration.has("ticket-file") {
         return Err(CommandError::usage(
             "a witness cannot create a cluster",
@@ -59,52 +120,99 @@ pub fn install(args: InstallArgs, given: &EffectiveConfig) -> Result<(), Command
     if !is_member && data_dir != Path::new(DATA_DIR) && !configuration.has("standard-paths") {
         configuration.set("standard-paths", true);
     }
-    let text = configuration.render();
-    validate(&root, &text, given)?;
-    let environment = root.read(ENVIRONMENT)?.unwrap_or_default();
-    let environment = settings::environment(&environment, |name| std::env::var(name).ok().filter(|_| root.is_live()))?;
-    let starts = root.is_live() && !args.no_start;
-    if starts && is_answered(&data_dir) && !root.path(init.paths().0).exists() {
-        let message = format!(
-            "a member that was not started by the service is using {}",
-            data_dir.display()
-        );
-        return Err(CommandError::failed(
-            message,
-            "stop that member first; its pods keep running",
-        ));
+    let settings = validate(&root, &configuration.render(), given)?;
+    if let Some(view) = &view {
+        data_check::check_settings(&stored, view, &settings)?;
+    }
+    warnings.extend(stop_timeout::warning(init, &root, &configuration));
+
+    let mut changes = Changes::default();
+    let (binary, content) = own_binary(&root)?;
+    let mut service = None;
+    if root.is_live() {
+        service = Some(Service::inspect(init, &data_dir, &content).await);
+    }
+    if binary == BINARY {
+        changes.file(&root, Kind::Binary, BINARY, content, 0o755);
+    }
+    match ticket {
+        _ if is_member => changes.remove(&root, Kind::Ticket, TICKET),
+        Some(ticket) => {
+            let text = ticket.encode().context("failed to encode the ticket")?;
+            changes.file(&root, Kind::Ticket, TICKET, text.into_bytes(), 0o600);
+        }
+        None => {}
+    }
+    changes.environment(&root)?;
+    changes.configuration(&root, &configuration)?;
+    // A member that runs maintains the guard by itself, and without a readable member file the level is unknown.
+    let is_guard = match &view {
+        Some(view) if args.no_start || !root.is_live() => install_guard::is_needed(view),
+        _ => is_member && SavedFile::read(&stored)?.is_guard,
+    };
+    changes.saved_file(&root, &data_dir, is_guard);
+    let ((definition, link), (text, mode)) = (init.paths(), init.definition(binary, &data_dir));
+    changes.file(&root, Kind::Unit, definition, text.into_bytes(), mode);
+    changes.link(&root, link, definition);
+
+    let mut action = None;
+    if let Some(service) = &service {
+        warnings.extend(service.downgrade_warning());
+        action = service.action(changes.need_restart());
+        if !args.no_start {
+            service.check(action, view.as_ref())?;
+        } else if action.take() == Some(Action::Restart) {
+            warnings.push("the running member is not restarted: run `engenho install` without --no-start".to_owned());
+        }
+    }
+    Ok(Installation {
+        joins: configuration.has("ticket-file"),
+        root,
+        init,
+        binary,
+        data_dir,
+        changes,
+        service,
+        action,
+        warnings,
+    })
+}
+
+impl Installation {
+    /// Changes the files, and starts or restarts the service.
+    fn apply(&self) -> anyhow::Result<()> {
+        // Directories created here must be world-readable.
+        rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
+        if let Some(service) = self.service.as_ref().filter(|_| self.changes.need_restart()) {
+            service.mark_outdated()?;
+        }
+        self.changes.apply(&self.root)?;
+        if self.action.is_some() || self.changes.has(Kind::Unit) || self.changes.has(Kind::BootLink) {
+            self.init.reread(&self.root)?;
+        }
+        match &self.service {
+            Some(service) if self.action.is_some() => service.restart(),
+            _ => Ok(()),
+        }
     }
 
-    // Directories created here must be world-readable.
-    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
-    let (binary, mut has_changed) = install_binary(&root)?;
-    if let Some(ticket) = ticket.filter(|_| !is_member) {
-        has_changed |= root.write(
-            TICKET,
-            ticket.encode().context("failed to encode the ticket")?.as_bytes(),
-            0o600,
-        )?;
+    /// Waits for the member, and removes its ticket once it has joined.
+    async fn wait(&mut self, patience: Option<Duration>) -> anyhow::Result<Outcome> {
+        let untouched = self.service.as_ref().filter(|_| self.action.is_none());
+        let waiter = Waiter {
+            init: self.init,
+            data_dir: &self.data_dir,
+            joins: self.joins,
+            earlier: untouched.map(Service::state),
+            patience,
+        };
+        let outcome = waiter.until_ready().await;
+        if identity::has_been_member(&self.data_dir) && self.root.path(TICKET).exists() {
+            self.changes.remove(&self.root, Kind::Ticket, TICKET);
+            self.root.remove(TICKET)?;
+        }
+        Ok(outcome)
     }
-    if !environment.is_empty() {
-        has_changed |= root.write(ENVIRONMENT, environment.as_bytes(), 0o600)?;
-    }
-    has_changed |= root.write(CONFIG_FILE, text.as_bytes(), 0o600)?;
-    root.remove(data_dir.join(SAVED_CONFIG))?;
-    has_changed |= init.enable(&root, binary, &data_dir)?;
-    print(&format!("installed {binary}, {CONFIG_FILE} and {}", init.paths().0))?;
-    if let Some(warning) = stop_timeout::warning(init, &root, &configuration) {
-        print(&warning)?;
-    }
-    if !starts {
-        return print("the member starts at the next boot");
-    }
-    if has_changed || !is_answered(&data_dir) {
-        init.stop()?;
-    }
-    init.start()?;
-    block_on(until_ready(init, &data_dir))?;
-    root.remove(TICKET)?;
-    print(&next_steps(init, &data_dir))
 }
 
 /// Returns the root of the installation, if this user may change it.
@@ -143,7 +251,7 @@ fn configure(root: &Root, given: &EffectiveConfig) -> Result<(Configuration, Pat
             ));
         }
     }
-    let text = installed.or(root.read(dir.join(SAVED_CONFIG))?);
+    let text = installed.or(SavedFile::read(&root.path(&dir))?.configuration);
     Ok((merged(text.as_deref())?, dir))
 }
 
@@ -163,16 +271,21 @@ fn check_ticket(ticket: &Ticket, data_dir: &Path, is_member: bool) -> Result<(),
     }
 }
 
-fn validate(root: &Root, text: &str, given: &EffectiveConfig) -> Result<(), CommandError> {
+/// Parses a configuration as the service will, and returns its settings.
+fn validate(root: &Root, text: &str, given: &EffectiveConfig) -> Result<EffectiveConfig, CommandError> {
     let mut file = tempfile::NamedTempFile::new().context("failed to create a temporary file")?;
     file.write_all(text.as_bytes())
         .context("failed to write a temporary file")?;
-    // In a disk image, the files that the configuration refers to are not at their final paths.
     let checked = config::parse(file.path()).and_then(|cli| {
         for warning in crate::cli::ignored::install_warnings(given, &cli.effective) {
-            super::snapshot::note(&format!("warning: {warning}"));
+            note(&format!("warning: {warning}"));
         }
-        if root.is_live() { config::check(cli) } else { Ok(()) }
+        let settings = cli.effective.clone();
+        // In a disk image, the files that the configuration refers to are not at their final paths.
+        if root.is_live() {
+            config::check(cli)?;
+        }
+        Ok(settings)
     });
     checked.map_err(|mut error| {
         error.message = error.message.replace(&*file.path().to_string_lossy(), CONFIG_FILE);
@@ -180,78 +293,12 @@ fn validate(root: &Root, text: &str, given: &EffectiveConfig) -> Result<(), Comm
     })
 }
 
-/// Returns the path of the service's binary, and whether it has changed.
-fn install_binary(root: &Root) -> anyhow::Result<(&'static str, bool)> {
+/// Returns the path of the service's binary, and the content of this one.
+fn own_binary(root: &Root) -> anyhow::Result<(&'static str, Vec<u8>)> {
     let own = engenho_upgrade::installed_path().context("failed to find this binary")?;
-    if root.is_live() && own == Path::new(PACKAGED_BINARY) {
-        return Ok((PACKAGED_BINARY, false));
-    }
     let content = std::fs::read("/proc/self/exe").context("failed to read this binary")?;
-    Ok((BINARY, root.write(BINARY, &content, 0o755)?))
-}
-
-/// Returns the reason that the member is not ready, or `None` if it is.
-fn not_ready_reason(status: &FullStatus) -> Option<String> {
-    let me = status.cluster.members.iter().find(|member| member.is_self);
-    match me.is_some_and(|me| me.api_ready || me.api.is_empty()) && status.cluster.quorum {
-        true => status.pods_not_ready.clone(),
-        false => Some("its API is not available yet".to_owned()),
+    match root.is_live() && own == Path::new(PACKAGED_BINARY) {
+        true => Ok((PACKAGED_BINARY, content)),
+        false => Ok((BINARY, content)),
     }
-}
-
-async fn until_ready(init: Init, data_dir: &Path) -> Result<(), CommandError> {
-    print("waiting for the member to become ready")?;
-    let (client, deadline) = (Client::new(data_dir), Instant::now() + READY_DEADLINE);
-    let why = loop {
-        let why = match client.status().await {
-            Ok(status) => match not_ready_reason(&status) {
-                Some(why) => why,
-                None => {
-                    return status
-                        .warnings
-                        .iter()
-                        .try_for_each(|text| print(&format!("warning: {}", clean(text))));
-                }
-            },
-            Err(_) if init.has_failed() => break "the process exited".to_owned(),
-            Err(_) => "it has not finished starting or joining".to_owned(),
-        };
-        if Instant::now() > deadline {
-            break why;
-        }
-        tokio::time::sleep(POLL).await;
-    };
-    for line in service::run(init.log_command()).unwrap_or_default().lines() {
-        print(&format!("  {}", clean(line)))?;
-    }
-    Err(CommandError::failed(
-        format!("the member is not ready: {why}"),
-        "the service keeps retrying; see its log above, check the host with `engenho doctor`, then run `engenho install` again",
-    ))
-}
-
-fn next_steps(init: Init, data_dir: &Path) -> String {
-    let kubeconfig = data_dir.join("admin.kubeconfig");
-    // Nodes and witnesses have no kubeconfig, and issue no tickets.
-    let is_control = kubeconfig.exists();
-    let kubectl = format!("sudo kubectl --kubeconfig {} get nodes", kubeconfig.display());
-    let join = "sudo engenho ticket, then there: sudo engenho install TICKET".to_owned();
-    let steps = [
-        is_control.then_some(("Use kubectl", kubectl)),
-        is_control.then(|| {
-            (
-                "Or without sudo",
-                "sudo engenho kubeconfig --merge, then: kubectl get nodes".to_owned(),
-            )
-        }),
-        Some(("See the cluster", "sudo engenho status".to_owned())),
-        is_control.then_some(("Add a machine", join)),
-        Some(("Read the log", format!("sudo {}", init.log_command()))),
-    ];
-    let lines: Vec<String> = steps
-        .iter()
-        .flatten()
-        .map(|(what, how)| format!("  {what:<16} {how}"))
-        .collect();
-    format!("ready\n\n{}", lines.join("\n"))
 }

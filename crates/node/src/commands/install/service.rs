@@ -12,6 +12,29 @@ use crate::cli::Init;
 /// Log file of the OpenRC service.
 pub const OPENRC_LOG: &str = "/var/log/engenho.log";
 
+/// The state of the service, as its init system reports it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ServiceState {
+    /// Starting or started. OpenRC also reports this between two attempts.
+    Running,
+    /// The process with this PID has exited, and systemd will start another.
+    Restarting(Option<u32>),
+    Stopping,
+    /// Not running, although a start may be queued.
+    Stopped,
+    /// Not running, and no start is queued.
+    Failed,
+    /// The init system did not answer.
+    Unknown,
+}
+
+impl ServiceState {
+    /// Returns whether the service certainly has no member process.
+    pub fn has_no_process(self) -> bool {
+        matches!(self, Self::Restarting(_) | Self::Stopped | Self::Failed)
+    }
+}
+
 impl Init {
     /// Returns the init system that runs, or that an image contains.
     pub(super) fn detect(root: &Root) -> Option<Self> {
@@ -37,8 +60,8 @@ impl Init {
         }
     }
 
-    /// Writes and enables the service. Returns whether its definition changed.
-    pub(super) fn enable(self, root: &Root, binary: &str, data_dir: &Path) -> Result<bool> {
+    /// Returns the text and the mode of the service's definition.
+    pub(super) fn definition(self, binary: &str, data_dir: &Path) -> (String, u32) {
         let (template, mode) = match self {
             Self::Systemd => (include_str!("engenho.service"), 0o644),
             Self::Openrc => (include_str!("engenho.openrc"), 0o755),
@@ -48,11 +71,7 @@ impl Init {
             .replace("@BINARY@", binary)
             .replace("@VOLUME_IMAGES_MOUNT@", &mount_unit(&images))
             .replace("@DATA_DIR@", &quoted(data_dir));
-        let (definition, link) = self.paths();
-        let has_changed = root.write(definition, text.as_bytes(), mode)?;
-        root.link(link, definition)?;
-        self.reread(root)?;
-        Ok(has_changed)
+        (text, mode)
     }
 
     /// Disables and removes the service.
@@ -63,7 +82,8 @@ impl Init {
         self.reread(root)
     }
 
-    fn reread(self, root: &Root) -> Result<()> {
+    /// Makes the init system read the definition again.
+    pub(super) fn reread(self, root: &Root) -> Result<()> {
         match self == Self::Systemd && root.is_live() && Self::detect(root) == Some(self) {
             true => run("systemctl daemon-reload").map(drop),
             false => Ok(()),
@@ -80,12 +100,22 @@ impl Init {
         run(self.choose("systemctl stop engenho", "rc-service engenho stop")).map(drop)
     }
 
-    /// Returns whether the member has exited since it was started.
-    pub(super) fn has_failed(self) -> bool {
-        match self {
-            Self::Systemd => run("systemctl show --property SubState --value engenho")
-                .is_ok_and(|state| ["auto-restart", "failed"].contains(&state.trim())),
-            Self::Openrc => run("rc-service engenho status").is_err(),
+    /// Returns the state of the service.
+    pub(super) fn state(self) -> ServiceState {
+        if self == Self::Openrc {
+            return run("rc-service engenho status").map_or(ServiceState::Failed, |_| ServiceState::Running);
+        }
+        let state = run("systemctl show --property SubState --value engenho").unwrap_or_default();
+        match state.trim() {
+            "" => ServiceState::Unknown,
+            "dead" => ServiceState::Stopped,
+            "failed" => ServiceState::Failed,
+            state if state.contains("auto-restart") => {
+                let pid = run("systemctl show --property ExecMainPID --value engenho").unwrap_or_default();
+                ServiceState::Restarting(pid.trim().parse().ok())
+            }
+            state if state.starts_with("stop") || state.starts_with("final") => ServiceState::Stopping,
+            _ => ServiceState::Running,
         }
     }
 

@@ -1,9 +1,15 @@
 //! The configuration file and the environment file that `install` writes.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
 use anyhow::{Context, Result, bail};
+use serde::Serialize;
 use toml_edit::{Array, DocumentMut, Item, Value};
 
 use crate::cli::{self, EffectiveConfig, Origin};
+use crate::commands::stream;
+use crate::output::CommandError;
 
 const HEADER: &str = "# Settings of this engenho member. The keys are the long flags of `engenho up`.\n\
                       # `engenho config show` lists them, and `engenho config check` checks this file.\n";
@@ -17,6 +23,14 @@ const PROXY_VARIABLES: [&str; 6] = [
     "https_proxy",
     "no_proxy",
 ];
+
+/// A key whose value changes. A list is joined with commas.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub struct SettingChange {
+    pub key: String,
+    pub before: Option<String>,
+    pub after: Option<String>,
+}
 
 /// A configuration file that is edited without loss of its comments and order.
 pub struct Configuration {
@@ -69,6 +83,12 @@ impl Configuration {
         {
             let mut values = given.values(&key.name).to_vec();
             for value in values.iter_mut().filter(|_| key.is_path) {
+                if stream::is_transient(Path::new(value)) {
+                    bail!(CommandError::usage(
+                        format!("--{} names {value}, which the service could not read again", key.name),
+                        "save the content in a file, and pass its path",
+                    ));
+                }
                 *value = std::path::absolute(&value)
                     .with_context(|| format!("--{}", key.name))?
                     .display()
@@ -90,9 +110,46 @@ impl Configuration {
         Ok(())
     }
 
+    /// Returns the keys that differ from `before`, however their values are spelled.
+    pub fn changes_from(&self, before: &Self) -> Vec<SettingChange> {
+        let (before, after) = (before.values(), self.values());
+        let keys = BTreeSet::from_iter(before.keys().chain(after.keys()).copied());
+        let changed = keys.into_iter().filter(|key| before.get(key) != after.get(key));
+        let change = |key: &str| SettingChange {
+            key: key.to_owned(),
+            before: before.get(key).map(|value| shown(value)),
+            after: after.get(key).map(|value| shown(value)),
+        };
+        changed.map(change).collect()
+    }
+
+    fn values(&self) -> BTreeMap<&str, String> {
+        let values = self.document.iter();
+        values
+            .filter_map(|(key, item)| Some((key, value_text(item.as_value()?))))
+            .collect()
+    }
+
     /// Returns the text of the file.
     pub fn render(&self) -> String {
         format!("{}{}", self.header, self.document)
+    }
+}
+
+fn value_text(value: &Value) -> String {
+    match value {
+        Value::String(text) => text.value().clone(),
+        Value::Integer(number) => number.value().to_string(),
+        Value::Array(list) => Vec::from_iter(list.iter().map(value_text)).join(","),
+        other => other.clone().decorated("", "").to_string(),
+    }
+}
+
+/// Returns a value for output, which ends up in logs. A URL can have credentials before `@` and after `?`.
+fn shown(value: &str) -> String {
+    match value.contains(['@', '?']) {
+        true => "(hidden)".to_owned(),
+        false => value.to_owned(),
     }
 }
 
@@ -103,8 +160,11 @@ pub fn environment(existing: &str, variable: impl Fn(&str) -> Option<String>) ->
         if value.contains(|letter: char| letter == '\'' || letter.is_control()) {
             bail!("{name} contains a quote or a control character: use percent-encoding for it");
         }
-        lines.retain(|line| !line.starts_with(&format!("{name}=")));
-        lines.push(format!("{name}='{value}'"));
+        let (prefix, wanted) = (format!("{name}="), format!("{name}='{value}'"));
+        if lines.iter().rfind(|line| line.starts_with(&prefix)) != Some(&wanted) {
+            lines.retain(|line| !line.starts_with(&prefix));
+            lines.push(wanted);
+        }
     }
     Ok(lines.iter().map(|line| format!("{line}\n")).collect())
 }
@@ -112,6 +172,16 @@ pub fn environment(existing: &str, variable: impl Fn(&str) -> Option<String>) ->
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_values_count_as_changes_and_credentials_are_hidden() {
+        let read = |text| Configuration::new(Some(text)).unwrap();
+        let before = read("fake-nodes = 3 # a\r\nlabel = 'a=1,b=2'\r\nwitness = true # b\r\n");
+        let same = read("witness = true\nlabel = [\"a=1\", \"b=2\"]\nfake-nodes = \"3\"\n");
+        assert_eq!(same.changes_from(&before), []);
+        let changes = read("s3-endpoint = 'https://u:p@s3'").changes_from(&read(""));
+        assert_eq!((changes.len(), changes[0].after.as_deref()), (1, Some("(hidden)")));
+    }
 
     #[test]
     fn proxy_variables_are_replaced_and_quoted() {

@@ -26,7 +26,7 @@ fn for_period(period: Duration) -> Option<String> {
     let needed = period.saturating_add(MEMBER_STOP);
     (needed > OPENRC_TIMEOUT).then(|| {
         format!(
-            "warning: pods get {} s at shutdown, but by default OpenRC kills the member after {} s: \
+            "pods get {} s at shutdown, but by default OpenRC kills the member after {} s: \
              set retry=\"TERM/{}/KILL/5\" in /etc/conf.d/engenho, and restart the service",
             period.as_secs(),
             OPENRC_TIMEOUT.as_secs(),

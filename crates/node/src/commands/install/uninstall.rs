@@ -5,13 +5,14 @@ use std::path::PathBuf;
 use anyhow::Context;
 use engenho_admin::is_answered;
 
-use super::files::{BINARY, DATA_DIR, ENVIRONMENT, Root, SAVED_CONFIG, TICKET};
+use super::files::{BINARY, DATA_DIR, ENVIRONMENT, PENDING_RESTART, Root, TICKET};
 use super::service::OPENRC_LOG;
 use super::settings::Configuration;
 use crate::cli::{CONFIG_FILE, EffectiveConfig, Init, Origin, UninstallArgs};
 use crate::commands::data_dir::{describe_kept, is_data_dir, remove};
 use crate::commands::{block_on, confirm, reset, volume_images};
 use crate::output::{CommandError, print};
+use crate::run::install_guard::SavedFile;
 
 /// Runs the command. It can be retried after a failure, because the configuration and the binary are removed last.
 pub fn uninstall(args: &UninstallArgs, force: bool, given: &EffectiveConfig) -> Result<(), CommandError> {
@@ -57,7 +58,13 @@ pub fn uninstall(args: &UninstallArgs, force: bool, given: &EffectiveConfig) -> 
     if args.data {
         kept = remove(&stored)?;
     } else if let Some(text) = installed.filter(|_| stored.exists()) {
-        root.write(data_dir.join(SAVED_CONFIG), text.as_bytes(), 0o600)?;
+        let is_guard = SavedFile::read(&stored).is_ok_and(|saved| saved.is_guard);
+        let configuration = Some(text);
+        SavedFile {
+            is_guard,
+            configuration,
+        }
+        .write(&stored)?;
     }
     remove_files(&root)?;
     print(&match (stored.exists(), args.data) {
@@ -70,7 +77,7 @@ pub fn uninstall(args: &UninstallArgs, force: bool, given: &EffectiveConfig) -> 
     })
 }
 
-fn data_dir(installed: Option<&str>, given: &EffectiveConfig) -> Result<PathBuf, CommandError> {
+pub(super) fn data_dir(installed: Option<&str>, given: &EffectiveConfig) -> Result<PathBuf, CommandError> {
     if let (Origin::Flag | Origin::Environment | Origin::File, [dir]) =
         (given.origin("data-dir"), given.values("data-dir"))
     {
@@ -90,6 +97,7 @@ fn remove_files(root: &Root) -> anyhow::Result<()> {
         TICKET,
         ENVIRONMENT,
         OPENRC_LOG,
+        PENDING_RESTART,
         CONFIG_FILE,
         &format!("{BINARY}.previous"),
         BINARY,

@@ -1,4 +1,4 @@
-//! Upkeep of the data directory: the peers' addresses and host names, and the reserve of disk space.
+//! Upkeep of the data directory: the peers' addresses and host names, the reserve of disk space, and the files for `install`.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -9,6 +9,7 @@ use revoada_mesh::QuicMesh;
 
 use super::Context;
 use crate::run::startup::ADDRESS_BOOK;
+use crate::run::{install_guard, join_wait};
 
 /// Starts the tasks.
 pub fn start(cx: &Context<'_>, mesh: Arc<QuicMesh>) {
@@ -27,4 +28,9 @@ pub fn start(cx: &Context<'_>, mesh: Arc<QuicMesh>) {
     let address_book = remember_peers(mesh, cx.data_dir.join(ADDRESS_BOOK), cx.ending.clone());
     cx.member.supervise("peer addresses", address_book);
     cx.supervise("disk reserve", cx.data_dir.keep_reserve());
+    join_wait::clear(cx.data_dir.path());
+    if install_guard::is_installed(cx.data_dir.path(), cx.settings.started.effective.file.as_deref()) {
+        let guard = install_guard::follow(&cx.member, cx.data_dir.path());
+        cx.supervise("install guard", guard);
+    }
 }

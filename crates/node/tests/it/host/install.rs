@@ -6,6 +6,7 @@ use std::path::Path;
 
 use anyhow::Result;
 use engenho_harness::{CliOutput, Cluster, run_cli};
+use serde_json::{Value, json};
 
 use crate::support::{READY, binary, side_by_side};
 
@@ -24,6 +25,91 @@ fn files(dir: &Path) -> Vec<String> {
         .lines()
         .map(str::to_owned)
         .collect()
+}
+
+/// Runs `install`, and returns its changes as `ACTION KIND`.
+async fn changes(root: &Path, flags: &[&str]) -> Result<Vec<String>> {
+    let output = in_root(root, &[&["install", "--init=systemd", "-ojson"], flags].concat()).await?;
+    let report: Value = serde_json::from_str(&output.ok()?)?;
+    let changes = report["changes"].as_array().unwrap();
+    assert_eq!(report["changed"], !changes.is_empty());
+    assert_eq!(report["ready"], false, "nothing was checked");
+    let words = |change: &Value| format!("{} {}", change["action"], change["kind"]).replace('"', "");
+    Ok(changes.iter().map(words).collect())
+}
+
+#[test]
+fn dry_run_predicts_the_changes_and_a_second_run_has_none() {
+    side_by_side(async || {
+        let dir = tempfile::tempdir()?;
+        let root = dir.path();
+        let all = ["binary", "configuration", "unit", "bootLink"].map(|kind| format!("create {kind}"));
+        assert_eq!(changes(root, &["--zone=a", "--dry-run"]).await?, all);
+        assert_eq!(fs::read_dir(root)?.count(), 0);
+        assert_eq!(changes(root, &["--zone=a"]).await?, all);
+        fs::write(root.join("etc/engenho/config.toml"), "\u{feff}zone = 'a'\r\n")?;
+        assert_eq!(changes(root, &["--zone=a"]).await?, [""; 0]);
+
+        fs::set_permissions(root.join("usr/local/bin/engenho"), fs::Permissions::from_mode(0o644))?;
+        fs::write(root.join("etc/systemd/system/engenho.service"), "")?;
+        assert_eq!(
+            changes(root, &["--zone=b"]).await?,
+            ["chmod binary", "update configuration", "update unit"]
+        );
+        let piped = in_root(root, &["install", "--init=systemd", "--audit-policy=/dev/stdin"]).await?;
+        assert!(piped.refused(2)?.contains("could not read again"));
+        Ok(())
+    });
+}
+
+#[test]
+fn data_of_a_newer_release_is_refused_before_any_change() {
+    side_by_side(async || {
+        let mut cluster = Cluster::found(binary()).await?;
+        cluster.stop_all(READY).await?;
+        let root = cluster.root().join("image");
+        let data = root.join("var/lib/engenho");
+        fs::create_dir_all(&data)?;
+        let mut member = fs::read(cluster.members[0].data_dir().join("member.bin"))?;
+        fs::write(data.join("member.bin"), &member)?;
+        let refusal = async |flag: &str| {
+            let before = files(&root);
+            let text = in_root(&root, &["install", "--init=systemd", flag]).await?.refused(4)?;
+            assert_eq!(files(&root), before);
+            anyhow::Ok(text)
+        };
+        assert!(refusal("--cluster-domain=other").await?.contains("was created with"));
+
+        // The file ends with the format level and a checksum.
+        let current = member.clone();
+        member.truncate(member.len() - 36);
+        member.extend(99_u32.to_le_bytes());
+        member.extend(blake3::derive_key("engenho 2026 member file v1", &member));
+        fs::write(data.join("member.bin"), member)?;
+        assert!(refusal("--dry-run").await?.contains("format level 99"));
+        fs::write(data.join("member.bin"), current)?;
+
+        for file in [
+            "images/images.json",
+            "volume-state/assignments/a.json",
+            "volume-images/a/label.json",
+        ] {
+            fs::create_dir_all(data.join(file).with_file_name(""))?;
+            fs::write(data.join(file), json!({"version": 99}).to_string())?;
+            assert!(refusal("--zone=a").await?.contains(file));
+            fs::remove_file(data.join(file))?;
+        }
+
+        // Releases without this check stop at a saved configuration that is not UTF-8, also after an uninstall.
+        let is_guarded = || String::from_utf8(fs::read(data.join("uninstalled-config.toml")).unwrap()).is_err();
+        changes(&root, &["--zone=a"]).await?;
+        assert!(is_guarded());
+        in_root(&root, &["uninstall"]).await?.ok()?;
+        assert!(is_guarded());
+        changes(&root, &[]).await?;
+        assert_eq!(changes(&root, &["--zone=a"]).await?, [""; 0]);
+        Ok(())
+    });
 }
 
 #[test]

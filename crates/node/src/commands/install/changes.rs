@@ -1,0 +1,172 @@
+//! The differences between the installed files and the wanted ones.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use serde::Serialize;
+
+use super::files::{ENVIRONMENT, Root, has_content};
+use super::settings::{self, Configuration, SettingChange};
+use crate::cli::CONFIG_FILE;
+use crate::run::install_guard::{self, SavedFile};
+
+/// The subject of a change. Scripts rely on the serialised names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Kind {
+    Binary,
+    Ticket,
+    Environment,
+    Configuration,
+    SavedConfiguration,
+    Unit,
+    /// The symlink that starts the service at boot.
+    BootLink,
+    Service,
+}
+
+/// The verb of a change. Scripts rely on the serialised names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Action {
+    Create,
+    Update,
+    Chmod,
+    Remove,
+    Start,
+    Restart,
+}
+
+enum Edit {
+    Write(Vec<u8>, u32),
+    Chmod(u32),
+    Link(&'static str),
+    Remove,
+}
+
+/// A change of one file. Its content is never serialised, because it can be secret.
+#[derive(Serialize)]
+pub struct Change {
+    pub action: Action,
+    pub kind: Kind,
+    pub path: PathBuf,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub settings: Vec<SettingChange>,
+    #[serde(skip)]
+    edit: Edit,
+}
+
+/// Changes, in the order in which they are made. Each method adds one only if the file differs.
+#[derive(Default)]
+pub struct Changes(Vec<Change>);
+
+impl Changes {
+    fn add(&mut self, action: Action, kind: Kind, path: &Path, edit: Edit) {
+        let (path, settings) = (path.to_owned(), Vec::new());
+        self.0.push(Change {
+            action,
+            kind,
+            path,
+            settings,
+            edit,
+        });
+    }
+
+    /// Wants a file with this content. An existing mode stays, unless a program cannot run or a credential is exposed.
+    pub fn file(&mut self, root: &Root, kind: Kind, path: impl AsRef<Path>, content: Vec<u8>, mode: u32) {
+        let (path, target) = (path.as_ref(), root.target(&path));
+        let Ok(found) = target.metadata().map(|found| found.permissions().mode()) else {
+            return self.add(Action::Create, kind, path, Edit::Write(content, mode));
+        };
+        let is_exposed = kind == Kind::Ticket && found & 0o077 != 0;
+        if !has_content(&target, &content) {
+            self.add(Action::Update, kind, path, Edit::Write(content, mode));
+        } else if is_exposed || mode & !found & 0o100 != 0 {
+            self.add(Action::Chmod, kind, path, Edit::Chmod(mode));
+        }
+    }
+
+    /// Wants no file at `path`.
+    pub fn remove(&mut self, root: &Root, kind: Kind, path: impl AsRef<Path>) {
+        if root.path(&path).symlink_metadata().is_ok() {
+            self.add(Action::Remove, kind, path.as_ref(), Edit::Remove);
+        }
+    }
+
+    /// Wants the symlink that enables the service.
+    pub fn link(&mut self, root: &Root, path: &str, target: &'static str) {
+        let action = match fs::read_link(root.path(path)) {
+            Ok(found) if found == Path::new(target) => return,
+            Ok(_) => Action::Update,
+            Err(_) => Action::Create,
+        };
+        self.add(action, Kind::BootLink, Path::new(path), Edit::Link(target));
+    }
+
+    /// Wants the proxy variables of this process in the service's environment.
+    pub fn environment(&mut self, root: &Root) -> Result<()> {
+        let existing = root.read(ENVIRONMENT)?.unwrap_or_default();
+        let wanted = settings::environment(&existing, |name| std::env::var(name).ok().filter(|_| root.is_live()))?;
+        if !wanted.lines().eq(existing.lines()) {
+            self.file(root, Kind::Environment, ENVIRONMENT, wanted.into_bytes(), 0o600);
+        }
+        Ok(())
+    }
+
+    /// Wants these settings. A file that has them stays as it is written, so that a template does not flap.
+    pub fn configuration(&mut self, root: &Root, wanted: &Configuration) -> Result<()> {
+        let installed = root.read(CONFIG_FILE)?;
+        let settings = wanted.changes_from(&Configuration::new(installed.as_deref())?);
+        if installed.is_none() || !settings.is_empty() {
+            self.0.push(Change {
+                action: installed.map_or(Action::Create, |_| Action::Update),
+                kind: Kind::Configuration,
+                path: CONFIG_FILE.into(),
+                settings,
+                edit: Edit::Write(wanted.render().into_bytes(), 0o600),
+            });
+        }
+        Ok(())
+    }
+
+    /// Wants no configuration in the file that `uninstall` leaves in the data directory.
+    pub fn saved_file(&mut self, root: &Root, data_dir: &Path, is_guard: bool) {
+        let wanted = SavedFile {
+            is_guard,
+            configuration: None,
+        };
+        let path = data_dir.join(install_guard::FILE);
+        if !is_guard {
+            self.remove(root, Kind::SavedConfiguration, path);
+        } else if !SavedFile::read(&root.path(data_dir)).is_ok_and(|found| found == wanted) {
+            self.file(root, Kind::SavedConfiguration, path, wanted.encode(), 0o600);
+        }
+    }
+
+    pub fn all(&self) -> &[Change] {
+        &self.0
+    }
+
+    pub fn has(&self, kind: Kind) -> bool {
+        self.0.iter().any(|change| change.kind == kind)
+    }
+
+    /// Returns whether a file changes that the member reads when it starts.
+    pub fn need_restart(&self) -> bool {
+        let is_read =
+            |change: &Change| matches!(change.edit, Edit::Write(..)) && change.kind != Kind::SavedConfiguration;
+        self.0.iter().any(is_read)
+    }
+
+    pub fn apply(&self, root: &Root) -> Result<()> {
+        self.0.iter().try_for_each(|Change { path, edit, .. }| match edit {
+            Edit::Write(content, mode) => root.write(path, content, *mode),
+            Edit::Chmod(mode) => fs::set_permissions(root.target(path), Permissions::from_mode(*mode))
+                .with_context(|| format!("failed to set the mode of {}", path.display())),
+            Edit::Link(target) => root.link(path, target),
+            Edit::Remove => root.remove(path),
+        })
+    }
+}

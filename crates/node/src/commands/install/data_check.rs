@@ -1,0 +1,97 @@
+//! Checks that a binary and its settings can open a member's data. They only read, and use the code that the member
+//! runs when it starts.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use engenho_host::failure::FailureKind;
+use engenho_host::identity::has_been_member;
+use engenho_host::paths::Paths;
+use engenho_member::settings::{ClusterSettings, RequestedSettings};
+use engenho_volume_agent::{Directories, datapath};
+use revoada::member::TrustFileError;
+use revoada::{MEMBER_FILE, MemberTrust, MembershipView};
+
+use super::files::{BINARY, PACKAGED_BINARY};
+use crate::cli::EffectiveConfig;
+use crate::output::CommandError;
+use crate::run::{FOUNDING_FILE, VERSION};
+
+/// Refuses data that this binary cannot open. Returns the member's view of its cluster, if it has a readable one.
+pub fn check_own(data_dir: &Path, warnings: &mut Vec<String>) -> Result<Option<MembershipView>, CommandError> {
+    let view = load_view(data_dir)?;
+    match &view {
+        Some(view) => ClusterSettings::of(view)
+            .map(drop)
+            .map_err(|error| refusal(data_dir, error))?,
+        None if has_been_member(data_dir) => warnings.push(format!(
+            "{} is missing or damaged, so the format level and the Kubernetes version were not checked",
+            data_dir.join(MEMBER_FILE).display()
+        )),
+        None => {}
+    }
+    let volumes = Directories::new(data_dir);
+    match engenho_replica_store::Store::new(&volumes.store).check_formats() {
+        Err(error @ engenho_replica_store::Error::Version { .. }) => return Err(refusal(data_dir, error.into())),
+        Err(error) => warnings.push(format!("the formats of the volumes were not checked: {error}")),
+        Ok(()) => {}
+    }
+    datapath::check_record_formats(&volumes.state).map_err(|error| refusal(data_dir, error.into()))?;
+    engenho_engine::content::check_store_format(&Paths::new(data_dir).images)
+        .map_err(|error| refusal(data_dir, error.into()))?;
+    Ok(view)
+}
+
+/// Refuses settings that contradict those of the cluster, because the member would not start with them.
+pub fn check_settings(data_dir: &Path, view: &MembershipView, settings: &EffectiveConfig) -> Result<(), CommandError> {
+    // An interrupted first start has not recorded them yet.
+    if data_dir.join(FOUNDING_FILE).exists() {
+        return Ok(());
+    }
+    let requested = RequestedSettings::from_flags(|name| settings.values(name).join(","))?;
+    let checked = requested.check(view.state().blocks());
+    checked.map_err(|error| CommandError::from(error).with_kind(FailureKind::Refused))
+}
+
+/// Refuses another binary that cannot open the data.
+pub async fn check_other(binary: &Path, data_dir: &Path) -> Result<(), CommandError> {
+    // Data that this binary cannot read is no reason to keep this binary.
+    let Ok(Some(view)) = load_view(data_dir) else {
+        return Ok(());
+    };
+    let checked = engenho_upgrade::check_replacement(binary, &view).await;
+    checked.map_err(|error| CommandError::from(error).with_kind(FailureKind::Refused))
+}
+
+fn load_view(data_dir: &Path) -> Result<Option<MembershipView>, CommandError> {
+    match MemberTrust::load(&revoada_log::OsDisk, &data_dir.join(MEMBER_FILE)) {
+        Ok(stored) => Ok(stored.map(|(view, _)| view)),
+        Err(TrustFileError::Io { source, .. }) if source.kind() == ErrorKind::Unsupported => {
+            Err(refusal(data_dir, source.into()))
+        }
+        // The member rebuilds it from the Raft log.
+        Err(TrustFileError::Io { source, .. }) if source.kind() == ErrorKind::InvalidData => Ok(None),
+        Err(error) => Err(anyhow::Error::from(error)
+            .context("failed to read the member file")
+            .into()),
+    }
+}
+
+fn refusal(data_dir: &Path, cause: anyhow::Error) -> CommandError {
+    let own = engenho_upgrade::installed_path().unwrap_or_default();
+    let hint = match [BINARY, PACKAGED_BINARY].iter().any(|path| own == Path::new(path)) {
+        true => format!(
+            "put the release that the cluster runs back at {} before the member restarts",
+            own.display()
+        ),
+        false => {
+            "run `install` of the release that the cluster runs, and pin that release in your automation".to_owned()
+        }
+    };
+    let message = format!(
+        "this binary (engenho {VERSION}) cannot open the data in {}, so nothing was changed: {}",
+        data_dir.display(),
+        CommandError::from(cause).message
+    );
+    CommandError::new(FailureKind::Refused, message, hint)
+}

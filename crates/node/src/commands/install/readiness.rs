@@ -1,0 +1,160 @@
+//! The wait for the installed member, which tells readiness from a wait for peers and from a failure.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use engenho_admin::Client;
+use engenho_admin::api::FullStatus;
+use engenho_host::failure::FailureKind;
+use engenho_host::identity::has_been_member;
+use serde::Serialize;
+
+use super::running::{is_alive, last_pid};
+use super::service::ServiceState;
+use crate::cli::Init;
+use crate::output::CommandError;
+use crate::run::join_wait;
+
+/// Length of the wait without `--wait`.
+const DEFAULT_WAIT: Duration = Duration::from_secs(180);
+const POLL: Duration = Duration::from_millis(500);
+
+/// The member's state at the end of the command. Scripts rely on the serialised names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum State {
+    /// Nothing was done.
+    DryRun,
+    /// The files are in place, and the service was left as it was.
+    Installed,
+    /// The service was started, and the member was not checked.
+    Started,
+    /// The member has reported a quorum, a ready API and a ready Node.
+    Ready,
+    /// The member has not joined yet, or its cluster has no quorum.
+    Waiting,
+    /// The member is not ready for a reason of its own.
+    NotReady,
+    /// The process has exited for a reason other than an unreachable cluster.
+    Failed,
+}
+
+/// A state, with its reason and the member's warnings.
+#[derive(Debug)]
+pub struct Outcome {
+    pub state: State,
+    pub reason: Option<String>,
+    pub warnings: Vec<String>,
+}
+
+impl Outcome {
+    pub fn unchecked(state: State) -> Self {
+        let (reason, warnings) = (None, Vec::new());
+        Self {
+            state,
+            reason,
+            warnings,
+        }
+    }
+
+    fn because(state: State, reason: impl Into<String>) -> Self {
+        let reason = Some(reason.into());
+        Self {
+            reason,
+            ..Self::unchecked(state)
+        }
+    }
+
+    fn of(status: FullStatus) -> Self {
+        let me = status.cluster.members.iter().find(|member| member.is_self);
+        let outcome = if let Some(reason) = status.halted {
+            Self::because(State::NotReady, format!("it has halted: {reason}"))
+        } else if !status.cluster.quorum {
+            let missing = Vec::from_iter(status.missing.iter().map(|name| format!(", {name} is unreachable")));
+            Self::because(State::Waiting, format!("there is no quorum{}", missing.concat()))
+        } else if !me.is_some_and(|me| me.api_ready || me.api.is_empty()) {
+            Self::because(State::NotReady, "its API is not available yet")
+        } else if let Some(reason) = status.pods_not_ready {
+            Self::because(State::NotReady, reason)
+        } else {
+            Self::unchecked(State::Ready)
+        };
+        let warnings = status.warnings;
+        Self { warnings, ..outcome }
+    }
+
+    /// Returns the command's result. A wait for peers has its own exit code only with `--wait`, because releases without
+    /// that flag exit with 1.
+    pub fn into_result(self, has_wait_flag: bool) -> Result<(), CommandError> {
+        let reason = self.reason.unwrap_or_default();
+        match self.state {
+            State::DryRun | State::Installed | State::Started | State::Ready => Ok(()),
+            State::Waiting => Err(CommandError::new(
+                if has_wait_flag {
+                    FailureKind::NoQuorum
+                } else {
+                    FailureKind::Failed
+                },
+                format!("the member is installed, and still waits for its cluster: {reason}"),
+                "the service keeps retrying; start the other machines, and run `engenho install --wait 10m` to wait again",
+            )),
+            State::NotReady | State::Failed => Err(CommandError::failed(
+                format!("the member is not ready: {reason}"),
+                "see its log above, check the host with `engenho doctor`, then run `engenho install` again",
+            )),
+        }
+    }
+}
+
+/// The wait for a service that has been started.
+pub struct Waiter<'a> {
+    pub init: Init,
+    pub data_dir: &'a Path,
+    /// The member joins a cluster, and does not create one.
+    pub joins: bool,
+    /// The state of a service that this run has not restarted. An exit from before the run does not end the wait.
+    pub earlier: Option<ServiceState>,
+    /// `--wait`. Without it, the first join that fails ends the wait.
+    pub patience: Option<Duration>,
+}
+
+impl Waiter<'_> {
+    /// Waits until the member is ready, has failed, or the time is over.
+    pub async fn until_ready(&self) -> Outcome {
+        let (client, started) = (Client::new(self.data_dir), Instant::now());
+        loop {
+            let (status, service) = (client.status().await, self.init.state());
+            let has_exited = match service {
+                ServiceState::Restarting(_) => self.earlier != Some(service),
+                other => other == ServiceState::Failed,
+            };
+            let outcome = match status {
+                Ok(status) if !service.has_no_process() => Outcome::of(status),
+                _ => self.without_status(service, has_exited),
+            };
+            let is_final =
+                matches!(outcome.state, State::Ready | State::Failed) || has_exited && self.patience.is_none();
+            if is_final || started.elapsed() >= self.patience.unwrap_or(DEFAULT_WAIT) {
+                return outcome;
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    fn without_status(&self, service: ServiceState, has_exited: bool) -> Outcome {
+        let pid = match service {
+            ServiceState::Restarting(pid) => pid,
+            ServiceState::Running | ServiceState::Unknown => last_pid(self.data_dir),
+            _ => None,
+        };
+        let is_joining = self.joins && !has_been_member(self.data_dir);
+        let is_running = !service.has_no_process() && pid.is_some_and(is_alive);
+        match join_wait::last(self.data_dir).filter(|_| is_joining) {
+            Some((attempt, reason)) if pid == Some(attempt) || is_running => Outcome::because(State::Waiting, reason),
+            _ if has_exited => Outcome::because(State::Failed, "the process exited"),
+            _ if is_running && is_joining => Outcome::because(State::Waiting, "it has not joined yet"),
+            _ if is_running => Outcome::because(State::NotReady, "it has not finished starting"),
+            _ => Outcome::because(State::NotReady, "the process is not running"),
+        }
+    }
+}

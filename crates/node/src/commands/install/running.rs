@@ -1,0 +1,163 @@
+//! The service as `install` finds it, and whether it needs a start or a restart.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Result;
+use engenho_admin::api::FullStatus;
+use engenho_admin::{Client, is_answered};
+use engenho_host::failure::FailureKind;
+use foundation::input;
+use revoada::MembershipView;
+
+use super::changes::Action;
+use super::files::{PENDING_RESTART, Root, has_content};
+use super::service::ServiceState;
+use crate::cli::{CONFIG_FILE, Init};
+use crate::output::CommandError;
+use crate::run::VERSION;
+use crate::run::reload::RESTART_WARNING;
+
+/// Time in which a member notices an edit of its configuration file.
+const RELOAD_TIME: Duration = Duration::from_millis(1500);
+
+/// The service on the running system.
+pub struct Service {
+    init: Init,
+    data_dir: PathBuf,
+    state: ServiceState,
+    /// A member answers on the admin socket.
+    is_answered: bool,
+    /// The live process that last locked the data directory.
+    pid: Option<u32>,
+    status: Option<FullStatus>,
+    /// The process started with files that have changed since.
+    is_outdated: bool,
+}
+
+impl Service {
+    /// Examines the service. `binary` is the content of the binary that it should run.
+    pub async fn inspect(init: Init, data_dir: &Path, binary: &[u8]) -> Self {
+        let is_answered = is_answered(data_dir);
+        let state = match init.state() {
+            _ if !Path::new(init.paths().0).exists() => ServiceState::Stopped,
+            ServiceState::Unknown if is_answered => ServiceState::Running,
+            state => state,
+        };
+        let pid = last_pid(data_dir).filter(|pid| state == ServiceState::Running && is_alive(*pid));
+        let mut status = None;
+        if is_answered {
+            let edited = Path::new(CONFIG_FILE).metadata().and_then(|file| file.modified());
+            let age = edited.ok().and_then(|edited| edited.elapsed().ok());
+            tokio::time::sleep(RELOAD_TIME.saturating_sub(age.unwrap_or(RELOAD_TIME))).await;
+            status = Client::new(data_dir).status().await.ok();
+        }
+        let mut warnings = status.iter().flat_map(|status| &status.warnings);
+        let has_old_settings = warnings.any(|warning| warning.starts_with(RESTART_WARNING));
+        let has_old_binary = |pid| is_answered && !has_content(Path::new(&format!("/proc/{pid}/exe")), binary);
+        let is_marked = |pid| read_pid(Path::new(PENDING_RESTART)) == Some(pid);
+        let is_outdated = has_old_settings || pid.is_some_and(|pid| is_marked(pid) || has_old_binary(pid));
+        Self {
+            init,
+            data_dir: data_dir.to_owned(),
+            state,
+            is_answered,
+            pid,
+            status,
+            is_outdated,
+        }
+    }
+
+    pub fn state(&self) -> ServiceState {
+        self.state
+    }
+
+    /// Returns the start or restart that the service needs. One that keeps retrying a join needs neither.
+    pub fn action(&self, has_new_files: bool) -> Option<Action> {
+        match self.state {
+            ServiceState::Running | ServiceState::Restarting(_) => {
+                (has_new_files || self.is_outdated).then_some(Action::Restart)
+            }
+            _ => Some(Action::Start),
+        }
+    }
+
+    /// Refuses to act beside a member that is not the service's, or in the middle of a rolling upgrade.
+    pub fn check(&self, action: Option<Action>, view: Option<&MembershipView>) -> Result<(), CommandError> {
+        if self.is_answered && self.state.has_no_process() {
+            let message = format!(
+                "a member that was not started by the service is using {}",
+                self.data_dir.display()
+            );
+            return Err(CommandError::failed(
+                message,
+                "stop that member first; its pods keep running",
+            ));
+        }
+        let rollout = view.and_then(|view| view.state().rollout());
+        let has_quorum = self.status.as_ref().is_some_and(|status| status.cluster.quorum);
+        match action.is_some() && has_quorum && rollout.is_some_and(|rollout| rollout.end.is_none()) {
+            true => Err(CommandError::new(
+                FailureKind::Refused,
+                "the member needs a restart, but `engenho upgrade` is restarting members, so nothing was changed",
+                "wait until `engenho upgrade status` shows its end, or run `engenho upgrade abort`",
+            )),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns a warning if the member runs a newer release than this one.
+    pub fn downgrade_warning(&self) -> Option<String> {
+        let members = &self.status.as_ref()?.cluster.members;
+        let running = &members.iter().find(|member| member.is_self)?.version;
+        (release_number(running)? > release_number(VERSION)?).then(|| {
+            format!(
+                "this rolls the member back from engenho {running} to {VERSION}; after `engenho upgrade`, pin the new \
+                 release in your automation"
+            )
+        })
+    }
+
+    /// Records that the running process is about to become outdated, so that a later run restarts it if this one does not.
+    pub fn mark_outdated(&self) -> Result<()> {
+        let mark = |pid: u32| Root::new(None).write(PENDING_RESTART, pid.to_string().as_bytes(), 0o644);
+        self.pid.map_or(Ok(()), mark)
+    }
+
+    /// Stops the service if it runs, and starts it.
+    pub fn restart(&self) -> Result<()> {
+        self.init.stop()?;
+        Root::new(None).remove(PENDING_RESTART)?;
+        self.init.start()
+    }
+}
+
+/// Returns the PID of the process that last locked a data directory.
+pub fn last_pid(data_dir: &Path) -> Option<u32> {
+    read_pid(&data_dir.join("lock"))
+}
+
+pub fn is_alive(pid: u32) -> bool {
+    Path::new(&format!("/proc/{pid}")).exists()
+}
+
+fn read_pid(path: &Path) -> Option<u32> {
+    input::read_to_string(path, input::KIB).ok()?.trim().parse().ok()
+}
+
+/// Returns the numbers of a version such as `0.3.0-rc.1`, without its suffix.
+fn release_number(version: &str) -> Option<Vec<u64>> {
+    let numbers = version.split(['-', '+']).next()?.split('.');
+    numbers.map(|number| number.parse().ok()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn releases_are_ordered_by_number() {
+        assert!(release_number("0.10.0-rc.1") > release_number("0.9.1"));
+        assert_eq!(release_number("unknown"), None);
+    }
+}
