@@ -9,7 +9,7 @@ use engenho_pods::{cri_socket, dns, kubelet_marker};
 use engenho_upgrade::trial;
 use engenho_volume_agent::datapath;
 
-use crate::commands::dev::demo;
+use crate::commands::dev::{self, demo};
 
 /// Runs an entry point with the whole command line.
 type Main = fn(&[OsString]) -> ExitCode;
@@ -22,7 +22,7 @@ struct EntryPoint {
     main: Main,
 }
 
-static ENTRY_POINTS: [EntryPoint; 14] = [
+static ENTRY_POINTS: &[EntryPoint] = &[
     EntryPoint {
         subcommand: "cni",
         accepts_arguments: false,
@@ -87,6 +87,11 @@ static ENTRY_POINTS: [EntryPoint; 14] = [
         subcommand: kubelet_marker::COMMAND,
         accepts_arguments: true,
         main: |_| kubelet_marker::main(),
+    },
+    EntryPoint {
+        subcommand: dev::helper::COMMAND,
+        accepts_arguments: true,
+        main: dev::helper::main,
     },
     EntryPoint {
         subcommand: demo::server::COMMAND,

@@ -18,6 +18,8 @@ use crate::pleg::{LastRelist, RELIST_THRESHOLD_MS};
 /// Interval of the runtime status check while the node is ready, and while it is not.
 const PERIOD: Duration = Duration::from_secs(5);
 const PERIOD_UNREADY: Duration = Duration::from_millis(500);
+/// The shorter interval of an unready node during the first [`PERIOD`], in which its network usually becomes ready.
+const PERIOD_STARTING: Duration = Duration::from_millis(25);
 /// Interval of listing images. It is long because there may be many.
 const IMAGES_EVERY: Duration = Duration::from_secs(60);
 /// Maximum wait for the first PLEG relist.
@@ -44,6 +46,7 @@ impl NodeStatusUpdater {
         let node = &self.node;
         let mut images_due = Instant::now();
         let _ = tokio::time::timeout(FIRST_RELIST_TIMEOUT, self.last_relist.once()).await;
+        let started = Instant::now();
         loop {
             if images_due <= Instant::now()
                 && let Ok(images) = self.runtime.list_images().await
@@ -52,7 +55,11 @@ impl NodeStatusUpdater {
                 node.update_status(|report| &mut report.images, largest_images(images));
             }
             let problem = self.check_readiness().await;
-            let period = if problem.is_some() { PERIOD_UNREADY } else { PERIOD };
+            let period = match problem {
+                None => PERIOD,
+                Some(_) if started.elapsed() < PERIOD => PERIOD_STARTING,
+                Some(_) => PERIOD_UNREADY,
+            };
             node.update_status(|report| &mut report.not_ready, problem);
             let next = Instant::now() + period;
             // Changes of volumes and devices are forwarded without another runtime status check.

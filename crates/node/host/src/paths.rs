@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use foundation::file;
+use foundation::{file, input};
 
 use crate::failure::refused;
 
@@ -10,6 +10,10 @@ use crate::failure::refused;
 const DEFAULT_DATA_DIR: &str = "/var/lib/engenho";
 /// Marker file in the data directory that records `--standard-paths`.
 const STANDARD_MARK: &str = "standard-paths";
+
+/// Optional file in the data directory whose content is part of the name of the run directory and the cgroups. Members
+/// in different containers can have equal paths and yet share the cgroup tree. Write it before the first start.
+pub const INSTANCE_FILE: &str = "instance";
 
 /// The add-ons directory, within the data directory.
 pub const ADDONS_DIR: &str = "addons";
@@ -76,7 +80,8 @@ impl Paths {
             PathBuf::from("/run/engenho")
         } else {
             // A short, stable name, because Unix socket paths are limited in length.
-            let hash = blake3::hash(data_dir.as_os_str().as_encoded_bytes()).to_hex();
+            let instance = input::read(data_dir.join(INSTANCE_FILE), input::KIB).unwrap_or_default();
+            let hash = blake3::hash(&[data_dir.as_os_str().as_encoded_bytes(), &instance].concat()).to_hex();
             PathBuf::from(format!("/run/engenho-{}", &hash[..8]))
         };
         let usual = |path: &str, own: &str| match uses_standard_paths {
@@ -132,6 +137,14 @@ mod tests {
         let (one, other) = (Paths::new(Path::new("/data/a")), Paths::new(Path::new("/data/b")));
         assert_eq!(one.kubelet, Path::new("/data/a/kubelet"));
         assert!(one.run != other.run && one.run.as_os_str().len() < 24, "{:?}", one.run);
+    }
+
+    #[test]
+    fn instance_file_gives_the_same_path_other_cgroups() {
+        let dir = tempfile::tempdir().unwrap();
+        let plain = Paths::new(dir.path());
+        std::fs::write(dir.path().join(INSTANCE_FILE), "a").unwrap();
+        assert_ne!(Paths::new(dir.path()).cgroup, plain.cgroup);
     }
 
     #[test]

@@ -16,7 +16,7 @@ use super::{KubeletDeps, RunningKubelet, condition, node_settings};
 
 /// Interval between refreshes of the image list, and between retries of the status update.
 const PERIOD: Duration = Duration::from_secs(3);
-/// Delay that batches several changes into one update.
+/// Delay that batches several changes into one update. A change of readiness ends it.
 const SETTLE: Duration = Duration::from_millis(500);
 const MANAGER: &str = "kubelet";
 const REPORTED: [&str; 4] = ["cpu", "memory", "pods", "ephemeral-storage"];
@@ -71,7 +71,11 @@ pub(super) async fn report_status(deps: &KubeletDeps, running: &RunningKubelet) 
             }
         };
         match tokio::time::timeout(PERIOD, changed).await {
-            Ok(Ok(())) => tokio::time::sleep(SETTLE).await,
+            Ok(Ok(())) => {
+                let was_ready = now.not_ready.is_none();
+                let readiness_changed = facts.wait_for(|new| new.not_ready.is_none() != was_ready);
+                drop(tokio::time::timeout(SETTLE, readiness_changed).await);
+            }
             Ok(Err(_)) => return std::future::pending().await,
             Err(_) => {}
         }

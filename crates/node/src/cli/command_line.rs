@@ -4,7 +4,7 @@ use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand}
 
 use super::{
     Command, Common, ConfigCommand, ConfigTask, EffectiveConfig, NodeFlags, Output, OutputFlag, VolumeCommand,
-    VolumeTask, component_flags,
+    VolumeTask, component_flags, dev_task,
 };
 
 /// The parsed command line.
@@ -58,6 +58,7 @@ impl FromArgMatches for Cli {
             None => CommandLine::from_arg_matches(matches)?,
         };
         command.collect_disabled(matches);
+        effective.dev_task = dev_task::DevTask::of(matches)?;
         Ok(Self {
             common,
             command,
@@ -78,6 +79,9 @@ impl FromArgMatches for Cli {
             None => self.command.update_from_arg_matches(matches)?,
         }
         self.command.collect_disabled(matches);
+        if matches.subcommand().is_some() {
+            self.effective.dev_task = dev_task::DevTask::of(matches)?;
+        }
         Ok(())
     }
 }
@@ -87,7 +91,7 @@ impl FromArgMatches for Cli {
 fn with_helm(root: clap::Command) -> clap::Command {
     root.mut_subcommands(|command| match command.get_name() {
         // `mut_arg` moves the flag to the end, where the command reference lists it.
-        "dev" => component_flags::accept_helm(command.mut_arg("disable", |arg| arg)),
+        "dev" => component_flags::accept_helm(dev_task::augment(command.mut_arg("disable", |arg| arg))),
         "config" => ConfigTask::augment_subcommands(component_flags::accept_helm(command)),
         "volume" => VolumeTask::augment_subcommands(command),
         "upgrade" => super::release::augment(command),
@@ -103,6 +107,7 @@ fn with_helm(root: clap::Command) -> clap::Command {
     version,
     about = "Run a Kubernetes cluster on any set of machines, from one binary",
     disable_help_subcommand = true,
+    arg = dev_task::global_flag(),
     after_help = "Examples:\n  \
         engenho install           # create a cluster, running as a service\n  \
         engenho up                # create a cluster, running in the foreground\n  \

@@ -8,6 +8,7 @@ use clap::{ArgAction, ArgMatches, Command};
 
 use super::config_file::ConfigFile;
 use super::config_task::ConfigTask;
+use super::dev_task::DevTask;
 use super::volume_task::VolumeTask;
 
 /// Keys that take effect without a restart. `crate::run::reload` applies them.
@@ -140,6 +141,8 @@ pub struct EffectiveConfig {
     pub(super) file_keys: Vec<String>,
     /// Flags in front of the subcommand that it does not use.
     pub(super) stray: Vec<String>,
+    /// The subcommand of `dev`.
+    pub(crate) dev_task: Option<Box<DevTask>>,
     /// The subcommand of `volume`, if `VolumeCommand` has no variant for it.
     pub(crate) volume_task: Option<Box<VolumeTask>>,
     /// The subcommand of `config`, if `ConfigCommand` has no variant for it.
@@ -148,6 +151,7 @@ pub struct EffectiveConfig {
 
 impl EffectiveConfig {
     pub(super) fn new(mut command: &Command, mut matches: &ArgMatches, settings: &ConfigFile) -> Self {
+        let dev_task = DevTask::of(matches).ok().flatten();
         let mut names = Vec::new();
         while let Some((inner, own)) = matches
             .subcommand()
@@ -182,6 +186,7 @@ impl EffectiveConfig {
             release_keys_task: None,
             file_keys: settings.values.keys().cloned().collect(),
             stray: Vec::new(),
+            dev_task,
             volume_task: None,
             config_task: None,
         }

@@ -147,7 +147,7 @@ pub(super) fn demo_flag() -> clap::Arg {
 }
 
 /// Arguments of `dev`.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub struct DevArgs {
     /// Number of members (1 to 50)
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=50))]

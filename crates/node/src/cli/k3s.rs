@@ -131,7 +131,7 @@ pub(super) fn hint(error: &clap::Error, invoked: &str) -> Option<String> {
         (ErrorKind::UnknownArgument, Some(command @ ("up" | "join" | "install" | "config" | "doctor" | "dev"))) => {
             let flag = context(ContextKind::InvalidArg)?;
             let advice = advice(FLAGS, flag.strip_prefix('-')?.trim_start_matches('-'))?;
-            if matches!(command, "doctor" | "dev") {
+            if command == "doctor" {
                 return Some(format!("`{flag}` is from k3s; with `engenho up`, {advice}"));
             }
             (flag, advice)

@@ -13,6 +13,7 @@ pub(crate) mod component_flags;
 mod config_file;
 mod config_task;
 mod data_flags;
+pub(crate) mod dev_task;
 mod effective;
 mod envtest;
 mod host;
@@ -391,8 +392,10 @@ pub enum Command {
         engenho dev\n  \
         sudo engenho dev --demo\n  \
         engenho dev --nodes 5 --base-port 26443\n  \
-        engenho dev --dir ./cluster\n\n\
-        Running pods requires root. Ctrl-C stops all members and removes their pods, network and temporary data.")]
+        engenho dev --dir ./cluster\n  \
+        sudo engenho dev create ci\n\n\
+        Without a subcommand, the cluster runs in the foreground. Ctrl-C stops all members and removes their pods, network\n\
+        and temporary data. `create` starts a named cluster in the background. Running pods requires root.")]
     #[command(arg = host::demo_flag())]
     Dev(DevArgs),
     /// Print a shell completion script

@@ -48,7 +48,7 @@ impl Scope {
             | ("volume", "list" | "delete" | "backup" | "check" | "rehearse" | "usage") => Self::Member,
             ("import", "" | "volumes" | "images" | "finish" | "verify" | "gateway" | "uninstall-source")
             | ("volume", "restore" | "adopt" | "move") => Self::MemberAndCluster,
-            ("dev" | "doctor", "") | ("config", "show") => Self::Host,
+            ("dev", _) | ("doctor", "") | ("config", "show") => Self::Host,
             ("forward", "") => Self::Kubeconfig,
             ("volume", "backups" | "forget") => Self::Repository,
             ("completion" | "envtest" | "man" | "version", "")

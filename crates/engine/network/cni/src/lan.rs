@@ -3,9 +3,12 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::linux::net::SocketAddrExt;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use foundation::Wait;
 use futures_util::future::BoxFuture;
 use ipnet::{IpNet, Ipv4Net};
 
@@ -14,16 +17,45 @@ use crate::error::Error;
 use crate::kernel::sysctl::{SavedSysctls, Sysctl};
 use crate::kernel::{InterfaceAddress, Kernel, Namespace, VethPair};
 use crate::options::Options;
-use crate::{firewall, managers, masquerade, names, reset};
+use crate::{files, firewall, managers, masquerade, names, reset};
 
 /// Name prefix of the network's bridge, nftables table and claim socket. The network's number follows it.
 const PREFIX: &str = "engenho-dev";
 /// Maximum number of networks on one host.
 const NETWORKS_MAX: u8 = 100;
 const INTERFACE: &str = "eth0";
+/// File in the state directory with the number of its latest network.
+const NUMBER_FILE: &str = "number";
+/// Maximum wait for the claim of a process that is exiting.
+const RELEASE_DEADLINE: Duration = Duration::from_secs(1);
+/// Maximum wait for another network that is changing the sysctls.
+const SYSCTL_DEADLINE: Duration = Duration::from_secs(10);
 
-/// A private bridge network. [`Lan::close`] removes it. After a killed process, the next network with the same number
-/// removes the leftovers.
+/// Binds an abstract socket, which one process of this network namespace can hold, and only while it lives.
+fn claim(name: &str) -> std::io::Result<UnixDatagram> {
+    UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(name)?)
+}
+
+/// Keeps other networks from restoring the sysctls while this one reads them. After the deadline, nothing does.
+async fn lock_sysctls() -> Option<UnixDatagram> {
+    let attempt = || std::future::ready(claim("engenho-dev-sysctls").ok());
+    Wait::new("the sysctls", SYSCTL_DEADLINE).until_some(attempt).await.ok()
+}
+
+/// Returns the directory of the original sysctl values. All networks of a namespace share it, and the last restores them.
+fn sysctl_dir() -> Result<PathBuf, Error> {
+    let path = Path::new("/proc/thread-self/ns/net");
+    let namespace = std::fs::metadata(path).map_err(Error::file(path))?.ino();
+    Ok(PathBuf::from(format!("/run/{PREFIX}-sysctls-{namespace}")))
+}
+
+fn saved_number(state_dir: &Path) -> Option<u8> {
+    let text = String::from_utf8(files::read(&state_dir.join(NUMBER_FILE), 16).ok()??).ok()?;
+    text.parse().ok().filter(|number| *number < NETWORKS_MAX)
+}
+
+/// A private bridge network. [`Lan::close`] removes it. After a killed process, [`Lan::remove_abandoned`] or
+/// the next network with the same number removes the leftovers.
 #[derive(Debug)]
 pub struct Lan {
     number: u8,
@@ -33,38 +65,24 @@ pub struct Lan {
 }
 
 impl Lan {
-    /// Creates a network in a /24 of 198.18.0.0/15 (RFC 2544) that no interface of the host uses. The host's previous
-    /// sysctl values are saved in `state_dir`.
+    /// Creates a network in a /24 of 198.18.0.0/15 (RFC 2544) that no interface of the host uses. It prefers the
+    /// subnet that it last had with this `state_dir`.
     ///
     /// # Errors
     /// No subnet is free, or a kernel operation fails.
     pub fn open(state_dir: PathBuf) -> BoxFuture<'static, Result<Self, Error>> {
         Box::pin(async move {
             let kernel = Kernel::open()?;
-            for number in 0..NETWORKS_MAX {
-                let bridge = format!("{PREFIX}{number}");
-                let Ok(claim) = SocketAddr::from_abstract_name(&bridge).and_then(|name| UnixDatagram::bind_addr(&name))
-                else {
+            for number in saved_number(&state_dir).into_iter().chain(0..NETWORKS_MAX) {
+                let Some(lan) = Self::claim(number, &state_dir) else {
                     continue;
                 };
-                kernel.delete_link(&bridge).await?;
-                let range = Ipv4Net::new_assert(Ipv4Addr::new(198, 19, 100 + number, 0), 24);
-                let overlaps = |used: &IpNet| used.contains(&IpNet::V4(range)) || IpNet::V4(range).contains(used);
+                kernel.delete_link(&lan.options.bridge).await?;
+                let range = IpNet::V4(lan.range);
+                let overlaps = |used: &IpNet| used.contains(&range) || range.contains(used);
                 if kernel.addresses().await?.iter().any(|(_, used)| overlaps(used)) {
                     continue;
                 }
-                let options = Options {
-                    bridge,
-                    tunnel: None,
-                    state_dir,
-                    ..Options::default()
-                };
-                let lan = Self {
-                    number,
-                    range,
-                    options,
-                    _claim: claim,
-                };
                 return match lan.create(&kernel).await {
                     Ok(()) => Ok(lan),
                     Err(error) => lan.close().await.and(Err(error)),
@@ -78,7 +96,43 @@ impl Lan {
         })
     }
 
+    fn claim(number: u8, state_dir: &Path) -> Option<Self> {
+        let bridge = format!("{PREFIX}{number}");
+        Some(Self {
+            _claim: claim(&bridge).ok()?,
+            number,
+            range: Ipv4Net::new_assert(Ipv4Addr::new(198, 19, 100 + number, 0), 24),
+            options: Options {
+                bridge,
+                tunnel: None,
+                state_dir: state_dir.to_owned(),
+                ..Options::default()
+            },
+        })
+    }
+
+    /// Removes the network that was last opened with `state_dir`, unless a process holds its number. Returns whether
+    /// another such network remains on this host.
+    ///
+    /// # Errors
+    /// A kernel operation fails.
+    pub fn remove_abandoned(state_dir: PathBuf) -> BoxFuture<'static, Result<bool, Error>> {
+        Box::pin(async move {
+            let Some(number) = saved_number(&state_dir) else {
+                return Ok(false);
+            };
+            let attempt = move || std::future::ready(Self::claim(number, &state_dir));
+            match Wait::new("the network", RELEASE_DEADLINE).until_some(attempt).await {
+                Ok(lan) => lan.close().await,
+                Err(_) => Ok(true),
+            }
+        })
+    }
+
     async fn create(&self, kernel: &Kernel) -> Result<(), Error> {
+        files::private_dir(&self.options.state_dir)?;
+        let number = self.number.to_string();
+        files::replace(&self.options.state_dir.join(NUMBER_FILE), number.as_bytes())?;
         let (name, range) = (self.options.bridge.clone(), IpNet::V4(self.range));
         let patterns = [name.clone(), format!("edev{}-*", self.number)];
         managers::exclude(&name, &patterns).await;
@@ -103,9 +157,10 @@ impl Lan {
                 },
             )
             .await?;
-        let dir = self.options.state_dir.clone();
+        let (dir, lock) = (sysctl_dir()?, lock_sysctls().await);
         let forward = Sysctl::new("ipv4/ip_forward", "1", "members cannot reach other networks");
         let refused = blocking(move || {
+            let _lock = lock;
             masquerade::apply_to_range(&name, range)?;
             SavedSysctls::new(&dir).set(&[forward], &[])
         });
@@ -187,16 +242,21 @@ impl Lan {
                 kernel.delete(link).await?;
             }
             firewall::close(&self.options).await;
+            let (dir, _lock) = (sysctl_dir()?, lock_sysctls().await);
             let links = kernel.links().await?;
+            let others_run = links.iter().any(|link| link.name.starts_with(PREFIX));
             let is_shared = links.iter().any(reset::is_foreign_router);
-            let Options { bridge, state_dir, .. } = self.options;
+            let bridge = self.options.bridge;
             blocking(move || {
-                SavedSysctls::new(&state_dir).restore(|_| is_shared)?;
+                if !others_run && dir.exists() {
+                    SavedSysctls::new(&dir).restore(|_| is_shared)?;
+                    std::fs::remove_dir_all(&dir).map_err(Error::file(&dir))?;
+                }
                 managers::remove(&bridge)?;
                 Ok(engenho_nft::remove(&engenho_nft::Table::inet(&bridge))?)
             })
             .await?;
-            Ok(links.iter().any(|link| link.name.starts_with(PREFIX)))
+            Ok(others_run)
         })
     }
 }

@@ -35,6 +35,8 @@ use crate::{firewall, loopback, managers, masquerade, plugin, requirements};
 pub(crate) const POD_INTERFACE: &str = "eth0";
 /// Debounce delay, so that a burst of changes causes one sync.
 const DEBOUNCE: Duration = Duration::from_millis(200);
+/// The same for Nodes until the network is set up, because no pod starts before that.
+const FIRST_DEBOUNCE: Duration = Duration::from_millis(10);
 /// Interval between full resyncs.
 const RESYNC: Duration = Duration::from_secs(60);
 /// Interval between checks of the external CNI configuration.
@@ -434,7 +436,8 @@ impl Network {
                     }
                     event => {
                         if nodes.take(event) {
-                            next = next.min(Instant::now() + DEBOUNCE);
+                            let is_awaited = self.inner.options.foreign.is_none() && self.inner.settings.borrow().is_none();
+                            next = next.min(Instant::now() + if is_awaited { FIRST_DEBOUNCE } else { DEBOUNCE });
                         }
                     }
                 },

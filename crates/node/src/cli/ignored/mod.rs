@@ -8,7 +8,7 @@ mod tests;
 
 use revoada_core::Class;
 
-use super::{Cli, Command, ConfigCommand, EffectiveConfig, Origin, Scope, SnapshotCommand, member_keys, variable};
+use super::{Cli, Command, ConfigCommand, EffectiveConfig, Origin, Scope, SnapshotCommand};
 
 /// The commands for which `-o wide` shows more than `-o table`.
 const WIDE: [&str; 5] = ["compliance scan", "explain pod", "image list", "image peers", "status"];
@@ -43,19 +43,15 @@ pub(crate) fn warnings(cli: &Cli) -> Vec<String> {
             cli.invoked
         ));
     }
-    if matches!(cli.command, Command::Dev(_)) {
+    if flags.command() == "dev" {
         // These settings would configure `engenho up`, so a user expects them to reach the members.
-        for key in member_keys()
-            .iter()
-            .map(|key| &key.name)
-            .filter(|key| flags.values(key).is_empty())
-        {
-            if flags.file_keys.contains(key) || std::env::var_os(variable(key)).is_some() {
-                warnings.push(format!(
-                    "the setting `{key}` has no effect on the members of `engenho dev`"
-                ));
-            }
-        }
+        let unusable = super::dev_task::unusable(flags).filter(|setting| setting.origin != Origin::Flag);
+        warnings.extend(unusable.map(|setting| {
+            format!(
+                "the setting `{}` has no effect on the members of `engenho dev`",
+                setting.key
+            )
+        }));
     }
     warnings
 }
@@ -168,7 +164,7 @@ impl<'a> Audit<'a> {
         match command {
             Command::Up(_) | Command::Join(_) => self.member_flags(),
             Command::Dev(_) => {
-                self.ignore_with("fake-nodes", "0", "fake-ready-after-ms");
+                self.member_flags();
                 self.ignore(self.is_given("dir"), "data-dir", "with --dir");
             }
             Command::Doctor(_) => self.ignore_with("runtime", "none", "cni pod-encryption"),

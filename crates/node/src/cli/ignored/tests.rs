@@ -154,6 +154,9 @@ fn every_cluster_command_opens_the_given_target() {
 #[test]
 fn every_flag_in_front_of_a_subcommand_is_used_or_reported() {
     for (name, parent) in commands() {
+        if parent.is_args_conflicts_with_subcommands_set() {
+            continue;
+        }
         for inner in parent.get_subcommands() {
             for (arg, long) in parent.get_arguments().filter_map(|arg| Some((arg, arg.get_long()?))) {
                 let companion = if long == "group" { "--user=u" } else { "" };
@@ -281,7 +284,7 @@ fn install_counts_the_installed_settings() {
 #[test]
 fn flag_wins_over_a_conflicting_key_of_the_file() {
     let file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&file, "merge = true\nsnapshot-s3 = 's3://b'\n").unwrap();
+    std::fs::write(&file, "merge = true\nsnapshot-s3 = 's3://b'\nname = 'a'\n").unwrap();
     let cli = |line: &str| parsed(&format!("{line} --config {}", file.path().display()));
     assert_eq!(cli("kubeconfig").effective.values("merge"), ["true"]);
     assert_eq!(cli("kubeconfig --out f").effective.values("merge"), ["false"]);
@@ -292,5 +295,5 @@ fn flag_wins_over_a_conflicting_key_of_the_file() {
             .is_empty()
     );
     assert_eq!(cli("up --snapshot-dir d").effective.values("snapshot-s3"), ["s3://b"]);
-    assert!(warnings(&cli("dev")).concat().contains("`snapshot-s3` has no effect"));
+    assert!(warnings(&cli("dev")).concat().contains("`name` has no effect"));
 }

@@ -38,6 +38,11 @@ impl UserKubeconfigs {
         })
     }
 
+    /// Returns the directory of the copies.
+    pub fn path(&self) -> &Path {
+        self.dir.path()
+    }
+
     /// Copies a member's kubeconfig if it is new or was renewed, and returns the path of the copy. Fails with
     /// `UnexpectedEof` until the member has written it.
     pub fn refresh(&mut self, member: &str) -> io::Result<PathBuf> {

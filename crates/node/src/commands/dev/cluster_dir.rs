@@ -1,16 +1,34 @@
-//! Directory and port allocation of a development cluster.
+//! The directory of a development cluster, and the locks and marks from which other processes learn its state.
 
-use std::fs;
+use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use engenho_engine::volumes::Protected;
+use anyhow::Context;
+use foundation::{Wait, file, input};
+use rustix::fs::FlockOperation;
+use rustix::process::{Flock, FlockType};
+use serde::{Deserialize, Serialize};
 
+use super::cleanup;
 use crate::cli::{EffectiveConfig, Origin};
 use crate::commands::snapshot::note;
 use crate::output::{CommandError, clean};
+
+/// Prefix of the names of temporary directories.
+pub const TEMPORARY_PREFIX: &str = "engenho-dev-";
+/// The supervisor holds a POSIX lock on this file, which tells its PID. It must not open the file again.
+const SUPERVISOR_LOCK: &str = "dev-supervisor.lock";
+const CLEANUP_LOCK: &str = "dev-cleanup.lock";
+/// Exists from the start of a run until everything on the host has been removed.
+const RUN_FILE: &str = "dev-run.json";
+/// Exists if the end of the run removes the directory.
+const TEMPORARY_MARK: &str = "dev-temporary";
+const MEMBERS_MAX: u8 = 50;
+/// Maximum wait for the cleanup of the previous run.
+const CLEANUP_DEADLINE: Duration = Duration::from_secs(240);
 
 /// Returns the directory that the user chose with `--dir` or `--data-dir`. A flag wins over a variable or a key.
 pub fn chosen<'a>(
@@ -42,41 +60,151 @@ pub fn chosen<'a>(
     Ok(None)
 }
 
-/// A directory that contains one data directory per member.
+/// The progress of a run.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Phase {
+    #[default]
+    Starting,
+    Running,
+    Stopping,
+}
+
+/// A run whose cleanup has not ended.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Run {
+    pub boot_id: String,
+    pub has_pods: bool,
+    pub phase: Phase,
+}
+
+/// Returns the cluster's run, unless it has been cleaned up.
+pub fn last_run(dir: &Path) -> Option<Run> {
+    let raw = input::read(dir.join(RUN_FILE), input::KIB).ok()?;
+    // A power cut can leave the file empty.
+    Some(serde_json::from_slice(&raw).unwrap_or_else(|_| Run {
+        has_pods: dir.join("network").exists(),
+        ..Run::default()
+    }))
+}
+
+/// Records the state of the current run.
+pub fn set_run(dir: &Path, has_pods: bool, phase: Phase) -> anyhow::Result<()> {
+    let (boot_id, path) = (foundation::boot::id().unwrap_or_default(), dir.join(RUN_FILE));
+    let text = serde_json::to_vec(&Run {
+        boot_id,
+        has_pods,
+        phase,
+    })?;
+    file::replace_volatile(&path, text, file::PRIVATE).with_context(|| format!("failed to write {}", path.display()))
+}
+
+pub fn end_run(dir: &Path) -> io::Result<()> {
+    fs::remove_file(dir.join(RUN_FILE))
+}
+
+pub fn is_temporary(dir: &Path) -> bool {
+    dir.join(TEMPORARY_MARK).exists()
+}
+
+/// Decides whether the end of the run removes the directory.
+pub fn set_temporary(dir: &Path, is_wanted: bool) -> io::Result<()> {
+    match (is_wanted, is_temporary(dir)) {
+        (true, false) => File::create(dir.join(TEMPORARY_MARK)).map(drop),
+        // The mark must not return after a power cut.
+        (false, true) => fs::remove_file(dir.join(TEMPORARY_MARK)).and_then(|()| file::sync_directory(dir)),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the members' data directories.
+pub fn members(dir: &Path) -> Vec<PathBuf> {
+    let all = (1..=MEMBERS_MAX).map(|number| dir.join(format!("n{number}")));
+    all.filter(|member| member.is_dir()).collect()
+}
+
+/// Returns the lock of the cluster's supervisor, if one runs. It has no PID if that is in another PID namespace.
+pub fn supervisor(dir: &Path) -> Option<Flock> {
+    let file = File::open(dir.join(SUPERVISOR_LOCK)).ok()?;
+    rustix::process::fcntl_getlk(&file, &Flock::from(FlockType::WriteLock)).ok()?
+}
+
+fn open_lock(path: &Path) -> io::Result<File> {
+    let mut options = OpenOptions::new();
+    options.write(true).create(true).truncate(false).mode(0o600).open(path)
+}
+
+/// The right to change what the cluster has on the host. The supervisor shares it with its watcher.
+pub struct CleanupLock(File);
+
+impl CleanupLock {
+    /// Returns `None` if the cluster is running, or is being cleaned up.
+    pub fn try_take(dir: &Path) -> io::Result<Option<Self>> {
+        let file = open_lock(&dir.join(CLEANUP_LOCK))?;
+        match file.try_lock() {
+            Ok(()) => Ok(Some(Self(file))),
+            Err(TryLockError::WouldBlock) => Ok(None),
+            Err(TryLockError::Error(error)) => Err(error),
+        }
+    }
+
+    /// Waits for the lock. Returns `None` if the directory is gone.
+    pub async fn take(dir: &Path) -> anyhow::Result<Option<Self>> {
+        let wait = Wait::new(format!("the cleanup of {}", dir.display()), CLEANUP_DEADLINE);
+        let file = match open_lock(&dir.join(CLEANUP_LOCK)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            opened => opened.with_context(|| format!("failed to lock {}", dir.display()))?,
+        };
+        wait.until(async || file.try_lock()).await?;
+        Ok((file.metadata()?.nlink() > 0).then_some(Self(file)))
+    }
+
+    /// Returns whether a process holds the lock.
+    pub fn is_held(dir: &Path) -> bool {
+        File::open(dir.join(CLEANUP_LOCK)).is_ok_and(|file| file.try_lock_shared().is_err())
+    }
+}
+
+/// A directory that contains one data directory per member, and that this process supervises.
 pub struct ClusterDir {
     path: PathBuf,
-    temporary: bool,
+    _supervisor: File,
+    cleanup: CleanupLock,
 }
 
 impl ClusterDir {
-    /// Opens the given directory, or creates a temporary one that [`ClusterDir::close`] removes unless `keep` is set.
-    pub fn open(given: Option<&Path>, keep: bool, has_pods: bool) -> Result<Self, CommandError> {
+    /// Opens the given directory, or creates a temporary one that the end of the run removes unless `keep` is set.
+    pub async fn open(given: Option<&Path>, keep: bool, has_pods: bool) -> Result<Self, CommandError> {
         let failed = |path: &Path, error: &io::Error| {
             CommandError::failed(
                 format!("failed to create {}: {error}", path.display()),
                 "set --dir to a writable directory",
             )
         };
+        let mut builder = fs::DirBuilder::new();
+        builder.mode(0o700);
         if let Some(given) = given {
             let path = std::path::absolute(given).map_err(|error| failed(given, &error))?;
-            fs::DirBuilder::new()
-                .recursive(true)
-                .mode(0o700)
-                .create(&path)
-                .map_err(|error| failed(&path, &error))?;
-            return Ok(Self { path, temporary: false });
+            let created = builder.recursive(true).create(&path);
+            created.map_err(|error| failed(&path, &error))?;
+            let dir = Self::lock(path).await?;
+            set_temporary(&dir.path, false).map_err(|error| failed(&dir.path, &error))?;
+            cleanup::sweep(&dir.path).await?;
+            return Ok(dir);
         }
         // /tmp is often a tmpfs, where images would use up memory.
         let on_disk = has_pods && std::env::var_os("TMPDIR").is_none() && Path::new("/var/tmp").is_dir();
-        let base = if on_disk {
-            PathBuf::from("/var/tmp")
-        } else {
-            std::env::temp_dir()
+        let base = match on_disk {
+            true => PathBuf::from("/var/tmp"),
+            false => std::env::temp_dir(),
         };
+        let base = std::path::absolute(&base).map_err(|error| failed(&base, &error))?;
+        cleanup::sweep_abandoned(&base).await;
         for attempt in 0..100 {
-            let path = base.join(format!("engenho-dev-{}-{attempt}", std::process::id()));
-            match fs::DirBuilder::new().mode(0o700).create(&path) {
-                Ok(()) => return Ok(Self { path, temporary: !keep }),
+            let path = base.join(format!("{TEMPORARY_PREFIX}{}-{attempt}", std::process::id()));
+            match builder.create(&path).and_then(|()| set_temporary(&path, !keep)) {
+                Ok(()) => return Self::lock(path).await,
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 Err(error) => return Err(failed(&path, &error)),
             }
@@ -84,79 +212,38 @@ impl ClusterDir {
         Err(failed(&base, &io::ErrorKind::AlreadyExists.into()))
     }
 
+    /// Makes this process the supervisor of an existing directory, once the previous one's watcher is done.
+    pub async fn lock(path: PathBuf) -> Result<Self, CommandError> {
+        let failed = || format!("failed to lock {}", path.display());
+        let lock = open_lock(&path.join(SUPERVISOR_LOCK)).with_context(failed)?;
+        if rustix::fs::fcntl_lock(&lock, FlockOperation::NonBlockingLockExclusive).is_err() {
+            return Err(CommandError::failed(
+                format!("a development cluster is already running in {}", path.display()),
+                "stop it, or choose another directory",
+            ));
+        }
+        let cleanup = CleanupLock::take(&path).await?.with_context(failed)?;
+        Ok(Self {
+            path,
+            _supervisor: lock,
+            cleanup,
+        })
+    }
+
     /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Removes the directory if it is temporary, except for what is still mounted in it. All members must have exited.
-    pub fn close(self) {
-        if self.temporary
-            && let Err(error) = Protected::new([]).and_then(|mounts| mounts.remove_rest(&self.path))
-        {
-            tracing::warn!(path = %self.path.display(), %error, "failed to remove the temporary directory");
-        }
+    /// Returns a file that keeps the [`CleanupLock`] for as long as it is open.
+    pub fn cleanup_lock(&self) -> io::Result<File> {
+        self.cleanup.0.try_clone()
     }
-}
-
-/// One member's addresses, all on loopback.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Ports {
-    /// API (TCP).
-    pub api: SocketAddr,
-    /// Mesh (UDP).
-    pub mesh: SocketAddr,
-    /// Metrics (TCP).
-    pub metrics: SocketAddr,
-}
-
-/// Returns three currently free ports per member, starting at `base`.
-pub fn free_ports(members: usize, base: u16) -> Result<Vec<Ports>, CommandError> {
-    let at = |port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    let mut found = Vec::with_capacity(members);
-    let mut candidate = base;
-    while found.len() < members {
-        let Some(next) = candidate.checked_add(3) else {
-            return Err(CommandError::failed(
-                format!("not enough free ports at or above {base}"),
-                "choose a lower --base-port, or fewer --nodes",
-            ));
-        };
-        let ports = Ports {
-            api: at(candidate),
-            mesh: at(candidate + 1),
-            metrics: at(candidate + 2),
-        };
-        let free = TcpListener::bind(ports.api).is_ok()
-            && UdpSocket::bind(ports.mesh).is_ok()
-            && TcpListener::bind(ports.metrics).is_ok();
-        if free {
-            found.push(ports);
-        }
-        candidate = next;
-    }
-    Ok(found)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn ports_in_use_are_skipped() {
-        let (taken, port) = loop {
-            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-            let port = listener.local_addr().unwrap().port();
-            if (1024..60_000).contains(&port) {
-                break (listener, port);
-            }
-        };
-        let ports = free_ports(3, port).unwrap();
-        assert_eq!(ports.len(), 3);
-        assert!(ports.iter().all(|ports| ports.api.port() > port));
-        drop(taken);
-        assert!(free_ports(3, 65_530).is_err());
-    }
 
     #[test]
     fn data_dir_is_used_unless_it_belongs_to_a_member() {
@@ -178,17 +265,14 @@ mod tests {
         assert_eq!(chosen(None, dir.path(), &given).unwrap_err().exit_code(), 2);
     }
 
-    #[test]
-    fn only_a_temporary_directory_is_removed() {
-        let cluster_dir = ClusterDir::open(None, false, false).unwrap();
-        let path = cluster_dir.path().to_path_buf();
-        assert!(path.is_dir());
-        cluster_dir.close();
-        assert!(!path.exists());
+    #[tokio::test]
+    async fn only_a_temporary_directory_is_removed() {
         let dir = tempfile::tempdir().unwrap();
-        let cluster_dir = ClusterDir::open(Some(&dir.path().join("a")), false, false).unwrap();
-        let path = cluster_dir.path().to_path_buf();
-        cluster_dir.close();
-        assert!(path.is_dir(), "a directory passed with --dir is kept");
+        for (given, is_kept) in [(None, false), (Some(dir.path().join("a")), true)] {
+            let cluster_dir = ClusterDir::open(given.as_deref(), false, false).await.unwrap();
+            assert!(CleanupLock::is_held(cluster_dir.path()));
+            cleanup::sweep(cluster_dir.path()).await.unwrap();
+            assert_eq!(cluster_dir.path().is_dir(), is_kept);
+        }
     }
 }

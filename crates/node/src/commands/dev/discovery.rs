@@ -137,6 +137,9 @@ fn may_redirect(command: &str) -> bool {
 /// Points a command at a development cluster: the one in its `--data-dir`, or the running one if it names no target
 /// and this host has no member.
 pub(in crate::commands) fn redirect(cli: &mut Cli) -> Result<(), CommandError> {
+    if super::named::redirect(cli, may_redirect(cli.effective.command()))? {
+        return Ok(());
+    }
     let command = cli.effective.command();
     let common = &mut cli.common;
     if !may_redirect(command)
@@ -202,7 +205,7 @@ fn only(clusters: Vec<UnixStream>) -> Result<Option<Announcement>, CommandError>
         );
         return Err(CommandError::failed(
             "several development clusters are running",
-            format!("pass {}", choices.join(" or ")),
+            format!("pass --dev NAME, or {}", choices.join(" or ")),
         ));
     }
     Ok(all.pop())

@@ -31,7 +31,7 @@ pub fn follow(name: String, path: PathBuf) -> AbortOnDropHandle<()> {
 }
 
 /// Returns the complete lines after `position`, and advances `position` past them.
-fn read_lines(path: &Path, position: &mut u64) -> std::io::Result<Vec<String>> {
+pub fn read_lines(path: &Path, position: &mut u64) -> std::io::Result<Vec<String>> {
     let mut file = std::fs::File::open(path)?;
     file.seek(SeekFrom::Start(*position))?;
     let mut raw = Vec::new();

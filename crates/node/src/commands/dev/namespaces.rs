@@ -1,11 +1,10 @@
 //! Network, mount and UTS namespaces that isolate each member of a development cluster that runs pods.
 
-use std::io;
+use std::io::{self, PipeWriter};
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::mpsc;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use engenho_engine::network::Lan;
@@ -13,20 +12,22 @@ use engenho_engine::podspec::parse_resolv_conf;
 use foundation::task::Thread;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::cluster_dir::Ports;
+use super::api_relay::Backend;
+use super::cleanup::MEMBER_DEADLINE;
+use super::helper::{self, Role};
+use super::ports::Ports;
 use super::relay;
 
 /// Mount point of local-path volumes. Each member's own directory is bind-mounted there in its mount namespace.
 pub const VOLUMES: &str = "/var/lib/engenho/volumes";
-const CLEANUP_DEADLINE: Duration = Duration::from_secs(90);
 
 /// A thread that stays in a member's namespaces and runs closures there.
 #[derive(Clone)]
-struct NamespaceThread(mpsc::Sender<Box<dyn FnOnce() + Send>>);
+pub struct NamespaceThread(mpsc::Sender<Box<dyn FnOnce() + Send>>);
 
 impl NamespaceThread {
     fn start() -> io::Result<Self> {
@@ -40,7 +41,7 @@ impl NamespaceThread {
     }
 
     /// Runs `job` and blocks until it returns, so `job` must be quick.
-    fn run<T: Send + 'static>(&self, job: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    pub fn run<T: Send + 'static>(&self, job: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
         let (sender, result) = mpsc::channel();
         let _ = self.0.send(Box::new(move || drop(sender.send(job()))));
         result.recv().map_err(io::Error::other)?
@@ -51,7 +52,7 @@ impl NamespaceThread {
 pub struct MemberNamespaces {
     /// The member's address on the bridge between members.
     pub address: IpAddr,
-    thread: NamespaceThread,
+    pub thread: NamespaceThread,
     /// Removes the member's pods once its standard input closes, which also happens if this process is killed.
     cleanup: Option<Child>,
     _relays: Vec<AbortOnDropHandle<()>>,
@@ -69,11 +70,9 @@ impl MemberNamespaces {
         lan.attach(number, &netns).await?;
         let mut relays = Vec::new();
         for address in [ports.api, ports.metrics] {
-            let thread = thread.clone();
-            let connect = move || {
-                let socket = thread.run(TcpSocket::new_v4);
-                async move { socket?.connect(address).await }
-            };
+            let namespace = Some(thread.clone());
+            let backend = Backend { address, namespace };
+            let connect = move || backend.clone().connect();
             relays.push(relay::tcp(TcpListener::bind(address)?, connect)?);
         }
         for resolver in loopback_resolvers() {
@@ -93,30 +92,32 @@ impl MemberNamespaces {
         })
     }
 
-    /// Starts the cleanup process unless it is waiting already, then the member.
-    pub fn start(&mut self, mut member: Command, mut cleanup: Command) -> io::Result<Child> {
-        cleanup
-            .args(["reset", "--yes", "--after-stdin"])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null());
-        if self.cleanup.is_none() {
-            self.cleanup = Some(self.thread.run(move || cleanup.spawn())?);
-        }
+    /// Starts the cleanup process of the member in `dir`. The watcher of the pipe `alive` waits for it.
+    pub fn guard(&mut self, dir: &Path, alive: &PipeWriter) -> io::Result<()> {
+        let mut cleanup = helper::command(Role::Member, dir);
+        cleanup.stdin(Stdio::piped()).stdout(alive.try_clone()?);
+        self.cleanup = Some(self.thread.run(move || cleanup.spawn())?);
+        Ok(())
+    }
+
+    /// Starts the member.
+    pub fn start(&self, mut member: Command) -> io::Result<Child> {
         self.thread.run(move || member.spawn())
     }
 
-    /// Removes the pods of the stopped member. Returns whether the cleanup succeeded.
-    pub async fn clean(&mut self) -> bool {
-        let Some(mut cleanup) = self.cleanup.take() else {
-            return true;
-        };
+    /// Removes the pods of the stopped member. The sweep that follows finds and reports a failure.
+    pub async fn clean(&mut self) {
         // `wait` closes the process's standard input, which starts the cleanup.
-        matches!(tokio::time::timeout(CLEANUP_DEADLINE, cleanup.wait()).await, Ok(Ok(status)) if status.success())
+        if let Some(mut cleanup) = self.cleanup.take()
+            && tokio::time::timeout(MEMBER_DEADLINE, cleanup.wait()).await.is_err()
+        {
+            let _ = cleanup.start_kill();
+        }
     }
 }
 
 /// Moves the calling thread into new namespaces, and returns the path of the network namespace.
-fn enter(hostname: &str, volumes: &Path) -> io::Result<PathBuf> {
+pub fn enter(hostname: &str, volumes: &Path) -> io::Result<PathBuf> {
     const NONE: Option<&str> = None;
     unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWUTS)?;
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE)?;

@@ -1,10 +1,32 @@
-//! Calls of the terminal driver and the dynamic loader.
+//! Calls of the terminal driver and the dynamic loader, and the setup of child processes.
 
 #![allow(unsafe_code, reason = "each call has a SAFETY comment")]
 
 use std::ffi::{CStr, OsStr, c_int, c_void};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
+
+/// Makes the kernel kill the child when the thread that starts it ends.
+pub fn die_with_parent(command: &mut tokio::process::Command) {
+    let arm = || -> std::io::Result<()> {
+        Ok(rustix::process::set_parent_process_death_signal(Some(
+            rustix::process::Signal::KILL,
+        ))?)
+    };
+    // SAFETY: the closure makes one system call, and neither allocates nor locks.
+    unsafe { command.pre_exec(arm) };
+}
+
+/// Closes all file descriptors above standard error, which may be the caller's pipes and locks. Call it before this
+/// process opens any.
+pub fn close_inherited_files() {
+    let entries = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
+    let open = Vec::from_iter(entries.filter_map(|entry| entry.file_name().to_str()?.parse::<c_int>().ok()));
+    for descriptor in open.into_iter().filter(|descriptor| *descriptor > libc::STDERR_FILENO) {
+        // SAFETY: nothing in this process owns the descriptor. That of the listing is closed already.
+        unsafe { libc::close(descriptor) };
+    }
+}
 
 /// Returns the settings of standard input, if it is a terminal.
 pub fn terminal_mode() -> Option<libc::termios> {

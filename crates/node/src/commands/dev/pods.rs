@@ -1,52 +1,65 @@
 //! Pod support of a development cluster: whether it is enabled, its kubelet settings and its host network.
 
-use std::io;
+use std::io::{self, PipeWriter};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use engenho_engine::network::Lan;
-use engenho_engine::pki::write_private;
-use engenho_host::runtime::Runtime;
+use foundation::{file, input};
+use serde_json::{Value, json};
 
-use super::cluster_dir::ClusterDir;
 use super::mount_point::MountPoint;
 use super::namespaces::{MemberNamespaces, VOLUMES};
 use super::process::ChildMember;
-use crate::cli::DevArgs;
+use super::settings::Settings;
 use crate::output::CommandError;
 
-/// The default thresholds are percentages of the disk. A workstation's disk is mostly filled by other files, so they
-/// would block pods and remove images with many gigabytes free.
-const KUBELET_CONFIG: &str = "\
-# Overwritten by `engenho dev` at every start.
-apiVersion: kubelet.config.k8s.io/v1beta1
-kind: KubeletConfiguration
-imageGCHighThresholdPercent: 100
-evictionHard: {memory.available: 100Mi, nodefs.available: 256Mi, imagefs.available: 256Mi}
-";
+/// Returns the members' KubeletConfiguration: that of `--kubelet-config`, with other defaults for the disk.
+///
+/// The usual thresholds are percentages of the disk. A workstation's disk is mostly filled by other files, so they would
+/// block pods and remove images with many gigabytes free.
+pub fn kubelet_config(given: Option<&Path>) -> Result<String, CommandError> {
+    crate::cli::kubelet_config(given)?;
+    let mut config = json!({
+        "apiVersion": "kubelet.config.k8s.io/v1beta1",
+        "kind": "KubeletConfiguration",
+        "imageGCHighThresholdPercent": 100,
+        "evictionHard": {"memory.available": "100Mi", "nodefs.available": "256Mi", "imagefs.available": "256Mi"},
+    });
+    let read = |path: &Path| -> Result<Value> {
+        let text = input::read_to_string(path, input::FILE_BYTES_MAX)?;
+        Ok(engenho_yaml::config::value_with_strings(
+            text.trim_start_matches('\u{feff}'),
+            &[],
+        )?)
+    };
+    if let Some(Value::Object(own)) = given.map(read).transpose()? {
+        own.into_iter().for_each(|(key, value)| config[key] = value);
+    }
+    Ok(format!(
+        "# Overwritten by `engenho dev` at every start.\n{}",
+        engenho_yaml::encode(&config)
+    ))
+}
 
 /// Writes a member's KubeletConfiguration into its data directory, and returns the path.
-pub fn write_kubelet_config(data_dir: &Path) -> io::Result<PathBuf> {
+pub fn write_kubelet_config(data_dir: &Path, text: &str) -> io::Result<PathBuf> {
     let path = data_dir.join("dev-kubelet.yaml");
-    write_private(&path, KUBELET_CONFIG.as_bytes())?;
+    file::replace_volatile(&path, text, file::PRIVATE)?;
     Ok(path)
 }
 
 /// Returns the reason that pods are disabled, with how to enable them, or `None` if they are enabled.
-pub fn disabled_reason(args: &DevArgs) -> Result<Option<&'static str>, CommandError> {
+pub(super) fn disabled_reason(settings: &Settings) -> Result<Option<&'static str>, CommandError> {
     let is_root = rustix::process::geteuid().is_root();
-    match &args.runtime {
-        Some(Runtime::None) => Ok(Some("remove --runtime none to enable them")),
-        Some(Runtime::Embedded) if is_root => Ok(None),
-        Some(Runtime::Embedded) => Err(CommandError::usage(
+    match settings.values("runtime").first().map(String::as_str) {
+        Some("none") => Ok(Some("remove --runtime none to enable them")),
+        Some(_) if is_root => Ok(None),
+        Some(_) => Err(CommandError::usage(
             "running pods requires root",
             "run the command with sudo",
         )),
-        Some(_) => Err(CommandError::usage(
-            "members cannot share a CRI runtime",
-            "use --runtime embedded or none",
-        )),
-        None if args.fake.fake_nodes > 0 => Ok(Some(
+        None if settings.fake_nodes() > 0 => Ok(Some(
             "--fake-nodes only simulates them; add --runtime embedded as root to run real ones too",
         )),
         None if is_root => Ok(None),
@@ -81,43 +94,57 @@ pub fn lb_pool(given: &[String], host_setup: Option<&HostSetup>) -> (Vec<String>
     (ranges, line)
 }
 
-/// The bridge and mount point that members with pods need on the host.
+/// The bridge and mount point that members with pods need on the host. After the drop, a sweep removes them.
 pub struct HostSetup {
     lan: Lan,
-    volumes: MountPoint,
+    _volumes: MountPoint,
 }
 
 impl HostSetup {
-    /// Creates the bridge and each member's namespaces. Cleans up on failure.
-    pub async fn open(cluster_dir: &ClusterDir, members: &mut [ChildMember]) -> Result<Self> {
-        let volumes = MountPoint::open(Path::new(VOLUMES)).with_context(|| format!("failed to create {VOLUMES}"))?;
-        let host_setup = match Lan::open(cluster_dir.path().join("network")).await {
-            Ok(lan) => Self { lan, volumes },
-            Err(error) => {
-                volumes.remove();
-                return Err(error.into());
-            }
+    /// Creates the bridge, and each member's namespaces and cleanup process. Cleans up on failure.
+    pub async fn open(cluster_dir: &Path, members: &mut [ChildMember], alive: &PipeWriter) -> Result<Self> {
+        let path = Path::new(VOLUMES);
+        let volumes = MountPoint::open(path).with_context(|| format!("failed to create {VOLUMES}"))?;
+        let error = match Lan::open(cluster_dir.join("network")).await {
+            Ok(lan) => match create_namespaces(&lan, members, alive).await {
+                Ok(()) => return Ok(Self { lan, _volumes: volumes }),
+                Err(error) => lan.close().await.map_or_else(Into::into, |_| error),
+            },
+            Err(error) => error.into(),
         };
-        let mut all_namespaces = Vec::new();
-        for (number, member) in (1..).zip(members.iter()) {
-            match MemberNamespaces::create(&host_setup.lan, number, &member.name, &member.dir, member.ports).await {
-                Ok(namespaces) => all_namespaces.push(namespaces),
-                Err(error) => return host_setup.close().await.and(Err(error)),
-            }
+        for mut namespaces in members.iter_mut().filter_map(|member| member.namespaces.take()) {
+            namespaces.clean().await;
         }
-        for (member, namespaces) in members.iter_mut().zip(all_namespaces) {
-            member.namespaces = Some(namespaces);
-        }
-        Ok(host_setup)
+        drop(volumes);
+        MountPoint::remove(path);
+        Err(error)
     }
+}
 
-    /// Removes the network.
-    pub async fn close(self) -> Result<()> {
-        let others_run = self.lan.close().await?;
-        // Clusters of earlier releases hold no lock, and are known only by their bridges.
-        if !others_run {
-            self.volumes.remove();
+async fn create_namespaces(lan: &Lan, members: &mut [ChildMember], alive: &PipeWriter) -> Result<()> {
+    for (number, member) in (1..).zip(members) {
+        let namespaces = MemberNamespaces::create(lan, number, &member.name, &member.dir, member.ports).await?;
+        member.namespaces.insert(namespaces).guard(&member.dir, alive)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn own_kubelet_config_keeps_the_thresholds_that_it_does_not_set() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let own = "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\n";
+        std::fs::write(&file, format!("{own}maxPods: 7\nimageGCHighThresholdPercent: 99\n")).unwrap();
+        let merged = kubelet_config(Some(file.path())).unwrap();
+        for part in [
+            "maxPods: 7",
+            "imageGCHighThresholdPercent: 99",
+            "nodefs.available: 256Mi",
+        ] {
+            assert!(merged.contains(part), "{merged}");
         }
-        Ok(())
     }
 }

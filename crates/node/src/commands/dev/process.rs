@@ -6,21 +6,27 @@ use std::io::{Read, Seek, SeekFrom};
 use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
+use engenho_host::failure::FailureKind;
+use engenho_host::paths::INSTANCE_FILE;
+use foundation::file;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
 use super::access::shell_word;
-use super::cluster_dir::{ClusterDir, Ports};
+use super::api_relay::Backend;
 use super::discovery::Announcement;
 use super::namespaces::MemberNamespaces;
-use super::pods::write_kubelet_config;
-use crate::cli::component_flags::{HELM, helm_options};
-use crate::cli::{DevArgs, EffectiveConfig, FakeFlags, LogFormat};
+use super::os;
+use super::pods::{kubelet_config, write_kubelet_config};
+use super::ports::Ports;
+use super::settings::Settings;
 use crate::output::{CommandError, clean};
 
+/// A member's log, in its data directory.
+pub const LOG_FILE: &str = "engenho.log";
 /// Time that a member gets to stop before it is killed.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
 /// Number of log lines shown for a member that exited.
@@ -31,19 +37,16 @@ const TAIL_BYTES: u64 = 16 * 1024;
 pub struct SpawnOptions {
     /// Path of this program.
     pub executable: PathBuf,
-    log: &'static str,
-    log_level: String,
-    fake: FakeFlags,
-    disable: Vec<String>,
+    arguments: Vec<String>,
+    kubelet_config: String,
     inherited: Vec<OsString>,
-    kubernetes_version: Option<String>,
     /// Ranges for `--lb-pool`, which depend on the bridge.
     pub lb_pool: Vec<String>,
 }
 
 impl SpawnOptions {
-    /// Builds the options from the flags of `dev`.
-    pub fn new(args: &DevArgs, flags: &EffectiveConfig) -> Result<Self, CommandError> {
+    /// Builds the options from the cluster's settings.
+    pub(super) fn new(settings: &Settings) -> Result<Self, CommandError> {
         let executable = std::env::current_exe().map_err(|error| {
             CommandError::failed(
                 format!("failed to locate the engenho executable: {error}"),
@@ -54,18 +57,11 @@ impl SpawnOptions {
         let inherited = std::env::vars_os()
             .map(|(name, _)| name)
             .filter(|name| name.to_string_lossy().starts_with("ENGENHO_") || name == "NOTIFY_SOCKET");
-        let helm = helm_options(flags).is_disabled.then(|| HELM.to_owned());
         Ok(Self {
             executable,
-            log: match args.log.log {
-                LogFormat::Json => "json",
-                LogFormat::Text => "text",
-            },
-            log_level: args.log.log_level.clone(),
-            fake: args.fake,
-            disable: args.disable.iter().map(ToString::to_string).chain(helm).collect(),
+            arguments: settings.arguments(),
+            kubelet_config: kubelet_config(settings.values("kubelet-config").first().map(Path::new))?,
             inherited: inherited.collect(),
-            kubernetes_version: args.kubernetes_version.map(|version| version.to_string()),
             lb_pool: Vec::new(),
         })
     }
@@ -75,6 +71,7 @@ impl SpawnOptions {
         for name in &self.inherited {
             command.env_remove(name);
         }
+        os::die_with_parent(&mut command);
         // A separate process group, so that Ctrl-C reaches only this process, which then stops its children.
         command.arg("--data-dir").arg(data_dir).process_group(0);
         command
@@ -98,24 +95,27 @@ pub struct ChildMember {
     child: Option<Child>,
     started: Option<Instant>,
     ready: bool,
+    /// The reason that the process exited, until it is started again.
+    pub failure: Option<CommandError>,
 }
 
 impl ChildMember {
     /// Creates a member without starting it.
-    pub fn new(cluster_dir: &ClusterDir, name: &str, ports: Ports) -> Self {
-        let dir = cluster_dir.path().join(name);
+    pub fn new(cluster_dir: &Path, name: &str, ports: Ports) -> Self {
+        let dir = cluster_dir.join(name);
         Self {
             name: name.to_owned(),
             // This file exists once the member has been in a cluster.
             has_state: dir.join("admin.kubeconfig").exists(),
             kubeconfig: dir.join("admin.kubeconfig"),
-            log: dir.join("engenho.log"),
+            log: dir.join(LOG_FILE),
             dir,
             ports,
             namespaces: None,
             child: None,
             started: None,
             ready: false,
+            failure: None,
         }
     }
 
@@ -144,6 +144,20 @@ impl ChildMember {
         self.log.clone()
     }
 
+    /// Returns the last line of the log.
+    pub fn last_line(&self) -> String {
+        let tail = tail(&self.log).unwrap_or_default();
+        tail.lines().next_back().unwrap_or_default().trim().to_owned()
+    }
+
+    /// Returns the member's API for the cluster's relay.
+    pub fn backend(&self) -> Backend {
+        Backend {
+            address: self.ports.api,
+            namespace: self.namespaces.as_ref().map(|namespaces| namespaces.thread.clone()),
+        }
+    }
+
     /// Returns the mesh address at which other members reach this one.
     pub fn mesh(&self) -> SocketAddr {
         let own = self.namespaces.as_ref().map(|namespaces| namespaces.address);
@@ -164,6 +178,10 @@ impl ChildMember {
             )
         };
         let log = self.open_log().map_err(failed)?;
+        if !self.dir.join("member.key").exists() {
+            let instance = format!("{:016x}", super::random());
+            file::replace_volatile(&self.dir.join(INSTANCE_FILE), instance, file::PRIVATE).map_err(failed)?;
+        }
         let mut command = spawn.command(&self.dir);
         match ticket {
             None => command.arg("up"),
@@ -176,15 +194,12 @@ impl ChildMember {
             }
         }
         match &self.namespaces {
-            Some(_) => command
-                .args([
-                    "--api",
-                    &format!("0.0.0.0:{}", self.ports.api.port()),
-                    "--runtime",
-                    "embedded",
-                ])
-                .arg("--kubelet-config")
-                .arg(write_kubelet_config(&self.dir).map_err(failed)?),
+            Some(_) => command.args([
+                "--api",
+                &format!("0.0.0.0:{}", self.ports.api.port()),
+                "--runtime",
+                "embedded",
+            ]),
             None => command.args([
                 "--api",
                 &self.ports.api.to_string(),
@@ -199,34 +214,24 @@ impl ChildMember {
             command.env("ENGENHO_TICKET", ticket);
         }
         command
+            .arg("--kubelet-config")
+            .arg(write_kubelet_config(&self.dir, &spawn.kubelet_config).map_err(failed)?)
             .args(["--name", &self.name])
             .args(["--mesh", &self.mesh().to_string()])
             .args(["--metrics", &self.ports.metrics.to_string()])
             .args(["--no-discovery", "--stop-with-stdin"])
-            .args(spawn.disable.iter().map(|component| format!("--disable={component}")))
             .args(spawn.lb_pool.iter().map(|range| format!("--lb-pool={range}")))
-            .args(
-                spawn
-                    .kubernetes_version
-                    .iter()
-                    .map(|version| format!("--kubernetes-version={version}")),
-            )
-            .args(["--fake-nodes", &spawn.fake.fake_nodes.to_string()])
-            .args(
-                (spawn.fake.fake_nodes > 0)
-                    .then(|| format!("--fake-ready-after-ms={}", spawn.fake.fake_ready_after_ms)),
-            )
-            .args(["--log", spawn.log, "--log-level", &spawn.log_level])
+            .args(&spawn.arguments)
             .stdin(Stdio::piped())
             .stdout(log.try_clone().map_err(failed)?)
             .stderr(log)
             .kill_on_drop(true);
-        let child = match &mut self.namespaces {
-            Some(namespaces) => namespaces.start(command, spawn.command(&self.dir)),
+        let child = match &self.namespaces {
+            Some(namespaces) => namespaces.start(command),
             None => command.spawn(),
         };
         self.child = Some(child.map_err(failed)?);
-        self.started = Some(Instant::now());
+        (self.started, self.ready, self.failure) = (Some(Instant::now()), false, None);
         Ok(())
     }
 
@@ -258,6 +263,8 @@ impl ChildMember {
         let status = self.child.as_mut()?.try_wait().ok()??;
         self.child = None;
         let tail = tail(&self.log).unwrap_or_else(|error| format!("  (failed to read the log: {error})"));
+        self.has_state |= self.ready;
+        self.failure = Some(failure(&self.name, status, &tail));
         Some(format!(
             "{} exited ({status}); last lines of {}:\n{tail}",
             self.name,
@@ -299,6 +306,30 @@ impl ChildMember {
             tracing::warn!(member = %self.name, "member did not stop in time; killing it");
             let _ = child.kill().await;
         }
+    }
+}
+
+/// Returns the error with which a member ended, from the end of its log.
+fn failure(name: &str, status: ExitStatus, tail: &str) -> CommandError {
+    let lines = Vec::from_iter(tail.lines().map(str::trim));
+    let reported = match lines[..] {
+        [.., message, hint] if status.code().is_some() => {
+            message.strip_prefix("error: ").zip(hint.strip_prefix("hint: "))
+        }
+        _ => None,
+    };
+    match reported {
+        Some((message, hint)) => {
+            let kind = match status.code() {
+                Some(2) => FailureKind::Usage,
+                _ => FailureKind::Failed,
+            };
+            CommandError::new(kind, format!("member {name} exited: {message}"), hint)
+        }
+        None => CommandError::failed(
+            format!("member {name} exited ({status}) after: {}", lines.last().unwrap_or(&"")),
+            "",
+        ),
     }
 }
 

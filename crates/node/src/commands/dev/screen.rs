@@ -7,6 +7,7 @@ use engenho_admin::api::FullStatus;
 use super::super::now_ms;
 use super::keyboard::Keyboard;
 use super::os;
+use crate::commands::snapshot::note;
 use crate::output::{escape, rfc3339, status_table, table};
 
 const DEFAULT_SIZE: (usize, usize) = (80, 24);
@@ -15,7 +16,9 @@ const DEFAULT_SIZE: (usize, usize) = (80, 24);
 pub struct Screen {
     /// `None` if the output is only plain lines. An echo would move the cursor, so the panel needs the keyboard.
     keyboard: Option<Keyboard>,
-    pinned: Vec<String>,
+    /// The output goes to standard error, which is a named cluster's log.
+    is_log: bool,
+    pub pinned: Vec<String>,
     live: Vec<String>,
     /// The lines of the panel that are directly above the cursor.
     drawn: Vec<String>,
@@ -27,9 +30,18 @@ impl Screen {
         let is_capable = std::io::stdout().is_terminal() && std::env::var_os("TERM").is_none_or(|name| name != "dumb");
         Self {
             keyboard: (may_draw && is_capable).then(Keyboard::default),
+            is_log: false,
             pinned: Vec::new(),
             live: Vec::new(),
             drawn: Vec::new(),
+        }
+    }
+
+    /// Creates the output of a supervisor in the background.
+    pub fn log() -> Self {
+        Self {
+            is_log: true,
+            ..Self::new(false)
         }
     }
 
@@ -51,6 +63,7 @@ impl Screen {
         let text = format!("{}\n", escape(text));
         match self.has_panel() {
             true => self.draw(&text),
+            false if self.is_log => note(text.trim_end()),
             false => write(&text),
         }
     }

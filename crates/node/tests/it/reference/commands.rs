@@ -70,8 +70,11 @@ fn describe(command: &Command, parent: &str, member_flags: &[&Arg], blocks: &mut
     );
 
     let mut arguments: Vec<&Arg> = own_arguments(command).collect();
-    let has_member_flags = member_flags.iter().all(|flag| contains(&arguments, flag));
-    arguments.retain(|arg| !(has_member_flags && contains(member_flags, arg)));
+    // `dev` hides the flags that it refuses, and describes some others in its own way.
+    let all = Vec::from_iter(command.get_arguments());
+    let has_member_flags = member_flags.iter().all(|flag| contains(&all, flag));
+    let is_same = |arg: &Arg, flag: &Arg| arg.get_id() == flag.get_id() && arg.get_help() == flag.get_help();
+    arguments.retain(|arg| !(has_member_flags && member_flags.iter().any(|flag| is_same(arg, flag))));
     if !arguments.is_empty() {
         blocks.push(arguments_table(&arguments));
     }

@@ -1,6 +1,5 @@
 //! `engenho dev --demo`: an application, the console, and a key that kills the leader while requests are counted.
 
-mod api_relay;
 mod client;
 mod load;
 pub(crate) mod server;
@@ -17,7 +16,6 @@ use futures_util::FutureExt;
 use revoada_core::Role;
 use tokio::signal::unix::{Signal, SignalKind};
 
-use self::api_relay::ApiRelay;
 use self::client::{DemoClient, Node};
 use super::process::{ChildMember, SpawnOptions};
 use super::{DevCluster, PERIOD, access, keyboard, os};
@@ -80,18 +78,13 @@ impl Demo {
                 address: member.namespaces.as_ref()?.address,
             })
         }));
-        let relay = ApiRelay::start().map_err(|error| failed(error.into()))?;
-        let (own, text) = relay.write_kubeconfig(&cluster.members[0].dir).map_err(failed)?;
-        let kubeconfig = match &mut cluster.copies {
-            Some(copies) => copies.write("demo", text).map_err(|error| failed(error.into()))?,
-            None => own.clone(),
-        };
-        let client = Rc::new(DemoClient::new(own).map_err(failed)?);
+        let kubeconfig = cluster.require_kubeconfig()?;
+        let client = Rc::new(DemoClient::new(cluster.relay.kubeconfig.clone()).map_err(failed)?);
         self.client = Some(client.clone());
         cluster.screen.print_event("starting the demo");
         tokio::select! {
             result = Box::pin(client.run(&nodes, &spawn.executable)) => result.map_err(failed),
-            result = self.watch(cluster, spawn, &client, &relay, &kubeconfig) => result,
+            result = self.watch(cluster, spawn, &client, &kubeconfig) => result,
         }
     }
 
@@ -108,7 +101,6 @@ impl Demo {
         cluster: &mut DevCluster,
         spawn: &SpawnOptions,
         client: &DemoClient,
-        relay: &ApiRelay,
         kubeconfig: &Path,
     ) -> Result<(), CommandError> {
         let mut has_started = false;
@@ -131,17 +123,17 @@ impl Demo {
                 cluster.require_a_member()?;
             }
             let mut ready = Vec::from_iter(cluster.members.iter().filter(|member| member.is_ready()));
-            // Followers come first, so that a watch survives the next kill.
+            // Followers come first, so that a request survives the next kill.
             let leader = cluster.last.as_ref().and_then(settled_leader);
             ready.sort_by_key(|member| leader == Some(member.name.as_str()));
             let servers = Vec::from_iter(ready.iter().map(|member| member.ports.api));
-            relay.set_servers(servers.clone());
             client.servers.replace(servers);
             for (kind, tally) in tallies(client) {
                 if let Some(error) = tally.borrow_mut().error.take() {
                     cluster.screen.print_event(&format!("{kind} failed: {error}"));
                 }
             }
+            cluster.summary = self.counts();
             if is_report_due {
                 reported = Instant::now();
                 self.counts().iter().for_each(|line| cluster.screen.print_event(line));

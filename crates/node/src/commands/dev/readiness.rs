@@ -1,0 +1,128 @@
+//! The check that a development cluster can run a script's next command.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use engenho_admin::Client;
+use revoada_core::Role;
+use serde_json::Value;
+
+use super::api_relay::{KUBECONFIG, read_kubeconfig};
+use super::settings::Settings;
+use crate::commands::forward;
+
+const REQUEST_DEADLINE: Duration = Duration::from_secs(5);
+/// Voters with which a cluster survives the loss of one.
+const VOTERS_MIN: usize = 3;
+
+/// The cluster to check.
+pub(super) struct Readiness<'a> {
+    pub dir: &'a Path,
+    pub settings: &'a Settings,
+    pub has_pods: bool,
+    /// A new cluster must also have its voters. Later, the user may have changed the roles.
+    pub is_new: bool,
+}
+
+impl Readiness<'_> {
+    /// Asks each member, and the API through the cluster's kubeconfig. The error is the first thing that is missing.
+    pub async fn check(&self) -> Result<()> {
+        let names = Vec::from_iter((1..=self.settings.nodes).map(|number| format!("n{number}")));
+        futures_util::future::try_join_all(names.iter().map(|name| self.check_member(name))).await?;
+        let access = read_kubeconfig(&self.dir.join(KUBECONFIG)).context("failed to read the kubeconfig")?;
+        let client = forward::client(&access)?;
+        let get = async |path: &str| {
+            let request = client.get(format!("{}/{path}", access.server));
+            let response = request.timeout(REQUEST_DEADLINE).send().await?;
+            anyhow::Ok(response.error_for_status()?.bytes().await?)
+        };
+        get("readyz").await.context("the API server is not ready")?;
+        // These controllers create the objects below.
+        if self.settings.has("disable", "core-controllers") {
+            return Ok(());
+        }
+        for object in ["serviceaccounts/default", "configmaps/kube-root-ca.crt"] {
+            let found = get(&format!("api/v1/namespaces/default/{object}")).await;
+            found.with_context(|| format!("{object} is missing in the namespace default"))?;
+        }
+        for name in &names {
+            let node = get(&format!("api/v1/nodes/{name}")).await;
+            let node = node.with_context(|| format!("Node {name} is missing"))?;
+            if !(self.has_pods && self.settings.awaits_cni()) {
+                check_node(&serde_json::from_slice(&node)?).with_context(|| format!("Node {name} is not ready"))?;
+            }
+            if self.has_pods {
+                // After a restart, the Node is still Ready from the previous run.
+                let health = get(&format!("api/v1/nodes/{name}/proxy/healthz")).await;
+                health.with_context(|| format!("the kubelet of {name} does not answer"))?;
+            }
+        }
+        let wanted = self.settings.fake_nodes();
+        if self.is_new && wanted > 0 {
+            let nodes: Value = serde_json::from_slice(&get("api/v1/nodes").await?)?;
+            let is_fake = |node: &&Value| text(&node["metadata"]["name"]).starts_with("fake-");
+            let fake = items(&nodes["items"]).filter(is_fake);
+            let ready = fake.filter(|node| check_node(node).is_ok()).count();
+            ensure!(ready >= wanted, "{ready} of {wanted} simulated nodes are ready");
+        }
+        Ok(())
+    }
+
+    async fn check_member(&self, name: &str) -> Result<()> {
+        let client = Client::new(&self.dir.join(name));
+        let status = match tokio::time::timeout(REQUEST_DEADLINE, client.status()).await {
+            Ok(Ok(status)) => status.cluster,
+            _ => bail!("member {name} does not answer"),
+        };
+        let members = &status.members;
+        let serves = members.iter().any(|member| member.is_self && member.api_ready);
+        ensure!(serves, "member {name} does not serve the API");
+        ensure!(status.quorum, "member {name} has no quorum");
+        let voters = members.iter().filter(|member| member.role == Role::Voter).count();
+        let lacks_voters =
+            usize::from(self.settings.nodes) >= VOTERS_MIN && (voters < VOTERS_MIN || !status.transitions.is_empty());
+        ensure!(!(self.is_new && lacks_voters), "the cluster is still adding voters");
+        Ok(())
+    }
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+fn items(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten()
+}
+
+/// Checks the condition `Ready`, and the taints with which Kubernetes keeps pods off a Node that has a problem.
+fn check_node(node: &Value) -> Result<()> {
+    let ready = items(&node["status"]["conditions"]).find(|condition| condition["type"] == "Ready");
+    let ready = ready.context("it has no status")?;
+    ensure!(ready["status"] == "True", "{}", text(&ready["message"]));
+    for key in items(&node["spec"]["taints"]).map(|taint| text(&taint["key"])) {
+        let is_problem = key.starts_with("node.kubernetes.io/") && key != "node.kubernetes.io/unschedulable";
+        ensure!(!is_problem, "it has the taint {key}");
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn node_is_ready_only_without_the_taints_of_problems() {
+        let check = |status: &str, taint: &str| {
+            let conditions = json!([{"type": "Ready", "status": status, "message": "no network"}]);
+            check_node(&json!({"spec": {"taints": [{"key": taint}]}, "status": {"conditions": conditions}}))
+                .map_err(|error| error.to_string())
+        };
+        assert_eq!(check("True", "example.org/own"), Ok(()));
+        assert_eq!(check("False", ""), Err("no network".into()));
+        assert!(check("True", "node.kubernetes.io/not-ready").is_err());
+        assert!(check_node(&json!({})).is_err());
+    }
+}
