@@ -88,7 +88,7 @@ pub fn member_keys() -> Vec<ConfigKey> {
     let key = |arg: &clap::Arg| {
         let name = arg
             .get_long()
-            .filter(|name| !arg.is_hide_set() && !["config", "help", "kubeconfig", "context"].contains(name))?;
+            .filter(|name| !arg.is_hide_set() && !["config", "help", "kubeconfig", "context", "dev"].contains(name))?;
         let is_switch = matches!(arg.get_action(), ArgAction::SetTrue);
         let choices = arg
             .get_possible_values()
