@@ -38,7 +38,7 @@ pub fn find_all(jobs: usize, only: Option<&str>) -> anyhow::Result<ExitCode> {
         for short in mutation.caught_by.iter().filter(|short| **short != RUN) {
             let named = sim_check::NAMES
                 .iter()
-                .chain([&sim_check::relays::NAME])
+                .chain([&sim_check::relays::NAME, &sim_check::founding::NAME])
                 .chain(sim_check::health::NAMES)
                 .filter(|name| name.starts_with(short))
                 .count();

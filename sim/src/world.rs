@@ -11,6 +11,7 @@ mod dishonest;
 mod disk;
 mod etcd;
 mod fenced;
+mod founding;
 mod health;
 mod host;
 mod leases;

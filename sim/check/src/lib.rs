@@ -4,6 +4,7 @@
 
 mod compat;
 mod display;
+pub mod founding;
 pub mod health;
 pub mod history;
 pub mod invariants;

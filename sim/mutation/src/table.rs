@@ -50,10 +50,22 @@ pub const MUTATIONS: &[Mutation] = &[
         cases: &[("slow-disks", 0), ("slow-disks", 1)],
     },
     Mutation {
+        name: "forget-promise",
+        description: "a machine with a join secret does not write its promise to disk",
+        caught_by: &["one cluster"],
+        cases: &[("secret-founder-is-lost-early", 0)],
+    },
+    Mutation {
         name: "forget-vote",
         description: "the persisted vote is not loaded after a restart",
         caught_by: &["election safety", "monotonic"],
         cases: &[("power-cut-everywhere", 0), ("servers-go-down-in-turn", 0)],
+    },
+    Mutation {
+        name: "found-by-majority",
+        description: "a majority of the listed machines may create a cluster from a join secret",
+        caught_by: &["one cluster"],
+        cases: &[("secret-founder-is-reinstalled", 0)],
     },
     Mutation {
         name: "ignore-closed-port",

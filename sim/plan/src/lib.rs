@@ -5,6 +5,7 @@
 //! plans that may reproduce a failure, and [`rules::check`] validates a plan.
 
 mod display;
+pub mod founding;
 pub mod health;
 mod kind;
 pub mod layout;

@@ -5,9 +5,11 @@
 
 mod script;
 
+use crate::founding::FoundingStep;
 use crate::health::HealthPlan;
 use crate::layout::Layout;
 use crate::plan::Plan;
+use crate::rng::Rng;
 
 /// A named, scripted plan.
 #[derive(Debug, Clone, Copy)]
@@ -101,6 +103,10 @@ scenarios! {
     relay_is_replaced
     relay_stops_mattering
     restore_from_snapshot
+    secret_boot_orders
+    secret_crashes_while_forming
+    secret_founder_is_lost_early
+    secret_founder_is_reinstalled
     servers_go_down_in_turn
     slow_disks
     slow_disks_keep_roles
@@ -143,6 +149,18 @@ pub(crate) fn health(name: &str, seed: u64) -> HealthPlan {
         nodes_lie_about_health::script,
     ];
     (all.into_iter().find_map(|script| script(seed).health_of(name))).unwrap_or_default()
+}
+
+/// Returns the script of a scenario with a join secret.
+pub(crate) fn founding(name: &str, seed: u64) -> Option<Vec<FoundingStep>> {
+    let steps = match name {
+        _ if name == secret_boot_orders::SCENARIO.name => secret_boot_orders::steps,
+        _ if name == secret_crashes_while_forming::SCENARIO.name => secret_crashes_while_forming::steps,
+        _ if name == secret_founder_is_lost_early::SCENARIO.name => secret_founder_is_lost_early::steps,
+        _ if name == secret_founder_is_reinstalled::SCENARIO.name => secret_founder_is_reinstalled::steps,
+        _ => return None,
+    };
+    Some(steps(&mut Rng::new(seed)))
 }
 
 /// Returns the scenario called `name`.

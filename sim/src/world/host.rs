@@ -22,6 +22,7 @@ use engenho_member::keys::{ClusterKeys, KeyStore};
 use engenho_member::serve_requests;
 use foundation::task;
 use parking_lot::Mutex;
+use revoada::member::Arrival;
 use revoada::{
     Announcement, CallHandler, JoinParams, Member, MemberOptions, MemberTrust, MembershipView, RequestedName, Start,
     Timing,
@@ -50,9 +51,9 @@ use super::{api_listener, leases, lifecycle, observe};
 /// Port of the API endpoints.
 pub const API_PORT: u16 = 6443;
 /// Initial port of the mesh.
-const MESH_PORT: u16 = 7443;
+pub const MESH_PORT: u16 = 7443;
 
-const VERSION: &str = "0.1.0";
+pub const VERSION: &str = "0.1.0";
 
 /// Number of fake nodes in runs with workloads, and the time a pod takes to become ready on them.
 const FAKE_NODES: u32 = 5;
@@ -184,6 +185,8 @@ pub struct Host {
     pub health: super::health::State,
     pub lifecycle: lifecycle::State,
     pub dishonest: dishonest::State,
+    /// Set if the machine has a join secret.
+    pub founding: Option<super::founding::State>,
 }
 
 impl Host {
@@ -220,6 +223,7 @@ impl Host {
             health: Default::default(),
             lifecycle: lifecycle::State::new(number, world),
             dishonest: dishonest::State::default(),
+            founding: super::founding::State::new(world),
         }
     }
 
@@ -276,7 +280,7 @@ impl Clock for SimClock {
 }
 
 /// Deterministic entropy, from the process's seeded random source.
-struct SimEntropy;
+pub struct SimEntropy;
 
 impl Entropy for SimEntropy {
     fn fill(&self, out: &mut [u8]) {
@@ -407,12 +411,22 @@ async fn run(
     let key_store = Arc::new(KeyStore::open(&secrets, me)?);
     let file = dir.join("member.bin");
     let stored = MemberTrust::load(&disk, &file)?;
-    let (known, start, peers) = match stored {
-        Some((_, Some(fenced))) => {
+    let arrival = match host.founding.as_ref().filter(|_| stored.is_none()) {
+        Some(founding) => Some(Box::pin(founding.wait(host, recorder, &*clock)).await?),
+        None if host.number == 0 && host.keys.load(Ordering::Relaxed) == 0 => Some(Arrival::Found(Genesis {
+            founder: me,
+            founder_name: host.name(),
+            created_ms: clock.unix_ms(),
+            salt: Hash32([7; 32]),
+        })),
+        None => None,
+    };
+    let (known, start, peers) = match (stored, arrival) {
+        (Some((_, Some(fenced))), _) => {
             host.status.lock().halted = Some(fenced);
             return Ok(ExitReason::Halted);
         }
-        Some((known, None)) => {
+        (Some((known, None)), _) => {
             let standing = known.chain().standing(&me);
             if !standing.is_admitted() {
                 host.status.lock().halted = Some(format!("this member is {standing}"));
@@ -420,20 +434,19 @@ async fn run(
             }
             (known.clone(), Start::Continue(known), Vec::new())
         }
-        None if host.number == 0 && host.keys.load(Ordering::Relaxed) == 0 => {
-            let genesis = Genesis {
-                founder: me,
-                founder_name: host.name(),
-                created_ms: clock.unix_ms(),
-                salt: Hash32([7; 32]),
-            };
+        (None, Some(Arrival::Joined(joined))) => (
+            joined.membership.clone(),
+            Start::Continue(joined.membership),
+            joined.peers,
+        ),
+        (None, Some(Arrival::Found(genesis))) => {
             if key_store.keys().is_none() {
                 key_store.save(serde_json::from_str::<ClusterKeys>(MATERIAL)?)?;
             }
             let known = MembershipView::founding(&genesis).map_err(anyhow::Error::msg)?;
             (known, Start::Found(genesis), Vec::new())
         }
-        None => {
+        (None, None) => {
             let joined = loop {
                 let ticket = match host.next_command().await {
                     HostCommand::Join(ticket) => *ticket,
@@ -546,6 +559,9 @@ async fn run(
     let _ = calls.member.set(member.clone());
     if host.lifecycle.is_separate() {
         match lifecycle::run_separate(host, &member).await {}
+    }
+    if let Some(founding) = &host.founding {
+        Box::pin(founding.started(host, recorder, &member)).await?;
     }
     let joins = Arc::clone(&mesh);
     member.serve_joins(VERSION, move || {

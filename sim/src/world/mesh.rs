@@ -28,7 +28,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use turmoil::net::{TcpListener, TcpStream, UdpSocket};
 
-pub use self::join::SimJoinDialer;
+pub use self::join::{SimJoinDialer, serve_greetings};
 use super::host::Host;
 use super::recorder::Recorder;
 

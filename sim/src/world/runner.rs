@@ -147,6 +147,9 @@ pub fn run(plan: &Plan, root: &Path) -> anyhow::Result<Outcome> {
         router: plan.layout().map(Router::new),
         health: health::Progress::new(plan.health().faults),
     };
+    if let Some(steps) = plan.founding() {
+        return world.run_founding(&steps);
+    }
     world.run_faults()?;
     world.finish()
 }

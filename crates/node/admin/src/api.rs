@@ -286,6 +286,14 @@ pub trait AdminApi: Send + Sync + 'static {
         })
     }
 
+    /// Records a join secret.
+    async fn add_join_secret(&self, _registration: revoada_core::join_secret::Registration) -> Result<(), Failure> {
+        Err(Failure {
+            kind: FailureKind::Refused,
+            message: "this member has no join secrets: use `engenho ticket`".to_owned(),
+        })
+    }
+
     /// Returns this member's links to its connected peers.
     fn links(&self) -> Vec<LinkStatus> {
         Vec::new()

@@ -12,6 +12,7 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper_util::rt::TokioIo;
 use revoada_core::chain::Bundle;
 use revoada_core::formation::Formation;
+use revoada_core::join_secret::Registration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
@@ -261,6 +262,14 @@ impl Client {
             self.post(wire::INVITATIONS, &wire::InvitationBody { ticket, address })
                 .await
         })
+    }
+
+    /// See [`super::api::AdminApi::add_join_secret`].
+    pub fn add_join_secret<'a>(
+        &'a self,
+        registration: &'a Registration,
+    ) -> LocalBoxFuture<'a, Result<(), ClientError>> {
+        Box::pin(async move { self.post(wire::JOIN_SECRETS, registration).await })
     }
 
     /// See [`super::api::AdminApi::access`].

@@ -21,5 +21,5 @@ mod wire;
 
 pub use caller::caller;
 pub use client::{Client, ClientError, Target};
-pub use server::{ServeError, Services, open as open_socket, serve};
+pub use server::{ServeError, Services, open as open_socket, serve, serve_waiting};
 pub use socket::{SOCKET_NAME, ShortPath, is_answered};

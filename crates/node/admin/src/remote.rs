@@ -93,6 +93,7 @@ fn is_cluster_wide(path: &str, body: &[u8]) -> bool {
     match path {
         STATUS | EXPLAIN | TICKETS | INVITATIONS | ACCESS | KEYS | FORMATION | ROLE | EXPEL | IMAGE_PEERS
         | BINARIES | CHAIN | ATTACHMENTS | RECEIPTS | COMPLIANCE | KUBECONFIG | UPGRADE_KUBERNETES | VOLUMES => true,
+        JOIN_SECRETS => true,
         UPGRADE => matches!(
             serde_json::from_slice(body),
             Ok(UpgradeRequest::Abort | UpgradeRequest::Finalize | UpgradeRequest::ForceFinalize)

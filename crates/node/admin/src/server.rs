@@ -19,7 +19,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::{UnixListener, UnixStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -79,7 +79,7 @@ impl Services {
         data_dir: &Path,
         stop: CancellationToken,
     ) -> BoxFuture<'_, Result<BoxFuture<'static, ()>, ServeError>> {
-        listen(data_dir, self, stop)
+        listen(data_dir, Backend::Member(self), stop)
     }
 }
 
@@ -90,12 +90,27 @@ pub fn serve(
     api: Arc<dyn AdminApi>,
     stop: CancellationToken,
 ) -> BoxFuture<'_, Result<BoxFuture<'static, ()>, ServeError>> {
-    listen(data_dir, Services { api, settings: None }, stop)
+    listen(data_dir, Backend::Member(Services { api, settings: None }), stop)
+}
+
+/// Like [`serve`], for a machine that is not a member yet. Every request fails with the current `reason`.
+pub fn serve_waiting(
+    data_dir: &Path,
+    reason: watch::Receiver<String>,
+    stop: CancellationToken,
+) -> BoxFuture<'_, Result<BoxFuture<'static, ()>, ServeError>> {
+    listen(data_dir, Backend::Waiting(reason), stop)
+}
+
+#[derive(Clone)]
+enum Backend {
+    Member(Services),
+    Waiting(watch::Receiver<String>),
 }
 
 fn listen(
     data_dir: &Path,
-    api: Services,
+    api: Backend,
     stop: CancellationToken,
 ) -> BoxFuture<'_, Result<BoxFuture<'static, ()>, ServeError>> {
     Box::pin(async move {
@@ -146,7 +161,7 @@ pub async fn open(data_dir: &Path, name: &str) -> io::Result<(UnixListener, u64)
     }
 }
 
-async fn accept(listener: UnixListener, api: Services, stop: CancellationToken) {
+async fn accept(listener: UnixListener, api: Backend, stop: CancellationToken) {
     let free = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let connections = TaskTracker::new();
     loop {
@@ -189,7 +204,7 @@ fn is_trusted(stream: &UnixStream) -> bool {
         .is_ok_and(|peer| peer.uid() == 0 || peer.uid() == own)
 }
 
-async fn serve_connection(stream: UnixStream, api: Services, stop: CancellationToken) {
+async fn serve_connection(stream: UnixStream, api: Backend, stop: CancellationToken) {
     let Ok(uid) = stream.peer_cred().map(|peer| peer.uid()) else {
         return;
     };
@@ -218,7 +233,15 @@ async fn serve_connection(stream: UnixStream, api: Services, stop: CancellationT
 /// The body of a response.
 type ResponseBody = UnsyncBoxBody<Bytes, Infallible>;
 
-async fn respond(request: Request<Incoming>, uid: u32, services: Services) -> Response<ResponseBody> {
+async fn respond(request: Request<Incoming>, uid: u32, backend: Backend) -> Response<ResponseBody> {
+    let services = match backend {
+        Backend::Member(services) => services,
+        Backend::Waiting(reason) => {
+            let (kind, message) = (FailureKind::Failed, reason.borrow().clone());
+            let (status, body) = encode_failure(&Failure { kind, message });
+            return reply(status, full_body(body));
+        }
+    };
     let (head, body) = request.into_parts();
     let api = services.api;
     let settings = services.settings.filter(|_| head.uri.path() == settings::PATH);
@@ -346,6 +369,7 @@ pub(crate) async fn route(method: &Method, path: &str, body: &[u8], api: &dyn Ad
             let wire::InvitationBody { ticket, address } = read(body)?;
             write(&api.invite(ticket, &address).await?)
         }
+        ("POST", wire::JOIN_SECRETS) => write(&api.add_join_secret(read(body)?).await?),
         ("GET", wire::KEYS) => write(&api.keys().await?),
         ("POST", wire::KEYS) => write(&api.change_keys(read(body)?).await?),
         ("GET", wire::PASSPHRASE) => write(&api.snapshot_passphrase()?),

@@ -18,6 +18,8 @@ pub const EXPLAIN: &str = "/v1/explain";
 pub const TICKETS: &str = "/v1/tickets";
 /// `POST` [`InvitationBody`]: [`super::api::TicketReply`].
 pub const INVITATIONS: &str = "/v1/invitations";
+/// `POST` [`revoada_core::join_secret::Registration`].
+pub const JOIN_SECRETS: &str = "/v1/join-secrets";
 /// `GET`: [`super::access::AccessLists`]. `POST` [`super::access::AccessRequest`]: [`super::access::AccessReply`].
 pub const ACCESS: &str = "/v1/access";
 /// `GET`: [`super::keys::KeysStatus`]. `POST` [`super::keys::KeysRequest`]: [`super::access::AccessReply`].

@@ -46,6 +46,12 @@ fn describe_access(change: &AccessChange, names: &ChainNames) -> String {
             Some(Hold::Pinned(role)) => format!("{} pinned as a {role}", names.name(member)),
             None => format!("{} released", names.name(member)),
         },
+        AccessChange::TicketIssued {
+            ticket,
+            class,
+            expires_ms: revoada_core::join_secret::EXPIRES_MS,
+            ..
+        } => format!("{class} join secret {} added", ticket.short()),
         AccessChange::TicketIssued { ticket, class, .. } => format!("{class} ticket {} issued", ticket.short()),
         AccessChange::TicketRevoked { ticket } => format!("ticket {} revoked", ticket.short()),
         AccessChange::CertificateIssued { serial, user, .. } => format!("kubeconfig {serial:.10} issued to {user}"),

@@ -2,6 +2,7 @@
 
 use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
+use super::join_secret::JoinSecretTask;
 use super::{
     Command, Common, ConfigCommand, ConfigTask, EffectiveConfig, NodeFlags, Output, OutputFlag, VolumeCommand,
     VolumeTask, component_flags, dev_task,
@@ -46,6 +47,7 @@ impl FromArgMatches for Cli {
         effective.release_keys_task = super::ReleaseKeysTask::of(matches)?;
         effective.volume_task = VolumeTask::of(matches)?;
         effective.config_task = ConfigTask::of(matches)?;
+        effective.join_secret_task = JoinSecretTask::of(matches)?;
         let CommandLine { common, mut command } = match Command::of_task(&effective) {
             Some(command) => CommandLine {
                 common: Common::from_arg_matches(matches)?,
@@ -73,6 +75,7 @@ impl FromArgMatches for Cli {
             self.effective.release_keys_task = super::ReleaseKeysTask::of(matches)?;
             self.effective.volume_task = VolumeTask::of(matches)?;
             self.effective.config_task = ConfigTask::of(matches)?;
+            self.effective.join_secret_task = JoinSecretTask::of(matches)?;
         }
         match Command::of_task(&self.effective) {
             Some(command) => self.command = command,
@@ -89,6 +92,7 @@ impl FromArgMatches for Cli {
 /// Adds the value `helm` to `--disable`, and the tasks to `volume` and `config`. Other subcommands of a program that flattens
 /// [`Cli`] do not change.
 fn with_helm(root: clap::Command) -> clap::Command {
+    let root = root.subcommand(JoinSecretTask::command());
     root.mut_subcommands(|command| match command.get_name() {
         // `mut_arg` moves the flag to the end, where the command reference lists it.
         "dev" => component_flags::accept_helm(dev_task::augment(command.mut_arg("disable", |arg| arg))),
@@ -136,6 +140,10 @@ impl Command {
         }
         if effective.release_keys_task.is_some() {
             return Some(super::ReleaseKeysTask::stand_in());
+        }
+        if effective.join_secret_task.is_some() {
+            let output = OutputFlag { output: Output::Table };
+            return Some(Self::Status(super::StatusArgs { watch: false, output }));
         }
         let command = VolumeCommand::List(OutputFlag { output: Output::Table });
         effective.volume_task.as_ref().map(|_| Self::Volume { command })

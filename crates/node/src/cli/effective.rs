@@ -147,6 +147,8 @@ pub struct EffectiveConfig {
     pub(crate) volume_task: Option<Box<VolumeTask>>,
     /// The subcommand of `config`, if `ConfigCommand` has no variant for it.
     pub(crate) config_task: Option<Box<ConfigTask>>,
+    /// The subcommand of `join-secret`.
+    pub(crate) join_secret_task: Option<Box<super::join_secret::JoinSecretTask>>,
 }
 
 impl EffectiveConfig {
@@ -189,6 +191,7 @@ impl EffectiveConfig {
             dev_task,
             volume_task: None,
             config_task: None,
+            join_secret_task: None,
         }
     }
 

@@ -56,6 +56,7 @@ pub struct UninstallArgs {
 pub enum ConfigCommand {
     /// Show this machine's value of each setting, its origin, its class, and whether a change needs a restart
     #[command(after_help = "Examples:\n  engenho config show\n  engenho config show --config ./config.toml -o json")]
+    #[command(args = super::join_secret::flags())]
     Show {
         #[command(flatten)]
         output: OutputFlag,

@@ -21,6 +21,7 @@ pub(crate) mod ignored;
 mod import;
 mod inspect;
 mod install_flags;
+pub(crate) mod join_secret;
 pub(crate) mod k3s;
 mod keys;
 mod lifecycle;
@@ -127,6 +128,7 @@ pub enum Command {
         engenho up --data-dir /tmp/a --api 127.0.0.1:16443 --mesh 127.0.0.1:17443 --metrics off\n\n\
         If the data directory already belongs to a cluster, the member resumes there. SIGTERM stops it gracefully.\n\
         The administrator's kubeconfig is written to DATA_DIR/admin.kubeconfig.")]
+    #[command(args = join_secret::flags())]
     Up(UpArgs),
     /// Run a member in the foreground, joining an existing cluster with a ticket
     #[command(after_help = "Examples:\n  \
@@ -145,6 +147,7 @@ pub enum Command {
         Flags are saved in /etc/engenho/config.toml. Run the command again to change them; pods keep running.\n\
         An identical run changes and restarts nothing.")]
     #[command(args = install_flags::flags())]
+    #[command(args = join_secret::flags())]
     Install(InstallArgs),
     /// Stop the service, remove its pods, and delete the installed files
     #[command(after_help = "Examples:\n  \
@@ -538,7 +541,7 @@ pub struct UpArgs {
     /// Join with the ticket in this file instead of creating a cluster; ignored once the member has joined
     #[arg(long, value_name = "FILE")]
     pub ticket_file: Option<PathBuf>,
-    /// Join as a witness, which votes but serves no API and runs no pods; requires --ticket-file
+    /// Join as a witness, which votes but serves no API and runs no pods; requires --ticket-file or a join secret
     #[arg(long)]
     pub witness: bool,
     #[command(flatten)]

@@ -169,8 +169,10 @@ fn parse_once(arguments: &[OsString], settings: &ConfigFile) -> Result<(Cli, Com
     let release_keys_task = cli.effective.release_keys_task.take();
     let volume_task = cli.effective.volume_task.take();
     let config_task = cli.effective.config_task.take();
+    let join_secret_task = cli.effective.join_secret_task.take();
     cli.effective = EffectiveConfig::new(&command, &matches, settings);
     cli.effective.release_keys_task = release_keys_task;
+    cli.effective.join_secret_task = join_secret_task;
     cli.effective.volume_task = volume_task;
     cli.effective.config_task = config_task;
     cli.invoked = format!("engenho {}", cli.effective.command());

@@ -34,6 +34,7 @@ impl Scope {
             | ("explain", "pod")
             | ("formation", "get" | "set")
             | ("image", "peers")
+            | ("join-secret", "add")
             | ("keys", "status" | "finish")
             | ("upgrade", "status" | "abort" | "finalize" | "kubernetes" | "keys list")
             | ("volume", "deleted" | "undelete" | "erase" | "revert")
@@ -54,6 +55,7 @@ impl Scope {
             ("completion" | "envtest" | "man" | "version", "")
             | ("audit", "verify")
             | ("caixa", "convert")
+            | ("join-secret", "generate")
             | ("config", "check" | "schema") => Self::Offline,
             _ => return None,
         })

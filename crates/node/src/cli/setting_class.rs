@@ -49,6 +49,7 @@ const CLASSES: [(SettingClass, &str); 4] = [
         SettingClass::Machine,
         "advertise api cni content data-dir etcd etcd-insecure gateway-access-log image-credential-provider-bin-dir \
          image-credential-provider-config image-quota key-provider kubelet-config label lease-reads log log-level mesh \
+         join-peers join-secret-file \
          metrics name no-discovery no-self-upgrade node-ip otlp-endpoint otlp-sample-ratio peer pin-image pod-mtu \
          runtime snapshot-dir standard-paths taint ticket-file tls-san witness zone",
     ),

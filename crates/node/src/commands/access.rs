@@ -5,6 +5,7 @@ use std::io::Write;
 use engenho_admin::access::{AccessRequest, KubeconfigRow, TicketRow};
 use engenho_admin::{Client, Target};
 use revoada_core::Class;
+use revoada_core::join_secret;
 use serde_json::json;
 
 use super::print_json;
@@ -46,7 +47,11 @@ pub async fn class(args: ClassArgs, target: &Target) -> Result<(), CommandError>
             "is now a node; the kubeconfigs and tickets that it issued are revoked",
         ),
     };
-    let words = format!("{} {words}", clean(&args.member));
+    let mut words = format!("{} {words}", clean(&args.member));
+    if class == Class::Node {
+        let secrets = super::join_secret::valid(&Client::open(target).await?, Class::Control).await;
+        words += &super::join_secret::warnings(&secrets?);
+    }
     let json = json!({"member": args.member, "class": class});
     change(
         target,
@@ -70,16 +75,19 @@ pub async fn tickets(command: CredentialCommand, target: &Target) -> Result<(), 
     let tickets = Client::open(target).await?.access().await?.tickets;
     let row = |ticket: &TicketRow| {
         let issuer = ticket.issuer.clone().unwrap_or_else(|| "-".to_owned());
-        vec![
-            short(&ticket.id),
-            ticket.class.to_string(),
-            ticket.uses_left.to_string(),
-            time(ticket.expires_ms),
-            issuer,
-        ]
+        let [uses, expires, issuer] = match ticket.expires_ms {
+            join_secret::EXPIRES_MS => ["unlimited", "never", "(join secret)"].map(str::to_owned),
+            expires_ms => [ticket.uses_left.to_string(), time(expires_ms), issuer],
+        };
+        vec![short(&ticket.id), ticket.class.to_string(), uses, expires, issuer]
+    };
+    let object = |ticket: &TicketRow| {
+        let mut object = json!(ticket);
+        object["joinSecret"] = json!(ticket.expires_ms == join_secret::EXPIRES_MS);
+        object
     };
     match output {
-        Output::Json => print_json(&json!(tickets)),
+        Output::Json => print_json(&tickets.iter().map(object).collect()),
         _ => print(&table(
             &["ID", "CLASS", "USES LEFT", "EXPIRES", "ISSUER"],
             tickets.iter().map(row).collect(),
@@ -137,7 +145,7 @@ async fn change(target: &Target, request: AccessRequest) -> Result<(), CommandEr
     Ok(())
 }
 
-fn short(id: &str) -> String {
+pub(super) fn short(id: &str) -> String {
     id.chars().take(ID_DIGITS).collect()
 }
 

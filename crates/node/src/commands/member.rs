@@ -13,7 +13,7 @@ use revoada_core::ticket::{TICKET_TEXT_BYTES_MAX, Ticket, TicketError};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use crate::cli::{EffectiveConfig, JoinArgs, LogFormat, NodeFlags, UpArgs, hostname_label};
+use crate::cli::{EffectiveConfig, JoinArgs, LogFormat, NodeFlags, UpArgs, hostname_label, join_secret};
 use crate::logging;
 use crate::output::progress::{JsonProgress, Progress, TextProgress};
 use crate::output::{CommandError, print};
@@ -32,10 +32,10 @@ const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// status in `RestartPreventExitStatus`.
 const REMOVED_EXIT_STATUS: &str = "ENGENHO_REMOVED_EXIT_STATUS";
 
-/// Runs a member, which creates a cluster if it has neither a cluster nor a ticket file.
+/// Runs a member, which creates a cluster if it has no cluster, no ticket file and no join secret.
 pub fn up(args: UpArgs, data_dir: &Path, effective: EffectiveConfig) -> Result<(), CommandError> {
     let mode = match args.ticket_file.filter(|_| !identity::has_been_member(data_dir)) {
-        None if args.witness && !identity::has_been_member(data_dir) => {
+        None if args.witness && !identity::has_been_member(data_dir) && !join_secret::is_requested(&effective) => {
             return Err(CommandError::usage(
                 "a witness cannot create a cluster",
                 "pass --ticket-file, or use `engenho join`",
@@ -94,6 +94,9 @@ pub(super) fn ticket(given: &str) -> Result<Ticket, CommandError> {
         let hint = match &error {
             TicketError::UnsupportedVersion { .. } => "use the same engenho version as the cluster",
             TicketError::Damaged => "copy the ticket again in full, or create a new one with `engenho ticket`",
+            _ if text.contains(revoada_core::join_secret::PREFIX) => {
+                "this is a join secret: use --join-secret-file and --join-peers with `engenho up` or `engenho install`"
+            }
             _ => "run `engenho ticket` on a member and pass its output",
         };
         // Drop the error's own advice, which would repeat the hint.

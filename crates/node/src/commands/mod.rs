@@ -21,6 +21,7 @@ mod image_stream;
 mod import;
 mod import_gateway;
 mod install;
+mod join_secret;
 mod keys;
 mod kubeconfig;
 mod kubeconfig_file;
@@ -96,6 +97,9 @@ pub fn execute(mut cli: Cli) -> Result<(), CommandError> {
 fn dispatch(cli: Cli) -> Result<(), CommandError> {
     let (data_dir, target) = (cli.common.data_dir.as_path(), &target::of(&cli)?);
     let force = cli.effective.values("force") == ["true"];
+    if let Some(task) = &cli.effective.join_secret_task {
+        return join_secret::run(task, target);
+    }
     match cli.command {
         Command::Up(args) => member::up(args, data_dir, cli.effective),
         Command::Join(args) => member::join(args, data_dir, cli.effective),

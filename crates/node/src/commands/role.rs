@@ -3,7 +3,8 @@
 use engenho_admin::api::RoleRequest;
 use engenho_admin::{Client, Target};
 use revoada_core::Role;
-use revoada_core::chain::{Bundle, Event};
+use revoada_core::chain::{AccessChange, Block, Bundle, Event};
+use revoada_core::join_secret::EXPIRES_MS;
 use serde_json::{Value, json};
 
 use super::print_json;
@@ -80,6 +81,11 @@ pub async fn leave(args: LeaveArgs, force: bool, target: &Target) -> Result<(), 
 pub async fn expel(args: ExpelArgs, force: bool, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
     let before = client.chain().await?;
+    // The member that answers may be the one that goes.
+    let secrets = match before.blocks.iter().any(adds_join_secret) {
+        true => super::join_secret::valid(&client, revoada_core::Class::Node).await?,
+        false => Vec::new(),
+    };
     client.expel_with(&args.member, &args.reason, force).await?;
     let had_keys = had_keys(&before, &args.member);
     let mut words = format!(
@@ -89,10 +95,18 @@ pub async fn expel(args: ExpelArgs, force: bool, target: &Target) -> Result<(), 
     if had_keys {
         words += "\nwarning: this member had the cluster's keys, which are still valid; if its disk was stolen, run `engenho rotate all --now` and replace every Secret";
     }
-    print_result(
-        args.output.output,
-        &json!({ "expelled": args.member, "reason": args.reason, "hadKeys": had_keys }),
-        &words,
+    words += &super::join_secret::warnings(&secrets);
+    let mut result = json!({ "expelled": args.member, "reason": args.reason, "hadKeys": had_keys });
+    if !secrets.is_empty() {
+        result["validJoinSecrets"] = json!(secrets);
+    }
+    print_result(args.output.output, &result, &words)
+}
+
+fn adds_join_secret(block: &Block) -> bool {
+    matches!(
+        &block.event,
+        Event::Access { change: AccessChange::TicketIssued { expires_ms, .. }, .. } if *expires_ms == EXPIRES_MS
     )
 }
 

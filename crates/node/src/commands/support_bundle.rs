@@ -48,7 +48,7 @@ const HOST: [(&str, &str); 8] = [
 /// Patterns of credentials. Each match is replaced by its first group followed by `[redacted]`. The classes are
 /// ASCII-only, so that a non-ASCII letter or space next to a credential does not change the match.
 const CREDENTIALS: [&str; 8] = [
-    r"()engenho[0-9][a-z0-9]{40,}",
+    r"()engenho(?:secret)?[0-9][a-z0-9]{40,}",
     r"()eyJ[[:word:]-]+\.[[:word:]-]+\.[[:word:]-]*",
     r"(?i-u)(\b(?:bearer|basic) )[\w.~+/=-]{8,}",
     r"(?s)()-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*-----|$)",

@@ -1,4 +1,4 @@
-//! Cluster bootstrap of a starting member: resume in its cluster, create a new one, or join with a ticket.
+//! Cluster bootstrap of a starting member: resume in its cluster, create a new one, or join with a ticket or a join secret.
 
 use std::net::SocketAddr;
 
@@ -9,7 +9,7 @@ use engenho_member::keys::{ClusterKeys, KeyStore};
 use engenho_member::os::{OsClock, OsEntropy};
 use engenho_member::settings::{ClusterSettings, RequestedSettings};
 use foundation::file;
-use revoada::member::{Departure, JoinCheck, JoinError, Joined, join_checked};
+use revoada::member::{Arrival, Departure, JoinCheck, JoinError, Joined, join_checked};
 use revoada::quic::{Invited, QuicJoinDialer, is_invitation};
 use revoada::{JoinParams, MembershipView, RequestedName, Start};
 use revoada_core::chain::{Block, Genesis};
@@ -35,6 +35,16 @@ pub struct InitialState {
 }
 
 impl InitialState {
+    fn admitted(joined: Joined, progress: &dyn Progress) -> Self {
+        progress.step(&format!("admitted as {}", joined.name));
+        Self {
+            name: joined.name,
+            known: joined.membership.clone(),
+            start: Start::Continue(joined.membership),
+            peers: joined.peers,
+        }
+    }
+
     /// Returns the settings to record if the cluster is being created, also after a crash during the first start.
     /// Otherwise checks that this binary and its flags fit the cluster.
     pub fn founding_settings(
@@ -54,11 +64,13 @@ impl InitialState {
     }
 }
 
+/// `arrival` is the result of the wait with a join secret, if there was one.
 pub async fn bootstrap(
     config: &RunConfig,
     requested: &RequestedSettings,
     key: &SecretKey,
     stored: Option<(MembershipView, Option<String>)>,
+    arrival: Option<Arrival>,
     key_store: &KeyStore,
     progress: &dyn Progress,
 ) -> Result<InitialState> {
@@ -100,6 +112,11 @@ pub async fn bootstrap(
             peers: Vec::new(),
         });
     }
+    let agreed = match arrival {
+        Some(Arrival::Joined(joined)) => return Ok(InitialState::admitted(joined, progress)),
+        Some(Arrival::Found(genesis)) => Some(genesis),
+        None => None,
+    };
     match &config.mode {
         Mode::Up => {
             if OsClock.unix_ms() < CLOCK_MIN_MS {
@@ -113,12 +130,12 @@ pub async fn bootstrap(
                 .map_err(|error| refused(error.to_string()))?;
             let mut salt = [0; 32];
             OsEntropy.fill(&mut salt);
-            let genesis = Genesis {
+            let genesis = agreed.unwrap_or_else(|| Genesis {
                 founder: me,
                 founder_name: config.name.clone(),
                 created_ms: OsClock.unix_ms(),
                 salt: Hash32(salt),
-            };
+            });
             let cluster = genesis.cluster_id();
             progress.step(&format!("creating cluster {}", cluster.short()));
             if key_store.keys().is_none() {
@@ -152,13 +169,7 @@ pub async fn bootstrap(
             };
             let check = |blocks: &[Block]| requested.check(blocks).err().map(|error| error.to_string());
             let joined = Box::pin(join(config, key, intent, &check, progress)).await?;
-            progress.step(&format!("admitted as {}", joined.name));
-            Ok(InitialState {
-                name: joined.name,
-                known: joined.membership.clone(),
-                start: Start::Continue(joined.membership),
-                peers: joined.peers,
-            })
+            Ok(InitialState::admitted(joined, progress))
         }
     }
 }

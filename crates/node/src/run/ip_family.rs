@@ -49,7 +49,10 @@ pub(super) async fn adapt(
     // The first of these becomes the host in the API's URL.
     let advertised = config.advertise.iter().find_map(|host| host.parse::<IpAddr>().ok());
     let given = advertised.or(config.node_ips.first().copied());
-    if marker.exists() || is_ipv6_cluster || given.is_some_and(|address| address.is_ipv6()) {
+    let has_ipv6_peer = crate::cli::join_secret::peers(flags)
+        .iter()
+        .any(|peer| peer.starts_with('['));
+    if marker.exists() || is_ipv6_cluster || has_ipv6_peer || given.is_some_and(|address| address.is_ipv6()) {
         (config.api, config.mesh) = (dual_stack(config.api), dual_stack(config.mesh));
     }
     Ok(())

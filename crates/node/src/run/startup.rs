@@ -43,8 +43,8 @@ use super::halt::HaltGuard;
 use super::host::{HostMonitor, Listeners};
 use super::reload::ConfigSource;
 use super::serve::{Sockets, serve};
-use super::{COMMIT, ExitReason, VERSION, announce, bootstrap, fixed_settings, ip_family};
-use crate::cli::{EffectiveConfig, ignored};
+use super::{COMMIT, ExitReason, VERSION, announce, bootstrap, fixed_settings, ip_family, rendezvous};
+use crate::cli::{EffectiveConfig, ignored, join_secret};
 use crate::output::progress::Progress;
 use crate::settings::{Settings, Started, keys};
 
@@ -71,9 +71,41 @@ pub async fn run(
     let boot = data_dir.next_boot(OsClock.unix_ms())?;
     let key_store = open_key_store(&config, &data_dir, &key).await?;
     ip_family::adapt(&mut config, &source.effective, &key_store, stored.is_none()).await?;
-    let tcp = TcpListeners::bind(&config).await?;
+    let mut tcp = TcpListeners::bind(&config).await?;
     let requested = RequestedSettings::from_flags(|name| source.effective.values(name).join(","))?;
-    let initial = bootstrap::bootstrap(&config, &requested, &key, stored, &key_store, progress.as_ref()).await?;
+    let secret = match (&stored, &config.mode) {
+        (_, Mode::Join { .. }) => None,
+        (None, Mode::Up) => join_secret::load(&source.effective)?,
+        (Some(_), Mode::Up) => rendezvous::settings_of_member(&source.effective),
+    };
+    let mut arrival = None;
+    if let Some(settings) = secret.clone().filter(|_| stored.is_none()) {
+        // An open port would pass a load balancer's health check.
+        drop(tcp);
+        let first = rendezvous::FirstStart {
+            config: &config,
+            data_dir: &data_dir,
+            key: &key,
+            requested: &requested,
+            is_witness: source.effective.values("witness") == ["true"],
+            progress: &progress,
+        };
+        arrival = Box::pin(first.wait(settings, &stop)).await?;
+        if arrival.is_none() {
+            return Ok(ExitReason::Stopped);
+        }
+        tcp = TcpListeners::bind(&config).await?;
+    }
+    let initial = bootstrap::bootstrap(
+        &config,
+        &requested,
+        &key,
+        stored,
+        arrival,
+        &key_store,
+        progress.as_ref(),
+    )
+    .await?;
 
     let founding = initial.founding_settings(&config, &requested)?;
     let loading = Started::load(&mut config, &source, &key, &initial.known, &key_store);
@@ -120,6 +152,10 @@ pub async fn run(
     let warnings = Arc::new(Warnings::with_control_keys(keys::of_control_members()));
     let settings = Settings::new(at_start, &member, &stores, &key_store, &warnings);
     Box::pin(startup.prepare_cluster(&member, &trust, founding, &settings)).await?;
+    if let Some(secret) = &secret {
+        let recorded = Box::pin(rendezvous::record(&member, secret)).await;
+        recorded.context("failed to record the join secret in the new cluster")?;
+    }
     let _ = calls.settings.set(Arc::clone(&settings));
     serve_joins(&member, Arc::clone(&mesh), VERSION);
 

@@ -17,6 +17,7 @@ mod forwarding;
 mod host;
 mod images;
 mod import_hold;
+mod join_secret;
 mod keys;
 mod kubectl;
 mod lifecycle;

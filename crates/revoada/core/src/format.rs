@@ -21,7 +21,7 @@ pub const RECEIPTS: u32 = 4;
 /// First level with blocks for the application's version and settings.
 pub const APPLICATION: u32 = 5;
 
-/// First level with the second formats of volumes. They add no command or block.
+/// First level with the second formats of volumes, and with join secrets.
 pub const STORAGE: u32 = 6;
 
 /// First level with release keys, which every binary of this level enforces.

@@ -14,6 +14,7 @@ pub mod format;
 pub mod formation;
 pub mod health;
 pub mod id;
+pub mod join_secret;
 pub mod key;
 pub mod links;
 #[cfg(any(test, feature = "model"))]

@@ -325,7 +325,15 @@ impl MeshState {
                 witness,
             },
         };
-        self.append(stamp, event, &format!("joined with a ticket at {}", stamp.by.short()))?;
+        let credential = match self.join_secret(secret_hash) {
+            Some(_) => format!("the join secret {}", secret_hash.short()),
+            None => "a ticket".to_owned(),
+        };
+        self.append(
+            stamp,
+            event,
+            &format!("joined with {credential} at {}", stamp.by.short()),
+        )?;
         self.tickets.spend(secret_hash);
         Ok(MeshOutcome::Admitted {
             member,

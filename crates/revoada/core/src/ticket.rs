@@ -27,7 +27,7 @@ pub const TICKET_ADDRESSES_MAX: usize = 16;
 pub const TICKET_ADDRESS_BYTES_MAX: usize = 255;
 
 /// RFC 4648 base32, lower case and unpadded: safe in terminals and shells, and easy to read aloud.
-static BASE32: LazyLock<Encoding> = LazyLock::new(|| {
+pub(crate) static BASE32: LazyLock<Encoding> = LazyLock::new(|| {
     let mut specification = Specification::new();
     specification.symbols.push_str("abcdefghijklmnopqrstuvwxyz234567");
     specification.encoding().expect("the alphabet is valid")
@@ -160,7 +160,7 @@ pub fn is_host_port(address: &str) -> bool {
 
 /// Returns whether a character is one that terminals, editors, mail and chat put around or into a long word: white
 /// space, quotes, reply marks, line continuations and invisible break points. No ticket contains one.
-fn is_wrapping(c: char) -> bool {
+pub(crate) fn is_wrapping(c: char) -> bool {
     c.is_whitespace()
         || matches!(
             c,

@@ -2,6 +2,7 @@
 
 use revoada_core::chain::AccessChange;
 use revoada_core::command::MeshCommand;
+use revoada_core::join_secret::{self, JoinSecret, Registration};
 use revoada_core::ticket::{Ticket, new_secret};
 use revoada_core::{Class, format};
 
@@ -96,6 +97,40 @@ impl Member {
                 .await?;
         }
         Ok(ticket)
+    }
+
+    /// Records a join secret. Does nothing if it is recorded already, and fails if it was revoked.
+    pub async fn add_join_secret(&self, registration: &Registration, reason: &str) -> Result<(), AdminError> {
+        self.require_control()?;
+        if registration.cluster != self.cluster() {
+            let message = "the join secret was prepared for another cluster: check the kubeconfig's server";
+            return Err(AdminError::Refused(message.to_owned()));
+        }
+        if self.membership_view().state().level() < join_secret::LEVEL {
+            let message = "the cluster's format level is too low for join secrets: run `engenho upgrade finalize`";
+            return Err(AdminError::Refused(message.to_owned()));
+        }
+        let (change, reason) = registration.change(reason);
+        self.shared.admin(MeshCommand::Access { change, reason }).await?;
+        self.await_view(|view| view.state().join_secret(&registration.id).is_some())
+            .await;
+        Ok(())
+    }
+
+    /// Records `secret` if this member has created the cluster from it, and the chain has never had it. Call it at each
+    /// start, after the format level is set and before serving joins: a crash may have come between the two steps.
+    pub async fn add_founding_secret(&self, secret: &JoinSecret) -> Result<(), AdminError> {
+        let view = self.membership_view();
+        if view.members() != [self.id()]
+            || !secret.has_founded(view.chain().genesis_block())
+            || view.state().join_secret(&secret.id()).is_some()
+        {
+            return Ok(());
+        }
+        self.set_initial_level(join_secret::LEVEL).await?;
+        let registration = secret.registration(self.cluster());
+        self.add_join_secret(&registration, "the cluster was created from it")
+            .await
     }
 
     /// Revokes all tickets.

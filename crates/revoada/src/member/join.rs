@@ -1,7 +1,11 @@
 //! The join protocol. The joining member shows that it holds a ticket, verifies that the peer belongs to the ticket's
-//! cluster, and then sends the secret.
+//! cluster, and then sends the secret. The holder of a join secret takes the same steps, but only ever sends a proof.
 
+mod founding;
+mod greeting;
 mod holder;
+mod promise;
+mod rendezvous;
 mod tunnel;
 
 use std::net::SocketAddr;
@@ -16,6 +20,7 @@ use revoada_core::command::MeshCommand;
 use revoada_core::consensus::ProposeError;
 use revoada_core::env::Clock;
 use revoada_core::format::{self, Levels};
+use revoada_core::join_secret::JoinSecret;
 use revoada_core::key::SecretKey;
 use revoada_core::state::{MeshOutcome, MeshRefusal};
 use revoada_core::ticket::{Ticket, is_issued_by, secret_hash};
@@ -26,6 +31,7 @@ use tonic::transport::Endpoint;
 use tonic::{Code, Request, Response, Status};
 
 use self::holder::{Ends, INVALID_TICKET, OLD_TICKET};
+pub use self::rendezvous::{Arrival, Rendezvous, RendezvousError};
 pub(super) use self::tunnel::Joins;
 use super::{Member, Shared};
 use crate::gossip::MEMBERS_MAX;
@@ -150,6 +156,18 @@ pub async fn join_checked(
     clock: &dyn Clock,
     check: Option<JoinCheck<'_>>,
 ) -> Result<Joined, JoinError> {
+    join_as_holder(dialer, key, params, None, clock, check).await
+}
+
+/// Joins with the ticket, or with `secret` in place of the ticket's.
+async fn join_as_holder(
+    dialer: &dyn JoinDialer,
+    key: &SecretKey,
+    params: &JoinParams,
+    secret: Option<&JoinSecret>,
+    clock: &dyn Clock,
+    check: Option<JoinCheck<'_>>,
+) -> Result<Joined, JoinError> {
     let now_ms = clock.unix_ms();
     if now_ms > params.ticket.expires_ms.saturating_add(SKEW_MS_MAX) {
         return Err(JoinError::Expired {
@@ -167,7 +185,7 @@ pub async fn join_checked(
             async move {
                 match tokio::time::timeout(
                     ADDRESS_DEADLINE,
-                    attempt(dialer, key, params, address, secret_lock, now_ms, check),
+                    attempt(dialer, key, (params, secret), address, secret_lock, now_ms, check),
                 )
                 .await
                 {
@@ -211,7 +229,7 @@ pub async fn join_checked(
 async fn attempt(
     dialer: &dyn JoinDialer,
     key: &SecretKey,
-    params: &JoinParams,
+    (params, secret): (&JoinParams, Option<&JoinSecret>),
     address: &str,
     secret_lock: &tokio::sync::Mutex<()>,
     now_ms: u64,
@@ -227,21 +245,22 @@ async fn attempt(
         caller: key.member_id(),
         responder: server,
     };
-    if server != params.ticket.issuer && prove(&mut client, ends, params, address).await? != Class::Control {
+    if server != params.ticket.issuer && prove(&mut client, ends, params, secret, address).await? != Class::Control {
         let failed = |cause: String| silent(format!("the member at {address} reaches no control member ({cause})"));
         let (_, stream) = dialer.dial(address, key).await.map_err(silent)?;
         let tunnel = open_join_tunnel(&Identity::from_secret(key.expose_bytes()), stream).await;
         let (control, stream) = tunnel.map_err(|error| failed(error.to_string()))?;
         client = client_over(stream).await.map_err(|error| failed(error.to_string()))?;
         ends.responder = control;
-        if control != params.ticket.issuer && prove(&mut client, ends, params, address).await? != Class::Control {
+        if control != params.ticket.issuer && prove(&mut client, ends, params, secret, address).await? != Class::Control
+        {
             return Err(failed(format!("{} answered instead", control.short())));
         }
     }
     // The member may not know the address that has just worked, for example behind a port forward.
     let reached = (server, dialer.resolve(address).await.unwrap_or_default());
     if let Some(check) = check
-        && let Ok(proof) = client.prove(ends.request(&params.ticket)).await
+        && let Ok(proof) = client.prove(ends.request(&params.ticket, secret)).await
         && !proof.get_ref().is_truncated
         && let Ok(bundle) = Bundle::from_json(&proof.get_ref().bundle_json)
         && let Some(reason) = check(&bundle.blocks)
@@ -259,7 +278,8 @@ async fn attempt(
         level_min: format::SUPPORTED.min,
         level_max: format::SUPPORTED.max,
         unix_ms: now_ms,
-        cluster_tag: ends.request(&params.ticket).cluster_tag,
+        cluster_tag: ends.request(&params.ticket, secret).cluster_tag,
+        secret_proof: secret.map(|secret| ends.secret_proof(secret)),
     };
     let reply = client
         .join(request)
@@ -300,7 +320,13 @@ async fn client_over(stream: MeshStream) -> Result<JoinClient, tonic::transport:
 
 /// Verifies a peer other than the issuer, and returns its class. It must present a chain that starts with the ticket's
 /// genesis and admits its key. A control member also needs a seal that it cannot have made itself.
-async fn prove(client: &mut JoinClient, ends: Ends, params: &JoinParams, address: &str) -> Result<Class, JoinError> {
+async fn prove(
+    client: &mut JoinClient,
+    ends: Ends,
+    params: &JoinParams,
+    secret: Option<&JoinSecret>,
+    address: &str,
+) -> Result<Class, JoinError> {
     let wrong = |reason: String| JoinError::WrongCluster {
         address: address.to_owned(),
         cluster: params.ticket.cluster.short(),
@@ -321,7 +347,7 @@ async fn prove(client: &mut JoinClient, ends: Ends, params: &JoinParams, address
     let server = ends.responder;
     for round in 1..=PROOFS_MAX {
         let proof = client
-            .prove(ends.request(&params.ticket))
+            .prove(ends.request(&params.ticket, secret))
             .await
             .map_err(failed)?
             .into_inner();
@@ -435,6 +461,13 @@ impl Member {
 
 #[tonic::async_trait]
 impl pb::join_server::Join for JoinService {
+    async fn greet(&self, request: Request<pb::GreetRequest>) -> Result<Response<pb::GreetReply>, Status> {
+        let caller = peer_of(&request)?.member;
+        self.shared
+            .answer_greeting(caller, request.get_ref())
+            .map(Response::new)
+    }
+
     async fn prove(&self, request: Request<pb::ProveRequest>) -> Result<Response<pb::ProveReply>, Status> {
         let caller = peer_of(&request)?.member;
         self.shared.proof(caller, request.get_ref()).await.map(Response::new)
@@ -469,7 +502,12 @@ impl JoinService {
             .as_ref()
             .try_into()
             .map_err(|_| refused("the ticket's secret has the wrong size"))?;
-        let ticket = secret_hash(&secret);
+        let ends = Ends {
+            caller: peer.member,
+            responder: self.shared.me,
+        };
+        let join_secret = ends.proven_secret(request.secret_proof.as_ref());
+        let ticket = join_secret.unwrap_or_else(|| secret_hash(&secret));
         // This comes first, because the other refusals show the class, the release, the clock or the voters.
         self.shared
             .authorize_join(peer.member, ticket, &request.cluster_tag)
@@ -494,6 +532,13 @@ impl JoinService {
                     let suffix = format!("-{attempt}");
                     let stem: String = request.name.chars().take(63 - suffix.len()).collect();
                     name = stem + &suffix;
+                }
+                Ok(MeshOutcome::Refused(MeshRefusal::NameTaken { name, member })) if join_secret.is_some() => {
+                    return Err(refused(format!(
+                        "the name {name} belongs to member {}, and only an operator can tell whether its disk is gone: \
+                         run `engenho expel {name}` on a member if this machine replaces it, or choose another --name",
+                        member.short()
+                    )));
                 }
                 Ok(MeshOutcome::Refused(MeshRefusal::AdmittedAs { name: existing })) if existing != name => {
                     name = existing

@@ -67,7 +67,10 @@ pub use alarms::Alarm;
 pub use departure::Departure;
 pub use file::MEMBER_FILE;
 pub use health_alarms::HealthStatus;
-pub use join::{JoinCheck, JoinDialer, JoinError, JoinParams, Joined, RequestedName, join, join_checked};
+pub use join::{
+    Arrival, JoinCheck, JoinDialer, JoinError, JoinParams, Joined, Rendezvous, RendezvousError, RequestedName, join,
+    join_checked,
+};
 pub use links::{LinkStatus, PathKind, SoleRelay};
 pub use propose::ConsensusHandle;
 pub(crate) use reapply::SupersededFiles;

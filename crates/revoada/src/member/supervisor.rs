@@ -118,6 +118,10 @@ pub(super) async fn start(
     shared.spawn("membership sync", super::view_sync::run(Arc::clone(&shared)));
     match start {
         Start::Found(genesis) => found(&shared, genesis).await?,
+        // The first start ended after it had written the member file, and perhaps before it had committed the genesis.
+        Start::Continue(membership) if membership.version() == crate::Version::default() => {
+            found(&shared, membership.chain().genesis_block().clone()).await?
+        }
         Start::Continue(membership) => {
             let dir = shared.replica_dir(membership.version().epoch);
             let exists = |path: &std::path::Path| {

@@ -77,6 +77,7 @@ async fn read_chain(member: &Node, caller: u8, ticket: &Ticket) -> Vec<Block> {
     let request = pb::ProveRequest {
         ticket_tag: tag(&ticket.secret_hash().0),
         cluster_tag: tag(ticket.cluster.as_bytes()),
+        secret_proof: None,
     };
     let reply = connect(member, caller).await.prove(request).await.unwrap();
     let bundle = Bundle::from_json(&reply.get_ref().bundle_json).unwrap();

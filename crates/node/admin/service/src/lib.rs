@@ -46,6 +46,7 @@ use revoada_core::command::Hold;
 use revoada_core::consensus::ProposeError;
 use revoada_core::env::Clock;
 use revoada_core::formation::Formation;
+use revoada_core::join_secret::Registration;
 use revoada_core::{Class, MemberId, Role, format};
 use tokio_util::sync::CancellationToken;
 
@@ -349,6 +350,11 @@ impl AdminService {
         Ok(reply)
     }
 
+    async fn add_join_secret(&self, registration: Registration) -> Result<(), Failure> {
+        let added = self.member.add_join_secret(&registration, &access::reason()).await;
+        added.map_err(|error| self.admin_failure(error))
+    }
+
     async fn keys(&self) -> Result<KeysStatus, Failure> {
         keys::status(&self.member, &self.rotator)
             .await
@@ -568,6 +574,7 @@ impl AdminApi for AdminService {
         fn explain<'a>(pod: &'a str) -> Result<serde_json::Value, Failure>;
         fn ticket(request: TicketRequest) -> Result<TicketReply, Failure>;
         fn invite<'a>(request: TicketRequest, address: &'a str) -> Result<TicketReply, Failure>;
+        fn add_join_secret(registration: Registration) -> Result<(), Failure>;
         fn keys() -> Result<KeysStatus, Failure>;
         fn change_keys(request: KeysRequest) -> Result<AccessReply, Failure>;
         fn change_access(request: AccessRequest) -> Result<AccessReply, Failure>;

@@ -262,6 +262,7 @@ impl<'a> Audit<'a> {
             S3_SERVER,
             "without --snapshot-s3 or an s3:// --volume-backup-repository",
         );
+        self.ignore(self.has("ticket-file"), "join-peers join-secret-file", "with a ticket");
         let joins = self.given.command() == "join" || self.has("ticket-file");
         self.ignore(
             joins,

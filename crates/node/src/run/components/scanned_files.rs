@@ -11,12 +11,13 @@ use super::Context;
 use crate::cli::{self, EffectiveConfig};
 
 /// Settings that name a file. Members of every version must know each role, so the closest one is used.
-const SETTINGS: [(FileRole, &str); 14] = [
+const SETTINGS: [(FileRole, &str); 15] = [
     (FileRole::KubeletConfig, "kubelet-config"),
     (FileRole::Keys, "snapshot-passphrase-file"),
     (FileRole::Keys, "volume-backup-passphrase-file"),
     (FileRole::Keys, "s3-credentials-file"),
     (FileRole::Keys, "ticket-file"),
+    (FileRole::Keys, "join-secret-file"),
     (FileRole::Keys, "token-auth-file"),
     (FileRole::Keys, "authentication-token-webhook-config-file"),
     (FileRole::Service, "authentication-config"),

@@ -7,6 +7,7 @@ use crate::chain::{AccessChange, Event};
 use crate::class::Class;
 use crate::format;
 use crate::id::{Hash32, MemberId};
+use crate::join_secret;
 use crate::rotation::Rotations;
 
 /// A ticket that still admits members.
@@ -20,7 +21,7 @@ pub struct ValidTicket {
     pub expires_ms: u64,
     /// Number of members that the ticket can still admit.
     pub uses_left: u32,
-    /// The issuing member. Unknown for a ticket issued below format level 3.
+    /// The issuing member. Unknown for a ticket issued below format level 3. A join secret has none.
     pub issuer: Option<MemberId>,
 }
 
@@ -72,8 +73,33 @@ impl MeshState {
         Rotations::of(self.blocks.iter())
     }
 
+    /// Returns the endorsement of the join secret with this id, also after its revocation.
+    pub fn join_secret(&self, id: &Hash32) -> Option<Hash32> {
+        self.blocks.iter().find_map(|block| match &block.event {
+            Event::Access {
+                change: change @ AccessChange::TicketIssued { ticket, .. },
+                ..
+            } if ticket == id && self.adds_join_secret(change) => {
+                Some(join_secret::endorsement_in(&block.reason).unwrap_or_default())
+            }
+            _ => None,
+        })
+    }
+
+    /// Returns whether the join secret with this id admits members.
+    pub fn is_valid_join_secret(&self, id: &Hash32) -> bool {
+        self.tickets.check(0, id).is_ok() && self.join_secret(id).is_some()
+    }
+
+    fn adds_join_secret(&self, change: &AccessChange) -> bool {
+        matches!(change, AccessChange::TicketIssued { expires_ms, .. } if *expires_ms == join_secret::EXPIRES_MS)
+            && self.level() >= join_secret::LEVEL
+    }
+
     fn ticket_issuers(&self) -> BTreeMap<Hash32, MemberId> {
         let issued = self.access_changes().filter_map(|(change, by)| match change {
+            // A join secret does not end with the member that recorded it, whose replacement needs it.
+            _ if self.adds_join_secret(change) => None,
             AccessChange::TicketIssued { ticket, .. } => Some((*ticket, by)),
             _ => None,
         });
@@ -119,6 +145,13 @@ impl MeshState {
             AccessChange::Class { member, .. } => {
                 self.holds.remove(&member);
                 self.end_tickets_of(member);
+            }
+            AccessChange::TicketIssued { ticket, .. } if self.is_valid_join_secret(&ticket) => {
+                return Ok(MeshOutcome::Recorded);
+            }
+            AccessChange::TicketIssued { ticket, .. } if self.join_secret(&ticket).is_some() => {
+                let message = "this join secret was revoked for good: run `engenho join-secret generate`".to_owned();
+                return Err(MeshRefusal::Chain { message });
             }
             AccessChange::TicketIssued {
                 ticket,

@@ -4,7 +4,8 @@
 //! with the secret's hash and covers the TLS keys of both sides. Its receiver can neither join with it nor replay it.
 //!
 //! Members know those hashes, and a banned member can call with a new key. So a tag shows the chain only up to the first
-//! expulsion or fencing after its ticket was issued.
+//! expulsion or fencing after its ticket was issued. The holder of a join secret sends a signature instead, which no member
+//! can make, and so sees the whole chain.
 
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use bytes::Bytes;
 use revoada_core::chain::{AccessChange, ChainError, ChainState, Event};
 use revoada_core::command::MeshCommand;
 use revoada_core::consensus::LogPosition;
+use revoada_core::join_secret::JoinSecret;
 use revoada_core::state::{MeshOutcome, MeshRefusal};
 use revoada_core::ticket::Ticket;
 use revoada_core::{Hash32, MemberId};
@@ -76,10 +78,11 @@ impl Ends {
     }
 
     /// Returns a ticket holder's request for the chain.
-    pub(super) fn request(self, ticket: &Ticket) -> pb::ProveRequest {
+    pub(super) fn request(self, ticket: &Ticket, secret: Option<&JoinSecret>) -> pb::ProveRequest {
         pb::ProveRequest {
             ticket_tag: Bytes::copy_from_slice(self.tag(&ticket.secret_hash().0).as_bytes()),
             cluster_tag: Bytes::copy_from_slice(self.tag(ticket.cluster.as_bytes()).as_bytes()),
+            secret_proof: secret.map(|secret| self.secret_proof(secret)),
         }
     }
 }
@@ -91,6 +94,7 @@ impl Shared {
         let membership = self.trust.membership_view();
         let ban = match caller {
             Caller::Member => None,
+            Caller::Holder(id) if membership.state().join_secret(&id).is_some() => None,
             Caller::Holder(ticket) => first_ban_after(&membership, ticket),
         };
         let truncated = ban.map(|ban| chain_before(&membership, ban)).transpose();
@@ -117,7 +121,12 @@ impl Shared {
         if !self.is_tag_of(caller, self.cluster.as_bytes(), &request.cluster_tag) {
             return Err(Status::not_found("it is a member of another cluster"));
         }
-        let is_held = |ticket: &Hash32| self.is_tag_of(caller, &ticket.0, &request.ticket_tag);
+        let responder = self.me;
+        let proven = Ends { caller, responder }.proven_secret(request.secret_proof.as_ref());
+        // The id of a join secret is public, so a tag made from it proves nothing.
+        let is_ticket = |id: &Hash32| self.trust.membership_view().state().join_secret(id).is_none();
+        let is_held =
+            |id: &Hash32| proven == Some(*id) || (self.is_tag_of(caller, &id.0, &request.ticket_tag) && is_ticket(id));
         self.authenticate(caller, &is_held)
             .await
             .map_err(|denial| match denial {

@@ -1,4 +1,4 @@
-//! The listener of a joining member that cannot reach the cluster, and waits for a member to dial it.
+//! The listener of a machine without a cluster, which waits for a member or for the other holders of its join secret.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -9,8 +9,10 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use quinn::{Endpoint, Incoming, TokioRuntime, VarInt};
 use revoada_core::MemberId;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
 
-use super::JoinStream;
+use super::{IncomingJoin, JoinStream, RateLimit, serve_join};
 use crate::error::BindError;
 use crate::identity::Identity;
 use crate::quic::dial::DIAL_DEADLINE;
@@ -20,6 +22,9 @@ use crate::stream::MeshStream;
 
 /// Maximum number of concurrent handshakes.
 const HANDSHAKES_MAX: usize = 16;
+
+/// Maximum number of concurrent connections of [`JoinListener::serve`].
+const CONNECTIONS_MAX: usize = 256;
 
 /// Time for which closing waits until the port is free.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(10);
@@ -62,6 +67,22 @@ impl JoinListener {
         }
     }
 
+    /// Passes the join streams of all keys to `joins`, at the rate that the mesh allows. Runs until it is dropped.
+    pub async fn serve(&self, joins: mpsc::Sender<IncomingJoin>) {
+        let limits = MeshLimits::default();
+        let rate = parking_lot::Mutex::new(RateLimit::new(limits.join_burst, limits.joins_per_second));
+        let mut connections = FuturesUnordered::new();
+        loop {
+            tokio::select! {
+                Some(incoming) = self.endpoint.accept(), if connections.len() < CONNECTIONS_MAX => {
+                    connections.push(pass_on(incoming, &rate, joins.clone()));
+                }
+                Some(_) = connections.next() => {}
+                else => return,
+            }
+        }
+    }
+
     /// Closes all connections, and waits until the port can be bound again.
     pub async fn close(self) {
         let Self { endpoint, local } = self;
@@ -71,6 +92,19 @@ impl JoinListener {
         let freed = Wait::new("the mesh port", CLOSE_DEADLINE);
         let _ = freed.until_true(|| transport::bind(local).is_ok()).await;
     }
+}
+
+async fn pass_on(
+    incoming: Incoming,
+    rate: &parking_lot::Mutex<RateLimit>,
+    joins: mpsc::Sender<IncomingJoin>,
+) -> Option<()> {
+    let connection = tokio::time::timeout(DIAL_DEADLINE, incoming).await.ok()?.ok()?;
+    let (peer, source) = (peer_of(&connection)?, connection.remote_address().ip());
+    if protocol_of(&connection)? != ALPN_JOIN || !rate.lock().allow(source, Instant::now()) {
+        return None;
+    }
+    serve_join(connection, peer, joins).await.ok()
 }
 
 async fn stream_of(incoming: Incoming, caller: MemberId) -> Option<MeshStream> {

@@ -1,0 +1,254 @@
+//! Join secrets on the command line: `engenho join-secret`, and the settings with which a machine uses a secret.
+//!
+//! The released argument types cannot grow, so [`Cli`](super::Cli) adds these, and its field `effective` has their values.
+
+use std::ffi::OsStr;
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use clap::builder::{PathBufValueParser, TypedValueParser};
+use clap::{Arg, ArgAction, ArgMatches, FromArgMatches, Subcommand};
+use foundation::input;
+use revoada_core::join_secret::{JoinSecret, JoinSecretError, PREFIX};
+use revoada_core::ticket::{TICKET_ADDRESSES_MAX, is_host_port};
+
+use super::{EffectiveConfig, OutputFlag, values};
+use crate::output::CommandError;
+
+/// The variable with the secret itself. It has no flag and no key, so no command can show it.
+pub(crate) const VARIABLE: &str = "ENGENHO_JOIN_SECRET";
+pub(crate) const FILE_KEY: &str = "join-secret-file";
+pub(crate) const PEERS_KEY: &str = "join-peers";
+
+const COMMAND: &str = "join-secret";
+const FILE_BYTES_MAX: u64 = 4096;
+const MESH_PORT: u16 = 7443;
+const GENERATE_HINT: &str = "give all machines the same output of `engenho join-secret generate`";
+
+// A doc comment here would replace the help text of `join-secret`.
+#[derive(Debug, Clone, Subcommand)]
+pub(crate) enum JoinSecretTask {
+    /// Generate a join secret; needs no cluster
+    #[command(after_help = "Examples:\n  \
+        engenho join-secret generate --out join-secret\n  \
+        engenho join-secret generate --node --out node-secret\n\n\
+        Without --node, the secret grants full control of the cluster until it is revoked.")]
+    Generate {
+        /// Admit only members of the class node; such a secret creates no cluster, and needs `engenho join-secret add`
+        #[arg(long)]
+        node: bool,
+        /// Write the secret to this new file, with mode 0600, instead of standard output
+        #[arg(long, value_name = "FILE")]
+        out: Option<PathBuf>,
+        #[command(flatten)]
+        output: OutputFlag,
+    },
+    /// Let a running cluster admit the machines that have a join secret
+    #[command(after_help = "Examples:\n  engenho join-secret add node-secret")]
+    Add {
+        /// File with the secret, or `-` for standard input
+        #[arg(value_name = "FILE", value_parser = SecretPath)]
+        file: PathBuf,
+        #[command(flatten)]
+        output: OutputFlag,
+    },
+}
+
+impl JoinSecretTask {
+    /// Returns the command `join-secret`.
+    pub(super) fn command() -> clap::Command {
+        Self::augment_subcommands(clap::Command::new(COMMAND))
+            .subcommand_required(true)
+            .arg_required_else_help(true)
+            .about("Generate or add a join secret, with which machines form a cluster unattended")
+            .after_help(
+                "Examples:\n  \
+                engenho join-secret generate --out join-secret\n  \
+                engenho install --join-secret-file join-secret --join-peers n1,n2,n3  # on each machine\n\n\
+                `engenho ticket list` and `engenho ticket revoke` also list and revoke join secrets.",
+            )
+    }
+
+    /// Returns the task that the matches of the whole command line name, if they do.
+    pub(super) fn of(matches: &ArgMatches) -> Result<Option<Box<Self>>, clap::Error> {
+        let inner = matches.subcommand().filter(|(name, _)| *name == COMMAND);
+        inner
+            .map(|(_, inner)| Self::from_arg_matches(inner).map(Box::new))
+            .transpose()
+    }
+}
+
+/// Parser of a path that refuses the secret itself, which clap's own errors would print.
+#[derive(Clone)]
+struct SecretPath;
+
+impl TypedValueParser for SecretPath {
+    type Value = PathBuf;
+
+    fn parse_ref(&self, command: &clap::Command, arg: Option<&Arg>, value: &OsStr) -> Result<PathBuf, clap::Error> {
+        if value.to_string_lossy().contains(PREFIX) {
+            let message =
+                format!("expected the path of a file, but got a join secret: save it in a file, or set {VARIABLE}");
+            return Err(clap::Error::raw(clap::error::ErrorKind::ValueValidation, message));
+        }
+        PathBufValueParser::new().parse_ref(command, arg, value)
+    }
+}
+
+/// Returns the flags of the commands that configure a member.
+pub(super) fn flags() -> [Arg; 2] {
+    [
+        Arg::new(FILE_KEY)
+            .long(FILE_KEY)
+            .value_name("FILE")
+            .value_parser(SecretPath)
+            .help_heading("Unattended setup")
+            .help("Create or join a cluster with the join secret in this file, or in ENGENHO_JOIN_SECRET; ignored once the member has joined"),
+        Arg::new(PEERS_KEY)
+            .long(PEERS_KEY)
+            .value_name("HOST[:PORT]")
+            .value_parser(peer)
+            .value_delimiter(',')
+            .action(ArgAction::Append)
+            .help_heading("Unattended setup")
+            .help("Machines that create the cluster together, and through which later ones join; the same list everywhere; the default port is 7443"),
+    ]
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("expected an IP address or hostname that other machines can reach, and optionally the mesh's port")]
+struct InvalidPeer;
+
+/// Returns the canonical `host:port`, in which machines compare their lists.
+fn peer(text: &str) -> Result<String, InvalidPeer> {
+    let text = text.trim();
+    let (host, port) = match (values::host(text), text.rsplit_once(':')) {
+        (Ok(host), _) => (host, MESH_PORT),
+        (_, Some((host, port))) if is_host_port(text) => (
+            values::host(host).map_err(|_| InvalidPeer)?,
+            port.parse().map_err(|_| InvalidPeer)?,
+        ),
+        _ => return Err(InvalidPeer),
+    };
+    Ok(match host.parse::<IpAddr>() {
+        Ok(ip) => SocketAddr::new(ip, port).to_string(),
+        Err(_) => format!("{host}:{port}"),
+    })
+}
+
+/// Returns the canonical entries of `--join-peers`.
+pub(crate) fn peers(flags: &EffectiveConfig) -> Vec<String> {
+    Vec::from_iter(flags.values(PEERS_KEY).iter().filter_map(|text| peer(text).ok()))
+}
+
+/// A join secret with its list of peers.
+#[derive(Debug, Clone)]
+pub(crate) struct SecretSettings {
+    pub secret: JoinSecret,
+    pub peers: Vec<String>,
+}
+
+fn parse(raw: &[u8], source: &str) -> Result<JoinSecret, CommandError> {
+    // Windows PowerShell redirects output as UTF-16, whose ASCII has a zero in every other byte.
+    let text = String::from_utf8_lossy(raw.strip_prefix(b"\xff\xfe").unwrap_or(raw)).replace('\0', "");
+    let invalid = |error: JoinSecretError| format!("{source} has no valid join secret: {error}");
+    text.parse()
+        .map_err(|error| CommandError::usage(invalid(error), GENERATE_HINT))
+}
+
+/// Reads a secret from a file.
+pub(crate) fn from_file(path: &Path) -> Result<JoinSecret, CommandError> {
+    from_input(input::read(path, FILE_BYTES_MAX), &path.display().to_string())
+}
+
+/// Reads a secret from standard input.
+pub(crate) fn from_stdin() -> Result<JoinSecret, CommandError> {
+    from_input(
+        input::read_from(&mut std::io::stdin(), FILE_BYTES_MAX),
+        "standard input",
+    )
+}
+
+fn from_input(read: std::io::Result<Vec<u8>>, source: &str) -> Result<JoinSecret, CommandError> {
+    let unreadable = |error: std::io::Error| format!("failed to read the join secret from {source}: {error}");
+    let raw = read.map_err(|error| CommandError::usage(unreadable(error), GENERATE_HINT))?;
+    parse(&raw, source)
+}
+
+/// Returns the secret in [`VARIABLE`]. An empty value is an error: it comes from a template that lacks the secret.
+pub(crate) fn from_environment() -> Result<Option<JoinSecret>, CommandError> {
+    let value = std::env::var_os(VARIABLE);
+    value.map(|value| parse(value.as_encoded_bytes(), VARIABLE)).transpose()
+}
+
+/// Returns whether any setting asks for a join secret. Such a machine must not create a cluster by itself.
+pub(crate) fn is_requested(flags: &EffectiveConfig) -> bool {
+    let is_set = |key: &str| !flags.values(key).is_empty() || flags.file_keys.iter().any(|own| own == key);
+    is_set(FILE_KEY) || is_set(PEERS_KEY) || std::env::var_os(VARIABLE).is_some()
+}
+
+/// Reads the secret and its list of peers. Returns `None` if neither is set.
+pub(crate) fn load(flags: &EffectiveConfig) -> Result<Option<SecretSettings>, CommandError> {
+    if !is_requested(flags) {
+        return Ok(None);
+    }
+    let secret = match (flags.values(FILE_KEY).first(), from_environment()?) {
+        (Some(file), None) => from_file(Path::new(file))?,
+        (None, Some(secret)) => secret,
+        (Some(_), Some(_)) => {
+            let message = format!("both --{FILE_KEY} and {VARIABLE} are set");
+            return Err(CommandError::usage(message, "remove one of them"));
+        }
+        (None, None) => {
+            let hint = format!("set --{FILE_KEY} or {VARIABLE}; `engenho join-secret generate` makes a secret");
+            return Err(CommandError::usage("--join-peers needs a join secret", hint));
+        }
+    };
+    let peers = peers(flags);
+    if !(1..=TICKET_ADDRESSES_MAX).contains(&peers.len()) {
+        return Err(CommandError::usage(
+            format!(
+                "a join secret needs 1 to {TICKET_ADDRESSES_MAX} --join-peers, but there are {}",
+                peers.len()
+            ),
+            "list the first machines, usually three; the others join through them without being listed",
+        ));
+    }
+    Ok(Some(SecretSettings { secret, peers }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn peers_get_one_spelling() {
+        for (text, expected) in [
+            (" N1.example.org", "n1.example.org:7443"),
+            ("10.0.0.1:9", "10.0.0.1:9"),
+            ("fd00:0::1", "[fd00::1]:7443"),
+            ("[FD00::1]:9", "[fd00::1]:9"),
+        ] {
+            assert_eq!(peer(text).unwrap(), expected);
+            assert_eq!(peer(expected).unwrap(), expected);
+        }
+        for text in ["", "n1:", "n1:0", "n1:70000", "0.0.0.0", "https://n1:6443", "n1 n2"] {
+            assert!(peer(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn secret_in_place_of_its_path_is_refused_and_not_printed() {
+        let secret = format!("{PREFIX}abcdef");
+        for words in [["up", "--join-secret-file"], ["join-secret", "add"]] {
+            let line = ["engenho", words[0], words[1], &secret].map(std::ffi::OsString::from);
+            let Err(crate::cli::ParseError::Usage(error)) = crate::cli::parse(&line) else {
+                panic!("{words:?} was accepted");
+            };
+            assert!(
+                error.message.contains(VARIABLE) && !error.message.contains("abcdef"),
+                "{error}"
+            );
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! First start with a join secret: the wait for the other machines, and its report in the log and on the admin socket.
+
+use std::sync::Arc;
+
+use anyhow::{Result, bail};
+use engenho_host::data_dir::DataDir;
+use engenho_host::failure::refused;
+use engenho_member::os::{OsClock, OsEntropy};
+use engenho_member::settings::RequestedSettings;
+use foundation::task;
+use revoada::member::{Arrival, Rendezvous};
+use revoada::quic::QuicJoinDialer;
+use revoada::{Member, RequestedName};
+use revoada_core::chain::Block;
+use revoada_core::join_secret;
+use revoada_core::key::SecretKey;
+use revoada_mesh::Identity;
+use revoada_mesh::quic::JoinListener;
+use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
+
+use super::VERSION;
+use super::config::RunConfig;
+use crate::cli::EffectiveConfig;
+use crate::cli::join_secret::{SecretSettings, load};
+use crate::output::progress::Progress;
+
+/// Maximum number of greetings that wait for an answer.
+const GREETINGS_MAX: usize = 64;
+
+/// The first start of a machine that has a join secret.
+pub(super) struct FirstStart<'a> {
+    pub config: &'a RunConfig,
+    pub data_dir: &'a DataDir,
+    pub key: &'a SecretKey,
+    pub requested: &'a RequestedSettings,
+    pub is_witness: bool,
+    pub progress: &'a Arc<dyn Progress>,
+}
+
+impl FirstStart<'_> {
+    /// Waits until this machine has joined, or must create the cluster. Returns `None` after `stop`.
+    pub async fn wait(&self, settings: SecretSettings, stop: &CancellationToken) -> Result<Option<Arrival>> {
+        let config = self.config;
+        if config.format_level < join_secret::LEVEL {
+            let level = join_secret::LEVEL;
+            return Err(refused(format!(
+                "a join secret needs format level {level}: omit --format-level"
+            )));
+        }
+        let describe = |reason: &str| format!("this machine is waiting to join a cluster: {reason}");
+        let status = watch::Sender::new(describe(&format!("it is asking {}", settings.peers.join(", "))));
+        let report = |reason: String| {
+            let text = describe(&reason);
+            if status.send_replace(text.clone()) != text {
+                self.progress.step(&text);
+            }
+        };
+        self.progress.step(&format!(
+            "looking for the cluster of the join secret {} at {}",
+            settings.secret.id().short(),
+            settings.peers.join(", ")
+        ));
+        let rendezvous = self.rendezvous(settings);
+        let listener = JoinListener::bind(&Identity::from_secret(self.key.expose_bytes()), config.mesh)?;
+        let done = stop.child_token();
+        let admin = engenho_admin::serve_waiting(&config.data_dir, status.subscribe(), done.clone()).await?;
+        let admin = task::isolated("admin socket", admin).spawn();
+
+        let (greetings, incoming) = mpsc::channel(GREETINGS_MAX);
+        let check = |blocks: &[Block]| self.requested.check(blocks).err().map(|error| error.to_string());
+        let waiting = rendezvous.run(&QuicJoinDialer, incoming, &OsClock, &OsEntropy, Some(&check), &report);
+        let ended = tokio::select! {
+            arrival = waiting => Some(arrival),
+            () = listener.serve(greetings) => None,
+            () = stop.cancelled() => None,
+        };
+        done.cancel();
+        let _ = tokio::join!(admin, listener.close());
+        let Some(arrival) = ended else {
+            if !stop.is_cancelled() {
+                bail!("the listener on {} was closed", config.mesh);
+            }
+            return Ok(None);
+        };
+        let arrival = arrival.map_err(|error| refused(error.to_string()))?;
+        self.warn_about_name(&arrival);
+        Ok(Some(arrival))
+    }
+
+    fn rendezvous(&self, settings: SecretSettings) -> Rendezvous {
+        let name = RequestedName {
+            name: self.config.name.clone(),
+            is_explicit: self.config.name_is_explicit,
+        };
+        let (key, disk, dir) = (self.key.clone(), self.data_dir.disk(), self.config.data_dir.clone());
+        let mut rendezvous = Rendezvous::new(settings.secret, settings.peers, key, name, disk, dir);
+        rendezvous.contacts = Vec::from_iter(self.config.peers.iter().map(ToString::to_string));
+        rendezvous.witness = self.is_witness;
+        VERSION.clone_into(&mut rendezvous.version);
+        rendezvous
+    }
+
+    fn warn_about_name(&self, arrival: &Arrival) {
+        let wanted = &self.config.name;
+        if let Arrival::Joined(joined) = arrival
+            && joined.name != *wanted
+        {
+            tracing::warn!(
+                "joined as {}, because the name {wanted} belongs to another member, and only an operator can tell \
+                 whether its disk is gone; if this machine replaces it, run `engenho expel {wanted}`; with --name, a \
+                 machine waits for its name instead",
+                joined.name
+            );
+        }
+    }
+}
+
+/// Returns the join secret of a machine that is a member already. It starts without one, so an error is only logged.
+pub(super) fn settings_of_member(flags: &EffectiveConfig) -> Option<SecretSettings> {
+    let loaded = load(flags).inspect_err(|error| tracing::debug!(%error, "failed to load the join secret"));
+    loaded.ok().flatten()
+}
+
+/// Records the secret in a cluster that was just created from it, and warns if it has nothing to do with the cluster.
+pub(super) async fn record(member: &Member, settings: &SecretSettings) -> Result<()> {
+    member.add_founding_secret(&settings.secret).await?;
+    if member
+        .membership_view()
+        .state()
+        .join_secret(&settings.secret.id())
+        .is_none()
+    {
+        tracing::warn!(
+            "the join secret has no effect, because this machine is in cluster {}, which does not know it; run \
+             `engenho join-secret add` to admit its holders, or `engenho reset --archive` to join them",
+            member.cluster().short()
+        );
+    }
+    Ok(())
+}
