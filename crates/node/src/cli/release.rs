@@ -5,7 +5,7 @@
 
 use std::path::PathBuf;
 
-use clap::{Arg, ArgAction, ArgMatches, FromArgMatches, Subcommand};
+use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches, Subcommand};
 
 use super::{Command, Output, OutputFlag, UpgradeArgs, UpgradeCommand};
 
@@ -46,6 +46,9 @@ impl ReleaseKeysTask {
     pub(super) fn of(matches: &ArgMatches) -> Result<Option<Box<Self>>, clap::Error> {
         match matches.subcommand() {
             Some(("upgrade", upgrade)) => match upgrade.subcommand() {
+                Some(("keys", keys)) if keys.subcommand().is_none() => {
+                    Ok(Some(Box::new(Self::List(OutputFlag::from_arg_matches(keys)?))))
+                }
                 Some(("keys", keys)) => Ok(Some(Box::new(Self::from_arg_matches(keys)?))),
                 _ => Ok(None),
             },
@@ -67,11 +70,9 @@ impl ReleaseKeysTask {
 
 /// Adds the flags and the subcommand `keys` to `upgrade`.
 pub(super) fn augment(upgrade: clap::Command) -> clap::Command {
-    let keys = ReleaseKeysTask::augment_subcommands(clap::Command::new("keys"))
-        .about("Manage the keys that must have signed a new binary")
-        .after_help("Examples:\n  engenho upgrade keys add release.pub\n  engenho upgrade keys list")
-        .subcommand_required(true)
-        .arg_required_else_help(true);
+    let keys = ReleaseKeysTask::augment_subcommands(OutputFlag::augment_args(clap::Command::new("keys")))
+        .about("List, add or remove the keys that must have signed a new binary")
+        .after_help("Examples:\n  engenho upgrade keys add release.pub\n  engenho upgrade keys list");
     let manifest = Arg::new("manifest")
         .long("manifest")
         .value_name("FILE")

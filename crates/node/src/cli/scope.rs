@@ -36,7 +36,7 @@ impl Scope {
             | ("image", "peers")
             | ("join-secret", "add")
             | ("keys", "status" | "finish")
-            | ("upgrade", "status" | "abort" | "finalize" | "kubernetes" | "keys list")
+            | ("upgrade", "status" | "abort" | "finalize" | "kubernetes" | "keys" | "keys list")
             | ("volume", "deleted" | "undelete" | "erase" | "revert")
             | ("volume", "status" | "scrub" | "evacuate" | "recover") => Self::Cluster,
             ("up" | "join" | "install" | "uninstall" | "reset" | "leave" | "recover" | "support-bundle", "")

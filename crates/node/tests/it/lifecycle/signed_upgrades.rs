@@ -7,6 +7,8 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 use engenho_harness::{CliOutput, Cluster, MemberProcess, run};
+use engenho_host::VERSION;
+use engenho_host::machine_info::architecture;
 use serde_json::json;
 
 use super::cli_json;
@@ -47,7 +49,59 @@ async fn upgrade(member: &MemberProcess, dir: &Path, line: &str) -> anyhow::Resu
     run(command, ROLLOUT).await
 }
 
+/// Checks that `engenho upgrade` fails with this code and text.
+async fn refused(member: &MemberProcess, dir: &Path, line: &str, code: i32, expected: &str) -> anyhow::Result<()> {
+    let said = upgrade(member, dir, line).await?.refused(code)?;
+    ensure!(said.contains(expected), "{line}: {said}");
+    Ok(())
+}
+
 #[test]
+fn binary_is_refused_before_it_runs_unless_a_release_key_has_signed_it() {
+    side_by_side(async || {
+        let mut cluster = Cluster::empty(binary())?;
+        add(&mut cluster, binary(), &[]).await?;
+        let (dir, member) = (cluster.root(), &cluster.members[0]);
+        fs::create_dir_all(dir.join("new/bin"))?;
+        let (new, start) = (dir.join("new/bin/engenho"), "new/bin/engenho --yes");
+        fs::copy("/bin/true", &new)?;
+        let (owner, sha256) = (generate_key(dir, "owner")?, tool(dir, "sha256sum new/bin/engenho")?);
+        generate_key(dir, "other")?;
+
+        refused(member, dir, &format!("{start} --manifest M"), 4, "has no release key").await?;
+        refused(member, dir, "keys add owner.key", 2, "it has a private key").await?;
+        ensure!(upgrade(member, dir, "keys add owner.pub").await?.ok()?.trim() == owner);
+        refused(member, dir, start, 4, "has no signed manifest").await?;
+        for (key, architecture, sha256, expected) in [
+            (
+                "other",
+                architecture(),
+                sha256.clone(),
+                "is not signed by a release key",
+            ),
+            ("owner", "s390x", sha256.clone(), "lists no binary for"),
+            ("owner", architecture(), "0".repeat(64), "its SHA-256 differs"),
+            // Only a verified file is run, and found not to be engenho.
+            ("owner", architecture(), sha256.clone(), "printed invalid output"),
+        ] {
+            sign(dir, key, VERSION, architecture, &sha256)?;
+            refused(member, dir, start, 4, expected).await?;
+        }
+        ensure!(engenho_upgrade::check_binary(member.data_dir(), &new)? == Some(owner.clone()));
+        fs::copy("/bin/false", &new)?;
+        ensure!(engenho_upgrade::check_binary(member.data_dir(), &new).is_err());
+
+        refused(member, dir, &format!("keys remove {owner}"), 2, "requires confirmation").await?;
+        upgrade(member, dir, &format!("keys remove {owner} --yes"))
+            .await?
+            .ok()?;
+        ensure!(cli_json(member, &["upgrade", "keys"]).await?["keys"] == json!([]));
+        cluster.finish().await
+    });
+}
+
+#[test]
+#[ignore = "copies the binary many times; `.ci/extended upgrade` runs it"]
 fn members_run_only_signed_binaries_or_their_previous_one() {
     side_by_side(async || {
         let mut cluster = Cluster::empty(binary())?;
@@ -55,41 +109,20 @@ fn members_run_only_signed_binaries_or_their_previous_one() {
             add(&mut cluster, binary(), &[]).await?;
         }
         cluster.settled(SETTLED).await?;
-        let (dir, first) = (cluster.root().join("release"), &cluster.members[0]);
-        let refused = async |line: &str, code: i32, expected: &str| {
-            let said = upgrade(first, &dir, line).await?.refused(code)?;
-            ensure!(said.contains(expected), "{line}: {said}");
-            anyhow::Ok(())
-        };
-        fs::create_dir_all(dir.join("new/bin"))?;
-        let (new, start) = (dir.join("new/bin/engenho"), "new/bin/engenho --yes");
-        fs::copy(binary(), &new)?;
-        fs::OpenOptions::new().append(true).open(&new)?.write_all(b"+")?;
-        let (owner, sha256) = (generate_key(&dir, "owner")?, tool(&dir, "sha256sum new/bin/engenho")?);
-        generate_key(&dir, "other")?;
+        let (dir, first) = (cluster.root(), &cluster.members[0]);
+        fs::copy(binary(), dir.join("new"))?;
+        fs::OpenOptions::new()
+            .append(true)
+            .open(dir.join("new"))?
+            .write_all(b"+")?;
+        let (owner, sha256) = (generate_key(dir, "owner")?, tool(dir, "sha256sum new")?);
+        upgrade(first, dir, "keys add owner.pub").await?.ok()?;
+        refused(first, dir, "new --yes --rollback", 4, "is not the binary that").await?;
+        sign(dir, "owner", "9.9.9", architecture(), &sha256)?;
+        refused(first, dir, "new --yes", 4, "is that of 9.9.9").await?;
 
-        refused("new/bin/engenho --yes --manifest MANIFEST", 4, "has no release key").await?;
-        refused("keys add owner.key", 2, "it has a private key").await?;
-        ensure!(upgrade(first, &dir, "keys add owner.pub").await?.ok()?.trim() == owner);
-        refused(start, 4, "has no signed manifest").await?;
-        refused("new/bin/engenho --yes --rollback", 4, "is not the binary that").await?;
-        let (version, architecture) = (engenho_host::VERSION, engenho_host::machine_info::architecture());
-        for (key, version, architecture, expected) in [
-            ("other", version, architecture, "is not signed by a release key"),
-            ("owner", version, "s390x", "lists no binary for"),
-            ("owner", "9.9.9", architecture, "is that of 9.9.9"),
-        ] {
-            sign(&dir, key, version, architecture, &sha256)?;
-            refused(start, 4, expected).await?;
-        }
-        sign(&dir, "owner", version, architecture, &sha256)?;
-        // If it were run first, the error would be about its output.
-        refused("/bin/true --yes --manifest MANIFEST", 4, "its SHA-256 differs").await?;
-        let data_dir = cluster.members[1].data_dir();
-        ensure!(engenho_upgrade::check_binary(data_dir, &new)? == Some(owner.clone()));
-        ensure!(engenho_upgrade::check_binary(data_dir, Path::new("/bin/true")).is_err());
-
-        let done = upgrade(first, &dir, start).await?;
+        sign(dir, "owner", VERSION, architecture(), &sha256)?;
+        let done = upgrade(first, dir, "new --yes").await?;
         done.ok().with_context(|| cluster.tails(30))?;
         let verified = cli_json(first, &["chain", "verify"]).await?;
         let recorded = &verified["release"]["upgrades"][0];
@@ -97,14 +130,23 @@ fn members_run_only_signed_binaries_or_their_previous_one() {
         ensure!(recorded["verifiedBy"] == json!(["n2", "n1"]), "{verified}");
 
         // A member decides by its own previous binary, whatever the first one has accepted.
-        let previous = installed(&cluster, "n2").with_added_extension("previous");
-        fs::remove_file(&previous)?;
-        let back = "../n1-engenho.previous --yes --rollback";
-        refused(back, 1, "n2 stays on its old binary: the new binary is not").await?;
-        let log = first.cli(&["chain", "log"]).await?.ok()?;
-        ensure!(log.contains("rollback without a signature"), "{log}");
-
-        refused(&format!("keys remove {owner}"), 2, "requires confirmation").await?;
+        let (previous, aside) = (
+            installed(&cluster, "n2").with_added_extension("previous"),
+            dir.join("aside"),
+        );
+        let back = "n1-engenho.previous --yes --rollback";
+        fs::rename(&previous, &aside)?;
+        refused(first, dir, back, 1, "n2 stays on its old binary: the new binary is not").await?;
+        fs::rename(&aside, &previous)?;
+        upgrade(first, dir, back)
+            .await?
+            .ok()
+            .with_context(|| cluster.tails(30))?;
+        let release = &cli_json(first, &["upgrade", "status"]).await?["release"];
+        ensure!(
+            release["rollback"] == true && release["verified"] == json!([]),
+            "{release}"
+        );
         cluster.finish().await
     });
 }
