@@ -171,8 +171,8 @@ impl Member {
             self.require_control()?;
             if self.membership_view().state().level() < format::RELEASE_KEYS {
                 return Err(AdminError::Refused(format!(
-                    "release keys need format level {}, so that no member can run a binary that ignores them: upgrade \
-                     every member, and run `engenho upgrade finalize`",
+                    "release keys need format level {}, so that no member can run a binary that ignores them: run \
+                     `engenho upgrade finalize` once every member is upgraded",
                     format::RELEASE_KEYS
                 )));
             }
