@@ -10,6 +10,7 @@ mod attest;
 mod bad_input;
 mod caixa;
 mod clock;
+mod envtest;
 mod etcd;
 mod extensions;
 mod five;

@@ -61,3 +61,55 @@ fn der(tag: u8, content: &[u8]) -> Vec<u8> {
     out.extend(content);
     out
 }
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use ring::rand::SystemRandom;
+    use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
+    use x509_parser::asn1_rs::Any;
+
+    use super::*;
+    use crate::TokenKeys;
+
+    fn pem(label: &str, der: &[u8]) -> Vec<u8> {
+        let text = data_encoding::BASE64.encode(der);
+        format!("\u{feff}-----BEGIN {label}-----\r\n{text}\r\n-----END {label}-----\r\n").into_bytes()
+    }
+
+    #[test]
+    fn every_form_of_a_key_verifies_its_tokens() {
+        let (algorithm, random) = (&ECDSA_P256_SHA256_FIXED_SIGNING, SystemRandom::new());
+        let private = EcdsaKeyPair::generate_pkcs8(algorithm, &random).expect("a key");
+        let private = private.as_ref();
+        let pair = EcdsaKeyPair::from_pkcs8(algorithm, private, &random).expect("a key");
+        let public = pem("PUBLIC KEY", &public_key_info(false, pair.public_key().as_ref()));
+        let signing = TokenKeys::from_pem(&pem("PRIVATE KEY", private)).expect("keys");
+        let token = signing.sign(&serde_json::json!({"iss": "x"})).expect("a token");
+        assert!(TokenKeys::from_pem(&public).is_err());
+        // The key in SEC 1 follows the headers, the version and the algorithm.
+        let sec1 = &private[3 + 3 + P256.len() + 2..];
+        for file in [pem("PRIVATE KEY", private), pem("EC PRIVATE KEY", sec1), public] {
+            let other = TokenKeys::generate().expect("keys");
+            assert!(other.verify(&token).expect("a token").is_err());
+            let accepting = other.accepting_pem(&file).expect("keys");
+            assert!(accepting.verify(&token).expect("a token").is_ok());
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn der_of_any_length_is_read_back(length in 0_usize..70_000) {
+            let content = vec![7; length];
+            let encoded = der(0x04, &content);
+            let (rest, read) = Any::from_der(&encoded).expect("DER");
+            prop_assert!(rest.is_empty() && read.data == content);
+        }
+
+        #[test]
+        fn random_content_is_no_key(label in "((EC |RSA )?(PRIVATE|PUBLIC) KEY|CERTIFICATE)", bytes in prop::collection::vec(any::<u8>(), 0..64)) {
+            let keys = TokenKeys::generate().expect("keys");
+            prop_assert!(keys.accepting_pem(&pem(&label, &bytes)).is_err());
+        }
+    }
+}
