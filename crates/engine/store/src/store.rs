@@ -124,6 +124,16 @@ impl Store {
     /// Opens an empty store. Its state comes from [`Application::restore`], if there is a snapshot, and from applying
     /// the Raft log. An unreadable history is discarded and never prevents startup.
     pub fn open(options: StoreOptions) -> Arc<Self> {
+        Self::new(options, false)
+    }
+
+    /// Opens an empty store for a short-lived process. Its history stays in memory until it is large or is compacted,
+    /// and then replaces any that `history_dir` has.
+    pub fn scratch(history_dir: impl Into<PathBuf>) -> Arc<Self> {
+        Self::new(StoreOptions::with_history(history_dir), true)
+    }
+
+    fn new(options: StoreOptions, defers_history: bool) -> Arc<Self> {
         let limits = RingLimits {
             events_max: options.ring_events_max,
             bytes_max: options.ring_bytes_max,
@@ -134,7 +144,7 @@ impl Store {
         Arc::new(Self {
             published,
             state,
-            history: History::open(options.history_dir.as_deref()),
+            history: History::open(options.history_dir.as_deref(), defers_history),
             rings: Rings::new(options.prefix_of, limits),
             initialized: AtomicBool::new(false),
             erases_history: AtomicBool::new(false),

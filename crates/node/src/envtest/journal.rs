@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::Bytes;
-use engenho_engine::store::{Store, StoreClient, StoreOptions};
+use engenho_engine::store::{Store, StoreClient};
 use foundation::file::{self, Staged};
 use foundation::input::MIB;
 use parking_lot::Mutex;
@@ -62,10 +62,7 @@ pub(super) fn open(dir: &Path) -> Result<StoreClient> {
             dir.display()
         )
     })?;
-    let (history, path) = (dir.join("history"), dir.join("journal"));
-    // The replay writes it again. The store discards whatever this leaves.
-    let _ = std::fs::remove_dir_all(&history);
-    let store = Store::open(StoreOptions::with_history(history));
+    let (store, path) = (Store::scratch(dir.join("history")), dir.join("journal"));
     let tail = replay(&path, &store)
         .with_context(|| format!("failed to read {}; remove it to start without objects", path.display()))?;
     let journal = Journal {
@@ -213,7 +210,7 @@ impl Consensus for Journal {
 
 #[cfg(test)]
 mod tests {
-    use engenho_engine::store::{Op, Txn};
+    use engenho_engine::store::{KeyRange, Op, RangeRequest, StoreOptions, Txn};
 
     use super::*;
 
@@ -224,6 +221,29 @@ mod tests {
             failure: Vec::new(),
         };
         client.txn(txn, None, Duration::from_secs(60)).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn old_revisions_are_readable_before_and_after_the_history_moves_to_disk() {
+        let dir = tempfile::tempdir().unwrap();
+        let client = open(dir.path()).unwrap();
+        let version_at = |revision| {
+            let request = RangeRequest {
+                revision: Some(revision),
+                ..RangeRequest::new(KeyRange::key("a"))
+            };
+            client.store.range(&request).unwrap().kvs[0].mod_revision
+        };
+        put(&client, "a").await;
+        let first = client.store.revision();
+        put(&client, "a").await;
+        assert_eq!(version_at(first), first);
+        assert!(!dir.path().join("history").exists());
+        client.store.defragment();
+        assert!(client.store.wait_for_history(Duration::from_secs(60)));
+        assert!(dir.path().join("history").exists());
+        put(&client, "a").await;
+        assert_eq!([first, first + 1].map(version_at), [first, first + 1]);
     }
 
     #[tokio::test]

@@ -3,6 +3,8 @@
 //! The history is either complete after its start revision (the floor) or unavailable. `apply` only queues events and
 //! one background thread writes them, so a slow or failed disk loses old revisions and nothing else. A reader copies
 //! the queue before it takes a database snapshot, so every change is in at least one of the two.
+//!
+//! A deferred history has no database until its queue has grown, because creating one takes dozens of fsyncs.
 
 mod compact;
 mod disk;
@@ -12,7 +14,7 @@ mod rows;
 use std::collections::VecDeque;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -122,6 +124,8 @@ struct Queue {
 struct Shared {
     path: Option<PathBuf>,
     disk: RwLock<Option<Arc<HistoryDb>>>,
+    /// True while the database is still to be created, and the queue has the whole history.
+    is_deferred: AtomicBool,
     queue: Mutex<Queue>,
     queued: Condvar,
     done: Condvar,
@@ -140,8 +144,8 @@ pub(crate) struct History {
 }
 
 struct ReadView {
-    disk: Arc<HistoryDb>,
-    snapshot: fjall::Snapshot,
+    /// `None` while the database is deferred.
+    stored: Option<(Arc<HistoryDb>, fjall::Snapshot)>,
     pending: Vec<Arc<Event>>,
     generation: u64,
 }
@@ -149,9 +153,10 @@ struct ReadView {
 impl History {
     /// Opens the history in `path`; with `None`, there is no history. Existing data is unreadable until
     /// [`History::rebase`] or [`History::begin`] has adopted or discarded it.
-    pub fn open(path: Option<&Path>) -> Self {
+    pub fn open(path: Option<&Path>, is_deferred: bool) -> Self {
         let shared = Arc::new(Shared {
-            disk: RwLock::new(path.and_then(HistoryDb::open).map(Arc::new)),
+            disk: RwLock::new(path.filter(|_| !is_deferred).and_then(HistoryDb::open).map(Arc::new)),
+            is_deferred: AtomicBool::new(is_deferred && path.is_some()),
             path: path.map(Path::to_owned),
             queue: Mutex::default(),
             queued: Condvar::new(),
@@ -168,6 +173,7 @@ impl History {
                 Ok(handle) => writer = Some(handle),
                 Err(error) => {
                     tracing::error!(%error, "failed to spawn the MVCC history writer; going on without history");
+                    shared.is_deferred.store(false, Ordering::Release);
                     *shared.disk.write() = None;
                 }
             }
@@ -187,7 +193,7 @@ impl History {
 
     /// Starts the history of an empty store.
     pub fn begin(&self) {
-        self.replace(false, |disk| {
+        self.replace(0, false, |disk| {
             if !disk.is_empty()? {
                 tracing::info!("replaying the Raft log from the start; discarding the old MVCC history");
             }
@@ -199,7 +205,7 @@ impl History {
     /// Handles a restore from the snapshot with `hash` at `revision`. Keeps the existing history if it leads up to that
     /// snapshot, and starts a new one otherwise.
     pub fn rebase(&self, revision: u64, hash: SnapshotHash) {
-        self.replace(false, |disk| match disk.adopt(revision, hash) {
+        self.replace(revision, false, |disk| match disk.adopt(revision, hash) {
             Ok(Some(floor)) => Ok(floor),
             adopted => {
                 if let Err(error) = adopted {
@@ -215,11 +221,12 @@ impl History {
     /// Removes the database files and restarts the history after `revision`. Deleting only the rows would leave their
     /// data in the journal.
     pub fn erase(&self, revision: u64) {
-        self.replace(true, |disk| disk.clear(revision).map(|()| revision));
+        self.replace(revision, true, |disk| disk.clear(revision).map(|()| revision));
     }
 
-    /// Replaces the rows by calling `put`. Recreates the database if `removes_files` is set or `put` fails.
-    fn replace(&self, removes_files: bool, put: impl Fn(&HistoryDb) -> Result<u64, HistoryError>) {
+    /// Replaces the rows by calling `put`. Recreates the database if `removes_files` is set or `put` fails. A deferred
+    /// history has no rows, and restarts after `revision`.
+    fn replace(&self, revision: u64, removes_files: bool, put: impl Fn(&HistoryDb) -> Result<u64, HistoryError>) {
         let shared = &*self.shared;
         {
             let mut queue = shared.queue.lock();
@@ -234,6 +241,9 @@ impl History {
         };
         let mut disk = shared.disk.read().clone();
         let mut floor = disk.as_ref().filter(|_| !removes_files).map(|disk| put(disk));
+        if shared.is_deferred.load(Ordering::Acquire) {
+            floor = Some(Ok(revision));
+        }
         if !matches!(floor, Some(Ok(_)))
             && let Some(path) = shared.path.as_ref().filter(|_| self.writer.is_some())
         {
@@ -263,7 +273,7 @@ impl History {
     pub fn push(&self, events: &[Arc<Event>]) {
         let shared = &*self.shared;
         let Some(last) = events.last() else { return };
-        if shared.disk.read().is_none() {
+        if !shared.is_deferred.load(Ordering::Acquire) && shared.disk.read().is_none() {
             return;
         }
         let weight: usize = events.iter().map(|event| event.weight()).sum();
@@ -352,7 +362,8 @@ impl History {
         let deadline = Instant::now() + deadline;
         let mut queue = shared.queue.lock();
         while is_left(&queue) {
-            if shared.disk.read().is_none() {
+            let is_coming = shared.is_deferred.load(Ordering::Acquire) && queue.needs_database();
+            if !is_coming && shared.disk.read().is_none() {
                 return true;
             }
             if shared.done.wait_until(&mut queue, deadline).timed_out() {
@@ -376,15 +387,16 @@ impl History {
             .filter(|event| wanted(event))
             .cloned()
             .collect();
-        let disk = shared
-            .disk
-            .read()
-            .clone()
-            .ok_or(HistoryError::Gone { oldest: UNAVAILABLE })?;
-        let snapshot = disk.snapshot();
+        let is_deferred = shared.is_deferred.load(Ordering::Acquire);
+        let disk = shared.disk.read().clone();
+        if disk.is_none() && !is_deferred {
+            return Err(HistoryError::Gone { oldest: UNAVAILABLE });
+        }
         Ok(ReadView {
-            disk,
-            snapshot,
+            stored: disk.map(|disk| {
+                let snapshot = disk.snapshot();
+                (disk, snapshot)
+            }),
             pending,
             generation,
         })
@@ -463,6 +475,12 @@ impl Queue {
         self.pending.len() >= QUEUE_EVENTS_MAX || self.bytes >= QUEUE_BYTES_MAX
     }
 
+    /// Returns whether a deferred history must create its database. The rest of the queue takes the writes meanwhile.
+    fn needs_database(&self) -> bool {
+        let is_long = self.pending.len() >= QUEUE_EVENTS_MAX / 8 || self.bytes >= QUEUE_BYTES_MAX / 4;
+        is_long || !self.jobs.is_empty() || self.clear.is_some()
+    }
+
     /// Pops the next job if it is due. Jobs alternate with event batches, so continuous writes cannot starve a
     /// compaction.
     fn job(&mut self) -> Option<Job> {
@@ -514,6 +532,7 @@ impl Shared {
         let path = self.path.as_deref().unwrap_or(Path::new(""));
         tracing::error!(path = %path.display(), %error, "failed to write the MVCC history; only the latest revision is readable on this replica");
         self.floor.store(UNAVAILABLE, Ordering::Release);
+        self.is_deferred.store(false, Ordering::Release);
         *self.disk.write() = None;
         let mut queue = self.queue.lock();
         queue.reset();
@@ -567,9 +586,25 @@ impl Shared {
         })
     }
 
+    /// Creates the database of a deferred history.
+    fn create_database(&self) -> Result<(), HistoryError> {
+        let disk = self.path.as_deref().and_then(HistoryDb::open);
+        let disk = disk.ok_or_else(|| HistoryError::broken("failed to create the database"))?;
+        disk.clear(0)?;
+        *self.disk.write() = Some(Arc::new(disk));
+        self.is_deferred.store(false, Ordering::Release);
+        Ok(())
+    }
+
     /// Does one unit of work. Returns false if there was none.
     fn work(&self) -> Result<bool, HistoryError> {
         let _writing = self.writing.lock();
+        if self.is_deferred.load(Ordering::Acquire) {
+            if !self.queue.lock().needs_database() {
+                return Ok(false);
+            }
+            self.create_database()?;
+        }
         let Some(disk) = self.disk.read().clone() else {
             self.queue.lock().reset();
             return Ok(false);
@@ -644,7 +679,11 @@ fn write_loop(shared: &Shared) {
                 let mut queue = shared.queue.lock();
                 queue.busy = false;
                 shared.done.notify_all();
-                let idle = queue.pending.is_empty() && queue.jobs.is_empty() && queue.clear.is_none();
+                let idle = if shared.is_deferred.load(Ordering::Acquire) {
+                    !queue.needs_database()
+                } else {
+                    queue.pending.is_empty() && queue.jobs.is_empty() && queue.clear.is_none()
+                };
                 if queue.stop && (idle || shared.disk.read().is_none()) {
                     queue.stopped = true;
                     return;

@@ -33,7 +33,6 @@ impl History {
         skip: impl Fn(&Bytes) -> bool,
     ) -> Result<Vec<(Bytes, Option<KeyValue>)>, HistoryError> {
         let reading = self.begin_read(|event| range.contains(&event.key))?;
-        let (disk, snapshot) = (&reading.disk, &reading.snapshot);
         self.check_start(revision)?;
 
         let mut newest: BTreeMap<Bytes, (u64, Source)> = BTreeMap::new();
@@ -50,7 +49,9 @@ impl History {
             }
         };
         let (start, end) = rows::index_span(range);
-        for guard in snapshot.range(&disk.table, start..end) {
+        let stored = reading.stored.as_ref();
+        let index_rows = stored.map(|(disk, snapshot)| snapshot.range(&disk.table, start..end));
+        for guard in index_rows.into_iter().flatten() {
             let (row, value) = guard.into_inner_if(|key| key.last() == Some(&b'r'))?;
             let index = rows::parse_index_key(&row).ok_or_else(|| HistoryError::broken("an index row is malformed"))?;
             let source = match value {
@@ -81,13 +82,13 @@ impl History {
             }
             let mut version = None;
             if found.len() < values_max {
-                let prev = match source {
-                    Source::Memory(prev) => prev,
-                    Source::Base => {
+                let prev = match (source, stored) {
+                    (Source::Memory(prev), _) => prev,
+                    (Source::Base, Some((disk, snapshot))) => {
                         base(disk, snapshot, &key, at)?.ok_or_else(|| HistoryError::broken("a base row is missing"))?
                     }
-                    Source::Event { sub } => disk.version_at(snapshot, at, sub)?,
-                    Source::Deleted => continue,
+                    (Source::Event { sub }, Some((disk, snapshot))) => disk.version_at(snapshot, at, sub)?,
+                    (Source::Deleted, _) | (_, None) => continue,
                 };
                 version = Some(prev.of(key.clone()));
             }
@@ -109,30 +110,31 @@ impl History {
     ) -> Result<(Vec<Arc<Event>>, u64), HistoryError> {
         let wanted = |event: &Event| event.mod_revision > after && event.mod_revision <= upto;
         let reading = self.begin_read(wanted)?;
-        let (disk, snapshot) = (&reading.disk, &reading.snapshot);
         self.check_start(after)?;
 
         let mut events = Vec::new();
         let (mut last, mut seen, mut bytes) = (after, 0, 0);
         let (start, end) = rows::event_span(after, u64::MAX);
-        'rows: for guard in snapshot.range(&disk.events, start..end) {
-            for change in rows::changes(&guard.value()?) {
-                let change = change?;
-                if change.revision <= after {
-                    continue;
-                }
-                if change.revision > upto {
-                    break 'rows;
-                }
-                if (seen >= seen_max || bytes >= EVENTS_BYTES) && change.revision != last {
-                    self.end_read(reading.generation)?;
-                    return Ok((events, last));
-                }
-                (last, seen) = (change.revision, seen + 1);
-                if range.contains(change.key) {
-                    let event = event(disk, snapshot, change)?;
-                    bytes += event.weight();
-                    events.push(Arc::new(event));
+        if let Some((disk, snapshot)) = &reading.stored {
+            'rows: for guard in snapshot.range(&disk.events, start..end) {
+                for change in rows::changes(&guard.value()?) {
+                    let change = change?;
+                    if change.revision <= after {
+                        continue;
+                    }
+                    if change.revision > upto {
+                        break 'rows;
+                    }
+                    if (seen >= seen_max || bytes >= EVENTS_BYTES) && change.revision != last {
+                        self.end_read(reading.generation)?;
+                        return Ok((events, last));
+                    }
+                    (last, seen) = (change.revision, seen + 1);
+                    if range.contains(change.key) {
+                        let event = event(disk, snapshot, change)?;
+                        bytes += event.weight();
+                        events.push(Arc::new(event));
+                    }
                 }
             }
         }
