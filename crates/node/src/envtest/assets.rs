@@ -26,17 +26,20 @@ const LOCK_DEADLINE: Duration = Duration::from_secs(60);
 pub(crate) fn run(args: &EnvtestArgs) -> Result<(), CommandError> {
     let wanted = args.wanted_version()?;
     let version = choose_version(wanted)?;
-    // envtest hides the servers' output, so a mistake is easier to see here.
-    variables::read()?;
+    let defaults = variables::as_defaults()?;
     let binary = std::env::current_exe().context("failed to find this binary; check that /proc is mounted")?;
     let kubectl = kubectl::find().unwrap_or_default();
     let engenho = quoted(&binary)?;
     let scripts = [
-        ("etcd", etcd::COMMAND.to_owned()),
-        ("kube-apiserver", format!("{} {version}", apiserver::COMMAND)),
-        ("kubectl", format!("{} {}", kubectl::COMMAND, quoted(&kubectl)?)),
+        ("etcd", "", etcd::COMMAND.to_owned()),
+        (
+            "kube-apiserver",
+            defaults.as_str(),
+            format!("{} {version}", apiserver::COMMAND),
+        ),
+        ("kubectl", "", format!("{} {}", kubectl::COMMAND, quoted(&kubectl)?)),
     ]
-    .map(|(name, command)| (name, script(&engenho, &command)));
+    .map(|(name, defaults, command)| (name, script(&engenho, defaults, &command)));
     let hash = blake3::hash(format!("{}{}{}", scripts[0].1, scripts[1].1, scripts[2].1).as_bytes());
     let name = format!("{version}-{}", &hash.to_hex().as_str()[..12]);
     let written = match (&args.bin_dir, cache_dir()) {
@@ -91,14 +94,14 @@ fn quoted(path: &Path) -> Result<String> {
     Ok(format!("'{}'", text.replace('\'', r"'\''")))
 }
 
-fn script(engenho: &str, command: &str) -> String {
+fn script(engenho: &str, defaults: &str, command: &str) -> String {
     format!(
         r#"{HEADER}engenho={engenho}
 if [ ! -x "$engenho" ]; then
     printf 'error: %s was moved or removed\nhint: set KUBEBUILDER_ASSETS again, with `engenho envtest`\n' "$engenho" >&2
     exit 127
 fi
-exec "$engenho" {command} "$@"
+{defaults}exec "$engenho" {command} "$@"
 "#
     )
 }

@@ -21,6 +21,18 @@ pub(super) fn read() -> Result<(ControllerSet, FakeNodes), CommandError> {
     parse(value(CONTROLLERS).trim(), value(NODES).trim())
 }
 
+/// Returns a line of shell that makes the present values the defaults, so that they may be set for `engenho envtest`
+/// alone.
+pub(super) fn as_defaults() -> Result<String, CommandError> {
+    let (set, FakeNodes { count, .. }) = read()?;
+    let values = match set {
+        ControllerSet::Deletion => format!("{CONTROLLERS}=gc"),
+        ControllerSet::All => format!(r#"{CONTROLLERS}=all {NODES}="${{{NODES}:-{count}}}""#),
+        _ => return Ok(String::new()),
+    };
+    Ok(format!("[ -n \"${CONTROLLERS}\" ] || export {values}\n"))
+}
+
 fn parse(controllers: &str, nodes: &str) -> Result<(ControllerSet, FakeNodes), CommandError> {
     let set = match controllers {
         "" | "none" => ControllerSet::ApiServer,

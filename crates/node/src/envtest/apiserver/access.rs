@@ -12,6 +12,7 @@ use engenho_apiconfig::authorization;
 use engenho_engine::apiserver::outbound::Outbound;
 use engenho_engine::apiserver::{Anonymous, AuthorizerChain, JwksFetches, TokenAuthenticator, TokenError};
 use engenho_engine::authn::Accepted;
+use engenho_engine::authn::structured::AuthenticationConfig;
 use foundation::file;
 use serde_json::{Value, json};
 
@@ -66,7 +67,10 @@ impl Access {
                 files.config.is_none(),
                 "--oidc-issuer-url conflicts with --authentication-config; remove one"
             );
-            files.config = Some(write(dir, "oidc-flags.json", &oidc_configuration(flags, url)?)?);
+            let document = oidc_configuration(flags, url)?;
+            AuthenticationConfig::parse(&document.to_string(), &[issuer.to_owned()])
+                .context("invalid --oidc-* flags")?;
+            files.config = Some(write(dir, "oidc-flags.json", &document)?);
         }
         let authentication = Authentication::read_for_issuer(&files, outbound, issuer)?;
         let mut further_tokens = authentication.further();

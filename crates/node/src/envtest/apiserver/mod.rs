@@ -54,6 +54,8 @@ const THREADS_MAX: usize = 4;
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 /// Maximum wait for the objects that controllers create at the start.
 const START_DEADLINE: Duration = Duration::from_secs(60);
+/// A shorter retention would keep the compaction busy.
+const RETENTION_MIN: Duration = Duration::from_millis(200);
 /// The retention that stands for `--etcd-compaction-interval=0`.
 const NO_COMPACTION: Duration = Duration::from_secs(365 * 24 * 3600);
 
@@ -179,7 +181,13 @@ async fn start(
     (controllers.set, controllers.fake_nodes) = variables::read()?;
     let has_all = controllers.set == ControllerSet::All;
     let retention = flags.duration("etcd-compaction-interval")?;
-    controllers.retention = retention.map(|retention| if retention.is_zero() { NO_COMPACTION } else { retention });
+    controllers.retention = retention.map(|retention| {
+        if retention.is_zero() {
+            NO_COMPACTION
+        } else {
+            retention.max(RETENTION_MIN)
+        }
+    });
     let (address, has_endpoints) = advertised(flags, bound)?;
     let serving = credentials::serving(flags, bound.ip())?;
     let mut client_cas = Bundle::of(flags, "client-ca-file")?.unwrap_or_default();
