@@ -1,7 +1,7 @@
 # Builds the binary with nixpkgs' own Rust: `nix build`, `nix develop`.
 #
 # The pin in flake.lock (branch nixos-26.05) is a published revision with its published hash. The package has never been
-# built, and the NixOS module is evaluated only against the stubs in packaging/nix/check.nix.
+# built. docs/INSTALL.md says what has been evaluated.
 {
   description = "engenho: one binary that makes any set of machines a Kubernetes cluster";
 
@@ -47,6 +47,8 @@
             "wasi"
             "tlisp"
           ];
+          # The source has no .git to read the commit from.
+          env.ENGENHO_COMMIT = self.rev or self.dirtyRev or "unknown";
           # Tests start processes that listen on loopback addresses; they run in .ci/run, outside the build sandbox.
           doCheck = false;
           meta = {
@@ -81,6 +83,6 @@
           ];
         };
       });
-      formatter = each (pkgs: pkgs.nixfmt-rfc-style);
+      formatter = each (pkgs: pkgs.nixfmt);
     };
 }

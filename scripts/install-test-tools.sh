@@ -39,6 +39,7 @@ command -v npm >/dev/null || helpful+=(nodejs npm)
 command -v age-keygen >/dev/null || helpful+=(age)
 command -v openssl >/dev/null || helpful+=(openssl)
 command -v jq >/dev/null && command -v curl >/dev/null || helpful+=(jq curl)
+command -v wget >/dev/null || helpful+=(wget)
 command -v ssh-agent >/dev/null || helpful+=(openssh-client)
 # `install-test-tools.sh volumes` adds the loads of `xtask bench volumes` and `xtask chaos --failovers`.
 if [ "${1:-}" = volumes ]; then
@@ -224,6 +225,17 @@ if [ "${1:-}" = guests ]; then python_program componentize-py componentize-py==0
 if [ "${1:-}" = semver ]; then
   cargo install --quiet --debug --locked --root "$tools/semver" cargo-semver-checks@0.51.0 \
     --config 'profile.dev.debug = false' --config 'profile.dev.package."*".opt-level = 0' >&2
+fi
+
+# Debian 12's Nix is too old for current package sets. Debian 13's runs with its own loader and libraries.
+if [ "${1:-}" = nix ] && fresh "$tools/nix" "$suite"; then
+  say "fetching Nix"
+  unpack_debian "$tools/nix" '' nix-bin
+  libraries=$tools/nix/usr/lib/$(uname -m)-linux-gnu
+  printf '#!/bin/bash\nexec %q --library-path %q %q "$@"\n' "$(compgen -G "$libraries/ld-linux-*")" "$libraries:$tools/nix/usr/lib" \
+    "$tools/nix/usr/bin/nix-instantiate" >"$tools/nix/nix-instantiate"
+  chmod +x "$tools/nix/nix-instantiate"
+  printf '%s' "$suite" >"$tools/nix/.stamp"
 fi
 
 # The JavaScript client, as its lock file says.

@@ -1,6 +1,7 @@
 //! Passes the commit to the compiler as `ENGENHO_COMMIT`. Packagers who build without git set that variable themselves.
 //!
-//! Also selects the linker options that make a release smaller.
+//! Also selects the linker options that make a release smaller. `ENGENHO_LINKER_OPTIONS` gives them, separated by
+//! spaces. `cargo xtask dist` sets it, so that a package does not depend on a probe of the host.
 
 use std::path::Path;
 use std::process::Command;
@@ -37,10 +38,15 @@ fn git(arguments: &[&str]) -> Option<String> {
 }
 
 fn main() {
-    for option in LINKER_OPTIONS {
-        if links_and_runs(option) == Some(true) {
-            println!("cargo::rustc-link-arg-bins={option}");
-        }
+    println!("cargo::rerun-if-env-changed=ENGENHO_LINKER_OPTIONS");
+    let options = std::env::var("ENGENHO_LINKER_OPTIONS").unwrap_or_else(|_| {
+        let usable = LINKER_OPTIONS
+            .into_iter()
+            .filter(|option| links_and_runs(option) == Some(true));
+        usable.collect::<Vec<_>>().join(" ")
+    });
+    for option in options.split_whitespace() {
+        println!("cargo::rustc-link-arg-bins={option}");
     }
     println!("cargo::rerun-if-env-changed=ENGENHO_COMMIT");
     let given = std::env::var("ENGENHO_COMMIT").ok();

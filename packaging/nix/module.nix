@@ -41,6 +41,16 @@ in
   };
 
   config = lib.mkIf cfg.enable {
+    assertions =
+      map
+        (key: {
+          assertion = !builtins.isPath (settings.${key} or null);
+          message = "services.engenho.settings.${key} is a path, which puts the secret in the Nix store. Write it as a string.";
+        })
+        [
+          "ticket-file"
+          "join-secret-file"
+        ];
     environment.systemPackages = [ cfg.package ];
     environment.etc."engenho/config.toml".source = file;
     boot.kernelModules = [
@@ -53,6 +63,8 @@ in
       "out????????????"
     ];
     networking.firewall = {
+      # Other members send packets through the overlay whose return route is direct. The strict check drops them.
+      checkReversePath = lib.mkDefault "loose";
       trustedInterfaces = [
         "engenho0"
         "engenho-vx"
@@ -80,6 +92,8 @@ in
         "containerd.service"
         "crio.service"
       ];
+      # Without its disk, the member would find an empty directory and create a new cluster.
+      unitConfig.RequiresMountsFor = [ (settings.data-dir or "/var/lib/engenho") ];
       restartTriggers = [ file ];
       startLimitIntervalSec = 0;
       path = [
@@ -93,6 +107,7 @@ in
         # Not `notify`: nixos-rebuild would wait for a quorum.
         Type = "exec";
         ExecStart = "${lib.getExe cfg.package} up --config /etc/engenho/config.toml";
+        ExecReload = "${pkgs.util-linux}/bin/kill -HUP $MAINPID";
         Restart = "on-failure";
         Environment = "ENGENHO_REMOVED_EXIT_STATUS=78";
         RestartPreventExitStatus = 78;

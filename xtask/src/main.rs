@@ -63,7 +63,7 @@ enum Command {
     Golden(golden::Args),
     /// Send the same requests to engenho and kube-apiserver, and compare the responses
     Diff(diff::Args),
-    /// Build a tarball and a Debian package
+    /// Build, merge or sign a release
     Dist(dist::Args),
     /// Manage a local multi-host cluster in network namespaces, for manual testing
     Netns(netns::Args),

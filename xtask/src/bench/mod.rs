@@ -225,14 +225,14 @@ fn release(binary: Option<&Path>) -> anyhow::Result<PathBuf> {
     }
 }
 
-/// Builds the engenho binary with `profile` (`dev`, `release` or `dist`) and returns its path.
+/// Builds the engenho binary with `profile` (`dev` or `release`) and returns its path.
 pub fn build(profile: &str) -> anyhow::Result<PathBuf> {
-    build_with(profile, &[])
+    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
+    build_with(Command::new(cargo), profile, &[])
 }
 
-/// [`build`] with further flags for cargo.
-pub fn build_with(profile: &str, flags: &[String]) -> anyhow::Result<PathBuf> {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
+/// [`build`] with a prepared command and further flags for cargo.
+pub fn build_with(mut cargo: Command, profile: &str, flags: &[String]) -> anyhow::Result<PathBuf> {
     let arguments = [
         "build",
         "-p",
@@ -243,10 +243,9 @@ pub fn build_with(profile: &str, flags: &[String]) -> anyhow::Result<PathBuf> {
         profile,
         "--message-format=json-render-diagnostics",
     ];
-    let output = Command::new(cargo)
+    let output = cargo
         .args(arguments)
         .args(flags)
-        .args((profile == "dist").then_some(crate::dist::FEATURES))
         .current_dir(crate::workspace())
         .stderr(std::process::Stdio::inherit())
         .output()

@@ -1,6 +1,15 @@
-//! `cargo xtask dist`: builds a tarball and a Debian package, with man pages, shell completions, an SBOM, licence
-//! notices and checksums.
+//! `cargo xtask dist`: builds a release. The same commit and tools give the same bytes.
 
+mod compile;
+#[cfg(test)]
+mod install_script_tests;
+mod manifest;
+mod packages;
+mod source;
+#[cfg(test)]
+mod tests;
+
+use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -8,29 +17,80 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::ValueEnum;
-use sha2::{Digest, Sha256};
+use revoada_core::release::Manifest;
+
+use self::source::Source;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The flag that selects the features of the packaged binary.
-pub const FEATURES: &str = "--features=wasi,tlisp";
-/// Shells, each with Debian's completion path under `/usr/share`.
-const COMPLETIONS: [(&str, &str); 3] = [
-    ("bash", "bash-completion/completions/engenho"),
-    ("zsh", "zsh/vendor-completions/_engenho"),
-    ("fish", "fish/vendor_completions.d/engenho.fish"),
+const FEATURES: &str = "--features=wasi,tlisp";
+const DEFAULT_OUT: &str = "target/packages";
+const INSTALL_SCRIPT: &str = "install.sh";
+/// Prefixes of the variables that tools inherit. They locate programs, caches and proxies, and change no output.
+const INHERITED: [&str; 19] = [
+    "PATH",
+    "HOME",
+    "TMPDIR",
+    "RUSTUP_",
+    "CARGO_HOME",
+    "CARGO_TARGET_DIR",
+    "CARGO_BUILD_JOBS",
+    "CARGO_HTTP_",
+    "CARGO_NET_",
+    "CARGO_REGISTRIES_",
+    "CARGO_TERM_",
+    "SSL_CERT_",
+    "ALL_PROXY",
+    "HTTP_PROXY",
+    "HTTPS_PROXY",
+    "NO_PROXY",
+    "http_proxy",
+    "https_proxy",
+    "no_proxy",
 ];
 
 #[derive(clap::Args)]
+#[command(args_conflicts_with_subcommands = true)]
 pub struct Args {
+    #[command(subcommand)]
+    step: Option<Step>,
     /// Binary to package, for either architecture [default: build with the `dist` profile]
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
     /// Architecture to build for [default: this host's]
     #[arg(long, conflicts_with = "binary")]
     arch: Option<Arch>,
+    /// Allow another Rust than that of packaging/rust-version. The binary then differs from the release's
+    #[arg(long, conflicts_with = "binary")]
+    any_toolchain: bool,
+    /// Ed25519 private key in PEM that signs the manifest [default: leave the release unsigned]
+    #[arg(long, value_name = "FILE")]
+    key: Option<PathBuf>,
     /// Output directory
-    #[arg(long, value_name = "DIR", default_value = "target/packages")]
+    #[arg(long, value_name = "DIR", default_value = DEFAULT_OUT)]
     out: PathBuf,
+}
+
+#[derive(clap::Subcommand)]
+enum Step {
+    /// Combine the builds of several architectures into one unsigned release
+    Merge {
+        /// Output directories of the builds
+        #[arg(value_name = "DIR", required = true)]
+        builds: Vec<PathBuf>,
+        /// Output directory
+        #[arg(long, value_name = "DIR", default_value = DEFAULT_OUT)]
+        out: PathBuf,
+    },
+    /// Check a release's files against its manifest, and sign the manifest
+    Sign {
+        /// Directory of the release
+        #[arg(value_name = "DIR", default_value = DEFAULT_OUT)]
+        release: PathBuf,
+        /// Ed25519 private key in PEM
+        #[arg(long, value_name = "FILE")]
+        key: PathBuf,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
@@ -42,6 +102,12 @@ enum Arch {
 }
 
 impl Arch {
+    fn host() -> Result<Self> {
+        let host = Self::value_variants().iter().find(|arch| !arch.is_foreign());
+        host.copied()
+            .context("there are no packages for this host's architecture; pass --arch")
+    }
+
     /// Reads the architecture from a binary's ELF header.
     fn of(binary: &[u8]) -> Result<Self> {
         match binary.get(18..20).filter(|_| binary.starts_with(b"\x7fELF")) {
@@ -82,142 +148,131 @@ impl Arch {
         ]
     }
 
+    /// Returns the C compiler, which also links.
+    fn compiler(self) -> String {
+        match self.is_foreign() {
+            true => format!("{}-linux-gnu-gcc", self.name()),
+            false => "cc".to_owned(),
+        }
+    }
+
     /// Returns a command that runs `binary`. A foreign one runs in QEMU, with the libraries of Debian's cross compiler.
     fn command(self, binary: &Path) -> Command {
         if !self.is_foreign() {
-            return Command::new(binary);
+            return isolated(binary);
         }
-        let mut qemu = Command::new(format!("qemu-{}", self.name()));
-        if std::env::var_os("QEMU_LD_PREFIX").is_none() {
-            qemu.args(["-L", &format!("/usr/{}-linux-gnu", self.name())]);
-        }
+        let mut qemu = isolated(format!("qemu-{}", self.name()));
+        let libraries = std::env::var_os("QEMU_LD_PREFIX");
+        qemu.arg("-L");
+        qemu.arg(libraries.unwrap_or_else(|| format!("/usr/{}-linux-gnu", self.name()).into()));
         qemu.arg(binary);
         qemu
     }
 }
 
-/// Builds the binary. The tools for another architecture are checked first, because the build is long.
-fn build(arch: Option<Arch>) -> Result<PathBuf> {
-    let Some(arch) = arch.filter(|arch| arch.is_foreign()) else {
-        return crate::bench::build("dist");
-    };
-    let (target, linker) = (arch.target(), format!("{}-linux-gnu-gcc", arch.name()));
-    for program in [&linker, &format!("qemu-{}", arch.name())] {
-        output(Command::new(program).arg("--version")).with_context(|| {
-            let name = arch.debian_name();
-            format!("a tool for {name} is missing; install crossbuild-essential-{name} and qemu-user")
-        })?;
-    }
-    let flags = [
-        format!("--target={target}"),
-        format!("--config=target.{target}.linker='{linker}'"),
-    ];
-    crate::bench::build_with("dist", &flags)
-}
-
 pub fn run(args: Args) -> Result<()> {
-    for program in ["dpkg-deb", "python3"] {
-        output(Command::new(program).arg("--version"))?;
-    }
-    let binary = read(&args.binary.map_or_else(|| build(args.arch), Ok)?)?;
-    let arch = Arch::of(&binary)?;
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
-    fs::create_dir_all(&args.out)?;
+    // The key is read first, because the build is long.
+    let (release, signer) = match &args.step {
+        Some(Step::Sign { release, key }) => (release, Some(manifest::read_key(key)?)),
+        Some(Step::Merge { builds, out }) => {
+            manifest::merge(builds, out)?;
+            (out, None)
+        }
+        None => {
+            let signer = args.key.as_deref().map(manifest::read_key).transpose()?;
+            build(&args)?;
+            (&args.out, signer)
+        }
+    };
+    let checked = manifest::read_checked(release)?;
+    print!("{checked}");
+    match signer {
+        Some(signer) => {
+            manifest::sign(release, &checked, &signer)?;
+            eprintln!("signed {} with the key {}", release.display(), signer.key());
+        }
+        None => eprintln!(
+            "warning: this release is UNSIGNED, so install.sh and clusters with a release key refuse it; \
+             run `cargo xtask dist sign --key FILE {}`",
+            release.display()
+        ),
+    }
+    Ok(())
+}
+
+/// Builds the packages of one architecture, and adds them to the output directory.
+fn build(args: &Args) -> Result<()> {
+    for program in ["dpkg-deb", "gzip", "python3", "tar"] {
+        output(isolated(program).arg("--version"))?;
+    }
+    let source = Source::of(&crate::workspace())?;
+    fs::create_dir_all(&args.out).with_context(|| format!("failed to create {}", args.out.display()))?;
+    let (binary, tools) = match &args.binary {
+        Some(binary) => (
+            read(binary)?,
+            "rustc: unknown, the binary was given with --binary\n".to_owned(),
+        ),
+        None => compile::binary(args.arch.map_or_else(Arch::host, Ok)?, &source, args.any_toolchain)?,
+    };
+    let arch = Arch::of(&binary)?;
     let scratch = tempfile::tempdir_in(&args.out)?;
-    let root = scratch.path().join("root");
-    fill(&root.join("usr"), &binary, arch)?;
+    let (root, staged) = (scratch.path().join("root"), scratch.path().join("staged"));
+    let usr = root.join("usr");
+    packages::fill(&usr, &binary, arch)?;
+    let commit = commit_of(&usr.join("bin/engenho"), arch)?;
+    let info = format!(
+        "version: {VERSION}\ncommit: {commit}\nSOURCE_DATE_EPOCH: {}\n{tools}{}",
+        source.epoch,
+        packages::tools()?
+    );
+    write(&usr.join("share/doc/engenho/BUILDINFO"), info.as_bytes(), 0o644)?;
 
+    let script = read(&crate::workspace().join("packaging").join(INSTALL_SCRIPT))?;
+    write(&staged.join(INSTALL_SCRIPT), &script, 0o755)?;
     let [tarball, package] = arch.packages();
-    let name = tarball.trim_end_matches(".tar.gz");
-    let mut tar = Command::new("tar");
-    tar.args([
-        "--owner=0",
-        "--group=0",
-        "--sort=name",
-        &format!("--transform=s/^usr/{name}/"),
-        "-czf",
-    ]);
-    output(tar.arg(args.out.join(&tarball)).arg("-C").arg(&root).arg("usr"))?;
-    add_control(&root, arch.debian_name(), &binary)?;
-    output(
-        Command::new("dpkg-deb")
-            .args(["--root-owner-group", "-Zgzip", "--build"])
-            .arg(&root)
-            .arg(args.out.join(&package)),
-    )?;
+    packages::tarball(&root, &staged.join(&tarball), source.epoch)?;
+    packages::debian(&root, &staged.join(&package), arch, source.epoch)?;
 
-    let mut sums = String::new();
-    let files = Arch::value_variants().iter().flat_map(|arch| arch.packages());
-    for file in files.filter(|file| args.out.join(file).exists()) {
-        let digest = Sha256::digest(fs::read(args.out.join(&file))?);
-        sums += &format!("{}  {file}\n", data_encoding::HEXLOWER.encode(&digest));
+    let mut built = Manifest::new(VERSION, if commit == source::UNKNOWN_COMMIT { "" } else { &commit });
+    built.add_binary(arch.debian_name(), manifest::sha256(&binary));
+    built.add_file("all", INSTALL_SCRIPT, manifest::sha256(&script));
+    for name in [tarball, package] {
+        built.add_file(arch.debian_name(), &name, manifest::sha256(&read(&staged.join(&name))?));
     }
-    print!("{sums}");
-    Ok(fs::write(args.out.join("SHA256SUMS"), sums)?)
+    manifest::add_build(&built, &staged, &args.out)
 }
 
-/// Installs the binary, completions, man pages and documentation under `prefix`.
-fn fill(prefix: &Path, binary: &[u8], arch: Arch) -> Result<()> {
-    let (share, workspace) = (prefix.join("share"), crate::workspace());
-    write(&prefix.join("bin/engenho"), binary, 0o755)?;
-    let engenho = || arch.command(&prefix.join("bin/engenho"));
-    for (shell, path) in COMPLETIONS {
-        write(
-            &share.join(path),
-            &output(engenho().args(["completion", shell]))?,
-            0o644,
-        )?;
-    }
-    let man = share.join("man/man1");
-    fs::create_dir_all(&man)?;
-    output(engenho().arg("man").arg(&man))?;
-    output(Command::new("gzip").arg("-9nr").arg(&man))?;
-    for (from, to) in [
-        ("LICENSE", "copyright"),
-        ("CHANGELOG.md", "CHANGELOG.md"),
-        ("packaging/monitoring/alerts.yaml", "alerts.yaml"),
-        ("packaging/monitoring/dashboard.json", "dashboard.json"),
-    ] {
-        write(
-            &share.join("doc/engenho").join(to),
-            &read(&workspace.join(from))?,
-            0o644,
-        )?;
-    }
-    let mut notices = Command::new("python3");
-    notices.arg(workspace.join("scripts/third_party.py")).arg(FEATURES);
-    notices.args(["--target", &arch.target()]);
-    output(notices.arg(share.join("doc/engenho")))?;
-    Ok(())
+/// Returns the commit that a binary reports. Its version must be that of the packages.
+fn commit_of(binary: &Path, arch: Arch) -> Result<String> {
+    let report = output(arch.command(binary).args(["version", "-o", "json"]))?;
+    let report: serde_json::Value = serde_json::from_slice(&report).context("failed to parse `engenho version`")?;
+    ensure!(
+        report["version"] == VERSION,
+        "the binary has version {}, but this checkout has {VERSION}; package it from its own checkout",
+        report["version"]
+    );
+    Ok(report["commit"].as_str().unwrap_or(source::UNKNOWN_COMMIT).to_owned())
 }
 
-fn add_control(root: &Path, arch: &str, binary: &[u8]) -> Result<()> {
-    let sources = crate::workspace().join("packaging/debian");
-    let control = fs::read_to_string(sources.join("control"))?
-        .replace("@VERSION@", VERSION)
-        .replace("@ARCH@", arch)
-        .replace("@KIB@", &(binary.len() / 1024).to_string())
-        .replace("@GLIBC@", &format!("2.{}", glibc_minor(binary)?));
-    write(&root.join("DEBIAN/control"), control.as_bytes(), 0o644)?;
-    for script in ["postinst", "postrm", "prerm"] {
-        write(
-            &root.join("DEBIAN").join(script),
-            &fs::read(sources.join(script))?,
-            0o755,
-        )?;
-    }
-    Ok(())
+/// Returns a command without the variables that would change its output, such as `RUSTFLAGS`, `TAR_OPTIONS` and `TZ`.
+fn isolated(program: impl AsRef<OsStr>) -> Command {
+    let is_inherited = |name: &OsStr| {
+        INHERITED
+            .iter()
+            .any(|prefix| name.to_string_lossy().starts_with(prefix))
+    };
+    let mut command = Command::new(program);
+    command.env_clear();
+    command.envs(std::env::vars_os().filter(|(name, _)| is_inherited(name)));
+    command.env("LC_ALL", "C").env("TZ", "UTC");
+    command
 }
 
-/// Returns the highest `N` of the symbol versions `GLIBC_2.N` that a binary needs.
-fn glibc_minor(binary: &[u8]) -> Result<u32> {
-    let versions = binary.split(|byte| *byte == 0).filter_map(|text| match text {
-        // Packed relocations came with glibc 2.36.
-        b"GLIBC_ABI_DT_RELR" => Some(&b"36"[..]),
-        _ => text.strip_prefix(b"GLIBC_2."),
-    });
-    let minors = versions.filter_map(|rest| str::from_utf8(rest).ok()?.split('.').next()?.parse().ok());
-    minors.max().context("the binary is not linked against glibc")
+/// Returns the first line of a command's output.
+fn first_line(command: &mut Command) -> Result<String> {
+    let text = String::from_utf8(output(command)?)?;
+    Ok(text.lines().next().unwrap_or_default().to_owned())
 }
 
 fn read(path: &Path) -> Result<Vec<u8>> {
@@ -239,28 +294,4 @@ fn output(command: &mut Command) -> Result<Vec<u8>> {
         String::from_utf8_lossy(&output.stderr)
     );
     Ok(output.stdout)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::Arch;
-
-    #[test]
-    fn architecture_comes_from_the_elf_header() {
-        let header = |magic: &[u8], machine| [magic, &[0; 14], &[machine, 0]].concat();
-        assert_eq!(Arch::of(&header(b"\x7fELF", 62)).unwrap(), Arch::Amd64);
-        assert_eq!(Arch::of(&header(b"\x7fELF", 183)).unwrap(), Arch::Arm64);
-        for other in [header(b"\x7fELF", 40), header(b"#!/b", 62), b"\x7fELF".to_vec()] {
-            assert!(Arch::of(&other).is_err());
-        }
-    }
-
-    #[test]
-    fn glibc_minor_returns_highest_version() {
-        assert_eq!(
-            super::glibc_minor(b"\0GLIBC_2.9\0GLIBC_2.34\0GLIBC_2.2.5\0GLIBC_PRIVATE\0").unwrap(),
-            34
-        );
-        assert_eq!(super::glibc_minor(b"\0GLIBC_2.34\0GLIBC_ABI_DT_RELR\0").unwrap(), 36);
-    }
 }
