@@ -119,7 +119,7 @@ pub(super) async fn start(
     match start {
         Start::Found(genesis) => found(&shared, genesis).await?,
         // The first start ended after it had written the member file, and perhaps before it had committed the genesis.
-        Start::Continue(membership) if membership.version() == crate::Version::default() => {
+        Start::Continue(membership) if membership.version().index == 0 => {
             found(&shared, membership.chain().genesis_block().clone()).await?
         }
         Start::Continue(membership) => {
