@@ -9,6 +9,7 @@ mod client;
 mod commands;
 mod dishonest;
 mod disk;
+mod env;
 mod etcd;
 mod fenced;
 mod founding;

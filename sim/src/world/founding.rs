@@ -15,7 +15,8 @@ use sim_plan::founding::{FoundingStep, LISTED};
 use sim_plan::plan::{Action, DiskFate, Plan};
 use tokio::sync::mpsc;
 
-use super::host::{Host, MESH_PORT, SimEntropy, VERSION};
+use super::env::SimEntropy;
+use super::host::{Host, MESH_PORT, VERSION};
 use super::mesh::{SimJoinDialer, serve_greetings};
 use super::recorder::Recorder;
 use super::runner::{Outcome, World};

@@ -28,7 +28,7 @@ use revoada::{
     Timing,
 };
 use revoada_core::chain::Genesis;
-use revoada_core::env::{Clock, Entropy};
+use revoada_core::env::Clock;
 use revoada_core::health::Verdicts;
 use revoada_core::key::SecretKey;
 use revoada_core::policy::Policy;
@@ -43,6 +43,7 @@ use turmoil::net::TcpListener;
 use super::commands::{execute, format_result};
 use super::dishonest::{self, ByzantineMember};
 use super::disk::MachineDisk;
+use super::env::{SimClock, SimEntropy};
 use super::fenced;
 use super::mesh::{BeaconDirectory, SimJoinDialer, SimMesh, SimMeshConfig};
 use super::recorder::{Recorder, RecordingStores};
@@ -265,26 +266,6 @@ impl Host {
 
     pub fn member_dir(&self) -> PathBuf {
         PathBuf::from(format!("/k{}", self.keys.load(Ordering::Relaxed)))
-    }
-}
-
-struct SimClock {
-    host: Arc<Host>,
-}
-
-impl Clock for SimClock {
-    fn unix_ms(&self) -> u64 {
-        let now = EPOCH_MS + turmoil::sim_elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64);
-        now.saturating_add_signed(self.host.skew_ms.load(Ordering::Relaxed))
-    }
-}
-
-/// Deterministic entropy, from the process's seeded random source.
-pub struct SimEntropy;
-
-impl Entropy for SimEntropy {
-    fn fill(&self, out: &mut [u8]) {
-        getrandom::fill(out).expect("the simulated source never fails");
     }
 }
 
