@@ -2,7 +2,6 @@
 //!
 //! The released argument types cannot grow, so [`Cli`](super::Cli) adds these, and its field `effective` has their values.
 
-use std::ffi::OsStr;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
@@ -47,7 +46,7 @@ pub(crate) enum JoinSecretTask {
     #[command(after_help = "Examples:\n  engenho join-secret add node-secret")]
     Add {
         /// File with the secret, or `-` for standard input
-        #[arg(value_name = "FILE", value_parser = SecretPath)]
+        #[arg(value_name = "FILE", value_parser = secret_path())]
         file: PathBuf,
         #[command(flatten)]
         output: OutputFlag,
@@ -78,21 +77,20 @@ impl JoinSecretTask {
     }
 }
 
-/// Parser of a path that refuses the secret itself, which clap's own errors would print.
-#[derive(Clone)]
-struct SecretPath;
+/// Returns the error for a secret in the place of an argument. Unlike clap's, it does not print the value.
+pub(super) fn misplaced() -> CommandError {
+    CommandError::usage(
+        "a join secret is not accepted as an argument or a setting, where others could read it",
+        format!("save it in a file and pass that file's path, or set {VARIABLE}"),
+    )
+}
 
-impl TypedValueParser for SecretPath {
-    type Value = PathBuf;
-
-    fn parse_ref(&self, command: &clap::Command, arg: Option<&Arg>, value: &OsStr) -> Result<PathBuf, clap::Error> {
-        if value.to_string_lossy().contains(PREFIX) {
-            let message =
-                format!("expected the path of a file, but got a join secret: save it in a file, or set {VARIABLE}");
-            return Err(clap::Error::raw(clap::error::ErrorKind::ValueValidation, message));
-        }
-        PathBufValueParser::new().parse_ref(command, arg, value)
-    }
+/// Parses a path, but refuses the secret itself, which `config show` would print.
+fn secret_path() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().try_map(|path| match path.to_string_lossy().contains(PREFIX) {
+        true => Err("expected the path of a file"),
+        false => Ok(path.clone()),
+    })
 }
 
 /// Returns the flags of the commands that configure a member.
@@ -101,7 +99,7 @@ pub(super) fn flags() -> [Arg; 2] {
         Arg::new(FILE_KEY)
             .long(FILE_KEY)
             .value_name("FILE")
-            .value_parser(SecretPath)
+            .value_parser(secret_path())
             .help_heading("Unattended setup")
             .help("Create or join a cluster with the join secret in this file, or in ENGENHO_JOIN_SECRET; ignored once the member has joined"),
         Arg::new(PEERS_KEY)
@@ -240,15 +238,16 @@ mod tests {
     #[test]
     fn secret_in_place_of_its_path_is_refused_and_not_printed() {
         let secret = format!("{PREFIX}abcdef");
-        for words in [["up", "--join-secret-file"], ["join-secret", "add"]] {
+        for words in [
+            ["up", "--join-secret-file"],
+            ["join-secret", "add"],
+            ["up", "--witness"],
+        ] {
             let line = ["engenho", words[0], words[1], &secret].map(std::ffi::OsString::from);
             let Err(crate::cli::ParseError::Usage(error)) = crate::cli::parse(&line) else {
                 panic!("{words:?} was accepted");
             };
-            assert!(
-                error.message.contains(VARIABLE) && !error.message.contains("abcdef"),
-                "{error}"
-            );
+            assert!(error == misplaced(), "{error}");
         }
     }
 }

@@ -183,6 +183,9 @@ fn parse_once(arguments: &[OsString], settings: &ConfigFile) -> Result<(Cli, Com
 /// Converts a clap error to a one-line message and a one-line hint.
 fn describe(error: &clap::Error, command: &Command, arguments: &[OsString], settings: &ConfigFile) -> CommandError {
     let text = error.render().to_string();
+    if text.contains(revoada_core::join_secret::PREFIX) {
+        return super::join_secret::misplaced();
+    }
     let mut paragraphs = text.split("\n\n");
     let first = paragraphs.next().unwrap_or_default();
     let mut message = one_line(first.strip_prefix("error: ").unwrap_or(first));

@@ -10,19 +10,19 @@ use engenho_member::settings::RequestedSettings;
 use foundation::task;
 use revoada::member::{Arrival, Rendezvous};
 use revoada::quic::QuicJoinDialer;
-use revoada::{Member, RequestedName};
+use revoada::{JoinDialer, Member, RequestedName};
 use revoada_core::chain::Block;
 use revoada_core::join_secret;
 use revoada_core::key::SecretKey;
-use revoada_mesh::Identity;
 use revoada_mesh::quic::JoinListener;
+use revoada_mesh::{AddressSource, Identity, QuicMesh};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::VERSION;
 use super::config::RunConfig;
 use crate::cli::EffectiveConfig;
-use crate::cli::join_secret::{SecretSettings, load};
+use crate::cli::join_secret::{SecretSettings, load, peers};
 use crate::output::progress::Progress;
 
 /// Maximum number of greetings that wait for an answer.
@@ -138,4 +138,23 @@ pub(super) async fn record(member: &Member, settings: &SecretSettings) -> Result
         );
     }
     Ok(())
+}
+
+/// Gives the mesh the current addresses of the names in `--join-peers`, which containers change at each start. Once is
+/// enough, because the machine that starts last resolves all others.
+pub(super) fn resolve_peers(member: &Member, mesh: &Arc<QuicMesh>, flags: &EffectiveConfig) {
+    let mut names = peers(flags);
+    names.retain(|peer| peer.parse::<std::net::SocketAddr>().is_err());
+    for name in names {
+        let (view, me, mesh) = (member.membership_view(), member.id(), Arc::clone(mesh));
+        let resolving = member.stop_token().run_until_cancelled_owned(async move {
+            let addresses = QuicJoinDialer.resolve(&name).await.unwrap_or_default();
+            for replica in view.replicas().into_iter().filter(|replica| *replica != me) {
+                for address in &addresses {
+                    mesh.add_address(replica, *address, AddressSource::Given);
+                }
+            }
+        });
+        member.run(task::isolated("peer lookup", async { resolving.await.unwrap_or(()) }));
+    }
 }

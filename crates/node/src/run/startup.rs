@@ -78,8 +78,9 @@ pub async fn run(
         (None, Mode::Up) => join_secret::load(&source.effective)?,
         (Some(_), Mode::Up) => rendezvous::settings_of_member(&source.effective),
     };
+    let is_resuming = stored.is_some();
     let mut arrival = None;
-    if let Some(settings) = secret.clone().filter(|_| stored.is_none()) {
+    if let Some(settings) = secret.clone().filter(|_| !is_resuming) {
         // An open port would pass a load balancer's health check.
         drop(tcp);
         let first = rendezvous::FirstStart {
@@ -152,6 +153,9 @@ pub async fn run(
     let warnings = Arc::new(Warnings::with_control_keys(keys::of_control_members()));
     let settings = Settings::new(at_start, &member, &stores, &key_store, &warnings);
     Box::pin(startup.prepare_cluster(&member, &trust, founding, &settings)).await?;
+    if is_resuming {
+        rendezvous::resolve_peers(&member, &mesh, &source.effective);
+    }
     if let Some(secret) = &secret {
         let recorded = Box::pin(rendezvous::record(&member, secret)).await;
         recorded.context("failed to record the join secret in the new cluster")?;
