@@ -30,7 +30,7 @@ const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_secs(2);
 const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Variable with the exit status of a member that is no longer admitted. The systemd unit sets it, and names the same
 /// status in `RestartPreventExitStatus`.
-const REMOVED_EXIT_STATUS: &str = "ENGENHO_REMOVED_EXIT_STATUS";
+pub(super) const REMOVED_EXIT_STATUS: &str = "ENGENHO_REMOVED_EXIT_STATUS";
 
 /// Runs a member, which creates a cluster if it has no cluster, no ticket file and no join secret.
 pub fn up(args: UpArgs, data_dir: &Path, effective: EffectiveConfig) -> Result<(), CommandError> {

@@ -7,13 +7,13 @@ use engenho_admin::Client;
 use engenho_admin::api::{FullStatus, TicketRequest};
 use engenho_host::identity::has_been_member;
 
-use super::STARTING_PERIOD;
 use super::access::{self, UserKubeconfigs};
 use super::api_relay::ApiRelay;
 use super::discovery::{self, Announcer};
 use super::namespaces::MemberNamespaces;
 use super::process::{ChildMember, SpawnOptions};
 use super::screen::{self, Screen};
+use super::{PERIOD, STARTING_PERIOD};
 use crate::output::{CommandError, changes};
 
 /// Maximum wait for the first member to become ready.
@@ -39,6 +39,7 @@ pub(super) struct DevCluster {
     /// The kubeconfig to show to the user and its text, once it has been written.
     pub kubeconfig: Option<(PathBuf, String)>,
     kubeconfig_due: Instant,
+    started: Instant,
     pub pods_disabled: Option<String>,
     /// Lines to print when the cluster stops.
     pub summary: Vec<String>,
@@ -64,6 +65,7 @@ impl DevCluster {
             relay,
             kubeconfig: None,
             kubeconfig_due: Instant::now(),
+            started: Instant::now(),
             pods_disabled: None,
             summary: Vec::new(),
         }
@@ -102,13 +104,18 @@ impl DevCluster {
             .any(|member| member.is_alive() && !member.is_ready())
         {
             self.show("Starting the members. Ctrl-C stops them.");
-            tokio::time::sleep(STARTING_PERIOD).await;
+            self.pause().await;
             self.poll().await;
             if is_strict {
                 self.require_all_members()?;
             }
         }
         Ok(())
+    }
+
+    /// Waits between two polls of a start. The longer that takes, the more the members need the processor themselves.
+    pub async fn pause(&self) {
+        tokio::time::sleep((self.started.elapsed() / 50).clamp(STARTING_PERIOD, PERIOD)).await;
     }
 
     /// Starts the members that have exited.
@@ -233,7 +240,7 @@ impl DevCluster {
                     "run again with --logs to see the members' logs",
                 ));
             }
-            tokio::time::sleep(STARTING_PERIOD).await;
+            self.pause().await;
         }
     }
 

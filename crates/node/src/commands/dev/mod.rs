@@ -41,7 +41,7 @@ use crate::output::CommandError;
 
 /// Interval between status polls.
 const PERIOD: Duration = Duration::from_millis(250);
-/// The same while the cluster starts.
+/// The same at the beginning of a start.
 const STARTING_PERIOD: Duration = Duration::from_millis(25);
 
 /// Runs a subcommand. Without one, starts the members, shows their status, and stops them all on Ctrl-C.

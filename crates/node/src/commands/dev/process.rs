@@ -23,12 +23,15 @@ use super::os;
 use super::pods::{kubelet_config, write_kubelet_config};
 use super::ports::Ports;
 use super::settings::Settings;
+use crate::commands::member::REMOVED_EXIT_STATUS;
 use crate::output::{CommandError, clean};
 
 /// A member's log, in its data directory.
 pub const LOG_FILE: &str = "engenho.log";
 /// Time that a member gets to stop before it is killed.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
+/// Exit status of a member that has left or was expelled, which is no failure of the cluster.
+const REMOVED: i32 = 78;
 /// Number of log lines shown for a member that exited.
 const TAIL_LINES: usize = 12;
 const TAIL_BYTES: u64 = 16 * 1024;
@@ -71,6 +74,7 @@ impl SpawnOptions {
         for name in &self.inherited {
             command.env_remove(name);
         }
+        command.env(REMOVED_EXIT_STATUS, REMOVED.to_string());
         os::die_with_parent(&mut command);
         // A separate process group, so that Ctrl-C reaches only this process, which then stops its children.
         command.arg("--data-dir").arg(data_dir).process_group(0);
@@ -95,7 +99,7 @@ pub struct ChildMember {
     child: Option<Child>,
     started: Option<Instant>,
     ready: bool,
-    /// The reason that the process exited, until it is started again.
+    /// The reason that the process failed, until it is started again.
     pub failure: Option<CommandError>,
 }
 
@@ -264,7 +268,7 @@ impl ChildMember {
         self.child = None;
         let tail = tail(&self.log).unwrap_or_else(|error| format!("  (failed to read the log: {error})"));
         self.has_state |= self.ready;
-        self.failure = Some(failure(&self.name, status, &tail));
+        self.failure = (status.code() != Some(REMOVED)).then(|| failure(&self.name, status, &tail));
         Some(format!(
             "{} exited ({status}); last lines of {}:\n{tail}",
             self.name,

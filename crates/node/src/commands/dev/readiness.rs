@@ -28,8 +28,7 @@ pub(super) struct Readiness<'a> {
 impl Readiness<'_> {
     /// Asks each member, and the API through the cluster's kubeconfig. The error is the first thing that is missing.
     pub async fn check(&self) -> Result<()> {
-        let names = Vec::from_iter((1..=self.settings.nodes).map(|number| format!("n{number}")));
-        futures_util::future::try_join_all(names.iter().map(|name| self.check_member(name))).await?;
+        let names = self.check_members().await?;
         let access = read_kubeconfig(&self.dir.join(KUBECONFIG)).context("failed to read the kubeconfig")?;
         let client = forward::client(&access)?;
         let get = async |path: &str| {
@@ -69,7 +68,23 @@ impl Readiness<'_> {
         Ok(())
     }
 
-    async fn check_member(&self, name: &str) -> Result<()> {
+    /// Checks the members, and returns their names. Those that have left or were expelled do not count.
+    async fn check_members(&self) -> Result<Vec<String>> {
+        let all = Vec::from_iter((1..=self.settings.nodes).map(|number| format!("n{number}")));
+        let checked = futures_util::future::join_all(all.iter().map(|name| self.check_member(name))).await;
+        let admitted = checked.iter().flatten().next().filter(|_| !self.is_new).cloned();
+        let mut names = Vec::new();
+        for (name, result) in all.into_iter().zip(checked) {
+            if admitted.as_ref().is_none_or(|admitted| admitted.contains(&name)) {
+                result?;
+                names.push(name);
+            }
+        }
+        Ok(names)
+    }
+
+    /// Checks one member, and returns the names of all members that it knows.
+    async fn check_member(&self, name: &str) -> Result<Vec<String>> {
         let client = Client::new(&self.dir.join(name));
         let status = match tokio::time::timeout(REQUEST_DEADLINE, client.status()).await {
             Ok(Ok(status)) => status.cluster,
@@ -83,7 +98,7 @@ impl Readiness<'_> {
         let lacks_voters =
             usize::from(self.settings.nodes) >= VOTERS_MIN && (voters < VOTERS_MIN || !status.transitions.is_empty());
         ensure!(!(self.is_new && lacks_voters), "the cluster is still adding voters");
-        Ok(())
+        Ok(members.iter().map(|member| member.name.clone()).collect())
     }
 }
 

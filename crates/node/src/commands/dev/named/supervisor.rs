@@ -24,7 +24,7 @@ use super::super::process::SpawnOptions;
 use super::super::readiness::Readiness;
 use super::super::run::{Plan, Signals};
 use super::super::screen::Screen;
-use super::super::{PERIOD, STARTING_PERIOD, cleanup, pods, random};
+use super::super::{PERIOD, cleanup, pods, random};
 use super::store::{Named, Record};
 use crate::commands::member::listen;
 use crate::output::CommandError;
@@ -245,7 +245,7 @@ async fn start_members(
                 Ok(()) => return Ok::<(), CommandError>(()),
                 Err(error) => missing = Some(format!("{error:#}")),
             }
-            tokio::time::sleep(STARTING_PERIOD).await;
+            cluster.pause().await;
             cluster.poll().await;
             cluster.require_all_members()?;
         }
