@@ -4,6 +4,7 @@ mod addons;
 mod addresses;
 mod configuration;
 mod dev;
+mod dev_named;
 mod image_stream;
 mod init;
 mod install;
