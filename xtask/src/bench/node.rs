@@ -5,6 +5,7 @@
 mod backups;
 mod claims;
 mod containerd;
+mod dev;
 mod encryption;
 mod failures;
 mod pods;
@@ -41,7 +42,7 @@ pub fn measure(binary: &Path, args: &NodeArgs) -> anyhow::Result<Report> {
         }
         (_, true) => false,
     };
-    let mut rows = Vec::new();
+    let mut rows = dev::measure(binary)?;
     let embedded = Testbed::with(binary, "embedded", &mut rows, async |testbed, rows| {
         let stats = pods::measure(testbed).await?;
         stats.report("", true, rows);
