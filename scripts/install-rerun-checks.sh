@@ -23,7 +23,7 @@ expect() {
 restarts() { local before; before=$(pid); expect 0 true ready "$@"; [ "$(pid)" != "$before" ]; }
 stays() { local before; before=$(pid); "$@"; [ "$(pid)" = "$before" ]; }
 start_peer() {
-  systemd-run --quiet --collect --unit peer --service-type notify "$@" "$new" up "${peer[@]}"
+  systemd-run --quiet --collect --unit peer --service-type notify "$new" up "${peer[@]}" "$@"
 }
 # package VERSION BINARY SCRIPT...
 package() {
@@ -84,3 +84,15 @@ expect 1 true failed - --wait 3m <ticket
 "$new" uninstall --data --yes >out
 systemctl stop peer
 echo "ok: a member waits for its peer, and a spent ticket ends the wait"
+
+rm -r peer
+"$new" join-secret generate --out secret >out
+listed=(--join-peers '127.0.0.1:7443,127.0.0.1:17443')
+ENGENHO_JOIN_SECRET=$(cat secret) expect 3 true waiting "${listed[@]}" --wait 10s
+[ "$(grep -rlFf secret out err /etc/engenho /etc/systemd/system "/proc/$(pid)"/{cmdline,environ})" = /etc/engenho/join-secret ]
+stays expect 3 false waiting "${listed[@]}" --join-secret-file - --wait 1s <secret
+start_peer "${listed[@]}" --join-secret-file "$PWD/secret"
+stays expect 0 false ready "${listed[@]}" --join-secret-file secret --wait 3m
+"$new" uninstall --data --yes >out
+systemctl stop peer
+echo "ok: two machines form a cluster from a secret"

@@ -70,7 +70,7 @@ impl ConfigFile {
                     path.display(),
                     error.message()
                 ),
-                syntax_hint(text),
+                super::kind::file_hint(text).unwrap_or_else(|| syntax_hint(text)),
             )
         })?;
         for warning in respelled_names(text) {

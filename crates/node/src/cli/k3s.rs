@@ -4,7 +4,7 @@
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 /// Names separated by spaces, and their advice.
-type Table = &'static [(&'static str, &'static str)];
+pub(super) type Table = &'static [(&'static str, &'static str)];
 
 /// Flags of `k3s server` and `k3s agent` that `engenho up` lacks. They are also the keys of k3s's config.yaml.
 #[rustfmt::skip]
@@ -106,7 +106,7 @@ const COMPONENTS: Table = &[
     ("runtimes", "omit it: there is no equivalent"),
 ];
 
-fn advice(table: Table, name: &str) -> Option<&'static str> {
+pub(super) fn advice(table: Table, name: &str) -> Option<&'static str> {
     table
         .iter()
         .find(|row| row.0.split(' ').any(|own| own == name))

@@ -24,6 +24,7 @@ mod install_flags;
 pub(crate) mod join_secret;
 pub(crate) mod k3s;
 mod keys;
+mod kind;
 mod lifecycle;
 mod node_flags;
 mod otlp_flags;

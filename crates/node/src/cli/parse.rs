@@ -193,7 +193,7 @@ fn describe(error: &clap::Error, command: &Command, arguments: &[OsString], sett
         message = format!("{message} ({origin})");
     }
     let invoked = invoked(command, arguments);
-    if let Some(hint) = super::k3s::hint(error, &invoked) {
+    if let Some(hint) = super::kind::hint(error, arguments).or_else(|| super::k3s::hint(error, &invoked)) {
         return CommandError::usage(message, hint);
     }
     if is_split_ticket(error, arguments) {

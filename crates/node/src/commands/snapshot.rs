@@ -94,6 +94,7 @@ async fn save(args: &SnapshotFileArgs, salvage: bool, data_dir: &Path) -> Result
         let message = "a snapshot cannot be written to standard output".to_owned();
         return Err(CommandError::usage(message, "give a file name or an s3:// URL"));
     }
+    super::stream::require_file(&args.file)?;
     // The member writes the file and may have a private /tmp, so the temporary file goes in the data directory.
     let passphrases = Passphrases::read(&args.passphrase_file, data_dir)?;
     let (passphrase, remote) = (passphrases.first().clone(), S3Object::of(args, data_dir)?);

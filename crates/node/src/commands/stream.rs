@@ -35,6 +35,20 @@ pub(super) fn is_transient(path: &Path) -> bool {
     is_own || is_stdin(path) || path.metadata().is_ok_and(|found| found.file_type().is_fifo())
 }
 
+/// Refuses a pipe or a file descriptor as a path that the member opens.
+pub(super) fn require_file(path: &Path) -> Result<(), CommandError> {
+    match is_transient(path) {
+        true => Err(CommandError::usage(
+            format!(
+                "{} is a pipe or a file descriptor, which the member cannot open",
+                path.display()
+            ),
+            "pass the path of a regular file",
+        )),
+        false => Ok(()),
+    }
+}
+
 /// Adds the way out to an error about `-`, or about a process substitution that sudo has closed.
 pub(super) fn explain(mut error: CommandError) -> CommandError {
     if error.message.contains("No such file or directory") {

@@ -55,6 +55,9 @@ pub async fn upgrade(args: UpgradeArgs, flags: &EffectiveConfig, target: &Target
 }
 
 async fn roll_out(client: &Client, args: UpgradeArgs, flags: &EffectiveConfig) -> Result<(), CommandError> {
+    let manifest = flags.values("manifest").iter().map(std::path::Path::new);
+    let mut files = args.binaries.iter().map(|path| path.as_path()).chain(manifest);
+    files.try_for_each(super::stream::require_file)?;
     if !args.yes {
         let question = "Members restart with the new binary one at a time. Pods keep running. \
                         engenho 0.1.0 cannot run in this cluster afterwards.";

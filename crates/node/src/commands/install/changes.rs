@@ -18,6 +18,7 @@ use crate::run::install_guard::{self, SavedFile};
 pub enum Kind {
     Binary,
     Ticket,
+    JoinSecret,
     Environment,
     Configuration,
     SavedConfiguration,
@@ -80,7 +81,7 @@ impl Changes {
         let Ok(found) = target.metadata().map(|found| found.permissions().mode()) else {
             return self.add(Action::Create, kind, path, Edit::Write(content, mode));
         };
-        let is_exposed = kind == Kind::Ticket && found & 0o077 != 0;
+        let is_exposed = matches!(kind, Kind::Ticket | Kind::JoinSecret) && found & 0o077 != 0;
         if !has_content(&target, &content) {
             self.add(Action::Update, kind, path, Edit::Write(content, mode));
         } else if is_exposed || mode & !found & 0o100 != 0 {
@@ -151,6 +152,12 @@ impl Changes {
 
     pub fn has(&self, kind: Kind) -> bool {
         self.0.iter().any(|change| change.kind == kind)
+    }
+
+    /// Returns whether a file of this kind gets new content.
+    pub fn writes(&self, kind: Kind) -> bool {
+        let is_written = |change: &Change| change.kind == kind && matches!(change.edit, Edit::Write(..));
+        self.0.iter().any(is_written)
     }
 
     /// Returns whether a file changes that the member reads when it starts.

@@ -4,6 +4,7 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
+use anyhow::Context;
 use engenho_host::failure::FailureKind;
 use engenho_host::identity::has_been_member;
 use engenho_host::paths::Paths;
@@ -14,7 +15,8 @@ use revoada::{MEMBER_FILE, MemberTrust, MembershipView};
 
 use super::files::{BINARY, PACKAGED_BINARY};
 use crate::cli::EffectiveConfig;
-use crate::output::CommandError;
+use crate::commands::snapshot::note;
+use crate::output::{CommandError, clean};
 use crate::run::{FOUNDING_FILE, VERSION};
 
 /// Refuses data that this binary cannot open. Returns the member's view of its cluster, if it has a readable one.
@@ -25,7 +27,7 @@ pub fn check_own(data_dir: &Path, warnings: &mut Vec<String>) -> Result<Option<M
             .map(drop)
             .map_err(|error| refusal(data_dir, error))?,
         None if has_been_member(data_dir) => warnings.push(format!(
-            "{} is missing or damaged, so the format level and the Kubernetes version were not checked",
+            "{} is missing or damaged, so the format level, the Kubernetes version and the signature were not checked",
             data_dir.join(MEMBER_FILE).display()
         )),
         None => {}
@@ -53,12 +55,23 @@ pub fn check_settings(data_dir: &Path, view: &MembershipView, settings: &Effecti
     checked.map_err(|error| CommandError::from(error).with_kind(FailureKind::Refused))
 }
 
-/// Refuses another binary that cannot open the data.
+/// Refuses this binary if the cluster has release keys, and none has signed it. Returns the signer's fingerprint.
+pub fn check_signature(data_dir: &Path) -> Result<Option<String>, CommandError> {
+    let own = engenho_upgrade::installed_path().context("failed to find this binary")?;
+    let checked = engenho_upgrade::check_binary(data_dir, &own);
+    checked.map_err(|error| CommandError::from(error).with_kind(FailureKind::Refused))
+}
+
+/// Refuses a package's binary that cannot open the data. A package has no manifest, so the signature is only a warning.
 pub async fn check_other(binary: &Path, data_dir: &Path) -> Result<(), CommandError> {
     // Data that this binary cannot read is no reason to keep this binary.
     let Ok(Some(view)) = load_view(data_dir) else {
         return Ok(());
     };
+    if let Err(error) = engenho_upgrade::check_binary(data_dir, binary) {
+        let cause = CommandError::from(error).message;
+        note(&format!("warning: the package was not verified: {}", clean(&cause)));
+    }
     let checked = engenho_upgrade::check_replacement(binary, &view).await;
     checked.map_err(|error| CommandError::from(error).with_kind(FailureKind::Refused))
 }

@@ -12,6 +12,8 @@ pub const BINARY: &str = "/usr/local/bin/engenho";
 pub const PACKAGED_BINARY: &str = "/usr/bin/engenho";
 /// File that holds the ticket until the member has joined.
 pub const TICKET: &str = "/etc/engenho/ticket";
+/// The copy of the join secret.
+pub const JOIN_SECRET: &str = "/etc/engenho/join-secret";
 /// Environment variables of the service.
 pub const ENVIRONMENT: &str = "/etc/engenho/env";
 /// The service's default data directory.

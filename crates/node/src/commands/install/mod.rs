@@ -8,6 +8,7 @@ mod files;
 mod readiness;
 mod report;
 mod running;
+mod secret;
 mod service;
 mod settings;
 mod stop_timeout;
@@ -23,7 +24,7 @@ use engenho_host::identity;
 use revoada_core::ticket::Ticket;
 
 use self::changes::{Action, Changes, Kind};
-use self::files::{BINARY, DATA_DIR, PACKAGED_BINARY, Root, TICKET};
+use self::files::{BINARY, DATA_DIR, JOIN_SECRET, PACKAGED_BINARY, Root, TICKET};
 use self::readiness::{Outcome, State, Waiter};
 use self::report::Report;
 use self::running::Service;
@@ -33,7 +34,7 @@ pub use self::uninstall_source::uninstall_source;
 use super::snapshot::note;
 use super::{block_on, config, member};
 use crate::cli::values::Seconds;
-use crate::cli::{CONFIG_FILE, EffectiveConfig, Init, InstallArgs};
+use crate::cli::{CONFIG_FILE, EffectiveConfig, Init, InstallArgs, join_secret};
 use crate::output::CommandError;
 use crate::run::install_guard::{self, SavedFile};
 
@@ -49,6 +50,8 @@ struct Installation {
     data_dir: PathBuf,
     /// The member joins a cluster, and does not create one.
     joins: bool,
+    /// Fingerprint of the cluster's release key with which the binary was verified.
+    signer: Option<String>,
     changes: Changes,
     /// `None` in a disk image.
     service: Option<Service>,
@@ -106,12 +109,17 @@ async fn prepare(root: Root, args: &InstallArgs, given: &EffectiveConfig) -> Res
     let is_member = identity::has_been_member(&stored);
     let mut warnings = Vec::new();
     let view = data_check::check_own(&stored, &mut warnings)?;
+    let has_secret = secret::is_given(given, is_member);
+    if has_secret {
+        configuration.set(join_secret::FILE_KEY, JOIN_SECRET);
+    }
+    let joins = ticket.is_some() || configuration.has("ticket-file") || configuration.has(join_secret::FILE_KEY);
     if let Some(ticket) = &ticket {
         check_ticket(ticket, &stored, is_member)?;
         configuration.set("ticket-file", TICKET);
         let class = revoada_core::Class::of_flag(ticket.witness);
         warnings.extend(crate::cli::ignored::admission_warnings(given, class, None));
-    } else if args.witness && !is_member && !configuration.has("ticket-file") {
+    } else if args.witness && !is_member && !joins {
         return Err(CommandError::usage(
             "a witness cannot create a cluster",
             "pass a ticket from `engenho ticket`",
@@ -143,6 +151,12 @@ async fn prepare(root: Root, args: &InstallArgs, given: &EffectiveConfig) -> Res
         }
         None => {}
     }
+    if has_secret {
+        secret::store(&root, given, settings, &mut changes)?;
+    } else if !is_member && !configuration.has("ticket-file") && (root.is_live() || !joins) {
+        // Peers without a secret, or a secret that the configuration file names.
+        join_secret::load(&settings)?;
+    }
     changes.environment(&root)?;
     changes.configuration(&root, &configuration)?;
     // A member that runs maintains the guard by itself, and without a readable member file the level is unknown.
@@ -152,6 +166,14 @@ async fn prepare(root: Root, args: &InstallArgs, given: &EffectiveConfig) -> Res
     };
     changes.saved_file(&root, &data_dir, is_guard);
     let ((definition, link), (text, mode)) = (init.paths(), init.definition(binary, &data_dir));
+    let installed_unit = root.read(definition).ok().flatten();
+    let is_new_binary = changes.writes(Kind::Binary)
+        || service.as_ref().is_some_and(Service::has_other_binary)
+        || !installed_unit.is_some_and(|unit| unit.contains(binary));
+    let mut signer = None;
+    if is_new_binary && view.is_some() {
+        signer = data_check::check_signature(&stored)?;
+    }
     changes.file(&root, Kind::Unit, definition, text.into_bytes(), mode);
     changes.link(&root, link, definition);
 
@@ -166,7 +188,8 @@ async fn prepare(root: Root, args: &InstallArgs, given: &EffectiveConfig) -> Res
         }
     }
     Ok(Installation {
-        joins: configuration.has("ticket-file"),
+        joins,
+        signer,
         root,
         init,
         binary,

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use engenho_admin::Client;
 use engenho_admin::api::FullStatus;
+use engenho_admin::{Client, ClientError};
 use engenho_host::failure::FailureKind;
 use engenho_host::identity::has_been_member;
 use serde::Serialize;
@@ -130,6 +130,10 @@ impl Waiter<'_> {
             };
             let outcome = match status {
                 Ok(status) if !service.has_no_process() => Outcome::of(status),
+                // A machine that waits with a join secret refuses every request with its reason.
+                Err(ClientError::Failed(failure)) if self.is_joining() && !service.has_no_process() => {
+                    Outcome::because(State::Waiting, failure.message)
+                }
                 _ => self.without_status(service, has_exited),
             };
             let is_final =
@@ -141,13 +145,17 @@ impl Waiter<'_> {
         }
     }
 
+    fn is_joining(&self) -> bool {
+        self.joins && !has_been_member(self.data_dir)
+    }
+
     fn without_status(&self, service: ServiceState, has_exited: bool) -> Outcome {
         let pid = match service {
             ServiceState::Restarting(pid) => pid,
             ServiceState::Running | ServiceState::Unknown => last_pid(self.data_dir),
             _ => None,
         };
-        let is_joining = self.joins && !has_been_member(self.data_dir);
+        let is_joining = self.is_joining();
         let is_running = !service.has_no_process() && pid.is_some_and(is_alive);
         match join_wait::last(self.data_dir).filter(|_| is_joining) {
             Some((attempt, reason)) if pid == Some(attempt) || is_running => Outcome::because(State::Waiting, reason),

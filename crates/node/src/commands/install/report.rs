@@ -39,6 +39,9 @@ impl Report {
         for warning in &installation.warnings {
             note(&format!("warning: {}", clean(warning)));
         }
+        if let Some(signer) = &installation.signer {
+            self.line(&format!("the binary is signed by the release key {signer}"))?;
+        }
         let (binary, unit) = (installation.binary, installation.init.paths().0);
         let files = format!("{binary}, {CONFIG_FILE} and {unit}");
         self.line(&match (has_changes(installation), self.is_dry_run) {
@@ -113,6 +116,7 @@ fn document(installation: &Installation, outcome: &Outcome) -> serde_json::Value
         "ready": outcome.state == State::Ready,
         "reason": outcome.reason,
         "version": VERSION,
+        "signer": installation.signer,
         "dataDir": installation.data_dir,
         "kubeconfig": has_kubeconfig.then_some(kubeconfig),
         "warnings": warnings,

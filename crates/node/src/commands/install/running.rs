@@ -31,6 +31,7 @@ pub struct Service {
     /// The live process that last locked the data directory.
     pid: Option<u32>,
     status: Option<FullStatus>,
+    has_other_binary: bool,
     /// The process started with files that have changed since.
     is_outdated: bool,
 }
@@ -54,9 +55,10 @@ impl Service {
         }
         let mut warnings = status.iter().flat_map(|status| &status.warnings);
         let has_old_settings = warnings.any(|warning| warning.starts_with(RESTART_WARNING));
-        let has_old_binary = |pid| is_answered && !has_content(Path::new(&format!("/proc/{pid}/exe")), binary);
+        let runs_other = |pid: u32| !has_content(Path::new(&format!("/proc/{pid}/exe")), binary);
+        let has_other_binary = is_answered && pid.is_some_and(runs_other);
         let is_marked = |pid| read_pid(Path::new(PENDING_RESTART)) == Some(pid);
-        let is_outdated = has_old_settings || pid.is_some_and(|pid| is_marked(pid) || has_old_binary(pid));
+        let is_outdated = has_old_settings || has_other_binary || pid.is_some_and(is_marked);
         Self {
             init,
             data_dir: data_dir.to_owned(),
@@ -64,12 +66,18 @@ impl Service {
             is_answered,
             pid,
             status,
+            has_other_binary,
             is_outdated,
         }
     }
 
     pub fn state(&self) -> ServiceState {
         self.state
+    }
+
+    /// Returns whether the member runs another binary than this one.
+    pub fn has_other_binary(&self) -> bool {
+        self.has_other_binary
     }
 
     /// Returns the start or restart that the service needs. One that keeps retrying a join needs neither.

@@ -162,6 +162,7 @@ pub fn run(line: &'static str) -> Result<String> {
     let output = command
         .args(words)
         .env_remove("ENGENHO_TICKET")
+        .env_remove(crate::cli::join_secret::VARIABLE)
         .stdin(Stdio::null())
         .output();
     let output = output.with_context(|| format!("failed to run `{line}`"))?;

@@ -75,11 +75,12 @@ impl Configuration {
         self.document[key] = Item::Value(value);
     }
 
-    /// Sets every key that was given to this command. Paths become absolute, because the service starts in `/`.
+    /// Sets every key that was given to this command. Paths become absolute, because the service starts in `/`. The
+    /// join secret is left to [`super::secret`].
     pub fn merge(&mut self, given: &EffectiveConfig) -> Result<()> {
         for key in cli::member_keys()
             .iter()
-            .filter(|key| given.origin(&key.name) != Origin::Default)
+            .filter(|key| given.origin(&key.name) != Origin::Default && key.name != cli::join_secret::FILE_KEY)
         {
             let mut values = given.values(&key.name).to_vec();
             for value in values.iter_mut().filter(|_| key.is_path) {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::Context;
 use engenho_admin::is_answered;
 
-use super::files::{BINARY, DATA_DIR, ENVIRONMENT, PENDING_RESTART, Root, TICKET};
+use super::files::{BINARY, DATA_DIR, ENVIRONMENT, JOIN_SECRET, PENDING_RESTART, Root, TICKET};
 use super::service::OPENRC_LOG;
 use super::settings::Configuration;
 use crate::cli::{CONFIG_FILE, EffectiveConfig, Init, Origin, UninstallArgs};
@@ -95,6 +95,7 @@ pub(super) fn data_dir(installed: Option<&str>, given: &EffectiveConfig) -> Resu
 fn remove_files(root: &Root) -> anyhow::Result<()> {
     for path in [
         TICKET,
+        JOIN_SECRET,
         ENVIRONMENT,
         OPENRC_LOG,
         PENDING_RESTART,

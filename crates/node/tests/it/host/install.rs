@@ -113,6 +113,42 @@ fn data_of_a_newer_release_is_refused_before_any_change() {
 }
 
 #[test]
+fn join_secret_is_stored_only_in_a_private_file() {
+    side_by_side(async || {
+        let dir = tempfile::tempdir()?;
+        let (root, given) = (dir.path().join("image"), dir.path().join("secret"));
+        let secret = run_cli(binary(), &["join-secret", "generate"]).await?.ok()?;
+        let secret = secret.trim();
+        fs::write(&given, format!("{secret}\r\n"))?;
+        let (file, peers) = (format!("--join-secret-file={}", given.display()), "--join-peers=a,b,c");
+        for incomplete in [file.as_str(), peers] {
+            in_root(&root, &["install", "--init=systemd", incomplete])
+                .await?
+                .refused(2)?;
+        }
+        assert!(!root.exists());
+        let output = in_root(
+            &root,
+            &["install", "--init=systemd", "--witness", "-ojson", &file, peers],
+        )
+        .await?;
+        assert!(!output.stderr.contains(secret) && !output.ok()?.contains(secret));
+        let mut holders = files(&root);
+        holders.retain(|file| {
+            !file.starts_with("usr/") && fs::read_to_string(root.join(file)).is_ok_and(|text| text.contains(secret))
+        });
+        assert_eq!(holders, ["etc/engenho/join-secret"]);
+        let copy = root.join(&holders[0]);
+        assert_eq!(copy.metadata()?.permissions().mode() & 0o777, 0o600);
+        fs::set_permissions(&copy, fs::Permissions::from_mode(0o644))?;
+        assert_eq!(changes(&root, &[&file]).await?, ["chmod joinSecret"]);
+        in_root(&root, &["uninstall"]).await?.ok()?;
+        assert!(!copy.exists());
+        Ok(())
+    });
+}
+
+#[test]
 fn install_keeps_edits_and_uninstall_keeps_data() {
     side_by_side(async || {
         let dir = tempfile::tempdir()?;

@@ -1,0 +1,52 @@
+//! The join secret of an installation. The service reads a private copy, because the given one can be a variable, a pipe
+//! or a file that others can read.
+
+use std::path::Path;
+
+use foundation::input;
+use revoada_core::join_secret::JoinSecret;
+
+use super::changes::{Changes, Kind};
+use super::files::{JOIN_SECRET, Root};
+use crate::cli::EffectiveConfig;
+use crate::cli::join_secret::{self, FILE_KEY, VARIABLE};
+use crate::output::CommandError;
+
+/// Returns whether the command was given a secret to store. A member needs none, so its file may be gone.
+pub fn is_given(given: &EffectiveConfig, is_member: bool) -> bool {
+    let is_usable = |file: &String| !is_member || file == "-" || Path::new(file).exists();
+    std::env::var_os(VARIABLE).is_some() || given.values(FILE_KEY).iter().any(is_usable)
+}
+
+/// Reads the given secret, checks it together with the peers in the merged `settings`, and wants its copy.
+pub fn store(
+    root: &Root,
+    given: &EffectiveConfig,
+    mut settings: EffectiveConfig,
+    changes: &mut Changes,
+) -> Result<(), CommandError> {
+    let source = |file: &String| match file.as_str() {
+        "-" => "/dev/stdin".to_owned(),
+        JOIN_SECRET => root.path(JOIN_SECRET).display().to_string(),
+        file => file.to_owned(),
+    };
+    settings.replace(FILE_KEY, given.values(FILE_KEY).iter().map(source).collect());
+    if let Some(loaded) = join_secret::load(&settings)? {
+        changes.file(
+            root,
+            Kind::JoinSecret,
+            JOIN_SECRET,
+            content(root, &loaded.secret),
+            0o600,
+        );
+    }
+    Ok(())
+}
+
+/// Returns the content of the copy. One that has this secret stays as it is written.
+fn content(root: &Root, secret: &JoinSecret) -> Vec<u8> {
+    let path = root.target(JOIN_SECRET);
+    let is_stored = join_secret::from_file(&path).is_ok_and(|stored| stored.id() == secret.id());
+    let stored = input::read(&path, input::MIB).ok().filter(|_| is_stored);
+    stored.unwrap_or_else(|| format!("{}\n", secret.encode()).into_bytes())
+}
