@@ -111,8 +111,13 @@ impl Init {
             "dead" => ServiceState::Stopped,
             "failed" => ServiceState::Failed,
             state if state.contains("auto-restart") => {
-                let pid = run("systemctl show --property ExecMainPID --value engenho").unwrap_or_default();
-                ServiceState::Restarting(pid.trim().parse().ok())
+                // One query has both, because the next process may have started meanwhile.
+                let both = run("systemctl show --property SubState,ExecMainPID engenho").unwrap_or_default();
+                let property = |prefix: &str| both.lines().find_map(|line| line.strip_prefix(prefix));
+                match property("SubState=").is_some_and(|state| !state.contains("auto-restart")) {
+                    true => ServiceState::Running,
+                    false => ServiceState::Restarting(property("ExecMainPID=").and_then(|pid| pid.parse().ok())),
+                }
             }
             state if state.starts_with("stop") || state.starts_with("final") => ServiceState::Stopping,
             _ => ServiceState::Running,
