@@ -71,7 +71,8 @@ dpkg --purge engenho >out
 echo "ok: the previous release's install and package are refused at format level 6"
 
 start_peer
-"$new" ticket --data-dir peer >ticket
+"$new" ticket --data-dir peer >out
+mv out ticket
 systemctl stop peer
 expect 3 true waiting - --wait 40s <ticket
 expect 3 false waiting - --wait 1s <ticket

@@ -43,7 +43,7 @@ const K3D_COMMANDS: Table = &[
 /// Flags of `kind create cluster` and `k3d cluster create` that `engenho dev` lacks.
 #[rustfmt::skip]
 const DEV_FLAGS: Table = &[
-    ("name n", "pass the name as an argument, as in `engenho dev create NAME`"),
+    ("n", "pass the name as an argument, as in `engenho dev create NAME`"),
     ("image i", "there are no node images: use `engenho dev create --kubernetes-version VERSION`"),
     ("servers s agents a", "use `engenho dev create --nodes N` for all members, whose roles the cluster assigns"),
     ("wait", "the command always waits; `engenho dev create --timeout DURATION` sets the limit"),
@@ -130,9 +130,7 @@ fn command_hint(words: &[&str]) -> Option<String> {
     let mut hints = vec![format!("`{first} {second}` is from {tool}; {advice}")];
     if matches!(key.as_str(), "create/cluster" | "cluster/create") {
         let flags = rest.iter().filter_map(|word| flag_advice(DEV_FLAGS, word));
-        let flags = flags
-            .filter(|(flag, _)| !matches!(*flag, "--name" | "-n"))
-            .take(EXTRAS_MAX);
+        let flags = flags.filter(|(flag, _)| *flag != "-n").take(EXTRAS_MAX);
         hints.extend(flags.map(|(flag, advice)| format!("For {flag}, {advice}")));
     }
     Some(hints.join(". "))

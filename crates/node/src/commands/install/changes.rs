@@ -139,10 +139,9 @@ impl Changes {
             configuration: None,
         };
         let path = data_dir.join(install_guard::FILE);
-        if !is_guard {
-            self.remove(root, Kind::SavedConfiguration, path);
-        } else if !SavedFile::read(&root.path(data_dir)).is_ok_and(|found| found == wanted) {
-            self.file(root, Kind::SavedConfiguration, path, wanted.encode(), 0o600);
+        match is_guard {
+            true => self.file(root, Kind::SavedConfiguration, path, wanted.encode(), 0o600),
+            false => self.remove(root, Kind::SavedConfiguration, path),
         }
     }
 

@@ -160,11 +160,14 @@ async fn prepare(root: Root, args: &InstallArgs, given: &EffectiveConfig) -> Res
     changes.environment(&root)?;
     changes.configuration(&root, &configuration)?;
     // A member that runs maintains the guard by itself, and without a readable member file the level is unknown.
+    let saved = SavedFile::read(&stored)?;
     let is_guard = match &view {
         Some(view) if args.no_start || !root.is_live() => install_guard::is_needed(view),
-        _ => is_member && SavedFile::read(&stored)?.is_guard,
+        _ => saved.is_guard,
     };
-    changes.saved_file(&root, &data_dir, is_guard);
+    if saved.configuration.is_some() || is_guard != saved.is_guard {
+        changes.saved_file(&root, &data_dir, is_guard);
+    }
     let ((definition, link), (text, mode)) = (init.paths(), init.definition(binary, &data_dir));
     let installed_unit = root.read(definition).ok().flatten();
     let is_new_binary = changes.writes(Kind::Binary)
