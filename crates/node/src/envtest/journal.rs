@@ -20,6 +20,7 @@ use revoada_core::command::RequestId;
 use revoada_core::consensus::{
     Application, Applied, BoxFuture, Consensus, ConsensusStatus, LogPosition, ProposeError, ReadError,
 };
+use tokio::sync::watch;
 
 /// The term of every entry. There is no election.
 pub(super) const TERM: u64 = 1;
@@ -32,6 +33,7 @@ struct Journal {
     store: Arc<Store>,
     path: PathBuf,
     tail: Mutex<Tail>,
+    failure: watch::Sender<Option<String>>,
     _lock: File,
 }
 
@@ -52,8 +54,8 @@ pub(super) fn lock(dir: &Path) -> Result<File> {
     }
 }
 
-/// Opens or creates the store in `dir`.
-pub(super) fn open(dir: &Path) -> Result<StoreClient> {
+/// Opens or creates the store in `dir`. `failure` gets the error of the latest write, for the health endpoints.
+pub(super) fn open(dir: &Path, failure: watch::Sender<Option<String>>) -> Result<StoreClient> {
     let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
     created.with_context(|| format!("failed to create {}; check etcd's --data-dir", dir.display()))?;
     let lock = lock(dir).with_context(|| {
@@ -69,6 +71,7 @@ pub(super) fn open(dir: &Path) -> Result<StoreClient> {
         store: Arc::clone(&store),
         path,
         tail: Mutex::new(tail),
+        failure,
         _lock: lock,
     };
     Ok(StoreClient::new(store, Arc::new(journal)))
@@ -153,8 +156,10 @@ impl Journal {
             // A shorter record must not be followed by the rest of this one.
             let _ = tail.file.set_len(tail.bytes);
             let reason = format!("failed to write {}: {error}", self.path.display());
+            self.failure.send_replace(Some(reason.clone()));
             return Err(ProposeError::Halted { reason });
         }
+        self.failure.send_replace(None);
         tail.bytes += record.len() as u64;
         tail.index += 1;
         let index = tail.index;
@@ -226,7 +231,7 @@ mod tests {
     #[tokio::test]
     async fn old_revisions_are_readable_before_and_after_the_history_moves_to_disk() {
         let dir = tempfile::tempdir().unwrap();
-        let client = open(dir.path()).unwrap();
+        let client = open(dir.path(), watch::Sender::new(None)).unwrap();
         let version_at = |revision| {
             let request = RangeRequest {
                 revision: Some(revision),
@@ -250,12 +255,12 @@ mod tests {
     async fn journal_that_is_cut_anywhere_keeps_the_snapshot_and_the_complete_records() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("journal");
-        let client = open(dir.path()).unwrap();
+        let client = open(dir.path(), watch::Sender::new(None)).unwrap();
         put(&client, "a").await;
-        assert!(open(dir.path()).is_err());
+        assert!(open(dir.path(), watch::Sender::new(None)).is_err());
         let mut ends = vec![snapshot(&path, &client.store, 1).unwrap().bytes];
         drop(client);
-        let client = open(dir.path()).unwrap();
+        let client = open(dir.path(), watch::Sender::new(None)).unwrap();
         for key in ["b", "c"] {
             put(&client, key).await;
             ends.push(path.metadata().unwrap().len());

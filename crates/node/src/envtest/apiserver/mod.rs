@@ -207,7 +207,8 @@ async fn start(
         bail!("--etcd-servers must name exactly one server; pass the URL of the etcd from `engenho envtest`");
     };
     let dir = etcd::store_dir(&*outbound, etcd_url).await?;
-    let store = journal::open(&dir)?;
+    let (failure, halted) = watch::channel(None);
+    let store = journal::open(&dir, failure)?;
     let access = Access::of(flags, &dir, issuer.name(), &outbound)?;
     let admission = engenho_apiconfig::admission::read(flags.path("admission-control-config-file").as_deref())?;
     let observers = Observers {
@@ -248,6 +249,7 @@ async fn start(
     setup.deps.heartbeats = Arc::clone(&alone) as _;
     setup.deps.issuer = Some(Arc::new(issuer));
     setup.deps.proxy_certificate = Some(ClientCertificates::of(flags)?);
+    setup.deps.options.halted = Some(halted);
     setup.flags.is_standalone = true;
     if !has_all {
         setup.flags.without_own_roles = true;
