@@ -41,11 +41,14 @@ impl<'a> Comparison<'a> {
             names,
             ..Self::default()
         };
-        for spec in engenho.iter().chain(reference) {
+        let ours = engenho.iter().map(|spec| (names.ours, spec));
+        for (side, spec) in ours.chain(reference.iter().map(|spec| (names.reference, spec))) {
             // These end a run early, and hide the results of the remaining tests.
             let is_cut_short = matches!(spec.state.as_str(), "timedout" | "interrupted" | "aborted");
             if is_cut_short || (!spec.is_test() && has_failed(spec)) {
-                result.failures.push(format!("incomplete run: {}", spec.describe()));
+                result
+                    .failures
+                    .push(format!("incomplete run on {side}: {}", spec.describe()));
             }
         }
         for theirs in reference.iter().filter(|spec| spec.is_test()) {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 
-use self::suite::Program;
+use self::suite::{Interrupted, Program};
 use super::report::{Report, Row};
 use crate::conformance::compare::{Comparison, Names};
 use crate::conformance::existing;
@@ -76,29 +76,18 @@ pub async fn measure(binary: &Path, args: &Args) -> anyhow::Result<Report> {
     let mut failed = 0;
     for (index, (program, path)) in programs.iter().zip(&args.programs).enumerate() {
         let suite = path.with_extension("").display().to_string();
-        let stem = Path::new(path.file_stem().unwrap_or_default()).display();
-        let mut results = Vec::new();
-        for assets in [&engenho, &upstream] {
-            let log = out.join(format!("{}-{stem}-{}.log", index + 1, assets.name));
-            let run = program.run(assets, &log, limit).await;
-            let run =
-                run.with_context(|| format!("failed to run {suite} on {}; see {}", assets.name, log.display()))?;
-            let row = |what, value, unit| Row::single(&format!("{suite}, {}: {what}", assets.name), value, unit, None);
-            rows.push(row("passed", run.specs_passed as f64, "specs"));
-            rows.push(row("elapsed", run.elapsed.as_secs_f64(), "s"));
-            rows.push(row("CPU", run.cpu.as_secs_f64(), "s"));
-            results.push(run.results);
-        }
-        let names = Names {
-            suite: &suite,
-            ours: engenho.name,
-            reference: upstream.name,
-        };
-        let comparison = Comparison::new(names, &results[0], &results[1], &[]);
-        eprint!("{comparison}");
-        if let Err(error) = comparison.verdict() {
-            eprintln!("{suite}: {error}");
-            failed += 1;
+        let stem = out.join(format!(
+            "{}-{}",
+            index + 1,
+            path.file_stem().unwrap_or_default().display()
+        ));
+        match compare(program, &suite, [&engenho, &upstream], &stem, limit, &mut rows).await {
+            Ok(()) => {}
+            Err(error) if error.is::<Interrupted>() => return Err(error),
+            Err(error) => {
+                eprintln!("{suite}: {error:#}");
+                failed += 1;
+            }
         }
     }
     if !programs.is_empty() {
@@ -110,6 +99,32 @@ pub async fn measure(binary: &Path, args: &Args) -> anyhow::Result<Report> {
         ));
     }
     Ok(Report::new(rows))
+}
+
+/// Runs a program on engenho and on upstream, adds its rows, and prints the differences. The logs' names begin with `stem`.
+async fn compare(
+    program: &Program,
+    suite: &str,
+    sides: [&Assets; 2],
+    stem: &Path,
+    limit: Duration,
+    rows: &mut Vec<Row>,
+) -> anyhow::Result<()> {
+    let mut results = Vec::new();
+    for assets in sides {
+        let log = PathBuf::from(format!("{}-{}.log", stem.display(), assets.name));
+        let run = program.run(assets, &log, limit).await;
+        let run = run.with_context(|| format!("the run on {} failed (log: {})", assets.name, log.display()))?;
+        let row = |what, value, unit| Row::single(&format!("{suite}, {}: {what}", assets.name), value, unit, None);
+        rows.push(row("passed", run.specs_passed as f64, "specs"));
+        rows.push(row("elapsed", run.elapsed.as_secs_f64(), "s"));
+        rows.push(row("CPU", run.cpu.as_secs_f64(), "s"));
+        results.push(run.results);
+    }
+    let [ours, reference] = sides.map(|assets| assets.name);
+    let comparison = Comparison::new(Names { suite, ours, reference }, &results[0], &results[1], &[]);
+    eprint!("{comparison}");
+    comparison.verdict()
 }
 
 /// Runs `engenho envtest` for the reference's Kubernetes version, with the reference's kubectl.

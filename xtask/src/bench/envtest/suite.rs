@@ -28,6 +28,16 @@ const RECORDED: [(&str, &str); 2] = [
     ("etcd", "TEST_ASSET_ETCD"),
 ];
 
+/// The error of a run that Ctrl-C ended.
+#[derive(Debug)]
+pub struct Interrupted;
+
+impl std::fmt::Display for Interrupted {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("interrupted")
+    }
+}
+
 /// A program from `go test -c`.
 pub struct Program {
     path: PathBuf,
@@ -107,7 +117,7 @@ impl Program {
         let mut child = command.spawn()?;
         let status = tokio::select! {
             status = tokio::time::timeout(limit + GRACE, child.wait()) => status.context("it did not end in time"),
-            _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted")),
+            _ = tokio::signal::ctrl_c() => Err(anyhow::Error::msg(Interrupted)),
         };
         let elapsed = began.elapsed();
         if status.is_err() {
