@@ -5,6 +5,7 @@
 //! admission, apply only to that pod's uid, and may be repeated by a retry of the request ([`resume`]).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use engenho_strategy::GcPolicy;
 use http::StatusCode;
@@ -21,6 +22,10 @@ use crate::strategy::{self, custom};
 
 /// The last second that RFC 3339 can express.
 const TIMESTAMP_MS_MAX: u64 = 253_402_300_799_000;
+/// Time for which a standalone server keeps each intermediate state. Upstream's lasts for a write to etcd, and a
+/// member's for a Raft commit, in which a controller can find the terminating pod in its informer's cache. A standalone
+/// server's writes never wait, so both events would arrive together.
+const STANDALONE_STEP: Duration = Duration::from_millis(10);
 const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
 
@@ -107,6 +112,9 @@ pub(crate) async fn resume(
     };
     let key = context.key(object::name(&object));
     loop {
+        if context.server.flags.is_standalone {
+            tokio::time::sleep(STANDALONE_STEP).await;
+        }
         let extras = TxnExtras::default();
         match advance(context, &key, (&object, revision), object.clone(), options, extras).await {
             Ok(Step::Done(deleted)) => return Ok(deleted),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use engenho_apiserver::{ApiServer, Body, Deps, Heartbeat, Heartbeats, Options};
+use engenho_apiserver::{ApiServer, Body, Deps, Heartbeat, Heartbeats, Options, ServerSetup};
 use engenho_store::StoreClient;
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
@@ -223,6 +223,33 @@ async fn watchers_see_each_state_of_a_pod_deletion() {
         }
         let last = watch.expect("DELETED", "p").await;
         assert_eq!(last["object"]["metadata"]["deletionGracePeriodSeconds"], 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn standalone_server_keeps_a_terminating_pod_until_a_watcher_can_react() {
+    const PODS: &str = "/api/v1/namespaces/default/pods";
+    let mut w = World::new().await;
+    let store = StoreClient::new(w.store.clone(), w.consensus.clone());
+    let mut setup = ServerSetup::from(deps(store, Options::default()));
+    setup.flags.is_standalone = true;
+    w.api = ApiServer::new(setup);
+    let mut watch = Lines::open(&w, &format!("{PODS}?watch=1")).await;
+    let one = format!("{PODS}/p");
+    for path in [&*one, PODS] {
+        let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+        assert_eq!(w.call("POST", PODS, Some(pod)).await.0, 201);
+        watch.expect("ADDED", "p").await;
+        let react = async {
+            watch.expect("MODIFIED", "p").await;
+            tokio::time::sleep(Duration::from_millis(5)).await;
+            w.call("GET", &one, None).await
+        };
+        let ((deleted, _), (found, pod)) = tokio::join!(w.call("DELETE", path, None), react);
+        assert_eq!((deleted, found), (200, 200), "{path}");
+        assert!(pod["metadata"]["deletionTimestamp"].is_string());
+        assert_eq!(w.call("GET", &one, None).await.0, 404);
+        watch.expect("DELETED", "p").await;
     }
 }
 
