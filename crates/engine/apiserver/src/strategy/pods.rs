@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
+use engenho_admission::Plugin;
 use serde_json::Value;
 
 use super::Hooks;
@@ -17,10 +18,11 @@ pub(super) struct Pods;
 
 #[async_trait]
 impl Hooks for Pods {
-    /// Waits for the `default` ServiceAccount, which a controller creates shortly after its namespace.
+    /// Waits for the `default` ServiceAccount, which a controller creates shortly after its namespace. Only the
+    /// admission plugin needs it.
     async fn wait_for_dependencies(&self, context: &Context, object: &Value) {
         let account = object["spec"]["serviceAccountName"].as_str().unwrap_or_default();
-        if !matches!(account, "" | "default") {
+        if !matches!(account, "" | "default") || !context.admits_with(Plugin::ServiceAccount) {
             return;
         }
         let Some(accounts) = context.catalog.resource("", "v1", "serviceaccounts") else {
