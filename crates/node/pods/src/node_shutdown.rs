@@ -15,9 +15,9 @@ use super::KubeletSlot;
 /// The kubelet's reason for a Node that is not ready, as upstream words it.
 const SHUTTING_DOWN: &str = "node is shutting down";
 /// The least part of a container's stop timeout that its pods leave for the volumes and the member.
-const AFTER_PODS_MIN: Duration = Duration::from_secs(3);
+const AFTER_PODS_MIN: Duration = Duration::from_secs(4);
 /// The last part of that, for the data path and consensus to stop.
-const AFTER_VOLUMES: Duration = Duration::from_millis(1500);
+const AFTER_VOLUMES: Duration = Duration::from_secs(2);
 
 /// Stops the pods if this member is stopping because the host is shutting down. Otherwise returns at once, and
 /// pods keep running.
@@ -58,11 +58,21 @@ pub fn container_shutdown<'a>(
         if let Some(handles) = handles {
             let for_pods = timeout.saturating_sub(AFTER_PODS_MIN.max(timeout / 4));
             tracing::info!(seconds = for_pods.as_secs(), "the container is stopping; stopping pods");
-            handles.kubelet.shutdown_within(for_pods).await;
+            let flushing = async {
+                match &volumes {
+                    Some(volumes) => volumes.keep_flushing().await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                () = handles.kubelet.shutdown_within(for_pods) => {}
+                () = flushing => {}
+            }
+            tracing::info!("finished stopping pods");
         }
         if let Some(volumes) = volumes {
             volumes
-                .shut_down_by(began + timeout.saturating_sub(AFTER_VOLUMES))
+                .shut_down_within(began..began + timeout.saturating_sub(AFTER_VOLUMES))
                 .await;
         }
     })

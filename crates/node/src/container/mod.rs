@@ -8,7 +8,7 @@ mod mounts;
 mod preflight;
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use engenho_doctor::{Check, Level};
 use engenho_host::failure::FailureKind;
@@ -16,6 +16,7 @@ use engenho_host::identity;
 use engenho_host::paths::Paths;
 use engenho_host::runtime::Runtime;
 use engenho_volume_agent::Directories;
+use foundation::task::Thread;
 
 pub(crate) use self::main_process::{boot_id, is_main_process};
 use crate::cli::values::Seconds;
@@ -25,11 +26,30 @@ use crate::output::CommandError;
 const STOP_TIMEOUT: &str = "ENGENHO_STOP_TIMEOUT";
 /// The default of Docker and podman.
 const STOP_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
-const STOP_TIMEOUT_S_MIN: u64 = 5;
+const STOP_TIMEOUT_S_MIN: u64 = 6;
+/// Time that the kernel and the engine need to notice the end of a container.
+const EXIT_MARGIN: Duration = Duration::from_secs(1);
 
 /// Returns the time that the node's shutdown may take, or `None` if pods outlive this process.
 pub(crate) fn stop_timeout() -> Option<Duration> {
     is_main_process().then(|| configured_stop_timeout().unwrap_or(STOP_TIMEOUT_DEFAULT))
+}
+
+/// Ends the process shortly before the engine would kill it at `kill_at`. Call it once pods and volumes are safe: the
+/// rest of a shutdown waits for peers, which may be stopping too.
+pub(crate) fn exit_before(kill_at: Instant) {
+    // If that time has passed, the engine is more patient than it was said to be.
+    let Some(left) = kill_at.checked_duration_since(Instant::now()) else {
+        return;
+    };
+    let exit = move || {
+        std::thread::sleep(left.saturating_sub(EXIT_MARGIN));
+        tracing::warn!("the container's stop timeout is ending; exiting, all acknowledged writes are on disk");
+        std::process::exit(0);
+    };
+    if let Err(error) = Thread::isolated("stop-timeout").spawn(exit) {
+        tracing::debug!(%error, "failed to start the timer of the stop timeout");
+    }
 }
 
 fn configured_stop_timeout() -> Result<Duration, CommandError> {
@@ -117,7 +137,7 @@ mod tests {
 
     #[test]
     fn stop_timeout_is_a_duration_or_seconds() {
-        for (text, seconds) in [("", 10), ("60", 60), ("1m30s\r\n", 90), ("5s", 5)] {
+        for (text, seconds) in [("", 10), ("60", 60), ("1m30s\r\n", 90), ("6s", 6)] {
             assert_eq!(parse_stop_timeout(text), Ok(Duration::from_secs(seconds)));
         }
         for text in ["4", "0", "-1", "soon", "1.5m", "99999999999999999999"] {

@@ -5,12 +5,14 @@ use std::path::Path;
 use engenho_doctor::{Check, Level};
 use engenho_engine::runtime;
 use engenho_host::VERSION;
+use foundation::input;
 use foundation::mountinfo::Mount;
 use rustix::fs::{Access, access};
 
 use super::mounts::{containing, existing};
 
 const NAME: &str = "container";
+const FORWARDING: &str = "/proc/sys/net/ipv4/ip_forward";
 
 /// Returns one result for everything that the container lacks, with the command that provides it.
 pub(super) fn check(data_dir: &Path, runs_pods: bool) -> Check {
@@ -56,7 +58,9 @@ fn missing_privilege() -> Option<String> {
     }
     // With cgroup v1, the top directory is a tmpfs that may well be read-only.
     let cgroups = ["/sys/fs/cgroup/cgroup.procs", "/sys/fs/cgroup/memory/cgroup.procs"];
-    let mut read_only = cgroups.into_iter().chain(["/proc/sys/net/ipv4/ip_forward"]);
+    // `--sysctl` may have enabled it already.
+    let is_forwarding = input::read_to_string(FORWARDING, input::KIB).is_ok_and(|value| value.trim() == "1");
+    let mut read_only = cgroups.into_iter().chain((!is_forwarding).then_some(FORWARDING));
     read_only
         .find(|path| access(*path, Access::WRITE_OK) == Err(rustix::io::Errno::ROFS))
         .map(|path| format!("{path} is read-only"))

@@ -117,7 +117,11 @@ pub(super) async fn serve(
         Err(error) => error.is::<Restart>(),
     };
     if !is_restart && let Some(timeout) = container::stop_timeout() {
+        let kill_at = Instant::now() + timeout;
         engenho_pods::container_shutdown(&cx.kubelet, &cx.host.announcer, timeout).await;
+        if matches!(ended, Ok(ExitReason::Stopped)) {
+            container::exit_before(kill_at);
+        }
     }
     cx.member.set_api_ready(false);
     // Transfer leadership first, so that the next leader serves the requests in flight.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -15,6 +16,7 @@ use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::Node;
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -194,9 +196,16 @@ impl Agent {
     }
 
     /// Like [`Self::shut_down`], for a node that is about to be killed, such as a container. Volumes that stall past
-    /// `deadline` are cut off. Until then, the replicas here serve the nodes that shut down at the same time.
-    pub fn shut_down_by(&self, deadline: tokio::time::Instant) -> BoxFuture<'_, ()> {
-        Box::pin(release::shut_down(self, Some(deadline)))
+    /// the end of `period`, which began with the stop signal, are cut off. Until then, the replicas here serve the
+    /// nodes that shut down at the same time.
+    pub fn shut_down_within(&self, period: Range<Instant>) -> BoxFuture<'_, ()> {
+        Box::pin(release::shut_down(self, Some(period)))
+    }
+
+    /// Flushes the open volumes again and again, so that little is left to write when their pods have stopped. Never
+    /// returns.
+    pub fn keep_flushing(&self) -> BoxFuture<'_, ()> {
+        Box::pin(release::keep_flushing(self))
     }
 
     /// Logs a warning if a shutdown of the host would not release the open volumes. Call it when only the member stops.

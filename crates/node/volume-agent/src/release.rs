@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::Write;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::mpsc::{self, TryRecvError};
@@ -38,9 +39,10 @@ const NOTICE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 const WARNINGS: &str = "volume cut-off";
 
 /// Unmounts the volumes while their peers can still be reached, and stops the data path.
-pub(crate) async fn shut_down(agent: &Agent, deadline: Option<Instant>) {
+pub(crate) async fn shut_down(agent: &Agent, period: Option<Range<Instant>>) {
     agent.shutdown.cancel();
-    let (began, report_max) = (Instant::now(), deadline.map_or(UNMOUNT_MAX, |_| REPORT_MAX));
+    let deadline = period.as_ref().map(|period| period.end);
+    let report_max = deadline.map_or(UNMOUNT_MAX, |_| REPORT_MAX);
     let client = &agent.options.data_path;
     let unmounting = async {
         let volumes = client.watch(0).await.unwrap_or_default().volumes;
@@ -62,11 +64,22 @@ pub(crate) async fn shut_down(agent: &Agent, deadline: Option<Instant>) {
         _ = unmounting => {}
         () = overdue => {}
     }
-    if let Some(deadline) = deadline {
-        let _ = tokio::time::timeout_at(deadline, serve_stopping_peers(agent, began)).await;
+    if let Some(period) = period {
+        let _ = tokio::time::timeout_at(period.end, serve_stopping_peers(agent, period.start)).await;
     }
+    tracing::debug!("stopping the volume data path");
     for problem in stop(client, &agent.options.directories.state).await {
         tracing::warn!("{problem}");
+    }
+}
+
+pub(crate) async fn keep_flushing(agent: &Agent) {
+    loop {
+        let open = devices(&agent.options.data_path).await;
+        let working = open.values().filter(|device| !device.failed);
+        // The flush before the unmount reports a failure.
+        let _ = join_all(working.map(|device| mount::flush(&device.path))).await;
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
     }
 }
 
@@ -94,6 +107,7 @@ async fn release(agent: &Agent, name: &str, report_max: Duration) -> Result<()> 
     };
     unmount(name, &device).await?;
     staging::close(agent, name).await?;
+    tracing::info!(volume = name, "flushed and closed volume");
     let reported = timeout(report_max, staging::report_use(agent, name)).await;
     reported.context("the volume is closed, but the API did not answer")?
 }

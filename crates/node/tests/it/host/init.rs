@@ -62,6 +62,31 @@ fn pid_1_reaps_orphans_and_forwards_signals() {
     });
 }
 
+#[test]
+fn new_member_refuses_a_container_without_privileges() {
+    if let Some(reason) = crate::pods::missing() {
+        return eprintln!("skipped: {reason}");
+    }
+    side_by_side(async || {
+        let dir = tempfile::tempdir()?;
+        for (command, code) in [("up", 4), ("doctor", 1)] {
+            let mut unshare = Command::new("unshare");
+            unshare.args(["--net", "--pid", "--fork", "--mount-proc", "--kill-child"]);
+            unshare.args(["setpriv", "--bounding-set=-sys_admin"]).arg(binary());
+            unshare.args([command, "--data-dir"]).arg(dir.path()).kill_on_drop(true);
+            let output = tokio::time::timeout(HANG, unshare.output()).await??;
+            let text = String::from_utf8([output.stdout, output.stderr].concat())?;
+            assert_eq!(output.status.code(), Some(code), "{text}");
+            assert!(
+                text.contains("lacks CAP_SYS_ADMIN") && text.contains(" run -d --privileged -v "),
+                "{text}"
+            );
+        }
+        assert_eq!(std::fs::read_dir(dir.path())?.count(), 0);
+        Ok(())
+    });
+}
+
 /// With its default `NotifyAccess=main`, systemd drops the notifications of any other process.
 #[test]
 fn pid_1_notifies_systemd_itself() {
