@@ -1,6 +1,7 @@
 //! `cargo xtask dist`: builds a release. The same commit and tools give the same bytes.
 
 mod compile;
+mod image;
 #[cfg(test)]
 mod install_script_tests;
 mod manifest;
@@ -63,6 +64,10 @@ pub struct Args {
     /// Allow another Rust than that of packaging/rust-version. The binary then differs from the release's
     #[arg(long, conflicts_with = "binary")]
     any_toolchain: bool,
+    /// Debian system of the binary's architecture that supplies the container image's libraries and programs
+    /// [default: $ENGENHO_IMAGE_ROOT, or this host]
+    #[arg(long, value_name = "DIR")]
+    image_root: Option<PathBuf>,
     /// Ed25519 private key in PEM that signs the manifest [default: leave the release unsigned]
     #[arg(long, value_name = "FILE")]
     key: Option<PathBuf>,
@@ -231,13 +236,14 @@ fn build(args: &Args) -> Result<()> {
     let script = read(&crate::workspace().join("packaging").join(INSTALL_SCRIPT))?;
     write(&staged.join(INSTALL_SCRIPT), &script, 0o755)?;
     let [tarball, package] = arch.packages();
+    let image = image::build(&usr, args.image_root.as_deref(), arch, source.epoch, &staged)?;
     packages::tarball(&root, &staged.join(&tarball), source.epoch)?;
     packages::debian(&root, &staged.join(&package), arch, source.epoch)?;
 
     let mut built = Manifest::new(VERSION, if commit == source::UNKNOWN_COMMIT { "" } else { &commit });
     built.add_binary(arch.debian_name(), manifest::sha256(&binary));
     built.add_file("all", INSTALL_SCRIPT, manifest::sha256(&script));
-    for name in [tarball, package] {
+    for name in [tarball, package].into_iter().chain(image) {
         built.add_file(arch.debian_name(), &name, manifest::sha256(&read(&staged.join(&name))?));
     }
     manifest::add_build(&built, &staged, &args.out)
