@@ -46,6 +46,12 @@ if [ "${1:-}" = volumes ]; then
   command -v fio >/dev/null || helpful+=(fio)
   compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || helpful+=(postgresql)
 fi
+# `install-test-tools.sh containers` adds what scripts/container-checks.sh needs.
+if [ "${1:-}" = containers ]; then
+  command -v podman >/dev/null && command -v catatonit >/dev/null || helpful+=(podman catatonit)
+  [ -x /usr/lib/podman/netavark ] && [ -x /usr/lib/podman/aardvark-dns ] || helpful+=(netavark aardvark-dns)
+  command -v mkfs.xfs >/dev/null || helpful+=(xfsprogs)
+fi
 
 missing=()
 command -v cc >/dev/null || missing+=(build-essential)
