@@ -205,7 +205,7 @@ fn documents_and_flake_build_the_features_of_the_packages() {
     for page in pages.chain([PathBuf::from("README.md")]) {
         for line in text(&page).lines() {
             let is_install = line.contains("cargo install ") && line.contains(" engenho");
-            let is_build = line.contains("cargo build --release") && page != Path::new("README.md");
+            let is_build = line.contains("cargo build --release");
             if is_install || (is_build && line.contains("--features")) {
                 assert!(
                     line.contains(&format!("--features {features}")),
