@@ -91,6 +91,8 @@ const EXTRAS_MAX: usize = 4;
 pub(super) fn hint(error: &clap::Error, arguments: &[OsString]) -> Option<String> {
     let all = Vec::from_iter(arguments.iter().skip(1).filter_map(|word| word.to_str()));
     let words = match all.as_slice() {
+        // Without `k3d`, these words are our own command.
+        ["k3d", "image", rest @ ..] => return command_hint(&[&["images"][..], rest].concat()),
         ["dev" | "kind" | "k3d", rest @ ..] => rest,
         words => words,
     };
@@ -120,8 +122,10 @@ fn command_hint(words: &[&str]) -> Option<String> {
     let argument = rest.first().copied().filter(|word| is_plain(word));
     let takes_input = template.contains("IMAGE") || template.contains("FILE");
     let is_named = !takes_input && !matches!(*first, "node" | "export" | "build");
-    let name = name_flag(rest).or(argument.filter(|_| is_named));
-    let fill = |word: &str| match (word.trim_end_matches(['`', ',']), name, argument) {
+    // In `k3d cluster`, -c is the configuration file.
+    let flagged = name_flag(rest).filter(|_| *first != "cluster" || !rest.contains(&"-c"));
+    let (name, inputs) = (flagged.or(argument.filter(|_| is_named)), inputs(rest));
+    let fill = |word: &str| match (word.trim_end_matches(['`', ',']), name, inputs.as_deref()) {
         ("NAME", Some(name), _) => word.replacen("NAME", name, 1),
         (placeholder @ ("IMAGE" | "FILE"), _, Some(input)) => word.replacen(placeholder, input, 1),
         _ => word.to_owned(),
@@ -134,6 +138,21 @@ fn command_hint(words: &[&str]) -> Option<String> {
         hints.extend(flags.map(|(flag, advice)| format!("For {flag}, {advice}")));
     }
     Some(hints.join(". "))
+}
+
+/// Returns all images or files of an import, if they can be repeated in a hint.
+fn inputs(words: &[&str]) -> Option<String> {
+    let has_value = |flag: &str| matches!(flag, "--name" | "-n" | "--cluster" | "-c" | "--nodes" | "--mode" | "-m");
+    let (mut words, mut found) = (words.iter().copied(), Vec::new());
+    while let Some(word) = words.next() {
+        if has_value(word) {
+            words.next();
+        } else if !word.starts_with('-') {
+            found.push(word);
+        }
+    }
+    let fits = (1..=EXTRAS_MAX).contains(&found.len()) && found.iter().copied().all(is_plain);
+    fits.then(|| found.join(" "))
 }
 
 /// Returns a flag without its value, and its advice.
@@ -269,6 +288,12 @@ mod tests {
                 "load docker-image a:1 --name=x",
                 "`docker save a:1 | engenho image import - --dev x`",
             ),
+            ("load docker-image -n x a:1 b:2", "`docker save a:1 b:2 | engenho"),
+            (
+                "k3d image import a:1 -c x",
+                "save a:1 | engenho image import - --dev x`",
+            ),
+            ("cluster create x -c k3d.yaml", "`engenho dev create x`"),
             ("cluster stop $(a)", "`engenho dev stop NAME`"),
         ] {
             let hint = hint_for(&format!("engenho {line}"));

@@ -24,7 +24,7 @@ pub async fn run(task: &ReleaseKeysTask, target: &Target) -> Result<(), CommandE
     let output = match task {
         ReleaseKeysTask::List(output) => output,
         ReleaseKeysTask::Add { file, output } => {
-            client.release(&ReleaseRequest::AddKeys(read_keys(file)?)).await?;
+            send(&client, &ReleaseRequest::AddKeys(read_keys(file)?)).await?;
             output
         }
         ReleaseKeysTask::Remove {
@@ -38,7 +38,7 @@ pub async fn run(task: &ReleaseKeysTask, target: &Target) -> Result<(), CommandE
                 let question = "Without a release key, the members run any binary that `engenho upgrade` is given.";
                 confirm("removing the last release key", question, "add the next key first")?;
             }
-            client.release(&ReleaseRequest::RemoveKey(key.to_owned())).await?;
+            send(&client, &ReleaseRequest::RemoveKey(key.to_owned())).await?;
             output
         }
     };
@@ -53,6 +53,23 @@ pub async fn run(task: &ReleaseKeysTask, target: &Target) -> Result<(), CommandE
         Output::Json => print_json(&json!({ "keys": status.keys })),
         _ if status.keys.is_empty() => print("no release key: upgrades are not verified"),
         _ => print(&Vec::from_iter(status.keys.iter().map(|key| clean(key))).join("\n")),
+    }
+}
+
+/// Sends a request that needs release keys.
+pub(super) async fn send(client: &Client, request: &ReleaseRequest) -> Result<(), CommandError> {
+    let sent = client.release(request).await;
+    sent.map_err(|error| explain_old_member(error.into()))
+}
+
+/// Replaces the answer of an older member, whose advice is to use its own version of the command.
+fn explain_old_member(error: CommandError) -> CommandError {
+    match error.message.contains("does not support POST") {
+        true => CommandError::usage(
+            "this member's version has no release keys",
+            "upgrade all members without --manifest and --rollback, run `engenho upgrade finalize`, then add a key",
+        ),
+        false => error,
     }
 }
 

@@ -3,12 +3,13 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use engenho_admin::api::{StatusReply, UpgradeRequest};
+use engenho_admin::api::{StatusReply, UpgradeRequest, UpgradeStatus};
 use engenho_admin::release::{ReleaseRequest, ReleaseStatus};
 use engenho_admin::{Client, Target};
+use revoada::member::MemberStatus;
 use serde_json::json;
 
-use super::release_keys::signer_cell;
+use super::release_keys::{send, signer_cell};
 use super::{confirm, print_json, upgrade_kubernetes};
 use crate::cli::{EffectiveConfig, Output, UpgradeArgs, UpgradeCommand};
 use crate::output::{CommandError, clean, print, table, upgrade_words};
@@ -66,11 +67,11 @@ async fn roll_out(client: &Client, args: UpgradeArgs, flags: &EffectiveConfig) -
     let paths: Result<Vec<_>, _> = args.binaries.iter().map(std::path::absolute).collect();
     let binaries = paths.context("failed to resolve the binary's path: pass a file name")?;
     if flags.values("rollback") == ["true"] {
-        client.release(&ReleaseRequest::RollBack(binaries)).await?;
+        send(client, &ReleaseRequest::RollBack(binaries)).await?;
     } else if let Some(manifest) = flags.values("manifest").first() {
         let manifest =
             std::path::absolute(manifest).context("failed to resolve the manifest's path: pass a file name")?;
-        client.release(&ReleaseRequest::Start { binaries, manifest }).await?;
+        send(client, &ReleaseRequest::Start { binaries, manifest }).await?;
     } else {
         client.upgrade(&UpgradeRequest::Start(binaries)).await?;
     }
@@ -83,7 +84,7 @@ async fn roll_out(client: &Client, args: UpgradeArgs, flags: &EffectiveConfig) -
                     reply.status.upgrade.as_ref().context(
                         "this member has not seen the upgrade yet; run `engenho upgrade status` to follow it",
                     )?;
-                let line = upgrade_words(upgrade);
+                let line = progress(upgrade, &reply.status.cluster.members);
                 match upgrade.phase.as_str() {
                     "Completed" => return show(&reply, output),
                     "Stopped" => {
@@ -99,6 +100,19 @@ async fn roll_out(client: &Client, args: UpgradeArgs, flags: &EffectiveConfig) -
             Err(_) => {}
         }
         tokio::time::sleep(POLL).await;
+    }
+}
+
+/// Describes an upgrade. A running one also names the members that are down, because it waits for them.
+fn progress(upgrade: &UpgradeStatus, members: &[MemberStatus]) -> String {
+    let is_restarting = |member: &MemberStatus| upgrade.restarting.as_ref() == Some(&member.name);
+    let down = members
+        .iter()
+        .filter(|member| member.state != "alive" && !is_restarting(member));
+    let down = Vec::from_iter(down.map(|member| clean(&member.name)));
+    match upgrade.phase == "Running" && !down.is_empty() {
+        true => format!("{}; not reachable: {}", upgrade_words(upgrade), down.join(", ")),
+        false => upgrade_words(upgrade),
     }
 }
 
@@ -128,7 +142,7 @@ fn show(reply: &StatusReply, output: Output) -> Result<(), CommandError> {
         return print_json(&value);
     }
     let members = &status.cluster.members;
-    let row = |member: &revoada::member::MemberStatus| {
+    let row = |member: &MemberStatus| {
         let commit = member.commit.chars().take(7).collect();
         let cells = [
             member.name.clone(),
@@ -138,7 +152,10 @@ fn show(reply: &StatusReply, output: Output) -> Result<(), CommandError> {
         ];
         cells.iter().map(|cell| clean(cell)).collect()
     };
-    let can_raise = members.iter().all(|member| member.format_levels.max > level);
+    // `finalize` goes to the highest level of the member that is asked, or fails.
+    let own = members.iter().find(|member| member.is_self);
+    let goal = own.map_or(level, |own| own.format_levels.max);
+    let can_raise = goal > level && members.iter().all(|member| member.format_levels.max >= goal);
     print(&format!(
         "Format      level {level}{}\nUpgrade     {}\n{}\n{}",
         if can_raise {
@@ -146,7 +163,10 @@ fn show(reply: &StatusReply, output: Output) -> Result<(), CommandError> {
         } else {
             ""
         },
-        status.upgrade.as_ref().map_or_else(|| "none".to_owned(), upgrade_words),
+        status
+            .upgrade
+            .as_ref()
+            .map_or_else(|| "none".to_owned(), |upgrade| progress(upgrade, members)),
         reply.release.as_ref().map(release_lines).unwrap_or_default(),
         table(
             &["NAME", "VERSION", "COMMIT", "SUPPORTS"],

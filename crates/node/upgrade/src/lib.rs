@@ -20,4 +20,4 @@ pub use binary::{Release, installed_path, is_replaceable};
 pub use downgrade::check_replacement;
 pub use rollout::Upgrades;
 pub use staging::{METHOD_PART, answer_part};
-pub use verify::check_binary;
+pub use verify::{check_binary, find_manifest};

@@ -447,13 +447,29 @@ impl Upgrades {
                     let mine = rollout.builds.iter().find(|build| build.architecture == architecture());
                     if let Some(build) = mine
                         && self.approval_of(&rollout).is_ok()
-                        && let Err(error) = staging::fetch(&self.member, &self.data_dir, build.hash).await
+                        && let Err(error) = self.prefetch(build.hash).await
                     {
                         tracing::warn!(error = %format!("{error:#}"), "failed to prefetch the new binary");
                     }
                 }
             }
         })
+    }
+
+    /// Returns whether this member runs the binary with this hash.
+    async fn runs(&self, hash: Hash32) -> Result<bool> {
+        let own_hash = self
+            .own_hash
+            .get_or_try_init(|| binary::hash(Path::new(binary::RUNNING)));
+        Ok(*own_hash.await? == hash)
+    }
+
+    /// Stages a rollout's binary, without a transfer if this member already runs it.
+    async fn prefetch(&self, hash: Hash32) -> Result<()> {
+        if !staging::path(&self.data_dir, hash).exists() && self.runs(hash).await? {
+            staging::add(&self.data_dir, Path::new(binary::RUNNING)).await?;
+        }
+        staging::fetch(&self.member, &self.data_dir, hash).await
     }
 
     /// Returns the end of the reason of this member's `Done` block. It names a signer only if the running binary verifies.
@@ -472,10 +488,7 @@ impl Upgrades {
     /// Records this member's completed restart, or prepares the restart and returns the new binary.
     async fn step(&self, rollout: &Rollout, restart: Restart) -> Result<Option<PathBuf>> {
         let Restart { block, member, hash } = restart;
-        let own_hash = self
-            .own_hash
-            .get_or_try_init(|| binary::hash(Path::new(binary::RUNNING)));
-        if *own_hash.await? == hash {
+        if self.runs(hash).await? {
             let is_witness = self
                 .member
                 .membership_view()

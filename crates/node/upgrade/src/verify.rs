@@ -15,10 +15,18 @@ use super::binary;
 /// Number of directories in which a manifest is looked for. A tarball unpacks its binary as `NAME/bin/engenho`.
 const SEARCHED_DIRS: usize = 3;
 
-/// Returns the nearest manifest in or above a binary's directory.
-fn find_manifest(binary: &Path) -> Option<PathBuf> {
+/// Directory in which the install script and `engenho install` keep the manifest of `PREFIX/bin/engenho`.
+const INSTALLED_DIR: &str = "share/doc/engenho";
+
+/// Returns the nearest manifest in or above a binary's directory, or the one that was installed with it.
+pub fn find_manifest(binary: &Path) -> Option<PathBuf> {
     let dir = std::path::absolute(binary).ok()?.parent()?.canonicalize().ok()?;
-    let mut paths = dir.ancestors().take(SEARCHED_DIRS).map(|dir| dir.join(MANIFEST_FILE));
+    let mut dirs = Vec::from_iter(dir.ancestors().take(SEARCHED_DIRS).map(Path::to_owned));
+    // The installed manifest is within the binary's prefix, and so nearer than the directory above that.
+    if let Some(prefix) = dir.parent() {
+        dirs.insert(2, prefix.join(INSTALLED_DIR));
+    }
+    let mut paths = dirs.iter().map(|dir| dir.join(MANIFEST_FILE));
     paths.find(|path| path.is_file())
 }
 

@@ -5,9 +5,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use foundation::input;
+use revoada_core::release::MANIFEST_BYTES_MAX;
 use serde::Serialize;
 
-use super::files::{ENVIRONMENT, Root, has_content};
+use super::files::{ENVIRONMENT, MANIFEST, Root, SIGNATURE, has_content};
 use super::settings::{self, Configuration, SettingChange};
 use crate::cli::CONFIG_FILE;
 use crate::run::install_guard::{self, SavedFile};
@@ -17,6 +19,8 @@ use crate::run::install_guard::{self, SavedFile};
 #[serde(rename_all = "camelCase")]
 pub enum Kind {
     Binary,
+    /// The signed manifest of the binary, or its signature.
+    Manifest,
     Ticket,
     JoinSecret,
     Environment,
@@ -86,6 +90,18 @@ impl Changes {
             self.add(Action::Update, kind, path, Edit::Write(content, mode));
         } else if is_exposed || mode & !found & 0o100 != 0 {
             self.add(Action::Chmod, kind, path, Edit::Chmod(mode));
+        }
+    }
+
+    /// Wants a copy of this binary's manifest, if it has one, so that the installed binary can be verified again.
+    pub fn manifest(&mut self, root: &Root) {
+        let own = engenho_upgrade::installed_path().ok();
+        let read = |path: &Path| input::read(path, MANIFEST_BYTES_MAX as u64).ok();
+        if let Some(path) = own.and_then(|own| engenho_upgrade::find_manifest(&own))
+            && let (Some(text), Some(signature)) = (read(&path), read(&path.with_added_extension("sig")))
+        {
+            self.file(root, Kind::Manifest, MANIFEST, text, 0o644);
+            self.file(root, Kind::Manifest, SIGNATURE, signature, 0o644);
         }
     }
 

@@ -62,6 +62,12 @@ pub fn check_signature(data_dir: &Path) -> Result<Option<String>, CommandError> 
     checked.map_err(|error| CommandError::from(error).with_kind(FailureKind::Refused))
 }
 
+/// Returns a warning if this binary is not verified. Nothing shows whether a stopped member ran it before.
+pub fn signature_warning(data_dir: &Path) -> Option<String> {
+    let cause = check_signature(data_dir).err()?.message;
+    Some(format!("the installed binary was not verified: {cause}"))
+}
+
 /// Refuses a package's binary that cannot open the data. A package has no manifest, so the signature is only a warning.
 pub async fn check_other(binary: &Path, data_dir: &Path) -> Result<(), CommandError> {
     // Data that this binary cannot read is no reason to keep this binary.

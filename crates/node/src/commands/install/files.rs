@@ -8,6 +8,9 @@ use anyhow::{Context, Result};
 
 /// Path that `install` copies the binary to.
 pub const BINARY: &str = "/usr/local/bin/engenho";
+/// The manifest with which [`BINARY`] was verified, and its signature.
+pub const MANIFEST: &str = "/usr/local/share/doc/engenho/MANIFEST";
+pub const SIGNATURE: &str = "/usr/local/share/doc/engenho/MANIFEST.sig";
 /// Path of a packaged binary, which the package manager owns.
 pub const PACKAGED_BINARY: &str = "/usr/bin/engenho";
 /// File that holds the ticket until the member has joined.

@@ -176,6 +176,11 @@ async fn prepare(root: Root, args: &InstallArgs, given: &EffectiveConfig) -> Res
     let mut signer = None;
     if is_new_binary && view.is_some() {
         signer = data_check::check_signature(&stored)?;
+    } else if view.is_some() && service.as_ref().is_some_and(Service::is_stopped) {
+        warnings.extend(data_check::signature_warning(&stored));
+    }
+    if signer.is_some() && changes.writes(Kind::Binary) {
+        changes.manifest(&root);
     }
     changes.file(&root, Kind::Unit, definition, text.into_bytes(), mode);
     changes.link(&root, link, definition);

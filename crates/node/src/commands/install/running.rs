@@ -75,6 +75,10 @@ impl Service {
         self.state
     }
 
+    pub fn is_stopped(&self) -> bool {
+        self.state != ServiceState::Running
+    }
+
     /// Returns whether the member runs another binary than this one.
     pub fn has_other_binary(&self) -> bool {
         self.has_other_binary

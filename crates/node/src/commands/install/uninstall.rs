@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::Context;
 use engenho_admin::is_answered;
 
-use super::files::{BINARY, DATA_DIR, ENVIRONMENT, JOIN_SECRET, PENDING_RESTART, Root, TICKET};
+use super::files::{BINARY, DATA_DIR, ENVIRONMENT, JOIN_SECRET, MANIFEST, PENDING_RESTART, Root, SIGNATURE, TICKET};
 use super::service::OPENRC_LOG;
 use super::settings::Configuration;
 use crate::cli::{CONFIG_FILE, EffectiveConfig, Init, Origin, UninstallArgs};
@@ -99,13 +99,17 @@ fn remove_files(root: &Root) -> anyhow::Result<()> {
         ENVIRONMENT,
         OPENRC_LOG,
         PENDING_RESTART,
+        MANIFEST,
+        SIGNATURE,
         CONFIG_FILE,
         &format!("{BINARY}.previous"),
         BINARY,
     ] {
         root.remove(path)?;
     }
-    // The directory is kept if the user has other files in it.
-    let _ = std::fs::remove_dir(root.path(CONFIG_FILE).with_file_name(""));
+    for file in [CONFIG_FILE, MANIFEST] {
+        // The directory is kept if the user has other files in it.
+        let _ = std::fs::remove_dir(root.path(file).with_file_name(""));
+    }
     Ok(())
 }

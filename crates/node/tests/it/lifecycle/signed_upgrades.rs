@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use engenho_harness::{CliOutput, Cluster, MemberProcess, run};
+use engenho_harness::{CliOutput, Cluster, MemberProcess, run, run_cli};
 use engenho_host::VERSION;
 use engenho_host::machine_info::architecture;
 use serde_json::json;
@@ -97,6 +97,37 @@ fn binary_is_refused_before_it_runs_unless_a_release_key_has_signed_it() {
             .ok()?;
         ensure!(cli_json(member, &["upgrade", "keys"]).await?["keys"] == json!([]));
         cluster.finish().await
+    });
+}
+
+#[test]
+#[ignore = "copies the binary many times; `.ci/extended upgrade` runs it"]
+fn installed_binary_can_be_verified_without_its_download() {
+    side_by_side(async || {
+        let mut cluster = Cluster::found(binary()).await?;
+        let dir = cluster.root().to_owned();
+        let owner = generate_key(&dir, "owner")?;
+        upgrade(&cluster.members[0], &dir, "keys add owner.pub").await?.ok()?;
+        cluster.stop_all(SETTLED).await?;
+        let (root, new) = (dir.join("image"), dir.join("new"));
+        let data = root.join("var/lib/engenho");
+        fs::create_dir_all(&data)?;
+        fs::copy(
+            cluster.members[0].data_dir().join("member.bin"),
+            data.join("member.bin"),
+        )?;
+        fs::copy(binary(), &new)?;
+        let in_root = format!("--root={}", root.display());
+        let install = ["install", "--init=systemd", in_root.as_str()];
+        run_cli(&new, &install).await?.refused(4)?;
+
+        sign(&dir, "owner", VERSION, architecture(), &tool(&dir, "sha256sum new")?)?;
+        run_cli(&new, &install).await?.ok()?;
+        fs::remove_file(dir.join("MANIFEST"))?;
+        ensure!(engenho_upgrade::check_binary(&data, &root.join("usr/local/bin/engenho"))? == Some(owner));
+        run_cli(&new, &["uninstall", &in_root]).await?.ok()?;
+        ensure!(!root.join("usr/local/share/doc/engenho").exists());
+        Ok(())
     });
 }
 
