@@ -238,7 +238,10 @@ pub fn try_overlay(dir: &Path) -> io::Result<()> {
         fs::remove_file(merged.join("file"))
     };
     let checked = check();
-    mounts::unmount(&merged)?;
+    // Without privileges, unmounting fails even where nothing is mounted.
+    if !mounts::mounted_below(&scratch).is_ok_and(|mounted| mounted.is_empty()) {
+        mounts::unmount(&merged)?;
+    }
     checked.and(fs::remove_dir_all(&scratch))
 }
 
