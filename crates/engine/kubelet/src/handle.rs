@@ -215,6 +215,11 @@ impl KubeletHandle {
         Box::pin(self.shutdown.run(None))
     }
 
+    /// Returns whether a node shutdown has suspended a pod, or the pod has ended.
+    pub fn has_stopped(&self, pod_uid: &str) -> bool {
+        self.shutdown.workers.is_suspended(pod_uid) || self.pod_cache.active().iter().all(|view| view.uid() != pod_uid)
+    }
+
     /// Like [`Self::shutdown`], for a node that has only `limit` for its pods, such as a container.
     pub fn shutdown_within(&self, limit: std::time::Duration) -> BoxFuture<'_, ()> {
         Box::pin(self.shutdown.run(Some(limit)))

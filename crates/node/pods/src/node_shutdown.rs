@@ -9,6 +9,7 @@ use engenho_volume_agent::is_host_shutting_down;
 use futures_util::future::LocalBoxFuture;
 use revoada::Member;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::KubeletSlot;
 
@@ -55,26 +56,23 @@ pub fn container_shutdown<'a>(
                 (kubelet.not_ready, kubelet.starting) = (Some(SHUTTING_DOWN.to_owned()), false);
             }
         });
-        if let Some(handles) = handles {
-            let for_pods = timeout.saturating_sub(AFTER_PODS_MIN.max(timeout / 4));
-            tracing::info!(seconds = for_pods.as_secs(), "the container is stopping; stopping pods");
-            let flushing = async {
-                match &volumes {
-                    Some(volumes) => volumes.keep_flushing().await,
-                    None => std::future::pending().await,
-                }
-            };
-            tokio::select! {
-                () = handles.kubelet.shutdown_within(for_pods) => {}
-                () = flushing => {}
+        let pods_stopped = CancellationToken::new();
+        let pods = async {
+            if let Some(handles) = &handles {
+                let for_pods = timeout.saturating_sub(AFTER_PODS_MIN.max(timeout / 4));
+                tracing::info!(seconds = for_pods.as_secs(), "the container is stopping; stopping pods");
+                handles.kubelet.shutdown_within(for_pods).await;
+                tracing::info!("finished stopping pods");
             }
-            tracing::info!("finished stopping pods");
-        }
-        if let Some(volumes) = volumes {
-            volumes
-                .shut_down_within(began..began + timeout.saturating_sub(AFTER_VOLUMES))
-                .await;
-        }
+            pods_stopped.cancel();
+        };
+        let releasing = async {
+            if let Some(volumes) = &volumes {
+                let period = began..began + timeout.saturating_sub(AFTER_VOLUMES);
+                volumes.shut_down_within(period, pods_stopped.clone()).await;
+            }
+        };
+        tokio::join!(pods, releasing);
     })
 }
 

@@ -65,6 +65,14 @@ impl Host for KubeletDeps {
         }
     }
 
+    async fn has_stopped_pods(&self, volume: &str) -> bool {
+        let Some(kubelet) = self.slot.get().map(|handles| handles.kubelet) else {
+            return false;
+        };
+        let pods = kubelet.pods_with_volume(DRIVER, volume).await;
+        pods.is_ok_and(|pods| pods.iter().all(|uid| kubelet.has_stopped(uid)))
+    }
+
     fn is_shutting_down(&self, node: &str) -> bool {
         crate::node_shutdown::is_announced(&self.member, node)
     }

@@ -43,6 +43,10 @@ pub trait Host: Send + Sync {
     }
     /// Removes unused container images of `bytes` from that disk.
     async fn remove_images(&self, _bytes: u64) {}
+    /// Returns whether a shutdown has stopped all pods that have the volume mounted.
+    async fn has_stopped_pods(&self, _volume: &str) -> bool {
+        false
+    }
     /// Returns whether another node is alive, and has announced that it is shutting down.
     fn is_shutting_down(&self, _node: &str) -> bool {
         false
@@ -192,20 +196,18 @@ impl Agent {
     /// Unmounts all volumes and stops the data path. It waits up to five minutes for volumes that are still being
     /// written. Call it when the host shuts down, after the pods have stopped, and keep the agent running meanwhile.
     pub fn shut_down(&self) -> BoxFuture<'_, ()> {
-        Box::pin(release::shut_down(self, None))
+        let pods_stopped = CancellationToken::new();
+        pods_stopped.cancel();
+        Box::pin(release::shut_down(self, None, pods_stopped))
     }
 
-    /// Like [`Self::shut_down`], for a node that is about to be killed, such as a container. Volumes that stall past
-    /// the end of `period`, which began with the stop signal, are cut off. Until then, the replicas here serve the
-    /// nodes that shut down at the same time.
-    pub fn shut_down_within(&self, period: Range<Instant>) -> BoxFuture<'_, ()> {
-        Box::pin(release::shut_down(self, Some(period)))
-    }
-
-    /// Flushes the open volumes again and again, so that little is left to write when their pods have stopped. Never
-    /// returns.
-    pub fn keep_flushing(&self) -> BoxFuture<'_, ()> {
-        Box::pin(release::keep_flushing(self))
+    /// Like [`Self::shut_down`], for a node that is about to be killed, such as a container. Call it at the stop
+    /// signal, with which `period` begins. A volume is released once its own pods have stopped, or at `pods_stopped`.
+    ///
+    /// Volumes that stall past the end of `period` are cut off. Until then, the replicas here serve the nodes that
+    /// shut down at the same time.
+    pub fn shut_down_within(&self, period: Range<Instant>, pods_stopped: CancellationToken) -> BoxFuture<'_, ()> {
+        Box::pin(release::shut_down(self, Some(period), pods_stopped))
     }
 
     /// Logs a warning if a shutdown of the host would not release the open volumes. Call it when only the member stops.

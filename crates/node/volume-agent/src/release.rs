@@ -16,6 +16,7 @@ use foundation::task::Thread;
 use foundation::{file, input};
 use futures_util::future::join_all;
 use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
 
 use crate::shutdown_unit::{self, SHUTDOWN_COMMAND, is_host_shutting_down};
 use crate::{Agent, Directories, abandoned, mount, staging, users};
@@ -30,7 +31,9 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const NOTICE_DELAY: Duration = Duration::from_secs(2);
 /// Time to record that a volume is closed, under a deadline. There may be no quorum.
 const REPORT_MAX: Duration = Duration::from_secs(2);
-const PEER_INTERVAL: Duration = Duration::from_millis(100);
+/// What replaces [`STALL_MAX`] near a deadline.
+const LATE_STALL_MAX: Duration = Duration::from_millis(1500);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time for the data path to stop at a shutdown.
 const STOP_MAX: Duration = Duration::from_secs(25);
 /// Time for which the next member warns of volumes that were cut off.
@@ -39,14 +42,16 @@ const NOTICE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 const WARNINGS: &str = "volume cut-off";
 
 /// Unmounts the volumes while their peers can still be reached, and stops the data path.
-pub(crate) async fn shut_down(agent: &Agent, period: Option<Range<Instant>>) {
+pub(crate) async fn shut_down(agent: &Agent, period: Option<Range<Instant>>, pods_stopped: CancellationToken) {
     agent.shutdown.cancel();
     let deadline = period.as_ref().map(|period| period.end);
     let report_max = deadline.map_or(UNMOUNT_MAX, |_| REPORT_MAX);
     let client = &agent.options.data_path;
+    let pods_stopped = &pods_stopped;
     let unmounting = async {
         let volumes = client.watch(0).await.unwrap_or_default().volumes;
         join_all(volumes.keys().map(|volume| async move {
+            pods_stopped.run_until_cancelled(flush_while_used(agent, volume)).await;
             if let Err(error) = release(agent, volume, report_max).await {
                 tracing::warn!(volume, %error, "failed to release volume before shutdown");
             }
@@ -58,7 +63,7 @@ pub(crate) async fn shut_down(agent: &Agent, period: Option<Range<Instant>>) {
             return stall(client).await;
         };
         tokio::time::sleep_until(deadline - PROGRESS_INTERVAL).await;
-        stall_for(client, PROGRESS_INTERVAL).await;
+        stall_for(client, LATE_STALL_MAX).await;
     };
     tokio::select! {
         _ = unmounting => {}
@@ -73,13 +78,18 @@ pub(crate) async fn shut_down(agent: &Agent, period: Option<Range<Instant>>) {
     }
 }
 
-pub(crate) async fn keep_flushing(agent: &Agent) {
-    loop {
-        let open = devices(&agent.options.data_path).await;
-        let working = open.values().filter(|device| !device.failed);
-        // The flush before the unmount reports a failure.
-        let _ = join_all(working.map(|device| mount::flush(&device.path))).await;
-        tokio::time::sleep(PROGRESS_INTERVAL).await;
+/// Flushes a volume until its pods have stopped, so that little is left to write then.
+async fn flush_while_used(agent: &Agent, name: &str) {
+    let mut flush_at = Instant::now();
+    while let Ok(Some(device)) = agent.device(name).await
+        && !agent.options.host.has_stopped_pods(name).await
+    {
+        if !device.failed && Instant::now() >= flush_at {
+            // The flush before the unmount reports a failure.
+            let _ = mount::flush(&device.path).await;
+            flush_at = Instant::now() + PROGRESS_INTERVAL;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -96,7 +106,7 @@ async fn serve_stopping_peers(agent: &Agent, began: Instant) {
         users.any(|(node, _)| began.elapsed() < NOTICE_DELAY || agent.options.host.is_shutting_down(node))
     };
     while agent.own_volumes().iter().any(|volume| is_needed(volume)) {
-        tokio::time::sleep(PEER_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -151,7 +161,7 @@ async fn stall_for(client: &Client, stall_max: Duration) {
         {
             progress_at = Instant::now();
         }
-        tokio::time::sleep(PROGRESS_INTERVAL).await;
+        tokio::time::sleep(PROGRESS_INTERVAL.min(stall_max / 6)).await;
     }
 }
 
