@@ -68,7 +68,7 @@ refused() {
 create() {
   local own
   case $1 in
-    n1) own=(--memory 1500m --cpus 1.5 -p 127.0.0.1:6443:6443 -p 127.0.0.1:8080:30080) ;;
+    n1) own=(--memory 1500m --cpus 0.9 -p 127.0.0.1:6443:6443 -p 127.0.0.1:8080:30080) ;;
     n2) own=(--init --cgroupns private) ;;
     n3) own=(--cgroupns host --memory 1400m) ;;
   esac
@@ -130,7 +130,7 @@ for n in 1 2 3; do create "n$n" "n$n" "192.0.2.1$n"; done
 start n3 n2 n1
 podman exec n1 engenho kubeconfig >"$KUBECONFIG"
 capacity() { kubectl get node "$1" -o "jsonpath={.status.capacity.$2}"; }
-equal "CPU of n1" 1500m "$(capacity n1 cpu)"
+equal "CPU of n1" 900m "$(capacity n1 cpu)"
 for pair in n1=1500 n3=1400; do
   [[ $(capacity "${pair%=*}" memory) =~ ^(${pair#*=}Mi|$((${pair#*=} << 10))Ki|$((${pair#*=} << 20)))$ ]] || fail "memory of $pair"
 done
