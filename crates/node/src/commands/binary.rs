@@ -20,7 +20,14 @@ pub async fn binary(command: BinaryCommand, target: &Target) -> Result<(), Comma
         BinaryCommand::List(output) => {
             let all = client.binaries().await?;
             // A remote user may be allowed to list binaries, and not to read the status.
-            let release = client.status_reply().await.ok().and_then(|reply| reply.release);
+            let reply = client.status_reply().await.ok();
+            let members = reply.iter().flat_map(|reply| &reply.status.cluster.members);
+            let silent = members.filter(|member| all.iter().all(|one| one.member != member.name));
+            let silent = Vec::from_iter(silent.map(|member| clean(&member.name))).join(", ");
+            if !silent.is_empty() {
+                note(&format!("warning: these members did not report their binary: {silent}"));
+            }
+            let release = reply.and_then(|reply| reply.release);
             let signer = |one: &BinaryRow| {
                 let mut verified = release.iter().flat_map(|release| &release.verified);
                 let found = verified.find(|binary| binary.member == one.member && binary.hash == one.hash);
