@@ -51,7 +51,7 @@ pub(crate) enum DevTask {
     #[command(after_help = "Examples:\n  \
         sudo engenho dev create\n  \
         sudo engenho dev create ci --nodes 3 --registries registries.yaml -o json\n  \
-        eval \"$(engenho dev create api-tests)\"\n\n\
+        line=$(engenho dev create api-tests) && eval \"$line\"\n\n\
         Standard output gets the line that exports KUBECONFIG. If the start fails, nothing is left.\n\
         Without root, the cluster serves the API and runs no pods.")]
     Create {

@@ -26,8 +26,8 @@ pub(crate) struct EnvtestArgs {
     pub bin_dir: Option<PathBuf>,
 
     /// setup-envtest's flag, which the Makefiles of operators pass.
-    #[arg(short = 'p', long = "print", hide = true, value_parser = ["path"])]
-    _print: Option<String>,
+    #[arg(short = 'p', long = "print", hide = true, value_parser = ["path", "env"])]
+    pub print: Option<String>,
 }
 
 impl EnvtestArgs {

@@ -13,6 +13,7 @@ use engenho_member::settings::{served, served_versions};
 use foundation::{Wait, file, input};
 use rustix::fs::Access;
 
+use super::lifetime::PARENT;
 use super::{apiserver, etcd, kubectl, variables};
 use crate::cli::EnvtestArgs;
 use crate::output::{CommandError, print};
@@ -56,7 +57,10 @@ pub(crate) fn run(args: &EnvtestArgs) -> Result<(), CommandError> {
             "pass --bin-dir with a writable directory in which programs may run",
         )
     })?;
-    print(&dir.to_string_lossy())
+    match args.print.as_deref() {
+        Some("env") => print(&format!("export KUBEBUILDER_ASSETS={}", quoted(&dir)?)),
+        _ => print(&dir.to_string_lossy()),
+    }
 }
 
 /// Returns the served version for one of setup-envtest's forms: `1.34`, `1.34.x`, `v1.34.1`, `1.34.*!` or `latest`.
@@ -101,6 +105,7 @@ if [ ! -x "$engenho" ]; then
     printf 'error: %s was moved or removed\nhint: set KUBEBUILDER_ASSETS again, with `engenho envtest`\n' "$engenho" >&2
     exit 127
 fi
+export {PARENT}="$PPID"
 {defaults}exec "$engenho" {command} "$@"
 "#
     )

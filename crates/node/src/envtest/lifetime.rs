@@ -7,6 +7,8 @@ use anyhow::{Context, Result};
 use rustix::process::{Pid, getppid};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+/// The variable in which the scripts pass on their parent, which may end while this binary is still loading.
+pub(super) const PARENT: &str = "ENGENHO_ENVTEST_PARENT";
 /// Interval between checks of the parent. The kernel's parent-death signal follows a thread, and Go ends threads.
 const PARENT_CHECK: Duration = Duration::from_millis(100);
 /// Start of the name of each directory that envtest creates, and removes unless it is killed.
@@ -43,7 +45,8 @@ impl Lifetime {
 
 /// Runs a server on `threads` threads. Its tasks are abandoned when it returns.
 pub(super) fn run<T>(threads: usize, server: impl AsyncFnOnce(Lifetime) -> Result<T>) -> Result<T> {
-    let parent = getppid();
+    let given = std::env::var(PARENT).ok().and_then(|text| text.parse::<i32>().ok());
+    let parent = given.filter(|pid| *pid > 0).map_or_else(getppid, Pid::from_raw);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
         .enable_all()

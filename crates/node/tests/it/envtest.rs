@@ -273,3 +273,24 @@ fn servers_of_a_killed_test_end_and_remove_only_temporary_directories() {
         Ok(())
     });
 }
+
+#[test]
+fn server_ends_if_the_test_was_killed_while_it_loaded() {
+    side_by_side(async || {
+        let plane = Plane::new().await?;
+        // The inner shell becomes etcd only once its parent is gone.
+        let inner = r#"kill -9 $PPID; read -r line; . "$0""#;
+        let mut command = Command::new("sh");
+        command.args(["-c", r#"sh -c "$@"; exit"#, "sh", inner]);
+        command.arg(plane.assets.join("etcd"));
+        command.args(["--data-dir=data", "--listen-client-urls", &plane.etcd_url]);
+        command.current_dir(&plane.dir);
+        let mut test = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        let input = test.stdin.take();
+        test.wait().await?;
+        drop(input);
+        tokio::time::timeout(HANG, test.wait_with_output()).await??;
+        ensure!(plane.dir.path().join("data").exists());
+        Ok(())
+    });
+}

@@ -21,7 +21,7 @@ const FIRST_DEADLINE: Duration = Duration::from_secs(60);
 /// Lifetime of the ticket for the other members.
 const TICKET_LIFE_S: u64 = 600;
 /// Timeout of one member's status request.
-const STATUS_DEADLINE: Duration = Duration::from_secs(2);
+pub(super) const STATUS_DEADLINE: Duration = Duration::from_secs(2);
 /// Interval between checks of the cluster's kubeconfig.
 const KUBECONFIG_PERIOD: Duration = Duration::from_secs(5);
 

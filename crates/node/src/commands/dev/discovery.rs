@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_admin::is_answered;
+use engenho_admin::{Client, is_answered};
 use engenho_host::identity::has_been_member;
 use foundation::{input, task};
 use parking_lot::Mutex;
@@ -21,7 +21,9 @@ use serde::{Deserialize, Serialize};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::access::{program, shell_word};
+use super::cluster::STATUS_DEADLINE;
 use crate::cli::{CONFIG_FILE, Cli, Origin, Scope};
+use crate::commands::block_on;
 use crate::commands::install::SYSTEM_DATA_DIR;
 use crate::commands::snapshot::note;
 use crate::commands::target::default_context;
@@ -113,6 +115,25 @@ pub(super) fn holds_member(dir: &Path) -> bool {
     has_been_member(dir) || dir.join("member.key").try_exists().unwrap_or(true)
 }
 
+/// Returns the first member that has a quorum, or else the first that listens, as a hung one does too.
+pub(super) fn choose_member(members: &[PathBuf]) -> Result<Option<PathBuf>, CommandError> {
+    let mut chosen = None;
+    if members.len() > 1 {
+        block_on(async {
+            for member in members {
+                let client = Client::new(member);
+                let status = tokio::time::timeout(STATUS_DEADLINE, client.status()).await;
+                if matches!(status, Ok(Ok(status)) if status.cluster.quorum) {
+                    chosen = Some(member.clone());
+                    break;
+                }
+            }
+            Ok(())
+        })?;
+    }
+    Ok(chosen.or_else(|| members.iter().find(|member| is_answered(member)).cloned()))
+}
+
 fn host_has_member(default_dir: &Path) -> bool {
     Path::new(CONFIG_FILE).try_exists().unwrap_or(true)
         || holds_member(default_dir)
@@ -152,11 +173,11 @@ pub(in crate::commands) fn redirect(cli: &mut Cli) -> Result<(), CommandError> {
     let uid = rustix::process::geteuid().as_raw();
     let is_own = |path: &Path| path.symlink_metadata().is_ok_and(|found| found.uid() == uid);
     if cli.effective.origin("data-dir") != Origin::Default {
-        let mut members = (1..)
+        let members = (1..)
             .map(|number| common.data_dir.join(format!("n{number}")))
             .take_while(|dir| is_own(dir));
         if !holds_member(&common.data_dir)
-            && let Some(member) = members.find(|dir| is_answered(dir))
+            && let Some(member) = choose_member(&Vec::from_iter(members))?
         {
             common.data_dir = member;
         }

@@ -85,7 +85,10 @@ fn named_cluster_survives_a_lost_member_and_a_stop() {
         );
 
         let first = std::fs::read_to_string(path(&created, "dir")?.join("n1/lock"))?;
-        kill_process(Pid::from_raw(first.trim().parse()?).context("no PID")?, Signal::KILL)?;
+        let first = Pid::from_raw(first.trim().parse()?).context("no PID")?;
+        kill_process(first, Signal::STOP)?;
+        clusters.run("status --dev a").await?.ok()?;
+        kill_process(first, Signal::KILL)?;
         clusters.until_state("degraded").await?;
         support::create(&api()?, "kept").await?;
         clusters.run("status --dev a").await?.ok()?;
@@ -103,6 +106,35 @@ fn named_cluster_survives_a_lost_member_and_a_stop() {
             assert_eq!(clusters.json("delete a").await?["clusters"][0]["changed"], is_changed);
         }
         assert!(!path(&created, "dir")?.exists() && !shared()?.contains("engenho-dev-a"));
+        Ok(())
+    });
+}
+
+#[test]
+fn delete_spares_other_directories_and_the_default_cluster_of_another_user() {
+    side_by_side(async || {
+        let clusters = Clusters(tempfile::tempdir()?);
+        let foreign = clusters.0.path().join("config/dev.json");
+        std::fs::create_dir(clusters.0.path().join("config"))?;
+        std::fs::write(&foreign, "{}")?;
+        assert_eq!(clusters.json("delete --all").await?["clusters"], json!([]));
+        assert!(foreign.exists());
+
+        if !rustix::process::geteuid().is_root() {
+            eprintln!("skipped: the users of sudo need root");
+            return Ok(());
+        }
+        let with_sudo = async |uid: &str, line: &str| {
+            let mut command = clusters.command(line);
+            command.env("SUDO_UID", uid);
+            run(Command::from(command), 3 * SETTLED).await
+        };
+        with_sudo("1000", "dev create --runtime none").await?.ok()?;
+        for line in ["dev create", "dev stop", "dev delete"] {
+            assert!(with_sudo("1001", line).await?.refused(1)?.contains("another user"));
+        }
+        with_sudo("1001", "dev delete dev").await?.ok()?;
+        assert!(!clusters.0.path().join("dev").exists());
         Ok(())
     });
 }

@@ -11,6 +11,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
+use engenho_host::identity::has_been_member;
 use foundation::{Wait, input};
 use rustix::process::Signal;
 use serde::Serialize;
@@ -61,7 +62,15 @@ pub(super) async fn run(task: &DevTask, data_dir: &Path, flags: &EffectiveConfig
         }
         DevTask::Stop { clusters, output } | DevTask::Delete { clusters, output } => {
             let is_deletion = matches!(task, DevTask::Delete { .. });
-            let selected = select(&store, clusters, &name_of(&clusters.name)?, is_deletion)?;
+            let name = name_of(&clusters.name)?;
+            let is_implied = !clusters.all && clusters.name.cluster.is_none() && flags.origin("dev") == Origin::Default;
+            if is_implied && is_another_users(&store.cluster(&name)) {
+                return Err(CommandError::failed(
+                    format!("another user created the cluster {name}"),
+                    "pass the name of the cluster that you mean",
+                ));
+            }
+            let selected = select(&store, clusters, &name, is_deletion)?;
             let ended = end_all(&selected, is_deletion, output).await;
             store.prune();
             ended
@@ -93,6 +102,12 @@ fn valid_name(name: &str, flags: &EffectiveConfig) -> Result<String, CommandErro
 fn belongs_to_root(store: &Store, name: &str) -> Option<Named> {
     let cluster = store.of_root()?.cluster(name);
     (cluster.exists() && !store.cluster(name).exists()).then_some(cluster)
+}
+
+/// Returns whether one user of sudo created the cluster, and another one runs this command.
+fn is_another_users(cluster: &Named) -> bool {
+    let creator = cluster.record().ok().and_then(|record| record.creator);
+    matches!((creator, store::caller()), (Some(creator), Some(caller)) if creator != caller)
 }
 
 fn missing(store: &Store, name: &str) -> CommandError {
@@ -164,6 +179,12 @@ async fn create(
         lock = store.reserve(cluster).await?;
     }
     let _lock = lock;
+    if is_another_users(cluster) {
+        return Err(CommandError::failed(
+            format!("the cluster {name} already exists, and another user created it"),
+            "choose another name",
+        ));
+    }
     if cluster.exists() {
         return Err(CommandError::failed(
             format!("the cluster {name} already exists"),
@@ -243,6 +264,15 @@ async fn start(store: &Store, cluster: &Named, timeout_s: u64) -> Result<bool, C
     existing(store, name)?;
     let read = || input::read(cluster.dir.join(KUBECONFIG), input::MIB).ok();
     let before = read();
+    if record.is_created
+        && !cluster_dir::members(&cluster.dir)
+            .iter()
+            .any(|dir| has_been_member(dir))
+    {
+        note(&format!(
+            "warning: the members of {name} have no data, so they form a new, empty cluster"
+        ));
+    }
     launch(store, cluster, timeout_s)
         .await
         .map_err(|error| error.or_hint(see_logs))?;
@@ -351,6 +381,8 @@ async fn delete(cluster: &Named) -> Result<bool, CommandError> {
     let stop_removes_it = cluster_dir::is_temporary(&cluster.dir);
     supervisor::stop(cluster, Signal::KILL).await?;
     if !stop_removes_it {
+        // If this command is killed, the next one must not start what remains. A full disk must not prevent the removal.
+        let _ = cluster_dir::set_temporary(&cluster.dir, true);
         cleanup::remove_dir(&cluster.dir)?;
     }
     Ok(true)

@@ -18,7 +18,8 @@ use crate::output::CommandError;
 
 /// The directory of root's clusters. Other users can see their names, and read the kubeconfigs that they own.
 const SYSTEM_DIR: &str = "/var/lib/engenho-dev";
-const RECORD_FILE: &str = "dev.json";
+/// `delete` removes a directory that has this file, so no other program may use the name.
+const RECORD_FILE: &str = "engenho-dev.json";
 /// Maximum wait for another command on the same cluster.
 const LOCK_DEADLINE: Duration = Duration::from_secs(600);
 /// Maximum number of times that another command may remove the directory before it is locked.

@@ -1,8 +1,7 @@
 //! The global flag `--dev`, which points another command at a named cluster.
 
-use engenho_admin::is_answered;
-
 use super::super::cluster_dir;
+use super::super::discovery::choose_member;
 use super::store::Store;
 use super::{belongs_to_root, existing, valid_name};
 use crate::cli::{Cli, Origin, Scope};
@@ -59,7 +58,7 @@ pub(in super::super) fn redirect(cli: &mut Cli, may_redirect: bool) -> Result<bo
         return Ok(true);
     }
     let members = cluster_dir::members(&existing(&store, &name)?.dir);
-    let member = members.into_iter().find(|member| is_answered(member)).ok_or_else(|| {
+    let member = choose_member(&members)?.ok_or_else(|| {
         CommandError::failed(
             format!("the cluster {name} is not running"),
             format!("run `engenho dev start {name}`"),
