@@ -256,6 +256,8 @@ pub fn reset(dir: &Path, run_dir: &Path, cgroup: &str) -> Result<(), ResetError>
     };
     for id in layout::ids(&run_dir.join("sandboxes")) {
         end_pod(&layout.sandbox(&id).run);
+        // The file outlasts the mount namespace in which it was a mount point.
+        crate::namespaces::unpublish(&id).map_err(failed("failed to remove a pod's network namespace"))?;
     }
     if let Ok(cgroups) = Hierarchies::detect() {
         let containers = layout::ids(&layout.containers()).into_iter();

@@ -38,15 +38,54 @@ pub(super) fn add(file: &Shared, access: &Kubeconfig) -> Result<()> {
             .recursive(true)
             .mode(0o700)
             .create(path.parent().unwrap_or(path))?;
-        locked(path, || Ok(access.merge_file(path)?))
+        locked(path, || merge(path, &access))
     })
+}
+
+/// Does the same, but only if the file has an outdated context of this cluster.
+pub(super) fn update(file: &Shared, access: &Kubeconfig) -> Result<()> {
+    let access = access.clone();
+    as_owner(file, move |path| {
+        let parts = |one: &Kubeconfig| {
+            (
+                one.server.clone(),
+                one.authority_pem.clone(),
+                one.client.certificate_pem(),
+            )
+        };
+        match read(path).and_then(|yaml| own_entries(&yaml, &access)) {
+            Some(found) if parts(&found) != parts(&access) => locked(path, || merge(path, &access)),
+            _ => Ok(()),
+        }
+    })
+}
+
+fn read(path: &Path) -> Option<Vec<u8>> {
+    input::read(path, input::FILE_BYTES_MAX).ok()
+}
+
+fn merge(path: &Path, access: &Kubeconfig) -> Result<()> {
+    // A merge alone refuses to replace the entries of another CA.
+    let is_rotated =
+        |yaml: &Vec<u8>| own_entries(yaml, access).is_some_and(|found| found.authority_pem != access.authority_pem);
+    match read(path).filter(is_rotated).and_then(|yaml| without(&yaml, access)) {
+        Some(rest) => write_private(path, access.merge(&rest)?.as_bytes())?,
+        None => access.merge_file(path)?,
+    }
+    Ok(())
+}
+
+/// Returns the cluster's entries in a kubeconfig. Its CA or its port may have changed since they were written.
+fn own_entries(yaml: &[u8], access: &Kubeconfig) -> Option<Kubeconfig> {
+    let found = Document::parse(yaml).ok()?.access(Some(&access.context)).ok()?;
+    (found.authority_pem == access.authority_pem || found.server == access.server).then_some(found)
 }
 
 /// Removes the context, unless the file has it for another cluster of that name.
 pub(super) fn remove(file: &Shared, access: &Kubeconfig) -> Result<()> {
     let access = access.clone();
     as_owner(file, move |path| {
-        let remaining = || without(&input::read(path, input::FILE_BYTES_MAX).ok()?, &access);
+        let remaining = || without(&read(path)?, &access);
         if remaining().is_none() {
             return Ok(());
         }
@@ -58,10 +97,7 @@ pub(super) fn remove(file: &Shared, access: &Kubeconfig) -> Result<()> {
 
 /// Returns a kubeconfig without the cluster's entries, or `None` if it does not have them.
 fn without(yaml: &[u8], access: &Kubeconfig) -> Option<String> {
-    let found = Document::parse(yaml).ok()?.access(Some(&access.context)).ok()?;
-    if found.authority_pem != access.authority_pem {
-        return None;
-    }
+    let found = own_entries(yaml, access)?;
     // The merge refuses a file that could not be written back in full.
     let current = engenho_yaml::decode(yaml).ok()?.value["current-context"].clone();
     let merged = found.merge(std::str::from_utf8(yaml).ok()?).ok()?;
@@ -139,10 +175,26 @@ mod tests {
         });
         add(&file, &all[2]).unwrap();
         remove(&file, &all[0]).unwrap();
-        remove(&file, &access("b")).unwrap();
+        let mut namesake = access("b");
+        namesake.server = "https://127.0.0.1:2".into();
+        remove(&file, &namesake).unwrap();
         let document = Document::parse(&fs::read(&file.0).unwrap()).unwrap();
         let present = ["a", "b", "c", "d"].map(|name| document.access(Some(name)).is_ok());
         assert_eq!(present, [false, true, true, true]);
         assert_eq!(document.access(None).unwrap().context, "c");
+    }
+
+    #[test]
+    fn context_is_updated_and_removed_after_rotations_of_the_ca() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = (dir.path().join("config"), None);
+        let authority = || Some(own_entries(&read(&file.0)?, &access("a"))?.authority_pem);
+        add(&file, &access("a")).unwrap();
+        let rotated = access("a");
+        update(&file, &rotated).unwrap();
+        assert_eq!(authority(), Some(rotated.authority_pem.clone()));
+        remove(&file, &access("a")).unwrap();
+        update(&file, &rotated).unwrap();
+        assert_eq!(authority(), None);
     }
 }

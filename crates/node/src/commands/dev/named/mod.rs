@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use engenho_host::identity::has_been_member;
-use foundation::{Wait, input};
+use foundation::Wait;
 use rustix::process::Signal;
 use serde::Serialize;
 use serde_json::json;
@@ -58,6 +58,10 @@ pub(super) async fn run(task: &DevTask, data_dir: &Path, flags: &EffectiveConfig
         DevTask::Start { name, timeout, output } => {
             let cluster = existing(&store, &name_of(name)?)?;
             let is_changed = start(&store, &cluster, timeout.timeout.0).await?;
+            let access = read_kubeconfig(&cluster.dir.join(KUBECONFIG))?;
+            let merged = cluster.record()?.merged;
+            let updates = merged.iter().map(|file| contexts::update(file, &access));
+            updates.filter_map(Result::err).for_each(|error| warn(&error));
             report_ready(&cluster, is_changed, output).await
         }
         DevTask::Stop { clusters, output } | DevTask::Delete { clusters, output } => {
@@ -262,8 +266,6 @@ async fn start(store: &Store, cluster: &Named, timeout_s: u64) -> Result<bool, C
     }
     supervisor::stop(cluster, Signal::TERM).await?;
     existing(store, name)?;
-    let read = || input::read(cluster.dir.join(KUBECONFIG), input::MIB).ok();
-    let before = read();
     if record.is_created
         && !cluster_dir::members(&cluster.dir)
             .iter()
@@ -276,10 +278,6 @@ async fn start(store: &Store, cluster: &Named, timeout_s: u64) -> Result<bool, C
     launch(store, cluster, timeout_s)
         .await
         .map_err(|error| error.or_hint(see_logs))?;
-    if read() != before {
-        let updates = record.merged.into_iter().map(|file| add_context(cluster, file));
-        updates.filter_map(Result::err).for_each(|error| warn(&error));
-    }
     Ok(true)
 }
 
