@@ -49,7 +49,9 @@ fn is_minimal_init(command_line: &[u8]) -> bool {
     let program = command_line.split(|byte| *byte == 0).next().unwrap_or_default();
     let name = program.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
     // Older podman mounts its init there.
-    program == b"/dev/init" || MINIMAL_INITS.iter().any(|known| known.as_bytes() == name)
+    let is_init = program == b"/dev/init" || MINIMAL_INITS.iter().any(|known| known.as_bytes() == name);
+    // With this flag alone, it is the pause process of a podman pod, whose children are all orphans.
+    is_init && &command_line[program.len()..] != b"\0-P\0"
 }
 
 /// Returns whether processes of an earlier member may be running, as after a restart in place.
@@ -105,6 +107,7 @@ mod tests {
             ("/dev/init -- start", true),
             ("/opt/any-init -g engenho up", true),
             ("/opt/not-engenho up", false),
+            ("/catatonit -P", false),
             ("/sbin/init", false),
             ("/usr/lib/systemd/systemd --system", false),
             ("s6-svscan /run/service", false),

@@ -8,6 +8,7 @@ mod mounts;
 mod preflight;
 
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use engenho_doctor::{Check, Level};
@@ -29,6 +30,9 @@ const STOP_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 const STOP_TIMEOUT_S_MIN: u64 = 6;
 /// Time that the kernel and the engine need to notice the end of a container.
 const EXIT_MARGIN: Duration = Duration::from_secs(1);
+
+/// True once this process has locked the data directory. Until then, open volumes may be those of a running member.
+static OWNS_VOLUMES: AtomicBool = AtomicBool::new(false);
 
 /// Returns the time that the node's shutdown may take, or `None` if pods outlive this process.
 pub(crate) fn stop_timeout() -> Option<Duration> {
@@ -120,10 +124,15 @@ pub(crate) fn checks(data_dir: &Path, runtime: &Runtime) -> Vec<Check> {
     checks
 }
 
+/// Allows [`release_volumes`]. Call it once the data directory is locked.
+pub(crate) fn claim_volumes() {
+    OWNS_VOLUMES.store(true, Ordering::Relaxed);
+}
+
 /// Releases the volumes that are still open, because the container's end would cut them off. There are some only if
 /// the member failed, or was stopped while it started.
 pub(crate) fn release_volumes(data_dir: &Path) {
-    if is_main_process() {
+    if is_main_process() && OWNS_VOLUMES.load(Ordering::Relaxed) {
         let paths = Paths::new(data_dir);
         for problem in engenho_volume_agent::release_at_exit(&Directories::of(&paths), &paths.kubelet) {
             tracing::warn!("{problem}");

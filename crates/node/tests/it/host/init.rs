@@ -1,11 +1,13 @@
 //! The binary as PID 1 of a PID namespace, as in a container.
 
 use std::os::fd::AsRawFd;
-use std::os::unix::net::UnixDatagram;
+use std::os::unix::net::{UnixDatagram, UnixListener};
 use std::process::Stdio;
 
 use anyhow::{Context, Result, bail, ensure};
 use engenho_harness::{eventually, run};
+use engenho_host::data_dir::DataDir;
+use engenho_host::paths::Paths;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::socket::sockopt::PassCred;
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, UnixCredentials, recvmsg, setsockopt};
@@ -83,6 +85,34 @@ fn new_member_refuses_a_container_without_privileges() {
             );
         }
         assert_eq!(std::fs::read_dir(dir.path())?.count(), 0);
+        Ok(())
+    });
+}
+
+#[test]
+fn refused_second_member_leaves_the_volumes_of_the_first_alone() {
+    if let Some(reason) = crate::pods::missing() {
+        return eprintln!("skipped: {reason}");
+    }
+    side_by_side(async || {
+        let dir = tempfile::tempdir()?;
+        let _locked = DataDir::open(dir.path())?;
+        let run_dir = Paths::new(dir.path()).run;
+        std::fs::create_dir_all(run_dir.join("volumes"))?;
+        let data_path = UnixListener::bind(run_dir.join("volumes/data-path.sock"))?;
+        data_path.set_nonblocking(true)?;
+        let mut unshare = Command::new("unshare");
+        unshare.args(["--net", "--pid", "--fork", "--mount-proc", "--kill-child"]);
+        unshare.arg(binary()).args(["up", "--runtime", "none", "--data-dir"]);
+        unshare.arg(dir.path()).kill_on_drop(true);
+        let output = tokio::time::timeout(HANG, unshare.output()).await;
+        std::fs::remove_dir_all(run_dir)?;
+        ensure!(
+            data_path.accept().is_err(),
+            "it has called the first member's data path"
+        );
+        let text = String::from_utf8(output??.stderr)?;
+        ensure!(text.contains("is in use by a running engenho"), "{text}");
         Ok(())
     });
 }
