@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use data_encoding::HEXLOWER;
 use revoada_core::chain::{AccessChange, Block, Event, Seal, Standing, verify_signature};
+use revoada_core::join_secret;
 use revoada_core::release::{ReleaseHistory, ReleaseRecord};
 use revoada_core::rotation::{KeyKinds, Step};
 use revoada_core::state::MeshState;
@@ -228,8 +229,20 @@ impl Superseded {
         };
         let rotation = self.rotation(&since_fork[since_fork.iter().rposition(is_removal).unwrap_or(0)..]);
         let credentials = serials.into_iter().map(Revocation::Certificate);
-        let credentials = credentials.chain(valid.map(|ticket| Revocation::Ticket(ticket.id)));
+        let tickets = BTreeSet::from_iter(valid.map(|ticket| ticket.id).chain(self.forgotten_secrets(current)));
+        let credentials = credentials.chain(tickets.into_iter().map(Revocation::Ticket));
         credentials.chain(members).chain(rotation).collect()
+    }
+
+    /// Returns the join secrets that these blocks both add and revoke, and that could be added to `current` again.
+    fn forgotten_secrets(&self, current: &MeshState) -> Vec<Hash32> {
+        let added = changes(&self.blocks).filter_map(|change| match change {
+            AccessChange::TicketIssued { ticket, expires_ms, .. } if *expires_ms == join_secret::EXPIRES_MS => {
+                Some(*ticket)
+            }
+            _ => None,
+        });
+        Vec::from_iter(added.filter(|id| revokes(&self.blocks, *id) && !revokes(current.blocks(), *id)))
     }
 
     /// Returns the change of release keys that `current` lacks. Removed keys are removed again, unless an operator has added
@@ -297,6 +310,11 @@ fn changes(blocks: &[Block]) -> impl Iterator<Item = &AccessChange> {
         Event::Access { change, .. } => Some(change),
         _ => None,
     })
+}
+
+/// Returns whether one of the blocks revokes the ticket or join secret with this id.
+pub(crate) fn revokes(blocks: &[Block], id: Hash32) -> bool {
+    changes(blocks).any(|change| matches!(change, AccessChange::TicketRevoked { ticket } if *ticket == id))
 }
 
 fn requested_keys(blocks: &[Block]) -> KeyKinds {

@@ -157,10 +157,11 @@ async fn restore(args: &SnapshotFileArgs, replace: bool, yes: bool, data_dir: &P
 
 fn may_be_valid(manifest: &Manifest) -> String {
     format!(
-        "Kubeconfigs and tickets that were revoked, members that were expelled or made nodes, and keys that were rotated \
-         after {} are valid again, as are deleted Secrets, ServiceAccounts and role bindings. Members that still have \
-         their data directory apply the revocations, expulsions and rotations again when they start. Check \
-         `engenho chain log` afterwards, and repeat any that is missing. Stored settings return too, such as static \
+        "Kubeconfigs, tickets and join secrets that were revoked, members that were expelled or made nodes, and keys \
+         that were rotated after {} are valid again, as are deleted Secrets, ServiceAccounts and role bindings. \
+         Members that still have their data directory apply the revocations, expulsions and rotations again when they \
+         start. Check `engenho chain log` and `engenho ticket list` afterwards, \
+         and repeat any that is missing. Stored settings return too, such as static \
          tokens and backup locations: see `engenho config get`, and `engenho upgrade keys list` for release keys.",
         rfc3339(manifest.created_ms / 1000 * 1000)
     )

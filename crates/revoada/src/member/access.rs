@@ -110,6 +110,11 @@ impl Member {
             let message = "the cluster's format level is too low for join secrets: run `engenho upgrade finalize`";
             return Err(AdminError::Refused(message.to_owned()));
         }
+        // After a restore, the chain may have the revocation of a secret that it has never had.
+        if crate::superseded::revokes(self.membership_view().state().blocks(), registration.id) {
+            let message = "this join secret was revoked for good: run `engenho join-secret generate`";
+            return Err(AdminError::Refused(message.to_owned()));
+        }
         let (change, reason) = registration.change(reason);
         self.shared.admin(MeshCommand::Access { change, reason }).await?;
         self.await_view(|view| view.state().join_secret(&registration.id).is_some())

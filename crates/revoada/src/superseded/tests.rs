@@ -150,6 +150,24 @@ fn later_revocations_are_outstanding_until_they_are_applied_again() {
 }
 
 #[test]
+fn join_secret_that_came_and_went_after_the_snapshot_is_revoked_again() {
+    let (mut old, mut new, ticket) = (saved(), restored(), Hash32([8; 32]));
+    let added = AccessChange::TicketIssued {
+        ticket,
+        class: Class::Control,
+        expires_ms: join_secret::EXPIRES_MS,
+        uses: u32::MAX,
+    };
+    access(&mut old, added);
+    assert_eq!(Superseded::between(&old, &new), None);
+    access(&mut old, AccessChange::TicketRevoked { ticket });
+    let superseded = Superseded::between(&old, &new).unwrap();
+    assert_eq!(superseded.outstanding(&new, 1), [Revocation::Ticket(ticket)]);
+    access(&mut new, AccessChange::TicketRevoked { ticket });
+    assert!(revokes(new.blocks(), ticket) && superseded.outstanding(&new, 1).is_empty());
+}
+
+#[test]
 fn nothing_is_kept_without_a_lost_revocation() {
     let mut old = saved();
     assert_eq!(Superseded::between(&old, &restored()), None);

@@ -25,11 +25,12 @@ fn describe(report: &RecoveryReport, now_ms: u64) -> Vec<String> {
     let mut warnings = Vec::new();
     if now_ms.abs_diff(report.recovered_ms) < SHOWN_MS {
         warnings.push(format!(
-            "the cluster was restored or recovered at {}, so kubeconfigs and tickets that were revoked, members that were \
-             expelled or made nodes, and keys that were rotated after {} may be valid again; {} of those changes were \
-             applied again from surviving state: check `engenho chain log`, and repeat any that is missing; \
-             stored settings, such as static tokens, went back too (see `engenho config get`), and a claim that was \
-             reverted, moved or restored meanwhile has its earlier data (look for orphans with `engenho volume list`)",
+            "the cluster was restored or recovered at {}, so kubeconfigs, tickets and join secrets that were revoked, \
+             members that were expelled or made nodes, and keys that were rotated after {} may be valid again; {} of \
+             those changes were applied again from surviving state: check `engenho chain log`, and repeat any \
+             that is missing; stored settings, such as static tokens, went back too (see `engenho config get`), and a \
+             claim that was reverted, moved or restored meanwhile has its earlier data \
+             (look for orphans with `engenho volume list`)",
             time(report.recovered_ms),
             time(report.continued_from_ms),
             report.reapplied
