@@ -2,6 +2,7 @@
 //!
 //! The released argument types cannot grow, so [`Cli`](super::Cli) adds these, and its field `effective` has their values.
 
+use std::ffi::OsString;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
@@ -86,7 +87,7 @@ pub(super) fn misplaced() -> CommandError {
 }
 
 /// Parses a path, but refuses the secret itself, which `config show` would print.
-fn secret_path() -> impl TypedValueParser<Value = PathBuf> {
+pub(super) fn secret_path() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(|path| match path.to_string_lossy().contains(PREFIX) {
         true => Err("expected the path of a file"),
         false => Ok(path.clone()),
@@ -185,10 +186,22 @@ pub(crate) fn is_requested(flags: &EffectiveConfig) -> bool {
     is_set(FILE_KEY) || is_set(PEERS_KEY) || std::env::var_os(VARIABLE).is_some()
 }
 
+/// Fails if a secret is in a variable that does not take one. Each machine would create a cluster of its own.
+fn refuse_stray(variables: impl IntoIterator<Item = (OsString, OsString)>) -> Result<(), CommandError> {
+    for (name, value) in variables {
+        let name = name.to_string_lossy();
+        if (name.starts_with("ENGENHO_") || name == "K3S_TOKEN") && value.to_string_lossy().contains(PREFIX) {
+            let hint = format!("set {VARIABLE} and ENGENHO_JOIN_PEERS instead, or unset it to create a new cluster");
+            return Err(CommandError::usage(format!("{name} does not take a join secret"), hint));
+        }
+    }
+    Ok(())
+}
+
 /// Reads the secret and its list of peers. Returns `None` if neither is set.
 pub(crate) fn load(flags: &EffectiveConfig) -> Result<Option<SecretSettings>, CommandError> {
     if !is_requested(flags) {
-        return Ok(None);
+        return refuse_stray(std::env::vars_os()).map(|()| None);
     }
     let secret = match (flags.values(FILE_KEY).first(), from_environment()?) {
         (Some(file), None) => from_file(Path::new(file))?,
@@ -236,10 +249,22 @@ mod tests {
     }
 
     #[test]
+    fn secret_in_another_variable_creates_no_cluster() {
+        let secret = format!("{PREFIX}abcdef");
+        let check = |name: &str, value: &str| refuse_stray([(OsString::from(name), OsString::from(value))]);
+        for name in ["ENGENHO_TICKET", "ENGENHO_SECRET", "K3S_TOKEN"] {
+            let message = check(name, &secret).unwrap_err().message;
+            assert!(message.contains(name) && !message.contains(&secret), "{message}");
+        }
+        assert!(check("K3S_TOKEN", "password").is_ok() && check("DEPLOY_SECRET", &secret).is_ok());
+    }
+
+    #[test]
     fn secret_in_place_of_its_path_is_refused_and_not_printed() {
         let secret = format!("{PREFIX}abcdef");
         for words in [
             ["up", "--join-secret-file"],
+            ["up", "--ticket-file"],
             ["join-secret", "add"],
             ["up", "--witness"],
         ] {

@@ -540,7 +540,7 @@ pub struct AuditVerifyArgs {
 #[derive(Debug, Args)]
 pub struct UpArgs {
     /// Join with the ticket in this file instead of creating a cluster; ignored once the member has joined
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = join_secret::secret_path())]
     pub ticket_file: Option<PathBuf>,
     /// Join as a witness, which votes but serves no API and runs no pods; requires --ticket-file or a join secret
     #[arg(long)]
