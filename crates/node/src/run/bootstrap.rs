@@ -8,7 +8,7 @@ use engenho_host::failure::{Failure, FailureKind, refused};
 use engenho_member::keys::{ClusterKeys, KeyStore};
 use engenho_member::os::{OsClock, OsEntropy};
 use engenho_member::settings::{ClusterSettings, RequestedSettings};
-use foundation::file;
+use foundation::{file, input};
 use revoada::member::{Arrival, Departure, JoinCheck, JoinError, Joined, join_checked};
 use revoada::quic::{Invited, QuicJoinDialer, is_invitation};
 use revoada::{JoinParams, MembershipView, RequestedName, Start};
@@ -26,6 +26,10 @@ use crate::output::progress::Progress;
 /// File that exists from the creation of a cluster until its format level and settings are recorded.
 pub const FOUNDING_FILE: &str = "founding";
 
+/// File with the ID of the cluster that has admitted this directory's key. It covers a first start that fails before the
+/// member file is written.
+const ADMITTED_FILE: &str = "admitted";
+
 /// The initial state of a member.
 pub struct InitialState {
     pub name: String,
@@ -35,14 +39,17 @@ pub struct InitialState {
 }
 
 impl InitialState {
-    fn admitted(joined: Joined, progress: &dyn Progress) -> Self {
+    fn admitted(joined: Joined, config: &RunConfig, progress: &dyn Progress) -> Result<Self> {
+        let marker = config.data_dir.join(ADMITTED_FILE);
+        file::replace(&marker, joined.membership.chain().cluster().short(), file::PRIVATE)
+            .with_context(|| format!("failed to write {}", marker.display()))?;
         progress.step(&format!("admitted as {}", joined.name));
-        Self {
+        Ok(Self {
             name: joined.name,
             known: joined.membership.clone(),
             start: Start::Continue(joined.membership),
             peers: joined.peers,
-        }
+        })
     }
 
     /// Returns the settings to record if the cluster is being created, also after a crash during the first start.
@@ -113,12 +120,18 @@ pub async fn bootstrap(
         });
     }
     let agreed = match arrival {
-        Some(Arrival::Joined(joined)) => return Ok(InitialState::admitted(joined, progress)),
+        Some(Arrival::Joined(joined)) => return InitialState::admitted(joined, config, progress),
         Some(Arrival::Found(genesis)) => Some(genesis),
         None => None,
     };
     match &config.mode {
         Mode::Up => {
+            if let Ok(cluster) = input::read_to_string(config.data_dir.join(ADMITTED_FILE), input::KIB) {
+                return Err(refused(format!(
+                    "cluster {cluster} has admitted this machine, so it must not create another: run the join again, or \
+                     `engenho reset --archive` to start afresh"
+                )));
+            }
             if OsClock.unix_ms() < CLOCK_MIN_MS {
                 return Err(refused(format!(
                     "this machine's clock reads {}, so the cluster's CA would expire once the clock is corrected: set the clock first",
@@ -169,7 +182,7 @@ pub async fn bootstrap(
             };
             let check = |blocks: &[Block]| requested.check(blocks).err().map(|error| error.to_string());
             let joined = Box::pin(join(config, key, intent, &check, progress)).await?;
-            Ok(InitialState::admitted(joined, progress))
+            InitialState::admitted(joined, config, progress)
         }
     }
 }

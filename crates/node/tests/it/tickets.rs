@@ -42,6 +42,17 @@ fn only_valid_tickets_admit_a_member() {
 
         // Only a successful join consumes a use. A join with a name conflict does not.
         let mut second = cluster.next_member();
+        // A start that fails after the admission does not leave a directory in which `up` creates a cluster.
+        let taken = std::net::UdpSocket::bind(second.addresses.mesh)?;
+        second.join(&ticket, false)?;
+        ensure!(!second.exit(Duration::from_secs(30)).await?.success());
+        drop(taken);
+        second.up()?;
+        let (status, said) = (second.exit(Duration::from_secs(30)).await?, second.log_tail(5));
+        ensure!(
+            status.code() == Some(4) && said.contains("has admitted this machine"),
+            "{said}"
+        );
         second.join(&ticket, false)?;
         second.ready(READY).await?;
         cluster.members.push(second);
