@@ -120,6 +120,8 @@ image=$(podman load --quiet --input "$archive" | sed -n 's/^Loaded image[^ ]* //
 step "a container that cannot run pods is refused"
 refused 'not privileged' "$image"
 refused 'not on a volume' --privileged --image-volume ignore "$image"
+refused 'root file system is read-only' --privileged --read-only "$image"
+refused 'user 1000 cannot write' --privileged --user 1000 "$image"
 refused 'fail  *container .*not privileged.*not on a volume' --image-volume ignore "$image" doctor
 
 step "three members form a cluster from one secret"

@@ -13,14 +13,25 @@ use super::mounts::{containing, existing};
 
 const NAME: &str = "container";
 const FORWARDING: &str = "/proc/sys/net/ipv4/ip_forward";
+const IMAGE_DATA_DIR: &str = "/var/lib/engenho";
 
 /// Returns one result for everything that the container lacks, with the command that provides it.
 pub(super) fn check(data_dir: &Path, runs_pods: bool) -> Check {
     let (mount, dir) = (containing(data_dir).unwrap_or_default(), data_dir.display());
     let is_layer = mount.fs_type.contains("overlay");
+    if let Err(error) = access(existing(data_dir), Access::WRITE_OK) {
+        let user = rustix::process::geteuid().as_raw();
+        let found = format!("this container cannot hold a member, because user {user} cannot write {dir} ({error})");
+        let advice = format!("run `{}`, without --user", command(Path::new(IMAGE_DATA_DIR)));
+        return Check::new(NAME, Level::Fail, found, advice);
+    }
     let mut lacks = Vec::new();
     if runs_pods {
         lacks.extend(missing_privilege().map(|what| format!("it is not privileged ({what})")));
+        // Only the default data directory has the kubelet's directory outside it.
+        if data_dir == Path::new(IMAGE_DATA_DIR) && is_read_only(existing(Path::new("/var/lib/kubelet"))) {
+            lacks.push("its root file system is read-only".to_owned());
+        }
         if is_layer {
             lacks.push(format!("{dir} is on overlayfs, and not on a volume"));
         } else if lacks.is_empty()
@@ -62,8 +73,12 @@ fn missing_privilege() -> Option<String> {
     let is_forwarding = input::read_to_string(FORWARDING, input::KIB).is_ok_and(|value| value.trim() == "1");
     let mut read_only = cgroups.into_iter().chain((!is_forwarding).then_some(FORWARDING));
     read_only
-        .find(|path| access(*path, Access::WRITE_OK) == Err(rustix::io::Errno::ROFS))
+        .find(|path| is_read_only(Path::new(path)))
         .map(|path| format!("{path} is read-only"))
+}
+
+fn is_read_only(path: &Path) -> bool {
+    access(path, Access::WRITE_OK) == Err(rustix::io::Errno::ROFS)
 }
 
 /// Returns whether a mount may be a folder of another system, as Docker Desktop shares them.
@@ -82,7 +97,7 @@ fn command(data_dir: &Path) -> String {
     let is_podman = Path::new("/run/.containerenv").exists();
     let engine = if is_podman { "podman" } else { "docker" };
     let dir = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
-    let arguments = match dir == Path::new("/var/lib/engenho") {
+    let arguments = match dir == Path::new(IMAGE_DATA_DIR) {
         true => String::new(),
         false => format!(" up --data-dir {}", dir.display()),
     };
