@@ -83,7 +83,9 @@ pub async fn tickets(command: CredentialCommand, target: &Target) -> Result<(), 
     };
     let object = |ticket: &TicketRow| {
         let mut object = json!(ticket);
-        object["joinSecret"] = json!(ticket.expires_ms == join_secret::EXPIRES_MS);
+        if ticket.expires_ms == join_secret::EXPIRES_MS {
+            object["joinSecret"] = json!(true);
+        }
         object
     };
     match output {
