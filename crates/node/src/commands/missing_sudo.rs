@@ -24,9 +24,10 @@ fn is_forbidden(dir: &Path) -> bool {
 }
 
 impl MissingSudo {
-    /// Returns `None` for root. Warns if the command could succeed on the wrong data directory.
+    /// Returns `None` for root and for a container's main process, which sudo cannot help. Warns if the command could
+    /// succeed on the wrong data directory.
     pub fn check(cli: &Cli) -> Option<Self> {
-        if rustix::process::geteuid().is_root() {
+        if rustix::process::geteuid().is_root() || crate::container::is_main_process() {
             return None;
         }
         let (own, system) = (&cli.common.data_dir, Path::new(super::install::SYSTEM_DATA_DIR));
