@@ -94,7 +94,9 @@ fn is_anonymous_volume(source: &Path) -> bool {
 
 /// Returns the command that starts a working container.
 fn command(data_dir: &Path) -> String {
-    let is_podman = Path::new("/run/.containerenv").exists();
+    // A read-only container lacks the file.
+    let is_podman =
+        Path::new("/run/.containerenv").exists() || std::env::var_os("container").is_some_and(|name| name == "podman");
     let engine = if is_podman { "podman" } else { "docker" };
     let dir = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
     let arguments = match dir == Path::new(IMAGE_DATA_DIR) {
