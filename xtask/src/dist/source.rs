@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 
 use super::first_line;
 
-/// What a binary reports if it was built without git.
+/// Commit that a binary reports if it was built without git.
 pub(super) const UNKNOWN_COMMIT: &str = "unknown";
 /// 1980-01-01, the time of files that have no other. tar warns about the time 0.
 pub(super) const FIXED_EPOCH: u64 = 315_532_800;

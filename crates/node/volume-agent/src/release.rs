@@ -31,7 +31,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const NOTICE_DELAY: Duration = Duration::from_secs(2);
 /// Time to record that a volume is closed, under a deadline. There may be no quorum.
 const REPORT_MAX: Duration = Duration::from_secs(2);
-/// What replaces [`STALL_MAX`] near a deadline.
+/// Limit that replaces [`STALL_MAX`] near a deadline.
 const LATE_STALL_MAX: Duration = Duration::from_millis(1500);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time for the data path to stop at a shutdown.
