@@ -1,12 +1,12 @@
 //! A member's side of the settings: it receives them, applies them, and holds the API back until it has done so.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use engenho_host::failure::Failure;
 use engenho_host::warnings::Warnings;
-use engenho_member::api::Stores;
+use engenho_member::api::{ApiRouter, Stores};
 use engenho_member::keys::KeyStore;
 use futures_util::future::{BoxFuture, join3};
 use parking_lot::Mutex;
@@ -62,6 +62,8 @@ pub struct Settings {
     pub may_serve: CancellationToken,
     /// Cancelled by the member once it is ready.
     pub is_ready: CancellationToken,
+    /// The router of the member's API requests, once it has one.
+    pub router: OnceLock<Weak<ApiRouter>>,
     /// Cancelled when the member must restart.
     pub must_restart: CancellationToken,
     pub(super) member: Member,
@@ -111,6 +113,7 @@ impl Settings {
             loaded: watch::Sender::new(loaded),
             may_serve: CancellationToken::new(),
             is_ready: CancellationToken::new(),
+            router: OnceLock::new(),
             must_restart: CancellationToken::new(),
             member: member.clone(),
             warnings: Arc::clone(warnings),

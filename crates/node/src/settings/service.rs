@@ -1,7 +1,7 @@
 //! The requests of `engenho config`, from the member's socket and through the API server.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -123,9 +123,17 @@ impl Settings {
     }
 
     fn own_report(&self, revision: u64) -> Report {
-        let report = self.report.lock().clone();
+        let mut report = self.report.lock().clone();
         if report.revision < Some(revision) {
             self.refetch.notify_one();
+        }
+        // A worker learns only by gossip that the replicas serve again after their restart.
+        let router = self.router.get().and_then(Weak::upgrade);
+        if router.is_some_and(|router| !router.is_open()) {
+            for effective in report.settings.values_mut().filter(|it| it.state == State::Applied) {
+                effective.state = State::Pending;
+                effective.reason = Some("the member waits for an API server".to_owned());
+            }
         }
         report
     }

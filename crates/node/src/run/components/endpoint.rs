@@ -44,6 +44,7 @@ impl Endpoint {
         };
         let remote = Arc::new(MeshApi::new(cx.member.clone()));
         let router = Arc::new(ApiRouter::new(Arc::clone(&control_plane.local), Arc::clone(&remote)));
+        cx.settings.router.get_or_init(|| Arc::downgrade(&router));
         let etcd_tls = tls::config(revocations.clone(), serving.certificate.clone(), b"h2")?;
         let etcd_tls = (!cx.config.etcd.insecure).then(|| (etcd_tls.into(), revocations.clone()));
         let proxy = EtcdProxy {
