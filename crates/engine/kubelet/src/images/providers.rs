@@ -112,7 +112,12 @@ impl CredentialProvider {
 
     async fn run(&self, image: &str) -> Result<Response, RunError> {
         let variables = self.env.iter().flatten();
-        let mut child = Command::new(&self.program)
+        let mut command = Command::new(&self.program);
+        // The member's own variables can hold a ticket or the join secret.
+        for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"ENGENHO_")) {
+            command.env_remove(name);
+        }
+        let mut child = command
             .args(self.args.iter().flatten())
             .envs(variables.map(|variable| (&variable.name, &variable.value)))
             .stdin(Stdio::piped())
@@ -232,7 +237,10 @@ mod tests {
         let log = dir.path().join("requests");
         let response = json!({"apiVersion": "credentialprovider.kubelet.k8s.io/v1", "cacheKeyType": "Registry",
             "auth": {"*.ecr.example": {"username": "AWS", "password": "token"}}});
-        let config = config(&format!("cat >>$LOG; echo '{response}'"), &log);
+        let config = config(
+            &format!("cat >>$LOG; env | grep ^ENGENHO_ >>$LOG; echo '{response}'"),
+            &log,
+        );
         let providers = Providers::new(CredentialProvider::read_all(config, Path::new("/bin")).unwrap());
 
         for (registry, repository) in [("a.ecr.example", "x"), ("a.ecr.example", "y"), ("b.ecr.example", "x")] {

@@ -119,6 +119,10 @@ impl Invocation<'_> {
     async fn spawn(&self, program: &Path) -> io::Result<tokio::process::Child> {
         let path = std::env::join_paths(self.bin_dirs).map_err(io::Error::other)?;
         let mut command = Command::new(program);
+        // The member's own variables can hold a ticket or the join secret.
+        for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"ENGENHO_")) {
+            command.env_remove(name);
+        }
         command
             .env("CNI_COMMAND", self.command)
             .env("CNI_CONTAINERID", self.id)
