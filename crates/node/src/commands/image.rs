@@ -73,7 +73,7 @@ async fn import(client: &Client, args: ImageImportArgs, target: &Target) -> Resu
         let names = imported.map_err(|mut error| {
             if let Some(copy) = &copy {
                 error.message = error.message.replace(copy, &what);
-                return error.or_hint("the stream may be truncated: check the command in front of the pipe");
+                return error.or_hint("check that the command in front of the pipe writes one whole archive");
             }
             error
         })?;

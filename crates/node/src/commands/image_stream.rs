@@ -4,7 +4,7 @@
 //! copied, and loses its name once the member has opened it, so that a killed command leaves no data behind.
 
 use std::fs::{self, File};
-use std::io::{self, BufReader, Read, Seek, Write};
+use std::io::{self, Read, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -114,12 +114,6 @@ impl Spool {
             let message = format!("{what} is truncated: it ends after {length} bytes, without the end of the archive");
             return Err(CommandError::failed(message, CHECK_WRITER));
         }
-        if format == Format::Tar && has_more_after_end(&file).unwrap_or(false) {
-            return Err(CommandError::failed(
-                format!("{what} has more than one archive, so nothing was imported"),
-                "import one at a time, or save all images together: `docker save IMAGE IMAGE`",
-            ));
-        }
         if let Some(spool) = named {
             return Ok(spool);
         }
@@ -206,16 +200,6 @@ fn has_tar_end(file: &File, length: u64) -> bool {
         && end.iter().all(|byte| *byte == 0)
 }
 
-/// Returns whether data follows the first tar archive, which the member would ignore. The member explains any error.
-fn has_more_after_end(mut file: &File) -> io::Result<bool> {
-    file.rewind()?;
-    let mut archive = tar::Archive::new(file);
-    archive.entries_with_seek()?.try_for_each(|entry| entry.map(drop))?;
-    let mut rest = BufReader::new(file).bytes();
-    let found = rest.find(|byte| !matches!(byte, Ok(0)));
-    Ok(found.transpose()?.is_some())
-}
-
 /// Removes the directories of commands that were killed. One that stays is tried again by the next command.
 fn remove_leftovers(data_dir: &Path) {
     for entry in fs::read_dir(data_dir).into_iter().flatten().flatten() {
@@ -244,15 +228,6 @@ mod tests {
             .append_data(&mut header, "manifest.json", &[b'x'; 700][..])
             .unwrap();
         builder.into_inner().unwrap()
-    }
-
-    #[test]
-    fn second_archive_is_refused_and_padding_is_not() {
-        let (dir, source) = (tempfile::tempdir().unwrap(), tempfile::NamedTempFile::new().unwrap());
-        for (rest, is_accepted) in [(vec![0; 8192], true), (archive(), false)] {
-            fs::write(source.path(), [archive(), rest].concat()).unwrap();
-            assert_eq!(Spool::fill(source.path(), dir.path(), false).is_ok(), is_accepted);
-        }
     }
 
     proptest! {

@@ -48,10 +48,17 @@ pub(crate) enum EntryKind {
     BlockDevice(u32, u32),
 }
 
+/// What [`read`] found in the whole stream, including any bytes after the end-of-archive marker.
+#[derive(Debug)]
+pub(crate) struct Stream {
+    pub digest: Digest,
+    /// Another archive follows the marker. Its entries were not read.
+    pub has_second_archive: bool,
+}
+
 /// Calls `each` with every entry and its content, in order. `each` need not read all of the content.
 ///
-/// Returns the digest of the whole stream, including any bytes after the end-of-archive marker. Fails if the stream is
-/// longer than `bytes_max`, or if the holes of its sparse files exceed `holes_max` bytes in total.
+/// Fails if the stream is longer than `bytes_max`, or if the holes of its sparse files exceed `holes_max` bytes in total.
 pub(crate) fn read(
     source: impl Read,
     hasher: Hasher,
@@ -59,7 +66,7 @@ pub(crate) fn read(
     holes_max: u64,
     stop: &CancellationToken,
     mut each: impl FnMut(&TarEntry, &mut dyn Read) -> io::Result<()>,
-) -> io::Result<Digest> {
+) -> io::Result<Stream> {
     let mut source = Metered {
         source,
         hasher,
@@ -99,8 +106,12 @@ pub(crate) fn read(
             return Err(truncated(&format!("{:?}", lossy(&entry.path))));
         }
     }
+    let has_second_archive = source.skip_padding()?.is_some_and(|block| block.is_intact());
     io::copy(&mut source, &mut io::sink())?;
-    Ok(source.hasher.finish())
+    Ok(Stream {
+        digest: source.hasher.finish(),
+        has_second_archive,
+    })
 }
 
 /// Formats a path for messages, truncated to 200 characters.
@@ -148,6 +159,16 @@ impl<R: Read> Metered<'_, R> {
         let mut bytes = Vec::with_capacity(count as usize);
         self.by_ref().take(count).read_to_end(&mut bytes)?;
         Ok(bytes)
+    }
+
+    /// Returns the first whole block that is not all zeros.
+    fn skip_padding(&mut self) -> io::Result<Option<Block>> {
+        while let Ok(bytes) = <[u8; BLOCK_BYTES]>::try_from(self.up_to(BLOCK_BYTES as u64)?) {
+            if bytes != [0; BLOCK_BYTES] {
+                return Ok(Some(Block(bytes)));
+            }
+        }
+        Ok(None)
     }
 
     /// Reads the next header block. An archive may end without its last padding and its end marker.

@@ -8,7 +8,7 @@ use super::*;
 fn members(archive: &[u8]) -> io::Result<Vec<(TarEntry, Vec<u8>)>> {
     let mut members = Vec::new();
     let hasher = Digest::of(b"").hasher();
-    let digest = read(
+    let stream = read(
         archive,
         hasher,
         64 << 20,
@@ -21,7 +21,7 @@ fn members(archive: &[u8]) -> io::Result<Vec<(TarEntry, Vec<u8>)>> {
             Ok(())
         },
     )?;
-    assert_eq!(digest, Digest::of(archive));
+    assert_eq!(stream.digest, Digest::of(archive));
     Ok(members)
 }
 

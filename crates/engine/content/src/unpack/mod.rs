@@ -116,6 +116,7 @@ fn read_layer(
             stop,
             each,
         )?
+        .digest
     };
     if found != job.diff_id {
         return Err(io::Error::new(
@@ -140,7 +141,7 @@ pub(crate) fn extract(
     let mut tree = LayerWriter::new(into, &[], false, limits.reserve_bytes)?;
     let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
     let hasher = Digest::of(b"").hasher();
-    read(open(archive, meter)?, limits, hasher, stop, |entry, content| {
+    let stream = read(open(archive, meter)?, limits, hasher, stop, |entry, content| {
         let mode = match entry.kind {
             EntryKind::Directory => 0o700,
             EntryKind::File | EntryKind::HardLink(_) | EntryKind::Symlink(_) => 0o600,
@@ -154,8 +155,14 @@ pub(crate) fn extract(
             ..entry.clone()
         };
         tree.add(&entry, content)
-    })
-    .map(|_| ())
+    })?;
+    match stream.has_second_archive {
+        true => Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "it has more than one archive; import one at a time, or save all images together with `docker save IMAGE IMAGE`",
+        )),
+        false => Ok(()),
+    }
 }
 
 /// A possibly compressed stream and its size in bytes.
@@ -173,7 +180,7 @@ fn read(
     hasher: Hasher,
     stop: &CancellationToken,
     mut each: impl FnMut(&TarEntry, &mut dyn Read) -> io::Result<()>,
-) -> io::Result<Digest> {
+) -> io::Result<archive::Stream> {
     let bytes_max = limits.bytes_for(bytes);
     let source = decode::unpacked(BufReader::with_capacity(128 << 10, packed))?;
     let mut entries = 0;

@@ -29,6 +29,9 @@ fn whole_streams_are_imported_and_others_leave_nothing() {
             ("head -c 200000 a.tar | import -", "standard input is truncated"),
             ("head -c -512 a.tar | import -", "standard input is truncated"),
             ("gzip <a.tar | head -c -4 | import -", "standard input"),
+            ("cat a.tar a.tar | import -", "more than one archive"),
+            ("cat a.tar a.tar >b.tar; import b.tar", "more than one archive"),
+            ("(gzip <a.tar; gzip <a.tar) | import -", "more than one archive"),
             ("import /dev/zero", "is not an image archive"),
         ] {
             let error = shell(line).await?.refused(1)?;
@@ -39,6 +42,7 @@ fn whole_streams_are_imported_and_others_leave_nothing() {
         for (line, tag) in [
             ("cat a.tar | import -", "stdin"),
             ("gzip <a.tar | import /dev/stdin", "gzip"),
+            ("(cat a.tar; head -c 8192 /dev/zero) | import -", "padded"),
             ("import <(cat a.tar)", "substitution"),
             ("mkfifo fifo; cat a.tar >fifo & import fifo", "fifo"),
         ] {
