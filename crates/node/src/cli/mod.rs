@@ -16,6 +16,7 @@ mod data_flags;
 pub(crate) mod dev_task;
 mod effective;
 mod envtest;
+mod help;
 mod host;
 pub(crate) mod ignored;
 mod import;

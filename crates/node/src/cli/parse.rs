@@ -30,7 +30,7 @@ pub enum ParseError {
 pub fn command() -> Command {
     let log_is_filter = std::env::var("ENGENHO_LOG").is_ok_and(|value| !matches!(value.as_str(), "json" | "text"));
     let level_is_set = std::env::var_os("ENGENHO_LOG_LEVEL").is_some();
-    let root = Cli::command().subcommand(super::EnvtestArgs::command());
+    let root = super::help::with_groups(Cli::command().subcommand(super::EnvtestArgs::command()));
     adjust(root, &mut |arg| {
         let arg = match arg.get_action() {
             ArgAction::SetTrue => arg.value_parser(BoolishValueParser::new()),
