@@ -16,7 +16,7 @@ use rustix::fs::Access;
 use super::lifetime::PARENT;
 use super::{apiserver, etcd, kubectl, variables};
 use crate::cli::EnvtestArgs;
-use crate::output::{CommandError, print};
+use crate::output::{CommandError, print, shell_quoted};
 
 /// The first lines of each script.
 pub(super) const HEADER: &str = "#!/bin/sh\n# Written by `engenho envtest`.\n";
@@ -95,7 +95,7 @@ fn quoted(path: &Path) -> Result<String> {
     let text = path
         .to_str()
         .with_context(|| format!("the path {} is not UTF-8; move the file", path.display()))?;
-    Ok(format!("'{}'", text.replace('\'', r"'\''")))
+    Ok(shell_quoted(text))
 }
 
 fn script(engenho: &str, defaults: &str, command: &str) -> String {

@@ -14,6 +14,7 @@ pub use engenho_host::text::{bytes, duration, rfc3339};
 pub use error::CommandError;
 pub(crate) use status::link_changes;
 pub use status::{changes, status_json, status_table, status_table_with, upgrade_words};
+pub(crate) use text::shell_quoted;
 pub use text::{plural, print, print_screen, table};
 
 #[cfg(test)]

@@ -6,6 +6,11 @@ use comfy_table::Table;
 
 use super::{CommandError, clean, escape};
 
+/// Quotes text for a POSIX shell.
+pub(crate) fn shell_quoted(text: &str) -> String {
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
 /// Writes [escaped](escape) text to standard output. A closed pipe (`| head`) is not an error.
 pub fn print(text: &str) -> Result<(), CommandError> {
     write_out(&escape(text))

@@ -70,7 +70,7 @@ pub(super) fn shell_word(path: &Path) -> String {
     let text = path.to_string_lossy();
     match text.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c)) {
         true => text.into_owned(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
+        false => crate::output::shell_quoted(&text),
     }
 }
 
