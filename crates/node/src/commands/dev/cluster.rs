@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use engenho_admin::Client;
 use engenho_admin::api::{FullStatus, TicketRequest};
-use engenho_host::identity::has_been_member;
+use engenho_host::identity::{KEY_FILE, has_been_member};
 
 use super::access::{self, UserKubeconfigs};
 use super::api_relay::ApiRelay;
@@ -93,6 +93,7 @@ impl DevCluster {
         }
         let fresh = self.members.iter().filter(|member| !member.is_started()).count();
         if fresh > 0 {
+            self.expel_lost_members().await?;
             let ticket = self.ticket(fresh as u32).await?;
             for member in self.members.iter_mut().filter(|member| !member.is_started()) {
                 member.start(spawn, &all, Some(&ticket))?;
@@ -242,6 +243,30 @@ impl DevCluster {
             }
             self.pause().await;
         }
+    }
+
+    /// Frees the names of the members whose directory was deleted, so that new members can take them.
+    async fn expel_lost_members(&mut self) -> Result<(), CommandError> {
+        let (Some(status), Some(ready)) = (&self.last, self.members.iter().find(|member| member.is_ready())) else {
+            return Ok(());
+        };
+        for member in self.members.iter().filter(|member| !member.is_started()) {
+            let name = &member.name;
+            if member.dir.join(KEY_FILE).exists() || !status.cluster.members.iter().any(|old| old.name == *name) {
+                continue;
+            }
+            let lost = format!("{name} has lost its directory {}", member.dir.display());
+            let expelled = Client::new(&ready.dir).expel(name, "its directory is lost").await;
+            expelled.map_err(|error| {
+                CommandError::failed(
+                    format!("{lost}, and cannot be replaced: {error}"),
+                    "put the directory back, or delete the cluster and create it again",
+                )
+            })?;
+            self.screen
+                .pin(&format!("warning: {lost}; an empty member replaces it"));
+        }
+        Ok(())
     }
 
     async fn ticket(&self, uses: u32) -> Result<String, CommandError> {

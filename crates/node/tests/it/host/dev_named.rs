@@ -96,6 +96,7 @@ fn named_cluster_survives_a_lost_member_and_a_stop() {
 
         clusters.json("stop a").await?;
         assert_eq!(clusters.json("list").await?["clusters"][0]["state"], "stopped");
+        std::fs::remove_dir_all(path(&created, "dir")?.join("n2"))?;
         assert_eq!(clusters.json("start a").await?["changed"], true);
         assert!(std::fs::read(path(&created, "kubeconfig")?)? == kubeconfig);
         assert_eq!(support::value(&api()?, "kept").await?, "kept");
