@@ -178,15 +178,15 @@ nothing_is_left
 start "${members[@]}"
 is_back
 
-step "after a kill, the next start frees the devices that were left"
-left=$(devices)
+step "a kill leaves no loop device"
+[ -n "$(devices)" ] || fail "the volume has no loop device"
 podman kill "${members[@]}" >/dev/null
 timeout $((60 * slowdown)) podman wait "${members[@]}" >/dev/null
+is_freed() { [ -z "$(devices)" ]; }
+eventually is_freed
 start "${members[@]}"
 history+=" start"
 eventually serves "$history"
-is_freed() { ! devices | grep -qF "$left"; }
-eventually is_freed
 stop "${members[@]}"
 nothing_is_left
 step "all passed"

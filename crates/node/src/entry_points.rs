@@ -84,6 +84,11 @@ static ENTRY_POINTS: &[EntryPoint] = &[
         main: |arguments| engenho_volume_agent::shutdown_main(&arguments[2..]),
     },
     EntryPoint {
+        subcommand: engenho_volume_agent::TETHER_COMMAND,
+        accepts_arguments: false,
+        main: |_| engenho_volume_agent::tether_main(),
+    },
+    EntryPoint {
         subcommand: kubelet_marker::COMMAND,
         accepts_arguments: true,
         main: |_| kubelet_marker::main(),

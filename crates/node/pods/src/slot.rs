@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 use std::os::unix::net::UnixDatagram;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use engenho_client::WatchGroup;
@@ -56,6 +57,7 @@ pub struct KubeletSlot {
     watches: WatchGroup,
     avoided: watch::Sender<Arc<Avoided>>,
     routes: Mutex<Arc<PodRoutes>>,
+    is_container: AtomicBool,
 }
 
 impl KubeletSlot {
@@ -66,6 +68,15 @@ impl KubeletSlot {
 
     pub(super) fn set(&self, handles: Option<KubeletHandles>) {
         *self.handles.write() = handles;
+    }
+
+    /// Sets whether the member is a container's main process. Call it before the volume agent starts.
+    pub fn set_container(&self, is_container: bool) {
+        self.is_container.store(is_container, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_container(&self) -> bool {
+        self.is_container.load(Ordering::Relaxed)
     }
 
     /// Sets the source of the components' metrics. Call it before the kubelet starts.

@@ -118,6 +118,7 @@ pub fn run_volume_agent(deps: KubeletDeps, is_enabled: bool) -> Result<BoxFuture
     let host = Arc::new(deps.clone());
     let mut setup = AgentSetup::new(client, deps.name.clone(), directories, deps.paths.kubelet.clone(), host);
     setup.warnings = Arc::clone(&deps.warnings);
+    setup.is_container = deps.slot.is_container();
     let agent = Agent::new(setup);
     Ok(Box::pin(async move {
         if !has_volumes {

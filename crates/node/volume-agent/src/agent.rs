@@ -72,6 +72,8 @@ pub struct AgentSetup {
     pub host: Arc<dyn Host>,
     /// Sink for warnings.
     pub warnings: Arc<Warnings>,
+    /// True if the pods and the data path end with the member, as in a container.
+    pub is_container: bool,
 }
 
 impl AgentSetup {
@@ -92,6 +94,7 @@ impl AgentSetup {
             kubelet_dir,
             host,
             warnings: Arc::default(),
+            is_container: false,
         }
     }
 }

@@ -14,6 +14,7 @@
 //! | `release` | Unmounts everything for a shutdown or a reset |
 //! | `shutdown_unit`, `users` | Do so at a shutdown that finds the member stopped |
 //! | `abandoned` | Releases the hung devices of a data path that was killed |
+//! | `tether` | Has the devices of a killed container freed |
 //! | `disk` | Notices that the disk of the images is not mounted |
 //! | `trim` | Returns free blocks to the host |
 //!
@@ -40,6 +41,7 @@ mod shutdown_unit;
 mod staging;
 mod superblock;
 mod supervisor;
+mod tether;
 mod trim;
 mod users;
 mod worker;
@@ -57,6 +59,7 @@ pub use offer::Space;
 pub use release::{Reset, release_at_exit, shutdown_main};
 pub use room::KubeletShare;
 pub use shutdown_unit::{SHUTDOWN_COMMAND, is_host_shutting_down};
+pub use tether::{TETHER_COMMAND, tether_main};
 
 /// Preferred TCP port of volume replication.
 pub const PORT: u16 = 10_271;

@@ -12,7 +12,7 @@ use engenho_volume_api::{SnapshotHandle, Volume};
 use tokio::time::Instant;
 
 use crate::superblock::Kind;
-use crate::{Agent, closing, filesystem, mount, objects};
+use crate::{Agent, closing, filesystem, mount, objects, tether};
 
 /// Time that one request waits for the attachment, the peers or a new size. The kubelet's retries are slower.
 const WAIT_MAX: Duration = Duration::from_secs(20);
@@ -104,6 +104,9 @@ async fn open(agent: &Agent, name: &str) -> Result<(Volume, Device)> {
     .await?;
     let opened = agent.options.data_path.open_device(name).await;
     let device = opened.with_context(|| format!("failed to open the volume ({})", state_of(&volume)))?;
+    if agent.options.is_container {
+        tether::start(name, device.path.clone()).await;
+    }
     Ok((volume, device))
 }
 

@@ -7,6 +7,7 @@
 //! | Server | Answers requests, which it reads into shared memory | The next server gets the unanswered ones |
 //! | Keeper | Holds the descriptors, and starts servers | The server becomes the keeper |
 //! | Loop job | Binds, resizes or unbinds one loop device | That call fails |
+//! | [`Tether`] | In a container, keeps one loop device bound | The device goes at its last close |
 //!
 //! If the keeper and the server die together, the kernel fails all I/O for good, as for an unplugged disk.
 //!
@@ -28,6 +29,7 @@ mod probe;
 mod server;
 mod shared;
 mod stalled;
+mod tether;
 
 #[cfg(test)]
 #[path = "../tests/it/main.rs"]
@@ -43,3 +45,4 @@ pub use loop_device::LoopFile;
 pub use probe::{Lack, probe};
 pub use server::Keeper;
 pub use stalled::Stalled;
+pub use tether::Tether;

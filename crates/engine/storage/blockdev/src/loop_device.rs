@@ -18,6 +18,7 @@ use rustix::fs::{CWD, FileType, Mode, makedev, mknodat};
 use crate::error::about;
 use crate::frontend::SECTOR_BYTES;
 use crate::os::{self, LoopCall};
+use crate::tether;
 
 const READ_ONLY: u32 = 1;
 const AUTOCLEAR: u32 = 4;
@@ -40,6 +41,10 @@ const REMOVAL_MAX: Duration = Duration::from_secs(1);
 pub(crate) struct Number(u32);
 
 impl Number {
+    pub(crate) fn of(path: &Path) -> Option<Self> {
+        path.to_str()?.strip_prefix("/dev/loop")?.parse().ok().map(Self)
+    }
+
     pub(crate) fn path(self) -> PathBuf {
         format!("/dev/loop{}", self.0).into()
     }
@@ -70,7 +75,7 @@ impl Number {
             .map(str::to_owned)
     }
 
-    fn holder(self) -> Self {
+    pub(crate) fn holder(self) -> Self {
         Self(self.0 + 1)
     }
 
@@ -79,7 +84,7 @@ impl Number {
     }
 
     /// Opens the device. Creates its node where `/dev` is not a devtmpfs, as in a container.
-    fn open(self, is_writable: bool, flags: i32) -> io::Result<File> {
+    pub(crate) fn open(self, is_writable: bool, flags: i32) -> io::Result<File> {
         let (path, numbers) = (self.path(), self.attribute("dev")?);
         let device = numbers
             .split_once(':')
@@ -217,6 +222,7 @@ pub(crate) fn unbind(label: &str, is_healthy: bool) -> io::Result<()> {
     os::loop_call(&device, LoopCall::ClearFd, 0)?;
     if number.is_held() {
         os::loop_call(&number.holder().open(false, 0)?, LoopCall::ClearFd, 0)?;
+        tether::end(number.holder());
         number.holder().remove(REMOVAL_MAX);
     }
     drop(device);

@@ -81,6 +81,7 @@ impl Pods {
             cx.member.supervise("uninstaller guard", guard);
             return;
         }
+        cx.kubelet.set_container(crate::container::is_main_process());
         let deps = KubeletDeps {
             member: cx.member.clone(),
             router: Arc::clone(&endpoint.router),

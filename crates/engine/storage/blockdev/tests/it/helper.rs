@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_blockdev::{Error, Fault, Frontend, FuseLoop, Op, Processes, Request};
+use engenho_blockdev::{Error, Fault, Frontend, FuseLoop, Op, Processes, Request, Tether};
 use foundation::helper::{self, Helper};
 use rustix::fs::{FallocateFlags, fallocate};
 
@@ -25,6 +25,12 @@ pub const PROCESSES: Processes = Processes {
     },
 };
 
+pub const TETHER: Tether = Tether(Helper {
+    subcommand: "it::helper::tether",
+    process_name: c"test-tether",
+    reaper_name: "tether reaper",
+});
+
 fn is_helper() -> bool {
     std::env::args().next().is_some_and(|name| name == "engenho")
 }
@@ -34,6 +40,14 @@ fn is_helper() -> bool {
 fn keeper() {
     if is_helper() {
         PROCESSES.keep().unwrap();
+    }
+}
+
+#[test]
+#[ignore = "the entry point of a process"]
+fn tether() {
+    if is_helper() {
+        Tether::run().unwrap();
     }
 }
 

@@ -261,6 +261,37 @@ fn last_processes_of_a_mount_namespace_can_die_and_leave_a_failed_device() {
 }
 
 #[test]
+fn tethered_device_goes_with_a_detach_or_with_its_tether() {
+    let Some(mut host) = Host::new() else { return };
+    let tether = |device: &str| {
+        let mut command = helper::TETHER.0.command();
+        command.args(["--exact", "--ignored"]);
+        let pid = helper::TETHER.start(command, Path::new(device)).unwrap();
+        let holder = device.strip_prefix("/dev/loop").unwrap().parse::<u32>().unwrap() + 1;
+        let flag = format!("/sys/block/loop{holder}/loop/autoclear");
+        until("the tether", || fs::read_to_string(&flag).unwrap() == "1\n");
+        pid.cast_signed()
+    };
+    let device = host.attach();
+    let pid = tether(&device);
+    assert_eq!(tether(&device), pid);
+    host.shell(&format!("losetup -d {device}"));
+    write(&device, 0, 1, 512).unwrap();
+    assert_eq!(host.call("detach disk"), "");
+    until_exit(pid);
+    until("the unbinding", || !is_bound(&device));
+
+    let device = host.attach();
+    let (pid, (keeper, server)) = (tether(&device), host.pids());
+    host.kill_all();
+    until_exit(keeper);
+    until_exit(server);
+    assert!(is_bound(&device));
+    kill(pid);
+    until("the unbinding", || !is_bound(&device));
+}
+
+#[test]
 fn program_that_inherits_a_device_pins_the_mount_namespace_from_its_start() {
     let Some(host) = Host::new() else { return };
     host.attach();
