@@ -12,6 +12,7 @@ use serde_json::json;
 
 use super::block_on;
 use super::role::print_result;
+use super::snapshot::note;
 use crate::cli::Output;
 use crate::cli::join_secret::{JoinSecretTask, from_file, from_stdin};
 use crate::output::{CommandError, clean};
@@ -30,6 +31,12 @@ fn generate(is_for_nodes: bool, out: Option<&Path>, output: Output) -> Result<()
         false => JoinSecret::generate(&OsEntropy),
     };
     let (id, class, text) = (secret.id(), secret.class(), secret.encode());
+    if !is_for_nodes {
+        note(
+            "warning: this secret gives full control of its cluster, and never expires; once the machines have joined, \
+             revoke it with `engenho ticket revoke`",
+        );
+    }
     let Some(path) = out else {
         return print_result(output, &json!({"id": id, "class": class, "secret": text}), &text);
     };

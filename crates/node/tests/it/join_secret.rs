@@ -20,6 +20,7 @@ async fn waits(member: &MemberProcess, reason: &str) -> Result<()> {
 fn machines_with_one_secret_form_one_cluster() {
     side_by_side(async || {
         let generated = run_cli(binary(), &["join-secret", "generate", "-o", "json"]).await?;
+        assert!(generated.stderr.contains("full control"), "{}", generated.stderr);
         let generated: Value = serde_json::from_str(&generated.ok()?)?;
         let (secret, id) = (generated["secret"].as_str().unwrap(), generated["id"].as_str().unwrap());
         let mut cluster = Cluster::empty(binary())?;
