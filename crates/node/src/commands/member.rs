@@ -183,7 +183,10 @@ fn serve(
             .inspect_err(|error| (is_removed, must_restart) = (error.is::<Removed>(), error.is::<Restart>()))
             .map_err(CommandError::from)
     });
-    runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
+    runtime.shutdown_timeout(match stop.is_cancelled() && crate::container::is_main_process() {
+        true => crate::container::LAST_WAIT_MAX,
+        false => RUNTIME_SHUTDOWN_TIMEOUT,
+    });
     // Flushes spans now, because an upgrade replaces this process without running destructors.
     drop(exporter);
     if stop.is_cancelled() || !(must_restart || matches!(ended, Ok(ExitReason::Upgrade(_)))) {

@@ -15,6 +15,8 @@ const MINIMAL_INITS: [&str; 7] = [
     "tini",
     "tini-static",
 ];
+/// Shells, which pass no signal on to their commands.
+const SHELLS: [&str; 4] = ["ash", "bash", "dash", "sh"];
 /// Indexes in `/proc/PID/stat`, counted after the name.
 const PARENT_FIELD: usize = 1;
 const START_TIME_FIELD: usize = 19;
@@ -45,9 +47,24 @@ fn passes_on(init: &[u8], command: &[u8]) -> bool {
     !command.is_empty() && before.is_some_and(|before| before.is_empty() || before.ends_with(b"\0"))
 }
 
+/// Returns whether a shell as PID 1 has started this process, and would keep the container's stop signal from it.
+pub(super) fn is_behind_shell() -> bool {
+    !is_main_process() && std::os::unix::process::parent_id() == 1 && is_shell(&read(1, "cmdline"))
+}
+
+/// Returns the program of a command line, and its file name.
+fn program(command_line: &[u8]) -> (&[u8], &[u8]) {
+    let path = command_line.split(|byte| *byte == 0).next().unwrap_or_default();
+    (path, path.rsplit(|byte| *byte == b'/').next().unwrap_or_default())
+}
+
+fn is_shell(command_line: &[u8]) -> bool {
+    let (_, name) = program(command_line);
+    SHELLS.iter().any(|shell| shell.as_bytes() == name)
+}
+
 fn is_minimal_init(command_line: &[u8]) -> bool {
-    let program = command_line.split(|byte| *byte == 0).next().unwrap_or_default();
-    let name = program.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
+    let (program, name) = program(command_line);
     // Older podman mounts its init there.
     let is_init = program == b"/dev/init" || MINIMAL_INITS.iter().any(|known| known.as_bytes() == name);
     // With this flag alone, it is the pause process of a podman pod, whose children are all orphans.
@@ -117,5 +134,13 @@ mod tests {
             assert_eq!(is_main, expected, "{init}");
         }
         assert!(!passes_on(b"", b""));
+    }
+
+    #[test]
+    fn shell_is_told_from_an_init() {
+        assert!(is_shell(b"/bin/sh\0/entrypoint.sh\0") && is_shell(b"bash\0"));
+        for other in [&b"/sbin/init\0"[..], b"tini\0--\0/bin/sh\0", b"/usr/bin/ssh\0", b""] {
+            assert!(!is_shell(other));
+        }
     }
 }

@@ -30,6 +30,9 @@ const STOP_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 const STOP_TIMEOUT_S_MIN: u64 = 6;
 /// Time that the kernel and the engine need to notice the end of a container.
 const EXIT_MARGIN: Duration = Duration::from_secs(1);
+/// Limit of each wait of a stopping container whose pods and volumes are safe. Its peers often stop with it, so the
+/// leadership transfer, requests, name lookups and closing connections would all run into their own timeouts.
+pub(crate) const LAST_WAIT_MAX: Duration = Duration::from_millis(250);
 
 /// True once this process has locked the data directory. Until then, open volumes may be those of a running member.
 static OWNS_VOLUMES: AtomicBool = AtomicBool::new(false);
@@ -85,6 +88,12 @@ fn parse_stop_timeout(text: &str) -> Result<Duration, CommandError> {
 pub(crate) fn prepare(data_dir: &Path, runtime: &Runtime, standard_paths: bool) -> Result<(), CommandError> {
     if is_main_process() {
         configured_stop_timeout()?;
+    }
+    if *runtime == Runtime::Embedded && main_process::is_behind_shell() {
+        tracing::warn!(
+            "PID 1 is a shell, so stopping this container kills its pods and loses their unflushed writes; \
+             end the entrypoint script with `exec engenho ...`"
+        );
     }
     for check in checks(data_dir, runtime) {
         match check.level {

@@ -25,6 +25,9 @@ use crate::settings::restart::Restart;
 /// Time for the response to `engenho leave` to reach its client.
 const LEAVE_RESPONSE_GRACE: Duration = Duration::from_millis(300);
 
+/// Time for another member to take over leadership at a shutdown.
+const HAND_OVER_MAX: Duration = Duration::from_secs(1);
+
 /// Time after which the wait for the cluster's settings is reported as a step of the start.
 const SETTINGS_STEP_AFTER: Duration = Duration::from_secs(3);
 
@@ -116,16 +119,18 @@ pub(super) async fn serve(
         Ok(reason) => matches!(reason, ExitReason::Upgrade(_)),
         Err(error) => error.is::<Restart>(),
     };
+    let mut hand_over_max = HAND_OVER_MAX;
     if !is_restart && let Some(timeout) = container::stop_timeout() {
         let kill_at = Instant::now() + timeout;
         engenho_pods::container_shutdown(&cx.kubelet, &cx.host.announcer, timeout).await;
         if matches!(ended, Ok(ExitReason::Stopped)) {
             container::exit_before(kill_at);
+            hand_over_max = container::LAST_WAIT_MAX;
         }
     }
     cx.member.set_api_ready(false);
     // Transfer leadership first, so that the next leader serves the requests in flight.
-    if let Err(error) = cx.member.hand_over_leadership(Duration::from_secs(1)).await {
+    if let Err(error) = cx.member.hand_over_leadership(hand_over_max).await {
         tracing::info!(%error, "failed to transfer leadership before shutdown");
     }
     cx.ending.cancel();

@@ -45,6 +45,7 @@ use super::reload::ConfigSource;
 use super::serve::{Sockets, serve};
 use super::{COMMIT, ExitReason, VERSION, announce, bootstrap, fixed_settings, ip_family, rendezvous};
 use crate::cli::{EffectiveConfig, ignored, join_secret};
+use crate::container::{self, LAST_WAIT_MAX};
 use crate::output::progress::Progress;
 use crate::settings::{Settings, Started, keys};
 
@@ -188,14 +189,15 @@ pub async fn run(
         image_threads: image_threads.handle.clone(),
     };
     let result = serve(context, sockets, &calls, source, stop, started).await;
-    startup.shut_down(&member, &mesh).await;
+    let ends_container = container::is_main_process() && matches!(result, Ok(ExitReason::Stopped));
+    startup.shut_down(&member, &mesh, ends_container).await;
     result
 }
 
 /// Locks the data directory, and checks that no restore into it was interrupted.
 fn open_data_dir(config: &RunConfig) -> Result<DataDir> {
     let data_dir = DataDir::open(&config.data_dir)?;
-    crate::container::claim_volumes();
+    container::claim_volumes();
     engenho_backup::offline::require_complete(data_dir.path())?;
     data_dir.make_room_to_start();
     Ok(data_dir)
@@ -464,15 +466,20 @@ impl Startup<'_> {
         Ok(())
     }
 
-    /// Saves the peers' addresses, and stops consensus and the mesh.
-    async fn shut_down(&self, member: &Member, mesh: &QuicMesh) {
+    /// Saves the peers' addresses, and stops consensus and the mesh. A container has no time to wait for its peers again.
+    async fn shut_down(&self, member: &Member, mesh: &QuicMesh, ends_container: bool) {
         let book = mesh.address_book().to_json();
         if let Err(error) = file::replace(&self.data_dir.join(ADDRESS_BOOK), book.as_bytes(), file::PRIVATE) {
             tracing::warn!(%error, "failed to save peer addresses");
         }
         let stopping = async {
-            member.shutdown().await;
-            mesh.shutdown().await;
+            if ends_container {
+                member.close(LAST_WAIT_MAX).await;
+                let _ = tokio::time::timeout(LAST_WAIT_MAX, mesh.shutdown()).await;
+            } else {
+                member.shutdown().await;
+                mesh.shutdown().await;
+            }
         };
         if tokio::time::timeout(STOP_DEADLINE, stopping).await.is_err() {
             tracing::warn!("shutdown timed out; all acknowledged writes are on disk");

@@ -70,7 +70,7 @@ pub(crate) async fn shut_down(agent: &Agent, period: Option<Range<Instant>>, pod
         () = overdue => {}
     }
     if let Some(period) = period {
-        let _ = tokio::time::timeout_at(period.end, serve_stopping_peers(agent, period.start)).await;
+        let _ = tokio::time::timeout_at(period.end, serve_stopping_peers(agent, period.start, pods_stopped)).await;
     }
     tracing::debug!("stopping the volume data path");
     for problem in stop(client, &agent.options.directories.state).await {
@@ -95,7 +95,9 @@ async fn flush_while_used(agent: &Agent, name: &str) {
 
 /// Returns once no node that is shutting down uses a replica here. Its last writes would otherwise wait for a quorum to
 /// drop the replica, and there is none when all members stop together.
-async fn serve_stopping_peers(agent: &Agent, began: Instant) {
+///
+/// A peer's notice can be late on a busy host. Until this node's pods have stopped, waiting for it costs no time.
+async fn serve_stopping_peers(agent: &Agent, began: Instant, pods_stopped: &CancellationToken) {
     let own = &agent.options.node;
     let is_needed = |volume: &Volume| {
         let mut users = volume
@@ -103,7 +105,8 @@ async fn serve_stopping_peers(agent: &Agent, began: Instant) {
             .nodes
             .iter()
             .filter(|(node, status)| *node != own && status.in_use);
-        users.any(|(node, _)| began.elapsed() < NOTICE_DELAY || agent.options.host.is_shutting_down(node))
+        let expects_notice = began.elapsed() < NOTICE_DELAY || !pods_stopped.is_cancelled();
+        users.any(|(node, _)| expects_notice || agent.options.host.is_shutting_down(node))
     };
     while agent.own_volumes().iter().any(|volume| is_needed(volume)) {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -119,7 +122,10 @@ async fn release(agent: &Agent, name: &str, report_max: Duration) -> Result<()> 
     staging::close(agent, name).await?;
     tracing::info!(volume = name, "flushed and closed volume");
     let reported = timeout(report_max, staging::report_use(agent, name)).await;
-    reported.context("the volume is closed, but the API did not answer")?
+    if let Err(error) = reported.context("the API did not answer").flatten() {
+        tracing::info!(volume = name, %error, "failed to record that the volume is closed");
+    }
+    Ok(())
 }
 
 async fn unmount(name: &str, device: &Device) -> Result<()> {

@@ -685,15 +685,22 @@ impl Member {
             if let Err(error) = self.hand_over_leadership(Duration::from_secs(1)).await {
                 tracing::info!(%error, "failed to transfer leadership before shutdown");
             }
+            if !self.close(Duration::from_secs(3)).await {
+                tracing::warn!("some member tasks did not stop within 3 s");
+            }
+        })
+    }
+
+    /// Stops the member as [`Member::shutdown`] does, without transferring leadership first. Returns whether its tasks
+    /// ended within `tasks_max` after the replica was closed.
+    pub fn close(&self, tasks_max: Duration) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
             self.shared.stop.cancel();
             close_replica(&self.shared).await;
             self.shared.tasks.tracker.close();
-            if tokio::time::timeout(Duration::from_secs(3), self.shared.tasks.tracker.wait())
+            tokio::time::timeout(tasks_max, self.shared.tasks.tracker.wait())
                 .await
-                .is_err()
-            {
-                tracing::warn!("some member tasks did not stop within 3 s");
-            }
+                .is_ok()
         })
     }
 }
