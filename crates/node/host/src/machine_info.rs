@@ -24,11 +24,18 @@ pub fn memory_bytes() -> u64 {
         * 1024
 }
 
+/// Returns the memory limit of this process's cgroup, such as a systemd unit's `MemoryMax`, in bytes.
+pub fn own_memory_limit() -> Option<u64> {
+    cgroup_memory_bytes(Path::new("/sys/fs/cgroup"), &read_trimmed("/proc/self/cgroup"))
+}
+
 /// Returns the size of a cache: `full_bytes`, or proportionally less if the machine or this process's cgroup has less
 /// than 1 GiB of memory.
 pub fn cache_bytes(full_bytes: usize) -> usize {
-    let limit = cgroup_memory_bytes(Path::new("/sys/fs/cgroup"), &read_trimmed("/proc/self/cgroup"));
-    let known = limit.into_iter().chain([memory_bytes()]).filter(|bytes| *bytes > 0);
+    let known = own_memory_limit()
+        .into_iter()
+        .chain([memory_bytes()])
+        .filter(|bytes| *bytes > 0);
     (full_bytes as u64 * known.fold(AMPLE_MEMORY_BYTES, u64::min) / AMPLE_MEMORY_BYTES) as usize
 }
 

@@ -75,7 +75,7 @@ const NO_REPLICA: HeaderName = HeaderName::from_static("x-engenho-no-replica");
 
 /// The default store quota is the smallest replica's memory divided by this. Caches of decoded objects take several
 /// times as much memory as the store.
-const QUOTA_MEMORY_DIVISOR: u64 = 8;
+pub const QUOTA_MEMORY_DIVISOR: u64 = 8;
 
 /// A replica that has had no leader for this long serves its local data, marked as stale.
 const STALE_AFTER: Duration = Duration::from_secs(3);

@@ -219,6 +219,7 @@ impl Reloader {
                 let pending = self.needs_restart(&keys, &current);
                 self.warnings
                     .set("configuration", errors.values().cloned().chain(pending).collect());
+                self.warnings.set("empty files", self.empty_files());
                 self.cluster.loaded.send_replace(Loaded {
                     overlay: self.overlay.clone(),
                     own: current.clone(),
@@ -310,6 +311,32 @@ impl Reloader {
 
     fn started_with(&self, key: &str) -> bool {
         !self.source.effective.values(key).is_empty()
+    }
+
+    /// Returns a warning for each protection that an empty file has turned off. Such a file is valid, but a failed
+    /// `generate >FILE` or a full disk leaves one too.
+    fn empty_files(&self) -> Vec<String> {
+        let admission = match &self.live.admission {
+            Some(path) => Some(self.api.admission_included.as_ref().unwrap_or(path)),
+            None if self.started_with(WatchedFile::Admission.key()) => self.source.effective.file.as_ref(),
+            None => None,
+        };
+        let audit = self.api.audit.as_ref().and(self.live.audit_policy.as_ref());
+        let warning = |path: Option<&PathBuf>, effect: &str| {
+            let path = path.filter(|path| file::read_text(path).is_ok_and(|text| file::is_blank(&text)))?;
+            let name = without_memory_paths(&path.to_string_lossy());
+            Some(format!("{name} is empty, so {effect}"))
+        };
+        let admission = warning(
+            admission,
+            "your Pod Security defaults are not enforced: restore the file, or restart without \
+             --admission-control-config-file",
+        );
+        let audit = warning(
+            audit,
+            "no request is audited: restore the file, or restart without --audit-policy",
+        );
+        admission.into_iter().chain(audit).collect()
     }
 
     /// Returns a warning if keys have changed that are not applied. Audit and authorization cannot be switched on or off.

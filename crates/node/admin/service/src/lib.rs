@@ -8,6 +8,7 @@ mod node_warnings;
 mod pod_encryption;
 mod recovery;
 mod remote;
+mod store_size;
 mod virtual_ips;
 mod volume_backups;
 mod volumes;
@@ -261,6 +262,7 @@ impl AdminService {
                 links::warnings(&self.member, |ids| self.names(ids)),
                 self.virtual_ip_warnings(),
                 self.node_warnings(),
+                self.store_size_warnings(),
                 volumes::warnings(&self.stored_rows()),
                 self.snapshot_warnings(),
             ]

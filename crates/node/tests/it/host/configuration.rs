@@ -108,6 +108,45 @@ fn files_are_reloaded_and_an_invalid_one_keeps_the_last_valid_content() {
 }
 
 #[test]
+fn status_warns_of_an_emptied_policy_and_a_nearly_full_store() {
+    side_by_side(async || {
+        let mut cluster = Cluster::empty(binary())?;
+        let [file, admission, audit] = ["c.toml", "admission.yaml", "audit.yaml"].map(|name| cluster.root().join(name));
+        let settings = format!("admission-control-config-file = {admission:?}\naudit-policy = {audit:?}\n");
+        let defaults = "{apiVersion: pod-security.admission.config.k8s.io/v1, kind: PodSecurityConfiguration, \
+                        defaults: {enforce: baseline}}";
+        let policy = "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: Metadata}]}";
+        let files = [
+            (&admission, defaults, "admission.yaml is empty, so your Pod Security"),
+            (&audit, policy, "audit.yaml is empty, so no request is audited"),
+            (&file, settings.as_str(), "c.toml is empty, so your Pod Security"),
+        ];
+        for (path, content, _) in files {
+            fs::write(path, content)?;
+        }
+        cluster
+            .add(&["--config", &file.to_string_lossy(), "--store-quota=3Mi"])
+            .await?;
+        let member = cluster.member("n1")?;
+        for (path, content, warning) in files {
+            fs::write(path, "")?;
+            until_warning(member, warning, true).await?;
+            fs::write(path, content)?;
+            until_warning(member, "is empty", false).await?;
+        }
+
+        until_warning(member, "its quota", false).await?;
+        for name in ["a", "b", "c"] {
+            let large = json!({"metadata": {"name": name}, "data": {"text": "x".repeat(900_000)}});
+            let path = "/api/v1/namespaces/kube-system/configmaps";
+            member.api()?.post(path, &large).await?.want(201)?;
+        }
+        until_warning(member, "above its quota of 3.0 MiB", true).await?;
+        cluster.finish().await
+    });
+}
+
+#[test]
 fn member_with_only_a_ticket_follows_the_settings_of_the_cluster() {
     side_by_side(async || {
         let mut cluster = Cluster::empty(binary())?;
