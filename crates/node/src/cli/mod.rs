@@ -65,6 +65,7 @@ pub use lifecycle::{SnapshotCommand, SnapshotFileArgs, UpgradeArgs, UpgradeComma
 pub use node_flags::{Component, FakeFlags, LogFlags, LogFormat, NodeFlags, hostname_label};
 pub(crate) use node_flags::{FREE_TEXTS, kubelet_config};
 pub use otlp_flags::{OtlpFlags, SAMPLE_RATIO_KEY};
+pub(crate) use parse::unread_file_warning;
 pub use parse::{CONFIG_FILE, ParseError, command, parse, variable};
 pub(crate) use release::ReleaseKeysTask;
 pub(crate) use scope::Scope;

@@ -145,6 +145,19 @@ fn uses_installed_file(cli: &Cli) -> bool {
         && Path::new(CONFIG_FILE).exists()
 }
 
+/// Returns a warning if the file `installed` configures the member in `data_dir`, which was started without any file.
+pub(crate) fn unread_file_warning(installed: &Path, data_dir: &Path) -> Option<String> {
+    let file = ConfigFile::read(installed, &keys(&command())).ok()?;
+    let configured = file.values.get("data-dir").and_then(|values| values.first());
+    let configured = configured.map_or_else(super::default_data_dir, Into::into);
+    (configured.canonicalize().ok()? == data_dir.canonicalize().ok()?).then(|| {
+        format!(
+            "this member runs without its settings in {0}, because --data-dir is given: restart it with --config {0}",
+            installed.display()
+        )
+    })
+}
+
 fn parse_with(arguments: &[OsString], settings: &ConfigFile) -> Result<Cli, ParseError> {
     let (mut cli, command, matches) = parse_once(arguments, settings)?;
     let corrections = Corrections::find(&command, &matches, settings).map_err(ParseError::Usage)?;
@@ -277,6 +290,17 @@ mod tests {
 
     fn arguments(line: &str) -> Vec<OsString> {
         line.split(' ').map(OsString::from).collect()
+    }
+
+    #[test]
+    fn unread_file_is_reported_only_for_its_own_member() {
+        let (own, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let file = own.path().join("config.toml");
+        assert_eq!(unread_file_warning(&file, own.path()), None);
+        std::fs::write(&file, format!("data-dir = {:?}", own.path())).unwrap();
+        let warning = unread_file_warning(&file, &own.path().join(".")).unwrap();
+        assert!(warning.ends_with(&format!("--config {}", file.display())), "{warning}");
+        assert_eq!(unread_file_warning(&file, other.path()), None);
     }
 
     fn refused(line: &str) -> CommandError {
