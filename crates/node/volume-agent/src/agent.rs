@@ -217,7 +217,7 @@ impl Agent {
     pub fn warn_before_stop(&self) {
         let status = self.status.borrow();
         let mut volumes = status.iter().flat_map(|status| status.volumes.values());
-        if volumes.any(|volume| volume.device.is_some()) && shutdown_unit::is_unavailable() {
+        if volumes.any(|volume| volume.device.is_some()) && shutdown_unit::is_missing(&self.options.directories) {
             tracing::warn!(
                 "volumes stay mounted; start the member again before a shutdown, or they can lose unflushed writes"
             );

@@ -42,9 +42,13 @@ pub async fn is_host_shutting_down() -> bool {
     }
 }
 
-/// Returns whether a shutdown would find no unit, because OpenRC runs the host.
-pub(crate) fn is_unavailable() -> bool {
-    Path::new(OPENRC_RUNLEVEL).exists()
+/// Returns whether a shutdown would find no unit, as when the member is not a systemd service.
+pub(crate) fn is_missing(directories: &Directories) -> bool {
+    is_missing_in(Path::new(UNITS), directories)
+}
+
+fn is_missing_in(units: &Path, directories: &Directories) -> bool {
+    !units.join(name(directories)).exists()
 }
 
 /// Returns `engenho-volumes.service`, with the hash of the data directory if the runtime directory has it.
@@ -170,6 +174,15 @@ mod tests {
         );
         assert_eq!(service_of("0::/init.scope\n"), None);
         assert!(is_main_process(b"MainPID=12\n", 12) && !is_main_process(b"MainPID=123\n", 12));
+    }
+
+    #[test]
+    fn unit_of_another_member_does_not_count() {
+        let units = tempfile::tempdir().unwrap();
+        let [own, other] = ["/var/lib/engenho", "/srv/other"].map(|data| Directories::new(Path::new(data)));
+        std::fs::write(units.path().join(name(&own)), "").unwrap();
+        assert!(!is_missing_in(units.path(), &own));
+        assert!(is_missing_in(units.path(), &other));
     }
 
     #[test]
