@@ -11,6 +11,7 @@ use std::time::Duration;
 use engenho_controller_runtime::EventKind::{Normal, Warning};
 use engenho_controller_runtime::{Cache, ControlError, Key, Reconciler, Requeue, Watches, times};
 use engenho_scheduler::REPLICA_LABEL_PREFIX;
+use engenho_volume_api::local_path::{is_shared, shared_node};
 use engenho_volume_api::{FINALIZER, Parameters, Volume, handle_of, quantity};
 use engenho_volumes::storage::{
     STORAGE, amount, annotate, annotation, capacity, claim_phase, claim_ref, is_terminating, referred, requested,
@@ -183,9 +184,9 @@ impl PersistentVolumes {
 }
 
 fn lacks_mark(volume: &PersistentVolume) -> bool {
-    // No single node could keep and erase a directory on a shared file system.
-    let lacks = |key: &str| annotation(&volume.metadata, key).is_none();
-    keep::directory_of(volume).is_some() && lacks(keep::MARK) && lacks(engenho_volume_api::local_path::SHARED)
+    // A shared volume has neither data nor a node to keep it until a pod has used it.
+    let has_node = !is_shared(volume) || shared_node(volume).is_some();
+    keep::directory_of(volume).is_some() && annotation(&volume.metadata, keep::MARK).is_none() && has_node
 }
 
 fn unmarked(cache: &Cache) -> Vec<Key> {

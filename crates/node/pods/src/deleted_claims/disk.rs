@@ -100,9 +100,11 @@ impl Keeper {
         (copy, (volume.state != VolumeState::Missing).then_some(volume.path))
     }
 
-    /// Returns the report on each entry.
-    pub fn pass(&mut self, own: &[Arc<DeletedClaim>]) -> Vec<KeptCopy> {
-        let names = BTreeSet::from_iter(own.iter().map(|deleted| deleted.name()));
+    /// Returns the report on each entry. `shared` names the kept directories that all nodes see. Another node may be in
+    /// charge of them, but they are no orphans here either.
+    pub fn pass(&mut self, own: &[Arc<DeletedClaim>], shared: &[String]) -> Vec<KeptCopy> {
+        let mut names = BTreeSet::from_iter(own.iter().map(|deleted| deleted.name()));
+        names.extend(shared.iter().map(String::as_str));
         if let Err(error) = self.inventory.set_kept(&names) {
             tracing::debug!(%error, "failed to mark the volumes of deleted claims");
         }
@@ -187,13 +189,13 @@ mod tests {
             )
             .unwrap();
             let deleted = json!({"metadata": {"name": "pvc-kept"}, "spec": {"path": path}, "status": {"state": state}});
-            keeper.pass(&[Arc::new(from_value(deleted).unwrap())]).remove(0)
+            keeper.pass(&[Arc::new(from_value(deleted).unwrap())], &[]).remove(0)
         };
         assert!(pass("Kept", Some(1)).used_bytes > 0 && inventory.is_kept("pvc-kept"));
         assert!(marked.is_cancelled());
         assert!(pass("Erasing", None).is_present && path.exists());
         assert!(pass("Erasing", Some(1)).is_absent && !path.exists());
-        keeper.pass(&[]);
-        assert!(!inventory.is_kept("pvc-kept"));
+        keeper.pass(&[], &["pvc-shared".to_owned()]);
+        assert!(!inventory.is_kept("pvc-kept") && inventory.is_kept("pvc-shared"));
     }
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use engenho_client::{Api, Client, Key, Watch};
 use engenho_volume_agent::Directories;
+use engenho_volume_api::local_path::SHARED;
 use engenho_volume_api::{DeletedClaim, KeptCopy};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -76,13 +77,15 @@ async fn tend(deps: &KubeletDeps, api: &Api<DeletedClaim>, known: &Known, marked
             let found = warnings::of(all.values().map(|deleted| &**deleted));
             deps.warnings.set("kept data", found);
             let own = all.values().filter(|deleted| deleted.spec.nodes.contains(&deps.name));
-            Vec::from_iter(own.cloned())
+            let shared = all.values().filter(|deleted| is_shared(deleted));
+            let shared = Vec::from_iter(shared.map(|deleted| deleted.name().to_owned()));
+            (Vec::from_iter(own.cloned()), shared)
         });
         let mut delay = Duration::MAX;
-        if let Some(own) = own {
+        if let Some((own, shared)) = own {
             let keeper = keeper.clone();
             let entries = own.clone();
-            let copies = engenho_sync::run_blocking(move || keeper.lock().pass(&entries)).await;
+            let copies = engenho_sync::run_blocking(move || keeper.lock().pass(&entries, &shared)).await;
             for (deleted, copy) in own.iter().zip(copies.unwrap_or_default()) {
                 Box::pin(report(api, &deps.name, deleted, copy)).await;
             }
@@ -92,6 +95,11 @@ async fn tend(deps: &KubeletDeps, api: &Api<DeletedClaim>, known: &Known, marked
         }
         let _ = tokio::time::timeout(delay, changes.changed()).await;
     }
+}
+
+/// Returns whether the data is on a file system that all nodes mount.
+fn is_shared(deleted: &DeletedClaim) -> bool {
+    !deleted.spec.persistent_volume["metadata"]["annotations"][SHARED].is_null()
 }
 
 /// Writes a report that differs from the stored one. The next pass repeats a write that fails.

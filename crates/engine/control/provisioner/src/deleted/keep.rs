@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use engenho_controller_runtime::{ControlError, Kind, controller_of, times};
+use engenho_volume_api::local_path::shared_node;
 use engenho_volume_api::{ClaimRef, DeletedClaim, TOPOLOGY_KEY, handle_of};
 use engenho_volumes::storage::{PROVISIONED_BY, annotation, claim_ref, name, uid, volume_class, volume_name};
 use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim};
@@ -70,8 +71,11 @@ pub(crate) fn directory_of(volume: &PersistentVolume) -> Option<&str> {
     is_own.then_some(path.as_str())
 }
 
-/// Returns the name of the Node that a local-path volume's node affinity names.
+/// Returns the name of the Node that a local-path volume's node affinity names, or that is in charge of a shared one.
 fn node_of(cluster: &Cluster, volume: &PersistentVolume) -> Option<String> {
+    if let Some(node) = shared_node(volume) {
+        return Some(node.to_owned());
+    }
     let required = volume.spec.as_ref()?.node_affinity.as_ref()?.required.as_ref()?;
     let mut expressions = required.node_selector_terms.first()?.match_expressions.iter().flatten();
     let hostname = expressions

@@ -1,6 +1,7 @@
 //! Deleted claims and reverts.
 
 use engenho_controller_runtime::Client;
+use engenho_volume_api::local_path::{SHARED, SHARED_NODE};
 use engenho_volume_api::{DeletedClaim, NodeStorage, PATH};
 use serde_json::{Value, json};
 
@@ -386,4 +387,28 @@ async fn unfinished_copy_is_deleted_with_its_revert_but_not_after_a_restore_of_t
     assert_eq!(cluster.get(REVERTS, "third").await["status"]["phase"], "Failed");
     assert_eq!(cluster.bound(CLAIMS, "c").await["spec"]["csi"]["volumeHandle"], old);
     assert_eq!(live(&cluster).await, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn shared_directory_is_kept_by_the_node_in_charge() {
+    let cluster = Cluster::keeping().await;
+    let annotations = json!({"pv.kubernetes.io/provisioned-by": "engenho.io/local-path", SHARED: "true"});
+    let volume = json!({
+        "metadata": {"name": "pvc-1", "annotations": annotations},
+        "spec": {"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "hostPath": {"path": "/nas/pvc-1"},
+            "storageClassName": "local-path", "persistentVolumeReclaimPolicy": "Delete"},
+    });
+    cluster.world.create(PVS, volume).await;
+    cluster.claim("c", "local-path", json!({"volumeName": "pvc-1"})).await;
+    let used = json!({"metadata": {"annotations": {SHARED_NODE: "n2"}}});
+    cluster.patch(PVS, "pvc-1", used).await;
+    cluster.run().await;
+    cluster.remove(PVS, "pvc-1").await;
+    cluster.remove(CLAIMS, "c").await;
+    assert_eq!(Vec::from_iter(&cluster.deleted().await[0].spec.nodes), ["n2"]);
+    cluster
+        .restore("pvc-1", json!({"namespace": "default", "name": "c"}))
+        .await;
+    let bound = cluster.bound(CLAIMS, "c").await;
+    assert_eq!(bound["spec"]["hostPath"]["path"], "/nas/pvc-1");
 }

@@ -27,7 +27,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Node, PersistentVolume, PersistentVo
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding};
 use k8s_openapi::api::storage::v1::StorageClass;
 
-use self::plan::{awaits_first_use, class_key, mark_used, mounted_claims, needs_deletion, needs_provisioning};
+use self::plan::{class_key, follows_pods, mark_used, mounted_claims, needs_deletion, needs_provisioning};
 use crate::binder::Binder;
 use crate::events::{DedupRecorder, PlannedEvent};
 use crate::step::{self, Step};
@@ -56,16 +56,17 @@ impl LocalPath {
         }
     }
 
-    /// Returns the step for a volume: its deletion, or the mark that a Pod has used it.
+    /// Returns the step for a volume: its deletion, or the marks of the Pods that use it.
     fn maintain(&self, volume: &PersistentVolume) -> Option<Step> {
         if needs_deletion(volume) {
             let metadata = &volume.metadata;
             return Some(Step::DeleteVolume(name(metadata).to_owned(), uid(metadata).to_owned()));
         }
-        let claim = claim_ref(volume).filter(|_| awaits_first_use(volume)).map(referred)?;
-        let pods = self.users.of(&claim, &self.context.cache);
-        let is_used = pods.iter().any(|pod| mounted_claims(pod).contains(&claim));
-        is_used.then(|| Step::Volume(Box::new(mark_used(volume))))
+        let claim = claim_ref(volume).filter(|_| follows_pods(volume)).map(referred)?;
+        let mut users = self.users.of(&claim, &self.context.cache);
+        users.retain(|pod| mounted_claims(pod).contains(&claim));
+        let marked = mark_used(volume, &users);
+        (marked != *volume).then(|| Step::Volume(Box::new(marked)))
     }
 
     /// Returns `local-path-config`, unless it configures Rancher's own provisioner.
@@ -169,7 +170,7 @@ impl Reconciler for LocalPath {
             asked.map(|_| change.key.clone()).into_iter().collect()
         });
         on.watches::<PersistentVolume>(|change, _| match (&change.before, &change.after) {
-            (_, Some(volume)) if needs_deletion(volume) || awaits_first_use(volume) => vec![change.key.clone()],
+            (_, Some(volume)) if needs_deletion(volume) || follows_pods(volume) => vec![change.key.clone()],
             // The deleted volume's claim may need a new one.
             (Some(volume), None) => claim_ref(volume).map(referred).into_iter().collect(),
             _ => Vec::new(),
@@ -193,17 +194,18 @@ impl Reconciler for LocalPath {
             asking.map(|claim| Key::of(&**claim)).collect()
         });
         on.watches::<Pod>(|change, cache| {
-            let claims = change.after.as_deref().map(mounted_claims).unwrap_or_default();
+            let pod = change.after.as_deref().or(change.before.as_deref());
+            let claims = pod.map(mounted_claims).unwrap_or_default();
             let bound = claims
                 .iter()
                 .filter_map(|claim| cache.get::<PersistentVolumeClaim>(claim));
             let volumes = bound.map(|claim| Key::new("", volume_name(&claim)));
-            let is_unmarked = |key: &Key| {
+            let is_affected = |key: &Key| {
                 cache
                     .get::<PersistentVolume>(key)
-                    .is_some_and(|volume| awaits_first_use(&volume))
+                    .is_some_and(|volume| follows_pods(&volume))
             };
-            volumes.filter(is_unmarked).collect()
+            volumes.filter(is_affected).collect()
         });
         on.reads::<Node>().reads::<Deployment>();
         on.reads::<ClusterRole>().reads::<ClusterRoleBinding>();

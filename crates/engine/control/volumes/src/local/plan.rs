@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use engenho_controller_runtime::Key;
 pub(crate) use engenho_volume_api::local_path::PROVISIONER;
-use engenho_volume_api::local_path::{Config, MICROK8S, Root, SHARED, is_known_parameter, is_provisioner};
+use engenho_volume_api::local_path::{
+    Config, MICROK8S, Root, SHARED, SHARED_NODE, is_known_parameter, is_provisioner, is_shared, shared_node,
+};
 use k8s_openapi::api::core::v1::{
     HostPathVolumeSource, LocalVolumeSource, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm,
     PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, Pod, VolumeNodeAffinity,
@@ -21,7 +23,7 @@ use crate::storage::{
     claim_access_modes, claim_class, claim_spec, default_annotation, is_default, is_terminating, name, uid,
     volume_name, volume_phase,
 };
-use crate::users::{claim_of, volumes};
+use crate::users::{claim_of, is_terminated, volumes};
 
 /// StorageClass annotation whose value `false` leaves a class of another distribution to an external provisioner.
 const BUILT_IN: &str = "engenho.io/built-in-provisioner";
@@ -219,7 +221,7 @@ pub(super) fn provision(
             "the volume gets the reclaim policy Retain, because {reason}: remove {path} yourself after the claim"
         ));
     }
-    let mut notes = Vec::from_iter(root.replaced.iter().map(|replaced| {
+    let notes = Vec::from_iter(root.replaced.iter().map(|replaced| {
         format!(
             "the volume is in {}, because an uninstaller deletes {replaced}",
             root.path
@@ -227,7 +229,6 @@ pub(super) fn provision(
     }));
     if root.is_shared {
         annotations.insert(SHARED.to_owned(), "true".to_owned());
-        notes.push("a volume in sharedFileSystemPath is not backed up, nor kept after its claim's deletion".to_owned());
     }
     let requests = spec
         .resources
@@ -313,17 +314,41 @@ pub(super) fn needs_deletion(volume: &PersistentVolume) -> bool {
 }
 
 /// Returns whether a bound local-path volume is not yet marked as having a directory.
-pub(super) fn awaits_first_use(volume: &PersistentVolume) -> bool {
+fn awaits_first_use(volume: &PersistentVolume) -> bool {
     annotation(&volume.metadata, PROVISIONED_BY) == Some(PROVISIONER)
         && annotation(&volume.metadata, DIRECTORY) != Some(DIRECTORY_CREATED)
         && volume_phase(volume) == "Bound"
 }
 
-/// Returns the volume with the mark that its directory exists.
-pub(super) fn mark_used(volume: &PersistentVolume) -> PersistentVolume {
-    let mut volume = volume.clone();
-    annotate(&mut volume.metadata, DIRECTORY, DIRECTORY_CREATED);
-    volume
+/// Returns whether the annotations of a volume depend on the Pods that use it.
+pub(super) fn follows_pods(volume: &PersistentVolume) -> bool {
+    awaits_first_use(volume) || (is_shared(volume) && volume_phase(volume) == "Bound")
+}
+
+/// Returns the volume with the marks of its use by `users`, which have mounted it: that its directory exists, and the
+/// node in charge of a shared one. That node changes only when all running Pods are elsewhere, where their backup hooks
+/// must run.
+pub(super) fn mark_used(volume: &PersistentVolume, users: &[Arc<Pod>]) -> PersistentVolume {
+    fn node_of(pod: &Pod) -> Option<&str> {
+        pod.spec.as_ref()?.node_name.as_deref()
+    }
+    let mut next = volume.clone();
+    if !users.is_empty() {
+        annotate(&mut next.metadata, DIRECTORY, DIRECTORY_CREATED);
+    }
+    let running = users
+        .iter()
+        .filter(|pod| !is_terminating(&pod.metadata) && !is_terminated(pod));
+    let running = Vec::from_iter(running.filter_map(|pod| node_of(pod)));
+    let current = shared_node(volume);
+    let node = current
+        .filter(|node| running.is_empty() || running.contains(node))
+        .or(running.first().copied())
+        .or_else(|| users.iter().find_map(|pod| node_of(pod)));
+    if let Some(node) = node.filter(|_| is_shared(volume)) {
+        annotate(&mut next.metadata, SHARED_NODE, node);
+    }
+    next
 }
 
 /// Returns the keys of the claims that a Pod's kubelet has set up: those that its containers mount, once any container

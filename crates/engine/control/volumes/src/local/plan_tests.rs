@@ -239,3 +239,33 @@ fn volume_on_a_shared_file_system_needs_no_node() {
         ("/nas/pvc-c1", None)
     );
 }
+
+#[test]
+fn node_of_a_shared_volume_changes_only_when_all_running_pods_are_elsewhere() {
+    let (running, ended) = ("Running", "Succeeded");
+    for (current, pods, expected) in [
+        (None, vec![], None),
+        (None, vec![("n1", ended)], Some("n1")),
+        (None, vec![("n1", ended), ("n2", running)], Some("n2")),
+        (Some("n2"), vec![], Some("n2")),
+        (Some("n2"), vec![("n1", ended)], Some("n2")),
+        (Some("n2"), vec![("n1", running), ("n2", running)], Some("n2")),
+        (Some("n2"), vec![("n2", ended), ("n1", running)], Some("n1")),
+    ] {
+        let mut volume = PersistentVolume::default();
+        let users = Vec::from_iter(pods.iter().map(|(node, phase)| {
+            let pod = json!({"spec": {"nodeName": node, "containers": []}, "status": {"phase": phase}});
+            Arc::new(serde_json::from_value::<Pod>(pod).unwrap())
+        }));
+        assert_eq!(annotation(&mark_used(&volume, &users).metadata, SHARED_NODE), None);
+        annotate(&mut volume.metadata, SHARED, "true");
+        if let Some(node) = current {
+            annotate(&mut volume.metadata, SHARED_NODE, node);
+        }
+        assert_eq!(
+            shared_node(&mark_used(&volume, &users)),
+            expected,
+            "{current:?} {pods:?}"
+        );
+    }
+}

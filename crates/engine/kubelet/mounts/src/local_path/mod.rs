@@ -6,6 +6,7 @@ pub(crate) mod records;
 mod relocate;
 mod restore;
 pub(crate) mod set_up;
+mod shared;
 mod staging;
 mod users;
 

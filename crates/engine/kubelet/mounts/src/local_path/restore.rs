@@ -15,6 +15,7 @@ use super::lock::NEW_CLAIM;
 use super::records::is_absent;
 use super::relocate::{HOSTNAME, hostnames, is_on, recreate_volume, saved_volume, successor};
 use super::set_up::{CREATED, DIRECTORY, LocalPath, PENDING};
+use super::shared::{self, SHARED_NODE, is_shared};
 use super::staging::{Staging, has_data};
 use super::{Inventory, VolumeLock, directory_of};
 use crate::VolumeError;
@@ -165,7 +166,7 @@ impl Restorer {
             .or(live)
             .ok_or_else(|| refused("has lost its PersistentVolume: create the claim again without volumeName"))?;
         is_for(&found, &claim).map_err(VolumeError::Invalid)?;
-        let path = directory_of(&found).filter(|_| !hostnames(&found).is_empty());
+        let path = directory_of(&found).filter(|_| is_shared(&found) || !hostnames(&found).is_empty());
         let path = path
             .ok_or_else(|| refused("is not bound to a local-path volume"))?
             .to_owned();
@@ -185,6 +186,14 @@ impl Restorer {
     }
 
     async fn placement(&self, volume: &PersistentVolume) -> Result<Placement, VolumeError> {
+        if is_shared(volume) {
+            // The lock of one node must exclude its backups and all other restores.
+            let other = match shared::node_of(volume).filter(|node| *node != self.node_name) {
+                Some(node) => with_timeout(self.nodes().get_opt(node)).await?.map(|_| node.to_owned()),
+                None => None,
+            };
+            return Ok(other.map_or(Placement::Here, Placement::Elsewhere));
+        }
         if is_on(volume, &with_timeout(self.nodes().get(&self.node_name)).await?) {
             return Ok(Placement::Here);
         }
@@ -193,6 +202,30 @@ impl Restorer {
         Ok(owner.map_or(Placement::NodeGone, |node| {
             Placement::Elsewhere(node.metadata.name.unwrap_or_default())
         }))
+    }
+
+    /// Checks that the directory of a shared volume may be created or replaced. Any other volume passes.
+    async fn check_shared(
+        &self,
+        namespace: &str,
+        claim: &str,
+        volume: &PersistentVolume,
+        path: &Path,
+    ) -> Result<(), VolumeError> {
+        if !is_shared(volume) {
+            return Ok(());
+        }
+        let (path, records) = (path.to_owned(), self.inventory.live.clone());
+        let exists = blocking(move || match is_absent(&path) {
+            true => shared::require_share(&path, &records).map(|()| false),
+            false => Ok(true),
+        });
+        // Pods wait for a missing directory.
+        if !exists.await? {
+            return Ok(());
+        }
+        let pods = with_timeout(self.client.namespaced::<Pod>(namespace).list(&Selector::all())).await?;
+        shared::require_unused(&pods, claim, &self.node_name)
     }
 
     /// Locks a claim's volume and creates its staging directory. An unbound claim is first bound to a volume on this
@@ -209,7 +242,8 @@ impl Restorer {
             Box::pin(self.provision(namespace, claim, &target)).await?;
             target = Box::pin(self.locate(namespace, claim)).await?;
         }
-        let ((_, path), inventory) = (target.restorable(&name)?, self.inventory.clone());
+        let ((volume, path), inventory) = (target.restorable(&name)?, self.inventory.clone());
+        Box::pin(self.check_shared(namespace, claim, &volume, &path)).await?;
         let staging = blocking(move || {
             inventory.live.hold(&name)?;
             Staging::create(inventory, name, path, replace, lock)
@@ -294,6 +328,7 @@ impl Restore {
         if path != staging.path {
             return Err(changed(&name));
         }
+        Box::pin(restorer.check_shared(&namespace, &claim, &volume, &path)).await?;
         // An existing directory is replaced before the PV points to it. A missing one is created last, so that a restore
         // that was interrupted before then finds no data in its way.
         let first = staging.clone();
@@ -303,7 +338,10 @@ impl Restore {
         })
         .await?;
         if is_here {
-            let mark = json!({"metadata": {"annotations": {DIRECTORY: CREATED}}});
+            let mut mark = json!({"metadata": {"annotations": {DIRECTORY: CREATED}}});
+            if is_shared(&volume) {
+                mark["metadata"]["annotations"][SHARED_NODE] = restorer.node_name.as_str().into();
+            }
             with_timeout(restorer.volumes().patch(&name, Patch::Merge(&mark))).await?;
         } else {
             let labels = with_timeout(restorer.nodes().get(&restorer.node_name))

@@ -300,3 +300,47 @@ fn interrupted_restore_moves_a_volume_off_a_lost_node() {
         world.end().await;
     });
 }
+
+#[test]
+fn shared_volume_is_restored_only_on_its_file_system_and_without_pods_on_other_nodes() {
+    isolated(async {
+        let world = Fixture::new();
+        let node_key = "engenho.io/local-path-shared-node";
+        world.provision(71, "Delete", "created");
+        let mut volume = world.api.get(&api_path(71)).unwrap();
+        volume["metadata"]["annotations"]["engenho.io/local-path-shared"] = "true".into();
+        volume["metadata"]["annotations"][node_key] = "n2".into();
+        world.api.put(&api_path(71), volume);
+        let set_pod = |phase: &str| {
+            let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "c71"}}]);
+            let pod = json!({"metadata": {"name": "p"}, "status": {"phase": phase},
+                "spec": {"nodeName": "n3", "containers": [], "volumes": volumes}});
+            let list = json!({"apiVersion": "v1", "kind": "PodList", "items": [pod]});
+            world.api.put("/api/v1/namespaces/ns/pods", list);
+        };
+        let restorer = Restorer::on_node(world.inventory(), world.api.client().into(), "n1");
+        let refusal = async || restorer.begin("ns", "c71", true).await.err().unwrap().to_string();
+        world.api.put("/api/v1/nodes/n2", json!({"metadata": {}}));
+        assert!(refusal().await.contains("is on node n2"));
+        world.api.delete("/api/v1/nodes/n2");
+        assert!(refusal().await.contains("no network file system is mounted"));
+
+        fs::create_dir_all(world.directory(71)).unwrap();
+        set_pod("Running");
+        assert!(refusal().await.contains("pod p on node n3"));
+        set_pod("Succeeded");
+        let overtaken = restorer.begin("ns", "c71", true).await.unwrap();
+        set_pod("Pending");
+        assert!(overtaken.commit().await.unwrap_err().to_string().contains("pod p"));
+
+        set_pod("Failed");
+        let restore = restorer.begin("ns", "c71", true).await.unwrap();
+        fs::write(restore.staging().join("file"), "restored").unwrap();
+        restore.commit().await.unwrap();
+        assert!(world.directory(71).join("file").exists());
+        let volume = world.api.get(&api_path(71)).unwrap();
+        assert_eq!(volume["metadata"]["annotations"][node_key], "n1");
+        assert!(volume["spec"]["nodeAffinity"].is_null());
+        world.end().await;
+    });
+}

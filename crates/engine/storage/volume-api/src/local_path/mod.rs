@@ -7,6 +7,7 @@ mod pattern;
 
 use std::path::Path;
 
+use k8s_openapi::api::core::v1::PersistentVolume;
 use k8s_openapi::api::storage::v1::StorageClass;
 
 use self::config::Layout;
@@ -21,8 +22,10 @@ pub const RANCHER: &str = "rancher.io/local-path";
 pub const MICROK8S: &str = "microk8s.io/hostpath";
 /// Default parent directory of volumes on a node.
 pub const DEFAULT_ROOT: &str = "/var/lib/engenho/volumes";
-/// PV annotation of a volume on a file system that all nodes mount. No single node keeps it or backs it up.
+/// PV annotation of a volume on a file system that all nodes mount.
 pub const SHARED: &str = "engenho.io/local-path-shared";
+/// PV annotation with the Node that backs a shared volume up, and keeps its data after the deletion of its claim.
+pub const SHARED_NODE: &str = "engenho.io/local-path-shared-node";
 /// StorageClass parameter with the template of a volume's path below its root.
 pub const PATTERN: &str = "pathPattern";
 /// StorageClass parameter or annotation that lets claims choose, and share, their directories.
@@ -83,6 +86,18 @@ pub fn is_known_parameter(provisioner: &str, key: &str) -> bool {
         MICROK8S => key == PV_DIR,
         _ => matches!(key, NODE_PATH | PATTERN | UNSAFE_PATTERN),
     }
+}
+
+/// Returns whether a volume is on a file system that all nodes mount.
+pub fn is_shared(volume: &PersistentVolume) -> bool {
+    let annotations = volume.metadata.annotations.as_ref();
+    annotations.is_some_and(|all| all.contains_key(SHARED))
+}
+
+/// Returns the Node in charge of a shared volume. There is none until a pod has used the volume.
+pub fn shared_node(volume: &PersistentVolume) -> Option<&str> {
+    let node = volume.metadata.annotations.as_ref()?.get(SHARED_NODE)?;
+    is_shared(volume).then_some(node.as_str())
 }
 
 /// Returns whether a directory lies in one that another distribution's uninstaller deletes.

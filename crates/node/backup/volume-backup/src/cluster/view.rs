@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use engenho_mounts::local_path::{directory_of, is_on};
-use engenho_volume_api::local_path::{Config, SHARED, is_provisioner};
+use engenho_volume_api::local_path::{Config, is_provisioner, shared_node};
 use engenho_volume_api::{Volume, handle_of, is_ours};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -56,7 +56,7 @@ pub(super) struct Tenant {
 pub(super) struct Bound<'a> {
     pub claim: &'a PersistentVolumeClaim,
     pub volume: &'a PersistentVolume,
-    /// The nodes with a current copy, best first; `None` if the volume is shared or of another provisioner.
+    /// The nodes with a current copy, best first; `None` if the volume is of another provisioner.
     pub holders: Option<Vec<&'a str>>,
 }
 
@@ -105,14 +105,15 @@ impl View {
         let volume = self.volume_of(claim)?;
         // A volume that has had backups to make was used, even if it is marked as new again.
         let is_new = || Ledger::of(volume).is_none();
-        let holders = if volume.annotations().contains_key(SHARED) {
-            None
-        } else if directory_of(volume).is_some() {
+        let holders = if directory_of(volume).is_some() {
             let state = volume.annotations().get(DIRECTORY);
             if state.is_some_and(|state| state == "pending") && is_new() {
                 return None;
             }
-            let nodes = self.nodes.iter().filter(|(_, node)| is_on(volume, node));
+            let nodes = self
+                .nodes
+                .iter()
+                .filter(|(name, node)| is_on(volume, node) || shared_node(volume) == Some(name.as_str()));
             Some(nodes.map(|(name, _)| name.as_str()).collect())
         } else if let Some(handle) = handle_of(volume) {
             let replicated = self.volumes.get(handle);

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail, ensure};
 use engenho_mounts::local_path::{LocalVolume, MOVED_TO, VolumeState, directory_of, is_on};
 use engenho_replica_store::{Entry, Error as StoreError};
+use engenho_volume_api::local_path::is_shared;
 use engenho_volume_api::{Parameters, TOPOLOGY_KEY, Volume, handle_of, quantity};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use kube::ResourceExt;
@@ -313,7 +314,9 @@ impl LocalNode {
         let node = self.own_node().await?;
         let mut former = Vec::from_iter(self.get::<PersistentVolume>(name).await?.map(|volume| *volume));
         if binding.volume_name() == Some(name) {
-            let is_in_place = |old: &PersistentVolume| is_on(old, &node) && directory_of(old) == Some(&orphan.path);
+            let is_in_place = |old: &PersistentVolume| {
+                (is_shared(old) || is_on(old, &node)) && directory_of(old) == Some(&orphan.path)
+            };
             if former.iter().any(is_in_place) {
                 return Ok(binding.rebound(name, false, Vec::new()));
             }

@@ -451,6 +451,10 @@ impl LocalNode {
             && let Some(path) = directory_of(volume)
         {
             ensure!(
+                !engenho_volume_api::local_path::is_shared(volume),
+                "{claim} is on a shared file system, and cannot be moved: restore a backup of it into a new claim"
+            );
+            ensure!(
                 is_on(volume, &*self.own_node().await?),
                 "the data of {claim} is on another node: run the command on the node of PersistentVolume {}",
                 volume.name_any()

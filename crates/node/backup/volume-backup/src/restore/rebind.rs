@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use engenho_client::{DeleteOptions, Kind as _, Patch, Preconditions};
 use engenho_mounts::local_path::{ADOPTED, PROVISIONERS, directory_of, recreate_volume, saved_volume};
+use engenho_volume_api::local_path::{SHARED, SHARED_NODE};
 use engenho_volume_api::{TOPOLOGY_KEY, handle_of};
 use foundation::Wait;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
@@ -143,8 +144,7 @@ pub(super) fn directory_volume(
     let path_text = path.to_str().context("the volume's path is not UTF-8")?;
     let old = binding.volume.as_deref();
     let mut annotations = old.map_or_else(BTreeMap::new, |old| old.annotations().clone());
-    annotations
-        .retain(|key, _| ![ADOPTED, PROVISIONED_BY, engenho_volume_api::local_path::SHARED].contains(&key.as_str()));
+    annotations.retain(|key, _| ![ADOPTED, PROVISIONED_BY, SHARED, SHARED_NODE].contains(&key.as_str()));
     annotations.insert("engenho.io/local-path-directory".into(), "created".into());
     let of_class = binding.class.as_ref().and_then(|class| class.reclaim_policy.as_deref());
     let mut policy = old.and_then(reclaim_policy).or(of_class);

@@ -44,9 +44,9 @@ pub(super) struct HookFailure {
 
 impl HookFailure {
     /// Returns the failure of a hook whose pod runs on a node that cannot back the volume up.
-    pub fn remote(hook: Hook, node: &str) -> Self {
+    pub fn remote(hook: Hook, node: &str, cause: &str) -> Self {
         let message = format!(
-            "the backup ran without a hook of pod {}, whose node {node} has no replica in sync or no schedule",
+            "the backup ran without a hook of pod {}, whose node {node} {cause}",
             hook.pod
         );
         Self {

@@ -8,6 +8,7 @@ use engenho_client::Selector;
 use engenho_mounts::local_path::{Inventory, VolumeState, is_on};
 use engenho_replica_store::Store;
 use engenho_volume_agent::Directories;
+use engenho_volume_api::local_path::is_shared;
 use foundation::ordered::Order;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use kube::ResourceExt;
@@ -115,7 +116,8 @@ impl Service {
         let volumes = self.node.reader.all::<PersistentVolume>();
         let node = Box::new(api::call("read the Node", nodes.get(&self.node.name)).await?);
         let mut volumes = api::call("list the PersistentVolumes", volumes.list(&Selector::all())).await?;
-        volumes.retain(|volume| !is_on(volume, &node) && here.iter().any(|held| held.volume == volume.name_any()));
+        volumes.retain(|volume| !is_shared(volume) && !is_on(volume, &node));
+        volumes.retain(|volume| here.iter().any(|held| held.volume == volume.name_any()));
         Ok(volumes.iter().map(ResourceExt::name_any).collect())
     }
 }

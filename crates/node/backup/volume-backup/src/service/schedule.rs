@@ -177,9 +177,10 @@ impl Service {
         };
         let started_ms = now_ms();
         self.with_state(|state| {
-            let record = &mut state
-                .entry(&self.node.name, &record.volume, &record.claim, started_ms)
-                .record;
+            let entry = state.entry(&self.node.name, &record.volume, &record.claim, started_ms);
+            // A volume that another node backs up must not look like one that has opted out.
+            entry.opts_out.get_or_insert(record.excluded);
+            let record = &mut entry.record;
             record.excluded = source.is_none();
             record.error.take_if(|_| source.is_none());
         });

@@ -174,8 +174,14 @@ impl Service {
                 let _restores_excluded = spawn_blocking(move || inventory.lock_for_backup(&volume)).await??;
                 source.generation = generation(directory).await?;
                 self.run_pre_hooks(&source, true, failures).await?;
+                let mut lacks_hooks = false;
+                for node in Box::pin(self.sharing_nodes(held)).await? {
+                    lacks_hooks |= self
+                        .skip_hooks(&source, &node, "is not in charge of the shared volume", failures)
+                        .await?;
+                }
                 let last = self
-                    .grant(connection, &source, false, async {
+                    .grant(connection, &source, lacks_hooks, async {
                         Ok(Data::Directory(directory.clone()))
                     })
                     .await?;
@@ -197,9 +203,8 @@ impl Service {
                 if let Some(node) = &volume.spec.attached_node
                     && *node != self.node.name
                 {
-                    let Hooks { pre, post } = self.hooks(&source, node).await?;
-                    lacks_hooks = pre.iter().any(|hook| hook.is_required);
-                    failures.extend(pre.into_iter().chain(post).map(|hook| HookFailure::remote(hook, node)));
+                    let cause = "has no replica in sync or no schedule";
+                    lacks_hooks = self.skip_hooks(&source, node, cause, failures).await?;
                 }
                 let image = async {
                     let path = self.snapshot_image(volume.name()).await?;
@@ -254,6 +259,24 @@ impl Service {
                 .await;
         }
         hooks
+    }
+
+    /// Counts the hooks of the claim's pods on another node as failed. Returns whether a required pre hook is among them.
+    async fn skip_hooks(
+        &self,
+        source: &Source,
+        node: &str,
+        cause: &str,
+        failures: &mut Vec<HookFailure>,
+    ) -> Result<bool> {
+        let Hooks { pre, post } = self.hooks(source, node).await?;
+        let is_required = pre.iter().any(|hook| hook.is_required);
+        failures.extend(
+            pre.into_iter()
+                .chain(post)
+                .map(|hook| HookFailure::remote(hook, node, cause)),
+        );
+        Ok(is_required)
     }
 
     /// Saves the post hooks, and then runs the pre hooks.

@@ -1,10 +1,12 @@
 //! Lookup of the volumes on this node, their claims and their pods.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use anyhow::{Result, bail};
 use engenho_client::Selector;
 use engenho_mounts::local_path::{VolumeState, is_on};
+use engenho_volume_api::local_path::{is_shared, shared_node};
 use engenho_volume_api::{Volume, handle_of};
 use foundation::ordered::Order;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
@@ -120,7 +122,7 @@ impl Service {
         let is_current = match &held.storage {
             Storage::Directory(_) => {
                 let node = api::call("read the Node", nodes.get(&self.node.name)).await?;
-                is_on(&volume, &node)
+                is_on(&volume, &node) || shared_node(&volume) == Some(self.node.name.as_str())
             }
             Storage::Replica(replica) => handle_of(&volume) == Some(replica.name()),
         };
@@ -173,9 +175,38 @@ impl Service {
         Ok(None)
     }
 
+    /// Returns the node in charge of a claim's shared volume, if pods have used that here.
+    async fn node_of_shared(&self, claim: &ClaimName) -> Result<Option<String>> {
+        for held in self.directories_held().await? {
+            if held.claim == *claim
+                && let Some(volume) = self.persistent_volume(&held.volume).await?
+                && self.bound_to(&volume, claim).is_some()
+            {
+                return Ok(shared_node(&volume).map(str::to_owned));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the other nodes with pods of a claim whose volume is on a shared file system.
+    pub(super) async fn sharing_nodes(&self, held: &Held) -> Result<BTreeSet<String>> {
+        let volume = self.persistent_volume(&held.volume).await?;
+        if !volume.is_some_and(|volume| is_shared(&volume)) {
+            return Ok(BTreeSet::new());
+        }
+        let pods = self.node.reader.namespaced::<Pod>(&held.claim.namespace);
+        let mut pods = api::call("list the claim's pods", pods.list(&Selector::all())).await?;
+        pods.retain(|pod| crate::hooks::uses(pod, &held.claim.name));
+        let nodes = pods.into_iter().filter_map(|pod| pod.spec?.node_name);
+        Ok(nodes.filter(|node| *node != self.node.name).collect())
+    }
+
     /// As [`Self::find`], but fails unless this node backs the volume up. The schedule may stand in for another.
     pub(super) async fn find_own(&self, claim: &ClaimName, is_scheduled: bool) -> Result<(Held, Source)> {
         let Some((held, bound)) = self.find(claim).await? else {
+            if let Some(node) = Box::pin(self.node_of_shared(claim)).await? {
+                bail!("node {node} backs up {claim}: run the command there");
+            }
             bail!("{claim} is not bound to a volume on this machine: run the command on the node of its pods");
         };
         if let Storage::Replica(volume) = &held.storage

@@ -59,7 +59,7 @@ pub(super) fn plan(view: &View, objects: &mut Objects, plan: &mut Plan) {
 /// Returns the node that is to back up a claim.
 pub(super) fn node_for<'a>(view: &View, bound: &Bound<'a>, repository: &Repository) -> Result<&'a str, Obstacle> {
     let Some(holders) = &bound.holders else {
-        let message = "the volume is not of a built-in provisioner, or is on a shared file system: annotate the claim with engenho.io/backup=false";
+        let message = "the volume is not of a built-in provisioner: annotate the claim with engenho.io/backup=false";
         return Err(("UnsupportedVolume", message.to_owned()));
     };
     if let Some(node) = holders.iter().find(|node| may_run(view, repository, node)) {

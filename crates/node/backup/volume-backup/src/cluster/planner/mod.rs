@@ -115,7 +115,7 @@ pub(super) fn plan(view: &View, mut objects: Objects) -> Plan {
     let expectations = schedules::plan(view, &mut objects, &mut plan);
     let lost = deadlines::plan(view, expectations, &mut plan);
     summary::plan(view, &objects, lost, &mut plan);
-    let running = start_tasks(view, &mut objects, std::mem::take(&mut plan.wishes));
+    let running = start_tasks(view, &mut objects, &mut plan);
 
     let mut changed = Vec::from_iter(objects.repositories.iter().map(|it| (it.path(), it.changed())));
     changed.extend(objects.backups.iter().map(|it| (it.path(), it.changed())));
@@ -135,7 +135,8 @@ pub(super) fn plan(view: &View, mut objects: Objects) -> Plan {
 }
 
 /// Gives each free node a task, and returns the name of each node's task.
-fn start_tasks(view: &View, objects: &mut Objects, mut wishes: Vec<Wish>) -> BTreeMap<String, String> {
+fn start_tasks(view: &View, objects: &mut Objects, plan: &mut Plan) -> BTreeMap<String, String> {
+    let mut wishes = std::mem::take(&mut plan.wishes);
     let mut running = BTreeMap::new();
     running.extend(objects.repositories.iter().filter_map(Repository::running));
     running.extend(objects.backups.iter().filter_map(Backup::running));
@@ -175,6 +176,7 @@ fn start_tasks(view: &View, objects: &mut Objects, mut wishes: Vec<Wish>) -> BTr
         if running.contains_key(&task.node) {
             continue;
         }
+        warn_of_credentials(view, &objects.repositories, &task, plan);
         let node = task.node.clone();
         let message = format!("node {node} is working on it");
         running.extend(match subject {
@@ -202,6 +204,21 @@ fn start_tasks(view: &View, objects: &mut Objects, mut wishes: Vec<Wish>) -> BTr
         });
     }
     running
+}
+
+/// Warns when a task gives a less trusted member the credentials of a repository whose author has not chosen its nodes.
+fn warn_of_credentials(view: &View, repositories: &[Repository], task: &Task, plan: &mut Plan) {
+    let repository = repositories.iter().find(|it| it.name() == task.repository);
+    if let Some(repository) = repository.filter(|it| it.spec.node_selector.is_empty())
+        && !view.control.contains(&task.node)
+    {
+        let message = format!(
+            "Member {} of the class node gets this repository's credentials, with which it can read and delete every \
+             backup in it; set spec.nodeSelector to the nodes that you trust with that",
+            task.node
+        );
+        plan.warn(repository.reference(), "CredentialsShared", message);
+    }
 }
 
 /// Takes a task that has ended, or will not, and returns it with its outcome.
