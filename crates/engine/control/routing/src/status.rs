@@ -13,9 +13,9 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::api::{Id, Kind};
+use crate::api::Id;
 use crate::names::EVENT_USER;
-use crate::translate::report::{Problem, Report, Status};
+use crate::translate::report::{Report, Status};
 
 /// Warnings for one namespace in each period. All controllers share one queue of Events, which drops what does not fit.
 const EVENTS_MAX: u32 = 50;
@@ -55,9 +55,7 @@ impl Wanted {
             .iter()
             .filter(|(id, report)| known.get(id) != Some(report))
             .map(|(id, _)| id);
-        let released = known
-            .keys()
-            .filter(|id| id.kind == Kind::Ingress && !reports.contains_key(id));
+        let released = known.keys().filter(|id| !reports.contains_key(id));
         for id in changed.chain(released) {
             self.enqueue(id);
         }
@@ -76,7 +74,7 @@ pub struct Writer {
     objects: TypedClient,
     recorder: EventRecorder,
     wanted: Arc<Wanted>,
-    /// The last report of each Ingress that was acted on.
+    /// The last report of each object that was acted on.
     reported: Mutex<BTreeMap<Id, Arc<Report>>>,
     quota: Mutex<EventQuota>,
 }
@@ -90,13 +88,6 @@ pub fn reference(id: &Id, uid: &str) -> ObjectReference {
         name: Some(id.key.name.to_string()),
         uid: Some(uid.to_owned()),
         ..ObjectReference::default()
-    }
-}
-
-fn warnings(report: &Report) -> &[Problem] {
-    match &report.status {
-        Status::Ingress { warnings, .. } | Status::Warnings(warnings) => warnings,
-        _ => &[],
     }
 }
 
@@ -159,13 +150,16 @@ impl Writer {
         Ok(())
     }
 
-    /// Records the warnings of an Ingress that are new. Returns false if some must wait.
+    /// Records the warnings of an object that are new. Returns false if some must wait.
     fn warn(&self, id: &Id, report: &Arc<Report>) -> bool {
         let before = self.reported.lock().get(id).cloned();
         let before = before.filter(|before| (&before.uid, before.generation) == (&report.uid, report.generation));
         let mut recorded = Arc::clone(report);
-        for warning in warnings(report) {
-            if before.as_ref().is_some_and(|before| warnings(before).contains(warning)) {
+        for warning in report.warnings() {
+            if before
+                .as_ref()
+                .is_some_and(|before| before.warnings().contains(warning))
+            {
                 continue;
             }
             if self.quota.lock().take(&id.key.namespace) {
@@ -175,10 +169,10 @@ impl Writer {
                     warning.reason,
                     &warning.message,
                 );
-            } else if let Status::Ingress { warnings, .. } | Status::Warnings(warnings) =
-                &mut Arc::make_mut(&mut recorded).status
-            {
-                warnings.retain(|other| other != warning);
+            } else {
+                Arc::make_mut(&mut recorded)
+                    .warnings_mut()
+                    .retain(|other| other != warning);
             }
         }
         let is_complete = Arc::ptr_eq(&recorded, report);
@@ -229,7 +223,7 @@ impl Reconciler for Writer {
         if was_served && !has_addresses(&report) {
             self.release(&id, Some(object)).await?;
         }
-        let is_done = !matches!(id.kind, Kind::Ingress | Kind::IngressClass) || self.warn(&id, &report);
+        let is_done = self.warn(&id, &report);
         let status = report.merge(&object["status"], &times::text(self.context.now_unix_ms()));
         if status != object["status"] {
             self.write(&id, object, status).await?;

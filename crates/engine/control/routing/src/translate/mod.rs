@@ -13,6 +13,7 @@ mod closure;
 mod context;
 mod globals;
 mod guards;
+mod hazards;
 mod ingress;
 #[cfg(test)]
 mod ingress_tests;
@@ -229,9 +230,6 @@ impl Translator {
         );
         ours.sort_by_cached_key(|(id, _)| self.objects.ingresses[*id].created);
         let mut sites = Sites::new(&mut ours, &owners);
-        for (id, problem) in warnings {
-            sites.warnings.entry(id).or_default().push(problem);
-        }
         let mut inside = None;
         for (id, plan) in &ours {
             let mut outside = plan.uses.backends.iter().filter(|backend| backend.external.is_some());
@@ -254,6 +252,11 @@ impl Translator {
             &owners,
             network,
         );
+        for (id, problem) in warnings.into_iter().chain(hazards::open_listeners(&context.gateways)) {
+            if let Some(report) = plan.reports.get_mut(&id) {
+                Arc::make_mut(report).warnings_mut().push(problem);
+            }
+        }
         plan.entries.extend(inside.map(Inside::into_entry));
         self.close_hosts(&mut plan.entries);
         plan.entries.extend(validation::entries(&self.routes, &owners));
@@ -302,7 +305,7 @@ impl Translator {
         }
     }
 
-    /// Returns the owners, and the warnings about the hosts of logins.
+    /// Returns the owners, and the warnings about contested hosts and those of logins.
     fn decide_owners(&mut self, context: &Context) -> (Owners, Vec<(Id, Problem)>) {
         fn claimant<'a, T>(
             object: &'a Object<T>,
@@ -313,6 +316,7 @@ impl Translator {
             (
                 object.created,
                 Claimant {
+                    id: &object.id,
                     namespace,
                     claims,
                     share,
@@ -367,7 +371,8 @@ impl Translator {
             is_adopting,
         );
         logins.close_hosts(&mut owners);
-        let warnings = logins.warnings(&owners, &names, &mut self.unowned);
+        let mut warnings = logins.warnings(&owners, &names, &mut self.unowned);
+        warnings.extend(hazards::contested_hosts(&claimants, &owners, &names));
         (owners, warnings)
     }
 

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use foundation::ordered::Order;
 
 use super::reader::items;
+use crate::api::Id;
 use crate::names::SYSTEM;
 
 /// On the owner's object, the namespaces that may use its hosts as if they owned them, or `*`. No other may then add
@@ -38,6 +39,7 @@ pub struct Claim {
 
 /// An object that is served.
 pub struct Claimant<'a> {
+    pub id: &'a Id,
     pub namespace: &'a Arc<str>,
     pub claims: &'a [Claim],
     /// The value of [`SHARE`].

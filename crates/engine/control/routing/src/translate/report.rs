@@ -119,6 +119,8 @@ pub struct Report {
     pub uid: Arc<str>,
     pub generation: i64,
     pub status: Status,
+    /// The warnings of an object whose `status` has none.
+    events: Vec<Problem>,
 }
 
 impl Report {
@@ -127,7 +129,23 @@ impl Report {
             uid: Arc::clone(&object.uid),
             generation: object.generation,
             status,
+            events: Vec::new(),
         })
+    }
+
+    /// Returns the problems that become Events.
+    pub fn warnings(&self) -> &[Problem] {
+        match &self.status {
+            Status::Ingress { warnings, .. } | Status::Warnings(warnings) => warnings,
+            _ => &self.events,
+        }
+    }
+
+    pub fn warnings_mut(&mut self) -> &mut Vec<Problem> {
+        match &mut self.status {
+            Status::Ingress { warnings, .. } | Status::Warnings(warnings) => warnings,
+            _ => &mut self.events,
+        }
     }
 
     /// Returns `current` with this report's fields. Conditions that keep their value keep their time.

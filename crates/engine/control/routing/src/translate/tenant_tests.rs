@@ -7,7 +7,6 @@ use proptest::prelude::*;
 use serde_json::json;
 
 use super::offline::Offline;
-use super::report::Status;
 use super::*;
 
 const MIB: usize = 1 << 20;
@@ -85,12 +84,12 @@ pub fn is_blocked(route: &Route) -> bool {
 }
 
 pub fn reasons(plan: &Plan, namespace: &str, name: &str) -> Vec<&'static str> {
-    match &plan.reports[&Id::new(Kind::Ingress, namespace, name)].status {
-        Status::Ingress { warnings, .. } | Status::Warnings(warnings) => {
-            warnings.iter().map(|warning| warning.reason).collect()
-        }
-        other => panic!("{other:?}"),
-    }
+    reasons_of(plan, Kind::Ingress, namespace, name)
+}
+
+fn reasons_of(plan: &Plan, kind: Kind, namespace: &str, name: &str) -> Vec<&'static str> {
+    let warnings = plan.reports[&Id::new(kind, namespace, name)].warnings();
+    warnings.iter().map(|warning| warning.reason).collect()
 }
 
 fn listeners(plan: &Plan) -> &[engenho_gateway_config::Listener] {
@@ -299,6 +298,71 @@ fn gateway_gets_the_certificate_for_a_host_whose_owner_attaches_a_route() {
     let spec = json!({"parentRefs": [{"name": "g", "namespace": "infra"}], "hostnames": [host], "rules": [{}]});
     world.put("httproutes", "app/r", json!({}), spec);
     assert_eq!(ordering(&world.offline.plan(), host), ["infra"]);
+}
+
+#[test]
+fn owner_is_warned_while_a_refused_namespace_waits_for_its_host() {
+    let host = "www.bank.example";
+    for held in [host, "*.bank.example"] {
+        let mut world = World::default();
+        world.site("bank/site", held, "/", None, json!({SHARE: ""}));
+        world.site("bank/other", "other.example", "/", None, json!({}));
+        world.gateway("bank/g", https(held, 8443));
+        let plan = world.site("team/site", host, "/", None, json!({}));
+        assert_eq!(reasons(&plan, "bank", "site"), ["HostContested"], "{held}");
+        assert_eq!(reasons_of(&plan, Kind::Gateway, "bank", "g"), ["HostContested"]);
+        assert_eq!(reasons(&plan, "team", "site"), ["HostNotShared"]);
+        assert!(reasons(&plan, "bank", "other").is_empty());
+
+        let plan = world.site("bank/site", held, "/", None, json!({SHARE: "team"}));
+        assert!(reasons(&plan, "bank", "site").is_empty());
+    }
+}
+
+#[test]
+fn route_that_the_owners_gateway_admits_does_not_contest_its_host() {
+    let (mut world, host) = (World::default(), "www.example");
+    let spec = json!({"gatewayClassName": "engenho", "listeners": https(host, 8443)});
+    world.put("gateways", "infra/g", json!({SHARE: ""}), spec);
+    let spec = json!({"parentRefs": [{"name": "g", "namespace": "infra"}], "hostnames": [host], "rules": [{}]});
+    world.put("httproutes", "app/r", json!({}), spec);
+    let plan = world.offline.plan();
+    assert!(plan.entries.contains_key("HTTPRoute/app/r"));
+    assert!(reasons_of(&plan, Kind::Gateway, "infra", "g").is_empty());
+}
+
+#[test]
+fn raw_listener_on_a_port_of_cas_is_reported_if_it_admits_all_namespaces() {
+    let listeners = |protocol: &str, port: u16, from: &str| {
+        let routes = json!({"namespaces": {"from": from}});
+        json!([{"name": "l", "protocol": protocol, "port": port, "tls": {"mode": "Passthrough"}, "allowedRoutes": routes}])
+    };
+    for (protocol, port, from, is_open) in [
+        ("TLS", 443, "All", true),
+        ("TCP", 80, "All", true),
+        ("TLS", 443, "Selector", false),
+        ("TLS", 443, "Same", false),
+        ("TLS", 8443, "All", false),
+        ("HTTP", 80, "All", false),
+    ] {
+        let mut world = World::default();
+        world.gateway("infra/g", listeners(protocol, port, from));
+        let found = reasons_of(&world.offline.plan(), Kind::Gateway, "infra", "g");
+        assert_eq!(found == ["ListenerOpenToAll"], is_open, "{protocol} {port} {from}");
+    }
+
+    let mut world = World::default();
+    let spec = json!({
+        "gatewayClassName": "engenho", "listeners": listeners("HTTP", 80, "Same"),
+        "allowedListeners": {"namespaces": {"from": "All"}},
+    });
+    world.put("gateways", "infra/g", json!({}), spec);
+    let spec = json!({"parentRef": {"name": "g", "namespace": "infra"}, "listeners": listeners("TLS", 443, "Same")});
+    world.put("listenersets", "team/s", json!({}), spec);
+    assert_eq!(
+        reasons_of(&world.offline.plan(), Kind::Gateway, "infra", "g"),
+        ["ListenerOpenToAll"]
+    );
 }
 
 #[test]
