@@ -32,6 +32,7 @@ impl<'a> Finish<'a> {
             if import.phase < Phase::Finishing {
                 findings.extend(check_objects(import));
                 findings.extend(engenho_import_volumes::check(&target.member).await?);
+                findings.extend(crate::webhooks::check(&target.reader).await);
                 match Inventory::read(&target.reader).await {
                     Ok(inventory) => {
                         findings.extend(crate::images::check(&inventory, baseline.as_ref(), Some(target)).await)

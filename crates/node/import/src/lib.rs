@@ -19,6 +19,7 @@ mod reader;
 mod stopped;
 mod switch;
 mod verify;
+mod webhooks;
 
 #[cfg(test)]
 #[path = "../tests/it/main.rs"]
