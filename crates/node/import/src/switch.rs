@@ -10,7 +10,6 @@ use anyhow::{Context, Result, bail};
 use data_encoding::BASE64;
 use engenho_client::{Client, Payload};
 use engenho_host::failure::refused;
-use engenho_http::{Options, Proxies, Trust};
 use engenho_import_plan::{Inventory, Report, Site, Switch, Write};
 use engenho_import_target::Phase;
 use engenho_import_volumes::Progress;
@@ -23,7 +22,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::destination::Destination;
 use crate::import::refuse_blockers;
-use crate::verify::is_allowed;
+use crate::verify::{HttpProbe, is_allowed};
 
 const SECRETS: &str = "/api/v1/namespaces/kube-system/secrets";
 const RECORD: &str = "engenho-import-gateway";
@@ -68,14 +67,19 @@ impl Answer {
         format!("{}://{}{}", self.scheme, self.site.host, self.site.path)
     }
 
-    /// Asks the site's address, whatever DNS says. Certificates are not verified, and redirects not followed.
-    async fn probe(&self) -> Option<u16> {
-        let address: IpAddr = self.site.address.as_ref()?.parse().ok().filter(|ip| is_allowed(*ip))?;
-        let mut options = Options::new(Trust::Unverified);
-        (options.proxies, options.timeout) = (Proxies::default(), Some(PROBE_TIMEOUT));
-        options.addresses = vec![(self.site.host.clone(), SocketAddr::new(address, 0))];
-        let response = options.client().ok()?.get(self.url()).send().await;
-        Some(response.ok()?.status().as_u16())
+    fn is_tls(&self) -> bool {
+        self.scheme == "https"
+    }
+
+    /// Returns `None` if the site has no address that may be probed.
+    fn address(&self) -> Option<SocketAddr> {
+        let ip: IpAddr = self.site.address.as_ref()?.parse().ok().filter(|ip| is_allowed(*ip))?;
+        Some(SocketAddr::new(ip, if self.is_tls() { 443 } else { 80 }))
+    }
+
+    async fn probe(&self, http: &HttpProbe) -> Option<u16> {
+        let Site { host, path, .. } = &self.site;
+        http.get(self.address()?, self.is_tls(), host, path).await.status()
     }
 }
 
@@ -153,6 +157,7 @@ impl GatewaySwitch {
     pub fn run<'a>(&'a self, progress: Progress<'a>) -> LocalBoxFuture<'a, Result<Vec<Answer>>> {
         Box::pin(async move {
             refuse_blockers(self.plan.report.findings())?;
+            let http = HttpProbe::new(PROBE_TIMEOUT)?;
             progress("recording how the sites answer");
             let both = |site: &Site| {
                 ["http", "https"].map(|scheme| Answer {
@@ -163,7 +168,7 @@ impl GatewaySwitch {
                 })
             };
             let mut answers = Vec::from_iter(self.plan.sites.iter().flat_map(both));
-            take_baseline(&mut answers).await;
+            take_baseline(&mut answers, &http).await;
             let record = Record {
                 undo: self.plan.undo.clone(),
                 answers: answers.clone(),
@@ -181,7 +186,7 @@ impl GatewaySwitch {
                 });
             }
             progress("comparing the answers of the sites");
-            settle(&mut answers).await;
+            settle(&mut answers, &http).await;
             Ok(answers)
         })
     }
@@ -244,6 +249,7 @@ impl GatewaySwitch {
                     ));
                 }
             }
+            let http = HttpProbe::new(PROBE_TIMEOUT)?;
             // Without an earlier answer, the gateway's show whether going back breaks a site.
             if answers.iter().all(Answer::is_silent) {
                 for answer in &mut answers {
@@ -251,45 +257,44 @@ impl GatewaySwitch {
                     let address = ingress["status"]["loadBalancer"]["ingress"][0]["ip"].as_str();
                     answer.site.address = address.map(str::to_owned);
                 }
-                take_baseline(&mut answers).await;
+                take_baseline(&mut answers, &http).await;
             }
             api.revert(&undo).await?;
             progress("comparing the answers of the sites");
-            settle(&mut answers).await;
+            settle(&mut answers, &http).await;
             Ok(answers)
         })
     }
 }
 
 /// Asks all URLs, and keeps their answers as the earlier ones.
-async fn take_baseline(answers: &mut [Answer]) {
-    probe_changed(answers).await;
+async fn take_baseline(answers: &mut [Answer], http: &HttpProbe) {
+    probe_changed(answers, http).await;
     for answer in answers {
         answer.before = answer.now.take();
     }
 }
 
 /// Asks the URLs again whose answer differs.
-async fn probe_changed(answers: &mut [Answer]) {
+async fn probe_changed(answers: &mut [Answer], http: &HttpProbe) {
     let changed = stream::iter(answers.iter_mut().filter(|answer| !answer.is_same()));
     changed
-        .for_each_concurrent(
-            CONCURRENT_PROBES,
-            |answer| async move { answer.now = answer.probe().await },
-        )
+        .for_each_concurrent(CONCURRENT_PROBES, |answer| async move {
+            answer.now = answer.probe(http).await
+        })
         .await;
 }
 
 /// Asks until no URL is broken, for a bounded time.
-async fn settle(answers: &mut [Answer]) {
+async fn settle(answers: &mut [Answer], http: &HttpProbe) {
     let deadline = Instant::now() + SETTLE_TIMEOUT;
-    probe_changed(answers).await;
+    probe_changed(answers, http).await;
     while answers.iter().any(Answer::is_broken) && Instant::now() < deadline {
         sleep(POLL).await;
-        probe_changed(answers).await;
+        probe_changed(answers, http).await;
     }
     // The routes of the other URLs may have arrived during the last round.
-    probe_changed(answers).await;
+    probe_changed(answers, http).await;
 }
 
 struct Api(Client);
@@ -373,6 +378,20 @@ mod tests {
     fn record_of_the_first_format_is_read() {
         assert_eq!(json!(record()), serde_json::from_str::<Value>(RECORD_V1).unwrap());
         assert!(decode(&json!({"data": {"v2": ""}})).is_err());
+    }
+
+    #[test]
+    fn probe_goes_to_the_port_of_the_scheme_and_never_to_loopback() {
+        for (scheme, ip, expected) in [
+            ("https", "192.0.2.1", Some("192.0.2.1:443")),
+            ("http", "2001:db8::1", Some("[2001:db8::1]:80")),
+            ("http", "127.0.0.1", None),
+            ("http", "a.test", None),
+        ] {
+            let mut answer = record().answers.remove(0);
+            (answer.scheme, answer.site.address) = (scheme.to_owned(), Some(ip.to_owned()));
+            assert_eq!(answer.address().map(|address| address.to_string()).as_deref(), expected);
+        }
     }
 
     #[test]

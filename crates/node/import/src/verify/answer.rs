@@ -49,6 +49,14 @@ impl Answer {
         }
     }
 
+    /// Returns the status of an HTTP response.
+    pub fn status(&self) -> Option<u16> {
+        match self {
+            Self::Http(response) => Some(response.status),
+            _ => None,
+        }
+    }
+
     /// Returns whether a server has responded.
     pub fn is_response(&self) -> bool {
         self.rank() > 1

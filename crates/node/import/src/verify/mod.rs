@@ -26,7 +26,7 @@ use self::answer::Answer;
 pub(crate) use self::baseline::{Baseline, Check, Endpoint, Probe};
 pub use self::compare::{Comparison, Difference, Verdict};
 use self::compare::{Evidence, Observed};
-pub(crate) use self::probe::is_allowed;
+pub(crate) use self::probe::{HttpProbe, is_allowed};
 use crate::destination::Destination;
 use crate::finding;
 use crate::inventory::Inventory;

@@ -41,13 +41,33 @@ pub fn is_allowed(ip: IpAddr) -> bool {
     !(is_special || ip.to_canonical().is_loopback() || ip.to_canonical().is_multicast())
 }
 
+/// The HTTP probe of `import verify` and `import gateway`.
+pub struct HttpProbe {
+    tls: TlsConnector,
+    time_max: Duration,
+}
+
+impl HttpProbe {
+    /// `time_max` limits each request, including its connection.
+    pub fn new(time_max: Duration) -> anyhow::Result<Self> {
+        // The certificate is recorded, and nothing secret is sent.
+        let mut config = engenho_http::tls_config(&Trust::Unverified, None)?;
+        config.resumption = Resumption::disabled();
+        let tls = TlsConnector::from(Arc::new(config));
+        Ok(Self { tls, time_max })
+    }
+
+    /// Sends one GET to `address`, whatever DNS says about `host`.
+    pub async fn get(&self, address: SocketAddr, is_tls: bool, host: &str, path: &str) -> Answer {
+        let request = Box::pin(get(address, is_tls.then_some(&self.tls), host, path));
+        within(self.time_max, request).await
+    }
+}
+
 /// Replaces the answers of the checks. An address that is not probed within the limits gets `None`.
 pub async fn run(checks: &mut [Check], time_max: Duration, is_allowed: fn(IpAddr) -> bool) -> anyhow::Result<()> {
     let deadline = Instant::now() + time_max;
-    // The certificate is recorded, and nothing secret is sent.
-    let mut config = engenho_http::tls_config(&Trust::Unverified, None)?;
-    config.resumption = Resumption::disabled();
-    let tls = TlsConnector::from(Arc::new(config));
+    let http = &HttpProbe::new(RESPONSE_TIMEOUT)?;
     let (mut resolved, mut jobs) = (BTreeMap::new(), Vec::new());
     for (index, check) in checks.iter_mut().enumerate() {
         check.answers.clear();
@@ -82,13 +102,12 @@ pub async fn run(checks: &mut [Check], time_max: Duration, is_allowed: fn(IpAddr
     while let Ok(Some((address, state))) = timeout_at(deadline, connecting.next()).await {
         states.insert(address, state);
     }
-    let (states, tls) = (&states, &tls);
+    let states = &states;
     let probe = |(index, address, probe): (usize, SocketAddr, Probe)| async move {
         let answer = match (probe, states.get(&address)) {
             (Probe::Dns, _) => Some(within(CONNECT_TIMEOUT, dns(address)).await),
             (Probe::Http { is_tls, host, path }, Some(Answer::Connected)) => {
-                let get = Box::pin(get(address, is_tls.then_some(tls), &host, &path));
-                Some(within(RESPONSE_TIMEOUT, get).await)
+                Some(http.get(address, is_tls, &host, &path).await)
             }
             (_, state) => state.cloned(),
         };
