@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use engenho_client::Client;
+use engenho_engine::apiserver::Revocations;
 use engenho_engine::cri::v1::CgroupDriver;
 use engenho_engine::cri::{Client as CriClient, Runtime as PodRuntime};
 use engenho_engine::dns::{Dns, StandIn};
@@ -106,6 +107,8 @@ pub(super) async fn start(deps: &KubeletDeps, stop: &CancellationToken) -> Resul
     let server = Server::new(ServerOptions {
         kubelet: kubelet.handle(),
     })?;
+    let revocations = deps.revocations.clone();
+    server.close_when_revoked(move |certificate| revocations.until_revoked(certificate));
     let listening = listen(deps, &server, stop).await?;
     super::component_metrics::start(deps, &reader, &server, stop);
 

@@ -22,6 +22,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use engenho_sync::Revocable;
 use foundation::task;
 use futures_util::future::BoxFuture;
 use http::{Request, Response, StatusCode, header};
@@ -43,7 +44,6 @@ pub use tls::{ClientRoots, PeerCertificate, RootsError, server_config};
 
 use self::authenticate::{Authenticated, Requester};
 use self::connections::Connections;
-use self::revocation::Revocable;
 use self::unauthenticated::Http2Guard;
 use crate::audit;
 use crate::context::observers::Observers;

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_sync::Revocable;
 use foundation::task;
 use futures_util::future::BoxFuture;
 use hyper::server::conn::http1;
@@ -118,7 +119,11 @@ impl Server {
         };
         let certificates = secured.get_ref().1.peer_certificates();
         let own = certificates.and_then(<[_]>::first).map(|own| own.clone().into_owned());
-        self.serve(Box::new(secured), Caller::Other(own), port.component).await;
+        let connection: Box<dyn Connection> = match self.0.until_revoked.get().zip(own.as_deref()) {
+            Some((until_revoked, own)) => Box::new(Revocable::new(secured, until_revoked(own))),
+            None => Box::new(secured),
+        };
+        self.serve(connection, Caller::Other(own), port.component).await;
     }
 
     fn serve(

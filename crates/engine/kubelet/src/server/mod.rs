@@ -21,9 +21,10 @@ mod route;
 mod streams;
 mod zpages;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use engenho_features::Feature;
+use futures_util::future::BoxFuture;
 use http::{Request, Response};
 use rustls::pki_types::CertificateDer;
 use tokio::sync::Semaphore;
@@ -71,6 +72,7 @@ struct Inner {
     request_metrics: RequestMetrics,
     streams: Arc<Semaphore>,
     watches: Arc<Semaphore>,
+    until_revoked: OnceLock<Box<dyn Fn(&[u8]) -> BoxFuture<'static, ()> + Send + Sync>>,
 }
 
 impl Server {
@@ -87,7 +89,14 @@ impl Server {
             kubelet: options.kubelet,
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
             watches: Arc::new(Semaphore::new(WATCHES_MAX)),
+            until_revoked: OnceLock::new(),
         })))
+    }
+
+    /// Closes a TLS connection, with its exec session or log stream, when the future that `until_revoked` returns for
+    /// its client certificate (DER) completes. Call it once, before listening.
+    pub fn close_when_revoked(&self, until_revoked: impl Fn(&[u8]) -> BoxFuture<'static, ()> + Send + Sync + 'static) {
+        self.0.until_revoked.get_or_init(|| Box::new(until_revoked));
     }
 
     /// Handles a request. The body is ignored, because no route uses one. Exec, attach and port-forward need a

@@ -390,10 +390,12 @@ async fn kubelet_port_authenticates_and_authorises_clients() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (server, stop) = (fixture.server.clone(), CancellationToken::new());
-    let stopping = stop.clone();
+    let (stopping, revoke) = (stop.clone(), CancellationToken::new());
+    let revoked = revoke.clone();
+    server.close_when_revoked(move |_| Box::pin(revoked.clone().cancelled_owned()));
     let listening = tokio::spawn(async move { server.listen(listener, Arc::new(config), stopping).await });
 
-    let ask = async |path: &str, token: &str, name: Option<&str>| -> (u16, String) {
+    let connect = async |name: Option<&str>| {
         let config = ClientConfig::builder_with_provider(provider.clone());
         let config = config.with_safe_default_protocol_versions().unwrap();
         let config = config.with_root_certificates(roots.clone());
@@ -403,7 +405,10 @@ async fn kubelet_port_authenticates_and_authorises_clients() {
         };
         let tcp = TcpStream::connect(address).await.unwrap();
         let name = ServerName::try_from("localhost").unwrap();
-        let mut tls = TlsConnector::from(Arc::new(config)).connect(name, tcp).await.unwrap();
+        TlsConnector::from(Arc::new(config)).connect(name, tcp).await.unwrap()
+    };
+    let ask = async |path: &str, token: &str, name: Option<&str>| -> (u16, String) {
+        let mut tls = connect(name).await;
         let request =
             format!("GET {path} HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {token}\r\nconnection: close\r\n\r\n");
         tls.write_all(request.as_bytes()).await.unwrap();
@@ -429,6 +434,18 @@ async fn kubelet_port_authenticates_and_authorises_clients() {
         json!({"verb": "get", "version": "v1", "resource": "nodes", "subresource": "healthz", "name": "n1"});
     assert_eq!(last["resourceAttributes"], attributes);
     assert_eq!(last["groups"], json!(["system:authenticated"]));
+
+    // A revocation closes an open connection, long before its idle timeout.
+    let mut open = connect(Some("alice")).await;
+    open.write_all(b"GET /healthz HTTP/1.1\r\nhost: x\r\n\r\n")
+        .await
+        .unwrap();
+    let mut status = [0; 12];
+    in_time("the response", open.read_exact(&mut status)).await.unwrap();
+    assert_eq!(&status, b"HTTP/1.1 200");
+    revoke.cancel();
+    let _ = in_time("the connection to close", open.read_to_end(&mut Vec::new())).await;
+    assert_eq!(ask("/metrics/probes", "good", None).await.0, 200);
     stop.cancel();
     in_time("the listener to stop", listening).await.unwrap();
 }
