@@ -1,4 +1,4 @@
-//! Offline snapshots: saving a stopped or fenced member, and restoring.
+//! Offline snapshots: saving a stopped or fenced member, reading its passphrases, and restoring.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -16,7 +16,7 @@ use revoada_log::{Disk, OsDisk};
 
 use super::file::{self, Source};
 pub use super::restore::{Restore, Restored, require_complete};
-use super::{LostWrites, Manifest, Passphrase};
+use super::{LostWrites, Manifest, Passphrase, Passphrases};
 
 /// Maximum number of lost keys listed in the manifest of a salvaged snapshot.
 const LOST_KEYS_MAX: usize = 1_000;
@@ -71,6 +71,18 @@ pub fn save<'a>(
             lost,
         };
         file::save(source, path, passphrase)
+    })
+}
+
+/// Returns the generated passphrases of a member that is not running, newest first.
+pub fn passphrases(data_dir: &Path) -> LocalBoxFuture<'_, Result<Vec<String>>> {
+    Box::pin(async move {
+        let _lock = DataDir::open(data_dir)?;
+        let identity = identity::load(data_dir).await?;
+        let no_member = || refused(format!("{} holds no member: run this on a voter", data_dir.display()));
+        let owner = identity.ok_or_else(no_member)?.key.member_id();
+        let key_store = KeyStore::open_protected(data_dir, owner, &Protection::Unchanged).await?;
+        Ok(Passphrases::of_key_store(&key_store, data_dir)?.to_lines())
     })
 }
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use engenho_member::keys::{ClusterKeys, PREVIOUS_PASSPHRASES_FILE, SNAPSHOT_PASSPHRASE_FILE};
+use engenho_member::keys::{ClusterKeys, KeyStore, PREVIOUS_PASSPHRASES_FILE, SNAPSHOT_PASSPHRASE_FILE};
 use engenho_snapshot::{Passphrase, read_passphrase_file};
 
 /// Maximum number of earlier passphrases in a list.
@@ -100,6 +100,24 @@ impl Passphrases {
         all.extend(keys.encryption_key_history().iter().map(|key| of_key(key)));
         all.extend(read_generated(&data_dir.join(PREVIOUS_PASSPHRASES_FILE))?);
         Ok(all)
+    }
+
+    /// Like [`Self::of_member`], followed by those that the key provider wraps.
+    pub(super) fn of_key_store(key_store: &KeyStore, data_dir: &Path) -> Result<Self> {
+        let keys = key_store.keys();
+        let keys = keys.context("this member does not have the cluster's keys: run this on a voter")?;
+        let mut all = Self::of_member(&keys.stored, data_dir)?;
+        all.extend(
+            key_store
+                .wrapped_passphrases()
+                .iter()
+                .filter_map(|line| generated(line)),
+        );
+        Ok(all)
+    }
+
+    pub(super) fn to_lines(&self) -> Vec<String> {
+        self.iter().map(|passphrase| passphrase.text().to_owned()).collect()
     }
 
     /// Writes the passphrase files of the member in `data_dir`. The history goes first, so that a crash loses nothing.

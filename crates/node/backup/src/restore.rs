@@ -11,7 +11,9 @@ use engenho_host::data_dir::DataDir;
 use engenho_host::failure::refused;
 use engenho_host::identity;
 use engenho_host::paths::{ADDON_EPOCH_FILE, ADDON_HASHES_FILE, ADDONS_DIR};
-use engenho_member::keys::{KeyStore, PREVIOUS_PASSPHRASES_FILE, SNAPSHOT_PASSPHRASE_FILE};
+use engenho_member::keys::{
+    DataKey, KeyStore, PREVIOUS_PASSPHRASES_FILE, SNAPSHOT_PASSPHRASE_FILE, WRAPPED_PASSPHRASES_FILE,
+};
 use engenho_member::os::OsClock;
 use engenho_member::settings::ClusterSettings;
 use foundation::file::{PRIVATE, sync_directory};
@@ -26,7 +28,7 @@ use super::retention::file_time;
 use super::{Manifest, Passphrase, Passphrases};
 
 /// Entries that do not count as a use of the data directory.
-const IGNORED: [&str; 7] = [
+const IGNORED: [&str; 8] = [
     "lock",
     "lost+found",
     "volumes",
@@ -34,6 +36,7 @@ const IGNORED: [&str; 7] = [
     "snapshots",
     SNAPSHOT_PASSPHRASE_FILE,
     PREVIOUS_PASSPHRASES_FILE,
+    WRAPPED_PASSPHRASES_FILE,
 ];
 
 /// The member's identity, replica and keys, which a restore replaces. `NAME.copy` and `NAME.damaged` belong to `NAME`.
@@ -76,6 +79,7 @@ pub struct Restore<'a> {
     data_dir: &'a Path,
     replace: bool,
     opened: DecryptedSnapshot,
+    data_key: Option<DataKey>,
 }
 
 /// The result of a restore.
@@ -105,7 +109,13 @@ impl<'a> Restore<'a> {
             data_dir,
             replace,
             opened: file::open(path, passphrases)?,
+            data_key: None,
         })
+    }
+
+    /// Wraps the restored keys with `data_key`, so that they never reach the disk in plaintext.
+    pub fn wrap_keys(&mut self, data_key: DataKey) {
+        self.data_key = Some(data_key);
     }
 
     /// Returns the snapshot's manifest.
@@ -162,7 +172,11 @@ impl<'a> Restore<'a> {
         ClusterSettings::of(&view)
             .map_err(|error| refused(format!("failed to restore {}: {error}", self.path.display())))?;
         identity::store_key(dir, &key)?;
-        KeyStore::open(dir, me)?.save(secrets.cluster_keys)?;
+        let key_store = KeyStore::open(dir, me)?;
+        if let Some(data_key) = self.data_key {
+            key_store.wrap_with(data_key)?;
+        }
+        key_store.save(secrets.cluster_keys)?;
         if !secrets.peers.is_empty() {
             foundation::file::replace(&dir.join("peers.json"), &secrets.peers, PRIVATE)?;
         }

@@ -258,23 +258,18 @@ impl Snapshots {
                 file.display()
             ));
         }
-        let keys = self
-            .key_store
-            .keys()
-            .ok_or("this member does not have the cluster's keys: run this on a voter")?;
-        let all = Passphrases::of_member(&keys.stored, &self.data_dir).map_err(|error| format!("{error:#}"))?;
-        Ok(all.iter().map(|passphrase| passphrase.text().to_owned()).collect())
+        let all = Passphrases::of_key_store(&self.key_store, &self.data_dir).map_err(|error| format!("{error:#}"))?;
+        Ok(all.to_lines())
     }
 
-    /// Returns the passphrase of automatic snapshots, and the earlier ones. Derived ones are also written to files for
-    /// the operator, unless a key provider wraps the keys: they would expose the keys in the snapshots.
+    /// Returns the passphrase of automatic snapshots, and the earlier ones. Derived ones are also written to disk, with
+    /// the protection of the keys, which they would expose in the snapshots.
     async fn passphrases(&self) -> Result<Passphrases> {
-        let keys = self.key_store.keys();
-        let keys = keys.context("this member does not have the cluster's keys")?;
-        let derived = Passphrases::of_member(&keys.stored, &self.data_dir)?;
+        let derived = Passphrases::of_key_store(&self.key_store, &self.data_dir)?;
         let Some(file) = self.config.passphrase_file.clone() else {
-            if self.key_store.provider().is_none() {
-                derived.record(&self.data_dir)?;
+            match self.key_store.provider() {
+                Some(_) => self.key_store.wrap_passphrases(&derived.to_lines())?,
+                None => derived.record(&self.data_dir)?,
             }
             return Ok(derived);
         };

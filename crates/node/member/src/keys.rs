@@ -6,6 +6,7 @@
 
 mod file;
 mod key_store;
+mod passphrases;
 mod rotate;
 
 use std::sync::Arc;
@@ -18,6 +19,8 @@ use revoada_core::rotation::KeyVersion;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::pki_types::pem::PemObject;
 use serde::{Deserialize, Serialize};
+
+pub use engenho_keywrap::DataKey;
 
 pub use self::file::Protection;
 pub use self::key_store::{KeyStore, replicas};
@@ -35,6 +38,9 @@ pub const SNAPSHOT_PASSPHRASE_FILE: &str = "snapshot.passphrase";
 
 /// File with the earlier passphrases of automatic snapshots, one on each line and newest first.
 pub const PREVIOUS_PASSPHRASES_FILE: &str = "snapshot.passphrase.previous";
+
+/// File that replaces the two other passphrase files on a member with a key provider.
+pub const WRAPPED_PASSPHRASES_FILE: &str = "snapshot.passphrase.wrapped";
 
 /// Default issuer (`iss`) of service account tokens: the URL at which pods reach the API.
 pub const ISSUER: &str = "https://kubernetes.default.svc";
@@ -171,14 +177,6 @@ impl LoadedKeys {
         let own = self.front_proxy.as_ref().map(ClusterCa::certificate_pem);
         own.into_iter().chain(other).reduce(|own, other| own + &other)
     }
-}
-
-/// Removes the passphrase files that are next to the key file.
-fn remove_passphrases(key_file: &std::path::Path) -> std::io::Result<()> {
-    let names = [SNAPSHOT_PASSPHRASE_FILE, PREVIOUS_PASSPHRASES_FILE];
-    names
-        .into_iter()
-        .try_for_each(|name| crate::copy::remove(&key_file.with_file_name(name)))
 }
 
 fn new_encryption_key() -> Result<String> {

@@ -53,6 +53,7 @@ pub enum SnapshotCommand {
         engenho snapshot restore cluster.snapshot --passphrase-file /root/passphrase --yes && engenho up\n  \
         engenho snapshot restore cluster.snapshot --passphrase-file /root/passphrase --replace\n\n\
         Stop all members first. This machine takes over the identity of the member that saved the snapshot.")]
+    #[command(arg = key_provider_flag())]
     Restore {
         #[command(flatten)]
         file: SnapshotFileArgs,
@@ -64,6 +65,16 @@ pub enum SnapshotCommand {
         #[arg(short, long)]
         yes: bool,
     },
+}
+
+/// Returns the flag `--key-provider` of `snapshot restore`, whose value is in [`super::Cli::effective`].
+fn key_provider_flag() -> clap::Arg {
+    let help = "Provider that encrypts the restored keys on this disk, as for `engenho up` [default: that of the replaced member, or `none`]";
+    clap::Arg::new("key_provider")
+        .long("key-provider")
+        .value_name("PROVIDER")
+        .value_parser(clap::value_parser!(engenho_member::keys::Protection))
+        .help(help)
 }
 
 /// A snapshot file and its passphrase.

@@ -4,7 +4,9 @@ use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
 use engenho_admin::keys::{KeysRequest, KeysStatus};
-use engenho_admin::{Client, Target};
+use engenho_admin::{Client, Target, is_answered};
+use engenho_backup::offline;
+use engenho_member::keys::KeyStore;
 use revoada_core::rotation::{KeyKinds, Phase};
 use serde_json::json;
 
@@ -25,6 +27,18 @@ const PASSPHRASE_ADVICE: &str = "The generated passphrase of automatic snapshots
 
 /// Runs a subcommand of `keys`.
 pub async fn keys(command: KeysCommand, target: &Target) -> Result<(), CommandError> {
+    // With a key provider no file has the passphrase, and a restore needs it when the member cannot start.
+    if let (KeysCommand::Passphrase { all }, Target::Member(data_dir)) = (&command, target)
+        && !is_answered(data_dir)
+        && KeyStore::stored_protection(data_dir).is_some()
+    {
+        let mut passphrases = offline::passphrases(data_dir).await?;
+        if !all {
+            passphrases.truncate(1);
+        }
+        note("the member is not running; if it has a --snapshot-passphrase-file, its snapshots use that file instead");
+        return print(&passphrases.join("\n"));
+    }
     let client = Client::open(target).await?;
     match command {
         KeysCommand::Status(output) => show(&client.keys().await?, output.output, &[]),

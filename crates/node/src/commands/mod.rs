@@ -148,7 +148,7 @@ fn dispatch(cli: Cli) -> Result<(), CommandError> {
         Command::Compliance { command } => block_on(compliance::compliance(command, target)),
         Command::Caixa { command } => caixa::caixa(command),
         Command::Recover(args) => block_on(recover::recover(args, data_dir)),
-        Command::Snapshot { command } => block_on(snapshot::snapshot(command, data_dir)),
+        Command::Snapshot { command } => block_on(snapshot::snapshot(command, &cli.effective, data_dir)),
         Command::Import(args) => block_on(import::import(args, data_dir, target)),
         Command::Export(args) => block_on(import::export(args, target)),
         Command::Upgrade(args) => match &cli.effective.release_keys_task {

@@ -9,22 +9,27 @@ use engenho_admin::{Client, is_answered};
 use engenho_backup::offline::{self, Restore, Restored};
 use engenho_backup::s3::{self, S3};
 use engenho_backup::{Manifest, Passphrases, SnapshotFile};
+use engenho_member::keys::{DataKey, KeyStore, Protection};
 use serde_json::json;
 
 use super::{confirm, print_json};
-use crate::cli::{Output, SnapshotCommand, SnapshotFileArgs};
+use crate::cli::{EffectiveConfig, Origin, Output, SnapshotCommand, SnapshotFileArgs};
 use crate::output::{CommandError, bytes, clean, print, rfc3339, table};
 
 /// Maximum number of lost keys in the text output. The JSON output has more.
 const LOST_KEYS_SHOWN: usize = 20;
 
 /// Runs the subcommand.
-pub async fn snapshot(command: SnapshotCommand, data_dir: &Path) -> Result<(), CommandError> {
+pub async fn snapshot(
+    command: SnapshotCommand,
+    effective: &EffectiveConfig,
+    data_dir: &Path,
+) -> Result<(), CommandError> {
     match command {
         SnapshotCommand::Save { file, salvage } => save(&file, salvage, data_dir).await,
         SnapshotCommand::List { dir, s3, output } => list(&dir.resolve(data_dir), s3.open()?, output.output).await,
         SnapshotCommand::Inspect(args) => inspect(&args, data_dir).await,
-        SnapshotCommand::Restore { file, replace, yes } => restore(&file, replace, yes, data_dir).await,
+        SnapshotCommand::Restore { file, replace, yes } => restore(&file, replace, yes, effective, data_dir).await,
     }
 }
 
@@ -125,15 +130,30 @@ async fn save(args: &SnapshotFileArgs, salvage: bool, data_dir: &Path) -> Result
     report(args, &manifest, "saved")
 }
 
-async fn restore(args: &SnapshotFileArgs, replace: bool, yes: bool, data_dir: &Path) -> Result<(), CommandError> {
+async fn restore(
+    args: &SnapshotFileArgs,
+    replace: bool,
+    yes: bool,
+    effective: &EffectiveConfig,
+    data_dir: &Path,
+) -> Result<(), CommandError> {
     let passphrases = Passphrases::read(&args.passphrase_file, data_dir)?;
     let remote = S3Object::fetch(args).await?;
     let path = remote.as_ref().map_or(&args.file, |remote| &remote.path);
-    let restore = Restore::prepare_with(path, &passphrases, data_dir, replace)?;
+    let mut restore = Restore::prepare_with(path, &passphrases, data_dir, replace)?;
+    let keys = match data_key(effective, data_dir).await? {
+        Some(data_key) => {
+            let keys = format!("wrapped by {}", clean(&data_key.provider().to_string()));
+            restore.wrap_keys(data_key);
+            keys
+        }
+        None => "unencrypted; --key-provider wraps them".to_owned(),
+    };
+    let keys = format!("Keys      {keys}");
     let manifest = restore.manifest().clone();
     if !yes {
         let question = format!(
-            "{}\nThis machine becomes {}, the only voter of a new epoch. Writes made after the snapshot are lost.\n{}",
+            "{}\n{keys}\nThis machine becomes {}, the only voter of a new epoch. Writes made after the snapshot are lost.\n{}",
             describe(&manifest),
             clean(&manifest.member),
             may_be_valid(&manifest)
@@ -146,6 +166,7 @@ async fn restore(args: &SnapshotFileArgs, replace: bool, yes: bool, data_dir: &P
         describe_restored(&restore.execute().await?)
     );
     report(args, &manifest, "restored")?;
+    note(&keys);
     if args.output.output == Output::Json {
         note(&outcome);
         return Ok(());
@@ -155,10 +176,40 @@ async fn restore(args: &SnapshotFileArgs, replace: bool, yes: bool, data_dir: &P
     ))
 }
 
+/// Returns the key that wraps the restored keys, from the given provider or else from the replaced member's. Only the
+/// flag makes a provider mandatory: its key may be lost with the old machine, or available only to the service.
+async fn data_key(effective: &EffectiveConfig, data_dir: &Path) -> Result<Option<DataKey>, CommandError> {
+    let given = effective
+        .values("key-provider")
+        .first()
+        .map(|text| text.parse::<Protection>());
+    let given = given
+        .transpose()
+        .map_err(|error| CommandError::usage(error, "correct --key-provider"))?;
+    let Some(Protection::Wrapped(provider)) = given.or_else(|| KeyStore::stored_protection(data_dir)) else {
+        return Ok(None);
+    };
+    match DataKey::generate(&provider).await {
+        Ok(data_key) => Ok(Some(data_key)),
+        Err(error) if effective.origin("key-provider") == Origin::Flag => Err(CommandError::failed(
+            format!("failed to use the key provider {provider}, so nothing was restored: {error:#}"),
+            "make its key available, or pass another --key-provider",
+        )),
+        Err(error) => {
+            note(&clean(&format!(
+                "warning: the restored keys stay unencrypted until the member starts with --key-provider, because \
+                 {provider} is unavailable: {error:#}"
+            )));
+            Ok(None)
+        }
+    }
+}
+
 fn may_be_valid(manifest: &Manifest) -> String {
     format!(
         "Kubeconfigs, tickets and join secrets that were revoked, members that were expelled or made nodes, and keys \
          that were rotated after {} are valid again, as are deleted Secrets, ServiceAccounts and role bindings. \
+         Values that a SecretSource has generated or rotated since then are lost, although volumes keep their data. \
          Members that still have their data directory apply the revocations, expulsions and rotations again when they \
          start. Check `engenho chain log` and `engenho ticket list` afterwards, \
          and repeat any that is missing. Stored settings return too, such as static \

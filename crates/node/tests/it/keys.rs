@@ -240,8 +240,15 @@ fn wrapped_keys_need_their_provider_and_stay_wrapped() {
         })
         .await?;
 
+        // No retained encryption key derives this one.
+        let (previous, ancient) = (passphrase.with_added_extension("previous"), "a".repeat(64));
+        member.stop(READY).await?;
+        std::fs::write(&previous, &ancient)?;
+
         restart(member, &[&flag(&first)]).await?;
-        assert!(!passphrase.exists());
+        assert!(!passphrase.exists() && !previous.exists());
+        assert!(!std::fs::read_to_string(passphrase.with_added_extension("wrapped"))?.contains(&ancient));
+        assert!(passphrases(member).await?.contains(&ancient));
         member.cli(&["rotate", "encryption-key", "--yes"]).await?.ok()?;
         restart(member, &[]).await?;
         assert!(!has_keys_in_clear(member)? && !passphrase.exists());
@@ -260,10 +267,83 @@ fn wrapped_keys_need_their_provider_and_stay_wrapped() {
         std::fs::remove_file(&first)?;
         restart(member, &["--key-provider=none"]).await?;
         assert!(has_keys_in_clear(member)?);
+        assert!(std::fs::read_to_string(&previous)?.contains(&ancient));
         until_read(member, &format!("{SECRETS}/kept"), |secret| {
             secret["data"]["key"] == "dmFsdWU="
         })
         .await?;
+        cluster.finish().await
+    });
+}
+
+async fn passphrases(member: &MemberProcess) -> Result<String> {
+    member.cli(&["keys", "passphrase", "--all"]).await?.ok()
+}
+
+#[test]
+fn restore_keeps_the_keys_wrapped_and_the_later_passphrases() {
+    side_by_side(async || {
+        let mut cluster = Cluster::empty(binary())?;
+        let [key, file, list] =
+            ["key", "c.snapshot", "list"].map(|name| format!("{}/{name}", cluster.root().display()));
+        std::fs::write(&key, "1".repeat(32))?;
+        let flag = format!("--key-provider=file:{key}");
+        cluster.add(&[&flag]).await?;
+        let member = cluster.member_mut("n1")?;
+        std::fs::write(&list, passphrases(member).await?)?;
+        member
+            .cli(&["snapshot", "save", &file, "--passphrase-file", &list])
+            .await?
+            .ok()?;
+        let wrapped = member.data_dir().join("snapshot.passphrase.wrapped");
+        let size = eventually("the first passphrase", SETTLED, async || Ok(wrapped.metadata()?.len())).await?;
+        member.cli(&["rotate", "encryption-key", "--yes"]).await?.ok()?;
+        eventually("the second passphrase", SETTLED, async || {
+            ensure!(wrapped.metadata()?.len() > size);
+            Ok(())
+        })
+        .await?;
+        let both = passphrases(member).await?;
+        member.stop(READY).await?;
+        assert_eq!(passphrases(member).await?, both);
+
+        let restore = async |member: &MemberProcess, flags: &[&str]| {
+            let command = [
+                "snapshot",
+                "restore",
+                &file,
+                "--passphrase-file",
+                &list,
+                "--replace",
+                "--yes",
+            ];
+            member.cli(&[&command[..], flags].concat()).await
+        };
+        let missing = format!("{flag}.missing");
+        assert!(
+            restore(member, &[&missing])
+                .await?
+                .refused(1)?
+                .contains("nothing was restored")
+        );
+        let output = restore(member, &[]).await?;
+        assert!(output.stderr.contains("wrapped by file:"), "{}", output.stderr);
+        output.ok()?;
+        assert!(!has_keys_in_clear(member)?);
+        let after = passphrases(member).await?;
+        assert_eq!(BTreeSet::from_iter(after.lines()), BTreeSet::from_iter(both.lines()));
+        restart(member, &[]).await?;
+        assert_eq!(status(member).await?["provider"], format!("file:{key}"));
+        member.stop(READY).await?;
+
+        let fresh = MemberProcess::new(binary(), cluster.root(), "fresh");
+        restore(&fresh, &[&flag]).await?.ok()?;
+        assert!(!has_keys_in_clear(&fresh)?);
+        std::fs::remove_file(&key)?;
+        let output = restore(&fresh, &[]).await?;
+        assert!(output.stderr.contains("stay unencrypted"), "{}", output.stderr);
+        output.ok()?;
+        assert!(has_keys_in_clear(&fresh)?);
         cluster.finish().await
     });
 }

@@ -9,7 +9,10 @@ use engenho_keywrap::{DataKey, Envelope, Provider};
 use foundation::input;
 use revoada_core::MemberId;
 
+use super::passphrases::WrappedPassphrases;
 use crate::copy;
+
+pub(super) const KEY_FILE: &str = "material.json";
 
 /// Protection of the key file, as set by `--key-provider`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -42,11 +45,12 @@ pub(super) struct KeyFile {
     /// The bytes on disk, if they are `content` wrapped with `data_key`. Writing the same bytes again needs no free
     /// space.
     stored: Option<Vec<u8>>,
+    passphrases: WrappedPassphrases,
 }
 
 impl KeyFile {
     fn read(data_dir: &Path, owner: MemberId) -> Result<(Self, Option<Envelope>)> {
-        let path = data_dir.join("material.json");
+        let path = data_dir.join(KEY_FILE);
         let stored = copy::read(&path, owner.as_bytes()).or(read(&path)?);
         let envelope = stored.as_deref().and_then(Envelope::parse);
         let file = Self {
@@ -55,6 +59,7 @@ impl KeyFile {
             data_key: None,
             content: stored.clone(),
             stored,
+            passphrases: WrappedPassphrases::unopened(data_dir),
         };
         Ok((file, envelope))
     }
@@ -72,14 +77,7 @@ impl KeyFile {
     pub async fn open(data_dir: &Path, owner: MemberId, protection: &Protection) -> Result<Self> {
         let (mut file, envelope) = Self::read(data_dir, owner)?;
         if let Some(envelope) = envelope {
-            let mut opened = envelope.open(envelope.provider()).await;
-            if let Protection::Wrapped(given) = protection
-                && given != envelope.provider()
-                && opened.is_err()
-            {
-                // The provider's key may have moved to the location given now.
-                opened = opened.or(envelope.open(given).await);
-            }
+            let opened = open_envelope(&envelope, protection).await;
             let (content, data_key) = opened.with_context(|| {
                 format!(
                     "failed to unwrap {} with {}; nothing was changed: make that key available again, or give its \
@@ -88,7 +86,7 @@ impl KeyFile {
                     envelope.provider()
                 )
             })?;
-            (file.content, file.data_key) = (Some(content.to_vec()), Some(data_key));
+            (file.content, file.data_key) = (Some(content), Some(data_key));
         }
         match protection {
             Protection::Wrapped(given) if file.data_key().map(DataKey::provider) != Some(given) => {
@@ -100,6 +98,7 @@ impl KeyFile {
             Protection::None if file.data_key.is_some() => (file.data_key, file.stored) = (None, None),
             _ => {}
         }
+        file.passphrases.open(protection).await;
         Ok(file)
     }
 
@@ -121,13 +120,16 @@ impl KeyFile {
             (_, Some(key)) => key.wrap(content)?,
             (_, None) => content.to_vec(),
         };
+        // The passphrases go first: after a crash, the key file still has its old protection and the change is repeated.
+        match &self.data_key {
+            Some(key) => self.passphrases.wrap(&[], key, self.stored.is_none())?,
+            None => self.passphrases.move_to_plaintext()?,
+        }
         let failed = || format!("failed to write {}", self.path.display());
         copy::write(&self.path, self.owner.as_bytes(), &stored).with_context(failed)?;
         if self.data_key.is_some() {
             // The damaged file may contain the keys in plaintext.
             copy::remove_damaged(&self.path).with_context(failed)?;
-            // The passphrases would expose the keys in this member's snapshots.
-            super::remove_passphrases(&self.path).context("failed to remove the snapshot passphrase files")?;
         }
         (self.content, self.stored) = (Some(content.to_vec()), Some(stored));
         Ok(())
@@ -140,10 +142,38 @@ impl KeyFile {
         written.inspect_err(|_| self.data_key = old)
     }
 
+    pub fn passphrases(&self) -> &[String] {
+        self.passphrases.all()
+    }
+
+    /// Does nothing unless the member has wrapped keys.
+    pub fn add_passphrases(&mut self, newest: &[String]) -> Result<()> {
+        match self.data_key.as_ref().filter(|_| self.content.is_some()) {
+            Some(key) => self.passphrases.wrap(newest, key, false),
+            None => Ok(()),
+        }
+    }
+
+    pub fn remove_passphrases(&mut self) -> io::Result<()> {
+        self.passphrases.remove()
+    }
+
     pub fn remove(&mut self) -> io::Result<()> {
         (self.content, self.stored) = (None, None);
         copy::remove(&self.path)
     }
+}
+
+/// Decrypts a file with its own provider, or else with the one in `protection`, to which the key may have moved.
+pub(super) async fn open_envelope(envelope: &Envelope, protection: &Protection) -> Result<(Vec<u8>, DataKey)> {
+    let mut opened = envelope.open(envelope.provider()).await;
+    if let Protection::Wrapped(given) = protection
+        && given != envelope.provider()
+        && opened.is_err()
+    {
+        opened = opened.or(envelope.open(given).await);
+    }
+    opened.map(|(content, data_key)| (content.to_vec(), data_key))
 }
 
 pub(super) fn read(path: &Path) -> Result<Option<Vec<u8>>> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use engenho_authn::Issuer;
-use engenho_keywrap::Provider;
+use engenho_keywrap::{DataKey, Envelope, Provider};
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use parking_lot::Mutex;
 use revoada::Member;
@@ -15,8 +15,8 @@ use revoada_core::MemberId;
 use revoada_core::rotation::KeyVersion;
 use tokio::sync::watch;
 
-use super::file::{KeyFile, Protection, read};
-use super::{ClusterInfo, ClusterKeys, LoadedKeys, METHOD_INFO, METHOD_MATERIAL, remove_passphrases};
+use super::file::{KEY_FILE, KeyFile, Protection, read};
+use super::{ClusterInfo, ClusterKeys, LoadedKeys, METHOD_INFO, METHOD_MATERIAL};
 use crate::copy;
 
 /// Timeout of one RPC.
@@ -113,13 +113,36 @@ impl KeyStore {
         self.file.lock().data_key().map(|key| key.provider().clone())
     }
 
+    /// Returns how the keys in `data_dir` are protected, without unwrapping them; `None` if it has no readable key file.
+    pub fn stored_protection(data_dir: &Path) -> Option<Protection> {
+        let raw = read(&data_dir.join(KEY_FILE)).ok()??;
+        Some(Envelope::parse(&raw).map_or(Protection::None, |envelope| {
+            Protection::Wrapped(envelope.provider().clone())
+        }))
+    }
+
+    /// Wraps the keys with `data_key` from now on.
+    pub fn wrap_with(&self, data_key: DataKey) -> Result<()> {
+        self.file.lock().rewrap(data_key)
+    }
+
+    /// Returns the snapshot passphrases that the key provider wraps, newest first.
+    pub fn wrapped_passphrases(&self) -> Vec<String> {
+        self.file.lock().passphrases().to_vec()
+    }
+
+    /// Adds snapshot passphrases, newest first, to the wrapped ones. Does nothing without a key provider.
+    pub fn wrap_passphrases(&self, passphrases: &[String]) -> Result<()> {
+        self.file.lock().add_passphrases(passphrases)
+    }
+
     /// Rewraps the keys if the key provider's key has changed.
     pub async fn follow_provider(&self) -> Result<()> {
         let Some(key) = self.file.lock().data_key().cloned() else {
             return Ok(());
         };
         if key.is_stale().await? {
-            let key = engenho_keywrap::DataKey::generate(key.provider()).await?;
+            let key = DataKey::generate(key.provider()).await?;
             self.file.lock().rewrap(key)?;
             tracing::info!("rewrapped the cluster's keys with the key provider's new key");
         }
@@ -210,7 +233,7 @@ impl KeyStore {
         if is_control {
             self.may_have_passphrases.store(true, Ordering::Relaxed);
         } else if self.may_have_passphrases.swap(false, Ordering::Relaxed)
-            && let Err(error) = remove_passphrases(&self.secret)
+            && let Err(error) = self.file.lock().remove_passphrases()
         {
             tracing::error!(%error, "failed to delete the snapshot passphrases from this member");
         }
@@ -219,7 +242,7 @@ impl KeyStore {
     fn delete(&self, with_passphrases: bool) {
         let mut file = self.file.lock();
         if self.opened.lock().take().is_some() {
-            let passphrases = with_passphrases.then(|| remove_passphrases(&self.secret));
+            let passphrases = with_passphrases.then(|| file.remove_passphrases());
             if let Err(error) = file.remove().and(passphrases.unwrap_or(Ok(()))) {
                 tracing::error!(
                     path = %self.secret.display(),
