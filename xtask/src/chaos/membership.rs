@@ -66,10 +66,12 @@ pub async fn class(world: &mut World, index: usize) -> anyhow::Result<()> {
     release(world, index).await
 }
 
-/// Runs `leave` or `expel`. The machine rejoins under its name, so a local-path volume there need not stop that.
+/// Runs `leave` or `expel`. The machine rejoins under its name and imports its images again, so neither those nor a
+/// local-path volume need stop that.
 async fn remove(on: &Machine, args: &[&str]) -> anyhow::Result<()> {
+    let is_harmless = |error: &str| error.contains("(local-path)") || error.contains("engenho image pull");
     match on.engenho(args).await {
-        Err(error) if format!("{error:#}").contains("(local-path)") => on.engenho(&[args, &["--force"]].concat()).await,
+        Err(error) if is_harmless(&format!("{error:#}")) => on.engenho(&[args, &["--force"]].concat()).await,
         other => other,
     }
     .map(drop)
@@ -135,7 +137,7 @@ async fn rejoin(world: &mut World, index: usize) -> anyhow::Result<()> {
 pub async fn reset(world: &mut World, index: usize) -> anyhow::Result<()> {
     let machine = &mut world.machines[index];
     machine.member.stop(DEADLINE).await?;
-    machine.engenho(&["reset", "--yes"]).await?;
+    machine.engenho(&["reset", "--yes", "--force"]).await?;
     machine.start().await?;
     workload::import_images(world, index).await
 }

@@ -52,6 +52,8 @@ pub(crate) struct Inner {
     pub(crate) workloads: OnceLock<Arc<dyn Workloads>>,
     /// The images that garbage collection recently found to be needed.
     pub(crate) kept: parking_lot::Mutex<BTreeMap<Digest, Instant>>,
+    /// See [`Images::announce_removal`].
+    pub(crate) removals: parking_lot::Mutex<BTreeMap<Digest, Instant>>,
     pub(crate) public_pulls: PublicPulls,
     pub(crate) downloads: Semaphore,
     /// Single-flight locks of the blobs that are being downloaded.
@@ -92,6 +94,7 @@ impl Images {
             has_other_members: OnceLock::new(),
             workloads: OnceLock::new(),
             kept: parking_lot::Mutex::default(),
+            removals: parking_lot::Mutex::default(),
             public_pulls: PublicPulls::default(),
             downloads: Semaphore::new(options.downloads_max.max(1)),
             downloading: KeyedMutex::default(),
@@ -216,8 +219,9 @@ impl Images {
             let Some(image) = self.find(name) else {
                 return Ok(false);
             };
-            let store = self.0.store.clone();
-            blocking(move |_| gc::remove(&store, std::slice::from_ref(&image.id))).await?;
+            let (store, id) = (self.0.store.clone(), image.id.clone());
+            blocking(move |_| gc::remove(&store, &[id])).await?;
+            self.0.removals.lock().remove(&image.id);
             Ok(true)
         })
     }

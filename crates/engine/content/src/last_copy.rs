@@ -113,14 +113,15 @@ impl Images {
         let Ok(reference) = text.parse::<Reference>() else {
             return false;
         };
+        let documents = Vec::from_iter(image.documents.keys().cloned());
         match image.origins.get(&reference.to_string()) {
             Some(Origin::Registry) => true,
             Some(Origin::Import) => false,
             Some(Origin::Peer) => {
                 let answers: Vec<bool> = self.ask_peers(&format!("keeps {} {reference}", image.id)).await;
-                answers.contains(&true) || self.is_in_registry(image, &reference).await
+                answers.contains(&true) || self.is_in_registry(&reference, &documents).await
             }
-            None => self.is_in_registry(image, &reference).await,
+            None => self.is_in_registry(&reference, &documents).await,
         }
     }
 
@@ -131,21 +132,27 @@ impl Images {
         let (id, reference): (Digest, Reference) = (id.parse().ok()?, reference.parse().ok()?);
         let image = self.offer(&reference).filter(|image| image.id == id)?;
         let is_original = matches!(image.origins.get(&reference.to_string()), None | Some(Origin::Import));
-        Some(is_original && image.blobs().all(|(blob, _)| self.0.store.blobs.has(blob)))
+        Some(
+            is_original
+                && !self.is_removal_announced(&reference)
+                && image.blobs().all(|(blob, _)| self.0.store.blobs.has(blob)),
+        )
     }
 
-    /// Returns true if a registry resolves the reference to this image now.
-    async fn is_in_registry(&self, image: &Image, reference: &Reference) -> bool {
-        let Ok(sources) = sources(&self.0, reference, None).await else {
-            return false;
-        };
-        let asking = select_ok(sources.iter().map(|source| {
-            Box::pin(async move {
-                let digest = source.digest(reference.version()).await?;
-                let same = digest.filter(|digest| image.documents.contains_key(digest));
-                same.ok_or_else(|| SourceError::NotFound(reference.to_string()))
-            })
-        }));
-        matches!(tokio::time::timeout(REGISTRY_HEAD_START, asking).await, Ok(Ok(_)))
+    /// Returns true if a registry resolves the reference to one of `manifests` now.
+    pub fn is_in_registry<'a>(&'a self, reference: &'a Reference, manifests: &'a [Digest]) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            let Ok(sources) = sources(&self.0, reference, None).await else {
+                return false;
+            };
+            let asking = select_ok(sources.iter().map(|source| {
+                Box::pin(async move {
+                    let digest = source.digest(reference.version()).await?;
+                    let same = digest.filter(|digest| manifests.contains(digest));
+                    same.ok_or_else(|| SourceError::NotFound(reference.to_string()))
+                })
+            }));
+            matches!(tokio::time::timeout(REGISTRY_HEAD_START, asking).await, Ok(Ok(_)))
+        })
     }
 }

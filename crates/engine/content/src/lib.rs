@@ -32,6 +32,7 @@
 //! | `unpack` | unpacking of layers into overlayfs lower directories |
 //! | `import`, `export`, `carried` | image archives and OCI layouts |
 //! | `signatures` | cosign signatures, which are stored and shared but not verified |
+//! | `irreplaceable` | images that no registry supplied, and announcements of their removal |
 //! | `gc`, `last_copy` | image garbage collection; protection of images that exist nowhere else |
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
@@ -47,6 +48,7 @@ mod gc;
 mod go_json;
 mod images;
 mod import;
+mod irreplaceable;
 mod last_copy;
 mod manifest;
 mod meter;
@@ -80,6 +82,7 @@ pub use digest::{Digest, Hasher, InvalidDigest};
 pub use error::ContentError;
 pub use gc::{GcPolicy, GcResult, Usage};
 pub use images::Images;
+pub use irreplaceable::irreplaceable_images;
 pub use last_copy::Workloads;
 pub use mirror::Mirror;
 pub use options::ImagesOptions;

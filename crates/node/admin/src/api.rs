@@ -413,8 +413,14 @@ pub trait AdminApi: Send + Sync + 'static {
         })
     }
 
-    /// Fails if the operation would remove the last good copy of a volume. It precedes each that is not forced.
+    /// Fails if the operation would remove the last good copy of a volume or an image. It precedes each that is not
+    /// forced.
     async fn check_removal(&self, _removal: Removal<'_>) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    /// Fails if this member has the last copy of an image that a workload names.
+    async fn check_image_removal(&self, _name: &str) -> Result<(), Failure> {
         Ok(())
     }
 

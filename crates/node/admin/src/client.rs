@@ -367,6 +367,11 @@ impl Client {
         Box::pin(async move { self.post(wire::IMAGE_PEERS, &name).await })
     }
 
+    /// See [`super::api::AdminApi::check_image_removal`].
+    pub fn check_image_removal<'a>(&'a self, name: &'a str) -> LocalBoxFuture<'a, Result<(), ClientError>> {
+        Box::pin(async move { self.post(wire::IMAGE_REMOVAL, &name).await })
+    }
+
     /// See [`super::api::AdminApi::image_work`]. Calls `on_progress` with the total and the transferred bytes, and
     /// returns the affected images.
     pub fn image_work<'a>(
@@ -445,7 +450,7 @@ impl Client {
         self.leave_with(false)
     }
 
-    /// Like [`Self::leave`]. `force` skips the check for last copies of volumes.
+    /// Like [`Self::leave`]. `force` skips the check for last copies of volumes and images.
     pub fn leave_with(&self, force: bool) -> LocalBoxFuture<'_, Result<(), ClientError>> {
         Box::pin(async move { self.post(wire::LEAVE, &LeaveBody { force }).await })
     }
@@ -468,7 +473,7 @@ impl Client {
         self.expel_with(member, reason, false)
     }
 
-    /// Like [`Self::expel`]. `force` skips the check for last copies of volumes.
+    /// Like [`Self::expel`]. `force` skips the check for last copies of volumes and images.
     pub fn expel_with<'a>(
         &'a self,
         member: &'a str,

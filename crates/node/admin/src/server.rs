@@ -389,6 +389,7 @@ pub(crate) async fn route(method: &Method, path: &str, body: &[u8], api: &dyn Ad
         ("GET", wire::DIAGNOSTICS) => write(&api.diagnostics()),
         ("GET", wire::BINARIES) => write(&api.binaries().await?),
         ("POST", wire::IMAGE_PEERS) => write(&api.image_peers(&read::<String>(body)?).await?),
+        ("POST", wire::IMAGE_REMOVAL) => write(&api.check_image_removal(&read::<String>(body)?).await?),
         ("POST", wire::LEAVE) => {
             if !matches!(read(body), Ok(LeaveBody { force: true })) {
                 api.check_removal(Removal::Leave).await?;

@@ -37,6 +37,8 @@ pub const ROLE: &str = "/v1/role";
 pub const IMAGES: &str = "/v1/images";
 /// `POST` the name of an image: [`super::api::ImagePeers`].
 pub const IMAGE_PEERS: &str = "/v1/images/peers";
+/// `POST` the name of an image that is about to be removed. Releases up to 0.3.0 lack this route.
+pub const IMAGE_REMOVAL: &str = "/v1/images/removal";
 /// `GET`: [`super::api::Diagnostics`].
 pub const DIAGNOSTICS: &str = "/v1/diagnostics";
 /// `GET`: a list of [`super::api::BinaryRow`].

@@ -285,7 +285,7 @@ fn pull_warning(name: &str, source: TagSource) -> Option<String> {
     match source {
         TagSource::Fallback(reason) => Some(format!("{name} may be outdated: {reason}")),
         TagSource::Import => Some(format!(
-            "{name} is the latest import; to use a registry's build, run `engenho image rm {name}` on every member first"
+            "{name} is the latest import; to use a registry's build, run `engenho image rm --force {name}` on every member first"
         )),
         TagSource::UncheckedImport(error) => Some(format!(
             "{name} is the latest import; the registry did not answer ({error})"

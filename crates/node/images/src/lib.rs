@@ -5,6 +5,7 @@
 
 pub mod admin;
 mod config;
+mod last_copies;
 pub mod mirror;
 mod os;
 mod sched_idle;
@@ -197,6 +198,15 @@ fn others_with_images(member: &Member) -> Vec<MemberId> {
         .collect()
 }
 
+fn warn_of_wildcard_credentials(registries: &Registries) {
+    if registries.get("*").is_some_and(|any| any.credentials.is_some()) {
+        tracing::warn!(
+            "--registries has credentials for `*`, so anyone who can create a pod can have them sent to a server of \
+             their own; put them under their registry's host"
+        );
+    }
+}
+
 /// The open image store and its peer-to-peer exchange.
 pub struct ImageStore {
     /// The image store.
@@ -243,6 +253,7 @@ pub struct ImageService {
 impl ImageService {
     /// Creates the service, and runs image garbage collection until the member stops.
     pub fn start(member: &Member, options: ImageServiceOptions) -> Arc<Self> {
+        warn_of_wildcard_credentials(&options.config.registries);
         let content = Arc::new(Self {
             member: member.clone(),
             registries: options.config.registries.clone().into(),
@@ -278,6 +289,7 @@ impl ImageService {
     /// Replaces the registry configuration.
     pub fn set_registries(&self, registries: Registries) -> BoxFuture<'_, ()> {
         Box::pin(async move {
+            warn_of_wildcard_credentials(&registries);
             *self.registries.lock() = registries.clone();
             if let Ok(open) = self.open().await {
                 open.images.set_registries(registries);

@@ -1,5 +1,5 @@
-//! The images that the cluster's workloads name. They are listed only when garbage collection is about to remove an
-//! image that no registry is known to have.
+//! The images that the cluster's workloads name. They are listed only when garbage collection or a command is about
+//! to remove an image that no registry is known to have.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock, Weak};
@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use engenho_apiserver::{Identity, roles};
 use engenho_client::read_body;
-use engenho_content::{Images, Workloads};
+use engenho_content::{Images, Reference, Workloads};
 use engenho_member::api::ApiRouter;
 use futures_util::future::BoxFuture;
 use revoada::Member;
@@ -35,6 +35,7 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(60);
 const FRESH_FOR: Duration = Duration::from_secs(5);
 
 type References = Option<Arc<BTreeSet<String>>>;
+type Filter<'a> = &'a (dyn Fn(&str) -> bool + Sync);
 
 /// Reads the workloads from the API.
 pub(crate) struct ClusterWorkloads {
@@ -53,7 +54,26 @@ impl ClusterWorkloads {
         }
     }
 
-    async fn list(&self, images: &Images) -> Result<BTreeSet<String>> {
+    /// Returns those of the fully qualified `candidates` that a workload names now, or all if the list fails.
+    pub async fn needed_among(&self, candidates: BTreeSet<String>) -> BTreeSet<String> {
+        let qualify = |text: &str| text.parse::<Reference>().ok().map(|reference| reference.to_string());
+        let is_candidate = |text: &str| qualify(text).is_some_and(|reference| candidates.contains(&reference));
+        let listed = self.list_in_time(&is_candidate).await;
+        match listed {
+            Some(named) => named.iter().filter_map(|text| qualify(text)).collect(),
+            None => candidates,
+        }
+    }
+
+    async fn list_in_time(&self, is_wanted: Filter<'_>) -> Option<BTreeSet<String>> {
+        let listed = timeout(LIST_TIMEOUT, self.list(is_wanted)).await;
+        let listed = listed.unwrap_or_else(|late| Err(late.into())).inspect_err(|error| {
+            tracing::warn!(error = %format!("{error:#}"), "failed to list workloads; keeping imported images");
+        });
+        listed.ok()
+    }
+
+    async fn list(&self, is_wanted: Filter<'_>) -> Result<BTreeSet<String>> {
         let router = self.router.get().and_then(Weak::upgrade);
         let router = router.context("the API is not available yet")?;
         let mut references = BTreeSet::new();
@@ -68,7 +88,7 @@ impl ClusterWorkloads {
                     .into_iter()
                     .flatten()
                     .for_each(|item| item.collect(&mut named));
-                references.extend(named.into_iter().filter(|text| images.find_named(text).is_some()));
+                references.extend(named.into_iter().filter(|text| is_wanted(text)));
                 token = page.metadata.r#continue.unwrap_or_default();
                 if token.is_empty() {
                     break;
@@ -105,11 +125,8 @@ impl Workloads for ClusterWorkloads {
             if let Some((_, references)) = last.as_ref().filter(|(at, _)| at.elapsed() < FRESH_FOR) {
                 return references.clone();
             }
-            let listed = timeout(LIST_TIMEOUT, self.list(images)).await;
-            let listed = listed.unwrap_or_else(|late| Err(late.into())).inspect_err(|error| {
-                tracing::warn!(error = %format!("{error:#}"), "failed to list workloads; keeping imported images");
-            });
-            let references = listed.ok().map(Arc::new);
+            let is_stored = |text: &str| images.find_named(text).is_some();
+            let references = self.list_in_time(&is_stored).await.map(Arc::new);
             *last = Some((Instant::now(), references.clone()));
             references
         })

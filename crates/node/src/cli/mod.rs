@@ -301,13 +301,13 @@ pub enum Command {
     #[command(after_help = "Examples:\n  \
         engenho leave\n\n\
         To rejoin, run `engenho reset --archive` and use a new ticket.")]
-    #[command(arg = force("Leave even if the cluster needs the member as a relay, and"))]
+    #[command(arg = force("Leave even if the cluster needs the member as a relay or for an imported image, and"))]
     Leave(LeaveArgs),
     /// Remove a lost or stolen member and ban its key permanently
     #[command(after_help = "Examples:\n  \
         engenho expel n3 --reason 'disk stolen'\n\n\
         This also revokes the kubeconfigs and tickets that the member issued.")]
-    #[command(arg = force("Expel even if the cluster needs the member as a relay, and"))]
+    #[command(arg = force("Expel even if the cluster needs the member as a relay or for an imported image, and"))]
     Expel(ExpelArgs),
     /// Inspect, verify or export the chain, the signed history of membership and role changes
     #[command(after_help = "Examples:\n  \
@@ -390,8 +390,8 @@ pub enum Command {
         engenho reset               # the member can be started again afterwards\n  \
         engenho reset --archive     # prepare the machine to join with a new ticket\n  \
         engenho reset --data --yes  # also delete the member's key and Raft log\n\n\
-        Stop the member first. Volumes and mounted file systems are kept.")]
-    #[command(arg = force("With --data or --archive, continue"))]
+        Stop the member first. Volumes and mounted file systems are kept, and so are the images if one was imported.")]
+    #[command(arg = force("Remove imported images too; with --data or --archive, continue"))]
     Reset(ResetArgs),
     /// Run a disposable multi-member cluster on this machine, for development
     #[command(after_help = "Examples:\n  \
@@ -476,6 +476,7 @@ pub enum ImageCommand {
     List(OutputFlag),
     /// Remove images from this member
     #[command(after_help = "Examples:\n  engenho image rm docker.io/library/nginx:1.29")]
+    #[command(arg = force_flag("Remove even the last copy of an image that a workload names".to_owned()))]
     Rm(ImageNameArgs),
     /// Show which members have each blob of an image, and this member's transfer statistics
     #[command(after_help = "Examples:\n  engenho image peers nginx:1.29\n  engenho image peers nginx:1.29 -o json")]
@@ -625,7 +626,12 @@ pub struct MemberArgs {
 /// Returns the flag that overrides the guard of volumes. [`Cli::effective`] has its value, because a new field would
 /// break struct literals of the commands' arguments.
 fn force(action: &str) -> Arg {
-    let help = format!("{action} even if the member has the last good copy of a volume");
+    force_flag(format!(
+        "{action} even if the member has the last good copy of a volume"
+    ))
+}
+
+fn force_flag(help: String) -> Arg {
     Arg::new("force").long("force").action(ArgAction::SetTrue).help(help)
 }
 

@@ -4,7 +4,7 @@ use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
 use engenho_admin::api::{BlobPeers, ImagePeers, ImageRequest, ImageRow};
-use engenho_admin::{Client, Target};
+use engenho_admin::{Client, ClientError, Target};
 use engenho_engine::content::Reference;
 use serde_json::json;
 
@@ -19,15 +19,34 @@ const ID_DIGITS: usize = 12;
 const BAR_WIDTH: usize = 20;
 
 /// Runs a subcommand of `image`.
-pub async fn image(command: ImageCommand, target: &Target) -> Result<(), CommandError> {
+pub async fn image(command: ImageCommand, force: bool, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
     match command {
         ImageCommand::List(output) => list(&client.images().await?, output),
         ImageCommand::Import(args) => import(&client, args, target).await,
         ImageCommand::Peers(args) => peers(&client.image_peers(&args.name).await?, args.output),
         ImageCommand::Pull(args) => run_requests(&client, named(args.names, ImageRequest::Pull), args.output).await,
-        ImageCommand::Rm(args) => run_requests(&client, named(args.names, ImageRequest::Remove), args.output).await,
+        ImageCommand::Rm(args) => {
+            if !force {
+                check_removals(&client, &args.names).await?;
+            }
+            run_requests(&client, named(args.names, ImageRequest::Remove), args.output).await
+        }
     }
+}
+
+/// Fails if one of the images is the last copy of one that a workload names.
+async fn check_removals(client: &Client, names: &[String]) -> Result<(), CommandError> {
+    for name in names {
+        match client.check_image_removal(name).await {
+            Err(ClientError::Failed(failure)) if failure.message.contains("does not support POST") => {
+                super::snapshot::note("warning: this member's version does not check for the last copy of an image");
+                break;
+            }
+            checked => checked?,
+        }
+    }
+    Ok(())
 }
 
 /// Imports files, directories and streams in order, after a check that all of them exist.

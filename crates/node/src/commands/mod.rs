@@ -20,6 +20,7 @@ mod image;
 mod image_stream;
 mod import;
 mod import_gateway;
+mod imported_images;
 mod install;
 mod join_secret;
 mod keys;
@@ -121,7 +122,7 @@ fn dispatch(cli: Cli) -> Result<(), CommandError> {
         Command::Status(args) => block_on(status::status(args, target)),
         Command::Explain { command } => block_on(explain::explain(command, target)),
         Command::Binary { command } => block_on(binary::binary(command, target)),
-        Command::Image { command } => block_on(image::image(command, target)),
+        Command::Image { command } => block_on(image::image(command, force, target)),
         Command::Volume { command } => match &cli.effective.volume_task {
             Some(task) => volume_task::run(task, data_dir, target),
             None => volume::volume(command, &cli.effective, data_dir, target),

@@ -8,12 +8,13 @@ use engenho_host::paths::Paths;
 use revoada::member::Departure;
 
 use super::data_dir::{archive, describe_kept, is_data_dir, remove};
-use super::{block_on, confirm, now_ms, volume_images};
+use super::{block_on, confirm, imported_images, now_ms, volume_images};
 use crate::cli::ResetArgs;
 use crate::output::{CommandError, print};
 
 /// Removes all pods with their images, mounts and network. With `--data`, also removes the member's state. With
-/// `--archive`, moves that state into a subdirectory and keeps the images.
+/// `--archive`, moves that state into a subdirectory and keeps the images. Without either flag, the images stay
+/// if some may exist nowhere else.
 pub fn reset(args: &ResetArgs, force: bool, data_dir: &Path) -> Result<(), CommandError> {
     if args.after_stdin {
         let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
@@ -39,6 +40,7 @@ pub fn reset(args: &ResetArgs, force: bool, data_dir: &Path) -> Result<(), Comma
     }
     if args.data && !force {
         volume_images::check_reset(data_dir)?;
+        imported_images::warn_of_deletion(data_dir)?;
     }
     if args.archive
         && !force
@@ -52,6 +54,10 @@ pub fn reset(args: &ResetArgs, force: bool, data_dir: &Path) -> Result<(), Comma
             }
         })?;
     }
+    let imported = match force || args.data || args.archive || args.after_stdin {
+        true => None,
+        false => imported_images::describe(data_dir)?,
+    };
     if !args.yes {
         let dir = data_dir.display();
         let question = match (args.data, args.archive) {
@@ -63,6 +69,7 @@ pub fn reset(args: &ResetArgs, force: bool, data_dir: &Path) -> Result<(), Comma
                 "This stops all pods of this member and moves its state into a subdirectory of {dir}. The machine \
                  then needs a new ticket to join a cluster."
             ),
+            _ if imported.is_some() => "This stops all pods of this member.".to_owned(),
             _ => "This stops all pods of this member and removes their images.".to_owned(),
         };
         confirm("reset", &question, "type `yes` to reset")?;
@@ -72,9 +79,14 @@ pub fn reset(args: &ResetArgs, force: bool, data_dir: &Path) -> Result<(), Comma
         CommandError::failed(format!("failed to complete the reset: {error:#}"), hint)
     };
     engenho_traffic::stop_helpers(data_dir).map_err(|error| failed(error.into()))?;
-    let keep_images = args.after_stdin || args.archive || !is_data_dir(data_dir);
+    let keep_images = args.after_stdin || args.archive || imported.is_some() || !is_data_dir(data_dir);
     block_on(async { engenho_pods::reset(data_dir, keep_images).await.map_err(failed) })?;
     let mut report = format!("removed all pods of the member in {}", data_dir.display());
+    if let Some(names) = imported {
+        report += &format!(
+            "\nkept all images, because some came from no registry: {names}; `engenho reset --force` removes them"
+        );
+    }
     if args.data {
         report += &describe_kept(&remove(data_dir).map_err(failed)?);
     }

@@ -4,6 +4,7 @@ use anyhow::{Context, ensure};
 use engenho_etcd_wire::etcdserverpb as pb;
 use engenho_harness::images::{TestImage, TestRegistry};
 use engenho_harness::{Cluster, MemberProcess, NetnsTestbed, eventually};
+use serde_json::json;
 use tokio::task::JoinHandle;
 
 use crate::support::{READY, SETTLED, binary, little_disk, side_by_side};
@@ -140,6 +141,72 @@ fn pull_succeeds_with_one_intact_peer_and_no_registry() {
         })
         .await?;
         cluster.finish().await
+    });
+}
+
+#[test]
+fn last_copy_of_a_needed_image_is_not_removed_without_force() {
+    side_by_side(async || {
+        let mut cluster = Cluster::start(binary(), 2).await?;
+        cluster.settled(SETTLED).await?;
+        let [first, second] = &mut cluster.members[..] else {
+            anyhow::bail!("not two members")
+        };
+        let spare = "localhost/tests/spare:1";
+        second.import(&TestImage::noise(1024, 1), spare).await?;
+        second.import(&TestImage::noise(1024, 2), NAME).await?;
+        let template = json!({
+            "metadata": {"labels": {"app": "a"}},
+            "spec": {"containers": [{"name": "a", "image": NAME}]},
+        });
+        let deployment = json!({
+            "metadata": {"name": "a"},
+            "spec": {"replicas": 0, "selector": {"matchLabels": {"app": "a"}}, "template": template},
+        });
+        let (api, path) = (first.api()?, "/apis/apps/v1/namespaces/default/deployments");
+        api.post(path, &deployment).await?.want(201)?;
+        first.wait_for_peer_bytes(NAME, 0).await?;
+
+        let remove = ["image", "rm", NAME];
+        for (member, command) in [
+            (&*second, &["leave"][..]),
+            (&*second, &remove[..]),
+            (&*first, &["expel", "n2"][..]),
+        ] {
+            let error = member.cli(command).await?.refused(4)?;
+            let hint = format!("hint: run `engenho image pull {NAME}`");
+            ensure!(error.contains(&hint) && !error.contains(spare), "{error}");
+        }
+        second.cli(&["image", "rm", spare]).await?.ok()?;
+
+        // A copy that came from a member becomes the last one.
+        first.pull(NAME).await??;
+        eventually("the importer sees the copy", SETTLED, async || {
+            let table = second.cli(&["image", "peers", NAME]).await?.ok()?;
+            table.contains("n1, n2").then_some(()).context(table)
+        })
+        .await?;
+        second.cli(&remove).await?.ok()?;
+        first.cli(&remove).await?.refused(4)?;
+        second.pull(NAME).await??;
+        second.cli(&["leave"]).await?.ok()?;
+        second.exit(SETTLED).await?;
+        first.cli(&remove).await?.refused(4)?;
+        first.cli(&["image", "rm", "--force", NAME]).await?.ok()?;
+        ensure!(!first.cli(&["image", "list"]).await?.ok()?.contains(NAME));
+
+        if !rustix::process::geteuid().is_root() {
+            eprintln!("skipped: `engenho reset` needs root");
+            return Ok(());
+        }
+        let store = second.data_dir().join("images");
+        let said = second.cli(&["reset", "--yes"]).await?.ok()?;
+        ensure!(said.contains(NAME) && store.join("images.json").exists(), "{said}");
+        let error = second.cli(&["reset", "--data"]).await?.refused(2)?;
+        ensure!(error.contains(NAME), "{error}");
+        second.cli(&["reset", "--yes", "--force"]).await?.ok()?;
+        ensure!(!store.exists());
+        Ok(())
     });
 }
 

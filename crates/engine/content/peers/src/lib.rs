@@ -13,6 +13,7 @@
 //! | `socket` | the iroh endpoint |
 //! | `exchange` | connection pool, queries to all members |
 //! | `tags` | surveys and announcements of the latest build of a tag |
+//! | `copies` | queries for the copies of an image, before one is removed |
 //! | `window` | congestion control |
 //! | `wire` | wire protocol |
 //! | `plan` | source selection for chain replication; pure |
@@ -25,6 +26,7 @@
 
 mod binary;
 mod compat;
+mod copies;
 mod exchange;
 mod fetch;
 mod piece_store;

@@ -99,7 +99,7 @@ impl Exchange {
     }
 }
 
-fn question_request(question: &str) -> Request {
+pub(crate) fn question_request(question: &str) -> Request {
     Request::Name {
         reference: format!("{}{question}", wire::QUESTION),
     }

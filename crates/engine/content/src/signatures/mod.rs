@@ -186,6 +186,8 @@ impl Images {
             ("latest", tag) => self.0.answer_survey(tag, is_trusted),
             ("moved", announcement) if is_trusted => self.0.accept_announcement(announcement).await,
             ("keeps", image) => serde_json::to_vec(&self.keeps(image)?).ok(),
+            ("irreplaceable", "images") => Some(self.answer_irreplaceable()),
+            ("removes", reference) => self.is_removal_announced(&reference.parse().ok()?).then(Vec::new),
             _ => None,
         }
     }

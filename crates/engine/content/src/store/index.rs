@@ -76,6 +76,16 @@ pub fn check_store_format(dir: &Path) -> Result<(), ContentError> {
     check_version(&path, copy.as_deref().and_then(verified), content.as_deref())
 }
 
+/// Returns the records without repairing them. A store of which neither file is intact has none.
+pub(crate) fn peek(dir: &Path) -> Result<Records, ContentError> {
+    let (content, copy) = (read(&dir.join(FILE))?, read(&dir.join(COPY))?);
+    let parse = |bytes: &[u8]| serde_json::from_slice::<Records>(bytes).ok();
+    let records = content.as_deref().and_then(parse);
+    Ok(records
+        .or_else(|| copy.as_deref().and_then(verified).and_then(parse))
+        .unwrap_or_default())
+}
+
 /// Returns the content of the copy, if its checksum is right.
 fn verified(copy: &[u8]) -> Option<&[u8]> {
     let (checksum, content) = std::str::from_utf8(copy).ok()?.split_once('\n')?;

@@ -2,6 +2,7 @@
 
 mod access;
 pub mod controllers;
+mod images;
 mod keys;
 mod links;
 mod node_warnings;
@@ -288,7 +289,10 @@ impl AdminService {
             Removal::Expel(member) => self.find(member)?,
             Removal::Leave => self.member.id(),
         };
-        let checked = links::guard_relay(&self.member, id, |ids| self.names(ids));
+        let mut checked = links::guard_relay(&self.member, id, |ids| self.names(ids));
+        if checked.is_ok() {
+            checked = self.guard_images(id).await;
+        }
         if checked.is_err() {
             self.cancel_departure(id).await;
         }
@@ -573,6 +577,7 @@ impl AdminApi for AdminService {
         fn volumes() -> Result<Vec<VolumeRow>, Failure>;
         fn change_volumes(request: VolumeRequest) -> Result<Vec<VolumeRow>, Failure>;
         fn check_removal<'a>(removal: Removal<'a>) -> Result<(), Failure>;
+        fn check_image_removal<'a>(name: &'a str) -> Result<(), Failure>;
         fn explain<'a>(pod: &'a str) -> Result<serde_json::Value, Failure>;
         fn ticket(request: TicketRequest) -> Result<TicketReply, Failure>;
         fn invite<'a>(request: TicketRequest, address: &'a str) -> Result<TicketReply, Failure>;

@@ -176,7 +176,6 @@ impl<'a> Audit<'a> {
                 self.ignore(args.root.is_some(), "wait no-wait", "with --root");
             }
             Command::Uninstall(args) => self.ignore(!args.data, "force", "without --data"),
-            Command::Reset(args) => self.ignore(!args.data && !args.archive, "force", "without --data or --archive"),
             Command::Snapshot { command } => self.snapshot_flags(command),
             Command::Volume { .. } => {
                 self.ignore(!self.is_s3("repository"), S3_SERVER, "without an s3:// repository");

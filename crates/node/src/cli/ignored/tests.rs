@@ -200,7 +200,6 @@ fn flag_is_reported_only_in_the_combination_that_ignores_it() {
         ("--config=/dev/null", "config check f", "config check"),
         ("--config=/dev/null", "completion zsh", "version"),
         ("--output=wide", "binary ls", "image ls"),
-        ("--force", "reset", "reset --archive"),
         ("--force", "uninstall", "uninstall --data"),
         ("--cni=/c", "doctor --runtime none", "doctor"),
         (

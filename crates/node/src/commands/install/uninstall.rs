@@ -10,7 +10,7 @@ use super::service::OPENRC_LOG;
 use super::settings::Configuration;
 use crate::cli::{CONFIG_FILE, EffectiveConfig, Init, Origin, UninstallArgs};
 use crate::commands::data_dir::{describe_kept, is_data_dir, remove};
-use crate::commands::{block_on, confirm, reset, volume_images};
+use crate::commands::{block_on, confirm, imported_images, reset, volume_images};
 use crate::output::{CommandError, print};
 use crate::run::install_guard::SavedFile;
 
@@ -22,6 +22,7 @@ pub fn uninstall(args: &UninstallArgs, force: bool, given: &EffectiveConfig) -> 
     let stored = root.path(&data_dir);
     if args.data && !force {
         volume_images::check_reset(&stored)?;
+        imported_images::warn_of_deletion(&stored)?;
     }
     if args.data && !args.yes {
         let question = format!(

@@ -1,0 +1,52 @@
+//! Queries for the copies of an image, before one of them is removed.
+
+use std::collections::{BTreeSet, HashSet};
+
+use engenho_content::{Digest, Reference};
+use futures_util::future::BoxFuture;
+use revoada_core::MemberId;
+
+use crate::exchange::Exchange;
+use crate::wire::{ImageInfo, Request};
+
+impl Exchange {
+    /// Returns another member's references that a registry may lack. Returns none if it is down, or runs a release up
+    /// to 0.3.0.
+    pub fn irreplaceable_at(&self, member: MemberId) -> BoxFuture<'_, BTreeSet<String>> {
+        Box::pin(async move {
+            let mut others: HashSet<MemberId> = self.members.peers().iter().map(|peer| peer.id).collect();
+            if !others.remove(&member) {
+                return BTreeSet::new();
+            }
+            let request = crate::tags::question_request("irreplaceable images");
+            let answers = self.query_all::<Option<Vec<u8>>>(&request, &others).await;
+            let answer = answers.into_iter().find(|(id, _)| *id == member);
+            let answer = answer.and_then(|(_, answer)| answer).unwrap_or_default();
+            String::from_utf8_lossy(&answer).lines().map(str::to_owned).collect()
+        })
+    }
+
+    /// Returns the blobs of `holder`'s image, if no other member confirms that it has that build and keeps it.
+    pub fn only_copy<'a>(&'a self, holder: MemberId, reference: &'a Reference) -> BoxFuture<'a, Option<Vec<Digest>>> {
+        Box::pin(async move {
+            // The order matters: an announcement ends when its image is removed.
+            let removals = self.answers(&format!("removes {reference}")).await;
+            let request = Request::Name {
+                reference: reference.to_string(),
+            };
+            let mut copies = self.query_all::<Option<ImageInfo>>(&request, &HashSet::new()).await;
+            copies.push((self.me(), self.offer(reference)));
+
+            let staying = removals.into_iter().filter(|(_, removal)| removal.is_none());
+            let mut staying: HashSet<MemberId> = staying.map(|(id, _)| id).collect();
+            staying.extend((!self.images.is_removal_announced(reference)).then(|| self.me()));
+            staying.remove(&holder);
+            let held = copies.iter().find(|(id, _)| *id == holder)?.1.as_ref()?;
+            let is_same = |copy: &ImageInfo| copy.blobs.iter().any(|(blob, _)| *blob == held.manifest);
+            let has_other = copies
+                .iter()
+                .any(|(id, copy)| staying.contains(id) && copy.as_ref().is_some_and(is_same));
+            (!has_other).then(|| held.blobs.iter().map(|(blob, _)| blob.clone()).collect())
+        })
+    }
+}

@@ -1,0 +1,49 @@
+//! The guard of images' last copies before `leave`, `expel` and `image rm`.
+
+use engenho_admin::api::{Failure, FailureKind};
+use engenho_admin::replicas::describe_last_copies;
+use engenho_member::api::member_name;
+use revoada_core::MemberId;
+
+use crate::{AdminService, failed};
+
+fn unchecked(error: impl std::fmt::Display) -> Failure {
+    failed(format!(
+        "failed to check for last copies of images: {error:#}; try again, or pass --force"
+    ))
+}
+
+/// Fails if there are last copies. `purpose` ends the advice to pass `--force`.
+fn refuse(holder: &str, references: &[String], purpose: &str) -> Result<(), Failure> {
+    let (noun, argument) = match references {
+        [] => return Ok(()),
+        [only] => ("image", only.as_str()),
+        _ => ("images", "IMAGE"),
+    };
+    let mut titles = references.to_vec();
+    titles[0] = format!("the {noun} {}", titles[0]);
+    Err(Failure {
+        kind: FailureKind::Refused,
+        message: format!(
+            "{}, which a workload may need; run `engenho image pull {argument}` on another member, or pass --force \
+             to {purpose}",
+            describe_last_copies(holder, &titles)
+        ),
+    })
+}
+
+impl AdminService {
+    pub(crate) async fn guard_images(&self, id: MemberId) -> Result<(), Failure> {
+        // Without a quorum the workloads are unknown, and the removal fails with a better message.
+        if !self.member.status().quorum {
+            return Ok(());
+        }
+        let last = self.content.last_copies_of(id).await.map_err(unchecked)?;
+        refuse(&member_name(&self.member, &id), &last, "remove the member anyway")
+    }
+
+    pub(crate) async fn check_image_removal(&self, name: &str) -> Result<(), Failure> {
+        let last = self.content.last_copies_in(name).await.map_err(unchecked)?;
+        refuse("this member", &last, "remove it anyway")
+    }
+}

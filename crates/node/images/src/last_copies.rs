@@ -1,0 +1,105 @@
+//! The search for last copies of images before `leave`, `expel` and `image rm`.
+//!
+//! A copy is the last if a workload names the image, and neither another member nor a registry has that build.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use engenho_content::{Digest, Reference};
+use futures_util::future::{BoxFuture, join_all};
+use revoada_core::MemberId;
+use tokio::time::timeout;
+
+use crate::{ImageService, ImageStore, others_with_images};
+
+/// Number of images for which members and registries are asked at once.
+const CONCURRENT_QUERIES: usize = 16;
+/// Maximum time for all those queries.
+const QUERIES_TIMEOUT: Duration = Duration::from_secs(40);
+
+impl ImageService {
+    /// Returns the images that the cluster would lose with a member. Another member must be able to answer.
+    pub fn last_copies_of(&self, member: MemberId) -> BoxFuture<'_, Result<Vec<String>>> {
+        Box::pin(async move {
+            // A member that shares no images is no source for the others, and cannot ask them.
+            let Some(open) = self.opened() else {
+                return Ok(Vec::new());
+            };
+            let Some(exchange) = open.exchange.as_ref() else {
+                return Ok(Vec::new());
+            };
+            if others_with_images(&self.member).is_empty() {
+                return Ok(Vec::new());
+            }
+            let candidates = match member == self.member.id() {
+                true => open.images.irreplaceable(None),
+                false => exchange.irreplaceable_at(member).await,
+            };
+            self.last_copies(open, member, candidates).await
+        })
+    }
+
+    /// Returns the references that the cluster would lose with this member's copy of an image.
+    pub fn last_copies_in<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Vec<String>>> {
+        Box::pin(async move {
+            let open = self.open().await?;
+            let image = open.images.find(name);
+            let candidates = image.map(|image| open.images.irreplaceable(Some(&*image)));
+            self.last_copies(open, self.member.id(), candidates.unwrap_or_default())
+                .await
+        })
+    }
+
+    /// Returns those of `holder`'s `candidates` that are last copies. If there is none, their removal from this member
+    /// stays announced.
+    async fn last_copies(
+        &self,
+        open: &ImageStore,
+        holder: MemberId,
+        candidates: BTreeSet<String>,
+    ) -> Result<Vec<String>> {
+        if candidates.is_empty() {
+            return Ok(Vec::new());
+        }
+        let needed = self.workloads.needed_among(candidates).await;
+        let needed: Vec<Reference> = needed.iter().filter_map(|text| text.parse().ok()).collect();
+        let own: &[Reference] = if holder == self.member.id() { &needed } else { &[] };
+        for reference in own {
+            open.images.announce_removal(reference);
+        }
+        let found = timeout(QUERIES_TIMEOUT, find_last(open, holder, &needed)).await;
+        if !found.as_ref().is_ok_and(Vec::is_empty) {
+            for reference in own {
+                open.images.withdraw_removal(reference);
+            }
+        }
+        found.context("members or registries did not answer in time")
+    }
+}
+
+async fn find_last(open: &ImageStore, holder: MemberId, references: &[Reference]) -> Vec<String> {
+    let mut found = Vec::new();
+    for batch in references.chunks(CONCURRENT_QUERIES) {
+        let mut queries = Vec::new();
+        for reference in batch {
+            queries.push(if_last(open, holder, reference));
+        }
+        let answers = join_all(queries).await;
+        found.extend(answers.into_iter().flatten());
+    }
+    found
+}
+
+/// Returns the reference as text, if `holder` has the last copy.
+async fn if_last(open: &ImageStore, holder: MemberId, reference: &Reference) -> Option<String> {
+    let blobs: Vec<Digest> = match &open.exchange {
+        Some(exchange) => exchange.only_copy(holder, reference).await?,
+        None => {
+            let image = open.images.offer(reference)?;
+            Vec::from_iter(image.blobs().map(|(blob, _)| blob.clone()))
+        }
+    };
+    let is_in_registry = open.images.is_in_registry(reference, &blobs).await;
+    (!is_in_registry).then(|| reference.to_string())
+}
