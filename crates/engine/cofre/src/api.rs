@@ -13,6 +13,7 @@ use http::{Request, Response, header};
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::Value;
 
+use crate::generate::ROTATE;
 use crate::reference::REFERENCES_MAX;
 use crate::resolver::Resolver;
 use crate::source::Source;
@@ -25,6 +26,12 @@ const SECRETS: GroupResource<'static> = GroupResource {
 
 /// The start of `cofre://` in base64.
 const ENCODED_SCHEME: &str = "Y29mcmU6Ly";
+
+const UNRESOLVED_WARNING: &str = "references are resolved only in the environment and volumes of pods; an operator that reads \
+    this Secret from the API would use the reference itself as the password";
+
+const SEED_WARNING: &str = "a restore of an earlier snapshot loses this source's new values; run `engenho snapshot save` \
+    before a database stores them";
 
 /// The admission plugin and the request handler.
 pub struct SecretReferences;
@@ -61,6 +68,13 @@ fn validate_secret(write: &Write<'_>, object: &Value) -> Result<(), Status> {
             let detail = format!("must have at most {REFERENCES_MAX} references; split the Secret");
             return Err(write.invalid(object, "data", &detail));
         }
+        if !references.is_empty()
+            && write
+                .old
+                .is_none_or(|old| old["metadata"]["annotations"][ANNOTATION] != "true")
+        {
+            write.warn(UNRESOLVED_WARNING.to_owned());
+        }
         for (key, reference) in references {
             reference.map_err(|error| write.invalid(object, &format!("data[{key}]"), &error.to_string()))?;
         }
@@ -70,8 +84,22 @@ fn validate_secret(write: &Write<'_>, object: &Value) -> Result<(), Status> {
     Ok(())
 }
 
+/// Returns whether a write creates a generating source, or asks for its rotation.
+fn gets_new_values(old: Option<&Value>, source: &Value) -> bool {
+    let Ok(Source::Generate(generator)) = Source::of(source) else {
+        return false;
+    };
+    let request = text(&source["metadata"]["annotations"][ROTATE]);
+    old.is_none_or(|old| {
+        generator.may_rotate() && !request.is_empty() && request != text(&old["metadata"]["annotations"][ROTATE])
+    })
+}
+
 /// A source uses a credential of its namespace, so its author must have the right to obtain that credential.
 async fn validate_source(write: &Write<'_>, object: &Value) -> Result<(), Status> {
+    if gets_new_values(write.old, object) {
+        write.warn(SEED_WARNING.to_owned());
+    }
     if write.old.is_some_and(|old| old["spec"] == object["spec"]) {
         return Ok(());
     }

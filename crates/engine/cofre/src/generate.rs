@@ -14,6 +14,9 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 /// The key of the seed in its Secret.
 pub const SEED_KEY: &str = "seed";
 
+/// A new value of this annotation of the source asks for a rotation. The seed has the last value that was handled.
+pub const ROTATE: &str = "cofre.engenho.io/rotate";
+
 /// Returns the name of the Secret with a source's seed.
 pub fn seed_name(source: &str) -> String {
     format!("cofre-seed-{source}")

@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::checker::{Checker, ImageAccess};
 use crate::policy::Policy;
-use crate::{GROUP, receipt, workload};
+use crate::{GROUP, existing_pods, receipt, workload};
 
 /// Time for all images of one object.
 const TIMEOUT: Duration = Duration::from_secs(12);
@@ -92,10 +92,7 @@ impl ImageAdmission {
         };
         let is_exempt = match &*resource.plural {
             // A kubelet can only create mirror pods, which already run.
-            "pods" => {
-                write.user().user.starts_with("system:node:")
-                    && object["metadata"]["annotations"]["kubernetes.io/config.mirror"].is_string()
-            }
+            "pods" => write.user().user.starts_with("system:node:") && workload::is_mirror(object),
             // A controller would undo a change of its template. Its pods are checked.
             _ => workload::controller(object).is_some(),
         };
@@ -170,7 +167,7 @@ impl ImageAdmission {
 }
 
 /// Parses an image name. A runtime would also accept the ID of an image that it has, from any repository.
-fn parse(image: &str) -> Result<Reference, String> {
+pub(crate) fn parse(image: &str) -> Result<Reference, String> {
     let digits = image.strip_prefix("sha256:").unwrap_or(image);
     if digits.len() >= 12 && digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Err("an image ID has no repository; use the image's name".to_owned());
@@ -223,7 +220,10 @@ impl Admitter for ImageAdmission {
 
     async fn validate(&self, write: &Write<'_>, object: &Value) -> Result<TxnExtras, Status> {
         if write.resource().group == GROUP {
-            Policy::compile(object).map_err(|error| write.invalid(object, &error.field, &error.detail))?;
+            let policy = Policy::compile(object).map_err(|error| write.invalid(object, &error.field, &error.detail))?;
+            if write.old.is_none_or(|old| old["spec"] != object["spec"]) {
+                existing_pods::warn(write, &policy)?;
+            }
         }
         let Some((spec, covered)) = self.covered(write, object)? else {
             return Ok(TxnExtras::default());

@@ -5,11 +5,12 @@
 //! | `policy` | the ImagePolicy kind, and its verdict on a set of signatures |
 //! | `signer`, `crypto` | verification of one signature |
 //! | `checker` | the search for an image's signatures, and the cache of verdicts |
-//! | `workload`, `admission`, `receipt` | the admission plugin |
+//! | `workload`, `admission`, `receipt`, `existing_pods` | the admission plugin |
 
 mod admission;
 mod checker;
 mod crypto;
+mod existing_pods;
 #[doc(hidden)]
 pub mod fuzzing;
 mod policy;

@@ -43,6 +43,11 @@ pub fn images(spec: &Value) -> Vec<(String, String)> {
     images
 }
 
+/// Returns whether a pod is the mirror of a static pod.
+pub fn is_mirror(pod: &Value) -> bool {
+    pod["metadata"]["annotations"]["kubernetes.io/config.mirror"].is_string()
+}
+
 /// Returns the owner reference of an object's controller.
 pub fn controller(object: &Value) -> Option<&Value> {
     items(&object["metadata"]["ownerReferences"])

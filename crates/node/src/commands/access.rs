@@ -15,6 +15,10 @@ use crate::output::{CommandError, clean, print, rfc3339, table};
 /// Number of ID digits shown in tables.
 const ID_DIGITS: usize = 10;
 
+const FORMER_REPLICA_WARNING: &str = "\nwarning: this member had the cluster's keys, which are still valid, and its disk \
+    may keep old copies of the store and add-on files; if you no longer trust it, run `engenho rotate all --now` and \
+    replace every Secret";
+
 /// Prints a notice on standard error if the format level was raised, which locks out older binaries.
 pub fn note_level(was_raised: bool) {
     if was_raised {
@@ -49,7 +53,11 @@ pub async fn class(args: ClassArgs, target: &Target) -> Result<(), CommandError>
     };
     let mut words = format!("{} {words}", clean(&args.member));
     if class == Class::Node {
-        let secrets = super::join_secret::valid(&Client::open(target).await?, Class::Control).await;
+        let client = Client::open(target).await?;
+        if super::role::had_keys(&client.chain().await?, &args.member) {
+            words += FORMER_REPLICA_WARNING;
+        }
+        let secrets = super::join_secret::valid(&client, Class::Control).await;
         words += &super::join_secret::warnings(&secrets?);
     }
     let json = json!({"member": args.member, "class": class});

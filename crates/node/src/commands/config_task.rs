@@ -20,12 +20,16 @@ const POLL: Duration = Duration::from_millis(250);
 /// Time without any member's progress after which the wait ends.
 const STALL: Duration = Duration::from_secs(60);
 
+const HARDENED_WARNING: &str = "warning: pods that violate the Pod Security level restricted keep running, but the \
+    hardened profile refuses their replacements; see the control pss.restricted in `engenho compliance scan`";
+
 /// A key's state on a member, as (key, member, state).
 type Row = (String, String, Effective);
 
 /// Runs the command.
 pub(super) async fn run(task: &ConfigTask, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
+    let mut is_hardening = false;
     let (request, flags) = match task {
         ConfigTask::Get {
             key: Some(key),
@@ -40,6 +44,8 @@ pub(super) async fn run(task: &ConfigTask, target: &Target) -> Result<(), Comman
         } => return get(client.settings().await?, key.as_deref(), *history, output.output),
         ConfigTask::Set { settings, change } => {
             let (edits, dry_run) = (edits(settings)?, change.dry_run);
+            is_hardening = matches!(&settings[..], [key, value] if key == "profile" && value == "hardened")
+                || settings.iter().any(|setting| setting == "profile=hardened");
             (Request::Edit { edits, dry_run }, change)
         }
         ConfigTask::Unset { keys, change } => {
@@ -52,6 +58,9 @@ pub(super) async fn run(task: &ConfigTask, target: &Target) -> Result<(), Comman
         }
     };
     let written: Written = client.request_settings(&request).await?;
+    if is_hardening && written.changed.iter().any(|key| key == "profile") {
+        note(HARDENED_WARNING);
+    }
     report(&client, &written, flags, matches!(task, ConfigTask::Unset { .. })).await
 }
 

@@ -111,7 +111,7 @@ fn adds_join_secret(block: &Block) -> bool {
 }
 
 /// Returns whether the member with this name or ID prefix has ever been a voter or a standby.
-fn had_keys(chain: &Bundle, wanted: &str) -> bool {
+pub(super) fn had_keys(chain: &Bundle, wanted: &str) -> bool {
     let names = ChainNames::of(chain);
     let promoted = chain.blocks.iter().filter_map(|block| match block.event {
         Event::Transition {

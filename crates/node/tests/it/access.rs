@@ -139,7 +139,8 @@ fn node_class_serves_kubectl_but_rejects_admin_commands_until_changed() {
         let mut drain = control.command(&["drain", "n2"]);
         drain.env("SUDO_USER", "alice");
         engenho_harness::run(drain, 2 * SOON).await?.ok()?;
-        control.cli(&["class", "n2", "node"]).await?.ok()?;
+        let said = control.cli(&["class", "n2", "node"]).await?.ok()?;
+        assert!(said.contains("had the cluster's keys"), "{said}");
         until_secrets_answer(&its_own, 401).await?;
         until_secrets_answer(&through, 200).await?;
         eventually("the member's credentials are deleted", SOON, async || {

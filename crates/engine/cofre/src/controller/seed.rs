@@ -17,11 +17,9 @@ use k8s_openapi::api::core::v1::Secret;
 use serde_json::{Value, json};
 
 use super::Cofre;
-use crate::generate::{Generator, SEED_KEY, seed_name};
+use crate::generate::{Generator, ROTATE, SEED_KEY, seed_name};
 use crate::reference::{self, annotation};
 
-/// A new value of this annotation of the source asks for a rotation. The seed has the last value that was handled.
-const ROTATE: &str = "cofre.engenho.io/rotate";
 const ROTATED_AT: &str = "cofre.engenho.io/rotated-at";
 
 /// Annotation of a Secret with the generating sources that it was resolved with, separated by commas.

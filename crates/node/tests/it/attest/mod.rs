@@ -5,6 +5,7 @@ pub mod console;
 mod objects;
 pub mod registry;
 mod signatures;
+mod warnings;
 mod witnesses;
 
 use std::path::{Path, PathBuf};

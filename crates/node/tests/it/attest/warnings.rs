@@ -1,0 +1,86 @@
+//! Warnings about changes whose harm would only show later.
+
+use anyhow::{Result, ensure};
+use engenho_harness::{ApiClient, Cluster, eventually};
+use hyper::Method;
+use serde_json::{Value, json};
+
+use super::{assert_contains, cli};
+use crate::support::{READY, binary, side_by_side};
+
+const KEY: &str = "-----BEGIN PUBLIC KEY-----
+MFkwEwYHKoZIzj0CAQYIKoZIzj0DAQcDQgAEWXDzfwaBt9kaUAWM1XYIp4mfIHDz
+E+kuqvgXjil5lBkSJYssq/L3k48Hegv43KL5h1uDrnPeDJxnqsT+kbyJ4Q==
+-----END PUBLIC KEY-----";
+
+/// Sends a write that must succeed, and returns its warnings.
+async fn warnings(api: &ApiClient, method: Method, path: &str, body: &Value) -> Result<String> {
+    let kind = match method == Method::PATCH {
+        true => "application/merge-patch+json",
+        false => "application/json",
+    };
+    let connection = api.connection().await?;
+    let response = connection.begin(method, path, kind, body.to_string()).await?;
+    ensure!(response.status().is_success(), "{path}: {}", response.status());
+    let values = response.headers().get_all("warning").iter();
+    values.map(|value| anyhow::Ok(value.to_str()?)).collect()
+}
+
+#[test]
+fn policies_references_seeds_and_the_profile_warn_when_they_are_set() {
+    side_by_side(async || {
+        let cluster = Cluster::found(binary()).await?;
+        let (member, api) = (&cluster.members[0], cluster.members[0].api()?);
+        let create = async |path: &str, body: Value| warnings(&api, Method::POST, path, &body).await;
+        let patch = async |path: &str, name: &str, body: Value| {
+            warnings(&api, Method::PATCH, &format!("{path}/{name}"), &body).await
+        };
+        let labels = json!({"metadata": {"labels": {"a": "b"}}});
+
+        let containers =
+            json!([{"name": "a", "image": "localhost/shop/web:1"}, {"name": "b", "image": "localhost/other:1"}]);
+        let pod = json!({"metadata": {"name": "a"}, "spec": {"containers": containers}});
+        eventually("the pod", READY, async || {
+            create("/api/v1/namespaces/default/pods", pod.clone()).await
+        })
+        .await?;
+        let policies = "/apis/sekiban.engenho.io/v1alpha1/imagepolicies";
+        let policy = json!({
+            "apiVersion": "sekiban.engenho.io/v1alpha1", "kind": "ImagePolicy", "metadata": {"name": "a"},
+            "spec": {"images": [{"glob": "localhost/shop/**"}], "authorities": [{"key": {"data": KEY}}]},
+        });
+        let said = create(policies, policy).await?;
+        assert!(
+            said.contains("refused") && said.contains("shop/web:1") && !said.contains("other"),
+            "{said}"
+        );
+        assert_eq!(patch(policies, "a", labels.clone()).await?, "");
+        let excluded = json!({"spec": {"excludedNamespaces": ["default"]}});
+        assert_eq!(patch(policies, "a", excluded).await?, "");
+
+        let sources = "/apis/cofre.engenho.io/v1alpha1/namespaces/default/secretsources";
+        let source = json!({
+            "apiVersion": "cofre.engenho.io/v1alpha1", "kind": "SecretSource", "metadata": {"name": "a"},
+            "spec": {"generate": {"type": "token"}},
+        });
+        assert_contains(&create(sources, source).await?, "snapshot save");
+        assert_eq!(patch(sources, "a", labels).await?, "");
+        let rotate = json!({"metadata": {"annotations": {"cofre.engenho.io/rotate": "1"}}});
+        assert_contains(&patch(sources, "a", rotate).await?, "snapshot save");
+
+        let secrets = "/api/v1/namespaces/default/secrets";
+        let metadata = json!({"name": "a", "annotations": {"cofre.engenho.io/references": "true"}});
+        let secret = json!({"metadata": metadata, "stringData": {"a": "cofre://a/a"}});
+        assert_contains(&create(secrets, secret).await?, "the reference itself");
+        assert_eq!(
+            patch(secrets, "a", json!({"stringData": {"b": "cofre://a/b"}})).await?,
+            ""
+        );
+
+        for setting in ["profile hardened", "profile=hardened"] {
+            let output = cli(member, &format!("config set {setting} --dry-run")).await?;
+            assert_contains(&output.stderr, "pss.restricted");
+        }
+        cluster.finish().await
+    });
+}
