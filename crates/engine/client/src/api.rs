@@ -76,7 +76,7 @@ impl Client {
         }
     }
 
-    fn collection(&self, path: String) -> Collection {
+    pub(crate) fn collection(&self, path: String) -> Collection {
         Collection {
             client: self.clone(),
             path,

@@ -26,5 +26,5 @@ pub use client::{Body, BoxError, Client, Payload, WatchGroup, read_body};
 pub use collection::Selector;
 pub use engenho_typed::{Key, Kind};
 pub use error::{Error, Result, Status};
-pub use informer::{Listed, Subscription, Watch, WatchEvent};
+pub use informer::{Listed, Subscription, Watch, WatchEvent, skip_on_panic};
 pub use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, Preconditions};

@@ -371,6 +371,24 @@ async fn undecodable_object_is_reported_and_not_taken_for_deleted() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn object_whose_decoder_panics_is_skipped() {
+    let (client, mut server) = connect();
+    let decode = |json: &[u8]| -> serde_json::Result<ConfigMap> {
+        let map = ConfigMap::from_json(json)?;
+        assert_ne!(map.metadata.name.as_deref(), Some("b"));
+        Ok(map)
+    };
+    let collection = client.collection("/api/v1/configmaps".to_owned());
+    let mut maps = Subscription::new(&collection, Watch::all(), decode);
+    let stream = server.list(&[object("a", 1), object("b", 1)], 1).await;
+    settle().await;
+    assert_eq!(next(&mut maps).await, "[a1 ?b]");
+    assert_eq!(next(&mut maps).await, "undecodable b");
+    stream.send("MODIFIED", &object("a", 2));
+    assert_eq!(next(&mut maps).await, "+a2");
+}
+
+#[tokio::test(start_paused = true)]
 async fn undecodable_successor_does_not_keep_a_deleted_object() {
     let (client, mut server) = connect();
     let mut maps = client.all::<ConfigMap>().watch(Watch::all());

@@ -2,6 +2,7 @@
 
 mod cache;
 mod lines;
+mod panics;
 mod reflector;
 
 use std::any::{Any, TypeId};
@@ -17,6 +18,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::cache::{Cache, Delivery, Snapshot};
+pub use self::panics::skip_on_panic;
 use self::reflector::Reflector;
 use crate::api::Decode;
 use crate::collection::{Collection, Selector};

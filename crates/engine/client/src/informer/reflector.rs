@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 
 use super::cache::{Cache, Entry};
 use super::lines::Lines;
-use super::{Decoder, Object, Watch};
+use super::{Decoder, Object, Watch, panics};
 use crate::client::build;
 use crate::collection::Collection;
 use crate::error::{Error, Result, Status};
@@ -292,7 +292,7 @@ impl Reflector {
 
     /// Decodes an object, or reports why it cannot be decoded.
     fn decode(&self, key: &Key, json: &[u8]) -> Option<Object> {
-        let cause = match (self.decoder)(json) {
+        let cause = match panics::in_decoder(|| (self.decoder)(json)) {
             Ok(object) => return Some(object),
             Err(cause) => cause,
         };

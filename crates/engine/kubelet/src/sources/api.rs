@@ -1,12 +1,14 @@
 //! Pod informer: lists and watches the pods bound to this node.
 
 use std::collections::BTreeSet;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_client::{Client, Selector, Watch, WatchEvent};
+use engenho_client::{Client, Key, Selector, Watch, WatchEvent};
 use engenho_podspec::CONFIG_SOURCE;
 use engenho_podspec::is_static;
+use futures_util::FutureExt as _;
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::mirror_client::MirrorClient;
@@ -86,7 +88,15 @@ impl ApiSource {
         }
     }
 
-    async fn apply(&self, mut pod: Arc<Pod>) {
+    /// Skips a pod whose admission panics. After a restart, the informer would only meet it again.
+    async fn apply(&self, pod: Arc<Pod>) {
+        let key = Key::of_metadata(&pod.metadata);
+        if AssertUnwindSafe(self.dispatch(pod)).catch_unwind().await.is_err() {
+            tracing::error!(kind = "Pod", %key, "informer event handler panicked; skipping the object");
+        }
+    }
+
+    async fn dispatch(&self, mut pod: Arc<Pod>) {
         if is_mirror(&pod) {
             self.mirror_client.observed(&pod);
         } else {

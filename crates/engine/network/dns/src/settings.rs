@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use engenho_client::{Client, Kind, Selector, Subscription, Watch, WatchEvent};
+use engenho_client::{Client, Key, Kind, Selector, Subscription, Watch, WatchEvent, skip_on_panic};
 use k8s_openapi::api::core::v1::{ConfigMap, Event, EventSource, Node, ObjectReference, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use k8s_openapi::jiff::Timestamp;
@@ -165,6 +165,7 @@ async fn track<K: Kind, V: Clone + PartialEq>(
     reduce: impl Fn(&K) -> Option<V>,
     publish: impl Fn(&BTreeMap<String, V>),
 ) {
+    let reduce = |object: &K| skip_on_panic(K::KIND, &Key::of_metadata(object.metadata()), || reduce(object)).flatten();
     let mut values = BTreeMap::<String, V>::new();
     loop {
         let (key, value) = match events.next().await {

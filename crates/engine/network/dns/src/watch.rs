@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use engenho_client::{Client, Kind, Subscription, Watch, WatchEvent};
+use engenho_client::{Client, Key, Kind, Subscription, Watch, WatchEvent, skip_on_panic};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use tokio::sync::watch::Receiver;
 
@@ -49,6 +49,10 @@ async fn follow<K: Kind>(
     shared: &Shared,
     apply: impl Fn(&mut Zone, &K),
 ) {
+    let apply = |object: &K| {
+        let name = Key::of_metadata(object.metadata());
+        skip_on_panic(K::KIND, &name, || apply(&mut shared.zone.write(), object));
+    };
     let mut trouble = false;
     loop {
         match events.next().await {
@@ -56,11 +60,11 @@ async fn follow<K: Kind>(
                 let mut present: HashSet<_> = list.skipped().iter().map(key).collect();
                 for object in list.objects() {
                     present.insert(key(object.metadata()));
-                    apply(&mut shared.zone.write(), &object);
+                    apply(&object);
                 }
                 shared.zone.write().keep(table, &present);
             }
-            WatchEvent::Applied(object) => apply(&mut shared.zone.write(), &object),
+            WatchEvent::Applied(object) => apply(&object),
             WatchEvent::Deleted(object) => shared.zone.write().remove(table, &key(object.metadata())),
             WatchEvent::Failed(error) => {
                 // Log only the first of consecutive errors.

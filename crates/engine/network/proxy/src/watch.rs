@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
-use engenho_client::{Client, Key, Kind, Watch, WatchEvent};
+use engenho_client::{Client, Key, Kind, Watch, WatchEvent, skip_on_panic};
 use foundation::task::{self, Task};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::{Metadata, Resource};
@@ -156,12 +156,10 @@ impl Source {
                     failing = false;
                     converter.list(list.objects(), list.skipped())
                 }
-                WatchEvent::Applied(object) => {
-                    let name = name_of(object.metadata());
-                    converter.uids.remove(&name);
-                    let compact = converter.convert(Arc::unwrap_or_clone(object));
-                    compact.map_or(Update::Gone(name), Update::One)
-                }
+                WatchEvent::Applied(object) => match converter.applied(Arc::unwrap_or_clone(object)) {
+                    Some(update) => update,
+                    None => continue,
+                },
                 WatchEvent::Deleted(object) => {
                     let name = name_of(object.metadata());
                     converter.uids.remove(&name);
@@ -213,12 +211,46 @@ impl<T: CompactObject> Converter<T> {
         Some(compact)
     }
 
+    /// Like [`Self::convert`], but returns the object's identity if the conversion panics.
+    fn try_convert(&mut self, object: T::Object) -> Result<Option<T>, Box<ObjectMeta>> {
+        let key = Key::of_metadata(object.metadata());
+        let identity = ObjectMeta {
+            name: object.metadata().name.clone(),
+            namespace: object.metadata().namespace.clone(),
+            uid: object.metadata().uid.clone(),
+            ..ObjectMeta::default()
+        };
+        skip_on_panic(T::Object::KIND, &key, || self.convert(object)).ok_or_else(|| Box::new(identity))
+    }
+
+    /// Converts a created or changed object. Returns `None` if it keeps its earlier state, as a skipped one does.
+    fn applied(&mut self, object: T::Object) -> Option<Update<T>> {
+        let name = name_of(object.metadata());
+        let before = self.uids.remove(&name);
+        let compact = match self.try_convert(object) {
+            Ok(compact) => compact,
+            Err(metadata) if before == Some(uid_hash(&metadata)) => {
+                self.uids.insert(name, uid_hash(&metadata));
+                return None;
+            }
+            Err(metadata) => T::substitute(&metadata).and_then(|object| self.convert(object)),
+        };
+        Some(compact.map_or(Update::Gone(name), Update::One))
+    }
+
     /// Converts a list. A skipped object keeps its earlier state, unless it was recreated.
     fn list(&mut self, objects: impl Iterator<Item = T::Object>, skipped: &[ObjectMeta]) -> Update<T> {
         let before = std::mem::take(&mut self.uids);
-        let mut all = Vec::from_iter(objects.filter_map(|object| self.convert(object)));
+        let mut all = Vec::new();
+        let mut panicked = Vec::new();
+        for object in objects {
+            match self.try_convert(object) {
+                Ok(compact) => all.extend(compact),
+                Err(metadata) => panicked.push(*metadata),
+            }
+        }
         let mut kept = Vec::new();
-        for metadata in skipped {
+        for metadata in skipped.iter().chain(&panicked) {
             let name = name_of(metadata);
             let uid = uid_hash(metadata);
             if before.get(&name) == Some(&uid) {
@@ -257,6 +289,7 @@ mod tests {
         type Shared = ();
 
         fn new(object: Namespace, _: &str, (): &mut ()) -> Option<Self> {
+            assert!(object.spec.is_none(), "a bug in the conversion");
             Some(Self(name_of(&object.metadata)))
         }
 
@@ -287,6 +320,22 @@ mod tests {
             let update = converter.list(std::iter::empty(), &[metadata("a", "1"), metadata("b", "2")]);
             assert!(update == Update::AllBut(Vec::new(), vec!["n/a".into()]));
         }
+    }
+
+    #[test]
+    fn object_whose_conversion_panics_is_skipped() {
+        let object = |name: &str, panics: bool| Namespace {
+            metadata: metadata(name, "1"),
+            spec: panics.then(Default::default),
+            ..Namespace::default()
+        };
+        let mut converter = Converter::<Named>::new(String::new());
+        assert!(converter.applied(object("a", false)) == Some(Update::One(Named("n/a".into()))));
+        assert!(converter.applied(object("a", true)).is_none());
+        assert!(converter.applied(object("b", true)) == Some(Update::Gone("n/b".into())));
+        let listed = [object("a", true), object("b", true), object("c", false)];
+        let update = converter.list(listed.into_iter(), &[]);
+        assert!(update == Update::AllBut(vec![Named("n/c".into())], vec!["n/a".into()]));
     }
 
     #[test]
