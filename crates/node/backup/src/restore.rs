@@ -233,6 +233,14 @@ impl<'a> Lock<'a> {
     }
 }
 
+/// Returns the names of the voters that a data directory records, or `None` if it cannot be read. After a restore, and
+/// until the member starts, these are the snapshot's.
+pub fn recorded_voters(data_dir: &Path) -> Option<Vec<String>> {
+    let view = member_file(data_dir)?;
+    let voters = view.chain().voters().filter_map(|id| view.chain().member(&id));
+    Some(voters.map(|voter| voter.name.clone()).collect())
+}
+
 fn member_file(data_dir: &Path) -> Option<MembershipView> {
     Some(MemberTrust::load(&OsDisk, &data_dir.join(MEMBER_FILE)).ok()??.0)
 }

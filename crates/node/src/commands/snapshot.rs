@@ -160,10 +160,13 @@ async fn restore(
         );
         confirm("restore", &question, "type `yes` to restore")?;
     }
+    let restored = restore.execute().await?;
+    let voters = offline::recorded_voters(data_dir).unwrap_or_default();
     let outcome = format!(
-        "{}{}",
+        "{}{}\n\n{}",
         may_be_valid(&manifest),
-        describe_restored(&restore.execute().await?)
+        describe_restored(&restored),
+        next_steps(&manifest.member, &voters)
     );
     report(args, &manifest, "restored")?;
     note(&keys);
@@ -171,9 +174,28 @@ async fn restore(
         note(&outcome);
         return Ok(());
     }
-    print(&format!(
-        "\n{outcome}\nRun `engenho up` here, then start the other members."
-    ))
+    print(&format!("\n{outcome}"))
+}
+
+/// Returns how to start the cluster without splitting it. `voters` are those of the snapshot that `member` saved.
+fn next_steps(member: &str, voters: &[String]) -> String {
+    let mut lines = vec![
+        "Run `engenho up` here, or start the service. Then start the other members one at a time, each when the \
+         previous one shows the new epoch in `engenho status`: voters that form their old quorum become a second cluster. \
+         Across NAT, begin with the member whose port is open."
+            .to_owned(),
+        format!("If {member} had another data directory, never start that one again."),
+        "Members that joined after the snapshot need `engenho reset --archive` and a new ticket.".to_owned(),
+    ];
+    if let [voter] = voters
+        && voter != member
+    {
+        lines.push(format!(
+            "warning: {voter} was the only voter, so it would continue as a second cluster; do not start it: run \
+             `engenho reset --archive` there, expel it here, and join it with a new ticket"
+        ));
+    }
+    Vec::from_iter(lines.iter().map(|line| clean(line))).join("\n")
 }
 
 /// Returns the key that wraps the restored keys, from the given provider or else from the replaced member's. Only the
@@ -213,7 +235,8 @@ fn may_be_valid(manifest: &Manifest) -> String {
          Members that still have their data directory apply the revocations, expulsions and rotations again when they \
          start. Check `engenho chain log` and `engenho ticket list` afterwards, \
          and repeat any that is missing. Stored settings return too, such as static \
-         tokens and backup locations: see `engenho config get`, and `engenho upgrade keys list` for release keys.",
+         tokens and backup locations: see `engenho config get`, and `engenho upgrade keys list` for release keys. \
+         Kubeconfigs that were issued later still work, but `engenho kubeconfig list` lacks them: revoke them by serial number.",
         rfc3339(manifest.created_ms / 1000 * 1000)
     )
 }
@@ -314,4 +337,18 @@ fn describe(manifest: &Manifest) -> String {
         lines.push("Warning   saved without a quorum, so it may lack the latest writes".to_owned());
     }
     lines.iter().map(|line| clean(line)).collect::<Vec<_>>().join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restore_warns_of_another_member_that_was_the_only_voter() {
+        let voters = ["n1", "n2", "n3"].map(String::from);
+        assert!(next_steps("n2", &voters[..1]).contains("warning: n1 was the only voter"));
+        for steps in [next_steps("n1", &voters[..1]), next_steps("n4", &voters)] {
+            assert!(steps.contains("one at a time") && !steps.contains("warning"), "{steps}");
+        }
+    }
 }
