@@ -10,6 +10,9 @@ use engenho_snapshot::{EXTENSION, SnapshotFile};
 use revoada::MembershipView;
 use revoada_core::{ClusterId, Hash32};
 
+/// Start of the name of the snapshot that undoes a Kubernetes upgrade.
+const BEFORE_UPGRADE: &str = "before-upgrade.";
+
 /// Returns the snapshots in `dir`, oldest first.
 pub fn list(dir: &Path) -> std::io::Result<Vec<SnapshotFile>> {
     let entries = match std::fs::read_dir(dir) {
@@ -95,6 +98,22 @@ impl Series {
         self.matches(name, &self.suffix())
     }
 
+    /// Returns a name outside every series, so that no release's retention deletes the file. [`expired`] spares only
+    /// what this member can still decrypt, and in S3 only what it still has locally.
+    pub fn name_before_upgrade(&self, unix_ms: u64) -> String {
+        format!(
+            "{BEFORE_UPGRADE}{}.{}{}",
+            self.member,
+            file_time(unix_ms),
+            self.suffix()
+        )
+    }
+
+    pub fn is_before_upgrade(&self, name: &str) -> bool {
+        name.strip_prefix(BEFORE_UPGRADE)
+            .is_some_and(|rest| self.contains(&format!("auto.{rest}")))
+    }
+
     /// Returns true for `auto.MEMBER.TIME.snapshot`. Only its content tells whose snapshot it is.
     pub fn is_unlabelled(&self, name: &str) -> bool {
         self.matches(name, &format!(".{EXTENSION}"))
@@ -140,6 +159,14 @@ mod tests {
         let after = |keep| expired(&positions, keep, 36, |position| versions[*position]);
         assert_eq!(after(2), [&2, &3, &5, &7]);
         assert_eq!(after(5), [&5, &7]);
+    }
+
+    #[test]
+    fn snapshot_before_an_upgrade_is_in_no_series() {
+        let own = series("n1", 1, 1);
+        let name = own.name_before_upgrade(1_800_000_000_123);
+        assert!(own.is_before_upgrade(&name) && !own.contains(&name) && !own.is_unlabelled(&name));
+        assert!(!series("n10", 1, 1).is_before_upgrade(&name) && !own.is_before_upgrade(&own.name(0)));
     }
 
     #[test]

@@ -86,6 +86,14 @@ impl SnapshotSaver for Snapshots {
     fn save_automatic(&self) -> BoxFuture<'_, Result<()>> {
         Snapshots::save_automatic(self)
     }
+
+    fn save_before_upgrade(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let path = self.new_path(Series::name_before_upgrade)?;
+            let passphrase = self.passphrases().await?.first().clone();
+            self.save(path, passphrase).await.map(drop)
+        })
+    }
 }
 
 impl Snapshots {
@@ -186,18 +194,22 @@ impl Snapshots {
         self.results.lock().error = error;
     }
 
-    /// Uploads a snapshot unless it exists in S3, and removes this member's oldest ones there.
+    /// Uploads a snapshot unless it exists in S3. If it is a scheduled one, removes this member's oldest ones there.
     async fn upload(&self, s3: &S3, path: &Path) -> Result<()> {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let series = self.series();
         // A server that is down must raise the alarm at once. The caller retries.
         s3.reset();
-        let mut older = s3.list(&series.prefix()).await?;
-        older.retain(|object| self.is_own(&series, &object.name));
+        let prefix = match series.is_before_upgrade(&name) {
+            true => name.to_string(),
+            false => series.prefix(),
+        };
+        let mut older = s3.list(&prefix).await?;
         if older.extract_if(.., |object| object.name == name).count() == 0 {
             s3.upload(&name, path).await?;
             tracing::info!(url = s3.url(&name), "uploaded a snapshot");
         }
+        older.retain(|object| self.is_own(&series, &object.name));
         // Oldest first, because those are the ones that a bucket no longer locks.
         for object in older.iter().rev().skip(self.config.keep - 1).rev() {
             // The local retention has spared it, to undo an upgrade.
@@ -209,10 +221,15 @@ impl Snapshots {
         Ok(())
     }
 
-    async fn save_and_prune(&self) -> Result<()> {
+    /// Creates the directory, and returns the path of a snapshot that is saved now.
+    fn new_path(&self, name: fn(&Series, u64) -> String) -> Result<PathBuf> {
         let dir = &self.config.dir;
         std::fs::create_dir_all(dir).with_context(|| format!("failed to create {}", dir.display()))?;
-        let path = dir.join(self.series().name(self.member.clock().unix_ms()));
+        Ok(dir.join(name(&self.series(), self.member.clock().unix_ms())))
+    }
+
+    async fn save_and_prune(&self) -> Result<()> {
+        let path = self.new_path(Series::name)?;
         let passphrases = self.passphrases().await?;
         let passphrase = passphrases.first().clone();
         self.save(path.clone(), passphrase.clone()).await?;
@@ -380,22 +397,34 @@ impl Snapshots {
         })
     }
 
-    /// Uploads the newest automatic snapshot, and retries with backoff after a failure.
+    /// Uploads the newest automatic snapshot and those from before an upgrade, and retries with backoff after a failure.
     async fn follow_uploads(&self) {
         let Some(s3) = &self.config.s3 else { return };
-        let (mut uploaded, mut pause) = (None, TICK);
+        let mut uploaded: Vec<SnapshotFile> = Vec::new();
+        let mut pause = TICK;
         let mut backoff = Backoff::new(2 * TICK, PAUSE);
         loop {
             tokio::time::sleep(pause).await;
-            let newest = self.automatic().pop();
-            let Some(saved) = newest.as_ref().filter(|_| newest != uploaded) else {
+            let series = self.series();
+            let mut pending = list(&self.config.dir).unwrap_or_default();
+            pending.retain(|saved| series.is_before_upgrade(saved.name()));
+            pending.extend(self.automatic().pop());
+            uploaded.retain(|saved| pending.contains(saved));
+            pending.retain(|saved| !uploaded.contains(saved));
+            if pending.is_empty() {
                 continue;
-            };
-            let result = self.upload(s3, &saved.path).await;
+            }
+            let mut result = Ok(());
+            for saved in pending {
+                match self.upload(s3, &saved.path).await {
+                    Ok(()) => uploaded.push(saved),
+                    Err(error) => result = Err(error),
+                }
+            }
             self.record_result(&result);
             match result {
                 Ok(()) => {
-                    (uploaded, pause) = (newest, TICK);
+                    pause = TICK;
                     backoff.reset();
                 }
                 Err(_) => pause = backoff.next_delay(),

@@ -199,6 +199,9 @@ pub enum UpgradeCommand {
         /// Only check the members, and list the changes for this cluster's objects
         #[arg(long)]
         dry_run: bool,
+        /// Upgrade even if that stops static pods, or if a workload's new pods would be refused
+        #[arg(long)]
+        force: bool,
         /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,

@@ -28,9 +28,10 @@ pub async fn upgrade(args: UpgradeArgs, flags: &EffectiveConfig, target: &Target
         Some(UpgradeCommand::Kubernetes {
             new_version,
             dry_run,
+            force,
             yes,
             output,
-        }) => return upgrade_kubernetes::run(&client, new_version, dry_run, yes, output.output).await,
+        }) => return upgrade_kubernetes::run(&client, new_version, dry_run, force, yes, output.output).await,
         Some(UpgradeCommand::Abort(output)) => {
             client.upgrade(&UpgradeRequest::Abort).await?;
             output

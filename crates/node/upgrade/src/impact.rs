@@ -13,6 +13,28 @@ use serde_json::Value;
 /// Start of the message for an error in a pod template.
 pub const PODS_REFUSED: &str = "will have its new pods refused";
 
+/// Start of the message for a static pod that the new version stops.
+const STOPPED: &str = "will be stopped";
+
+/// Start of the message for a Node with more such pods than it lists.
+const STOPS_MORE: &str = "will stop";
+
+/// Start of the message for a Node whose static pods are unknown.
+const UNREPORTED: &str = "has not reported its static pods";
+
+/// Returns whether a change stops a pod or prevents its replacement, or may do so.
+///
+/// It reads the message, which members of 0.3.0 word in the same way.
+pub fn stops_pods(change: &ObjectChange) -> bool {
+    let starts = [PODS_REFUSED, STOPPED, STOPS_MORE, UNREPORTED];
+    starts.iter().any(|start| change.message.starts_with(start))
+}
+
+/// Returns whether a change only says that a kubelet has not reported yet, as just after its start.
+pub fn is_unreported(change: &ObjectChange) -> bool {
+    change.message.starts_with(UNREPORTED)
+}
+
 /// Returns the changes to the served kinds and to the operator's feature gates.
 pub fn on_cluster(old: &ClusterSettings, new: &ClusterSettings) -> Vec<String> {
     let [before, after] = [old, new].map(|settings| Catalog::for_version(settings.features.version()));
@@ -55,13 +77,13 @@ pub fn on_static_pods(new: Features, node: &str, kubelet: KubeletReport) -> Vec<
             kind: "Pod".to_owned(),
             namespace,
             name,
-            message: format!("will be stopped: static pods may not reference {resource}; edit its manifest on {node}"),
+            message: format!("{STOPPED}: static pods may not reference {resource}; edit its manifest on {node}"),
         });
     }
     let message = match references.omitted {
         0 if kubelet.kubernetes.is_some() && !kubelet.starting => return changes,
-        0 => "has not reported its static pods: any that reference API objects will be stopped".to_owned(),
-        count => format!("will stop {count} more of its static pods, which reference API objects: see its log"),
+        0 => format!("{UNREPORTED}: any that reference API objects will be stopped"),
+        count => format!("{STOPS_MORE} {count} more of its static pods, which reference API objects: see its log"),
     };
     changes.push(ObjectChange {
         kind: "Node".to_owned(),
@@ -87,7 +109,7 @@ fn objections(features: Features, resource: &Resource, object: &Value) -> Vec<St
     let errors = Validator::new(features).create(group, version, plural, object);
     let warnings = Warner::new(features).create(group, version, plural, object);
     let mut all = Vec::from_iter(errors.iter().map(|error| {
-        let effect = match error.field.contains("template.spec.") {
+        let effect = match error.field.contains("template.spec.") && !is_retired(plural, object) {
             true => PODS_REFUSED,
             false => "could not be created again",
         };
@@ -107,6 +129,18 @@ fn objections(features: Features, resource: &Resource, object: &Value) -> Vec<St
         }
     }
     all
+}
+
+/// Returns true for an earlier revision of a Deployment and for a finished Job. They create no pods, and correcting their
+/// owner leaves them unchanged.
+fn is_retired(plural: &str, object: &Value) -> bool {
+    match plural {
+        "replicasets" => object["spec"]["replicas"] == 0,
+        "jobs" => items(&object["status"]["conditions"]).iter().any(|condition| {
+            matches!(text(&condition["type"]), "Complete" | "Failed") && condition["status"] == "True"
+        }),
+        _ => false,
+    }
 }
 
 fn is_built_in(role: &Value) -> bool {
@@ -150,6 +184,7 @@ mod tests {
             let changes = on_static_pods(new, "n1", report);
             assert_eq!(changes.len(), count);
             assert!(changes[count - 1].message.contains(last), "{changes:?}");
+            assert!(changes.iter().all(stops_pods), "{changes:?}");
         }
         assert!(on_static_pods(new, "n1", kubelet(0)).is_empty());
         let allowed = new.with(Feature::PreventStaticPodAPIReferences, false);
@@ -189,6 +224,12 @@ mod tests {
                     .any(|message| message.starts_with(PODS_REFUSED) && message.contains(field));
                 assert!(is_listed, "{plural} {field}: {found:?}");
             }
+            let mut idle = object;
+            idle["spec"]["replicas"] = json!(0);
+            idle["status"] = json!({"conditions": [{"type": "Complete", "status": "True"}]});
+            let found = on_object(Features::V1_34, new, resource, &idle);
+            let is_refused = found.iter().any(|message| message.starts_with(PODS_REFUSED));
+            assert_eq!(is_refused, !matches!(plural, "replicasets" | "jobs"), "{found:?}");
         }
     }
 

@@ -20,6 +20,7 @@ use revoada::Member;
 use serde_json::Value;
 
 use crate::impact;
+pub use crate::impact::{is_unreported, stops_pods};
 
 /// Maximum number of listed changes to objects. Further ones are only counted.
 const LISTED_MAX: usize = 1000;
@@ -117,7 +118,7 @@ pub fn upgrade<'a>(
             );
             require_restorable(&member_name(member, &member.id()), &voters)?;
             snapshots
-                .save_automatic()
+                .save_before_upgrade()
                 .await
                 .context("failed to save a snapshot first")?;
             let reason = format!(

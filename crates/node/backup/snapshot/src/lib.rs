@@ -22,4 +22,9 @@ pub trait SnapshotSaver: Send + Sync + 'static {
 
     /// Saves a snapshot into the configured directory, and removes this member's oldest ones.
     fn save_automatic(&self) -> BoxFuture<'_, anyhow::Result<()>>;
+
+    /// Saves the snapshot that undoes a Kubernetes upgrade, which retention must never delete.
+    fn save_before_upgrade(&self) -> BoxFuture<'_, anyhow::Result<()>> {
+        self.save_automatic()
+    }
 }

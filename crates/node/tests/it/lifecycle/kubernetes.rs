@@ -108,6 +108,61 @@ fn version_is_raised_under_writes_and_snapshots_keep_theirs() {
 }
 
 #[test]
+fn upgrade_that_stops_pods_needs_force_and_its_snapshot_outlives_its_passphrase() {
+    side_by_side(async || {
+        let mut cluster = Cluster::empty(binary())?;
+        let passphrase = cluster.root().join("pass").to_string_lossy().into_owned();
+        std::fs::write(&passphrase, "correct horse")?;
+        let flags = [
+            "--kubernetes-version=1.34",
+            "--snapshot-interval=1s",
+            "--snapshot-keep=1",
+            "--snapshot-passphrase-file",
+            &passphrase,
+        ];
+        cluster.add(&flags).await?;
+        let member = &cluster.members[0];
+        let pod = json!({"containers": [{"name": "main", "image": "a"}], "hostAliases": [{"ip": "::ffff:192.0.2.1"}]});
+        let deployment = json!({"metadata": {"name": "web"}, "spec": {
+            "replicas": 0,
+            "selector": {"matchLabels": {"a": "b"}},
+            "template": {"metadata": {"labels": {"a": "b"}}, "spec": pod},
+        }});
+        let deployments = "/apis/apps/v1/namespaces/default/deployments";
+        member.api()?.post(deployments, &deployment).await?.want(201)?;
+
+        let refused = member.cli(&["upgrade", "kubernetes", "1.36", "--yes"]).await?;
+        ensure!(refused.refused(4)?.contains("Deployment default/web"));
+        require_version(member, "1.34").await?;
+        let raised = cli_json(member, &["upgrade", "kubernetes", "1.36", "--yes", "--force"]).await?;
+        let before = raised["snapshot"].as_str().context("no snapshot")?;
+
+        std::fs::write(&passphrase, "battery staple")?;
+        // The third has the new passphrase for certain, and the fourth shows that its pruning is over.
+        let mut seen = Vec::new();
+        for _ in 0..4 {
+            let newest = eventually("another snapshot is saved", SETTLED, async || {
+                let listed = cli_json(member, &["snapshot", "list"]).await?;
+                let newest = listed["snapshots"].as_array().and_then(|all| all.last());
+                let newest = newest.context("no snapshots")?["path"].clone();
+                ensure!(!seen.contains(&newest));
+                Ok(newest)
+            })
+            .await?;
+            seen.push(newest);
+        }
+        std::fs::write(&passphrase, "correct horse")?;
+        let manifest = cli_json(
+            member,
+            &["snapshot", "inspect", before, "--passphrase-file", &passphrase],
+        )
+        .await?;
+        ensure!(manifest["kubernetesVersion"] == "1.34", "{manifest}");
+        cluster.finish().await
+    });
+}
+
+#[test]
 fn joiner_inherits_the_settings_and_conflicts_are_refused() {
     side_by_side(async || {
         let mut cluster = Cluster::empty(binary())?;
