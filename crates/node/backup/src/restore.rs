@@ -40,8 +40,9 @@ const IGNORED: [&str; 8] = [
 ];
 
 /// The member's identity, replica and keys, which a restore replaces. `NAME.copy` and `NAME.damaged` belong to `NAME`.
-const STATE: [&str; 13] = [
+const STATE: [&str; 14] = [
     MEMBER_FILE,
+    engenho_host::copied::STAMP_FILE,
     identity::KEY_FILE,
     "raft",
     "replica.id",

@@ -6,6 +6,7 @@ pub mod address_book;
 pub mod addresses;
 pub mod announcer;
 pub mod chain_text;
+pub mod copied;
 pub mod data_dir;
 pub mod escape;
 pub mod failure;

@@ -14,7 +14,7 @@ use engenho_host::failure::refused;
 use engenho_host::machine_info::cache_bytes;
 use engenho_host::paths::Paths;
 use engenho_host::warnings::Warnings;
-use engenho_host::{addresses, identity, listen};
+use engenho_host::{addresses, copied, identity, listen};
 use engenho_images::ImageThreads;
 use engenho_member::api::Stores;
 use engenho_member::keys::KeyStore;
@@ -139,6 +139,9 @@ pub async fn run(
     let stores = Arc::new(Stores::default().scale_watch_cache(cache_bytes));
     let calls = startup.call_handler(&key_store);
     let options = startup.member_options(announcement.clone(), &stores, &calls, &mesh);
+    let warnings = Arc::new(Warnings::with_control_keys(keys::of_control_members()));
+    let copy = copied::warning(data_dir.path()).filter(|_| is_resuming);
+    warnings.set("copied data directory", Vec::from_iter(copy));
     progress.step("starting consensus");
     let start = Member::start(
         options,
@@ -151,7 +154,7 @@ pub async fn run(
     let _halt_guard = HaltGuard::install(&member, stop.clone()).context("failed to start the halt watchdog")?;
     // This is the only place that sets it.
     let _ = calls.member.set(member.clone());
-    let warnings = Arc::new(Warnings::with_control_keys(keys::of_control_members()));
+    copied::stamp(data_dir.path());
     let settings = Settings::new(at_start, &member, &stores, &key_store, &warnings);
     Box::pin(startup.prepare_cluster(&member, &trust, founding, &settings)).await?;
     if is_resuming {
@@ -472,6 +475,7 @@ impl Startup<'_> {
         if let Err(error) = file::replace(&self.data_dir.join(ADDRESS_BOOK), book.as_bytes(), file::PRIVATE) {
             tracing::warn!(%error, "failed to save peer addresses");
         }
+        copied::stamp(self.data_dir.path());
         let stopping = async {
             if ends_container {
                 member.close(LAST_WAIT_MAX).await;

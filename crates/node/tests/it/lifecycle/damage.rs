@@ -127,6 +127,36 @@ fn lone_member_repairs_a_file_or_names_it() {
 }
 
 #[test]
+fn start_from_a_copy_of_the_data_directory_is_reported() {
+    side_by_side(async || {
+        let mut cluster = Cluster::found(binary()).await?;
+        let (copy, member) = (cluster.root().join("copy"), &mut cluster.members[0]);
+        let dir = member.data_dir().to_owned();
+        let is_reported = async |member: &mut MemberProcess| {
+            start(member).await?;
+            let status = member.cli(&["status"]).await?.ok()?;
+            anyhow::Ok(status.contains("started from a copy"))
+        };
+        member.stop(READY).await?;
+        copy_dir(&dir, &copy)?;
+        ensure!(!is_reported(member).await?, "after a stop");
+        member.kill().await?;
+        ensure!(!is_reported(member).await?, "after a crash");
+        member.stop(READY).await?;
+
+        copy_dir(&copy.join("."), &dir)?;
+        ensure!(is_reported(member).await?, "overwritten in place");
+        member.stop(READY).await?;
+        fs::remove_dir_all(&dir)?;
+        copy_dir(&copy, &dir)?;
+        ensure!(is_reported(member).await?, "replaced");
+        member.stop(READY).await?;
+        ensure!(!is_reported(member).await?, "after a restart");
+        cluster.finish().await
+    });
+}
+
+#[test]
 fn damaged_log_is_salvaged_up_to_the_damage() {
     side_by_side(async || {
         let mut cluster = Cluster::found(binary()).await?;
