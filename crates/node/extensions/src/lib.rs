@@ -1,5 +1,6 @@
 //! engenho's own kinds and their admission plugins, as extensions of the API server.
 
+mod host_peer;
 mod level;
 
 use std::sync::Arc;
@@ -40,6 +41,7 @@ pub fn all(member: &Member, images: Arc<dyn ImageAccess>, chain: ChainKinds) -> 
             Arc::new(engenho_caixa::Validation),
             Arc::new(engenho_helm::Admission(format_level.clone())),
             Arc::new(engenho_provisioner::Admission(format_level)),
+            Arc::new(host_peer::HostPeer),
             // After the others, so that an invalid object changes nothing.
             Arc::new(level::RequiredLevel(member.clone())),
         ],

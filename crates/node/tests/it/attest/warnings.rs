@@ -84,3 +84,59 @@ fn policies_references_seeds_and_the_profile_warn_when_they_are_set() {
         cluster.finish().await
     });
 }
+
+#[test]
+fn service_that_lets_outsiders_past_the_host_peer_warns_in_either_order() {
+    side_by_side(async || {
+        let cluster = Cluster::found(binary()).await?;
+        let api = cluster.members[0].api()?;
+        let services = "/api/v1/namespaces/default/services";
+        let policies = "/apis/networking.k8s.io/v1/namespaces/default/networkpolicies";
+        let create = async |path: &str, spec: &Value, changes: &Value| {
+            let mut object = json!({"metadata": {"name": "site"}, "spec": spec});
+            for (key, value) in changes.as_object().into_iter().flatten() {
+                object["spec"][key] = value.clone();
+            }
+            warnings(&api, Method::POST, path, &object).await
+        };
+        let hosts = json!([{"namespaceSelector": {"matchLabels": {"engenho.io/host-network": "true"}}}]);
+        let policy = json!({"podSelector": {"matchLabels": {"app": "site"}}, "ingress": [{"from": hosts}]});
+        let service = json!({"type": "NodePort", "selector": {"app": "site"}, "ports": [{"port": 80}]});
+        let port = |port: Value| json!({"ingress": [{"from": hosts, "ports": [port]}]});
+        let app = |operator: &str| json!({"podSelector": {"matchExpressions": [{"key": "app", "operator": operator, "values": ["site"]}]}});
+        let same = Value::Null;
+        for (of_service, of_policy, warns) in [
+            (&same, &same, true),
+            (&json!({"type": "LoadBalancer"}), &same, true),
+            (&json!({"type": "ClusterIP", "externalIPs": ["192.0.2.1"]}), &same, true),
+            (&json!({"type": "ClusterIP"}), &same, false),
+            (&json!({"externalTrafficPolicy": "Local"}), &same, false),
+            (&json!({"selector": {"app": "other"}}), &same, false),
+            (&json!({"selector": {"tier": "web"}}), &same, true),
+            (&same, &app("In"), true),
+            (&same, &app("NotIn"), false),
+            (&same, &port(json!({"port": 70, "endPort": 90})), true),
+            (&same, &port(json!({"port": "http"})), true),
+            (&same, &port(json!({"port": 22})), false),
+            (&same, &port(json!({"port": 80, "protocol": "UDP"})), false),
+            (&same, &json!({"ingress": [{"from": [{"podSelector": {}}]}]}), false),
+        ] {
+            let (service, policy) = ((services, &service, of_service), (policies, &policy, of_policy));
+            for [first, second] in [[service, policy], [policy, service]] {
+                let is_warned = |said: String| said.contains("outside clients of the Service site");
+                assert!(!is_warned(create(first.0, first.1, first.2).await?));
+                let said = create(second.0, second.1, second.2).await?;
+                assert_eq!(is_warned(said), warns, "{of_service} {of_policy}");
+                let (labels, path) = (
+                    json!({"metadata": {"labels": {"a": "b"}}}),
+                    format!("{}/site", second.0),
+                );
+                assert!(!is_warned(warnings(&api, Method::PATCH, &path, &labels).await?));
+                for path in [services, policies] {
+                    warnings(&api, Method::DELETE, &format!("{path}/site"), &json!({})).await?;
+                }
+            }
+        }
+        cluster.finish().await
+    });
+}
