@@ -41,6 +41,10 @@ use crate::run::install_guard::{self, SavedFile};
 /// Default data directory of a member that runs as root.
 pub(super) const SYSTEM_DATA_DIR: &str = DATA_DIR;
 
+const NEW_POOL: &str = "when the cluster takes this --lb-pool, LoadBalancer Services, Gateways and Ingresses lose every \
+    address outside it, also those of the nodes: point DNS records and port forwards at the addresses in \
+    `kubectl get service,gateway,ingress -A`";
+
 /// An installation that has passed all checks.
 struct Installation {
     root: Root,
@@ -159,6 +163,10 @@ async fn prepare(root: Root, args: &InstallArgs, given: &EffectiveConfig) -> Res
     }
     changes.environment(&root)?;
     changes.configuration(&root, &configuration)?;
+    let mut changed = changes.all().iter().flat_map(|change| &change.settings);
+    if is_member && changed.any(|setting| setting.key == "lb-pool" && setting.after.is_some()) {
+        warnings.push(NEW_POOL.to_owned());
+    }
     // A member that runs maintains the guard by itself, and without a readable member file the level is unknown.
     let saved = SavedFile::read(&stored)?;
     let is_guard = match &view {

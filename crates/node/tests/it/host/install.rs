@@ -113,6 +113,32 @@ fn data_of_a_newer_release_is_refused_before_any_change() {
 }
 
 #[test]
+fn new_pool_of_a_member_warns_that_addresses_move() {
+    side_by_side(async || {
+        let mut cluster = Cluster::found(binary()).await?;
+        cluster.stop_all(READY).await?;
+        let root = cluster.root().join("image");
+        let warns = async |flags: &[&str]| {
+            let output = in_root(&root, &[&["install", "--init=systemd"], flags].concat()).await?;
+            let warns = output.stderr.contains("lose every address");
+            output.ok().map(|_| warns)
+        };
+        let pool = "--lb-pool=192.0.2.200/30";
+        assert!(!warns(&[pool, "--dry-run"]).await?, "a new cluster has no addresses");
+        let data = root.join("var/lib/engenho");
+        fs::create_dir_all(&data)?;
+        fs::copy(
+            cluster.members[0].data_dir().join("member.bin"),
+            data.join("member.bin"),
+        )?;
+        assert!(warns(&[pool]).await?);
+        assert!(!warns(&[pool, "--zone=a", "--dry-run"]).await?);
+        assert!(warns(&["--lb-pool=192.0.2.204/30", "--dry-run"]).await?);
+        Ok(())
+    });
+}
+
+#[test]
 fn join_secret_is_stored_only_in_a_private_file() {
     side_by_side(async || {
         let dir = tempfile::tempdir()?;
