@@ -18,14 +18,9 @@ pub async fn recover(args: RecoverArgs, data_dir: &Path) -> Result<(), CommandEr
     let client = Client::connect(data_dir).await?;
     let plan = client.recovery_plan(args.force).await?;
     if !args.yes {
-        let question = format!(
-            "This member becomes the only voter of a new epoch. Writes that only the lost members stored are discarded.\n{}\n\
-             Fenced members can never rejoin with their current data.\n{MAY_BE_VALID}",
-            consequences(&plan)
-        );
         confirm(
             "recovery",
-            &question,
+            &question(&plan),
             "type `yes` to recover, or start the lost members again",
         )?;
     }
@@ -43,10 +38,35 @@ pub async fn recover(args: RecoverArgs, data_dir: &Path) -> Result<(), CommandEr
     ))
 }
 
+fn question(plan: &RecoverReply) -> String {
+    format!(
+        "This member becomes the only voter of a new epoch. Writes that only the lost members stored are discarded.\n{}\n\
+         Fenced members can never rejoin with their current data. Check on their machines that they are down: running \
+         members look the same from here if the network or their relay has failed, and can become a second cluster. In \
+         that case, restore the connection instead.\n{MAY_BE_VALID}",
+        consequences(plan)
+    )
+}
+
 fn consequences(plan: &RecoverReply) -> String {
     let list = |names: &[String]| match names.is_empty() {
         true => "none".to_owned(),
         false => names.iter().map(|name| clean(name)).collect::<Vec<_>>().join(", "),
     };
     format!("kept:   {}\nfenced: {}", list(&plan.keep), list(&plan.lost))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn question_warns_that_fenced_members_may_be_running() {
+        let plan = json!({"keep": ["n1"], "lost": ["n2", "vm"]});
+        let asked = question(&serde_json::from_value(plan).unwrap());
+        assert!(
+            asked.contains("fenced: n2, vm") && asked.contains("their relay has failed"),
+            "{asked}"
+        );
+    }
 }
