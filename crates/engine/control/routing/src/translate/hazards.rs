@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use engenho_apimachinery::json;
 use engenho_gateway_config::Mode;
 
 use super::context::Gateway;
@@ -68,7 +69,13 @@ fn open_listener(gateway: &Gateway, listener: &Listener) -> Option<Problem> {
     if !is_raw || listener.refusal.is_some() || !VALIDATION_PORTS.contains(&listener.spec.port) {
         return None;
     }
-    let admits_all = |rule: &Namespaces| rule.from.as_deref() == Some("All");
+    let admits_all = |rule: &Namespaces| match rule.from.as_deref() {
+        Some("Selector") => rule
+            .selector
+            .as_object()
+            .is_some_and(|parts| parts.values().all(json::is_empty)),
+        from => from == Some("All"),
+    };
     let is_foreign = listener.owner.key.namespace != gateway.object.id.key.namespace;
     let field = if is_foreign && admits_all(&gateway.object.spec.allowed_listeners.namespaces) {
         "allowedListeners"

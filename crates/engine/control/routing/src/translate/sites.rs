@@ -254,7 +254,7 @@ sites.warn_denied(id, host, owners);
                         sites.warn_foreign(id, "HostNotOwned", host, owners, "ssl-passthrough has no effect");
                     }
                     (Access::Owner, Some(guest)) => sites.warn(id, "HostShared", || {
-                        format!("the namespace {guest} also serves paths of {host}, but answers no auth-url there: set {SHARE} to choose who may")
+                        format!("the namespace {guest} also serves paths of {host}, but answers no auth-url there, and can take the host if you delete your objects for it: set {SHARE} to choose who may share it")
                     }),
                     _ => {}
                 }

@@ -350,6 +350,17 @@ fn raw_listener_on_a_port_of_cas_is_reported_if_it_admits_all_namespaces() {
         let found = reasons_of(&world.offline.plan(), Kind::Gateway, "infra", "g");
         assert_eq!(found == ["ListenerOpenToAll"], is_open, "{protocol} {port} {from}");
     }
+    for (selector, is_open) in [
+        (json!({}), true),
+        (json!({"matchLabels": {}, "matchExpressions": []}), true),
+        (json!({"matchLabels": {"trusted": "yes"}}), false),
+    ] {
+        let (mut world, mut listeners) = (World::default(), listeners("TLS", 443, "Selector"));
+        listeners[0]["allowedRoutes"]["namespaces"]["selector"] = selector.clone();
+        world.gateway("infra/g", listeners);
+        let found = reasons_of(&world.offline.plan(), Kind::Gateway, "infra", "g");
+        assert_eq!(found == ["ListenerOpenToAll"], is_open, "{selector}");
+    }
 
     let mut world = World::default();
     let spec = json!({
