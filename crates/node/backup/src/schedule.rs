@@ -87,11 +87,11 @@ impl SnapshotSaver for Snapshots {
         Snapshots::save_automatic(self)
     }
 
-    fn save_before_upgrade(&self) -> BoxFuture<'_, Result<()>> {
+    fn save_before_upgrade(&self) -> BoxFuture<'_, Result<Option<PathBuf>>> {
         Box::pin(async move {
             let path = self.new_path(Series::name_before_upgrade)?;
             let passphrase = self.passphrases().await?.first().clone();
-            self.save(path, passphrase).await.map(drop)
+            self.save(path.clone(), passphrase).await.map(|_| Some(path))
         })
     }
 }

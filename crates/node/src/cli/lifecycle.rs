@@ -192,6 +192,7 @@ pub enum UpgradeCommand {
         engenho upgrade kubernetes 1.36 --dry-run\n  \
         engenho upgrade kubernetes 1.36 --yes\n\n\
         Run it on a voter or standby, which saves a snapshot first. Pods keep running.")]
+    #[command(arg = super::force_flag("Upgrade even if that stops static pods, or if a workload's new pods would be refused".to_owned()))]
     Kubernetes {
         /// New Kubernetes version, such as 1.36
         #[arg(value_name = "VERSION")]
@@ -199,9 +200,6 @@ pub enum UpgradeCommand {
         /// Only check the members, and list the changes for this cluster's objects
         #[arg(long)]
         dry_run: bool,
-        /// Upgrade even if that stops static pods, or if a workload's new pods would be refused
-        #[arg(long)]
-        force: bool,
         /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,

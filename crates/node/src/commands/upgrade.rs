@@ -28,10 +28,12 @@ pub async fn upgrade(args: UpgradeArgs, flags: &EffectiveConfig, target: &Target
         Some(UpgradeCommand::Kubernetes {
             new_version,
             dry_run,
-            force,
             yes,
             output,
-        }) => return upgrade_kubernetes::run(&client, new_version, dry_run, force, yes, output.output).await,
+        }) => {
+            let force = flags.values("force") == ["true"];
+            return upgrade_kubernetes::run(&client, new_version, dry_run, force, yes, output.output).await;
+        }
         Some(UpgradeCommand::Abort(output)) => {
             client.upgrade(&UpgradeRequest::Abort).await?;
             output

@@ -117,10 +117,9 @@ pub fn upgrade<'a>(
                     .map(|id| member_name(member, &id)),
             );
             require_restorable(&member_name(member, &member.id()), &voters)?;
-            snapshots
-                .save_before_upgrade()
-                .await
-                .context("failed to save a snapshot first")?;
+            let saved = snapshots.save_before_upgrade().await;
+            let saved = saved.context("failed to save a snapshot first")?;
+            report.snapshot = saved.map(|path| path.display().to_string());
             let reason = format!(
                 "raised by {} at {}",
                 engenho_admin::caller(),

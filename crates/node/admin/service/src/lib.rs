@@ -527,7 +527,6 @@ impl AdminService {
         let upgrade = engenho_upgrade::kubernetes::upgrade(&self.member, &self.local, &*self.snapshots, request);
         let mut report = upgrade.await.map_err(|error| self.failure(error))?;
         if !report.dry_run && report.from != report.to {
-            report.snapshot = self.snapshots.last().last.map(|saved| saved.path.display().to_string());
             report.snapshot_member = Some(member_name(&self.member, &self.member.id()));
         }
         Ok(report)

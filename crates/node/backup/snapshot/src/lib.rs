@@ -5,6 +5,8 @@ mod manifest;
 mod passphrase;
 mod saved;
 
+use std::path::PathBuf;
+
 use futures_util::future::BoxFuture;
 
 pub use foundation::input::Input;
@@ -23,8 +25,9 @@ pub trait SnapshotSaver: Send + Sync + 'static {
     /// Saves a snapshot into the configured directory, and removes this member's oldest ones.
     fn save_automatic(&self) -> BoxFuture<'_, anyhow::Result<()>>;
 
-    /// Saves the snapshot that undoes a Kubernetes upgrade, which retention must never delete.
-    fn save_before_upgrade(&self) -> BoxFuture<'_, anyhow::Result<()>> {
-        self.save_automatic()
+    /// Saves the snapshot that undoes a Kubernetes upgrade, which retention must never delete. Returns its path, if
+    /// that is known.
+    fn save_before_upgrade(&self) -> BoxFuture<'_, anyhow::Result<Option<PathBuf>>> {
+        Box::pin(async move { self.save_automatic().await.map(|()| None) })
     }
 }

@@ -136,6 +136,7 @@ fn upgrade_that_stops_pods_needs_force_and_its_snapshot_outlives_its_passphrase(
         require_version(member, "1.34").await?;
         let raised = cli_json(member, &["upgrade", "kubernetes", "1.36", "--yes", "--force"]).await?;
         let before = raised["snapshot"].as_str().context("no snapshot")?;
+        ensure!(before.contains("/before-upgrade."), "{before}");
 
         std::fs::write(&passphrase, "battery staple")?;
         // The third has the new passphrase for certain, and the fourth shows that its pruning is over.
