@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use engenho_host::data_dir::DataDir;
 use engenho_host::failure::refused;
 use engenho_host::identity;
-use engenho_member::keys::{KeyStore, Protection};
+use engenho_member::keys::{KeyStore, Protection, WRAPPED_PASSPHRASES_FILE};
 use engenho_store::{Op, Store, StoreCommand, StoreOptions};
 use futures_util::future::LocalBoxFuture;
 use revoada::backup::Salvaged;
@@ -78,12 +78,24 @@ pub fn save<'a>(
 pub fn passphrases(data_dir: &Path) -> LocalBoxFuture<'_, Result<Vec<String>>> {
     Box::pin(async move {
         let _lock = DataDir::open(data_dir)?;
-        let identity = identity::load(data_dir).await?;
-        let no_member = || refused(format!("{} holds no member: run this on a voter", data_dir.display()));
-        let owner = identity.ok_or_else(no_member)?.key.member_id();
-        let key_store = KeyStore::open_protected(data_dir, owner, &Protection::Unchanged).await?;
-        Ok(Passphrases::of_key_store(&key_store, data_dir)?.to_lines())
+        let of_member = passphrases_of_member(data_dir).await;
+        // The wrapped file outlasts damage to the member's state, and `reset --data` if the snapshots stay.
+        let wrapped = data_dir.join(WRAPPED_PASSPHRASES_FILE);
+        match of_member.is_err() && wrapped.exists() {
+            true => KeyStore::read_wrapped_passphrases(data_dir)
+                .await
+                .with_context(|| format!("failed to unwrap {}", wrapped.display())),
+            false => of_member,
+        }
     })
+}
+
+async fn passphrases_of_member(data_dir: &Path) -> Result<Vec<String>> {
+    let identity = identity::load(data_dir).await?;
+    let no_member = || refused(format!("{} holds no member: run this on a voter", data_dir.display()));
+    let owner = identity.ok_or_else(no_member)?.key.member_id();
+    let key_store = KeyStore::open_protected(data_dir, owner, &Protection::Unchanged).await?;
+    Ok(Passphrases::of_key_store(&key_store, data_dir)?.to_lines())
 }
 
 fn lost(salvaged: &Salvaged) -> LostWrites {

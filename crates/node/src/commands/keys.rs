@@ -6,7 +6,7 @@ use clap::ValueEnum;
 use engenho_admin::keys::{KeysRequest, KeysStatus};
 use engenho_admin::{Client, Target, is_answered};
 use engenho_backup::offline;
-use engenho_member::keys::KeyStore;
+use engenho_member::keys::{KeyStore, WRAPPED_PASSPHRASES_FILE};
 use revoada_core::rotation::{KeyKinds, Phase};
 use serde_json::json;
 
@@ -30,7 +30,7 @@ pub async fn keys(command: KeysCommand, target: &Target) -> Result<(), CommandEr
     // With a key provider no file has the passphrase, and a restore needs it when the member cannot start.
     if let (KeysCommand::Passphrase { all }, Target::Member(data_dir)) = (&command, target)
         && !is_answered(data_dir)
-        && KeyStore::stored_protection(data_dir).is_some()
+        && (KeyStore::stored_protection(data_dir).is_some() || data_dir.join(WRAPPED_PASSPHRASES_FILE).exists())
     {
         let mut passphrases = offline::passphrases(data_dir).await?;
         if !all {

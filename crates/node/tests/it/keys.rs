@@ -289,6 +289,7 @@ fn restore_keeps_the_keys_wrapped_and_the_later_passphrases() {
         std::fs::write(&key, "1".repeat(32))?;
         let flag = format!("--key-provider=file:{key}");
         cluster.add(&[&flag]).await?;
+        let emptied = MemberProcess::new(binary(), cluster.root(), "emptied");
         let member = cluster.member_mut("n1")?;
         std::fs::write(&list, passphrases(member).await?)?;
         member
@@ -306,6 +307,10 @@ fn restore_keeps_the_keys_wrapped_and_the_later_passphrases() {
         let both = passphrases(member).await?;
         member.stop(READY).await?;
         assert_eq!(passphrases(member).await?, both);
+        // This is all that `reset --data` leaves beside snapshots on another file system.
+        std::fs::create_dir_all(emptied.data_dir())?;
+        std::fs::copy(&wrapped, emptied.data_dir().join("snapshot.passphrase.wrapped"))?;
+        assert_eq!(passphrases(&emptied).await?, both);
 
         let restore = async |member: &MemberProcess, flags: &[&str]| {
             let command = [

@@ -16,6 +16,7 @@ use revoada_core::rotation::KeyVersion;
 use tokio::sync::watch;
 
 use super::file::{KEY_FILE, KeyFile, Protection, read};
+use super::passphrases::WrappedPassphrases;
 use super::{ClusterInfo, ClusterKeys, LoadedKeys, METHOD_INFO, METHOD_MATERIAL};
 use crate::copy;
 
@@ -119,6 +120,15 @@ impl KeyStore {
         Some(Envelope::parse(&raw).map_or(Protection::None, |envelope| {
             Protection::Wrapped(envelope.provider().clone())
         }))
+    }
+
+    /// Returns the wrapped snapshot passphrases in `data_dir`, newest first. It needs neither the keys nor a member.
+    pub fn read_wrapped_passphrases(data_dir: &Path) -> LocalBoxFuture<'_, Result<Vec<String>>> {
+        Box::pin(async move {
+            let mut file = WrappedPassphrases::unopened(data_dir);
+            file.try_open(&Protection::Unchanged).await?;
+            Ok(file.all().to_vec())
+        })
     }
 
     /// Wraps the keys with `data_key` from now on.

@@ -49,7 +49,7 @@ impl WrappedPassphrases {
         }
     }
 
-    async fn try_open(&mut self, protection: &Protection) -> Result<()> {
+    pub async fn try_open(&mut self, protection: &Protection) -> Result<()> {
         if let Some(raw) = read(&self.path)? {
             let envelope = Envelope::parse(&raw).context("the file is damaged")?;
             let (content, data_key) = open_envelope(&envelope, protection).await?;
