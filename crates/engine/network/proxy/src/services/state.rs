@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use engenho_nft::reserved::Reserved;
@@ -50,6 +50,10 @@ pub struct Services {
     laid_out: bool,
     local_node: LocalNode,
     services: BTreeMap<Owner, ServiceInfo>,
+    /// Pairs of a cluster IP and its Service.
+    cluster_ips: BTreeSet<(IpAddr, Owner)>,
+    /// Cluster IPs that were assigned or released since the last [`Services::claim`].
+    reassigned: BTreeSet<IpAddr>,
     slices: BTreeMap<Owner, SliceInfo>,
     /// Pairs of a Service and one of its EndpointSlices.
     slices_of: BTreeSet<(Owner, Owner)>,
@@ -81,6 +85,8 @@ impl Services {
             laid_out: false,
             local_node,
             services: BTreeMap::new(),
+            cluster_ips: BTreeSet::new(),
+            reassigned: BTreeSet::new(),
             slices: BTreeMap::new(),
             slices_of: BTreeSet::new(),
             nodes: BTreeMap::new(),
@@ -104,8 +110,17 @@ impl Services {
         match change {
             Change::Service(update) => {
                 self.seen[0] |= update.is_list();
-                update.apply(&mut self.services, |name, _, _| {
+                let (cluster_ips, reassigned) = (&mut self.cluster_ips, &mut self.reassigned);
+                update.apply(&mut self.services, |name, before, now| {
                     changed.insert(name.clone());
+                    let [before, now] = [before, now].map(|service| service.map_or(&[][..], |it| &it.cluster_ips));
+                    if before != now {
+                        for address in before {
+                            cluster_ips.remove(&(*address, name.clone()));
+                        }
+                        cluster_ips.extend(now.iter().map(|address| (*address, name.clone())));
+                        reassigned.extend(before.iter().chain(now));
+                    }
                 });
             }
             Change::Slice(update) => {
@@ -198,7 +213,12 @@ impl Services {
             desired.claim(&Owner::default(), i64::MIN, self.layout.nft_objects());
             self.laid_out = true;
         }
-        let changed = take(&mut self.changed);
+        let (mut changed, reassigned) = (take(&mut self.changed), take(&mut self.reassigned));
+        if !reassigned.is_empty() {
+            let is_affected = |service: &&ServiceInfo| service.external_ips.iter().any(|ip| reassigned.contains(ip));
+            let affected = self.services.values().filter(is_affected);
+            changed.extend(affected.map(|service| service.name.clone()));
+        }
         let changed = self.oldest_first(changed);
         for name in &changed {
             self.claim_service(name, desired);
@@ -230,6 +250,15 @@ impl Services {
         };
         let mut budget = take(&mut self.budget);
         let slices = self.slices_of(name);
+        // The older of two claims wins, so an external IP would capture the cluster IP of any newer Service.
+        let is_foreign = |address: &IpAddr| self.is_cluster_ip(*address) && !service.cluster_ips.contains(address);
+        let foreign = service.external_ips.iter().copied().find(is_foreign);
+        let trimmed = foreign.map(|_| {
+            let mut trimmed = service.clone();
+            trimmed.external_ips.retain(|address| !is_foreign(address));
+            trimmed
+        });
+        let service = trimmed.as_ref().unwrap_or(service);
         let plan = Plan::new(&self.layout, &self.local_node, &self.reserved, service, &slices);
         let (planned, problem) = match admit(&plan, name, &mut budget) {
             Ok(planned) => {
@@ -237,7 +266,13 @@ impl Services {
                     let message = format!("{frontend} is not forwarded, because {holder} uses it; choose another port");
                     ("PortReserved", message)
                 });
-                (planned, problem)
+                let foreign = foreign.map(|address| {
+                    let message = format!(
+                        "{address} is not forwarded, because it is another Service's cluster IP; remove that external IP"
+                    );
+                    ("ExternalIPInUse", message)
+                });
+                (planned, problem.or(foreign))
             }
             Err(excess) => {
                 let message = format!("the Service is not forwarded, because {excess}");
@@ -263,6 +298,11 @@ impl Services {
             self.warnings.extend(problem.clone());
         }
         self.problems.extend(problem.map(|problem| (name.clone(), problem)));
+    }
+
+    fn is_cluster_ip(&self, address: IpAddr) -> bool {
+        let next = self.cluster_ips.range((address, Owner::default())..).next();
+        next.is_some_and(|(found, _)| *found == address)
     }
 
     /// Returns the problems that are new since the last call.

@@ -648,6 +648,31 @@ fn reserved_ports_are_neither_translated_nor_rejected() {
 }
 
 #[test]
+fn external_ip_does_not_capture_the_cluster_ip_of_a_newer_service() {
+    let spec = json!({"clusterIPs": ["10.96.0.2"], "externalIPs": ["10.96.0.1", "203.0.113.1"],
+        "ports": [{"name": "http", "port": 80}]});
+    let (older, mut newer) = (service("older", spec), web(json!({})));
+    newer["metadata"]["creationTimestamp"] = json!("2026-01-01T00:00:00Z");
+    let mut fixture = Fixture::new(&[older, slice("older", &ready(&["10.1.0.2"]))]);
+    assert_eq!(fixture.ask(POD, "10.96.0.1:80"), "10.1.0.2:8080*");
+
+    fixture.put(&[newer]);
+    assert_eq!(fixture.ask(POD, "10.96.0.1:80"), "refused");
+    fixture.put(&[slice("web", &ready(&["10.1.0.1"]))]);
+    assert_eq!(fixture.ask(POD, "10.96.0.1:80"), "10.1.0.1:8080");
+    assert_eq!(fixture.ask(POD, "203.0.113.1:80"), "10.1.0.2:8080*");
+    let warnings = fixture.services.take_warnings();
+    let warned = Vec::from_iter(warnings.iter().map(|warning| (&*warning.name, warning.reason)));
+    assert_eq!(warned, [("default/older", "ExternalIPInUse")]);
+
+    fixture
+        .services
+        .apply(Change::Service(Update::Gone("default/web".into())));
+    fixture.sync();
+    assert_eq!(fixture.ask(POD, "10.96.0.1:80"), "10.1.0.2:8080*");
+}
+
+#[test]
 fn service_beyond_its_namespaces_limit_is_forwarded_once_there_is_room() {
     let mut fixture = Fixture::new(&[]);
     for number in 0..super::budget::CHAINS_MAX {
