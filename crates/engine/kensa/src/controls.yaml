@@ -353,11 +353,11 @@
   nist: [ac-6]
   review: DefaultNamespace
   remedy: Move the listed pods.
-- controls: {pss.baseline: Active pods meet the baseline standard}
+- controls: {pss.baseline: Active pods outside kube-system meet the baseline standard}
   nist: *pods
   check: {NoPods: BelowBaseline}
   remedy: &pod Correct the listed fields in each pod's template.
-- controls: {pss.restricted: Active pods meet the restricted standard}
+- controls: {pss.restricted: Active pods outside kube-system meet the restricted standard}
   nist: *pods
   check: {NoPods: BelowRestricted}
   remedy: *pod
