@@ -83,10 +83,26 @@ impl DevCluster {
         let all: Vec<_> = self.members.iter().map(ChildMember::mesh).collect();
         if self.members.iter().any(ChildMember::has_state) {
             // An existing cluster needs a quorum of its members before any of them is ready.
-            for member in self.members.iter_mut().filter(|member| member.has_state()) {
-                member.start(spawn, &all, None)?;
+            let newest = self.members.iter().map(ChildMember::recency).max();
+            let mut outdated = Vec::new();
+            for (index, member) in self
+                .members
+                .iter_mut()
+                .enumerate()
+                .filter(|(_, member)| member.has_state())
+            {
+                match member.recency() {
+                    own @ (_, Some(_)) if Some(own) < newest => outdated.push(index),
+                    _ => member.start(spawn, &all, None)?,
+                }
             }
             self.wait_until_first_ready(is_strict).await?;
+            // After a restore, voters that start together regain their old quorum, and stay a second cluster.
+            let epoch = self.last.as_ref().map_or(0, |status| status.cluster.epoch);
+            for index in outdated {
+                self.members[index].start(spawn, &all, None)?;
+                self.wait_until_in_epoch(index, epoch, is_strict).await?;
+            }
         } else if let Some(first) = self.members.first_mut() {
             first.start(spawn, &all, None)?;
             self.wait_until_first_ready(is_strict).await?;
@@ -243,6 +259,29 @@ impl DevCluster {
             }
             self.pause().await;
         }
+    }
+
+    /// Waits until a member has reached `epoch`, or has exited.
+    async fn wait_until_in_epoch(&mut self, index: usize, epoch: u64, is_strict: bool) -> Result<(), CommandError> {
+        let (client, deadline) = (Client::new(&self.members[index].dir), Instant::now() + FIRST_DEADLINE);
+        while self.members[index].is_alive() {
+            let status = tokio::time::timeout(STATUS_DEADLINE, client.status()).await;
+            if matches!(status, Ok(Ok(status)) if status.cluster.epoch >= epoch) {
+                break;
+            }
+            if !is_strict && Instant::now() > deadline {
+                return Err(CommandError::failed(
+                    format!("member {} does not follow the restored one", self.members[index].name),
+                    "run again with --logs to see the members' logs",
+                ));
+            }
+            self.pause().await;
+            self.poll().await;
+            if is_strict {
+                self.require_all_members()?;
+            }
+        }
+        Ok(())
     }
 
     /// Frees the names of the members whose directory was deleted, so that new members can take them.

@@ -10,6 +10,7 @@ use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use engenho_host::failure::FailureKind;
+use engenho_host::identity::latest_epoch;
 use engenho_host::paths::INSTANCE_FILE;
 use foundation::file;
 use rustix::process::{Pid, Signal, kill_process};
@@ -28,6 +29,8 @@ use crate::output::{CommandError, clean};
 
 /// A member's log, in its data directory.
 pub const LOG_FILE: &str = "engenho.log";
+/// The file with which a restore asks the member to begin a new epoch.
+const RECOVERY_FILE: &str = "recovering.json";
 /// Time that a member gets to stop before it is killed.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
 /// Exit status of a member that has left or was expelled, which is no failure of the cluster.
@@ -109,8 +112,8 @@ impl ChildMember {
         let dir = cluster_dir.join(name);
         Self {
             name: name.to_owned(),
-            // This file exists once the member has been in a cluster.
-            has_state: dir.join("admin.kubeconfig").exists(),
+            // The kubeconfig exists once the member has been in a cluster, but a restore removes it.
+            has_state: dir.join("admin.kubeconfig").exists() || latest_epoch(&dir).is_some(),
             kubeconfig: dir.join("admin.kubeconfig"),
             log: dir.join(LOG_FILE),
             dir,
@@ -126,6 +129,12 @@ impl ChildMember {
     /// Returns whether the member was in a cluster in an earlier run.
     pub fn has_state(&self) -> bool {
         self.has_state
+    }
+
+    /// Returns whether the member's next start completes a restore, and its replica's epoch. The greatest value belongs to
+    /// the members that the others must follow.
+    pub fn recency(&self) -> (bool, Option<u64>) {
+        (self.dir.join(RECOVERY_FILE).exists(), latest_epoch(&self.dir))
     }
 
     /// Returns whether the member has been started.

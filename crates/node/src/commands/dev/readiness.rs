@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use engenho_admin::Client;
-use revoada_core::Role;
+use revoada_core::{ClusterId, Role};
 use serde_json::Value;
 
 use super::api_relay::{KUBECONFIG, read_kubeconfig};
@@ -23,6 +23,14 @@ pub(super) struct Readiness<'a> {
     pub has_pods: bool,
     /// A new cluster must also have its voters. Later, the user may have changed the roles.
     pub is_new: bool,
+}
+
+/// The cluster as one ready member sees it.
+#[derive(Clone)]
+struct MemberView {
+    names: Vec<String>,
+    /// The cluster and its epoch. Members that differ in either do not share their writes.
+    history: (ClusterId, u64),
 }
 
 impl Readiness<'_> {
@@ -73,18 +81,22 @@ impl Readiness<'_> {
         let all = Vec::from_iter((1..=self.settings.nodes).map(|number| format!("n{number}")));
         let checked = futures_util::future::join_all(all.iter().map(|name| self.check_member(name))).await;
         let admitted = checked.iter().flatten().next().filter(|_| !self.is_new).cloned();
-        let mut names = Vec::new();
+        let (mut names, mut first) = (Vec::new(), None);
         for (name, result) in all.into_iter().zip(checked) {
-            if admitted.as_ref().is_none_or(|admitted| admitted.contains(&name)) {
-                result?;
+            if admitted.as_ref().is_none_or(|admitted| admitted.names.contains(&name)) {
+                let history = result?.history;
+                let (other, expected) = first.get_or_insert_with(|| (name.clone(), history));
+                ensure!(
+                    history == *expected,
+                    "members {other} and {name} run separate clusters; see `engenho status` on each"
+                );
                 names.push(name);
             }
         }
         Ok(names)
     }
 
-    /// Checks one member, and returns the names of all members that it knows.
-    async fn check_member(&self, name: &str) -> Result<Vec<String>> {
+    async fn check_member(&self, name: &str) -> Result<MemberView> {
         let client = Client::new(&self.dir.join(name));
         let status = match tokio::time::timeout(REQUEST_DEADLINE, client.status()).await {
             Ok(Ok(status)) => status.cluster,
@@ -98,7 +110,10 @@ impl Readiness<'_> {
         let lacks_voters =
             usize::from(self.settings.nodes) >= VOTERS_MIN && (voters < VOTERS_MIN || !status.transitions.is_empty());
         ensure!(!(self.is_new && lacks_voters), "the cluster is still adding voters");
-        Ok(members.iter().map(|member| member.name.clone()).collect())
+        Ok(MemberView {
+            names: members.iter().map(|member| member.name.clone()).collect(),
+            history: (status.cluster_id, status.epoch),
+        })
     }
 }
 

@@ -112,6 +112,39 @@ fn named_cluster_survives_a_lost_member_and_a_stop() {
 }
 
 #[test]
+fn start_after_a_restore_makes_all_members_follow_the_restored_one() {
+    side_by_side(async || {
+        let clusters = Clusters(tempfile::tempdir()?);
+        let created = clusters.json("create a --nodes 3 --runtime none").await?;
+        let (top, dir) = (clusters.0.path().display(), path(&created, "dir")?);
+        std::fs::write(clusters.0.path().join("passphrase"), "a long enough passphrase")?;
+        let snapshot = format!(
+            "{top}/snapshot --passphrase-file {top}/passphrase --data-dir {}/n3",
+            dir.display()
+        );
+        clusters.run(&format!("snapshot save {snapshot}")).await?.ok()?;
+        let api = || ApiClient::from_kubeconfig(path(&created, "kubeconfig")?);
+        support::create(&api()?, "later").await?;
+        clusters.json("stop a").await?;
+        clusters
+            .run(&format!("snapshot restore {snapshot} --replace --yes"))
+            .await?
+            .ok()?;
+        clusters.json("start a").await?;
+        for name in ["n1", "n2", "n3"] {
+            let line = format!("status -o json --data-dir {}", dir.join(name).display());
+            let status: Value = serde_json::from_str(&clusters.run(&line).await?.ok()?)?;
+            assert_eq!(status["epoch"], 2, "{name}: {status}");
+        }
+        api()?
+            .get("/api/v1/namespaces/default/configmaps/later")
+            .await?
+            .want(404)?;
+        Ok(())
+    });
+}
+
+#[test]
 fn delete_spares_other_directories_and_the_default_cluster_of_another_user() {
     side_by_side(async || {
         let clusters = Clusters(tempfile::tempdir()?);
