@@ -16,7 +16,7 @@ pub(crate) mod ip_family;
 pub(crate) mod join_wait;
 mod metrics;
 pub mod reload;
-mod rendezvous;
+pub(crate) mod rendezvous;
 mod serve;
 mod startup;
 

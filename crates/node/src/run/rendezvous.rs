@@ -5,14 +5,15 @@ use std::sync::Arc;
 use anyhow::{Result, bail};
 use engenho_host::data_dir::DataDir;
 use engenho_host::failure::refused;
+use engenho_host::warnings::Warnings;
 use engenho_member::os::{OsClock, OsEntropy};
 use engenho_member::settings::RequestedSettings;
 use foundation::task;
 use revoada::member::{Arrival, Rendezvous};
 use revoada::quic::QuicJoinDialer;
-use revoada::{JoinDialer, Member, RequestedName};
+use revoada::{JoinDialer, Member, MembershipView, RequestedName};
 use revoada_core::chain::Block;
-use revoada_core::join_secret;
+use revoada_core::join_secret::{self, JoinSecret};
 use revoada_core::key::SecretKey;
 use revoada_mesh::quic::JoinListener;
 use revoada_mesh::{AddressSource, Identity, QuicMesh};
@@ -27,6 +28,9 @@ use crate::output::progress::Progress;
 
 /// Maximum number of greetings that wait for an answer.
 const GREETINGS_MAX: usize = 64;
+/// The ways out of [`unknown_secret`].
+pub(crate) const UNKNOWN_SECRET_HINT: &str = "run `engenho join-secret add` to admit the secret's holders to this \
+    cluster, or `engenho reset --archive` to leave it and join theirs";
 
 /// The first start of a machine that has a join secret.
 pub(super) struct FirstStart<'a> {
@@ -122,22 +126,36 @@ pub(super) fn settings_of_member(flags: &EffectiveConfig) -> Option<SecretSettin
     loaded.ok().flatten()
 }
 
-/// Records the secret in a cluster that was just created from it, and warns if it has nothing to do with the cluster.
-pub(super) async fn record(member: &Member, settings: &SecretSettings) -> Result<()> {
-    member.add_founding_secret(&settings.secret).await?;
-    if member
-        .membership_view()
-        .state()
-        .join_secret(&settings.secret.id())
-        .is_none()
-    {
-        tracing::warn!(
-            "the join secret has no effect, because this machine is in cluster {}, which does not know it; run \
-             `engenho join-secret add` to admit its holders, or `engenho reset --archive` to join them",
-            member.cluster().short()
-        );
-    }
+/// Records the secret in a cluster that was just created from it, and warns for as long as the cluster does not know it.
+pub(super) async fn record(member: &Member, secret: &JoinSecret, warnings: &Arc<Warnings>) -> Result<()> {
+    member.add_founding_secret(secret).await?;
+    let (mut views, secret, warnings) = (member.watch_membership_view(), secret.clone(), Arc::clone(warnings));
+    let watching = member.stop_token().run_until_cancelled_owned(async move {
+        loop {
+            let unknown = unknown_secret(&views.borrow_and_update(), &secret);
+            let warning = unknown.map(|cause| format!("{cause}; {UNKNOWN_SECRET_HINT}"));
+            warnings.set("join secret", Vec::from_iter(warning.clone()));
+            if warning.is_none() || views.changed().await.is_err() {
+                return;
+            }
+        }
+    });
+    member.run(task::isolated("join secret check", async {
+        watching.await.unwrap_or(())
+    }));
     Ok(())
+}
+
+/// Describes the mismatch if a member's cluster has never had this secret. The secret's other holders cannot join it.
+pub(crate) fn unknown_secret(view: &MembershipView, secret: &JoinSecret) -> Option<String> {
+    let is_known = view.state().join_secret(&secret.id()).is_some() || secret.has_founded(view.chain().genesis_block());
+    (!is_known).then(|| {
+        format!(
+            "this machine is in cluster {}, which does not know the join secret {}",
+            view.chain().cluster().short(),
+            secret.id().short()
+        )
+    })
 }
 
 /// Gives the mesh the current addresses of the names in `--join-peers`, which containers change at each start. Once is

@@ -161,7 +161,7 @@ pub async fn run(
         rendezvous::resolve_peers(&member, &mesh, &source.effective);
     }
     if let Some(secret) = &secret {
-        let recorded = Box::pin(rendezvous::record(&member, secret)).await;
+        let recorded = Box::pin(rendezvous::record(&member, &secret.secret, &warnings)).await;
         recorded.context("failed to record the join secret in the new cluster")?;
     }
     let _ = calls.settings.set(Arc::clone(&settings));

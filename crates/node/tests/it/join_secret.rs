@@ -17,6 +17,53 @@ async fn waits(member: &MemberProcess, reason: &str) -> Result<()> {
 }
 
 #[test]
+fn secret_that_the_cluster_does_not_know_is_reported_until_it_is_added() {
+    side_by_side(async || {
+        let mut cluster = Cluster::found(binary()).await?;
+        cluster.stop_all(READY).await?;
+        let (file, root) = (cluster.root().join("secret"), cluster.root().join("image"));
+        std::fs::write(&file, run_cli(binary(), &["join-secret", "generate"]).await?.ok()?)?;
+        let (file, data) = (file.display().to_string(), root.join("var/lib/engenho"));
+        let flags = [
+            format!("--join-secret-file={file}"),
+            "--join-peers=127.0.0.1:1".to_owned(),
+        ];
+        let install = async |member: &MemberProcess| {
+            std::fs::create_dir_all(&data)?;
+            std::fs::copy(member.data_dir().join("member.bin"), data.join("member.bin"))?;
+            let root = format!("--root={}", root.display());
+            run_cli(
+                binary(),
+                &["install", "--init=systemd", "--dry-run", &root, &flags[0], &flags[1]],
+            )
+            .await
+        };
+        let (member, unknown) = (&mut cluster.members[0], "does not know the join secret");
+        ensure!(install(member).await?.refused(4)?.contains(unknown));
+
+        member.flags.extend(flags.clone());
+        member.up()?;
+        member.ready(READY).await?;
+        let warns = async |is_expected: bool| {
+            eventually("the warning to change", READY, async || {
+                let status = member.cli(&["status", "-ojson"]).await?.ok()?;
+                ensure!(status.contains(unknown) == is_expected, "{status}");
+                Ok(())
+            })
+            .await
+        };
+        warns(true).await?;
+        member.cli(&["join-secret", "add", &file]).await?.ok()?;
+        warns(false).await?;
+        eventually("install to accept the secret", READY, async || {
+            install(member).await?.ok()
+        })
+        .await?;
+        cluster.finish().await
+    });
+}
+
+#[test]
 fn machines_with_one_secret_form_one_cluster() {
     side_by_side(async || {
         let generated = run_cli(binary(), &["join-secret", "generate", "-o", "json"]).await?;

@@ -156,7 +156,10 @@ async fn prepare(root: Root, args: &InstallArgs, given: &EffectiveConfig) -> Res
         None => {}
     }
     if has_secret {
-        secret::store(&root, given, settings, &mut changes)?;
+        let secret = secret::store(&root, given, settings, &mut changes)?;
+        if let Some((view, secret)) = view.as_ref().zip(secret) {
+            warnings.extend(secret::check(view, &secret)?);
+        }
     } else if !is_member && !configuration.has("ticket-file") && (root.is_live() || !joins) {
         // Peers without a secret, or a secret that the configuration file names.
         join_secret::load(&settings)?;

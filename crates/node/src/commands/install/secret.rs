@@ -3,7 +3,9 @@
 
 use std::path::Path;
 
+use engenho_host::failure::FailureKind;
 use foundation::input;
+use revoada::MembershipView;
 use revoada_core::join_secret::JoinSecret;
 
 use super::changes::{Changes, Kind};
@@ -11,6 +13,7 @@ use super::files::{JOIN_SECRET, Root};
 use crate::cli::EffectiveConfig;
 use crate::cli::join_secret::{self, FILE_KEY, VARIABLE};
 use crate::output::CommandError;
+use crate::run::rendezvous::{UNKNOWN_SECRET_HINT, unknown_secret};
 
 /// Returns whether the command was given a secret to store. A member needs none, so its file may be gone.
 pub fn is_given(given: &EffectiveConfig, is_member: bool) -> bool {
@@ -18,20 +21,21 @@ pub fn is_given(given: &EffectiveConfig, is_member: bool) -> bool {
     std::env::var_os(VARIABLE).is_some() || given.values(FILE_KEY).iter().any(is_usable)
 }
 
-/// Reads the given secret, checks it together with the peers in the merged `settings`, and wants its copy.
+/// Reads the given secret, checks it together with the peers in the merged `settings`, and wants its copy. Returns it.
 pub fn store(
     root: &Root,
     given: &EffectiveConfig,
     mut settings: EffectiveConfig,
     changes: &mut Changes,
-) -> Result<(), CommandError> {
+) -> Result<Option<JoinSecret>, CommandError> {
     let source = |file: &String| match file.as_str() {
         "-" => "/dev/stdin".to_owned(),
         JOIN_SECRET => root.path(JOIN_SECRET).display().to_string(),
         file => file.to_owned(),
     };
     settings.replace(FILE_KEY, given.values(FILE_KEY).iter().map(source).collect());
-    if let Some(loaded) = join_secret::load(&settings)? {
+    let loaded = join_secret::load(&settings)?;
+    if let Some(loaded) = &loaded {
         changes.file(
             root,
             Kind::JoinSecret,
@@ -40,7 +44,20 @@ pub fn store(
             0o600,
         );
     }
-    Ok(())
+    Ok(loaded.map(|loaded| loaded.secret))
+}
+
+/// Refuses a secret that a cluster of one does not know: it would be ready, and never meet the other machines. A member
+/// of a larger cluster may only have missed the secret's addition, so it gets a warning.
+pub fn check(view: &MembershipView, secret: &JoinSecret) -> Result<Option<String>, CommandError> {
+    match unknown_secret(view, secret) {
+        Some(cause) if view.members().len() == 1 => Err(CommandError::new(
+            FailureKind::Refused,
+            format!("{cause}, so nothing was changed"),
+            UNKNOWN_SECRET_HINT,
+        )),
+        unknown => Ok(unknown.map(|cause| format!("{cause}; {UNKNOWN_SECRET_HINT}"))),
+    }
 }
 
 /// Returns the content of the copy. One that has this secret stays as it is written.
