@@ -12,6 +12,8 @@ use crate::protocol::status::Status;
 
 /// Default kubelet port.
 const KUBELET_PORT: u16 = 10_250;
+/// Label of simulated nodes.
+const FAKE_LABEL: &str = "engenho.io/fake";
 /// Node address types, in order of preference.
 const NODE_ADDRESSES: [&str; 3] = ["InternalIP", "ExternalIP", "Hostname"];
 /// Characters that are percent-encoded in a path.
@@ -149,6 +151,13 @@ pub fn pod(pod: &Value, wanted: &ProxyTarget<'_>) -> Result<Backend, Status> {
 
 /// Returns a node's kubelet, or another port of the node. If the host is a name, the caller must check its addresses.
 pub fn node(node: &Value, wanted: &ProxyTarget<'_>) -> Result<Backend, Status> {
+    // Its address is made up, and may belong to a stranger.
+    if node["metadata"]["labels"][FAKE_LABEL] == "true" {
+        let name = wanted.name;
+        return Err(Status::bad_request(format!(
+            "node {name} is simulated: it has no kubelet, and its pods run no container"
+        )));
+    }
     let addresses = items(&node["status"]["addresses"]);
     let of = |kind: &&str| addresses.iter().find(|address| address["type"] == **kind);
     let host = NODE_ADDRESSES

@@ -79,6 +79,16 @@ fn node_backend_defaults_to_the_kubelet() {
 }
 
 #[test]
+fn simulated_node_is_never_dialled() {
+    let fake = json!({"metadata": {"labels": {"engenho.io/fake": "true"}},
+                      "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.1"}]}});
+    for id in ["fake-00000", "fake-00000:9100"] {
+        let (code, text) = message(node(&fake, &wanted(id)));
+        assert!(code == 400 && text.contains("is simulated"), "{text}");
+    }
+}
+
+#[test]
 fn service_backends_are_its_ready_pods() {
     let service = json!({"spec": {"ports": [{"port": 80, "name": "web"}, {"port": 81}]}});
     let name = |id| port_name(Some(&service), &wanted(id)).map(str::to_owned);

@@ -96,7 +96,7 @@ pub(super) fn node(number: u32, features: Features, now_unix_ms: u64) -> Node {
             allocatable: Some(capacity),
             declared_features: (!declared.is_empty()).then_some(declared),
             addresses: Some(vec![
-                address("InternalIP", Ipv4Addr::from(0x6480_0000 | number).to_string()),
+                address("InternalIP", node_address(number)),
                 address("Hostname", name),
             ]),
             conditions: Some(vec![
@@ -188,6 +188,11 @@ fn condition_since(pod: &Pod, kind: &str) -> u64 {
         .map_or(0, times::unix_ms)
 }
 
+/// Returns a node's IP in the reserved 240.0.0.0/8, so that a client that dials it reaches no host on the Internet.
+fn node_address(number: u32) -> String {
+    Ipv4Addr::from(0xf000_0000 | (number & 0x00ff_ffff)).to_string()
+}
+
 /// Derives a pod IP in 100.64.0.0/10 from the Pod's UID. Collisions are possible but rare.
 fn address(pod: &Pod) -> String {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
@@ -251,7 +256,7 @@ fn running(pod: &Pod, now_unix_ms: u64) -> Pod {
         .as_ref()
         .and_then(|spec| spec.node_name.as_deref())
         .and_then(number);
-    let host = Ipv4Addr::from(0x6480_0000 | node.unwrap_or_default()).to_string();
+    let host = node_address(node.unwrap_or_default());
     let status = pod.status.get_or_insert_default();
     status.phase = Some("Running".to_owned());
     status.start_time = Some(now);
