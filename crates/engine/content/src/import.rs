@@ -122,7 +122,7 @@ pub(crate) async fn import(
         }
     }
     let records: BTreeMap<_, _> = stream::iter(lookups).buffered(LOOKUPS_MAX).collect().await;
-    let mut images = BTreeMap::new();
+    let mut images = BTreeMap::<_, Arc<Image>>::new();
     for StagedImage {
         mut image,
         content,
@@ -165,7 +165,13 @@ pub(crate) async fn import(
             drop(claim);
             return Err(inner.abandon(&image, error).await);
         }
-        let image = inner.keep(image, tags).await?;
+        // The stored image may have names from earlier imports and pulls, which are not this import's result.
+        let mut names = image.names.clone();
+        names.extend(images.get(&image.id).into_iter().flat_map(|same| same.names.clone()));
+        let mut image = inner.keep(image, tags).await?;
+        if !names.is_disjoint(&image.names) {
+            Arc::make_mut(&mut image).names.retain(|name| names.contains(name));
+        }
         images.insert(image.id.clone(), image);
     }
     blocking(move |_| {

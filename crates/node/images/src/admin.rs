@@ -259,6 +259,7 @@ async fn import(
     tell: watch::Sender<Progress>,
     warnings: &mut Vec<String>,
 ) -> Result<Vec<String>, Failure> {
+    let given = name.as_ref().map(ToString::to_string);
     let taken = content
         .images()
         .await
@@ -277,7 +278,12 @@ async fn import(
             preparing.spawn_on(&content.threads).await.map_err(failed)?;
         }
     }
-    let name = |image: &Arc<Image>| image.names.first().cloned().unwrap_or_else(|| image.id.to_string());
+    let name = |image: &Arc<Image>| {
+        let name = given.as_ref().and_then(|given| image.names.get(given));
+        name.or(image.names.first())
+            .cloned()
+            .unwrap_or_else(|| image.id.to_string())
+    };
     Ok(taken.iter().map(name).collect())
 }
 

@@ -15,6 +15,20 @@ async fn names(images: &Images, path: &Path) -> Vec<String> {
 }
 
 #[tokio::test]
+async fn import_of_a_stored_image_returns_its_new_name_and_keeps_the_old_one() {
+    if !is_root() {
+        return;
+    }
+    let (files, (_dir, images), image) = (tempfile::tempdir().unwrap(), store(), two_layers(10));
+    for (file, name) in [("first.tar", "example.com/a:1"), ("second.tar", "example.com/a:2")] {
+        let path = files.path().join(file);
+        image.write_docker_archive(&path, &[name]).unwrap();
+        assert_eq!(names(&images, &path).await, [name]);
+    }
+    assert_eq!(images.find("example.com/a:1").unwrap().names.len(), 2);
+}
+
+#[tokio::test]
 async fn archives_and_layouts_are_imported_and_exported() {
     if !is_root() {
         return;
