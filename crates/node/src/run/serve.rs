@@ -14,7 +14,7 @@ use super::ExitReason;
 use super::calls::MeshCallHandler;
 use super::components::{
     AdminSocket, ApiListener, Context, ControlPlane, Credentials, Endpoint, Maintenance, Pods, Readiness, addons,
-    attestation, housekeeping, no_quorum, traffic,
+    attestation, disk_space, housekeeping, no_quorum, traffic,
 };
 use super::exit::ExitSignals;
 use super::metrics::Metrics;
@@ -61,6 +61,7 @@ pub(super) async fn serve(
     let helm = crate::cli::component_flags::helm_options(&cx.settings.started.effective);
     let (control_plane, reloadable) = ControlPlane::start(cx, sockets.api.local_addr()?.port(), &pods, calls, helm)?;
     housekeeping::start(cx, sockets.mesh);
+    disk_space::start(cx);
     attestation::start(cx, &control_plane, &reloadable, &source.effective);
     Reloader::start(cx, source, reloadable, &pods);
     let credentials = Credentials::start(cx, &control_plane);

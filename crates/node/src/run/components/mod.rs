@@ -6,6 +6,7 @@ mod api_listener;
 pub mod attestation;
 mod control_plane;
 mod credentials;
+pub mod disk_space;
 mod endpoint;
 pub mod housekeeping;
 mod maintenance;
