@@ -4,14 +4,16 @@ use std::path::Path;
 use std::sync::Arc;
 
 use engenho_apimachinery::json_selector;
-use engenho_volume_api::local_path::{Config, PATTERN, Root, UNSAFE_PATTERN, expand_pattern, is_known_parameter};
+use engenho_volume_api::local_path::{
+    Config, PATTERN, Root, UNSAFE_PATTERN, check_overlap, expand_pattern, is_known_parameter,
+};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
-use super::plan::{ADOPTED, PROVISIONER, volume_name_for};
-use crate::storage::{PROVISIONED_BY, annotation, claim_ref, name, uid};
+use super::plan::volume_name_for;
+use crate::storage::{annotation, claim_ref, name, uid};
 
 fn parameter<'a>(class: &'a StorageClass, key: &str) -> Option<&'a str> {
     let value = class.parameters.as_ref()?.get(key)?;
@@ -42,32 +44,15 @@ pub(super) fn directory(
         ));
     }
     let directory = format!("{}{below}", root.path);
-    let path = Path::new(&directory);
-    for other in volumes {
-        let Some(theirs) = path_of(other) else { continue };
-        let is_provisioned = annotation(&other.metadata, PROVISIONED_BY) == Some(PROVISIONER)
-            || (annotation(&other.metadata, ADOPTED).is_some() && !Path::new(&root.path).starts_with(theirs));
-        let is_refused = if theirs == path {
-            let is_predecessor = claim_ref(other)
-                .is_some_and(|old| old.namespace == claim.metadata.namespace && old.name == claim.metadata.name);
-            !is_predecessor && !is_unsafe
-        } else {
-            theirs.starts_with(path) || (is_provisioned && path.starts_with(theirs))
-        };
-        if is_refused {
-            return Err(format!(
-                "{directory} overlaps the directory of PersistentVolume {}: rename the claim, or change the path",
-                name(&other.metadata)
-            ));
-        }
-    }
+    let may_share = |other: &PersistentVolume| {
+        let is_predecessor = claim_ref(other)
+            .is_some_and(|old| old.namespace == claim.metadata.namespace && old.name == claim.metadata.name);
+        is_predecessor || is_unsafe
+    };
+    let others = volumes.iter().map(Arc::as_ref);
+    check_overlap(Path::new(&directory), Path::new(&root.path), others, may_share)
+        .map_err(|overlap| format!("{overlap}: rename the claim, or change the path"))?;
     Ok(directory)
-}
-
-fn path_of(volume: &PersistentVolume) -> Option<&Path> {
-    let spec = volume.spec.as_ref()?;
-    let local = spec.local.as_ref().map(|local| &local.path);
-    local.or(spec.host_path.as_ref().map(|host| &host.path)).map(Path::new)
 }
 
 /// Chooses the node of a claim with the binding mode Immediate. The claims of a namespace get the same one, so that a pod

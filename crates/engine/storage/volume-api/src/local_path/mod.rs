@@ -3,6 +3,7 @@
 //! The classes of Rancher's and MicroK8s's provisioners are served as they are, because their fields are immutable.
 
 mod config;
+mod overlap;
 mod pattern;
 
 use std::path::Path;
@@ -12,6 +13,7 @@ use k8s_openapi::api::storage::v1::StorageClass;
 
 use self::config::Layout;
 pub use self::config::{CONFIG_MAP, CONFIG_NAMESPACES, Config};
+pub use self::overlap::{Overlap, check_overlap};
 pub use self::pattern::{check_pattern, expand_pattern};
 
 /// The name of the built-in provisioner.

@@ -174,4 +174,5 @@
     snapshotId: {type: string, description: The ID of the restored restic snapshot.}
     backupTime: {type: string, format: date-time, description: The time of that backup.}
     imageBytes: {type: integer, format: int64, description: The size of the new volume's image.}
+    directory: {type: string, description: The directory of a new local-path volume.}
     task: {type: object, x-kubernetes-preserve-unknown-fields: true, description: The work that a member is doing.}

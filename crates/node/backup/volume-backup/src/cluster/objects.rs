@@ -1,6 +1,7 @@
 //! The objects of `backup.engenho.io`. `kinds.yaml` describes their fields.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use engenho_apimachinery::{duration, storage_key};
 use engenho_controller_runtime::times;
@@ -209,6 +210,8 @@ pub(super) struct RestoreStatus {
     pub snapshot_id: String,
     pub backup_time: Option<Time>,
     pub image_bytes: Option<u64>,
+    /// The place of a local-path volume's data. The class or the configuration may name another by now.
+    pub directory: Option<PathBuf>,
 }
 
 impl<Spec: DeserializeOwned, Own: Default + Serialize + DeserializeOwned> Object<Spec, Own> {

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use engenho_client::Patch;
+use engenho_client::{Patch, Selector};
 use engenho_mounts::local_path::{DEFAULT_ROOT, VolumeLock, directory_of, is_on};
 use engenho_versioned::Format;
 use engenho_volume_api::local_path::{CONFIG_MAP, CONFIG_NAMESPACES, Config, Root};
@@ -27,6 +27,7 @@ use serde_json::json;
 use super::filesystem::{self, Layout, if_found};
 use super::image::{new_spec, parse_bytes, successor};
 use super::import::{ImportLock, Plan, RELEASE_DEADLINE, Replaced};
+use super::populate::{refuse_overlap, retention};
 use super::rebind::{directory_volume, only, wait_for};
 use super::{
     Binding, Kind, LocalNode, Rebound, blocking, has_ended, new_volume_name, reclaim_policy, refusal, unchanged,
@@ -265,11 +266,23 @@ impl LocalNode {
             class: Some(found),
         };
         let old_volume = old.volume.as_deref().context("the claim has no PersistentVolume")?;
+        let mut retained = None;
         let root = if new.kind() == Kind::Directory {
             let config = Box::pin(self.local_path_config()).await?;
             // A repeated command must find its earlier copy.
             let seed = old_volume.uid().unwrap_or_default();
-            Some(directory_root(&new, to, config.as_ref(), (&self.node, &seed))?)
+            let root = directory_root(&new, to, config.as_ref(), (&self.node, &seed))?;
+            let volumes = self.client.all::<PersistentVolume>();
+            let volumes = api::call("list the PersistentVolumes", volumes.list(&Selector::all())).await?;
+            refuse_overlap(&root.join(&name), &volumes)?;
+            // Even an imported directory, in which other volumes may lie, cannot contain its own copy.
+            ensure!(
+                directory_of(old_volume).is_none_or(|old| !root.starts_with(old)),
+                "{} lies in the claim's own directory: choose another class",
+                root.display()
+            );
+            retained = new.class.as_deref().and_then(|class| retention(class, config.as_ref()));
+            Some(root)
         } else {
             self.check_storage().await?;
             None
@@ -287,7 +300,7 @@ impl LocalNode {
         let of_class = new.class.as_ref().and_then(|class| class.reclaim_policy.as_deref());
         let policy = reclaim_policy(old_volume)
             .filter(|policy| *policy == "Retain")
-            .or(of_class);
+            .or(of_class.filter(|_| retained.is_none()));
         let journal = Box::new(Journal {
             name: old.name.clone(),
             claim: (*old.claim).clone(),
@@ -333,6 +346,7 @@ impl LocalNode {
         if volume.is_some_and(|volume| volume.spec.replicas > 1) {
             moved.notes.push(MORE_REPLICAS.to_owned());
         }
+        moved.notes.extend(retained);
         Ok(moved)
     }
 

@@ -14,7 +14,7 @@ use engenho_replica_store::Store;
 use engenho_restic::Repository;
 use engenho_volume_agent::{Directories, missing_disk};
 use engenho_volume_api::VolumeSpec;
-use engenho_volume_api::local_path::{Config, Root};
+use engenho_volume_api::local_path::{Config, MICROK8S, Root, check_overlap};
 use foundation::input;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -107,6 +107,27 @@ pub(crate) fn target(
             })
         }
     }
+}
+
+/// Refuses a new volume's directory that overlaps another's, as the provisioner does.
+pub(crate) fn refuse_overlap<'a>(
+    directory: &Path,
+    volumes: impl IntoIterator<Item = &'a PersistentVolume>,
+) -> Result<()> {
+    let root = directory.parent().unwrap_or(directory);
+    check_overlap(directory, root, volumes, |_| false)
+        .map_err(|overlap| anyhow::anyhow!("{overlap}: change the path of the StorageClass, or use another class"))
+}
+
+/// Returns the reason why a new directory gets the reclaim policy Retain in place of its class's Delete, as it would
+/// from the provisioner.
+pub(crate) fn retention(class: &StorageClass, config: Option<&Config>) -> Option<String> {
+    let is_deleted = class.provisioner != MICROK8S && class.reclaim_policy.as_deref() == Some("Delete");
+    let config = config.filter(|config| is_deleted && config.has_own_teardown())?;
+    Some(format!(
+        "the volume gets the reclaim policy Retain, because your teardown script in {config} does not run, and might \
+         have kept the data: remove the directory yourself after the claim"
+    ))
 }
 
 /// Returns the PersistentVolume of a restored directory.

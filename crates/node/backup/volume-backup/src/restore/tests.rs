@@ -273,3 +273,33 @@ async fn nothing_is_imported_while_the_disk_of_the_images_is_missing() {
     }
     assert!(!world.local.directories.store.exists());
 }
+
+#[tokio::test]
+async fn claim_is_not_moved_into_the_directory_of_a_volume() {
+    // The old directory is deleted after a move, and the new one would go with it.
+    let world = Box::pin(World::new()).await;
+    let class = "/apis/storage.k8s.io/v1/storageclasses/second";
+    let inner = json!(world.directory().join("inner"));
+    world.server.lock().objects.get_mut(class).unwrap()["parameters"]["nodePath"] = inner;
+    let moved = Box::pin(world.local.move_claim(&world.claim, &second_class())).await;
+    let error = moved.unwrap_err().to_string();
+    assert!(
+        error.contains("overlaps the directory of PersistentVolume pvc-now"),
+        "{error}"
+    );
+    assert_eq!(world.rows(), "pvc-now");
+}
+
+#[tokio::test]
+async fn moved_volume_is_retained_if_the_users_teardown_would_not_run() {
+    let world = Box::pin(World::new()).await;
+    let map = json!({"metadata": {"namespace": "kube-system"}, "data": {"teardown": "mv $VOL_DIR /archive"}});
+    let path = "/api/v1/namespaces/kube-system/configmaps/local-path-config";
+    world.server.lock().objects.insert(path.into(), map);
+    let moved = Box::pin(world.local.move_claim(&world.claim, &second_class()))
+        .await
+        .unwrap();
+    assert!(moved.notes.concat().contains("teardown"));
+    let volume = world.server.lock().objects[&format!("{VOLUMES}/{}", moved.volume)].clone();
+    assert_eq!(volume["spec"]["persistentVolumeReclaimPolicy"], "Retain");
+}

@@ -1,5 +1,7 @@
 //! Restores, which populate new claims. A node writes the data, and the leader creates the objects that refer to it.
 
+use std::path::Path;
+
 use engenho_controller_runtime::{EventKind, reference};
 use engenho_host::text::rfc3339;
 use engenho_volume_api::{NodeStorage, Source, Volume, persistent_volume};
@@ -97,6 +99,13 @@ fn advance(
             return Err(("Failed", error));
         };
         (status.phase, status.image_bytes) = (Phase::Binding, outcome.image_bytes);
+        status.directory = match task.work {
+            Work::Restore {
+                target: Target::Directory { path },
+                ..
+            } => Some(path),
+            _ => None,
+        };
         (status.snapshot_id, status.backup_time) = (backup.id, Some(time(backup.time_ms)));
         if let Some(warning) = outcome.warning {
             plan.warn(reference(claim), "RestoreWarning", warning);
@@ -113,10 +122,14 @@ fn advance(
             restore.status.own.phase = Phase::Pending;
             let (repository, choice) = source(view, restore, repositories, backups)?;
             let node = node_for(view, claim, class, repository, plan)?;
+            let target = target(view, claim, class, node)?;
+            if let Target::Directory { path } = &target {
+                refuse_overlap(view, path)?;
+            }
             let work = Work::Restore {
                 claim: restore.claim(&restore.spec.claim_name),
                 choice,
-                target: target(view, claim, class, node)?,
+                target,
             };
             plan.wish(view, Subject::Restore(index), node, repository.name(), work);
             Err((
@@ -270,6 +283,15 @@ fn target(view: &View, claim: &PersistentVolumeClaim, class: &StorageClass, node
     populate::target(claim, class, view.local_path_config.as_ref(), node).map_err(unsupported)
 }
 
+fn refuse_overlap(view: &View, directory: &Path) -> Result<(), Obstacle> {
+    // The claim's own volume may exist before the claim names it.
+    let others = view
+        .persistent_volumes
+        .iter()
+        .filter(|(name, _)| !directory.ends_with(name));
+    populate::refuse_overlap(directory, others.map(|(_, volume)| &**volume)).map_err(unsupported)
+}
+
 /// Creates the objects for the data that a node has written.
 fn bind(
     view: &View,
@@ -284,9 +306,25 @@ fn bind(
     if view.persistent_volumes.contains_key(&name) {
         return waiting("the claim is being bound");
     }
-    let volume = match (target(view, claim, class, &status.node)?, view.volumes.get(&name)) {
+    let written = match (&status.directory, target(view, claim, class, &status.node)) {
+        (Some(path), _) => Target::Directory { path: path.clone() },
+        (None, Ok(Target::Directory { .. })) => {
+            let message = "the StorageClass was replaced during the restore: delete the claim, and create it again";
+            return Err(("UnsupportedClaim", message.to_owned()));
+        }
+        (None, image) => image?,
+    };
+    let volume = match (written, view.volumes.get(&name)) {
         (Target::Directory { path }, _) => {
-            *populate::directory_volume(claim, class, &path, &view.nodes[&status.node]).map_err(unsupported)?
+            // Another volume may have been provisioned meanwhile.
+            refuse_overlap(view, &path)?;
+            let node = &view.nodes[&status.node];
+            let mut volume = *populate::directory_volume(claim, class, &path, node).map_err(unsupported)?;
+            if let Some(reason) = populate::retention(class, view.local_path_config.as_ref()) {
+                volume.spec.get_or_insert_default().persistent_volume_reclaim_policy = Some("Retain".to_owned());
+                plan.warn(reference(claim), "RestoreWarning", reason);
+            }
+            volume
         }
         (Target::Image(mut spec), None) => {
             spec.size_bytes = status.image_bytes.unwrap_or(spec.size_bytes);

@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use engenho_volume_api::local_path::{SHARED, SHARED_NODE};
+use engenho_volume_api::local_path::{Config, SHARED, SHARED_NODE};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use serde::de::DeserializeOwned;
 
@@ -745,4 +745,56 @@ fn shared_volume_is_backed_up_by_the_node_in_charge() {
     world.add(SCHEDULES, "shop", "s", json!({"repositoryName": "r", "interval": "1h"}));
     world.finish("n1", saved("1", &[]));
     assert_eq!(world.phases(), [Phase::Completed]);
+}
+
+/// Returns a world in which the Restore `new` is to fill the claim `copy` below `root`.
+fn restoring_below(root: &str, teardown: &str) -> World {
+    let mut world = World::with_repository(json!({}));
+    configure(&mut world, root, teardown);
+    let source = json!({"dataSourceRef": {"apiGroup": GROUP, "kind": "Restore", "name": "new"}});
+    let name = "shop/copy".parse().unwrap();
+    world.view.claims.insert(name, typed(claim("copy", source)));
+    world.add(
+        RESTORES,
+        "shop",
+        "new",
+        json!({"repositoryName": "r", "claimName": "copy"}),
+    );
+    world
+}
+
+fn configure(world: &mut World, root: &str, teardown: &str) {
+    let paths = json!({"nodePathMap": [{"node": "n1", "paths": [root]}]}).to_string();
+    let data = [("config.json".into(), paths), ("teardown".into(), teardown.into())];
+    world.view.local_path_config = Some(Config::parse("kube-system", &data.into()));
+    Arc::make_mut(world.view.classes.get_mut("local-path").unwrap()).reclaim_policy = Some("Delete".into());
+}
+
+#[test]
+fn restore_never_goes_into_the_directory_of_another_volume() {
+    let world = restoring_below("/v/pvc-data/inner", "");
+    assert_eq!((world.reason("new"), world.task("n1")), ("UnsupportedClaim", None));
+    assert!(world.status("new").to_string().contains("PersistentVolume pvc-data"));
+
+    let mut world = restoring_below("/w/inner", "");
+    world.volume_mut().spec.as_mut().unwrap().local.as_mut().unwrap().path = "/w".into();
+    world.finish("n1", saved("1", &[]));
+    assert_eq!(world.reason("new"), "UnsupportedClaim");
+    assert!(!world.view.persistent_volumes.contains_key("pvc-copy"));
+}
+
+#[test]
+fn restored_volume_has_the_written_directory_and_the_provisioners_policy() {
+    for (teardown, policy) in [("", "Delete"), ("mv $VOL_DIR /archive", "Retain")] {
+        let mut world = restoring_below("/before", teardown);
+        configure(&mut world, "/after", teardown);
+        world.finish("n1", saved("1", &[]));
+        let spec = json!(world.view.persistent_volumes["pvc-copy"].spec);
+        assert_eq!(spec["local"]["path"], "/before/pvc-copy");
+        assert_eq!(spec["persistentVolumeReclaimPolicy"], policy);
+        assert_eq!(
+            world.log.iter().any(|reason| reason == "RestoreWarning"),
+            policy == "Retain"
+        );
+    }
 }
