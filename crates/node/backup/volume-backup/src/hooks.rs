@@ -44,6 +44,22 @@ impl Hook {
         words.any(|word| word == "fsfreeze" || word == "xfs_freeze")
     }
 
+    /// Returns whether the hook's container has `CAP_SYS_ADMIN`, without which no script can freeze a file system.
+    pub fn can_freeze(&self, pod: &Pod) -> bool {
+        let mut containers = pod
+            .spec
+            .iter()
+            .flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
+        let container = containers.find(|container| container.name == self.container);
+        container
+            .and_then(|own| own.security_context.as_ref())
+            .is_some_and(|context| {
+                let mut added = context.capabilities.iter().flat_map(|all| all.add.iter().flatten());
+                context.privileged == Some(true)
+                    || added.any(|name| ["SYS_ADMIN", "CAP_SYS_ADMIN", "ALL"].contains(&&*name.to_ascii_uppercase()))
+            })
+    }
+
     /// Returns false if the hook's container mounts none of the local-path claims `directories`, or if the command
     /// names the path of another claim and none of theirs.
     pub fn may_reach(&self, pod: &Pod, directories: &[&str]) -> bool {
@@ -88,6 +104,12 @@ impl Hooks {
         }
         Ok(hooks)
     }
+}
+
+/// Returns whether an annotation configures a hook.
+pub(crate) fn is_annotation(key: &str) -> bool {
+    key.split_once('/')
+        .is_some_and(|(prefix, _)| PRE.contains(&prefix) || POST.contains(&prefix))
 }
 
 pub(crate) fn uses(pod: &Pod, claim: &str) -> bool {
@@ -233,6 +255,23 @@ pub(crate) mod tests {
             let hook = parse(&pod, PRE).unwrap().unwrap();
             assert_eq!(hook.may_reach(&pod, &["logs"]), may_reach, "{script}");
             assert!(!hook.may_reach(&pod, &["other"]));
+        }
+    }
+
+    #[test]
+    fn only_a_container_with_sys_admin_can_freeze() {
+        for (context, can_freeze) in [
+            (json!(null), false),
+            (
+                json!({"privileged": false, "capabilities": {"add": ["NET_ADMIN"]}}),
+                false,
+            ),
+            (json!({"capabilities": {"add": ["SYS_ADMIN"]}}), true),
+            (json!({"privileged": true}), true),
+        ] {
+            let mut pod = pod(json!({"pre.hook.backup.engenho.io/command": "script"}));
+            pod.spec.as_mut().unwrap().containers[0].security_context = serde_json::from_value(context).unwrap();
+            assert_eq!(parse(&pod, PRE).unwrap().unwrap().can_freeze(&pod), can_freeze);
         }
     }
 

@@ -2,13 +2,14 @@
 //!
 //! | Module | Runs on | Purpose |
 //! |---|---|---|
-//! | `admission`, `dispatch` | Every API server | Validation; a node's access to its task and that task's credentials |
+//! | `admission`, `hook_admission`, `dispatch` | Every API server | Validation; a node's access to its task and that task's credentials |
 //! | `controller`, `planner` | The leader | Statuses, tasks for the nodes, new Backups, each claim's [`Ledger`], and the `summary` |
 //! | `report` | Every replica | Alarms from the stored ledgers. They need neither a leader nor a quorum |
 
 mod admission;
 mod controller;
 mod dispatch;
+mod hook_admission;
 mod ledger;
 mod objects;
 mod planner;
@@ -37,6 +38,7 @@ pub(crate) const TASKS_PATH: &str = "/apis/backup.engenho.io/v1alpha1/tasks";
 pub fn install(extensions: &mut Extensions, format_level: Box<dyn Fn() -> u32 + Send + Sync>) {
     extensions.kinds.push(include_str!("kinds.yaml"));
     extensions.admitters.push(Arc::new(admission::Admission(format_level)));
+    extensions.admitters.push(Arc::new(hook_admission::HookAdmission));
     extensions.handlers.push(Arc::new(dispatch::Dispatch));
 }
 

@@ -279,6 +279,27 @@ impl Service {
         Ok(is_required)
     }
 
+    /// Warns of each hook that could freeze the host from a script, which [`Hook::freezes`] cannot see.
+    async fn warn_of_privileged_hooks(&self, source: &Source, hooks: &[Hook]) -> Result<()> {
+        let claim = &source.claim;
+        let pods = self.pods(&claim.namespace, &self.node.name).await?;
+        for hook in hooks {
+            let pod = pods.iter().find(|pod| pod.metadata.uid.as_ref() == Some(&hook.pod_uid));
+            if pod.is_some_and(|pod| hook.can_freeze(pod)) {
+                let message = format!(
+                    "The pre hook of pod {} runs with CAP_SYS_ADMIN. If it calls fsfreeze on this local-path volume, it \
+                     freezes the host's file system: remove that call, or move the claim to the class sized",
+                    hook.pod
+                );
+                tracing::warn!(%claim, pod = hook.pod, "running a backup hook that is able to freeze the host's file system");
+                self.events(source)
+                    .record("Warning", "BackupHookPrivileged", &message)
+                    .await;
+            }
+        }
+        Ok(())
+    }
+
     /// Saves the post hooks, and then runs the pre hooks.
     async fn run_pre_hooks(&self, source: &Source, is_directory: bool, failures: &mut Vec<HookFailure>) -> Result<()> {
         let claim = &source.claim;
@@ -300,6 +321,9 @@ impl Service {
             let refused = post.extract_if(.., |hook| is_refused(hook) && !will_freeze(&hook.pod));
             failures.extend(refused.map(HookFailure::freezing));
             require_success(failures)?;
+        }
+        if is_directory && !pre.is_empty() {
+            Box::pin(self.warn_of_privileged_hooks(source, &pre)).await?;
         }
         if !post.is_empty() {
             ensure!(

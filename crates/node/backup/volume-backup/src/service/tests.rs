@@ -13,6 +13,9 @@ use crate::protocol::{self, Grant, Outcome, Request, Verdict};
 /// The commands that have run. The command `false` fails.
 type Commands = Arc<Mutex<Vec<String>>>;
 
+/// A pre hook whose container is privileged. Its service lists each Event among the commands.
+const PRIVILEGED: &str = "script";
+
 /// Returns a service with one volume, whose pod has the hooks `pre` and `thaw`.
 fn service(dir: &Path, pre: &str, commands: &Commands) -> Arc<Service> {
     service_with(dir, pre, commands, &json!({}))
@@ -25,10 +28,13 @@ fn service_with(dir: &Path, pre: &str, commands: &Commands, annotations: &serde_
     std::fs::create_dir_all(&records).unwrap();
     let record = json!({"path": path, "isDeleted": false, "claim": "shop/data"});
     std::fs::write(records.join("pvc-u.json"), record.to_string()).unwrap();
-    let pod = crate::hooks::tests::pod(json!({
+    let mut pod = json!(crate::hooks::tests::pod(json!({
         "pre.hook.backup.velero.io/command": pre,
         "post.hook.backup.velero.io/command": "thaw",
-    }));
+    })));
+    let is_privileged = pre == PRIVILEGED;
+    pod["spec"]["containers"][0]["securityContext"] = json!({"privileged": is_privileged});
+    let events = Arc::clone(commands);
     let on_node = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["n1"]}]});
     let metadata = json!({"name": "pvc-u", "annotations": annotations});
     let volume = json!({"metadata": metadata, "status": {"phase": "Bound"}, "spec": {
@@ -36,6 +42,9 @@ fn service_with(dir: &Path, pre: &str, commands: &Commands, annotations: &serde_
         "accessModes": ["ReadWriteOnce"], "nodeAffinity": {"required": {"nodeSelectorTerms": [on_node]}},
     }});
     let server = tower::service_fn(move |request: http::Request<kube::client::Body>| {
+        if is_privileged && request.uri().path().ends_with("/events") {
+            events.lock().push("Event".to_owned());
+        }
         let body = match request.uri().path().rsplit('/').next() {
             Some("pvc-u") => volume.clone(),
             Some("pods") => json!({"apiVersion": "v1", "kind": "PodList", "metadata": {}, "items": [pod]}),
@@ -180,4 +189,11 @@ async fn volume_of_an_unfinished_import_is_left_out_of_the_schedule() {
         let (_, bound) = service.find(&"shop/data".parse().unwrap()).await.unwrap().unwrap();
         assert_eq!(bound.opts_out, is_left_out);
     }
+}
+
+#[tokio::test]
+async fn privileged_hook_on_a_local_path_volume_is_warned_of_before_it_runs() {
+    let (dir, commands) = (tempfile::tempdir().unwrap(), Commands::default());
+    let (_client, _, grant) = begin(service(dir.path(), PRIVILEGED, &commands)).await;
+    assert_eq!(*commands.lock(), ["Event", PRIVILEGED], "{grant:?}");
 }
