@@ -209,6 +209,18 @@ impl ReplicaSource for MemberReplicas {
         self.shared.trust.guard.record_replication(Duration::ZERO);
     }
 
+    fn halt_for_lost_entry(&self, leader: MemberId, index: u64) {
+        let membership = self.shared.trust.membership_view();
+        let record = membership.chain().member(&leader);
+        let name = record.map_or_else(|| leader.short(), |member| member.name.clone());
+        self.shared.halt(format!(
+            "the leader {name} lacks acknowledged writes that this member has (log index {index}), so a voter was started \
+             from an old copy of its data directory or a VM snapshot: stop this member and run `engenho snapshot save` \
+             here to keep those writes; then restore that snapshot, or, to go on without them, {}",
+            super::departure::REJOIN
+        ));
+    }
+
     async fn start_for(&self, peer: MemberId, epoch: u64) -> Result<Arc<Replica>, String> {
         let shared = &self.shared;
         if shared.stop.is_cancelled() || shared.faults.is_halted() {

@@ -142,6 +142,12 @@ impl LogStore {
         self.last_index().is_none() && self.log.state(SLOT_VOTE).is_none()
     }
 
+    /// Returns the term of the stored vote.
+    pub(super) fn term(&self) -> io::Result<u64> {
+        let vote = self.slot::<Vote>(SLOT_VOTE, "vote")?;
+        Ok(vote.map_or(0, |vote| vote.leader_id.term))
+    }
+
     /// Returns the identity, if one was stored.
     pub fn identity(&self) -> io::Result<Option<LogIdentity>> {
         let raw = self.log.state(SLOT_IDENTITY);

@@ -37,6 +37,9 @@ pub trait ReplicaSource: Send + Sync + 'static {
     /// Records that a message from a leader just arrived.
     fn record_leader_contact(&self);
 
+    /// Halts the member, because `leader` has another entry at `index` than the one that was committed here.
+    fn halt_for_lost_entry(&self, leader: MemberId, index: u64);
+
     /// Opens this member's replica because `peer`, which claims to be the leader of `epoch`, is replicating to it.
     async fn start_for(&self, peer: MemberId, epoch: u64) -> Result<Arc<Replica>, String>;
 }
@@ -109,6 +112,37 @@ fn check_sender(source: &impl ReplicaSource, sender: MemberId, vote: &Vote, lead
     }
 }
 
+/// Rejects a leader that lacks committed entries, which a voter with an old copy of its log can elect. openraft assumes
+/// that committed entries match, and would append the leader's history to this one.
+fn check_history(
+    source: &impl ReplicaSource,
+    replica: &Replica,
+    sender: MemberId,
+    rpc: &AppendEntriesRequest<C>,
+) -> Result<(), Status> {
+    let ids = rpc
+        .prev_log_id
+        .into_iter()
+        .chain(rpc.entries.iter().map(|entry| entry.log_id));
+    let Some(conflict) = replica.machine.first_conflict(ids) else {
+        return Ok(());
+    };
+    // A deposed leader may lack entries that were committed after its term. Raft rejects it.
+    if rpc.vote.leader_id.term < replica.store.term().map_err(fatal)? {
+        return Ok(());
+    }
+    // An injected bug must reach the invariant that is to catch it.
+    #[cfg(feature = "mutations")]
+    if sim_mutation::MUTATIONS
+        .iter()
+        .any(|mutation| sim_mutation::is(mutation.name))
+    {
+        return Ok(());
+    }
+    source.halt_for_lost_entry(sender, conflict.index);
+    Err(Status::failed_precondition("the caller lacks committed entries"))
+}
+
 /// Decodes and checks an AppendEntries request, and passes its signatures to the log.
 fn open_append(
     source: &impl ReplicaSource,
@@ -118,6 +152,7 @@ fn open_append(
 ) -> Result<AppendEntriesRequest<C>, Status> {
     let rpc: AppendEntriesRequest<C> = open("append request", &message).map_err(malformed)?;
     check_sender(source, sender, &rpc.vote, true)?;
+    check_history(source, replica, sender, &rpc)?;
     source.record_leader_contact();
     if !replica.network.lease.renew() {
         return Err(Status::unavailable("this replica is preparing for an election"));

@@ -103,6 +103,8 @@ struct Shared {
     snapshots: SnapshotStore,
     view: watch::Sender<Option<Arc<MembershipView>>>,
     applied: watch::Sender<u64>,
+    /// The id of the entry at `applied`. It has its own lock, so that a heartbeat never waits for `inner`.
+    applied_id: Mutex<Option<LogId>>,
     /// The snapshot to be written next.
     due: Mutex<Option<StateSnapshot>>,
     /// The latest state hashes, oldest first.
@@ -129,6 +131,7 @@ impl StateMachine {
                 snapshots,
                 view: watch::Sender::new(None),
                 applied: watch::Sender::new(0),
+                applied_id: Mutex::new(None),
                 due: Mutex::new(None),
                 hashes: Mutex::default(),
                 snapshot_due: Notify::new(),
@@ -176,6 +179,13 @@ impl StateMachine {
     /// Returns the id of the last applied entry.
     pub fn last_applied(&self) -> Option<LogId> {
         self.shared.inner.lock().last_applied
+    }
+
+    /// Returns the first of these ids that cannot be in one log with the last applied entry: it has another term at
+    /// that index, or a later term before it.
+    pub(super) fn first_conflict(&self, mut ids: impl Iterator<Item = LogId>) -> Option<LogId> {
+        let applied = (*self.shared.applied_id.lock())?;
+        ids.find(|id| id.index == applied.index && *id != applied || id.index < applied.index && *id > applied)
     }
 
     /// Waits until the log has grown enough for a snapshot.
@@ -234,6 +244,7 @@ impl StateMachine {
         inner.last_applied = meta.last_log_id;
         inner.membership = meta.membership;
         self.publish(&inner);
+        *self.shared.applied_id.lock() = inner.last_applied;
         self.shared.applied.send_replace(index);
         Ok(())
     }
@@ -503,12 +514,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let (entry, responder) = item?;
             let answer = self.apply_entry(&entry)?;
             self.note_growth(&entry);
-            last = Some(entry.log_id.index);
+            last = Some(entry.log_id);
             if let Some(responder) = responder {
                 answered.push((responder, answer));
             }
         }
-        if let Some(index) = last {
+        if let Some(index) = last.map(|id| id.index) {
+            *self.shared.applied_id.lock() = last;
             self.shared.app.applied(index);
             self.shared.applied.send_replace(index);
         }

@@ -200,3 +200,61 @@ fn damaged_log_is_salvaged_up_to_the_damage() {
         cluster.finish().await
     });
 }
+
+#[test]
+fn member_keeps_the_writes_that_voters_from_old_copies_have_lost() {
+    side_by_side(async || {
+        let mut cluster = Cluster::start(binary(), 3).await?;
+        let root = cluster.root().to_owned();
+        let copy = |member: &MemberProcess| root.join(format!("copy-{}", member.name));
+        // Two histories that elect in the same term have equal log ids, so the copies must be of the last term.
+        let mut attempts = 0..5;
+        let leader = loop {
+            let attempt = attempts.next().context("the cluster keeps electing")?;
+            let (term, leader) = (cluster.settled(READY).await?.term, cluster.leader().await?);
+            for member in cluster.members.iter_mut().filter(|member| member.name != leader) {
+                member.stop(READY).await?;
+                let _ = fs::remove_dir_all(copy(member));
+                copy_dir(member.data_dir(), &copy(member))?;
+                start(member).await?;
+            }
+            let api = cluster.member(&leader)?.api()?;
+            // The committed index reaches the disk only with a later write.
+            for name in ["kept".to_owned(), format!("later-{attempt}"), format!("last-{attempt}")] {
+                create(&api, &name).await?;
+            }
+            if cluster.member(&leader)?.status().await?.term == term {
+                cluster.member_mut(&leader)?.kill().await?;
+                break leader;
+            }
+        };
+        cluster.kill_all().await?;
+        for member in cluster.members.iter_mut().filter(|member| member.name != leader) {
+            fs::remove_dir_all(member.data_dir())?;
+            copy_dir(&copy(member), member.data_dir())?;
+            member.up()?;
+        }
+        for member in cluster.members.iter_mut().filter(|member| member.name != leader) {
+            member.ready(READY).await?;
+        }
+        create(&cluster.running()?.api()?, "forked").await?;
+
+        let member = cluster.member_mut(&leader)?;
+        member.up()?;
+        ensure!(!member.exit(READY).await?.success());
+        let said = member.log_tail(20);
+        ensure!(said.contains("lacks acknowledged writes"), "{said}");
+        let [file, passphrase] = ["saved", "passphrase"].map(|name| root.join(name).to_string_lossy().into_owned());
+        fs::write(&passphrase, "correct horse")?;
+        cli_json(member, &["snapshot", "save", &file, "--passphrase-file", &passphrase]).await?;
+        cluster.stop_all(READY).await?;
+
+        let mut fresh = MemberProcess::new(binary(), &root, "fresh");
+        let restore = ["snapshot", "restore", &file, "--passphrase-file", &passphrase, "--yes"];
+        cli_json(&fresh, &restore).await?;
+        start(&mut fresh).await?;
+        fresh.api()?.get(&config_maps("kept")).await?.want(200)?;
+        cluster.members.push(fresh);
+        cluster.finish().await
+    });
+}
