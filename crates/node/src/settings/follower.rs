@@ -432,7 +432,8 @@ impl Applier {
             return false;
         }
 
-        let ends_turn = self.may_have_turn && record.revision > 0 && settings.is_ready.is_cancelled();
+        let has_turns = settings.replicas.require_level().is_ok();
+        let ends_turn = self.may_have_turn && has_turns && settings.is_ready.is_cancelled();
         if ends_turn && !settings.must_restart.is_cancelled() {
             self.may_have_turn = settings.replicas.end_turn().await.is_err();
         }

@@ -199,7 +199,7 @@ impl Replicas {
         .await
     }
 
-    fn require_level(&self) -> Result<(), Failure> {
+    pub fn require_level(&self) -> Result<(), Failure> {
         if self.member.membership_view().state().level() >= format::STORAGE {
             return Ok(());
         }
@@ -363,15 +363,9 @@ impl Replicas {
         let (turn, revision) = load_turn(storage);
         let (record, _) = self.load(storage)?;
         let holder = self.holder(turn, &record);
-        match holder {
-            Some(holder) if holder != peer => {
-                return Ok(Some(format!(
-                    "{} has not finished its restart",
-                    member_name(&self.member, &holder)
-                )));
-            }
-            _ if record.revision == 0 => return Ok(Some("the cluster has no settings".to_owned())),
-            _ => {}
+        if let Some(other) = holder.filter(|holder| *holder != peer) {
+            let name = member_name(&self.member, &other);
+            return Ok(Some(format!("{name} has not finished its restart")));
         }
         if let Some(reason) = restart::obstacle(&self.member, &self.stores, peer).await {
             return Ok(Some(reason));

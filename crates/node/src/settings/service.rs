@@ -241,6 +241,15 @@ impl Settings {
         own.into_iter().map(edit).collect()
     }
 
+    /// Returns the reason that `install` must not restart this member yet. Only a voter has to wait.
+    async fn take_voter_turn(&self) -> Result<Option<String>, Failure> {
+        if !self.member.membership_view().config().votes(&self.member.id()) {
+            return Ok(None);
+        }
+        self.replicas.require_level()?;
+        self.replicas.take_turn().await
+    }
+
     async fn raw(&self, key: &str) -> Result<String, Failure> {
         keys::require(key)?;
         if keys::is_secret(key) {
@@ -263,11 +272,17 @@ impl SettingsApi for Settings {
 
     fn request<'a>(&'a self, body: &'a [u8], is_local: bool) -> BoxFuture<'a, Result<Bytes, Failure>> {
         Box::pin(async move {
-            self.require_control()?;
             let usage = |message: &str| failure(FailureKind::Usage, message);
-            let request = serde_json::from_slice(body)
+            let request = serde_json::from_slice(body);
+            // A witness takes turns too.
+            if !matches!(request, Ok(Request::TakeTurn)) {
+                self.require_control()?;
+            }
+            let request = request
                 .map_err(|_| usage("failed to decode the request: use the same version of engenho as the member"))?;
             let (edits, dry_run) = match request {
+                Request::TakeTurn if is_local => return encode(&self.take_voter_turn().await?),
+                Request::TakeTurn => return Err(usage("only a member's own socket takes its turn to restart")),
                 Request::Raw { key } => return encode(&self.raw(&key).await?),
                 Request::Edit { edits, dry_run } => (edits, dry_run),
                 Request::Adopt { keys, dry_run } if is_local => (self.adopted(&keys)?, dry_run),

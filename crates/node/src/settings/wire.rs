@@ -18,6 +18,8 @@ pub enum Request {
     Adopt { keys: Vec<String>, dry_run: bool },
     /// Returns the text of a value that is no secret.
     Raw { key: String },
+    /// Asks for the member's turn to restart. Returns null, or the reason to wait.
+    TakeTurn,
 }
 
 /// The result of a write.

@@ -12,6 +12,7 @@ mod secret;
 mod service;
 mod settings;
 mod stop_timeout;
+mod turn;
 mod uninstall;
 mod uninstall_source;
 
@@ -61,6 +62,8 @@ struct Installation {
     service: Option<Service>,
     /// The start or restart that the service needs.
     action: Option<Action>,
+    /// The restart must not coincide with that of another voter.
+    needs_turn: bool,
     warnings: Vec<String>,
 }
 
@@ -79,12 +82,16 @@ async fn run(args: InstallArgs, given: &EffectiveConfig) -> Result<(), CommandEr
     let mut installation = prepare(root, &args, given).await?;
     let is_set = |flag| given.values(flag) == ["true"];
     let report = Report::new(given.values("output") == ["json"], is_set("dry-run"));
+    let wait = given.values("wait").first().and_then(|text| text.parse().ok());
+    let wait = wait.map(|Seconds(seconds)| Duration::from_secs(seconds));
     if !is_set("dry-run") {
+        if installation.needs_turn {
+            let warning = turn::take(&installation.data_dir, wait).await?;
+            installation.warnings.extend(warning);
+        }
         installation.apply()?;
     }
     report.changes(&installation)?;
-    let wait = given.values("wait").first().and_then(|text| text.parse().ok());
-    let wait = wait.map(|Seconds(seconds)| Duration::from_secs(seconds));
     let outcome = if is_set("dry-run") {
         Outcome::unchecked(State::DryRun)
     } else if !starts {
@@ -206,7 +213,11 @@ async fn prepare(root: Root, args: &InstallArgs, given: &EffectiveConfig) -> Res
             warnings.push("the running member is not restarted: run `engenho install` without --no-start".to_owned());
         }
     }
+    // With fewer voters, every restart interrupts the quorum.
+    let can_keep_quorum = view.as_ref().is_some_and(|view| view.config().voters.len() >= 3);
+    let is_answered = service.as_ref().is_some_and(Service::has_status);
     Ok(Installation {
+        needs_turn: action == Some(Action::Restart) && can_keep_quorum && is_answered,
         joins,
         signer,
         root,

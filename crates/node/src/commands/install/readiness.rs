@@ -16,7 +16,7 @@ use crate::output::CommandError;
 use crate::run::join_wait;
 
 /// Length of the wait without `--wait`.
-const DEFAULT_WAIT: Duration = Duration::from_secs(180);
+pub(super) const DEFAULT_WAIT: Duration = Duration::from_secs(180);
 const POLL: Duration = Duration::from_millis(500);
 
 /// The member's state at the end of the command. Scripts rely on the serialised names.

@@ -79,6 +79,11 @@ impl Service {
         self.state != ServiceState::Running
     }
 
+    /// Returns whether the member has reported its status.
+    pub fn has_status(&self) -> bool {
+        self.status.is_some()
+    }
+
     /// Returns whether the member runs another binary than this one.
     pub fn has_other_binary(&self) -> bool {
         self.has_other_binary

@@ -4,8 +4,8 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use anyhow::Result;
-use engenho_harness::{CliOutput, Cluster, run_cli};
+use anyhow::{Result, ensure};
+use engenho_harness::{CliOutput, Cluster, MemberProcess, eventually, run_cli};
 use serde_json::{Value, json};
 
 use crate::support::{READY, binary, side_by_side};
@@ -279,6 +279,36 @@ fn node_restarts_after_its_ticket_file_is_removed() {
             node.stop(READY).await?;
             let _ = fs::remove_file(&file);
         }
+        cluster.finish().await
+    });
+}
+
+#[test]
+fn voters_take_turns_to_restart() {
+    side_by_side(async || {
+        let mut cluster = Cluster::start(binary(), 3).await?;
+        cluster.settled(READY).await?;
+        // The request that `install` sends before it changes anything.
+        let ask = async |member: &MemberProcess| {
+            let client = engenho_admin::Client::new(member.data_dir());
+            anyhow::Ok(client.request_settings::<Option<String>>(&"takeTurn").await?)
+        };
+        let expect = async |member: &MemberProcess, wanted: Option<&str>| {
+            eventually("the answer to a request for the turn", READY, async || {
+                let reason = ask(member).await?;
+                ensure!(reason.as_deref() == wanted, "{reason:?}");
+                Ok(())
+            })
+            .await
+        };
+        expect(&cluster.members[1], None).await?;
+        let waiting = format!("{} has not finished its restart", cluster.members[1].name);
+        assert_eq!(ask(&cluster.members[2]).await?.as_ref(), Some(&waiting));
+        cluster.members[1].stop(READY).await?;
+        expect(&cluster.members[2], Some(&waiting)).await?;
+        cluster.members[1].up()?;
+        cluster.members[1].ready(READY).await?;
+        expect(&cluster.members[2], None).await?;
         cluster.finish().await
     });
 }

@@ -1,0 +1,55 @@
+//! The wait for a voter's turn to restart, so that `install` on all machines at once keeps the quorum.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use engenho_admin::{Client, ClientError};
+use engenho_host::failure::FailureKind;
+
+use super::readiness::DEFAULT_WAIT;
+use crate::commands::snapshot::note;
+use crate::output::{CommandError, clean};
+use crate::settings::wire::Request;
+
+const POLL: Duration = Duration::from_millis(500);
+/// Failures for this long are no election. The restart may be their repair, so it goes ahead.
+const FAILURES_MAX: Duration = Duration::from_secs(15);
+
+/// Waits for the turn, which the restarted member ends once it is ready. Returns a warning if there are no turns.
+pub async fn take(data_dir: &Path, patience: Option<Duration>) -> Result<Option<String>, CommandError> {
+    let client = Client::new(data_dir);
+    let started = Instant::now();
+    let (mut answered, mut shown) = (started, String::new());
+    loop {
+        match client.request_settings::<Option<String>>(&Request::TakeTurn).await {
+            Ok(None) => return Ok(None),
+            Ok(Some(reason)) if started.elapsed() >= patience.unwrap_or(DEFAULT_WAIT) => {
+                return Err(CommandError::new(
+                    FailureKind::Refused,
+                    format!("the member needs a restart, but {reason}, so nothing was changed"),
+                    "see `engenho status`; to restart it anyway, pass --no-start and restart the service yourself",
+                ));
+            }
+            Ok(Some(reason)) => {
+                answered = Instant::now();
+                if reason != shown {
+                    note(&format!("waiting to restart the member: {}", clean(&reason)));
+                    shown = reason;
+                }
+            }
+            // An older release does not know the request, and a lower format level refuses it.
+            Err(ClientError::Failed(failure)) if matches!(failure.kind, FailureKind::Usage | FailureKind::Refused) => {
+                let warning = "voters take turns to restart only after `engenho upgrade finalize`: until then, run \
+                               `engenho install` on one machine at a time";
+                return Ok(Some(warning.to_owned()));
+            }
+            Err(error) if answered.elapsed() >= FAILURES_MAX => {
+                return Ok(Some(format!(
+                    "the member restarts without waiting for the other voters: {error}"
+                )));
+            }
+            Err(_) => {}
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
