@@ -45,6 +45,9 @@ impl Admitter for Admission {
         if write.resource().group == GROUP && !api::has_crds(&write.server()) {
             api::normalize(new);
         }
+        if write.resource().group.is_empty() {
+            releases::mark_record(write, new).await?;
+        }
         Ok(())
     }
 
@@ -186,6 +189,9 @@ async fn admit(write: &Write<'_>, new: &Value) -> Result<TxnExtras, Status> {
     }
     if is_chart && !by_admin && !object::is_terminating(new) {
         releases::check_rival(write, Chart(new))?;
+    }
+    if is_chart && write.user().user != CONTROLLERS {
+        releases::check_takeover(write, Chart(new))?;
     }
     // A manifest that was saved with the annotation must not approve others' objects when it is created again.
     let approves_all = is_chart && !old.is_null() && differs(APPROVE) && object::annotation(new, APPROVE).is_some();

@@ -250,3 +250,35 @@ async fn approval_before_the_import_is_finished_runs_helm_only_after_a_change() 
         cluster.restarted().await.expect(reason, "").await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn record_that_a_tenant_wrote_first_is_refused_until_an_administrator_accepts_it() {
+    let unmark = json!({"metadata": {"annotations": null}});
+    for name in ["sh.helm.release.v1.web.v1", "found-by-label"] {
+        let cluster = Cluster::new().await;
+        let (tenant, path) = (cluster.tenant("ann", &[""]).await, format!("{SECRETS}/{name}"));
+        let mut written = record(1, "deployed");
+        written["metadata"]["name"] = name.into();
+        tenant.create(SECRETS, &written).await.unwrap();
+        let expect_refusal = async || {
+            let (code, status) = Box::pin(cluster.world.send("POST", CHARTS, chart(json!({})))).await;
+            let message = text(&status["message"]);
+            assert!(
+                code == 403 && message.contains(name) && message.contains("ann"),
+                "{status}"
+            );
+        };
+        tenant.merge(&path, &unmark).await.unwrap();
+        expect_refusal().await;
+        cluster.send("PATCH", &path, unmark.clone()).await;
+        tenant
+            .merge(&path, &json!({"stringData": {"release": "other"}}))
+            .await
+            .unwrap();
+        expect_refusal().await;
+        cluster.send("PATCH", &path, unmark.clone()).await;
+        tenant.merge(&path, &annotated("note", "1")).await.unwrap();
+        cluster.send("POST", CHARTS, chart(json!({}))).await;
+        cluster.expect("Running", "").await;
+    }
+}
