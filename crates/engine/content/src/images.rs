@@ -404,7 +404,12 @@ impl Inner {
         if !self.only_verifies {
             return Ok(());
         }
-        for layer in &image.layers {
+        self.verify(&image.layers, meter).await
+    }
+
+    /// Checks the blobs of layers, including their diff IDs, without unpacking them.
+    pub(crate) async fn verify(&self, layers: &[Layer], meter: &ProgressMeter) -> Result<(), ContentError> {
+        for layer in layers {
             // The semaphore is never closed.
             let _permit = self.unpacks.acquire().await;
             let job = self.job(layer, meter);

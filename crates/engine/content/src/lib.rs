@@ -56,6 +56,7 @@ mod mirror;
 mod options;
 mod peers;
 mod platform;
+mod private_layers;
 mod program;
 mod pull;
 mod reference;

@@ -23,6 +23,7 @@ use crate::manifest::{self, Layer, Manifest};
 use crate::meter::ProgressMeter;
 use crate::peers::{PeerSource, Peers};
 use crate::platform::Platform;
+use crate::private_layers;
 use crate::reference::{Reference, Version};
 use crate::registry::Registry;
 use crate::registry::credentials::Credentials;
@@ -255,6 +256,8 @@ impl Pull {
         let mut image = draft.read(&self.inner.options.platform)?;
         self.name(&mut image, &found.first);
         image.private = self.private;
+        let foreign = private_layers::foreign(&self.inner.store.records(), &image, &self.reference);
+        Box::pin(self.check_access(&foreign)).await?;
         let _public = (!self.private).then(|| self.inner.public_pulls.add(&image));
 
         let store = &self.inner.store;
@@ -274,11 +277,29 @@ impl Pull {
             self.inner.unpack_all(&same, &ProgressMeter::default()).await?;
             return self.keep(same, &found.first).await;
         }
-        if let Err(error) = self.layers(&image).await {
+        if let Err(error) = self.layers(&image, &foreign).await {
             drop(claim);
             return Err(self.inner.abandon(&image, error).await);
         }
         self.keep(image, &found.first).await
+    }
+
+    /// Fails unless a source of this pull has each of the layers whose blob is stored.
+    async fn check_access(&self, layers: &[Layer]) -> Result<(), ContentError> {
+        'layers: for layer in layers {
+            if !self.inner.store.blobs.has(&layer.blob) {
+                continue;
+            }
+            let mut errors = Vec::new();
+            for source in &self.sources {
+                match private_layers::check_source(&**source, layer).await {
+                    Ok(()) => continue 'layers,
+                    Err(error) => errors.push(error),
+                }
+            }
+            return Err(pull_error(&self.reference, errors));
+        }
+        Ok(())
     }
 
     /// Returns the stored image if the reference resolves to a digest that was pulled from this repository before. The
@@ -473,7 +494,7 @@ impl Pull {
     }
 
     /// Downloads the layers concurrently, and unpacks each while it arrives, once the layers below it are unpacked.
-    async fn layers(&self, image: &Image) -> Result<(), ContentError> {
+    async fn layers(&self, image: &Image, foreign: &[Layer]) -> Result<(), ContentError> {
         self.ensure_free_space(image).await?;
         let layers = image
             .layers
@@ -511,6 +532,8 @@ impl Pull {
             Ok(())
         };
         tokio::try_join!(fetch, unpack).and_then(|(fetched, ())| fetched)?;
+        // An unpacked layer is found by the diff ID that the config claims, without a look at the blob.
+        self.inner.verify(foreign, &ProgressMeter::default()).await?;
         self.inner.verify_all(image, &ProgressMeter::default()).await
     }
 

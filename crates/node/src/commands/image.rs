@@ -98,6 +98,9 @@ async fn import(client: &Client, args: ImageImportArgs, target: &Target) -> Resu
         })?;
         show(names, &mut images, &args.output)?;
     }
+    super::snapshot::note(
+        "note: keep the archive; snapshots contain no images, and other members copy an image only when they need it",
+    );
     finish(&images, &args.output)
 }
 

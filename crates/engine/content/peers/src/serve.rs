@@ -108,7 +108,11 @@ impl Exchange {
     /// Returns true if the requester may fetch a blob. Otherwise it must use the registry, which checks its
     /// credentials.
     fn may_have(&self, requester: &Requester, digest: &Digest) -> bool {
-        self.members.is_trusted(&requester.id) || self.images.is_public(digest)
+        match self.members.is_trusted(&requester.id) {
+            // It may be asking for any pod's image, whose manifest can name any digest.
+            true => !self.images.is_private(digest),
+            false => self.images.is_public(digest),
+        }
     }
 
     /// Fails unless the requester may fetch the content with this hash. The digest in the request is not trusted to

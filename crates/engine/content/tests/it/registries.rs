@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use engenho_content::testing::{Access, Faults, TestRegistry};
-use engenho_content::{ContentError, Credentials, Images, ImagesOptions, Registries, RegistryOptions};
+use engenho_content::testing::{Access, Faults, ImageBuilder, TestImage, TestRegistry};
+use engenho_content::{ContentError, Credentials, Digest, Images, ImagesOptions, Registries, RegistryOptions};
 
 use crate::it::{options, store, two_layers};
 
@@ -61,6 +61,75 @@ async fn private_image_requires_valid_credentials() {
     };
     let (_dir, images) = with_registries(Registries::from([(registry.address.to_string(), settings)]));
     images.pull(&name, None, None).await.unwrap();
+}
+
+#[tokio::test]
+async fn layer_of_a_private_image_is_reused_only_if_the_other_repository_has_it() {
+    let (first, second) = (
+        TestRegistry::start().await.unwrap(),
+        TestRegistry::start().await.unwrap(),
+    );
+    let with = |variant: &str| {
+        ImageBuilder::new()
+            .file("data", 0o644, "private")
+            .env("V", variant)
+            .build()
+    };
+    let layer_of = |image: &TestImage| {
+        let mut blobs = image.blobs.iter();
+        blobs
+            .find(|(_, content)| content.starts_with(&[0x1f, 0x8b]))
+            .unwrap()
+            .0
+            .clone()
+    };
+    let (_dir, images) = store();
+    images
+        .pull(&first.push("app:1", &with("1")), basic("right"), None)
+        .await
+        .unwrap();
+    let layer = layer_of(&with("1"));
+    images
+        .pull(&first.push("app:2", &with("2")), basic("right"), None)
+        .await
+        .unwrap();
+    let requests = first.requests();
+    assert_eq!(
+        requests.iter().filter(|request| request.contains(layer.hex())).count(),
+        1
+    );
+
+    let mut incomplete = with("3");
+    incomplete.blobs.remove(&layer);
+    let error = images
+        .pull(&second.push("app:3", &incomplete), None, None)
+        .await
+        .unwrap_err();
+    assert!(matches!(error, ContentError::NotFound { .. }), "{error}");
+
+    // The config claims the private layer's diff ID for another blob.
+    let mut mixed = ImageBuilder::new().file("data", 0o644, "other").build();
+    let manifest_of =
+        |image: &TestImage| serde_json::from_slice::<serde_json::Value>(&image.blobs[&image.manifest]).unwrap();
+    let mut manifest = manifest_of(&mixed);
+    manifest["config"] = manifest_of(&incomplete)["config"].take();
+    let manifest = manifest.to_string().into_bytes();
+    mixed.manifest = Digest::of(&manifest);
+    mixed
+        .blobs
+        .extend(incomplete.blobs.into_iter().chain([(mixed.manifest.clone(), manifest)]));
+    let error = images
+        .pull(&second.push("app:4", &mixed), None, None)
+        .await
+        .unwrap_err();
+    assert!(matches!(error, ContentError::Layer { .. }), "{error}");
+    assert!(images.is_private(&layer));
+
+    images
+        .pull(&second.push("app:3", &with("3")), None, None)
+        .await
+        .unwrap();
+    assert!(!images.is_private(&layer));
 }
 
 #[tokio::test]

@@ -46,7 +46,9 @@ fn whole_streams_are_imported_and_others_leave_nothing() {
             ("import <(cat a.tar)", "substitution"),
             ("mkfifo fifo; cat a.tar >fifo & import fifo", "fifo"),
         ] {
-            shell(&format!("{line} --tag localhost/b:{tag}")).await?.ok()?;
+            let imported = shell(&format!("{line} --tag localhost/b:{tag}")).await?;
+            assert!(imported.stderr.contains("keep the archive"), "{}", imported.stderr);
+            imported.ok()?;
             let list = member.cli(&["image", "list"]).await?.ok()?;
             assert!(list.contains(&format!("localhost/b:{tag}")), "{list}");
         }

@@ -324,8 +324,8 @@ async fn private_image_is_not_resolved_by_peers() {
     world.registry.fail(Faults::default());
     assert_eq!(
         world.pull(1).await.got(),
-        (world.layer_bytes, 0),
-        "a member that the registry authorizes gets the layers from peers"
+        (0, world.layer_bytes),
+        "only the registry can tell whether the pull may have the layers"
     );
 }
 
