@@ -1,5 +1,7 @@
 //! The admission plugin. It validates an object, and the objects that it would become.
 
+use std::collections::BTreeSet;
+
 use async_trait::async_trait;
 use engenho_apimachinery::json::text;
 use engenho_apiserver::Status;
@@ -37,14 +39,16 @@ impl Admitter for Validation {
             .map_err(|excess| write.forbidden(object, &excess.message))?;
         let mut after = before.clone();
         after.add(&caixa);
-        if let Some(old) = write.old.and_then(|old| Caixa::new(kind, old.clone()).ok()) {
-            before.add(&old);
+        let old = write.old.and_then(|old| Caixa::new(kind, old.clone()).ok());
+        if let Some(old) = &old {
+            before.add(old);
         }
         if let Some(reason) = after.refusal(&before) {
             return Err(write.forbidden(object, &reason));
         }
         validate(&caixa, &others).map_err(|(field, reason)| write.invalid(object, &field, &reason))?;
         drop(others);
+        warn_of_open_callees(write, &caixa, old.as_ref());
 
         let generated = plan(&caixa, &Namespace::default(), &Network::default(), 0).objects;
         for (kind, generated) in generated.iter().filter(|(kind, _)| *kind != OwnedKind::NetworkPolicy) {
@@ -67,5 +71,26 @@ impl Admitter for Validation {
             }
         }
         Ok(TxnExtras::default())
+    }
+}
+
+/// Returns the members that are called over HTTP. Their NetworkPolicies admit the nodes, on which the gateway runs.
+fn http_callees(caixa: &Caixa) -> BTreeSet<&str> {
+    let contracts = caixa.spec.application.contratos.iter();
+    contracts
+        .filter(|contract| contract.is_http())
+        .map(|contract| contract.ends().1)
+        .collect()
+}
+
+fn warn_of_open_callees(write: &Write<'_>, new: &Caixa, old: Option<&Caixa>) {
+    let known = old.map(http_callees).unwrap_or_default();
+    let added = Vec::from_iter(http_callees(new).difference(&known).copied());
+    if !added.is_empty() {
+        write.warn(format!(
+            "programs on the nodes, hostNetwork pods and other gateway routes can reach the callee of an HTTP contract \
+             without its checks: {}",
+            added.join(", ")
+        ));
     }
 }

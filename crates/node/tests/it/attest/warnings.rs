@@ -27,6 +27,30 @@ async fn warnings(api: &ApiClient, method: Method, path: &str, body: &Value) -> 
 }
 
 #[test]
+fn new_callee_of_an_http_contract_warns_that_nodes_can_reach_it() {
+    side_by_side(async || {
+        let cluster = Cluster::found(binary()).await?;
+        let api = cluster.running()?.api()?;
+        let all = "/apis/caixa.engenho.io/v1alpha1/namespaces/default/aplicacoes";
+        let members = ["a", "b", "c", "d"].map(|name| json!({"caixa": name}));
+        let mut contracts = vec![
+            json!({"de": "a", "para": "b"}),
+            json!({"de": "a", "para": "c", "wit": "tcp"}),
+        ];
+        let mut shop =
+            json!({"apiVersion": "caixa.engenho.io/v1alpha1", "kind": "Aplicacao", "metadata": {"name": "shop"}});
+        shop["spec"] = json!({"membros": members, "contratos": contracts});
+        let said = warnings(&api, Method::POST, all, &shop).await?;
+        ensure!(said.ends_with("without its checks: b\""), "{said}");
+        contracts.push(json!({"de": "a", "para": "d"}));
+        let patch = json!({"spec": {"contratos": contracts}});
+        let said = warnings(&api, Method::PATCH, &format!("{all}/shop"), &patch).await?;
+        ensure!(said.ends_with("without its checks: d\""), "{said}");
+        cluster.finish().await
+    });
+}
+
+#[test]
 fn policies_references_seeds_and_the_profile_warn_when_they_are_set() {
     side_by_side(async || {
         let cluster = Cluster::found(binary()).await?;
