@@ -367,7 +367,7 @@ async fn connection_errors_are_distinguished() {
     drop(std::os::unix::net::UnixListener::bind(dir.path().join(SOCKET_NAME)).unwrap());
     let dead = CommandError::from(Client::connect(dir.path()).await.unwrap_err());
     assert!(dead.message.starts_with("no engenho runs with the data directory"));
-    assert!(dead.hint.contains("`engenho up`"));
+    assert!(dead.hint.contains("service or `engenho up`"));
 }
 
 async fn raw(data_dir: &Path, request: &[u8]) -> String {

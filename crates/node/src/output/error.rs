@@ -154,11 +154,11 @@ impl From<ClientError> for CommandError {
         match error {
             ClientError::NoDataDir { .. } => Self::failed(
                 message,
-                "start a member with `engenho up` or `engenho join`, or set --data-dir to an existing member's directory",
+                "start a member with `engenho install` or `engenho up`, or set --data-dir to an existing member's directory",
             ),
             ClientError::NotRunning { .. } => Self::failed(
                 message,
-                "start the member with `engenho up`, or set --data-dir to a running member's directory",
+                "start the member's service or `engenho up`, or set --data-dir to a running member's directory",
             ),
             ClientError::NoPermission { .. } => Self::new(
                 FailureKind::Refused,

@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use super::running::{is_alive, last_pid};
 use super::service::ServiceState;
-use crate::cli::Init;
+use crate::cli::{Init, hostname_label};
 use crate::output::CommandError;
 use crate::run::join_wait;
 
@@ -79,7 +79,10 @@ impl Outcome {
         } else {
             Self::unchecked(State::Ready)
         };
-        let warnings = status.warnings;
+        let members = status.cluster.members.iter();
+        let members = Vec::from_iter(members.map(|member| (member.name.as_str(), member.state.as_str())));
+        let mut warnings = status.warnings;
+        warnings.extend(me.and_then(|me| name_warning(&me.name, &hostname_label(), &members)));
         Self { warnings, ..outcome }
     }
 
@@ -104,6 +107,19 @@ impl Outcome {
             )),
         }
     }
+}
+
+/// Warns if this member has a suffix because an absent member has the host's name, as after a reinstallation.
+/// `members` has each member's name and state.
+fn name_warning(name: &str, host: &str, members: &[(&str, &str)]) -> Option<String> {
+    let suffix = name.strip_prefix(host)?.strip_prefix('-')?;
+    let (_, state) = members.iter().find(|(other, _)| *other == host)?;
+    (suffix.parse::<u32>().is_ok() && !matches!(*state, "alive" | "unhealthy")).then(|| {
+        format!(
+            "this member is named {name}, because the cluster has a member {host}, which is {state}: if this machine \
+             replaces it, run `engenho expel {host}`"
+        )
+    })
 }
 
 /// The wait for a service that has been started.
@@ -164,5 +180,23 @@ impl Waiter<'_> {
             _ if is_running => Outcome::because(State::NotReady, "it has not finished starting"),
             _ => Outcome::because(State::NotReady, "the process is not running"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::name_warning;
+
+    #[test]
+    fn suffix_is_reported_while_an_absent_member_has_the_host_name() {
+        let warning = name_warning("m2-2", "m2", &[("m1", "alive"), ("m2", "dead")]).unwrap();
+        assert!(
+            warning.contains("named m2-2") && warning.contains("`engenho expel m2`"),
+            "{warning}"
+        );
+        assert_eq!(name_warning("m2-2", "m2", &[("m2", "alive")]), None);
+        assert_eq!(name_warning("m2-2", "m2", &[("m1", "dead")]), None);
+        assert_eq!(name_warning("m2-new", "m2", &[("m2", "dead")]), None);
+        assert_eq!(name_warning("m2", "m2", &[("m2", "suspect")]), None);
     }
 }

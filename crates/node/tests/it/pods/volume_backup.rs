@@ -229,6 +229,7 @@ async fn overwrite(world: &World) -> anyhow::Result<()> {
     shell(world, "echo newer >/data/file").await?;
     let refusal = volume(world, "n2", &forced).await?.refused(4)?;
     ensure!(refusal.contains("uses its volume"), "{refusal}");
+    ensure!(refusal.contains("pod db-"), "{refusal}");
     shell(world, "grep newer /data/file").await?;
     scale(world, 0).await?;
     eventually("only --yes is missing", SOON, async || {

@@ -6,7 +6,7 @@ use anyhow::{Result, bail, ensure};
 use engenho_mounts::local_path::{Placement, VolumeState};
 use k8s_openapi::api::core::v1::Node;
 
-use super::{Binding, Condition, Content, HAS_DATA, LocalNode, blocking, in_use, refusal, unchanged};
+use super::{Binding, Condition, Content, HAS_DATA, LocalNode, blocking, has_ended, in_use, refusal, unchanged};
 use crate::ClaimName;
 
 impl LocalNode {
@@ -67,11 +67,21 @@ impl LocalNode {
         let target = Box::pin(self.restorer.locate(&claim.namespace, &claim.name)).await?;
         let reason = match (&target.placement, self.inventory.user_of(&target.volume)) {
             (Placement::Elsewhere(node), _) => elsewhere(node),
-            (_, Some(user)) if target.has_data => in_use(&user),
+            (_, Some(user)) if target.has_data => in_use(&Box::pin(self.name_of_user(claim, user)).await),
             _ if target.has_data && !may_replace => HAS_DATA.to_owned(),
             _ => return Ok(()),
         };
         Err(refusal("restore", claim, &reason))
+    }
+
+    /// Returns a pod of the claim by name, or else `user`. The inventory knows pods only by their UID.
+    async fn name_of_user(&self, claim: &ClaimName, user: String) -> String {
+        let pods = self.pods_of(claim).await.unwrap_or_default();
+        let name = pods
+            .into_iter()
+            .find(|pod| !has_ended(pod))
+            .and_then(|pod| pod.metadata.name);
+        name.map_or(user, |name| format!("pod {name}"))
     }
 }
 

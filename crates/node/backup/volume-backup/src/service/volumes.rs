@@ -207,7 +207,11 @@ impl Service {
             if let Some(node) = Box::pin(self.node_of_shared(claim)).await? {
                 bail!("node {node} backs up {claim}: run the command there");
             }
-            bail!("{claim} is not bound to a volume on this machine: run the command on the node of its pods");
+            bail!(
+                "{claim} is not bound to a volume on this machine: check its name, and run the command on the node that \
+                 `kubectl -n {} get pods -o wide` shows for its pods",
+                claim.namespace
+            );
         };
         if let Storage::Replica(volume) = &held.storage
             && !self.backs_up(&held)
