@@ -78,7 +78,10 @@ impl Contents {
             Ok(request) => request.clone(),
             Err(why) => return self.fail(content, why).await,
         };
-        if let Err(why) = limits::check(&self.context.cache, &volume, &self.client.client().stored(VOLUMES)?) {
+        // A snapshot that exists already needs no room.
+        if content.given_handle().is_none()
+            && let Err(why) = limits::check(&self.context.cache, &volume, &self.client.client().stored(VOLUMES)?)
+        {
             return self.fail(content, why).await.map(|_| Requeue::After(RETRY));
         }
         self.set_request(&volume, id, Some(request)).await?;
@@ -116,8 +119,9 @@ impl Contents {
                 .await;
         };
         let is_new = content.given_handle().is_none() && content.status["snapshotHandle"].is_null();
+        let is_found = content.given_handle().is_some() && volume.forgotten_snapshots().contains(handle.id.as_str());
         let wanted = match (volume.snapshot_state(&handle.id), volume.spec.snapshots.get(&handle.id)) {
-            (SnapshotState::Absent, _) if is_new => return self.request(content, volume, &handle.id).await,
+            (SnapshotState::Absent, _) if is_new || is_found => return self.request(content, volume, &handle.id).await,
             (SnapshotState::Pending, Some(request)) if volume.allows_layers() => {
                 return self.await_layer(content, &volume, request).await;
             }

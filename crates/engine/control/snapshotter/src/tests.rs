@@ -548,3 +548,33 @@ async fn frequent_schedule_whose_snapshots_are_never_taken_is_not_ready() {
     let ready = cluster.get(SCHEDULES, "often").await["status"]["conditions"][0].take();
     assert_eq!(ready["reason"], "SnapshotFailed", "{ready}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn content_takes_over_only_a_forgotten_snapshot_that_a_node_has() {
+    let cluster = Cluster::new().await;
+    cluster
+        .edit(VOLUMES, "data", |volume| {
+            volume["metadata"]["annotations"] = json!({Volume::LAYERS_ANNOTATION: "true"});
+            volume["spec"]["record"] = json!({"phase": "Active", "nodes": {"n1": {}}});
+        })
+        .await;
+    let held = json!([{"id": "found", "finished": true}, {"id": "partial"}]);
+    cluster
+        .edit(VOLUMES, "data/status", |volume| {
+            volume["status"] = json!({"nodes": {"n1": {"report": {"snapshots": held}}}});
+        })
+        .await;
+    for id in ["found", "partial", "absent"] {
+        let spec = json!({
+            "driver": DRIVER, "deletionPolicy": "Delete", "source": {"snapshotHandle": format!("data/{id}")},
+            "volumeSnapshotRef": {"namespace": "shop", "name": id},
+        });
+        cluster
+            .create(CONTENTS, object("VolumeSnapshotContent", id, spec))
+            .await;
+    }
+    assert_eq!(cluster.requests().await, ["found"]);
+    assert_fails(&cluster.get(CONTENTS, "partial").await, "does not exist");
+    cluster.finish().await;
+    assert_eq!(cluster.get(CONTENTS, "found").await["status"]["readyToUse"], true);
+}

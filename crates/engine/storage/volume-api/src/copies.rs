@@ -1,5 +1,7 @@
 //! Queries about the copies of a volume and of its snapshots.
 
+use std::collections::BTreeSet;
+
 use engenho_replication::{Phase, Record, ReplicaState, SnapshotState as Stage};
 
 use crate::{ALLOW_RESTART, SnapshotState, Volume};
@@ -62,6 +64,22 @@ impl Volume {
                 },
             },
         }
+    }
+
+    /// Returns the IDs of the snapshots that nodes have and the cluster has forgotten, as after its restore. A request
+    /// for one takes it over. Below format level 6, an earlier release's leader could take a new snapshot instead.
+    pub fn forgotten_snapshots(&self) -> BTreeSet<&str> {
+        let record = self.record().filter(|record| record.phase == Phase::Active);
+        let Some(record) = record.filter(|_| self.allows_layers()) else {
+            return BTreeSet::new();
+        };
+        let nodes = self.status.nodes.iter().filter(|(node, _)| record.mentions(node));
+        let reports = nodes.filter_map(|(_, status)| status.report.as_ref());
+        let usable = reports.filter(|report| report.incarnation == record.incarnation && report.problem.is_none());
+        let held = usable.flat_map(|report| &report.snapshots).filter(|held| held.finished);
+        held.map(|held| held.id.as_str())
+            .filter(|id| self.snapshot_state(id) == SnapshotState::Absent)
+            .collect()
     }
 
     /// Returns whether the volume would have no good copy on a node that is up, if it lost the one on `node`. The

@@ -24,12 +24,17 @@ impl Planner<'_> {
         }
         if self.old.phase == Phase::Active {
             for id in &self.wish.snapshots {
-                let new = Snapshot {
+                if self.next.snapshots.contains_key(id) {
+                    continue;
+                }
+                let mut new = Snapshot {
                     since: revision,
                     created_ms: self.cluster.now_ms,
                     ..Snapshot::default()
                 };
-                self.next.snapshots.entry(id.clone()).or_insert(new);
+                // After a restore of the cluster, a node may have it already. It must then never be taken again.
+                self.find_holders(id, &mut new);
+                self.next.snapshots.insert(id.clone(), new);
             }
         }
     }

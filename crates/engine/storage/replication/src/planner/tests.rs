@@ -227,6 +227,22 @@ fn snapshot_is_lost_until_its_last_holder_rejoins() {
 }
 
 #[test]
+fn snapshot_that_a_node_already_has_is_never_pending() {
+    let mut volume = Volume::active();
+    volume.report("c").snapshots = vec![crate::SnapshotReport {
+        id: "s".to_owned(),
+        cut: 7,
+        size_bytes: 4096,
+        finished: true,
+    }];
+    assert!(volume.plan().record.snapshots.is_empty());
+    volume.wish.snapshots.insert("s".to_owned());
+    let snapshot = &volume.plan().record.snapshots["s"];
+    assert!(snapshot.state == crate::SnapshotState::Ready && snapshot.cut == 7);
+    assert!(snapshot.holders.iter().eq(["c"]));
+}
+
+#[test]
 fn snapshot_of_a_deleted_volume_returns_with_its_disk() {
     let mut volume = Volume::active();
     volume.wish.snapshots.insert("s".to_owned());

@@ -1,4 +1,4 @@
-//! Warnings about snapshots: those that have lost copies, and schedules that fail.
+//! Warnings about snapshots: those that have lost copies or that the cluster has forgotten, and schedules that fail.
 
 use std::collections::BTreeSet;
 
@@ -42,7 +42,16 @@ fn of_volume(volume: &Volume, members: &BTreeSet<String>, now_ms: u64) -> Vec<St
              snapshot, or restore them into new claims"
         )
     });
-    Vec::from_iter(lost.into_iter().chain(single))
+    let forgotten = volume.forgotten_snapshots();
+    let forgotten = forgotten.first().map(|first| {
+        format!(
+            "volume {title} has snapshots on disk that the cluster does not know ({}), as after a restore; to use or \
+             delete one, create a VolumeSnapshotContent with its snapshotHandle, first {}/{first}",
+            forgotten.len(),
+            volume.name()
+        )
+    });
+    Vec::from_iter(lost.into_iter().chain(single).chain(forgotten))
 }
 
 fn of_schedule(schedule: &Value) -> Option<String> {
@@ -86,6 +95,19 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn snapshot_that_only_a_node_knows_is_named() {
+        for (known, expected) in [(json!({}), true), (json!({"s": {"state": "Deleting"}}), false)] {
+            let volume = json!({
+                "metadata": {"name": "v", "annotations": {Volume::LAYERS_ANNOTATION: "true"}},
+                "spec": {"record": {"phase": "Active", "nodes": {"a": {}}, "snapshots": known}},
+                "status": {"nodes": {"a": {"report": {"snapshots": [{"id": "s", "finished": true}]}}}},
+            });
+            let found = of_volume(&serde_json::from_value(volume).unwrap(), &BTreeSet::new(), 0).concat();
+            assert_eq!(found.ends_with("first v/s"), expected, "{found}");
+        }
+    }
 
     #[test]
     fn snapshot_of_a_replicated_volume_needs_two_members() {
