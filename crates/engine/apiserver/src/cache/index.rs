@@ -8,6 +8,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
+use engenho_apimachinery::json_cursor::Cursor;
 use engenho_store::{EventKind, KeyRange, RangeRequest, RangeResponse, Watcher};
 use memchr::memmem::Finder;
 use parking_lot::Mutex;
@@ -33,8 +34,49 @@ static NODE_NAME_KEY: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(r
 /// The hash of a key and its value.
 type Term = u32;
 
-fn term(key: &str, value: &str) -> Term {
-    BuildHasherDefault::<DefaultHasher>::new().hash_one((key, value)) as Term
+fn term(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Term {
+    BuildHasherDefault::<DefaultHasher>::new().hash_one((key.as_ref(), value.as_ref())) as Term
+}
+
+/// Returns the terms of an object, or `None` if it cannot be decoded.
+fn terms(json: &[u8]) -> Option<Box<[Term]>> {
+    let mut terms = plain_labels(json).or_else(|| decoded_labels(json))?;
+    terms.extend(node_names(json).map(|node| term(NODE_NAME, node)));
+    Some(terms.into())
+}
+
+/// Returns the terms of the labels without decoding them, or `None` unless all are strings without escapes.
+fn plain_labels(json: &[u8]) -> Option<Vec<Term>> {
+    let (mut cursor, mut terms) = (Cursor::new(json), Vec::new());
+    for wanted in ["metadata", "labels"] {
+        cursor.eat(b'{').then_some(())?;
+        loop {
+            if !cursor.has_more(b'}') {
+                return Some(terms);
+            }
+            if cursor.name()? == wanted.as_bytes() {
+                break;
+            }
+            cursor.value()?;
+        }
+    }
+    cursor.eat(b'{').then_some(())?;
+    while cursor.has_more(b'}') {
+        let key = cursor.name()?;
+        let value = json[cursor.value()?].strip_prefix(b"\"")?.strip_suffix(b"\"")?;
+        terms.push((!value.contains(&b'\\')).then(|| term(key, value))?);
+    }
+    Some(terms)
+}
+
+fn decoded_labels(json: &[u8]) -> Option<Vec<Term>> {
+    let fields = LABELS.decode(json).ok()?;
+    let labels = fields["metadata"]["labels"].as_object().into_iter().flatten();
+    Some(
+        labels
+            .filter_map(|(key, _)| Some(term(key, object::label(&fields, key)?)))
+            .collect(),
+    )
 }
 
 /// Returns the value of every field called `nodeName`, at any depth. A search is much faster than parsing up to the
@@ -186,13 +228,7 @@ impl Index {
         if known.as_ref().is_some_and(|entry| entry.revision == revision) {
             return Some(());
         }
-        let json = storage.open_value(key, value, revision).ok()?;
-        let fields = LABELS.decode(&json).ok()?;
-        let labels = fields["metadata"]["labels"].as_object().into_iter().flatten();
-        let labels = labels.filter_map(|(key, _)| Some(term(key, object::label(&fields, key)?)));
-        let node = node_names(&json).map(|node| term(NODE_NAME, &node));
-        let terms: Box<[Term]> = labels.chain(node).collect();
-
+        let terms = terms(&storage.open_value(key, value, revision).ok()?)?;
         match known {
             Some(entry) if entry.terms == terms => {
                 entry.revision = revision;
@@ -244,6 +280,32 @@ impl Index {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn plain_labels_agree_with_decoded_ones() {
+        for (json, is_plain, count) in [
+            (
+                r#"{"kind":"Pod","metadata":{"name":"labels","labels":{"a":"1","b/c":""},"z":1}}"#,
+                true,
+                2,
+            ),
+            (r#"{ "metadata" : { "labels" : { "a" : "1" } } }"#, true, 1),
+            (
+                r#"{"metadata":{"annotations":{"labels":"x"}},"labels":{"a":"1"}}"#,
+                true,
+                0,
+            ),
+            (r#"{"spec":{"metadata":{"labels":{"a":"1"}}}}"#, true, 0),
+            (r#"{"metadata":{"labels":null}}"#, false, 0),
+            (r#"{"metadata":{"labels":{"a":"\u0031"}}}"#, false, 1),
+            (r#"{"metadata":{"labels":{"a\/b":"1"}}}"#, false, 1),
+        ] {
+            let decoded = decoded_labels(json.as_bytes()).unwrap();
+            assert_eq!(decoded.len(), count, "{json}");
+            assert_eq!(plain_labels(json.as_bytes()), is_plain.then_some(decoded), "{json}");
+        }
+        assert_eq!(terms(br#"{"metadata":{"labels":{"a":"1""#), None);
+    }
 
     #[test]
     fn node_name_is_found_after_lookalikes() {
