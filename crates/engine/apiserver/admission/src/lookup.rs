@@ -42,6 +42,15 @@ pub trait Lookup {
     fn list_shared(&self, group: &str, plural: &str, namespace: &str) -> Result<Vec<Arc<Value>>, Self::Error> {
         Ok(self.list(group, plural, namespace)?.into_iter().map(Arc::new).collect())
     }
+
+    /// Returns the labels of one object; null if it has none or does not exist.
+    ///
+    /// # Errors
+    /// The read failed.
+    fn labels(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Result<Value, Self::Error> {
+        let object = self.get_shared(group, plural, namespace, name)?;
+        Ok(object.map_or(Value::Null, |object| object["metadata"]["labels"].clone()))
+    }
 }
 
 #[cfg(test)]

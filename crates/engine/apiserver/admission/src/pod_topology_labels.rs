@@ -21,11 +21,9 @@ pub(crate) fn mutate<L: Lookup>(request: &Request<'_>, object: &mut Value, looku
     if node.is_empty() {
         return Ok(());
     }
-    let Some(node) = lookup.get_shared("", "nodes", "", node)? else {
-        return Ok(());
-    };
+    let of_node = lookup.labels("", "nodes", "", node)?;
     for label in LABELS {
-        let Some(value) = node["metadata"]["labels"].get(label) else {
+        let Some(value) = of_node.get(label) else {
             continue;
         };
         let labels = ensure_object(object, "metadata").and_then(|metadata| ensure_object(metadata, "labels"));

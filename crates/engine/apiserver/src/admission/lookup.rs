@@ -5,6 +5,7 @@ use std::sync::Arc;
 use engenho_admission::Lookup;
 use serde_json::Value;
 
+use crate::base::projection::locate;
 use crate::context::Context;
 use crate::protocol::status::Status;
 use crate::storage::{Stored, parse_stored};
@@ -57,5 +58,11 @@ impl Lookup for StoreLookup<'_> {
     fn list_shared(&self, group: &str, plural: &str, namespace: &str) -> Result<Vec<Arc<Value>>, Status> {
         let found = self.all(group, plural, namespace)?;
         found.iter().map(|stored| self.0.server.decoded.get(stored)).collect()
+    }
+
+    fn labels(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Result<Value, Status> {
+        let found = self.one(group, plural, namespace, name)?;
+        let labels = found.and_then(|stored| Some(stored.bytes.slice(locate(&stored.bytes, &["metadata", "labels"])?)));
+        labels.map_or(Ok(Value::Null), |labels| parse_stored(&labels))
     }
 }
