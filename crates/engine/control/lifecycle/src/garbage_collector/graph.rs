@@ -63,6 +63,8 @@ struct Owner {
     uid: Option<Box<str>>,
     /// Set during that object's foreground deletion.
     is_waiting: bool,
+    /// Set if the last event at this key stored that object. Its deletion will then requeue the dependents.
+    is_present: bool,
 }
 
 impl Graph {
@@ -78,7 +80,7 @@ impl Graph {
                 requeue.extend(owner.dependents.iter().cloned());
             }
             owner.uid = Some(meta.uid.as_str().into());
-            owner.is_waiting = meta.is_waiting();
+            (owner.is_waiting, owner.is_present) = (meta.is_waiting(), true);
         }
         let before = self.dependents.get(id);
         if before.is_none() && meta.owner_references.is_empty() {
@@ -116,7 +118,7 @@ impl Graph {
                     requeue.push(owner.clone());
                 }
             }
-            if !references.is_empty() {
+            if !references.iter().all(|reference| self.is_solid(reference)) {
                 requeue.push(id.clone());
             }
         }
@@ -144,12 +146,21 @@ impl Graph {
         requeue
     }
 
+    /// Returns whether an owner is known to exist, and is not in foreground deletion.
+    fn is_solid(&self, reference: &Reference) -> bool {
+        let OwnerLocation::At(owner) = &reference.owner else {
+            return false;
+        };
+        let owner = self.owners.get(owner);
+        owner.is_some_and(|owner| owner.is_present && !owner.is_waiting && owner.uid.as_ref() == Some(&reference.uid))
+    }
+
     /// Removes a deleted object, and returns the objects to requeue.
     pub fn remove(&mut self, id: &Id) -> Vec<Id> {
         let mut requeue = Vec::new();
         if let Some(owner) = self.owners.get_mut(id) {
             // Keep the UID, to distinguish a deleted owner from one that never existed.
-            owner.is_waiting = false;
+            (owner.is_waiting, owner.is_present) = (false, false);
             requeue.extend(owner.dependents.iter().cloned());
         }
         if let Some(gone) = self.dependents.remove(id) {

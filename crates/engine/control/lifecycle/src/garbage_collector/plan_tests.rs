@@ -72,6 +72,28 @@ fn step(of: &str, world: &[Meta], gone: &[&str]) -> Step {
 }
 
 #[test]
+fn new_dependent_is_queued_unless_its_owners_are_known_to_exist() {
+    let mut graph = Graph::default();
+    let is_queued = |graph: &mut Graph, name: &str, owners: &[OwnerReference]| {
+        let queued = graph.put(&place(name), &thing(name, owners), &Flat);
+        queued.contains(&place(name))
+    };
+    let a = [owner("a", 1, true)];
+    assert!(is_queued(&mut graph, "first", &a));
+    // The store may be ahead of the events, so a reconcile's finding does not count.
+    graph.found_owners(&place("first"));
+    assert!(is_queued(&mut graph, "second", &a));
+    graph.put(&place("a"), &thing("a", &[]), &Flat);
+    assert!(!is_queued(&mut graph, "skipped", &a));
+    assert!(is_queued(&mut graph, "of-earlier", &[owner("a", 0, true)]));
+    assert!(is_queued(&mut graph, "of-two", &[a[0].clone(), owner("b", 1, true)]));
+    assert!(graph.remove(&place("a")).contains(&place("skipped")));
+    assert!(is_queued(&mut graph, "of-deleted", &a));
+    graph.put(&place("a"), &ending(thing("a", &[]), FOREGROUND), &Flat);
+    assert!(is_queued(&mut graph, "of-waiting", &a));
+}
+
+#[test]
 fn decide_returns_the_expected_action() {
     let delete = |propagation| Step::Delete {
         propagation,
