@@ -1,7 +1,10 @@
 //! Equivalence classes of the assigned pods, with per-node pod counts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
+
+use engenho_apimachinery::selector::Selector;
 
 use super::node::NodeId;
 use crate::class::{Affinity, Class};
@@ -24,7 +27,8 @@ pub struct Classes {
     rows: Vec<Option<ClassInfo>>,
     free: Vec<ClassId>,
     index: BTreeMap<Arc<Class>, ClassId>,
-    by_namespace: BTreeMap<String, BTreeSet<ClassId>>,
+    /// Each class with the [`bloom`] of its label values.
+    by_namespace: BTreeMap<String, BTreeMap<ClassId, u128>>,
     /// Each distinct inter-pod affinity, with its number of pods by node.
     attached: BTreeMap<Arc<Affinity>, BTreeMap<NodeId, u32>>,
     /// Topology keys of those affinities, with reference counts.
@@ -60,10 +64,11 @@ impl Classes {
         } else {
             self.rows[id as usize] = Some(row);
         }
-        match self.by_namespace.get_mut(&class.namespace) {
-            Some(ids) => ids.insert(id),
-            None => self.by_namespace.entry(class.namespace.clone()).or_default().insert(id),
-        };
+        let values = bloom(class.labels.values().map(String::as_str));
+        self.by_namespace
+            .entry(class.namespace.clone())
+            .or_default()
+            .insert(id, values);
         *self.by_priority.entry(class.priority).or_default() += 1;
         self.index.insert(class, id);
         id
@@ -123,10 +128,13 @@ impl Classes {
         self.rows.get(id as usize)?.as_ref()
     }
 
-    /// Iterates over the classes of a namespace.
-    pub fn of_namespace(&self, namespace: &str) -> impl Iterator<Item = &ClassInfo> {
+    /// Iterates over the classes of a namespace whose labels match a selector.
+    pub fn matching(&self, namespace: &str, selector: &Selector) -> impl Iterator<Item = &ClassInfo> {
+        let required = bloom(selector.required_values());
         let ids = self.by_namespace.get(namespace).into_iter().flatten();
-        ids.filter_map(|id| self.get(*id))
+        ids.filter(move |(_, values)| **values & required == required)
+            .filter_map(|(id, _)| self.get(*id))
+            .filter(|row| selector.matches(&row.class.labels))
     }
 
     /// Iterates over the affinities of assigned pods, each with its number of pods by node.
@@ -150,12 +158,55 @@ impl Classes {
     }
 }
 
+/// Returns a Bloom filter of label values. It spares a selector the labels of most other workloads.
+fn bloom<'a>(values: impl Iterator<Item = &'a str>) -> u128 {
+    values.fold(0, |bits, value| {
+        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(value);
+        bits | 1 << (hash % 128) | 1 << (hash >> 57)
+    })
+}
+
 /// Decrements a count, and removes the entry at zero.
 fn take_one<K: Ord + std::borrow::Borrow<Q>, Q: Ord + ?Sized>(counts: &mut BTreeMap<K, u32>, key: &Q) {
     if let Some(count) = counts.get_mut(key) {
         *count -= 1;
         if *count == 0 {
             counts.remove(key);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn matching_finds_the_same_classes_as_the_selector() {
+        let mut classes = Classes::default();
+        for number in 0..300 {
+            let labels = [
+                ("app", format!("a{}", number / 3)),
+                ("zone", format!("z{}", number % 3)),
+            ];
+            let class = Class {
+                labels: labels.map(|(key, value)| (key.to_owned(), value)).into(),
+                ..Class::default()
+            };
+            classes.add(class, 0);
+        }
+        for (text, count) in [
+            ("app=a7", 3),
+            ("app=a7,zone=z1", 1),
+            ("app in (a1,a2)", 6),
+            ("app!=a1,zone=z0", 99),
+            ("zone=a7", 0),
+            ("", 300),
+        ] {
+            assert_eq!(
+                classes.matching("", &Selector::parse(text).unwrap()).count(),
+                count,
+                "{text}"
+            );
         }
     }
 }

@@ -113,8 +113,8 @@ fn domains(cluster: &Cluster, constraints: &[Constraint]) -> Vec<Arc<Topology>> 
 /// Counts the non-terminating pods of a namespace that match a selector, by node.
 fn matching(cluster: &Cluster, namespace: &str, selector: &Selector) -> Vec<u32> {
     let mut counts = vec![0; cluster.nodes_end()];
-    for row in cluster.classes.of_namespace(namespace) {
-        if !row.class.leaving && selector.matches(&row.class.labels) {
+    for row in cluster.classes.matching(namespace, selector) {
+        if !row.class.leaving {
             for (node, count) in &row.on {
                 counts[*node as usize] += count;
             }
