@@ -114,6 +114,12 @@ impl<T: Kind> Informer<T> {
         object.map(downcast::<T>)
     }
 
+    /// Like [`get`](Self::get), but does not keep the object decoded. It is for a controller that reads each of many
+    /// objects once, soon after its change.
+    pub fn peek(&self, key: &Key) -> Option<Arc<T>> {
+        self.indexer.peek(key).map(|(_, object)| downcast::<T>(object))
+    }
+
     /// Lists all objects, sorted by key.
     pub fn all(&self) -> Vec<Arc<T>> {
         let objects = self.indexer.all();

@@ -2,6 +2,7 @@
 
 mod api_services;
 mod devices;
+mod fake_nodes;
 mod flow_control;
 mod framework;
 mod namespaces;

@@ -94,17 +94,22 @@ struct Pods {
 
 impl Reconciler for Pods {
     const NAME: &'static str = "fake-kubelet";
-    const WORKERS: usize = 16;
+    /// Real kubelets all write at once. With fewer workers than the Pods that are being created and bound, a backlog
+    /// grows, and each Pod in it must be decoded again.
+    const WORKERS: usize = 128;
 
     fn watch(self: Arc<Self>, on: &Watches) {
         on.watches::<Pod>(|change, _| {
-            let pod = change.after.as_ref().filter(|pod| plan::is_ours(pod));
+            let pod = change
+                .after
+                .as_ref()
+                .filter(|pod| plan::is_ours(pod) && !plan::is_settled(pod));
             pod.map(|_| change.key.clone()).into_iter().collect()
         });
     }
 
     async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
-        let Some(pod) = self.context.cache.get::<Pod>(key) else {
+        let Some(pod) = self.context.cache.informer::<Pod>().peek(key) else {
             return Ok(Requeue::OnChange);
         };
         let now = self.context.now_unix_ms();

@@ -129,17 +129,22 @@ pub(super) fn ready(node: &Node) -> Option<Node> {
     })
 }
 
+fn phase(pod: &Pod) -> &str {
+    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
+    phase.unwrap_or_default()
+}
+
+/// Returns whether a Pod runs until it is deleted, so that [`step`] has nothing to do.
+pub(super) fn is_settled(pod: &Pod) -> bool {
+    pod.metadata.deletion_timestamp.is_none() && phase(pod) == "Running" && run_for_ms(pod).is_none()
+}
+
 /// Returns the next action for a Pod on a fake node.
 pub(super) fn step(pod: &Pod, now_unix_ms: u64, ready_after_ms: u64) -> Step {
-    let phase = pod
-        .status
-        .as_ref()
-        .and_then(|status| status.phase.as_deref())
-        .unwrap_or_default();
     if pod.metadata.deletion_timestamp.is_some() {
         return Step::Gone;
     }
-    match phase {
+    match phase(pod) {
         "" | "Pending" => {
             let due = condition_since(pod, "PodScheduled").saturating_add(ready_after_ms);
             if now_unix_ms < due {
@@ -321,11 +326,15 @@ mod tests {
             panic!()
         };
         assert_eq!(step(&ready, 99_000, 1_000), Step::Nothing);
+        let mut deleted = Pod::clone(&ready);
+        deleted.metadata.deletion_timestamp = Some(times::typed(99_000));
+        assert_eq!([&waiting, &*ready, &deleted].map(is_settled), [false, true, false]);
 
         let job = pod("Never", json!({EXIT_CODE: "3", RUN_FOR: "2000"}));
         let Step::Status(ready) = step(&job, 11_000, 0) else {
             panic!()
         };
+        assert!(!is_settled(&ready));
         assert_eq!(step(&ready, 12_000, 0), Step::Wait { ms: 1_000 });
         let Step::Status(ended) = step(&ready, 13_000, 0) else {
             panic!()
