@@ -13,23 +13,35 @@ use crate::hash::HashMap;
 const NAME_BYTES_MAX: usize = 253;
 
 /// A map from host names and wildcards to values.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct ByHost<T> {
     /// Keyed by name, or by the suffix of a wildcard, which begins with a dot.
-    named: HashMap<Box<str>, T>,
+    named: HashMap<Arc<str>, T>,
     any: T,
+}
+
+/// Returns the key of a name or wildcard in a [`ByHost`].
+pub fn key_of(pattern: &str) -> &str {
+    pattern.trim_start_matches('*')
 }
 
 impl<T: Default> ByHost<T> {
     pub fn entry(&mut self, pattern: Option<&str>) -> &mut T {
         match pattern {
-            Some(pattern) => self.named.entry(pattern.trim_start_matches('*').into()).or_default(),
+            Some(pattern) => self.named.entry(key_of(pattern).into()).or_default(),
             None => &mut self.any,
         }
     }
 
-    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
-        self.named.values_mut().chain([&mut self.any])
+    pub fn remove(&mut self, pattern: Option<&str>) {
+        match pattern {
+            Some(pattern) => drop(self.named.remove(key_of(pattern))),
+            None => self.any = T::default(),
+        }
+    }
+
+    pub fn values(&self) -> impl Iterator<Item = &T> {
+        self.named.values().chain([&self.any])
     }
 
     /// Returns whether a name, or the suffix of a wildcard, has a value of its own.
@@ -51,7 +63,7 @@ impl<T: Default> ByHost<T> {
 }
 
 /// The routes of one listener.
-pub type Hosts = ByHost<Paths>;
+pub type Hosts = ByHost<Arc<Paths>>;
 
 /// One match of one rule.
 #[derive(Clone)]

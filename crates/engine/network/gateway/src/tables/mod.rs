@@ -7,6 +7,7 @@ pub mod external;
 pub mod filter;
 pub mod guards;
 pub mod hosts;
+mod index;
 pub mod matching;
 pub mod owners;
 pub mod perimeter;
@@ -23,7 +24,8 @@ use rustls::ServerConfig;
 
 use self::backend::Backend;
 use self::edge::Edge;
-use self::hosts::{ByHost, Hosts, Paths};
+use self::hosts::ByHost;
+use self::index::Index;
 use self::perimeter::Perimeter;
 use self::policy::Policy;
 use self::route::Route;
@@ -35,8 +37,7 @@ use crate::tls::{self, Certificate, Resolver};
 #[derive(Clone, Default)]
 pub struct Tables {
     pub frontends: Arc<HashMap<Socket, Arc<Frontend>>>,
-    /// The routes of each listener, by its id.
-    pub routes: Arc<HashMap<Key, Hosts>>,
+    pub routes: Arc<Index>,
     pub backends: Arc<HashMap<Key, Arc<Backend>>>,
     /// The response to each ACME token, by gateway and token.
     pub challenges: Arc<HashMap<(String, String), String>>,
@@ -92,20 +93,22 @@ impl Compiler {
     }
 
     pub fn apply(&mut self, delta: Delta) -> Tables {
-        let (mut routes_changed, mut frontends_changed, mut contracts_changed) = (false, false, false);
+        let (mut changed_routes, mut frontends_changed, mut contracts_changed) = (Vec::new(), false, false);
         for (key, entry) in delta.apply(&mut self.entries).changes {
-            let was_route = self.routes.remove(&key).is_some();
+            let old_route = self.routes.remove(&key);
+            let was_route = old_route.is_some();
             let was_backend = self.tables.backends.contains_key(&key);
             self.certificates.remove(&key);
-            routes_changed |= was_route;
+            changed_routes.extend(old_route);
             self.policies.remove(&key);
             let is_contract = key.starts_with(config::CONTRACT_PREFIX);
             contracts_changed |= is_contract;
             match entry.as_deref() {
                 Some(Entry::Route(route)) => {
                     let (name, stats) = self.stats_of(&route.name);
-                    self.routes.insert(key, Arc::new(Route::compile(route, name, stats)));
-                    routes_changed = true;
+                    let route = Arc::new(Route::compile(route, name, stats));
+                    self.routes.insert(key, Arc::clone(&route));
+                    changed_routes.push(route);
                 }
                 // The last list outlives its entry, which an older leader removes.
                 Some(Entry::Backend(list)) if *key == *config::outside::CLUSTER_ADDRESSES => {
@@ -132,8 +135,13 @@ impl Compiler {
                 Some(Entry::Frontend(_) | Entry::Challenge(_)) | None => frontends_changed = true,
             }
         }
-        if routes_changed {
-            self.tables.routes = Arc::new(self.index_routes());
+        if !changed_routes.is_empty() {
+            index::update(
+                Arc::make_mut(&mut self.tables.routes),
+                &changed_routes,
+                self.routes.values(),
+            );
+            drop(changed_routes);
             self.stats.retain(|_, stats| Arc::strong_count(stats) > 1);
         }
         if frontends_changed {
@@ -159,28 +167,6 @@ impl Compiler {
     fn stats_of(&mut self, route: &str) -> (Arc<str>, Arc<RouteCounters>) {
         let entry = self.stats.entry(route.into());
         (Arc::clone(entry.key()), Arc::clone(entry.or_default()))
-    }
-
-    fn index_routes(&self) -> HashMap<Key, Hosts> {
-        let mut routes: Vec<&Arc<Route>> = self.routes.values().collect();
-        routes.sort_by_key(|route| (route.created, route.name.split_once('/').map(|(_, name)| name)));
-        let mut listeners: HashMap<Key, Hosts> = HashMap::default();
-        for route in routes {
-            for attachment in &route.attachments {
-                let hosts = listeners.entry(Arc::clone(&attachment.listener)).or_default();
-                if attachment.hostnames.is_empty() {
-                    hosts.entry(None).add(route);
-                }
-                for hostname in &attachment.hostnames {
-                    hosts.entry(Some(hostname)).add(route);
-                }
-            }
-        }
-        listeners
-            .values_mut()
-            .flat_map(ByHost::values_mut)
-            .for_each(Paths::sort);
-        listeners
     }
 
     fn compile_frontends(&mut self) {
