@@ -266,6 +266,38 @@ fn routes_of_a_shared_gateway_may_answer_a_ca_only_with_the_owners_rights() {
 }
 
 #[test]
+fn new_host_among_many_changes_one_small_entry_of_owners() {
+    let mut world = World::default();
+    world.gateway("bank/g", json!([{"name": "http", "protocol": "HTTP", "port": 81}]));
+    let mut add = |numbers: std::ops::Range<usize>| {
+        for number in numbers {
+            let spec =
+                json!({"parentRefs": [{"name": "g"}], "hostnames": [format!("r{number:03}.example")], "rules": [{}]});
+            world.put("httproutes", &format!("bank/r{number}"), json!({}), spec);
+        }
+        let mut entries = world.offline.plan().entries;
+        entries.retain(|key, _| key.starts_with(OWNED_LISTENER));
+        entries
+    };
+    let (before, after) = (add(0..300), add(300..301));
+    let changed = after.iter().filter(|(key, entry)| before.get(*key) != Some(entry));
+    assert_eq!((after.len(), changed.count()), (8, 1));
+    for listener in [OWNED_LISTENER, &owner_listener("bank")] {
+        let attached = after.values().flat_map(|entry| match &**entry {
+            Entry::Route(route) => &route.attachments[..],
+            _ => &[],
+        });
+        let attached = attached.filter(|at| *at.listener == *listener);
+        let mut hosts = Vec::from_iter(attached.flat_map(|at| at.hostnames.clone()));
+        hosts.sort();
+        assert_eq!(
+            hosts,
+            Vec::from_iter((0..301).map(|number| format!("r{number:03}.example")))
+        );
+    }
+}
+
+#[test]
 fn copies_of_a_wildcard_certificate_serve_their_own_namespaces() {
     let mut world = World::default();
     world.site("a/site", "a.example", "/", Some("*.example"), json!({}));

@@ -2,7 +2,7 @@
 //!
 //! A route without host names serves every host, so the data plane gets the owners and decides for each request.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use engenho_gateway_config::{self as config, Attachment, Entries, Entry, OWNED_LISTENER, owner_listener};
@@ -13,16 +13,20 @@ use super::routes::RoutePlan;
 use crate::api::Id;
 use crate::names::SYSTEM;
 
-/// The host names of one namespace.
+/// Mean number of host names above which a namespace's names are split into more entries. A new name then sends one
+/// small entry to the data planes, which join the entries by listener.
+const NAMES_PER_ENTRY: usize = 64;
+
+/// The host names of one namespace, in no order.
 #[derive(Default)]
 struct Names<'a> {
-    owned: BTreeSet<&'a str>,
+    owned: Vec<&'a str>,
     /// Those of other namespaces on which it has the owner's rights.
-    granted: BTreeSet<&'a str>,
+    granted: Vec<&'a str>,
     has_routes: bool,
 }
 
-/// Returns an entry for each namespace with host names or routes. Without any attached route, there are none.
+/// Returns the entries of each namespace with host names or routes. Without any attached route, there are none.
 pub fn entries(routes: &BTreeMap<Id, Slot<RoutePlan>>, owners: &Owners) -> Entries {
     let mut all: BTreeMap<&str, Names<'_>> = BTreeMap::new();
     for (id, slot) in routes.iter().filter(|(_, slot)| slot.plan.entry.is_some()) {
@@ -40,36 +44,68 @@ pub fn entries(routes: &BTreeMap<Id, Slot<RoutePlan>>, owners: &Owners) -> Entri
         return Entries::new();
     }
     for (host, namespace) in owners.all().filter(|(host, _)| !owners.is_open(host)) {
-        all.entry(namespace).or_default().owned.insert(host);
+        all.entry(namespace).or_default().owned.push(host);
     }
     for (host, namespace) in owners.entrusted() {
-        all.entry(namespace).or_default().granted.insert(host);
+        all.entry(namespace).or_default().granted.push(host);
     }
-    all.into_iter()
-        .filter_map(|(namespace, names)| entry(namespace, &names))
-        .collect()
+    let of_namespaces = all.into_iter().flat_map(|(namespace, names)| {
+        let parts = split(&names).into_iter().enumerate();
+        parts.filter_map(move |(number, names)| entry(namespace, number, names))
+    });
+    of_namespaces.collect()
 }
 
-fn entry(namespace: &str, names: &Names<'_>) -> Option<(config::Key, Arc<Entry>)> {
-    let attachment = |listener, hosts: &BTreeSet<&str>| Attachment {
-        listener,
-        hostnames: hosts.iter().map(|host| (*host).to_owned()).collect(),
+/// Splits names by a hash that every leader computes alike, FNV-1a. Returns at least one part.
+fn split<'a>(names: &Names<'a>) -> Vec<Names<'a>> {
+    let count = (names.owned.len() + names.granted.len()).div_ceil(NAMES_PER_ENTRY);
+    let empty = |_| Names {
+        has_routes: names.has_routes,
+        ..Names::default()
+    };
+    let mut parts = Vec::from_iter((0..count.next_power_of_two()).map(empty));
+    let count = parts.len();
+    let part_of = |host: &str| {
+        let step = |hash: u32, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
+        host.bytes().fold(0x811c_9dc5, step) as usize % count
+    };
+    names
+        .owned
+        .iter()
+        .for_each(|host| parts[part_of(host)].owned.push(host));
+    names
+        .granted
+        .iter()
+        .for_each(|host| parts[part_of(host)].granted.push(host));
+    parts
+}
+
+fn entry(namespace: &str, number: usize, mut names: Names<'_>) -> Option<(config::Key, Arc<Entry>)> {
+    let attachment = |listener, hosts: &mut Vec<&str>| {
+        hosts.sort_unstable();
+        hosts.dedup();
+        let hostnames = hosts.iter().map(|host| (*host).to_owned()).collect();
+        Attachment { listener, hostnames }
     };
     let (id, mut attachments) = (owner_listener(namespace), Vec::new());
     // An attachment without names stands for all names.
     if !names.owned.is_empty() {
-        attachments.push(attachment(OWNED_LISTENER.into(), &names.owned));
+        attachments.push(attachment(OWNED_LISTENER.into(), &mut names.owned));
     }
     let allowed = match namespace {
-        SYSTEM => Some(BTreeSet::new()),
-        _ => Some(&names.owned | &names.granted).filter(|allowed| !allowed.is_empty()),
+        SYSTEM => (number == 0).then(Vec::new),
+        _ => Some([names.owned, names.granted].concat()).filter(|allowed| !allowed.is_empty()),
     };
     let allowed = allowed.filter(|_| names.has_routes);
-    attachments.extend(allowed.map(|allowed| attachment(Arc::clone(&id), &allowed)));
+    attachments.extend(allowed.map(|mut allowed| attachment(Arc::clone(&id), &mut allowed)));
     let route = config::Route {
         name: OWNED_LISTENER.to_owned(),
         attachments,
         ..config::Route::default()
     };
-    (!route.attachments.is_empty()).then(|| (id, Arc::new(Entry::Route(route))))
+    let key = match number {
+        0 => id,
+        _ => format!("{id}/{number}").into(),
+    };
+    (!route.attachments.is_empty()).then(|| (key, Arc::new(Entry::Route(route))))
 }
