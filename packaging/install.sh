@@ -63,7 +63,7 @@ check_options() {
     check_prefix
   elif [ "$(id -u)" -ne 0 ]; then
     case " $* " in
-      *" --root "* | *" --root="* | *" --dry-run "* | *" --help "*) ;;
+      *" --root "* | *" --root="* | *" --help "*) ;;
       *) fail "installing the service requires root" "run the script with sudo, or pass --prefix DIR" 2 ;;
     esac
   fi
@@ -258,6 +258,7 @@ main() {
   else
     check_runs "$tree/bin/engenho" "it needs glibc, and a TMPDIR that is not mounted with noexec"
     "$tree/bin/engenho" install "$@"
+    say "note: this key checked only the download; a cluster verifies upgrades after \`engenho upgrade keys add KEY\`"
   fi
 }
 

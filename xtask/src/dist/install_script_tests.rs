@@ -144,7 +144,8 @@ fn script_installs_into_a_prefix_twice_with_curl_and_wget() {
 #[test]
 fn script_passes_arguments_to_install() {
     let fixture = Fixture::new();
-    fixture.succeeds(fixture.command(&["--root", "an image", "--zone=*"]));
+    let (is_ok, said) = fixture.pipe(fixture.command(&["--root", "an image", "--zone=*"]), &script());
+    assert!(is_ok && said.contains("engenho upgrade keys add"), "{said}");
     let runs = fs::read_to_string(fixture.path("runs")).unwrap();
     assert_eq!(runs, "[--version][install][--root][an image][--zone=*]");
 }
