@@ -472,6 +472,15 @@ impl<'a> Admission<'a> {
         self.validate_dynamic(object, old, &options).await
     }
 
+    /// Like [`Self::review`] for a new object, which the extensions then validate too.
+    pub async fn review_with_extensions(&self, object: &mut Value) -> Result<(), Status> {
+        self.review(object, None).await?;
+        for admitter in self.admitters() {
+            admitter.validate(&self.write(None), object).await?;
+        }
+        Ok(())
+    }
+
     /// Admits a deletion, and returns the writes to commit with it. Policies, webhooks and extensions run only if
     /// `with_dynamic`.
     pub async fn deletion(&self, old: &Value, options: &Value, with_dynamic: bool) -> Result<TxnExtras, Status> {

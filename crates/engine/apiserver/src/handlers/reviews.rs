@@ -65,7 +65,7 @@ pub(super) async fn create_binding(context: &Context) -> Result<Response<Body>, 
         )));
     }
     Admission::create(context, &name, options.dry_run)
-        .review(&mut binding, None)
+        .review_with_extensions(&mut binding)
         .await?;
     pods::bind(context, &binding, &options).await
 }

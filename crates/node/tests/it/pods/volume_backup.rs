@@ -35,8 +35,51 @@ fn sized_claims_are_restored_after_all_machines_are_lost() {
 fn tenant_backs_up_and_restores_only_its_own_claims() {
     on_hosts(&HOSTS, Some(1), async |world: &mut World| {
         with_deadline(start(world, "directory", &["data"])).await?;
+        with_deadline(refuse_foreign_hooks(world)).await?;
         with_deadline(use_objects(world)).await
     });
+}
+
+/// A user who may write only statuses and Bindings can annotate a pod, but not with a hook.
+async fn refuse_foreign_hooks(world: &World) -> anyhow::Result<()> {
+    let session = world.session();
+    let mut pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "idle"}, "spec": spec(&["serve"])});
+    pod["spec"]["schedulerName"] = "none".into();
+    pod["metadata"]["annotations"] = json!({"post.hook.backup.engenho.io/command": "own"});
+    session.apply(&[pod]).await?;
+    for line in [
+        "create role plugin --verb=get,patch,create --resource=pods/status,pods/binding,bindings",
+        "create role reader --verb=get --resource=pods",
+        "create rolebinding plugin --role=plugin --user=plugin",
+        "create rolebinding reader --role=reader --user=plugin",
+    ] {
+        session.ok(line).await?;
+    }
+    let annotate = async |user: &str, key: &str| {
+        let patch = json!({"metadata": {"annotations": {key: "id"}}}).to_string();
+        session
+            .ok_all(&["patch", "pod/idle", "--subresource=status", "-p", &patch, user])
+            .await
+    };
+    eventually("the plugin has its roles", SOON, async || {
+        annotate("--as=plugin", "example.com/ip").await
+    })
+    .await?;
+    let key = "pre.hook.backup.engenho.io/command";
+    let binding = json!({"apiVersion": "v1", "kind": "Binding", "target": {"kind": "Node", "name": "n2"},
+        "metadata": {"name": "idle", "annotations": {key: "id"}}});
+    let mut results = vec![annotate("--as=plugin", key).await];
+    for path in ["pods/idle/binding", "bindings"] {
+        let line = format!("create --as=plugin --raw /api/v1/namespaces/default/{path} -f -");
+        results.push(session.with_input(&line, &binding.to_string()).await);
+    }
+    for result in results {
+        ensure!(
+            format!("{result:?}").contains("the right to patch the pod"),
+            "{result:?}"
+        );
+    }
+    annotate("--namespace=default", key).await.map(drop)
 }
 
 async fn use_objects(world: &World) -> anyhow::Result<()> {
