@@ -14,6 +14,7 @@ mod golden;
 mod host_programs;
 mod machine;
 mod netns;
+mod record;
 mod robustness;
 mod tidy;
 mod upstream;

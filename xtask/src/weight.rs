@@ -4,14 +4,18 @@
 //! that a crate instantiates, also those that the linker later drops.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, bail, ensure};
 use serde::Deserialize;
 
-const RECORD: &str = "xtask/weight.txt";
+use crate::record::Record;
+
+const RECORD: Record = Record {
+    path: "xtask/weight.txt",
+    command: "cargo xtask weight --record",
+};
 /// A crate may exceed its record by the larger of these.
 const GROWTH_PERCENT_MAX: u64 = 3;
 const GROWTH_BYTES_MAX: u64 = 32 << 10;
@@ -59,18 +63,10 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     if args.release {
         return Ok(());
     }
-    let version = output(Command::new("rustc").arg("--version").current_dir(&root))?;
-    let header = format!("# {}, {}", version.trim(), std::env::consts::ARCH);
-    let path = root.join(RECORD);
     if args.record {
-        return std::fs::write(path, render(&header, &sizes)).with_context(|| format!("failed to write {RECORD}"));
+        return RECORD.write(&sizes);
     }
-    let record = std::fs::read_to_string(path).with_context(|| format!("failed to read {RECORD}"))?;
-    ensure!(
-        record.lines().next() == Some(&header),
-        "{RECORD} is from another compiler or architecture; run `cargo xtask weight --record` before your change"
-    );
-    let grown = growth(&parse(&record)?, &sizes);
+    let grown = growth(&RECORD.read()?, &sizes);
     if !grown.is_empty() {
         bail!(
             "{}\nremove the growth, or run `cargo xtask weight --record` and explain it in the commit",
@@ -144,24 +140,6 @@ fn code_bytes(symbols: &str) -> u64 {
     functions.values().sum()
 }
 
-fn render(header: &str, sizes: &Sizes) -> String {
-    let mut text = format!("{header}\n");
-    for (name, bytes) in sizes {
-        let _ = writeln!(text, "{name} {bytes}");
-    }
-    text
-}
-
-fn parse(record: &str) -> anyhow::Result<Sizes> {
-    let rows = record.lines().skip(1).map(|line| {
-        let row = line
-            .split_once(' ')
-            .and_then(|(name, bytes)| Some((name.to_owned(), bytes.parse().ok()?)));
-        row.with_context(|| format!("{RECORD} has the line {line:?}, which is not a crate and its size"))
-    });
-    rows.collect()
-}
-
 /// Describes each size that exceeds its record by more than is allowed. A crate without a record had size 0.
 fn growth(record: &Sizes, sizes: &Sizes) -> Vec<String> {
     let mut grown = Vec::new();
@@ -181,8 +159,6 @@ fn growth(record: &Sizes, sizes: &Sizes) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
     use super::*;
 
     fn sizes(rows: &[(&str, u64)]) -> Sizes {
@@ -216,17 +192,5 @@ mod tests {
             growth(&record, &sizes(&[("a", 10_200_000), ("b", 10_200_000)])),
             ["the total grew from 20000000 to 20400000 bytes"]
         );
-    }
-
-    #[test]
-    fn damaged_record_is_refused() {
-        assert!(parse("# header\n<<<<<<< HEAD\n").is_err());
-    }
-
-    proptest! {
-        #[test]
-        fn record_is_read_as_written(sizes in prop::collection::btree_map("[a-z0-9-]+", any::<u64>(), 0..8)) {
-            prop_assert_eq!(parse(&render("# header", &sizes)).unwrap(), sizes);
-        }
     }
 }

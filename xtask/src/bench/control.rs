@@ -120,7 +120,7 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list["items"].as_array().into_iter().flatten()
 }
 
-fn deployment(number: u32, replicas: u32) -> Value {
+pub fn deployment(number: u32, replicas: u32) -> Value {
     let labels = json!({"app": format!("d{number}")});
     json!({
         "apiVersion": "apps/v1",

@@ -9,6 +9,7 @@ mod failover;
 mod faults;
 mod gateway;
 mod gossip;
+mod instructions;
 mod node;
 mod report;
 mod store;
@@ -42,6 +43,8 @@ enum Benchmark {
     Gossip(gossip::Args),
     /// Measure API server lists, watches, writes and memory
     Api(ApiArgs),
+    /// Count the instructions of the main paths with valgrind; compare with their record
+    Instructions(instructions::Args),
     /// Run operators' test programs on `engenho envtest` and on upstream's assets; compare results and times
     Envtest(envtest::Args),
     /// Measure the controllers and scheduler with many pods on fake nodes
@@ -191,6 +194,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         Benchmark::Faults(faults) => return faults::run(&binary, &faults, args.output),
         Benchmark::Gossip(args) => runtime.block_on(gossip::measure(&binary, &args)),
         Benchmark::Api(args) => runtime.block_on(api::measure(&binary, &args)),
+        Benchmark::Instructions(args) => runtime.block_on(instructions::measure(&binary, &args)),
         Benchmark::Envtest(args) => runtime.block_on(envtest::measure(&binary, &args)),
         Benchmark::Control(args) => runtime.block_on(control::measure(&binary, &args)),
         Benchmark::Node(args) => node::measure(&binary, &args),

@@ -115,7 +115,7 @@ pub struct MemberProcess {
     pub runtime: String,
     /// The member's network namespace; `None` for that of this process.
     pub netns: Option<NetNamespace>,
-    /// A command prefix, such as `unshare`, that starts the member in its network namespace.
+    /// A command prefix, such as `unshare`, that starts the member.
     pub wrapper: Vec<OsString>,
     /// True if the member keeps running after this process exits.
     pub outlives: bool,
@@ -267,17 +267,18 @@ impl MemberProcess {
         command
     }
 
-    /// Like [`Self::command`], in the member's network namespace.
+    /// Like [`Self::command`], with the wrapper and in the member's network namespace.
     fn launch(&self, args: &[&str]) -> Command {
-        let Some(netns) = &self.netns else {
-            return self.command(args);
-        };
         let mut words = self
             .wrapper
             .iter()
             .map(OsString::as_os_str)
             .chain([self.binary.as_os_str()]);
-        let mut command = clean(netns.command(words.next().unwrap_or_default()).into());
+        let program = words.next().unwrap_or_default();
+        let mut command = clean(match &self.netns {
+            Some(netns) => netns.command(program).into(),
+            None => Command::new(program),
+        });
         command.args(words);
         command.args(args).arg("--data-dir").arg(&self.dir);
         command

@@ -19,7 +19,7 @@ use super::report::{Report, Row};
 
 const SITE: &str = "site.example";
 const BACKEND_PORT: u16 = 9000;
-const GATEWAY_API: &str = "/apis/gateway.networking.k8s.io/v1/namespaces/default";
+pub const GATEWAY_API: &str = "/apis/gateway.networking.k8s.io/v1/namespaces/default";
 const DEADLINE: Duration = Duration::from_secs(120);
 
 /// Arguments of `bench gateway`.
@@ -105,7 +105,7 @@ fn data_plane(host: &Host) -> anyhow::Result<u32> {
         .context("the data plane is not running")
 }
 
-fn route(name: &str, host: &str) -> Value {
+pub fn route(name: &str, host: &str) -> Value {
     json!({
         "apiVersion": "gateway.networking.k8s.io/v1", "kind": "HTTPRoute", "metadata": {"name": name},
         "spec": {"parentRefs": [{"name": "site"}], "hostnames": [host], "rules": [{"backendRefs": [{"name": "site", "port": 80}]}]},

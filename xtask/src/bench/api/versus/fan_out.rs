@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::ensure;
+use engenho_harness::{ApiClient, Connection};
 use http_body_util::BodyExt;
 use hyper::Method;
 use hyper::body::Incoming;
@@ -27,30 +28,53 @@ pub async fn run(
     accept: &'static str,
     prefix: &'static str,
 ) -> anyhow::Result<()> {
-    let received: Arc<[Semaphore]> = (0..WRITES).map(|_| Semaphore::new(0)).collect();
-    let pattern = Regex::new(&format!("{prefix}[0-9]{{4}}"))?;
-    let list = meter.client.get(&format!("{PATH}?limit=1")).await?.want(200)?.json()?;
-    let revision = list["metadata"]["resourceVersion"].as_str().unwrap_or_default();
-    let path = format!("{PATH}?watch=1&resourceVersion={revision}");
-    let (mut watchers, mut connections) = (JoinSet::new(), Vec::new());
-    for _ in 0..CONNECTIONS {
-        let connection = meter.client.connection().await?.accepting(accept);
-        for _ in 0..WATCHERS / CONNECTIONS {
-            let response = connection.begin(Method::GET, &path, JSON, "").await?;
-            ensure!(response.status() == 200, "watch returned status {}", response.status());
-            watchers.spawn(follow(response.into_body(), pattern.clone(), Arc::clone(&received)));
-        }
-        connections.push(connection);
-    }
-    let write = move |connection, number: usize| {
-        let received = Arc::clone(&received);
-        async move {
-            let object = config_map(&format!("{prefix}{number:04}"));
-            send(connection, Method::POST, PATH.to_owned(), JSON, object).await?;
-            Ok(received[number].acquire_many(WATCHERS).await.map(drop)?)
-        }
+    let watchers = Arc::new(Watchers::start(&meter.client, accept, prefix).await?);
+    let write = move |connection, number| {
+        let watchers = Arc::clone(&watchers);
+        async move { watchers.write(connection, number).await }
     };
     meter.load(name, (WRITES, 4), write).await
+}
+
+/// The open watches, which end when this is dropped.
+pub struct Watchers {
+    prefix: &'static str,
+    received: Arc<[Semaphore]>,
+    _tasks: JoinSet<anyhow::Result<()>>,
+    _connections: Vec<Connection>,
+}
+
+impl Watchers {
+    pub async fn start(client: &ApiClient, accept: &'static str, prefix: &'static str) -> anyhow::Result<Self> {
+        let received: Arc<[Semaphore]> = (0..WRITES).map(|_| Semaphore::new(0)).collect();
+        let pattern = Regex::new(&format!("{prefix}[0-9]{{4}}"))?;
+        let list = client.get(&format!("{PATH}?limit=1")).await?.want(200)?.json()?;
+        let revision = list["metadata"]["resourceVersion"].as_str().unwrap_or_default();
+        let path = format!("{PATH}?watch=1&resourceVersion={revision}");
+        let (mut tasks, mut connections) = (JoinSet::new(), Vec::new());
+        for _ in 0..CONNECTIONS {
+            let connection = client.connection().await?.accepting(accept);
+            for _ in 0..WATCHERS / CONNECTIONS {
+                let response = connection.begin(Method::GET, &path, JSON, "").await?;
+                ensure!(response.status() == 200, "watch returned status {}", response.status());
+                tasks.spawn(follow(response.into_body(), pattern.clone(), Arc::clone(&received)));
+            }
+            connections.push(connection);
+        }
+        Ok(Self {
+            prefix,
+            received,
+            _tasks: tasks,
+            _connections: connections,
+        })
+    }
+
+    /// Creates the object with this number, which is below 500, and waits until every watcher has received it.
+    pub async fn write(&self, connection: Connection, number: usize) -> anyhow::Result<()> {
+        let object = config_map(&format!("{}{number:04}", self.prefix));
+        send(connection, Method::POST, PATH.to_owned(), JSON, object).await?;
+        Ok(self.received[number].acquire_many(WATCHERS).await.map(drop)?)
+    }
 }
 
 /// Adds a permit for each object name in the stream.

@@ -15,14 +15,14 @@ use super::fan_out;
 use super::meter::Meter;
 
 pub const JSON: &str = "application/json";
-const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
+pub const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
 const DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
-const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
-const PODS: &str = "/api/v1/namespaces/default/pods";
-const WIDGETS: &str = "/apis/load.test/v1/namespaces/default/widgets";
-const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+pub const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+pub const PODS: &str = "/api/v1/namespaces/default/pods";
+pub const WIDGETS: &str = "/apis/load.test/v1/namespaces/default/widgets";
+pub const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const POD_COUNT: usize = 10_000;
 const PAGE: usize = 500;
 
@@ -251,7 +251,7 @@ pub fn config_map(name: &str) -> String {
 }
 
 /// Returns a pod that no scheduler picks up. It is stored as about 2 kB of JSON.
-fn pod(number: usize, tier: &str) -> String {
+pub fn pod(number: usize, tier: &str) -> String {
     const SPEC: &str = concat!(
         r#"{"schedulerName":"nobody","containers":[{"name":"app","image":"example.test/app:1","#,
         r#""ports":[{"containerPort":8080}],"env":[{"name":"A","value":"1"},{"name":"B","value":"2"}],"#,
@@ -264,12 +264,12 @@ fn pod(number: usize, tier: &str) -> String {
     format!(r#"{{"apiVersion":"v1","kind":"Pod","metadata":{metadata},"spec":{SPEC}}}"#)
 }
 
-fn widget(number: usize) -> String {
+pub fn widget(number: usize) -> String {
     let spec = r#"{"min":1,"tags":["a","b"]}"#;
     format!(r#"{{"apiVersion":"load.test/v1","kind":"Widget","metadata":{{"name":"w{number}"}},"spec":{spec}}}"#)
 }
 
-fn widget_crd() -> Value {
+pub fn widget_crd() -> Value {
     let spec = json!({
         "type": "object",
         "x-kubernetes-validations": [{"rule": "self.min <= self.max"}],

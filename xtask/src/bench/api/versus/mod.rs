@@ -1,7 +1,7 @@
 //! `bench api --versus`: the same loads on engenho and on upstream's control plane, by turns.
 
-mod fan_out;
-mod loads;
+pub mod fan_out;
+pub mod loads;
 mod meter;
 
 use std::collections::BTreeMap;

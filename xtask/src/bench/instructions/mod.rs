@@ -1,0 +1,74 @@
+//! Instructions that one member executes for each operation of the main paths, compared with their record.
+//!
+//! Unlike a rate, a count hardly depends on the machine or its load, so it shows a growth of a few percent.
+
+mod counter;
+mod paths;
+
+use std::path::Path;
+use std::time::Duration;
+
+use engenho_harness::Cluster;
+
+use self::counter::Counter;
+use super::report::{Report, Row};
+use crate::record::{Figures, Record};
+
+const RECORD: Record = Record {
+    path: "xtask/instructions.txt",
+    command: "cargo xtask bench instructions --record",
+};
+const GROWTH_PERCENT_MAX: u64 = 5;
+
+/// Arguments of `bench instructions`.
+#[derive(clap::Args)]
+pub struct Args {
+    /// Replace the record with the measured counts
+    #[arg(long)]
+    record: bool,
+}
+
+/// Counts each path. Its target is its record, and the growth that is allowed.
+pub async fn measure(binary: &Path, args: &Args) -> anyhow::Result<Report> {
+    let record = if args.record { None } else { Some(RECORD.read()?) };
+    let cluster = Cluster::empty(binary)?;
+    let mut member = cluster.next_member();
+    member.wrapper = Counter::wrapper(cluster.root()).await?;
+    member.flags.extend(paths::FLAGS.map(str::to_owned));
+    member.up()?;
+    member.ready(Duration::from_secs(300)).await?;
+    let mut counter = Counter::new(&member, cluster.root())?;
+    Box::pin(paths::run(&mut counter, &member.api()?)).await?;
+    member.kill().await?;
+    let counts = counter.into_counts();
+    if args.record {
+        RECORD.write(&counts)?;
+    }
+    Ok(Report::new(compare(record.as_ref().unwrap_or(&counts), &counts)))
+}
+
+/// Returns a row for each path. A path without a record misses its target.
+fn compare(record: &Figures, counts: &Figures) -> Vec<Row> {
+    let row = |(path, count): (&String, &u64)| {
+        let before = record.get(path).copied().unwrap_or(0);
+        let bound = before + before * GROWTH_PERCENT_MAX / 100;
+        Row::single(path, *count as f64, "instructions", Some(bound as f64))
+    };
+    counts.iter().map(row).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn growth_beyond_five_percent_and_an_unrecorded_path_miss_their_targets() {
+        let figures = |rows: &[(&str, u64)]| rows.iter().map(|(path, count)| ((*path).to_owned(), *count)).collect();
+        let record = figures(&[("a", 1_000), ("b", 1_000), ("c", 1_000)]);
+        let rows = compare(&record, &figures(&[("a", 1_050), ("b", 1_051), ("c", 10), ("new", 1)]));
+        assert_eq!(
+            Vec::from_iter(rows.iter().map(|row| row.kept)),
+            [true, false, true, false]
+        );
+    }
+}
