@@ -17,7 +17,11 @@ const MAY_BE_VALID: &str = "Revocations, expulsions, class changes and key rotat
 pub async fn recover(args: RecoverArgs, data_dir: &Path) -> Result<(), CommandError> {
     let client = Client::connect(data_dir).await?;
     let plan = client.recovery_plan(args.force).await?;
-    if !args.yes {
+    if args.yes {
+        if !plan.lost.is_empty() {
+            super::snapshot::note(&format!("warning: {}", fencing_warning(&plan)));
+        }
+    } else {
         confirm(
             "recovery",
             &question(&plan),
@@ -45,6 +49,15 @@ fn question(plan: &RecoverReply) -> String {
          members look the same from here if the network or their relay has failed, and can become a second cluster. In \
          that case, restore the connection instead.\n{MAY_BE_VALID}",
         consequences(plan)
+    )
+}
+
+/// Returns the warning that replaces the question with `--yes`.
+fn fencing_warning(plan: &RecoverReply) -> String {
+    format!(
+        "this fences {} without proof that they are down. Stop any that still run, because they can become a second \
+         cluster",
+        clean(&plan.lost.join(", "))
     )
 }
 

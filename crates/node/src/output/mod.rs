@@ -4,6 +4,7 @@
 mod admin_socket_tests;
 mod chain;
 mod error;
+mod formation;
 pub mod progress;
 mod status;
 mod text;

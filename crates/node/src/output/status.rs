@@ -6,8 +6,8 @@ use revoada::member::{LinkStatus, MemberStatus, Status, TransitionStatus};
 use revoada_core::MemberId;
 use serde_json::{Value, json};
 
-use super::clean;
 use super::{bytes, duration, plural, rfc3339, table};
+use super::{clean, formation};
 
 /// Returns the status as JSON, with the start times of transitions in RFC 3339.
 pub fn status_json(status: &FullStatus) -> Result<Value, serde_json::Error> {
@@ -54,14 +54,7 @@ pub fn status_table_with(
                 if cluster.quorum { "yes" } else { "no" }
             ),
         ),
-        head(
-            "Formation",
-            &format!(
-                "{}, {}",
-                plural(cluster.formation.voters, "voter"),
-                plural(cluster.formation.standbys, "standby")
-            ),
-        ),
+        head("Formation", &formation::summary(cluster)),
         head(
             "Chain",
             &format!(
@@ -115,7 +108,8 @@ pub fn status_table_with(
         .pods_not_ready
         .iter()
         .map(|reason| format!("pods cannot run here: {reason}"));
-    for warning in not_ready.chain(status.warnings.iter().cloned()) {
+    let warnings = not_ready.chain(formation::quorum_warning(cluster));
+    for warning in warnings.chain(status.warnings.iter().cloned()) {
         lines.push(head("Warning", &clean(&warning)));
     }
     for transition in &cluster.transitions {
@@ -446,7 +440,7 @@ pub mod tests {
         let want = "\
 Cluster     c1c1c1c1c1, epoch 1, term 4
 Leader      n2, quorum yes
-Formation   3 voters, 1 standby
+Formation   3 voters, 1 standby wanted; now 2 voters, 0 standbys
 Chain       9 blocks, 8 sealed, head ababababab
 Store       revision 1200, 310 keys, 402.6 KiB
 Transition  n3: worker -> voter, Learning (too few voters), for 12 s

@@ -53,7 +53,13 @@ fn five_voters_survive_two_failures_and_recover_from_three() {
         let survivor = cluster.member(&survivors[0])?;
         no_writes_without_a_majority(survivor, &lost).await?;
 
-        let said = survivor.cli(&["recover", "--yes"]).await?.ok()?;
+        let output = survivor.cli(&["recover", "--yes"]).await?;
+        assert!(
+            output.stderr.contains("can become a second cluster"),
+            "{}",
+            output.stderr
+        );
+        let said = output.ok()?;
         let recovered = survivor
             .until("a new epoch with a quorum", Duration::from_secs(40), |status| {
                 if status.epoch == 2 && status.quorum {
