@@ -6,7 +6,7 @@ use clap::{Arg, ArgAction, value_parser};
 use super::Output;
 use super::values::Seconds;
 
-pub(super) fn flags() -> [Arg; 5] {
+pub(super) fn flags() -> [Arg; 6] {
     let flag = |name: &'static str| Arg::new(name).long(name).help_heading(None::<&'static str>);
     [
         flag("dry-run")
@@ -34,5 +34,11 @@ pub(super) fn flags() -> [Arg; 5] {
             .value_name("FILE")
             .hide(true)
             .help("Only check that this binary can open the member's data"),
+        // And its postinst this.
+        flag("take-turn")
+            .action(ArgAction::SetTrue)
+            .hide(true)
+            .conflicts_with_all(["check-binary", "dry-run", "no-wait"])
+            .help("Only wait for the member's turn to restart"),
     ]
 }

@@ -82,7 +82,8 @@ pub async fn check_other(binary: &Path, data_dir: &Path) -> Result<(), CommandEr
     checked.map_err(|error| CommandError::from(error).with_kind(FailureKind::Refused))
 }
 
-fn load_view(data_dir: &Path) -> Result<Option<MembershipView>, CommandError> {
+/// Returns the member's view of its cluster, if it has a readable one.
+pub(super) fn load_view(data_dir: &Path) -> Result<Option<MembershipView>, CommandError> {
     match MemberTrust::load(&revoada_log::OsDisk, &data_dir.join(MEMBER_FILE)) {
         Ok(stored) => Ok(stored.map(|(view, _)| view)),
         Err(TrustFileError::Io { source, .. }) if source.kind() == ErrorKind::Unsupported => {

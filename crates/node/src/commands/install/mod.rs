@@ -78,12 +78,16 @@ async fn run(args: InstallArgs, given: &EffectiveConfig) -> Result<(), CommandEr
         let data_dir = uninstall::data_dir(root.read(CONFIG_FILE)?.as_deref(), given)?;
         return data_check::check_other(Path::new(binary), &root.path(data_dir)).await;
     }
-    let starts = root.is_live() && !args.no_start;
-    let mut installation = prepare(root, &args, given).await?;
     let is_set = |flag| given.values(flag) == ["true"];
-    let report = Report::new(given.values("output") == ["json"], is_set("dry-run"));
     let wait = given.values("wait").first().and_then(|text| text.parse().ok());
     let wait = wait.map(|Seconds(seconds)| Duration::from_secs(seconds));
+    if is_set("take-turn") {
+        let data_dir = uninstall::data_dir(root.read(CONFIG_FILE)?.as_deref(), given)?;
+        return turn::take_for_package(&root.path(data_dir), wait).await;
+    }
+    let starts = root.is_live() && !args.no_start;
+    let mut installation = prepare(root, &args, given).await?;
+    let report = Report::new(given.values("output") == ["json"], is_set("dry-run"));
     if !is_set("dry-run") {
         if installation.needs_turn {
             let warning = turn::take(&installation.data_dir, wait).await?;
@@ -213,8 +217,7 @@ async fn prepare(root: Root, args: &InstallArgs, given: &EffectiveConfig) -> Res
             warnings.push("the running member is not restarted: run `engenho install` without --no-start".to_owned());
         }
     }
-    // With fewer voters, every restart interrupts the quorum.
-    let can_keep_quorum = view.as_ref().is_some_and(|view| view.config().voters.len() >= 3);
+    let can_keep_quorum = view.as_ref().is_some_and(turn::can_keep_quorum);
     let is_answered = service.as_ref().is_some_and(Service::has_status);
     Ok(Installation {
         needs_turn: action == Some(Action::Restart) && can_keep_quorum && is_answered,

@@ -304,11 +304,25 @@ fn voters_take_turns_to_restart() {
         expect(&cluster.members[1], None).await?;
         let waiting = format!("{} has not finished its restart", cluster.members[1].name);
         assert_eq!(ask(&cluster.members[2]).await?.as_ref(), Some(&waiting));
+        // The Debian package's command. With --root it needs no privileges, and it writes nothing.
+        let take = async |member: &MemberProcess| {
+            let data_dir = member.data_dir().to_string_lossy();
+            in_root(
+                Path::new("/"),
+                &["install", "--take-turn", "--wait", "1s", "--data-dir", &data_dir],
+            )
+            .await
+        };
+        let refusal = take(&cluster.members[2]).await?.refused(4)?;
+        assert!(refusal.contains(&waiting), "{refusal}");
         cluster.members[1].stop(READY).await?;
+        // A package does not wait for a member that is stopped.
+        take(&cluster.members[1]).await?.ok()?;
         expect(&cluster.members[2], Some(&waiting)).await?;
         cluster.members[1].up()?;
         cluster.members[1].ready(READY).await?;
         expect(&cluster.members[2], None).await?;
+        take(&cluster.members[2]).await?.ok()?;
         cluster.finish().await
     });
 }
