@@ -186,6 +186,14 @@ impl Member {
                     history.keys_after(&added, &removed) == history.keys()
                 })
                 .await;
+                // Installers read the keys from the member file, which is otherwise written after a delay.
+                let trust = std::sync::Arc::clone(&self.shared.trust);
+                if let Some(Err(error)) = crate::blocking::run_unwinding(move || trust.save()).await {
+                    return Err(AdminError::Refused(format!(
+                        "the cluster's release keys were changed, but this member failed to save them ({error}): \
+                         repair its disk, and repeat the command"
+                    )));
+                }
             }
             Ok(())
         })

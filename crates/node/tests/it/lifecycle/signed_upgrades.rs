@@ -71,6 +71,8 @@ fn binary_is_refused_before_it_runs_unless_a_release_key_has_signed_it() {
         refused(member, dir, &format!("{start} --manifest M"), 4, "has no release key").await?;
         refused(member, dir, "keys add owner.key", 2, "it has a private key").await?;
         ensure!(upgrade(member, dir, "keys add owner.pub").await?.ok()?.trim() == owner);
+        let unsigned = engenho_upgrade::check_binary(member.data_dir(), &new);
+        ensure!(unsigned.is_err(), "the key is not on disk when the command returns");
         refused(member, dir, start, 4, "has no signed manifest").await?;
         for (key, architecture, sha256, expected) in [
             (
