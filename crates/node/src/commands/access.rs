@@ -8,16 +8,13 @@ use revoada_core::Class;
 use revoada_core::join_secret;
 use serde_json::json;
 
+use super::key_exposure::KeyExposure;
 use super::print_json;
 use crate::cli::{ClassArgs, CredentialCommand, NewClass, Output};
 use crate::output::{CommandError, clean, print, rfc3339, table};
 
 /// Number of ID digits shown in tables.
 const ID_DIGITS: usize = 10;
-
-const FORMER_REPLICA_WARNING: &str = "\nwarning: this member had the cluster's keys, which are still valid, and its disk \
-    may keep old copies of the store and add-on files; if you no longer trust it, run `engenho rotate all --now` and \
-    replace every Secret";
 
 /// Prints a notice on standard error if the format level was raised, which locks out older binaries.
 pub fn note_level(was_raised: bool) {
@@ -54,9 +51,7 @@ pub async fn class(args: ClassArgs, target: &Target) -> Result<(), CommandError>
     let mut words = format!("{} {words}", clean(&args.member));
     if class == Class::Node {
         let client = Client::open(target).await?;
-        if super::role::had_keys(&client.chain().await?, &args.member) {
-            words += FORMER_REPLICA_WARNING;
-        }
+        words += KeyExposure::of(&client.chain().await?, &args.member).warning();
         let secrets = super::join_secret::valid(&client, Class::Control).await;
         words += &super::join_secret::warnings(&secrets?);
     }

@@ -23,6 +23,7 @@ mod import_gateway;
 mod imported_images;
 mod install;
 mod join_secret;
+mod key_exposure;
 mod keys;
 mod kubeconfig;
 mod kubeconfig_file;

@@ -2,14 +2,14 @@
 
 use engenho_admin::api::RoleRequest;
 use engenho_admin::{Client, Target};
-use revoada_core::Role;
-use revoada_core::chain::{AccessChange, Block, Bundle, Event};
+use revoada_core::chain::{AccessChange, Block, Event};
 use revoada_core::join_secret::EXPIRES_MS;
 use serde_json::{Value, json};
 
+use super::key_exposure::KeyExposure;
 use super::print_json;
 use crate::cli::{ExpelArgs, LeaveArgs, MemberArgs, Output};
-use crate::output::{ChainNames, CommandError, clean, print};
+use crate::output::{CommandError, clean, print};
 
 /// Prefers a member as a voter.
 pub async fn promote(args: MemberArgs, target: &Target) -> Result<(), CommandError> {
@@ -87,16 +87,19 @@ pub async fn expel(args: ExpelArgs, force: bool, target: &Target) -> Result<(), 
         false => Vec::new(),
     };
     client.expel_with(&args.member, &args.reason, force).await?;
-    let had_keys = had_keys(&before, &args.member);
+    let keys = KeyExposure::of(&before, &args.member);
     let mut words = format!(
         "{} is expelled: its key, and the kubeconfigs and tickets that it issued, are rejected from now on",
         clean(&args.member)
     );
-    if had_keys {
-        words += "\nwarning: this member had the cluster's keys, which are still valid; if its disk was stolen, run `engenho rotate all --now` and replace every Secret";
-    }
+    words += keys.warning();
     words += &super::join_secret::warnings(&secrets);
-    let mut result = json!({ "expelled": args.member, "reason": args.reason, "hadKeys": had_keys });
+    let mut result = json!({
+        "expelled": args.member,
+        "reason": args.reason,
+        "hadKeys": keys == KeyExposure::Certain,
+        "mayHaveKeys": keys != KeyExposure::Never,
+    });
     if !secrets.is_empty() {
         result["validJoinSecrets"] = json!(secrets);
     }
@@ -108,22 +111,6 @@ fn adds_join_secret(block: &Block) -> bool {
         &block.event,
         Event::Access { change: AccessChange::TicketIssued { expires_ms, .. }, .. } if *expires_ms == EXPIRES_MS
     )
-}
-
-/// Returns whether the member with this name or ID prefix has ever been a voter or a standby.
-pub(super) fn had_keys(chain: &Bundle, wanted: &str) -> bool {
-    let names = ChainNames::of(chain);
-    let promoted = chain.blocks.iter().filter_map(|block| match block.event {
-        Event::Transition {
-            member,
-            to: Role::Voter | Role::Standby,
-            ..
-        } => Some(member),
-        _ => None,
-    });
-    let mut holders = promoted.chain([chain.genesis.founder]);
-    holders
-        .any(|id| names.name(&id) == wanted || wanted.len() >= 4 && id.to_string().starts_with(&wanted.to_lowercase()))
 }
 
 pub(super) fn print_result(output: Output, value: &Value, words: &str) -> Result<(), CommandError> {

@@ -124,6 +124,9 @@ fn node_class_serves_kubectl_but_rejects_admin_commands_until_changed() {
         control.cli(&["class", "n2", "control"]).await?.ok()?;
         until_secrets_answer(&node.kubeconfig(), 200).await?;
         eventually("the member becomes a standby", SOON, async || {
+            let status = json_of(control, &["status"]).await?;
+            let mut members = status["members"].as_array().into_iter().flatten();
+            ensure!(members.any(|member| member["role"] == "standby"), "{status}");
             keys.exists().then_some(()).context("no keys")
         })
         .await?;
@@ -199,7 +202,9 @@ fn expel_revokes_the_members_kubeconfigs_watches_and_tickets() {
         cluster.member_mut("n2")?.kill().await?;
 
         let founder = cluster.member("n1")?;
-        assert_eq!(json_of(founder, &["expel", "n2"]).await?["hadKeys"], false);
+        let expelled = json_of(founder, &["expel", "n2"]).await?;
+        assert_eq!(expelled["hadKeys"], false);
+        assert_eq!(expelled["mayHaveKeys"], true);
         let ended = tokio::time::timeout(SOON, watch.next(2 * SOON))
             .await
             .context("the watch is still open")?;
