@@ -551,6 +551,21 @@ fn listener_status(
     }
 }
 
+/// Returns `Programmed` for a Gateway that has its ports. It is false if every listener has a defect, and names those
+/// that have one.
+fn programmed(gateway: &Gateway) -> Condition {
+    let defect = |listener: &Listener| Some(format!("{}: {}", listener.spec.name, listener.defect()?.message));
+    let defects = Vec::from_iter(gateway.listeners.iter().filter_map(defect));
+    let message = format!("listeners that are not served: {}", defects.join("; "));
+    match defects.len() {
+        0 => Condition::unless("Programmed", None),
+        count if count < gateway.listeners.len() => {
+            Condition::because("Programmed", Problem::new("Programmed", message))
+        }
+        _ => Condition::unless("Programmed", Some(&Problem::new("Invalid", message))),
+    }
+}
+
 fn gateway_conditions(gateway: &Gateway, listeners: &[ListenerStatus], unserved: Option<&Problem>) -> Vec<Condition> {
     let refused: Vec<&ListenerStatus> = listeners
         .iter()
@@ -568,7 +583,10 @@ fn gateway_conditions(gateway: &Gateway, listeners: &[ListenerStatus], unserved:
     let rejected = (!accepted.is_true).then(|| Problem::new("Invalid", &accepted.why.message));
     let mut conditions = vec![
         accepted,
-        Condition::unless("Programmed", rejected.as_ref().or(unserved)),
+        match rejected.as_ref().or(unserved) {
+            None => programmed(gateway),
+            problem => Condition::unless("Programmed", problem),
+        },
         Condition::unless("ResolvedRefs", gateway.backend_certificate.as_ref().err()),
     ];
     if gateway.listeners.iter().any(|listener| {

@@ -101,6 +101,26 @@ fn objects_of_other_controllers_open_no_port_and_keep_their_status() {
 }
 
 #[test]
+fn gateway_is_programmed_only_if_a_listener_is_served() {
+    let http = json!({"name": "http", "protocol": "HTTP", "port": 80});
+    let tls = json!({"certificateRefs": [{"name": "missing"}]});
+    let https = json!({"name": "https", "protocol": "HTTPS", "port": 443, "tls": tls});
+    let defect = "listeners that are not served: https: the listener has no usable certificate";
+    for (listeners, wanted) in [
+        (json!([http]), ["True", "Programmed", ""]),
+        (json!([http, https]), ["True", "Programmed", defect]),
+        (json!([https]), ["False", "Invalid", defect]),
+    ] {
+        let spec = json!({"gatewayClassName": "engenho", "listeners": listeners});
+        let plan = plan(&[(Kind::Gateway, "g", json!({}), spec)]);
+        let status = status(&plan, Kind::Gateway, "g", &json!({}));
+        let mut conditions = status["conditions"].as_array().unwrap().iter();
+        let found = conditions.find(|found| found["type"] == "Programmed").unwrap();
+        assert_eq!(["status", "reason", "message"].map(|field| &found[field]), wanted);
+    }
+}
+
+#[test]
 fn an_invalid_route_says_why_and_leaves_the_others() {
     let plan = plan(&[
         gateway("g", "engenho"),
