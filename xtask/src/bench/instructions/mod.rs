@@ -41,6 +41,7 @@ pub async fn measure(binary: &Path, args: &Args) -> anyhow::Result<Report> {
     Box::pin(paths::run(&mut counter, &member.api()?)).await?;
     member.kill().await?;
     let counts = counter.into_counts();
+    cluster.finish().await?;
     if args.record {
         RECORD.write(&counts)?;
     }
