@@ -81,7 +81,8 @@ fn previous_release_is_replaced_one_member_at_a_time() {
         return eprintln!("skipped: ENGENHO_PREVIOUS_BINARY does not name the binary of the previous release");
     };
     side_by_side(async || {
-        let supports_all_levels = highest_level(&previous).await? == u64::from(revoada_core::format::SUPPORTED.max);
+        let previous_level = highest_level(&previous).await?;
+        let supports_all_levels = previous_level == u64::from(revoada_core::format::SUPPORTED.max);
         let mut cluster = Cluster::empty(binary())?;
         for source in [&previous, &previous, binary()] {
             add(&mut cluster, source, &[]).await?;
@@ -96,6 +97,9 @@ fn previous_release_is_replaced_one_member_at_a_time() {
         } else {
             let refusal = early.refused(4)?;
             ensure!(refusal.contains("install this version there first"), "{refusal}");
+        }
+        // Releases from format level 5 on create their clusters at Kubernetes 1.36.
+        if previous_level < 5 {
             let early = cluster.members[2]
                 .cli(&["upgrade", "kubernetes", "1.36", "--yes"])
                 .await?;
