@@ -31,6 +31,10 @@ pub struct Leader {
     stored: StoredSource,
 }
 
+// The released type had these auto traits, which newer private fields lack.
+impl std::panic::UnwindSafe for Leader {}
+impl std::panic::RefUnwindSafe for Leader {}
+
 impl Leader {
     /// Returns the source of routes for the time when no member leads.
     pub fn stored(&self) -> &StoredSource {
