@@ -26,10 +26,12 @@ pub async fn run(command: ReplicaCommand, target: &Target) -> Result<(), Command
             (output, details(row), vec![row.clone()])
         }
         ReplicaCommand::Scrub { volume, output } => {
-            let volume = find(&rows, &volume)?.name.clone();
+            let row = find(&rows, &volume)?;
+            let volume = row.name.clone();
             let words = format!(
-                "requested a scrub; `engenho volume status {}` shows its result",
-                clean(&volume)
+                "requested a scrub; `engenho volume status {}` shows its result{}",
+                clean(&volume),
+                unchecked_snapshots(row)
             );
             (
                 output,
@@ -206,6 +208,14 @@ fn completeness(copy: &CopyRow) -> &'static str {
     }
 }
 
+/// Returns the clause that limits a scrub's result to the live data, or nothing if the volume has no snapshots.
+fn unchecked_snapshots(row: &VolumeRow) -> String {
+    match row.snapshots {
+        0 => String::new(),
+        count => format!("; {} not checked", plural(count, "snapshot")),
+    }
+}
+
 fn details(row: &VolumeRow) -> String {
     let word = |holds| if holds { "yes" } else { "no" }.to_owned();
     let cells = |copy: &CopyRow| {
@@ -221,9 +231,10 @@ fn details(row: &VolumeRow) -> String {
     let scrub = match row.scrub_ms {
         _ if row.scrubbing => "in progress".to_owned(),
         Some(at) => format!(
-            "{}, {} left damaged",
+            "{}, {} left damaged{}",
             rfc3339(at),
-            plural(row.unrepaired_regions as usize, "region")
+            plural(row.unrepaired_regions as usize, "region"),
+            unchecked_snapshots(row)
         ),
         None => "never".to_owned(),
     };
@@ -282,6 +293,18 @@ mod tests {
         };
         assert!(recovery_question(&row, "a").ends_with("good. The copy on b does not report, and may be newer."));
         assert_eq!(details(&row).matches("7 or more").count(), 1);
+    }
+
+    #[test]
+    fn scrub_result_counts_the_snapshots_that_it_skips() {
+        for (snapshots, end) in [(0, "left damaged\n"), (2, "left damaged; 2 snapshots not checked\n")] {
+            let row = VolumeRow {
+                snapshots,
+                scrub_ms: Some(1),
+                ..VolumeRow::default()
+            };
+            assert!(details(&row).contains(end), "{}", details(&row));
+        }
     }
 
     #[test]

@@ -59,6 +59,21 @@ fn corruption_is_visible_in_clones_and_fails_exports() {
 }
 
 #[test]
+fn damage_to_data_that_only_a_snapshot_has_fails_reads_of_its_clones() {
+    for (has_layers, file) in [(false, "snapshots/s/image"), (true, "replica/layers/1/image")] {
+        let (host, mut disk) = Host::with_volume(MIB);
+        disk.allow_layers(has_layers);
+        put(&mut disk, 0, b"old").unwrap();
+        disk.take_snapshot("s", 1).unwrap();
+        put(&mut disk, 0, b"new").unwrap();
+        finish(&mut disk);
+        host.overwrite(file, 0, b"!");
+        assert_eq!(disk.read_verified(0, 3).unwrap(), "new");
+        assert_eq!(host.clone_of("s", MIB).read(0, 3), Err(DiskError::Corrupt), "{file}");
+    }
+}
+
+#[test]
 fn exported_image_can_be_imported_as_a_seed() {
     let (host, mut disk) = Host::with_volume(2 * MIB);
     put(&mut disk, MIB, b"old").unwrap();
