@@ -1,8 +1,10 @@
 //! Volumes as seen from inside containers.
 
+use engenho_harness::eventually;
 use engenho_harness::images::SERVER;
 use serde_json::json;
 
+use super::SOON;
 use super::namespaced::Namespaced;
 use super::objects::script;
 use super::world::World;
@@ -53,7 +55,29 @@ pub async fn claims(world: &Namespaced<'_>) -> anyhow::Result<()> {
             ))
             .await?;
     }
-    session.ok("delete pvc kept").await.map(drop)
+
+    // The directory is on the host, where the data of a deleted claim would stay for a day.
+    let volume = session.ok("get pvc kept -o jsonpath={.spec.volumeName}").await?;
+    let path = format!("get pv {volume} -o jsonpath={{.spec.local.path}}{{.spec.hostPath.path}}");
+    let directory = std::path::PathBuf::from(session.ok(&path).await?.trim());
+    anyhow::ensure!(
+        directory.join("file").exists(),
+        "{} lacks the file",
+        directory.display()
+    );
+    session
+        .ok(&format!(
+            "annotate pv {volume} storage.engenho.io/keep-deleted-claims=false"
+        ))
+        .await?;
+    session
+        .ok("delete pod/writes pod/reads pvc/kept --ignore-not-found")
+        .await?;
+    eventually("the volume's directory is removed", SOON, async || {
+        anyhow::ensure!(!directory.exists(), "{} exists", directory.display());
+        Ok(())
+    })
+    .await
 }
 
 /// The last of three workers gets a large ConfigMap from another worker, but a Secret of the same size from the
