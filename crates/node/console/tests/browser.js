@@ -174,7 +174,7 @@ async function trouble(markup) {
   await page.getByLabel("Managed fields").check();
   await sees("fieldsV1");
   await open("Backups");
-  await row(/data never.*Not scheduled/);
+  await row(/data none recorded.*Not scheduled/);
   await open("Volumes");
   await open("data");
   await sees("Not bound to a volume");

@@ -72,7 +72,7 @@ export function backupCells(records, claim, volumeName) {
 /** @type {(record: VolumeBackup | undefined) => Child[]} */
 function cells(record) {
   const { tone, text } = verdict(record);
-  const last = record?.last ? [`${age(record.last.timeMs)} ago`, mebibytes(record.last.bytes)] : ["never", ""];
+  const last = record?.last ? [`${age(record.last.timeMs)} ago`, mebibytes(record.last.bytes)] : ["none recorded", ""];
   return [...last, record?.node ?? "", h("span", { class: tone }, text)];
 }
 

@@ -16,11 +16,11 @@ use crate::output::CommandError;
 #[derive(Debug, Clone, Args)]
 pub struct RepositoryFlags {
     /// restic repository: a directory, or s3://BUCKET/FOLDER
-    #[arg(long, value_name = "LOCATION")]
-    repository: String,
+    #[arg(long, value_name = "LOCATION", required = true)]
+    repository: Option<String>,
     /// File that contains the repository's passphrase
-    #[arg(long, value_name = "FILE")]
-    passphrase_file: PathBuf,
+    #[arg(long, value_name = "FILE", required = true)]
+    passphrase_file: Option<PathBuf>,
     #[command(flatten)]
     s3: S3ServerFlags,
 }
@@ -28,7 +28,32 @@ pub struct RepositoryFlags {
 impl RepositoryFlags {
     /// Returns the repository's address.
     pub fn config(&self) -> Result<RepositoryConfig, CommandError> {
-        repository(&self.repository, self.passphrase_file.clone(), &self.s3)
+        match (&self.repository, &self.passphrase_file) {
+            (Some(location), Some(file)) => repository(location, file.clone(), &self.s3),
+            (Some(_), None) => Err(CommandError::usage(
+                "--repository requires a passphrase",
+                "pass --passphrase-file",
+            )),
+            (None, _) => Err(CommandError::usage(
+                "no backup repository is given, and this member has no backup schedule",
+                "pass --repository and --passphrase-file",
+            )),
+        }
+    }
+
+    /// Returns whether `--repository` is given. Only `volume restore` can do without.
+    pub(crate) fn has_location(&self) -> bool {
+        self.repository.is_some()
+    }
+
+    /// Returns `default`, with the settings that the other flags replace.
+    pub(crate) fn apply_to(&self, default: RepositoryConfig) -> RepositoryConfig {
+        RepositoryConfig {
+            location: default.location,
+            passphrase_file: self.passphrase_file.clone().unwrap_or(default.passphrase_file),
+            s3_endpoint: self.s3.s3_endpoint.clone().or(default.s3_endpoint),
+            s3_region: self.s3.s3_region.clone().or(default.s3_region),
+        }
     }
 }
 
@@ -75,6 +100,12 @@ pub struct VolumeBackupsArgs {
 
 /// Arguments of `volume restore`.
 #[derive(Debug, Args)]
+#[command(
+    mut_arg("repository", |arg| arg.required(false).help(
+        "restic repository: a directory, or s3://BUCKET/FOLDER [default: that of this member's backup schedule]"
+    )),
+    mut_arg("passphrase_file", |arg| arg.required(false))
+)]
 pub struct VolumeRestoreArgs {
     /// Claim to restore; it is created if it does not exist
     #[arg(value_name = "NAMESPACE/CLAIM", required_unless_present = "all")]

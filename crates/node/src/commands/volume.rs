@@ -110,10 +110,16 @@ fn list(volumes: &[LocalVolume], data_dir: &Path, output: Output) -> Result<(), 
         let has_orphans = volumes
             .clone()
             .any(|(volume, ..)| volume.state == VolumeState::Orphaned && !is_kept(volume));
+        let lacks_backup = volumes
+            .clone()
+            .any(|(_, record, _)| record.is_none_or(|record| record.last.is_none()));
         let rows = volumes
             .map(|(volume, record, _)| row(volume, is_kept(volume), record))
             .collect();
         print(&table(&["VOLUME", "STATE", "CLAIM", "PATH", "LAST BACKUP"], rows))?;
+        if lacks_backup {
+            note(volume_backup::UNRECORDED_NOTE);
+        }
         if has_orphans {
             note("`engenho volume adopt NAME` binds an orphan to a claim, and `engenho volume delete NAME` deletes it");
         }

@@ -8,19 +8,24 @@ use engenho_admin::remote::KubeContext;
 use engenho_admin::volumes::{BackupVerification, VolumeBackup};
 use engenho_admin::{Client, Target};
 use engenho_engine::volumes::local_path::Inventory;
-use engenho_volume_backup::ClaimName;
 use engenho_volume_backup::catalog::{self, Backup};
 use engenho_volume_backup::restore::Recovery;
 use engenho_volume_backup::transfer::{self, Transfer};
+use engenho_volume_backup::{ClaimName, RepositoryConfig};
 use serde_json::json;
 
 use super::snapshot::note;
 use super::{block_on, confirm, now_ms, print_json};
-use crate::cli::{Output, VolumeBackupArgs, VolumeBackupsArgs, VolumeForgetArgs, VolumeRestoreArgs};
+use crate::cli::{Output, RepositoryFlags, VolumeBackupArgs, VolumeBackupsArgs, VolumeForgetArgs, VolumeRestoreArgs};
 use crate::output::{CommandError, bytes, clean, duration, plural, print, rfc3339, table};
 
 /// Delay after which a scheduled backup counts as overdue. It covers a retry, and the backups of other claims.
 const GRACE_MS_MIN: u64 = 3_600_000;
+/// The last backup of a volume without a record. The repository is not read, and may have backups of its claim.
+const UNRECORDED: &str = "none recorded";
+/// The explanation of [`UNRECORDED`].
+pub(super) const UNRECORDED_NOTE: &str = "LAST BACKUP leaves out backups from other nodes and earlier volumes, such as the \
+    source of a restore; `engenho volume backups` lists all";
 
 pub(super) fn backup(args: &VolumeBackupArgs, is_new_repository: bool, data_dir: &Path) -> Result<(), CommandError> {
     let config = args.repository.config()?;
@@ -89,7 +94,7 @@ pub(super) fn restore(
     inventory: Inventory,
 ) -> Result<(), CommandError> {
     // Opened and dropped outside the async runtime, because it blocks.
-    let repository = Arc::new(args.repository.config()?.open()?);
+    let repository = Arc::new(source_repository(&args.repository, data_dir)?.open()?);
     let backups = catalog::list_reporting(&repository, note)?;
     block_on(Box::pin(async {
         let (cluster, node) = own_member(data_dir).await?;
@@ -118,6 +123,20 @@ pub(super) fn restore(
         }
         report(failures, args.all)
     }))
+}
+
+/// Returns the repository to restore from: that of the flags, or else that of the member's schedule.
+fn source_repository(flags: &RepositoryFlags, data_dir: &Path) -> Result<RepositoryConfig, CommandError> {
+    if !flags.has_location()
+        && let Some(scheduled) = transfer::scheduled_repository(data_dir)?
+    {
+        note(&format!(
+            "using {}, the repository of this member's backup schedule",
+            clean(&scheduled.location)
+        ));
+        return Ok(flags.apply_to(scheduled));
+    }
+    flags.config()
 }
 
 /// Returns the claims to restore, each with its backup. Lost ones that cannot be restored go to `failures`.
@@ -209,11 +228,11 @@ fn print_backups(backups: &[Backup], output: Output) -> Result<(), CommandError>
     ))
 }
 
-/// Returns the age of a claim's last backup.
+/// Returns the age of the last backup that a node has recorded for a volume.
 pub(super) fn age(record: Option<&VolumeBackup>) -> String {
     match record.and_then(|record| record.last.as_ref()) {
         Some(last) => format!("{} ago", duration(now_ms().saturating_sub(last.time_ms))),
-        None => "never".to_owned(),
+        None => UNRECORDED.to_owned(),
     }
 }
 
@@ -241,8 +260,32 @@ pub(super) fn status_table(records: &[VolumeBackup], verifications: &[BackupVeri
         let (claim, node) = (record.claim.clone(), record.node.clone());
         vec![claim, node, age(Some(record)), verified, state]
     };
-    table(
+    let text = table(
         &["CLAIM", "NODE", "LAST BACKUP", "VERIFIED", "STATE"],
         records.iter().map(row).collect(),
-    )
+    );
+    if records.iter().all(|record| record.last.is_some()) {
+        return text;
+    }
+    format!("{}\n{UNRECORDED_NOTE}", text.trim_end())
+}
+
+#[cfg(test)]
+mod tests {
+    use engenho_admin::volumes::LastBackup;
+
+    use super::*;
+
+    #[test]
+    fn volume_without_a_record_is_not_shown_as_never_backed_up() {
+        assert_eq!(age(None), "none recorded");
+        for last in [None, Some(LastBackup::default())] {
+            let is_explained = last.is_none();
+            let record = VolumeBackup {
+                last,
+                ..VolumeBackup::default()
+            };
+            assert_eq!(status_table(&[record], &[]).ends_with(UNRECORDED_NOTE), is_explained);
+        }
+    }
 }

@@ -117,6 +117,22 @@ pub(crate) fn uses(pod: &Pod, claim: &str) -> bool {
     volumes.any(|volume| claim_of(pod, volume).as_deref() == Some(claim))
 }
 
+/// Returns whether a running container of the pod can write to the claim, and the pod has no pre hook.
+pub(crate) fn writes_without_hook(pod: &Pod, claim: &str) -> bool {
+    let Some(spec) = &pod.spec else { return false };
+    let is_writable = |volume: &Volume| {
+        let source = volume.persistent_volume_claim.as_ref();
+        claim_of(pod, volume).as_deref() == Some(claim) && source.is_none_or(|source| source.read_only != Some(true))
+    };
+    let volumes = Vec::from_iter(spec.volumes.iter().flatten().filter(|volume| is_writable(volume)));
+    let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+    let writes = containers
+        .filter(|container| running(pod).any(|status| status.name == container.name))
+        .flat_map(|container| container.volume_mounts.iter().flatten())
+        .any(|mount| mount.read_only != Some(true) && volumes.iter().any(|volume| volume.name == mount.name));
+    writes && !matches!(parse(pod, PRE), Ok(Some(_)))
+}
+
 fn claim_of(pod: &Pod, volume: &Volume) -> Option<String> {
     match (&volume.persistent_volume_claim, &volume.ephemeral) {
         (Some(source), _) => Some(source.claim_name.clone()),
@@ -208,7 +224,7 @@ pub(crate) mod tests {
         let pod = json!({
             "metadata": {"name": "db", "uid": "p", "annotations": annotations},
             "spec": {
-                "containers": [{"name": "main"}],
+                "containers": [{"name": "main", "volumeMounts": [{"name": "v", "mountPath": "/data"}]}],
                 "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}],
             },
             "status": {"containerStatuses": [{"name": "main", "containerID": "engenho://c1", "state": {"running": {}}}]},
@@ -255,6 +271,22 @@ pub(crate) mod tests {
             let hook = parse(&pod, PRE).unwrap().unwrap();
             assert_eq!(hook.may_reach(&pod, &["logs"]), may_reach, "{script}");
             assert!(!hook.may_reach(&pod, &["other"]));
+        }
+    }
+
+    #[test]
+    fn only_a_running_container_with_a_writable_mount_is_a_writer() {
+        assert!(writes_without_hook(&pod(json!({})), "data"));
+        assert!(!writes_without_hook(&pod(json!({})), "other"));
+        for (pointer, key, value) in [
+            ("/spec/containers/0/volumeMounts/0", "readOnly", json!(true)),
+            ("/spec/volumes/0/persistentVolumeClaim", "readOnly", json!(true)),
+            ("/status/containerStatuses/0", "state", json!({"waiting": {}})),
+        ] {
+            let mut pod = json!(pod(json!({})));
+            pod.pointer_mut(pointer).unwrap()[key] = value;
+            let pod = serde_json::from_value(pod).unwrap();
+            assert!(!writes_without_hook(&pod, "data"), "{pointer}");
         }
     }
 

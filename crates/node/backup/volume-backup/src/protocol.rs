@@ -44,6 +44,8 @@ pub(crate) enum Request {
     /// Names the repository that is about to be written. The reply is whether it is that of the member's schedule.
     Use(Identity),
     Checked(Findings),
+    /// Asks for the repository of the member's schedule, if it has one.
+    Repository,
 }
 
 /// The result of reading a repository back.
@@ -85,7 +87,7 @@ pub(crate) type Outcome = Result<LastBackup, String>;
 /// The backup is valid. Without this message, the client deletes it.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Verdict {
-    /// Failures of hooks with `on-error: Continue`.
+    /// Failures of hooks with `on-error: Continue`, and a pod that could write during the backup.
     pub warnings: Vec<String>,
     /// The failure of another hook.
     pub error: Option<String>,

@@ -233,7 +233,7 @@ impl Step {
                 let backups = catalog::list(&repository)?;
                 let backup = choose(backups, &catalog::namespace_uids(&repository)?, &self.cluster, choice)?;
                 let lacks_hooks = catalog::without_hooks(&repository)?.contains(&backup.id);
-                let warning = "the backup was made without the pod's hooks, and is only crash consistent";
+                let warning = "the backup was made without the pod's hooks, and is at best crash consistent";
                 outcome.warning = lacks_hooks.then(|| warning.to_owned());
                 outcome.backup = Some(backup);
             }

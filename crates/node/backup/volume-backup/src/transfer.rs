@@ -30,7 +30,7 @@ const REPLY_DEADLINE: Duration = Duration::from_secs(24 * 3600);
 pub struct Completed {
     /// The backup.
     pub backup: Backup,
-    /// Damage to the repository, skipped mounts, files that changed meanwhile, and failures of optional hooks.
+    /// Damage to the repository, skipped mounts, files that changed or could change meanwhile, and failures of optional hooks.
     pub warnings: Vec<String>,
     /// The failure of a post hook.
     pub error: Option<String>,
@@ -266,6 +266,11 @@ impl Session {
 /// Returns the bound claims that the member in `data_dir` backs up. With `only`, fails unless that is one.
 pub fn claims(data_dir: &Path, only: Option<ClaimName>) -> Result<Vec<ClaimName>> {
     ask(data_dir, &Request::List(only))
+}
+
+/// Returns the repository of the running member's schedule, or `None` if it has no schedule.
+pub fn scheduled_repository(data_dir: &Path) -> Result<Option<RepositoryConfig>> {
+    ask(data_dir, &Request::Repository)
 }
 
 /// Sends the member a request that has one reply.

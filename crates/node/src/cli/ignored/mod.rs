@@ -178,7 +178,9 @@ impl<'a> Audit<'a> {
             Command::Uninstall(args) => self.ignore(!args.data, "force", "without --data"),
             Command::Snapshot { command } => self.snapshot_flags(command),
             Command::Volume { .. } => {
-                self.ignore(!self.is_s3("repository"), S3_SERVER, "without an s3:// repository");
+                // Without the flag, `restore` uses the repository of the member's schedule, which may be in S3.
+                let is_directory = !self.settings.values("repository").is_empty() && !self.is_s3("repository");
+                self.ignore(is_directory, S3_SERVER, "without an s3:// repository");
                 self.ignore(self.is("all", "true"), "yes", "with --all, which never replaces data");
             }
             Command::Import(_) => {

@@ -361,9 +361,16 @@ async fn recover(world: &mut World, claims: &[&str]) -> anyhow::Result<()> {
         "--volume-backup-interval=2s".to_owned(),
     ];
     let member = &mut world.cluster.members[0];
+    let without_flags = ["volume", "restore", "default/data", "--from", "default/absent"];
+    let refusal = member.cli(&without_flags).await?.refused(2)?;
+    ensure!(refusal.contains("no backup schedule"), "{refusal}");
     member.stop(READY).await?;
     member.flags.extend(schedule);
     member.up()?;
     member.ready(READY).await?;
-    until_backed_up(world, "n1", claims).await
+    until_backed_up(world, "n1", claims).await?;
+    // Only the schedule's repository can tell that the claim has no backup.
+    let failure = world.cluster.members[0].cli(&without_flags).await?.refused(1)?;
+    ensure!(failure.contains("no backup of default/absent"), "{failure}");
+    Ok(())
 }

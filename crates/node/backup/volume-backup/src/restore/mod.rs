@@ -289,7 +289,7 @@ impl Recovery {
         let list = || blocking(move || catalog::without_hooks(&repository));
         if self.without_hooks.get_or_try_init(list).await?.contains(&backup.id) {
             (self.warn)(&format!(
-                "{claim}: backup {:.8} was made without the pod's hooks, and is only crash consistent",
+                "{claim}: backup {:.8} was made without the pod's hooks, and is at best crash consistent",
                 backup.id
             ));
         }

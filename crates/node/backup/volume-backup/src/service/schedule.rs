@@ -6,6 +6,7 @@ use anyhow::Result;
 use engenho_admin::volumes::VolumeBackup;
 
 use super::duty::{Peer, scheduled_node};
+use super::session::INCONSISTENT;
 use super::state::FairQueue;
 use super::volumes::{Storage, holders};
 use super::{PERIOD, Service};
@@ -224,7 +225,10 @@ impl Service {
         let retention = report.retention.iter();
         let retention = retention.map(|reason| format!("expired volume backups are kept: {reason}"));
         self.node.warnings.set("volume backup retention", retention.collect());
-        if report.warnings.iter().any(|warning| warning.ends_with(CHANGED))
+        let has_warning = |end: &str| report.warnings.iter().any(|warning| warning.ends_with(end));
+        // The session has recorded the Event if it knew the writer.
+        if has_warning(CHANGED)
+            && !has_warning(INCONSISTENT)
             && self
                 .hooks(source, &self.node.name)
                 .await

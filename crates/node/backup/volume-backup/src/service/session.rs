@@ -1,5 +1,6 @@
 //! The server of backup sessions: pre hooks, the client's transfer, post hooks, and the record of the result.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use engenho_admin::volumes::LastBackup;
 use foundation::task;
+use kube::ResourceExt;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
@@ -18,13 +20,17 @@ use super::volumes::{Held, Storage};
 use super::{PERIOD, Service};
 use crate::ClaimName;
 use crate::catalog::Source;
-use crate::hooks::{Hook, Hooks};
+use crate::hooks::{Hook, Hooks, writes_without_hook};
 use crate::protocol::{self, Data, Grant, LINE_BYTES_MAX, Outcome, QUEUE_DEADLINE, Request, SOCKET_NAME, Verdict};
 
 const SESSIONS_MAX: usize = 64;
 const BEGIN_DEADLINE: Duration = Duration::from_secs(30);
 /// Time for post hooks when the member stops. Unfinished ones run again at the next start.
 const STOP_DEADLINE: Duration = Duration::from_secs(3);
+/// The end of the warning that a pod could write to a directory while it was read.
+pub(super) const INCONSISTENT: &str = "so a database in this backup may be unusable. Stop the pod for the backup, dump \
+    the data in a pre hook (annotation pre.hook.backup.engenho.io/command), or move the claim to the class sized, which is \
+    backed up from a snapshot";
 
 pub(super) type Connection = BufReader<UnixStream>;
 
@@ -93,6 +99,10 @@ impl Service {
                 let update = self.update(|state| state.add_findings(&self.node.cluster, is_own, findings));
                 reply(Box::pin(self.unless_refused(update)).await)
             }
+            Ok(Ok(Request::Repository)) => {
+                let schedule = self.backups.config.schedule.as_ref();
+                reply(Ok(schedule.map(|schedule| &schedule.repository)))
+            }
             Ok(Err(error)) => reply(Err::<(), _>(error)),
             Err(_) => return,
         };
@@ -121,8 +131,8 @@ impl Service {
         let (held, source) = self.find_own(&claim, is_scheduled).await?;
         self.run_post_hooks(&claim.namespace).await;
 
-        let mut failures = Vec::new();
-        let transfer = Box::pin(self.transfer(connection, &held, source.clone(), &mut failures));
+        let (mut failures, mut writer) = (Vec::new(), None);
+        let transfer = Box::pin(self.transfer(connection, &held, source.clone(), &mut failures, &mut writer));
         let transferred = self.stop.run_until_cancelled(transfer).await;
         failures.extend(self.run_post_hooks(&claim.namespace).await);
         if let Storage::Replica(volume) = &held.storage {
@@ -149,6 +159,13 @@ impl Service {
                     engenho_host::text::bytes(last.bytes)
                 );
                 self.events(source).record("Normal", "BackupCompleted", &message).await;
+                if let Some(pod) = writer {
+                    let cause = format!("{pod} could write to the volume while it was read, {INCONSISTENT}");
+                    self.events(source)
+                        .record("Warning", "BackupInconsistent", &format!("Pod {cause}"))
+                        .await;
+                    verdict.warnings.push(format!("pod {cause}"));
+                }
                 verdict.error.clone()
             }
             Err(error) => Some(format!("{error:#}")),
@@ -161,12 +178,15 @@ impl Service {
     }
 
     /// Runs the pre hooks and waits for the client's transfer. The caller runs the post hooks, whatever the result.
+    ///
+    /// `writer` receives the name of a pod that may have made the backup inconsistent.
     async fn transfer(
         &self,
         connection: &mut Connection,
         held: &Held,
         mut source: Source,
         failures: &mut Vec<HookFailure>,
+        writer: &mut Option<String>,
     ) -> Result<LastBackup> {
         match &held.storage {
             Storage::Directory(directory) => {
@@ -175,11 +195,13 @@ impl Service {
                 source.generation = generation(directory).await?;
                 self.run_pre_hooks(&source, true, failures).await?;
                 let mut lacks_hooks = false;
-                for node in Box::pin(self.sharing_nodes(held)).await? {
+                let others = Box::pin(self.sharing_nodes(held)).await?;
+                for node in &others {
                     lacks_hooks |= self
-                        .skip_hooks(&source, &node, "is not in charge of the shared volume", failures)
+                        .skip_hooks(&source, node, "is not in charge of the shared volume", failures)
                         .await?;
                 }
+                *writer = Box::pin(self.writer(&held.claim, &others)).await?;
                 let last = self
                     .grant(connection, &source, lacks_hooks, async {
                         Ok(Data::Directory(directory.clone()))
@@ -192,6 +214,10 @@ impl Service {
                     is_same && !is_released,
                     "the volume was deleted or replaced during the backup"
                 );
+                if writer.is_none() {
+                    // A pod may have started meanwhile. A failure to find out must not cost the backup.
+                    *writer = Box::pin(self.writer(&held.claim, &others)).await.unwrap_or_default();
+                }
                 Ok(last)
             }
             Storage::Replica(volume) => {
@@ -220,6 +246,17 @@ impl Service {
                 last
             }
         }
+    }
+
+    /// Returns a pod on this node or on `others` that can write to the claim, and has no pre hook.
+    async fn writer(&self, claim: &ClaimName, others: &BTreeSet<String>) -> Result<Option<String>> {
+        for node in std::iter::once(&self.node.name).chain(others) {
+            let pods = self.pods(&claim.namespace, node).await?;
+            if let Some(pod) = pods.iter().find(|pod| writes_without_hook(pod, &claim.name)) {
+                return Ok(Some(pod.name_any()));
+            }
+        }
+        Ok(None)
     }
 
     /// Hands the data to the client once it is ready, and waits for the outcome.

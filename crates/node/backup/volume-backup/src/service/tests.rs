@@ -16,7 +16,8 @@ type Commands = Arc<Mutex<Vec<String>>>;
 /// A pre hook whose container is privileged. Its service lists each Event among the commands.
 const PRIVILEGED: &str = "script";
 
-/// Returns a service with one volume, whose pod has the hooks `pre` and `thaw`.
+/// Returns a service with one volume, whose pod has the hooks `pre` and `thaw`. An empty `pre` is no hook, and
+/// lists Events as [`PRIVILEGED`] does.
 fn service(dir: &Path, pre: &str, commands: &Commands) -> Arc<Service> {
     service_with(dir, pre, commands, &json!({}))
 }
@@ -34,7 +35,7 @@ fn service_with(dir: &Path, pre: &str, commands: &Commands, annotations: &serde_
     })));
     let is_privileged = pre == PRIVILEGED;
     pod["spec"]["containers"][0]["securityContext"] = json!({"privileged": is_privileged});
-    let events = Arc::clone(commands);
+    let (events, lists_events) = (Arc::clone(commands), is_privileged || pre.is_empty());
     let on_node = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["n1"]}]});
     let metadata = json!({"name": "pvc-u", "annotations": annotations});
     let volume = json!({"metadata": metadata, "status": {"phase": "Bound"}, "spec": {
@@ -42,7 +43,7 @@ fn service_with(dir: &Path, pre: &str, commands: &Commands, annotations: &serde_
         "accessModes": ["ReadWriteOnce"], "nodeAffinity": {"required": {"nodeSelectorTerms": [on_node]}},
     }});
     let server = tower::service_fn(move |request: http::Request<kube::client::Body>| {
-        if is_privileged && request.uri().path().ends_with("/events") {
+        if lists_events && request.uri().path().ends_with("/events") {
             events.lock().push("Event".to_owned());
         }
         let body = match request.uri().path().rsplit('/').next() {
@@ -106,6 +107,21 @@ async fn backup_between_hooks_counts_only_if_its_volume_remains() {
         assert_eq!(verdict.is_err(), is_deleted);
         assert_eq!(*commands.lock(), ["freeze", "thaw"]);
         assert_eq!(saved_records(dir.path())[0].last.is_none(), is_deleted);
+    }
+}
+
+#[tokio::test]
+async fn backup_of_a_directory_with_a_writer_warns_unless_it_has_a_pre_hook() {
+    for (pre, expected) in [("", &["thaw", "Event", "Event"][..]), ("dump", &["dump", "thaw"][..])] {
+        let (dir, commands) = (tempfile::tempdir().unwrap(), Commands::default());
+        let (mut client, ..) = begin(service(dir.path(), pre, &commands)).await;
+        let outcome: Outcome = Ok(LastBackup::default());
+        client.write_all(&protocol::encode(&outcome).unwrap()).await.unwrap();
+        let verdict: Result<Verdict, String> = receive(&mut client).await.unwrap();
+        let Verdict { warnings, error } = verdict.unwrap();
+        assert_eq!((warnings.len(), error), (usize::from(pre.is_empty()), None));
+        assert!(warnings.iter().all(|text| text.starts_with("pod db could write")));
+        assert_eq!(*commands.lock(), expected);
     }
 }
 
