@@ -368,8 +368,7 @@ async fn trust_loop(shared: Arc<Shared>) {
         shared.gossip.set_members(&members).await;
         (shared.options.trust_changed)();
         shared.rpc.retain(|peer| members.contains(peer));
-        let trust = Arc::clone(&shared.trust);
-        let saved = crate::blocking::run_unwinding(move || trust.save()).await;
+        let saved = shared.trust.save_unblocked().await;
         let is_saved = !matches!(saved, Some(Err(_)));
         if let Some(Err(error)) = saved {
             tracing::error!(%error, "failed to save the membership view; retrying");

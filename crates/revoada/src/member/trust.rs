@@ -211,6 +211,12 @@ impl MemberTrust {
         })
     }
 
+    /// [`Self::save`] on a blocking thread. Returns `None` if the runtime is shutting down.
+    pub(super) async fn save_unblocked(self: &Arc<Self>) -> Option<Result<(), TrustFileError>> {
+        let trust = Arc::clone(self);
+        crate::blocking::run_unwinding(move || trust.save()).await
+    }
+
     fn fence(&self, block: Block) {
         let Event::Recover { epoch, survivor, .. } = &block.event else {
             return;

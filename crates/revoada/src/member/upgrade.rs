@@ -181,18 +181,24 @@ impl Member {
                 .admin(MeshCommand::RaiseApplication { config, reason })
                 .await?;
             if let ReleaseRecord::Keys { added, removed } = record {
-                self.await_view(|view| {
+                let has_keys = |view: &crate::MembershipView| {
                     let history = ReleaseHistory::of(view.state().blocks());
                     history.keys_after(&added, &removed) == history.keys()
-                })
-                .await;
+                };
+                self.await_view(has_keys).await;
+                let unsaved = |cause: &str| {
+                    AdminError::Refused(format!(
+                        "the cluster's release keys were changed, but this member has not saved them: {cause}, and \
+                         repeat the command"
+                    ))
+                };
+                if !has_keys(&self.membership_view()) {
+                    return Err(unsaved("it lags behind; check `engenho status`"));
+                }
                 // Installers read the keys from the member file, which is otherwise written after a delay.
-                let trust = std::sync::Arc::clone(&self.shared.trust);
-                if let Some(Err(error)) = crate::blocking::run_unwinding(move || trust.save()).await {
-                    return Err(AdminError::Refused(format!(
-                        "the cluster's release keys were changed, but this member failed to save them ({error}): \
-                         repair its disk, and repeat the command"
-                    )));
+                match self.shared.trust.save_unblocked().await {
+                    Some(saved) => saved.map_err(|error| unsaved(&format!("{error}; repair its disk")))?,
+                    None => return Err(unsaved("it is stopping; start it")),
                 }
             }
             Ok(())
