@@ -102,11 +102,9 @@ async fn applied_version(world: &World) -> anyhow::Result<u64> {
 pub async fn edit(world: &mut World, step: &Step) -> anyhow::Result<()> {
     let path = folder(world, step.machine).await?.join(world.addon.file_name());
     until("the add-on file reaches the replica", async || {
-        let text = fs::read_to_string(&path)?;
-        ensure!(
-            text.contains(&format!(r#""version": "{}""#, world.addon.version)),
-            "it is outdated"
-        );
+        // An incomplete file also has the version. An edit of it would conflict with the rest, which is on its way.
+        let text = fs::read_to_string(&path)?.replace(['\u{feff}', '\r'], "");
+        ensure!(text == world.addon.text(), "it is outdated");
         Ok(())
     })
     .await?;
