@@ -510,7 +510,7 @@ pub struct ImageImportArgs {
 /// Arguments of `image pull` and `image rm`.
 #[derive(Debug, Args)]
 pub struct ImageNameArgs {
-    /// Images to pull; an image ID works only if this member already has the image
+    /// Names of images, or IDs of images that this member has
     #[arg(value_name = "REF", required = true)]
     pub names: Vec<String>,
     #[command(flatten)]

@@ -1,6 +1,6 @@
 //! Instructions that one member executes for each operation of the main paths, compared with their record.
 //!
-//! Unlike a rate, a count hardly depends on the machine or its load, so it shows a growth of a few percent.
+//! Unlike a rate, a count on an idle machine hardly depends on its speed, so it shows a growth of a few percent.
 
 mod counter;
 mod paths;
