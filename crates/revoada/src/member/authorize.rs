@@ -8,6 +8,7 @@ use revoada_mesh::StreamClass;
 use tonic::{Request, Status};
 
 use super::Shared;
+use super::flood::Load;
 use crate::rpc::RpcPeer;
 
 /// A kind of request from one member to another.
@@ -121,7 +122,11 @@ impl Shared {
 
     /// Authorizes a gRPC request, and returns its caller.
     pub(super) fn authorize<T>(&self, request: &Request<T>, call: Call<'_>) -> Result<MemberId, Status> {
-        match request.extensions().get::<RpcPeer>() {
+        let caller = request.extensions().get::<RpcPeer>();
+        if let Some(RpcPeer(peer)) = caller {
+            self.record_load(*peer, Load::Calls);
+        }
+        match caller {
             Some(RpcPeer(peer)) if self.allows(*peer, call) => Ok(*peer),
             Some(_) => Err(Status::permission_denied("the caller's class does not allow this call")),
             None => Err(Status::unauthenticated("a call without an authenticated peer")),

@@ -16,6 +16,7 @@ mod erase;
 mod failover;
 mod faults;
 mod file;
+mod flood;
 mod fork;
 mod health;
 mod health_alarms;

@@ -14,6 +14,7 @@ use tonic::{Request, Response, Status};
 
 use super::Shared;
 use super::authorize::Call;
+use super::flood::Load;
 use super::propose::{Attempt, read_index_at, reply_of, wire_id};
 use crate::gossip::SMALL_CLUSTER_MAX;
 use crate::membership::{MembershipView, Version};
@@ -71,6 +72,9 @@ impl pb::peer_server::Peer for PeerService {
             }
             None => Attempt::NotLeader(None),
         };
+        if matches!(attempt, Attempt::Done { .. }) {
+            self.shared.record_load(peer, Load::LogEntries);
+        }
         Ok(Response::new(reply_of(attempt)))
     }
 
