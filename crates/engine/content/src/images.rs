@@ -19,6 +19,7 @@ use crate::manifest::{CONFIG_BYTES_MAX, Layer};
 use crate::meter::ProgressMeter;
 use crate::options::ImagesOptions;
 use crate::peers::{Peers, PublicPulls};
+use crate::private_layers::PrivatePulls;
 use crate::program::{self, EMPTY_IMAGE};
 use crate::pull::{Progress, content_digests};
 use crate::reference::Reference;
@@ -55,6 +56,7 @@ pub(crate) struct Inner {
     /// See [`Images::announce_removal`].
     pub(crate) removals: parking_lot::Mutex<BTreeMap<Digest, Instant>>,
     pub(crate) public_pulls: PublicPulls,
+    pub(crate) private_pulls: PrivatePulls,
     pub(crate) downloads: Semaphore,
     /// Single-flight locks of the blobs that are being downloaded.
     pub(crate) downloading: KeyedMutex<Digest>,
@@ -96,6 +98,7 @@ impl Images {
             kept: parking_lot::Mutex::default(),
             removals: parking_lot::Mutex::default(),
             public_pulls: PublicPulls::default(),
+            private_pulls: PrivatePulls::default(),
             downloads: Semaphore::new(options.downloads_max.max(1)),
             downloading: KeyedMutex::default(),
             unpacking: KeyedMutex::default(),

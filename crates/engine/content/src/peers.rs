@@ -195,7 +195,8 @@ impl Images {
     pub fn is_public(&self, digest: &Digest) -> bool {
         let has_it = |image: &Arc<Image>| !image.private && image.blobs().any(|(blob, _)| blob == digest);
         // The order matters: an image is stored before its pull ends.
-        self.0.public_pulls.contains(digest) || self.0.store.records().images.values().any(has_it)
+        (self.0.public_pulls.contains(digest) && !self.is_private(digest))
+            || self.0.store.records().images.values().any(has_it)
     }
 
     /// Records that part of a blob was sent to another member.

@@ -1,21 +1,54 @@
 //! Access to the layers of private images. Layers are stored by digest, and any registry's manifest can name a digest,
 //! so a pull from another repository must show that its source has the layer too.
 
+use std::sync::Arc;
+
 use futures_util::StreamExt as _;
+use parking_lot::Mutex;
 
 use crate::digest::Digest;
-use crate::images::Images;
+use crate::images::{Images, Inner};
 use crate::manifest::Layer;
 use crate::reference::Reference;
 use crate::source::{Source, SourceError};
-use crate::store::records::{Image, Records};
+use crate::store::records::Image;
 
-/// Returns the layers of `image` whose stored content belongs only to private images of other repositories.
-pub(crate) fn foreign(records: &Records, image: &Image, reference: &Reference) -> Vec<Layer> {
+/// The images of pulls with a pod's credentials that are running, or that failed and left layers in the store.
+#[derive(Default)]
+pub(crate) struct PrivatePulls(Mutex<Vec<Arc<Image>>>);
+
+impl PrivatePulls {
+    /// Registers a pull, which counts as running until the returned value is dropped. Forgets its earlier attempts, and
+    /// failed pulls of which no layer is stored.
+    pub(crate) fn add(&self, image: &Image, is_stored: impl Fn(&Digest) -> bool) -> Arc<Image> {
+        let (image, mut pulls) = (Arc::new(image.clone()), self.0.lock());
+        pulls.retain(|pull| {
+            Arc::strong_count(pull) > 1
+                || (pull.digests != image.digests && pull.layers.iter().any(|layer| is_stored(&layer.blob)))
+        });
+        pulls.push(image.clone());
+        image
+    }
+
+    /// Forgets a pull whose image is now stored.
+    pub(crate) fn finish(&self, image: &Arc<Image>) {
+        self.0.lock().retain(|pull| !Arc::ptr_eq(pull, image));
+    }
+}
+
+/// Returns the layers of `image` that belong only to private images of other repositories, stored or being pulled.
+pub(crate) fn foreign(inner: &Inner, image: &Image, reference: &Reference) -> Vec<Layer> {
     let repository = format!("{}@", reference.name());
+    let is_own = |other: &Image| other.digests.iter().any(|name| name.starts_with(&repository));
+    // The order matters: an image is stored before its pull ends.
+    let unfinished = inner.private_pulls.0.lock().clone();
+    let records = inner.store.records();
     let (mut open, mut closed) = (Vec::<&Layer>::new(), Vec::<&Layer>::new());
+    for pulled in unfinished.iter().filter(|pulled| !is_own(pulled)) {
+        closed.extend(&pulled.layers);
+    }
     for stored in records.images.values() {
-        match !stored.private || stored.digests.iter().any(|name| name.starts_with(&repository)) {
+        match !stored.private || is_own(stored) {
             true => open.extend(&stored.layers),
             false => closed.extend(&stored.layers),
         }
@@ -53,10 +86,19 @@ pub(crate) async fn check_source(source: &dyn Source, layer: &Layer) -> Result<(
 }
 
 impl Images {
-    /// Returns true if a blob belongs only to stored images that needed a pod's credentials.
+    /// Returns true if a blob belongs to an image that needs a pod's credentials, stored or being pulled, and to no
+    /// stored public image. A running public pull proves nothing, because its manifest can name any digest.
     pub fn is_private(&self, digest: &Digest) -> bool {
+        let has_it = |image: &Arc<Image>| image.blobs().any(|(blob, _)| blob == digest);
+        // The order matters: an image is stored before its pull ends.
+        let mut is_private = self.0.private_pulls.0.lock().iter().any(has_it);
         let records = self.0.store.records();
-        let mut private = records.images.values().filter(|image| image.private);
-        private.any(|image| image.blobs().any(|(blob, _)| blob == digest)) && !self.is_public(digest)
+        for image in records.images.values().filter(|image| has_it(image)) {
+            if !image.private {
+                return false;
+            }
+            is_private = true;
+        }
+        is_private
     }
 }

@@ -256,8 +256,8 @@ impl Pull {
         let mut image = draft.read(&self.inner.options.platform)?;
         self.name(&mut image, &found.first);
         image.private = self.private;
-        let foreign = private_layers::foreign(&self.inner.store.records(), &image, &self.reference);
-        Box::pin(self.check_access(&foreign)).await?;
+        let foreign = private_layers::foreign(&self.inner, &image, &self.reference);
+        let checked = Box::pin(self.check_access(&foreign)).await?;
         let _public = (!self.private).then(|| self.inner.public_pulls.add(&image));
 
         let store = &self.inner.store;
@@ -277,15 +277,22 @@ impl Pull {
             self.inner.unpack_all(&same, &ProgressMeter::default()).await?;
             return self.keep(same, &found.first).await;
         }
-        if let Err(error) = self.layers(&image, &foreign).await {
+        let private_pulls = &self.inner.private_pulls;
+        let private = (self.private).then(|| private_pulls.add(&image, |blob| store.blobs.has(blob)));
+        if let Err(error) = self.layers(&image, &checked).await {
             drop(claim);
             return Err(self.inner.abandon(&image, error).await);
         }
-        self.keep(image, &found.first).await
+        let image = self.keep(image, &found.first).await?;
+        if let Some(private) = &private {
+            private_pulls.finish(private);
+        }
+        Ok(image)
     }
 
-    /// Fails unless a source of this pull has each of the layers whose blob is stored.
-    async fn check_access(&self, layers: &[Layer]) -> Result<(), ContentError> {
+    /// Fails unless a source of this pull has each of the layers whose blob is stored. Returns those layers' digests.
+    async fn check_access(&self, layers: &[Layer]) -> Result<BTreeSet<Digest>, ContentError> {
+        let mut checked = BTreeSet::new();
         'layers: for layer in layers {
             if !self.inner.store.blobs.has(&layer.blob) {
                 continue;
@@ -293,13 +300,16 @@ impl Pull {
             let mut errors = Vec::new();
             for source in &self.sources {
                 match private_layers::check_source(&**source, layer).await {
-                    Ok(()) => continue 'layers,
+                    Ok(()) => {
+                        checked.insert(layer.blob.clone());
+                        continue 'layers;
+                    }
                     Err(error) => errors.push(error),
                 }
             }
             return Err(pull_error(&self.reference, errors));
         }
-        Ok(())
+        Ok(checked)
     }
 
     /// Returns the stored image if the reference resolves to a digest that was pulled from this repository before. The
@@ -494,7 +504,8 @@ impl Pull {
     }
 
     /// Downloads the layers concurrently, and unpacks each while it arrives, once the layers below it are unpacked.
-    async fn layers(&self, image: &Image, foreign: &[Layer]) -> Result<(), ContentError> {
+    /// `checked` is the result of [`Pull::check_access`].
+    async fn layers(&self, image: &Image, checked: &BTreeSet<Digest>) -> Result<(), ContentError> {
         self.ensure_free_space(image).await?;
         let layers = image
             .layers
@@ -532,8 +543,12 @@ impl Pull {
             Ok(())
         };
         tokio::try_join!(fetch, unpack).and_then(|(fetched, ())| fetched)?;
+        // A private pull may have stored a layer since the first check.
+        let mut foreign = private_layers::foreign(&self.inner, image, &self.reference);
         // An unpacked layer is found by the diff ID that the config claims, without a look at the blob.
-        self.inner.verify(foreign, &ProgressMeter::default()).await?;
+        self.inner.verify(&foreign, &ProgressMeter::default()).await?;
+        foreign.retain(|layer| !checked.contains(&layer.blob));
+        Box::pin(self.check_access(&foreign)).await?;
         self.inner.verify_all(image, &ProgressMeter::default()).await
     }
 

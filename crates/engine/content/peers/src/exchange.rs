@@ -85,8 +85,8 @@ pub trait Members: Send + Sync + 'static {
 
     /// Returns true if the key currently belongs to an admitted member.
     fn is_admitted(&self, id: &MemberId) -> bool;
-    /// Returns true if a member can read every image pull secret anyway. Only such members share the download of a
-    /// private image.
+    /// Returns true if a member can read every image pull secret anyway. Only such members get blobs that are not
+    /// known to be public. No member gets those of a private image.
     fn is_trusted(&self, id: &MemberId) -> bool;
 }
 

@@ -133,6 +133,36 @@ async fn layer_of_a_private_image_is_reused_only_if_the_other_repository_has_it(
 }
 
 #[tokio::test]
+async fn layer_of_an_unfinished_private_pull_is_withheld() {
+    let (first, second) = (
+        TestRegistry::start().await.unwrap(),
+        TestRegistry::start().await.unwrap(),
+    );
+    let base = || ImageBuilder::new().file("data", 0o644, "private");
+    let mut thief = base().build();
+    let mut blobs = thief.blobs.iter();
+    let layer = blobs.find(|(_, content)| content.starts_with(&[0x1f, 0x8b]));
+    let layer = layer.unwrap().0.clone();
+    thief.blobs.remove(&layer);
+    // The registry lacks the second layer, so the pull fails after it has stored the first.
+    let mut private = base().layer().file("more", 0o644, "more").build();
+    private
+        .blobs
+        .retain(|digest, content| *digest == layer || !content.starts_with(&[0x1f, 0x8b]));
+    let (_dir, images) = store();
+    let name = first.push("app:1", &private);
+    images.pull(&name, basic("right"), None).await.unwrap_err();
+    assert!(images.blob_path(&layer).is_some());
+    assert!(images.is_private(&layer));
+
+    let error = images.pull(&second.push("app:2", &thief), None, None).await;
+    assert!(matches!(error, Err(ContentError::NotFound { .. })));
+    let name = second.push("app:2", &base().build());
+    images.pull(&name, None, None).await.unwrap();
+    assert!(images.is_public(&layer) && !images.is_private(&layer));
+}
+
+#[tokio::test]
 async fn missing_image_and_unreachable_registry_are_distinguished() {
     let registry = TestRegistry::start().await.unwrap();
     let (_dir, images) = store();
