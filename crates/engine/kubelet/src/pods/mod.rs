@@ -10,6 +10,7 @@ mod containers;
 mod deadline;
 mod deps;
 mod env_files;
+mod gpus;
 mod kill;
 mod oversized;
 pub(crate) mod plan;

@@ -20,7 +20,7 @@ use k8s_openapi::api::core::v1::{ImageVolumeSource, LifecycleHandler, Pod, Secre
 
 use super::containers::PodContainer;
 use super::runtime_status::RuntimeStatus;
-use super::{env_files, format_pod};
+use super::{env_files, format_pod, gpus};
 use crate::api_objects::ApiObjects;
 use crate::blocking;
 use crate::devices::DeviceManager;
@@ -217,7 +217,22 @@ impl ContainerStarter {
         {
             context.termination_file = Some(created.termination_message);
         }
-        container_config(&context, &variables).map_err(StartError::config)
+        let config = container_config(&context, &variables).map_err(StartError::config)?;
+        if self.has_gpu_handler(pod).await
+            && let Some(message) = gpus::unallocated(&config, &sources.granted)
+        {
+            self.recorder
+                .container(pod, &input.spec.path, Kind::Warning, "UnallocatedGPUs", message);
+        }
+        Ok(config)
+    }
+
+    async fn has_gpu_handler(&self, pod: &Pod) -> bool {
+        let class = pod.spec.as_ref().and_then(|spec| spec.runtime_class_name.as_deref());
+        let Some(name) = class.filter(|name| !name.is_empty()) else {
+            return false;
+        };
+        matches!(self.objects.runtime_class(name).await, Ok(Some(class)) if class.handler == gpus::HANDLER)
     }
 
     /// Creates and starts a container, and links its log for collectors. Returns the container ID.

@@ -152,6 +152,7 @@ impl Api {
         let path: Vec<&str> = parts.uri.path().trim_matches('/').split('/').collect();
         let path = path.strip_prefix(&["api", "v1"]).unwrap_or(&path);
         let path = path.strip_prefix(&["apis", "resource.k8s.io", "v1"]).unwrap_or(path);
+        let path = path.strip_prefix(&["apis", "node.k8s.io", "v1"]).unwrap_or(path);
         let (namespace, rest) = match path {
             ["namespaces", namespace, rest @ ..] if !rest.is_empty() => (*namespace, rest),
             rest => ("", rest),
