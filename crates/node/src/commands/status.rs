@@ -3,14 +3,14 @@
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use engenho_admin::api::StatusReply;
+use engenho_admin::api::{FullStatus, StatusReply};
 use engenho_admin::{Client, Target};
 use serde_json::{Value, json};
 
 use super::{now_ms, print_json, unencodable};
 use crate::cli::{Output, StatusArgs};
 use crate::output::{
-    CommandError, changes, link_changes, print, print_screen, rfc3339, status_json, status_table_with,
+    CommandError, changes, link_changes, print, print_screen, quorum_warning, rfc3339, status_json, status_table_with,
 };
 
 /// Polling interval of `--watch`.
@@ -75,13 +75,19 @@ async fn next(client: &Client) -> Result<StatusReply, CommandError> {
     Ok(client.status_reply().await?)
 }
 
-fn as_table(reply: &StatusReply, wide: bool) -> String {
+/// Returns the status with the state `unhealthy` for the live members that have findings.
+fn with_health(reply: &StatusReply) -> FullStatus {
     let mut status = reply.status.clone();
     for member in status.cluster.members.iter_mut().filter(|it| it.state == "alive") {
         if reply.unhealthy.iter().any(|it| it.member == member.id) {
             "unhealthy".clone_into(&mut member.state);
         }
     }
+    status
+}
+
+fn as_table(reply: &StatusReply, wide: bool) -> String {
+    let status = with_health(reply);
     let text = status_table_with(&status, reply.kubernetes.as_ref(), &reply.links, wide, now_ms());
     match reply.volume_backups.as_slice() {
         [] => text,
@@ -94,6 +100,9 @@ fn as_table(reply: &StatusReply, wide: bool) -> String {
 
 fn as_json(reply: &StatusReply) -> Result<Value, CommandError> {
     let mut value = status_json(&reply.status).map_err(|error| unencodable(&error))?;
+    if let Some(warnings) = value["warnings"].as_array_mut() {
+        warnings.extend(quorum_warning(&with_health(reply).cluster).map(Value::from));
+    }
     if let Some(kubernetes) = &reply.kubernetes {
         value["kubernetes"] = json!(kubernetes);
     }
@@ -112,4 +121,30 @@ fn as_json(reply: &StatusReply) -> Result<Value, CommandError> {
     value["links"] = json!(reply.links);
     value["unhealthy"] = json!(reply.unhealthy);
     Ok(value)
+}
+
+#[cfg(test)]
+mod tests {
+    use revoada_core::Role;
+
+    use super::*;
+    use crate::output::example_status;
+
+    #[test]
+    fn json_warns_if_the_next_failure_ends_the_quorum() {
+        let warnings = |state: &str| {
+            let mut status = example_status();
+            let mut voter = status.cluster.members[0].clone();
+            (voter.role, voter.state) = (Role::Voter, "alive".to_owned());
+            status.cluster.members = vec![voter; 3];
+            status.cluster.members[2].state = state.to_owned();
+            status.warnings = vec!["other".to_owned()];
+            let reply: StatusReply = serde_json::from_str(&json!(status).to_string()).unwrap();
+            as_json(&reply).unwrap()["warnings"].take()
+        };
+        assert_eq!(warnings("alive"), json!(["other"]));
+        let degraded = warnings("dead");
+        assert_eq!(degraded[0], "other");
+        assert!(degraded[1].as_str().unwrap().starts_with("writes stop if another"));
+    }
 }

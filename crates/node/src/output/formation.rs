@@ -18,7 +18,7 @@ pub(super) fn summary(cluster: &Status) -> String {
 }
 
 /// Returns a warning if failed voters have left a quorum that the next failure ends.
-pub(super) fn quorum_warning(cluster: &Status) -> Option<String> {
+pub(crate) fn quorum_warning(cluster: &Status) -> Option<String> {
     let voters = Vec::from_iter(cluster.members.iter().filter(|it| it.role.votes()));
     let failed = voters
         .iter()
