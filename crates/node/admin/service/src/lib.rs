@@ -2,6 +2,7 @@
 
 mod access;
 pub mod controllers;
+mod external_ips;
 mod images;
 mod keys;
 mod links;
@@ -262,6 +263,7 @@ impl AdminService {
                 recovery::warnings(&self.member),
                 links::warnings(&self.member, |ids| self.names(ids)),
                 self.virtual_ip_warnings(),
+                Vec::from_iter(self.external_ip_warning()),
                 self.node_warnings(),
                 self.store_size_warnings(),
                 volumes::warnings(&self.stored_rows()),
