@@ -41,12 +41,13 @@ pub(super) fn needs_cluster_ip(service: &Value) -> bool {
     matches!(kind(service), "ClusterIP" | "NodePort" | "LoadBalancer")
 }
 
-pub(super) fn needs_node_port(service: &Value) -> bool {
-    match kind(service) {
-        "NodePort" => true,
-        "LoadBalancer" => allocates_node_ports(service),
-        _ => false,
-    }
+/// Returns whether the Service's type can have node ports.
+pub(super) fn allows_node_ports(service: &Value) -> bool {
+    matches!(kind(service), "NodePort" | "LoadBalancer")
+}
+
+fn needs_node_port(service: &Value) -> bool {
+    allows_node_ports(service) && allocates_node_ports(service)
 }
 
 /// Returns whether ports without a `nodePort` get one allocated.
@@ -59,8 +60,7 @@ pub(super) fn needs_health_check_port(service: &Value) -> bool {
 }
 
 fn needs_external_traffic_policy(service: &Value) -> bool {
-    matches!(kind(service), "NodePort" | "LoadBalancer")
-        || kind(service) == "ClusterIP" && !list(service, "externalIPs").is_empty()
+    allows_node_ports(service) || kind(service) == "ClusterIP" && !list(service, "externalIPs").is_empty()
 }
 
 pub(super) fn is_headless(service: &Value) -> bool {
@@ -108,16 +108,16 @@ pub(super) fn cluster_ips(service: &Value) -> Vec<&str> {
 
 /// Copies the allocated IPs and ports that an update omits from the old Service (upstream's `patchAllocatedValues`).
 pub(super) fn keep_allocated(new: &mut Value, old: &Value) {
-    if needs_cluster_ip(old) && needs_cluster_ip(new) {
-        if text(new, "clusterIP").is_empty() && !text(old, "clusterIP").is_empty() {
-            set(new, "clusterIP", old["spec"]["clusterIP"].clone());
-        }
-        if list(new, "clusterIPs").is_empty()
-            && new["spec"]["clusterIP"] == old["spec"]["clusterIP"]
-            && !list(old, "clusterIPs").is_empty()
-        {
-            set(new, "clusterIPs", old["spec"]["clusterIPs"].clone());
-        }
+    let is_omitted = text(new, "clusterIP").is_empty() && !text(old, "clusterIP").is_empty();
+    if needs_cluster_ip(old) && needs_cluster_ip(new) && is_omitted {
+        set(new, "clusterIP", old["spec"]["clusterIP"].clone());
+    }
+    // Also for a type without a cluster IP, so that `drop_type_dependent` finds both fields unchanged.
+    if list(new, "clusterIPs").is_empty()
+        && new["spec"]["clusterIP"] == old["spec"]["clusterIP"]
+        && !list(old, "clusterIPs").is_empty()
+    {
+        set(new, "clusterIPs", old["spec"]["clusterIPs"].clone());
     }
     if needs_node_port(old) && needs_node_port(new) {
         keep_node_ports(new, old);
@@ -189,9 +189,10 @@ pub(super) fn drop_type_dependent(new: &mut Value, old: &Value) {
             }
         }
     }
-    if needs_node_port(old) && !needs_node_port(new) {
-        let before: Vec<u16> = ports(old).iter().map(node_port).collect();
-        if before == ports(new).iter().map(node_port).collect::<Vec<_>>() {
+    if allows_node_ports(old) && !allows_node_ports(new) {
+        // Ports may be added, removed and reordered, but none may ask for another node port.
+        let before: BTreeSet<u16> = ports(old).iter().map(node_port).chain([0]).collect();
+        if ports(new).iter().all(|port| before.contains(&node_port(port))) {
             for port in new["spec"]["ports"].as_array_mut().into_iter().flatten() {
                 port.as_object_mut().and_then(|port| port.remove("nodePort"));
             }
@@ -256,9 +257,35 @@ mod tests {
             "ipFamilies": ["IPv4"], "ipFamilyPolicy": "SingleStack", "internalTrafficPolicy": "Cluster",
             "externalTrafficPolicy": "Cluster", "ports": [{"port": 1, "nodePort": 30001}]}),
         );
-        let mut new = old.clone();
-        new["spec"]["type"] = "ExternalName".into();
-        drop_type_dependent(&mut new, &old);
-        assert_eq!(new, service(json!({"type": "ExternalName", "ports": [{"port": 1}]})));
+        for omitted in ["", "clusterIP", "clusterIPs"] {
+            let mut new = old.clone();
+            new["spec"]["type"] = "ExternalName".into();
+            remove(&mut new, omitted);
+            keep_allocated(&mut new, &old);
+            normalise_cluster_ips(&mut new, Some(&old));
+            drop_type_dependent(&mut new, &old);
+            let expected = service(json!({"type": "ExternalName", "ports": [{"port": 1}]}));
+            assert_eq!(new, expected, "{omitted}");
+        }
+    }
+
+    #[test]
+    fn node_ports_are_dropped_only_by_a_type_without_them() {
+        let with = |kind: &str, allocates: bool, node_ports: &[u16]| {
+            let ports = Vec::from_iter(node_ports.iter().map(|port| json!({"nodePort": port})));
+            service(json!({"type": kind, "allocateLoadBalancerNodePorts": allocates, "ports": ports}))
+        };
+        for (allocated, kind, requested, expected) in [
+            (true, "LoadBalancer", &[30001, 30002][..], &[30001, 30002][..]),
+            (false, "ClusterIP", &[30001, 30002], &[]),
+            (true, "ClusterIP", &[0, 30002], &[]),
+            (true, "ClusterIP", &[30002], &[]),
+            // Validation rejects a new one.
+            (true, "ClusterIP", &[30003], &[30003]),
+        ] {
+            let mut new = with(kind, false, requested);
+            drop_type_dependent(&mut new, &with("LoadBalancer", allocated, &[30001, 30002]));
+            assert_eq!(node_ports(&new), expected, "{allocated} {kind} {requested:?}");
+        }
     }
 }

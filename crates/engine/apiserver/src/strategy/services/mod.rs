@@ -135,7 +135,7 @@ pub(crate) fn create(
     fields::normalise_cluster_ips(service, None);
     complete_families(context, service, None)?;
     allocate_addresses(context, &mut allocator, service)?;
-    if matches!(fields::kind(service), "NodePort" | "LoadBalancer") {
+    if fields::allows_node_ports(service) {
         allocate_ports(context, &mut allocator, service)?;
     }
     if fields::needs_health_check_port(service) {
@@ -154,7 +154,7 @@ fn update(context: &Context, new: &mut Value, old: &Value) -> Result<TxnExtras, 
     fields::normalise_cluster_ips(new, Some(old));
     complete_families(context, new, Some(old))?;
     update_addresses(context, &mut allocator, new, old)?;
-    if matches!(fields::kind(new), "NodePort" | "LoadBalancer") {
+    if fields::allows_node_ports(new) {
         update_ports(context, &mut allocator, new, old)?;
     }
     if fields::needs_health_check_port(new)
