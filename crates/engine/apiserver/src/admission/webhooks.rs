@@ -313,14 +313,17 @@ async fn change(
     let mut object = versions::decode(attributes, matched, patched.to_string(), FieldValidation::Ignore)
         .map_err(|status| internal(status.message))?;
     let mutated = object != versioned.object;
-    let note = annotation::encode(&[
-        ("configuration", json!(webhook.configuration)),
-        ("webhook", json!(webhook.name)),
-        ("patch", serde_json::from_slice(&response.patch).unwrap_or_default()),
-        ("patchType", json!(response.patch_type)),
-    ]);
-    let key = format!("patch.webhook.admission.k8s.io/round_{round}_index_{index}");
-    context.annotate(key, note);
+    // The patch has content of the object, such as a Secret's data.
+    if context.audits_requests() {
+        let note = annotation::encode(&[
+            ("configuration", json!(webhook.configuration)),
+            ("webhook", json!(webhook.name)),
+            ("patch", serde_json::from_slice(&response.patch).unwrap_or_default()),
+            ("patchType", json!(response.patch_type)),
+        ]);
+        let key = format!("patch.webhook.admission.k8s.io/round_{round}_index_{index}");
+        context.annotate(key, note);
+    }
     versions::default(attributes, matched, &mut object);
     let object = versions::to_requested(attributes, matched, object)
         .await

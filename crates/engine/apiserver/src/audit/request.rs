@@ -145,7 +145,7 @@ impl AuditContext {
                 text(name).clone_into(field);
             }
         }
-        if self.config.level >= Level::Request {
+        if self.records_requests() {
             let mut value = value.clone();
             if self.config.omit_managed_fields {
                 object::remove_meta(&mut value, "managedFields");
@@ -156,9 +156,14 @@ impl AuditContext {
 
     /// Records the request's patch, if the audit level includes request bodies.
     pub fn patch(&self, patch: impl FnOnce() -> Option<Value>) {
-        if self.config.level >= Level::Request {
+        if self.records_requests() {
             self.event.lock().request_object = patch();
         }
+    }
+
+    /// Returns whether the audit level includes request bodies.
+    pub fn records_requests(&self) -> bool {
+        self.config.level >= Level::Request
     }
 
     /// Returns whether the audit level includes response bodies.

@@ -195,6 +195,11 @@ impl Context {
         self.annotations.lock().entry(key).or_insert(value);
     }
 
+    /// Returns whether the audit event may have the content of the request's object.
+    pub fn audits_requests(&self) -> bool {
+        self.audited.as_ref().is_some_and(|audited| audited.records_requests())
+    }
+
     /// Records the request object in the audit event.
     pub fn audit_object(&self, object: &Value) {
         if let Some(audited) = &self.audited {

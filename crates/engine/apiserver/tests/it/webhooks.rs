@@ -11,6 +11,7 @@ use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
+use crate::it::audit;
 use crate::it::harness::{World, request};
 use crate::it::mutating_policies::{bind, create, policy};
 use crate::it::tls_server::TlsServer;
@@ -117,6 +118,28 @@ async fn webhook_can_deny_reviews() {
     ] {
         let (code, response) = world.call("POST", path, Some(json!({"spec": spec}))).await;
         assert_eq!(code, 418, "{response}");
+    }
+}
+
+#[tokio::test]
+async fn patch_is_audited_only_at_levels_that_have_the_object() {
+    let (server, _) = hooks().await;
+    let dir = tempfile::tempdir().expect("a directory");
+    let (world, log) = audit::audited(dir.path()).await;
+    let resources = ["configmaps", "secrets"];
+    let rule = json!({"operations": ["*"], "apiGroups": [""], "apiVersions": ["v1"], "resources": resources});
+    let label = webhook(&server, "label", "/label/a", json!({"rules": [rule]}));
+    configure(&world, MUTATING, "a", vec![label]).await;
+    for resource in resources {
+        let (path, object) = (MAPS.replace("configmaps", resource), json!({"metadata": {"name": "a"}}));
+        assert_eq!(world.call("POST", &path, Some(object)).await.0, 201);
+    }
+    let events = audit::events(dir.path(), &log);
+    for (resource, has_patch) in [("configmaps", true), ("secrets", false)] {
+        let event = events.iter().rfind(|event| event["objectRef"]["resource"] == resource);
+        let notes = &event.expect("an event")["annotations"];
+        let has = |kind: &str| notes[format!("{kind}.webhook.admission.k8s.io/round_0_index_0")].is_string();
+        assert_eq!((has("mutation"), has("patch")), (true, has_patch), "{notes}");
     }
 }
 
