@@ -123,6 +123,21 @@ async fn service_cidr_is_used_once_it_is_ready() {
         (201, &json!("10.200.0.7")),
         "{made}"
     );
+
+    let is_from_more = async |name: &str| {
+        let body = service(name, json!({"ports": [{"port": 1}]}));
+        let (_, made) = w.call("POST", SERVICES, Some(body)).await;
+        made["spec"]["clusterIP"]
+            .as_str()
+            .expect("an IP")
+            .starts_with("10.200.")
+    };
+    assert!(!is_from_more("b").await);
+    let default = json!({"metadata": {"name": "kubernetes", "finalizers": ["networking.k8s.io/service-cidr-finalizer"]},
+        "spec": {"cidrs": [engenho_apiserver::Options::default().service_cidr]}});
+    assert_eq!(w.call("POST", ranges, Some(default)).await.0, 201);
+    assert_eq!(w.call("DELETE", &format!("{ranges}/kubernetes"), None).await.0, 200);
+    assert!(is_from_more("c").await);
 }
 
 #[tokio::test]

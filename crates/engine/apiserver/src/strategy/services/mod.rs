@@ -77,11 +77,14 @@ fn all_ranges(context: &Context) -> Result<Vec<Range>, Status> {
 }
 
 /// Returns the configured service CIDRs, followed by those of ready ServiceCIDR objects.
+///
+/// A configured CIDR whose ServiceCIDR is being deleted comes last. It stays usable, because it cannot be replaced.
 fn ranges(storage: &Storage, catalog: &Catalog, configured: &[Range]) -> Result<Vec<Range>, Status> {
     let mut ranges = configured.to_vec();
     let Some(resource) = catalog.resource("networking.k8s.io", "v1", "servicecidrs") else {
         return Ok(ranges);
     };
+    let (mut ready, mut terminating) = (Vec::new(), Vec::new());
     for kv in storage.list(&resource.storage_prefix())?.kvs {
         let object: Value = parse_stored(&storage.open(&kv)?.bytes)?;
         let conditions = object["status"]["conditions"].as_array();
@@ -89,16 +92,21 @@ fn ranges(storage: &Storage, catalog: &Catalog, configured: &[Range]) -> Result<
             .into_iter()
             .flatten()
             .any(|c| c["type"] == "Ready" && c["status"] == "True");
-        if !is_ready || object["metadata"]["deletionTimestamp"].is_string() {
-            continue;
-        }
-        let further = object["spec"]["cidrs"].as_array().into_iter().flatten();
-        for range in further.filter_map(|cidr| Range::parse(cidr.as_str()?)) {
-            if !ranges.contains(&range) {
-                ranges.push(range);
-            }
+        let cidrs = object["spec"]["cidrs"].as_array().into_iter().flatten();
+        let cidrs = cidrs.filter_map(|cidr| Range::parse(cidr.as_str()?));
+        if object["metadata"]["deletionTimestamp"].is_string() {
+            terminating.extend(cidrs);
+        } else if is_ready {
+            ready.extend(cidrs);
         }
     }
+    terminating.retain(|range| !ready.contains(range));
+    for range in ready {
+        if !ranges.contains(&range) {
+            ranges.push(range);
+        }
+    }
+    ranges.sort_by_key(|range| terminating.contains(range));
     Ok(ranges)
 }
 
