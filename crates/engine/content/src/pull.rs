@@ -279,13 +279,24 @@ impl Pull {
         }
         let private_pulls = &self.inner.private_pulls;
         let private = (self.private).then(|| private_pulls.add(&image, |blob| store.blobs.has(blob)));
-        if let Err(error) = self.layers(&image, &checked).await {
+        let mut marker = None;
+        let stored = async {
+            self.ensure_free_space(&image).await?;
+            if let Some(private) = private.clone() {
+                let store = store.clone();
+                marker = Some(blocking(move |_| store.mark_private(&private)).await?);
+            }
+            self.layers(&image, &checked).await
+        };
+        if let Err(error) = stored.await {
             drop(claim);
             return Err(self.inner.abandon(&image, error).await);
         }
         let image = self.keep(image, &found.first).await?;
-        if let Some(private) = &private {
+        if let (Some(private), Some(marker)) = (&private, marker) {
             private_pulls.finish(private);
+            // A marker that stays removes nothing that an image needs.
+            let _ = tokio::fs::remove_file(marker).await;
         }
         Ok(image)
     }
@@ -506,7 +517,6 @@ impl Pull {
     /// Downloads the layers concurrently, and unpacks each while it arrives, once the layers below it are unpacked.
     /// `checked` is the result of [`Pull::check_access`].
     async fn layers(&self, image: &Image, checked: &BTreeSet<Digest>) -> Result<(), ContentError> {
-        self.ensure_free_space(image).await?;
         let layers = image
             .layers
             .iter()

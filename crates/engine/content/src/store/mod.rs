@@ -7,7 +7,7 @@
 //! partial/           incomplete blobs, which a later pull resumes
 //! layers/N/          unpacked layers, each an overlayfs lower directory
 //! holders/ID         the layers that a container uses
-//! work/              unpacks and imports in progress; emptied on open
+//! work/              unpacks, imports and the markers of private pulls in progress; emptied on open
 //! ```
 //!
 //! Content is never removed while a record, a holder or a [`Claim`] needs it. Take a claim before checking that content
@@ -17,6 +17,7 @@ pub(crate) mod blobs;
 pub(crate) mod files;
 pub(crate) mod index;
 mod lock;
+mod private;
 pub(crate) mod records;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -128,7 +129,10 @@ impl Store {
     }
 
     fn recover(&self) -> Result<(), ContentError> {
-        for entry in entries(&self.dir.join("work"))? {
+        let (markers, work): (Vec<_>, Vec<_>) = entries(&self.dir.join("work"))?
+            .into_iter()
+            .partition(|entry| private::is_marker(entry));
+        for entry in work {
             files::remove(&entry).map_err(|error| ContentError::io("failed to remove", &entry, error))?;
         }
         let is_whole = |image: &records::Image| image.blobs().all(|(digest, _)| self.blobs.has(digest));
@@ -179,6 +183,7 @@ impl Store {
             self.dirty.store(true, Ordering::Relaxed);
         }
         *self.records.write() = Arc::new(records);
+        self.remove_private_leftovers(&markers)?;
         self.remove_orphans()
     }
 

@@ -149,8 +149,14 @@ async fn layer_of_an_unfinished_private_pull_is_withheld() {
     private
         .blobs
         .retain(|digest, content| *digest == layer || !content.starts_with(&[0x1f, 0x8b]));
-    let (_dir, images) = store();
+    let (dir, images) = store();
     let name = first.push("app:1", &private);
+    images.pull(&name, basic("right"), None).await.unwrap_err();
+    assert!(images.blob_path(&layer).is_some());
+    drop(images);
+    let images = Images::open(options(dir.path())).unwrap();
+    assert!(images.blob_path(&layer).is_none());
+
     images.pull(&name, basic("right"), None).await.unwrap_err();
     assert!(images.blob_path(&layer).is_some());
     assert!(images.is_private(&layer));
