@@ -9,6 +9,9 @@ use revoada_core::{Class, format};
 use super::{AdminError, Member};
 use crate::gossip::PeerState;
 
+/// Time limit for saving changed release keys.
+const SAVE_DEADLINE: std::time::Duration = std::time::Duration::from_secs(20);
+
 /// Time for a member that has just joined or restarted to appear in gossip.
 const FIRST_HEARTBEAT_WAIT: std::time::Duration = std::time::Duration::from_secs(3);
 
@@ -188,17 +191,18 @@ impl Member {
                 self.await_view(has_keys).await;
                 let unsaved = |cause: &str| {
                     AdminError::Refused(format!(
-                        "the cluster's release keys were changed, but this member has not saved them: {cause}, and \
-                         repeat the command"
+                        "the cluster's release keys were changed, but this member has not saved them ({cause}): do not \
+                         install a binary on it until it is healthy in `engenho status`"
                     ))
                 };
                 if !has_keys(&self.membership_view()) {
-                    return Err(unsaved("it lags behind; check `engenho status`"));
+                    return Err(unsaved("it lags behind"));
                 }
                 // Installers read the keys from the member file, which is otherwise written after a delay.
-                match self.shared.trust.save_unblocked().await {
-                    Some(saved) => saved.map_err(|error| unsaved(&format!("{error}; repair its disk")))?,
-                    None => return Err(unsaved("it is stopping; start it")),
+                match tokio::time::timeout(SAVE_DEADLINE, self.shared.trust.save_unblocked()).await {
+                    Ok(Some(saved)) => saved.map_err(|error| unsaved(&error.to_string()))?,
+                    Ok(None) => return Err(unsaved("it is stopping")),
+                    Err(_) => return Err(unsaved("its disk does not respond")),
                 }
             }
             Ok(())
