@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 use super::{now_ms, print_json, unencodable};
 use crate::cli::{Output, StatusArgs};
 use crate::output::{
-    CommandError, changes, link_changes, print, print_screen, quorum_warning, rfc3339, status_json, status_table_with,
+    CommandError, NO_QUORUM, changes, link_changes, print, print_screen, quorum_warning, rfc3339, status_json,
+    status_table_with,
 };
 
 /// Polling interval of `--watch`.
@@ -102,6 +103,7 @@ fn as_json(reply: &StatusReply) -> Result<Value, CommandError> {
     let mut value = status_json(&reply.status).map_err(|error| unencodable(&error))?;
     if let Some(warnings) = value["warnings"].as_array_mut() {
         warnings.extend(quorum_warning(&with_health(reply).cluster).map(Value::from));
+        warnings.extend((!reply.status.cluster.quorum).then(|| NO_QUORUM.into()));
     }
     if let Some(kubernetes) = &reply.kubernetes {
         value["kubernetes"] = json!(kubernetes);
@@ -131,19 +133,21 @@ mod tests {
     use crate::output::example_status;
 
     #[test]
-    fn json_warns_if_the_next_failure_ends_the_quorum() {
-        let warnings = |state: &str| {
+    fn json_warns_if_the_quorum_is_lost_or_the_next_failure_ends_it() {
+        let warnings = |state: &str, has_quorum: bool| {
             let mut status = example_status();
             let mut voter = status.cluster.members[0].clone();
             (voter.role, voter.state) = (Role::Voter, "alive".to_owned());
             status.cluster.members = vec![voter; 3];
             status.cluster.members[2].state = state.to_owned();
+            status.cluster.quorum = has_quorum;
             status.warnings = vec!["other".to_owned()];
             let reply: StatusReply = serde_json::from_str(&json!(status).to_string()).unwrap();
             as_json(&reply).unwrap()["warnings"].take()
         };
-        assert_eq!(warnings("alive"), json!(["other"]));
-        let degraded = warnings("dead");
+        assert_eq!(warnings("alive", true), json!(["other"]));
+        assert_eq!(warnings("alive", false), json!(["other", NO_QUORUM]));
+        let degraded = warnings("dead", true);
         assert_eq!(degraded[0], "other");
         assert!(degraded[1].as_str().unwrap().starts_with("writes stop if another"));
     }

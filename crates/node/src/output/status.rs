@@ -124,7 +124,7 @@ pub fn status_table_with(
             true => "no known leader".to_owned(),
             false => describe_missing(status),
         };
-        lines.push(head("Problem", &format!("no quorum, so writes fail; {missing}")));
+        lines.push(head("Problem", &format!("{}; {missing}", formation::NO_QUORUM)));
     }
     for controller in &status.controllers {
         for stuck in &controller.stuck {
