@@ -1,5 +1,6 @@
 //! `engenho volume backup`, `backups`, `restore` and `forget`.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -25,7 +26,7 @@ const GRACE_MS_MIN: u64 = 3_600_000;
 const UNRECORDED: &str = "none recorded";
 /// The explanation of [`UNRECORDED`].
 pub(super) const UNRECORDED_NOTE: &str = "LAST BACKUP leaves out backups from other nodes and earlier volumes, such as the \
-    source of a restore; `engenho volume backups` lists all";
+    source of a restore; `engenho volume backups` lists those of a repository";
 
 pub(super) fn backup(args: &VolumeBackupArgs, is_new_repository: bool, data_dir: &Path) -> Result<(), CommandError> {
     let config = args.repository.config()?;
@@ -70,6 +71,19 @@ pub(super) fn forget(args: &VolumeForgetArgs) -> Result<(), CommandError> {
     let repository = args.repository.config()?.open()?;
     let ids = catalog::full_ids(&repository, &args.ids)?;
     let count = plural(ids.len(), "backup");
+    let mut backups = catalog::list_reporting(&repository, |_| ())?;
+    backups.sort_by_key(|backup| backup.time_ms);
+    let newest = BTreeMap::from_iter(
+        backups
+            .iter()
+            .map(|backup| (backup.source.claim.to_string(), &backup.id)),
+    );
+    for (claim, id) in newest.iter().filter(|(_, id)| ids.contains(id.as_str())) {
+        note(&format!(
+            "warning: {id:.8} is the newest backup of {}, and LAST BACKUP counts it until the next one",
+            clean(claim)
+        ));
+    }
     if !args.yes {
         confirm(
             "deleting backups",
@@ -104,7 +118,20 @@ pub(super) fn restore(
         let is_of_other_claim = args.from.is_some() && args.from != args.claim;
         recovery.set_backup_chosen(args.claim.is_some() && (args.backup.is_some() || is_of_other_claim));
         let (mut restored, mut failures) = (Vec::new(), Vec::new());
+        let records = Client::new(data_dir).status_reply().await?.volume_backups;
         for (claim, backup) in select(args, &recovery, &backups, &cluster, &mut failures).await? {
+            if let Some(cause) = newer_elsewhere(&records, &backups, &backup).filter(|_| args.backup.is_none()) {
+                // The user has chosen neither the backup nor the repository.
+                if !args.repository.has_location() {
+                    let hint = format!(
+                        "pass its --repository, or restore by name with --backup {:.8}",
+                        backup.id
+                    );
+                    failures.push((claim, anyhow::anyhow!("{cause}: {hint}")));
+                    continue;
+                }
+                note(&format!("warning: {}", clean(&cause)));
+            }
             match Box::pin(recovery.restore(&claim, &backup, args.yes && args.claim.is_some())).await {
                 Ok(volume) if args.output.output == Output::Json => {
                     restored.push(json!({"claim": claim, "backup": backup, "volume": volume}));
@@ -125,10 +152,30 @@ pub(super) fn restore(
     }))
 }
 
+/// Returns a message if the cluster has recorded a later backup than `chosen`, which is not among `backups`.
+fn newer_elsewhere(records: &[VolumeBackup], backups: &[Backup], chosen: &Backup) -> Option<String> {
+    let claim = chosen.source.claim.to_string();
+    let last = records.iter().find(|record| record.claim == claim)?.last.as_ref()?;
+    (last.time_ms > chosen.time_ms && backups.iter().all(|backup| backup.id != last.id)).then(|| {
+        format!(
+            "the last backup of {claim}, of {}, is in another repository or was deleted, and that in this one is of {}",
+            rfc3339(last.time_ms),
+            rfc3339(chosen.time_ms)
+        )
+    })
+}
+
 /// Returns the repository to restore from: that of the flags, or else that of the member's schedule.
 fn source_repository(flags: &RepositoryFlags, data_dir: &Path) -> Result<RepositoryConfig, CommandError> {
+    let unknown = |error: anyhow::Error| {
+        let cause = CommandError::from(error).message;
+        CommandError::usage(
+            format!("no backup repository is given, and the member did not name that of its schedule: {cause}"),
+            "pass --repository and --passphrase-file",
+        )
+    };
     if !flags.has_location()
-        && let Some(scheduled) = transfer::scheduled_repository(data_dir)?
+        && let Some(scheduled) = transfer::scheduled_repository(data_dir).map_err(unknown)?
     {
         note(&format!(
             "using {}, the repository of this member's backup schedule",

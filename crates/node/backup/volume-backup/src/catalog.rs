@@ -16,6 +16,8 @@ const BLOCK: &str = "block";
 pub(crate) const BLOCK_FILE: &str = "volume.img";
 /// The tag of a backup for which a pod's required pre hook could not run.
 pub(crate) const WITHOUT_HOOKS: &str = "hooks=skipped";
+/// The tag of a backup of a directory that a pod without a pre hook could write to.
+pub(crate) const WITH_WRITER: &str = "writer=running";
 /// The start of the tag that names a backup's BackupSchedule. Such a backup has `scheduled=false`, so that the retention of
 /// an older release leaves it alone.
 pub(crate) const SCHEDULE: &str = "schedule=";
@@ -141,10 +143,18 @@ pub fn list_reporting(repository: &Repository, warn: impl Fn(&str)) -> Result<Ve
     Ok(snapshots.iter().filter_map(Backup::of).collect())
 }
 
-/// Returns the IDs of the backups that were made without their pre hooks. Blocks.
-pub(crate) fn without_hooks(repository: &Repository) -> Result<BTreeSet<String>> {
+/// Returns the [`caveat`] of each backup that has one, by the backup's ID. Blocks.
+pub(crate) fn caveats(repository: &Repository) -> Result<BTreeMap<String, &'static str>> {
     let snapshots = repository.list_reporting(drop)?.into_iter();
-    Ok(snapshots.filter(lacks_hooks).map(|snapshot| snapshot.id).collect())
+    Ok(snapshots.filter_map(|it| Some((it.id.clone(), caveat(&it)?))).collect())
+}
+
+/// Returns the end of a sentence that says why a backup may be inconsistent.
+fn caveat(snapshot: &Snapshot) -> Option<&'static str> {
+    if snapshot.tags.iter().any(|tag| tag == WITH_WRITER) {
+        return Some("was made while a pod could write to the volume, so a database in it may be unusable");
+    }
+    lacks_hooks(snapshot).then_some("was made without the pod's hooks, and is at best crash consistent")
 }
 
 /// Returns the UID of the namespace of each backup that has recorded it, by the backup's ID. Blocks.
@@ -377,6 +387,14 @@ pub(crate) mod tests {
             snapshot(3, 1, WITHOUT_HOOKS),
         ];
         assert_eq!(expired(degraded, &latest, keep), ["2"]);
+    }
+
+    #[test]
+    fn backup_with_a_writer_or_without_hooks_has_a_caveat() {
+        let of = |tag: &str| caveat(&snapshot(1, 1, tag));
+        assert_eq!(of(""), None);
+        assert!(of(WITH_WRITER).unwrap().contains("could write"));
+        assert!(of(WITHOUT_HOOKS).unwrap().contains("hooks"));
     }
 
     #[test]

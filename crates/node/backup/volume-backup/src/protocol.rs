@@ -69,6 +69,9 @@ pub(crate) struct Grant {
     /// True if a required pre hook could not run, because its pod is on another node.
     #[serde(default)]
     pub lacks_hooks: bool,
+    /// True if a pod without a pre hook can write to the directory.
+    #[serde(default)]
+    pub has_writer: bool,
 }
 
 /// The data of a volume.

@@ -232,9 +232,8 @@ impl Step {
             (Work::Restore { choice, .. }, None) => {
                 let backups = catalog::list(&repository)?;
                 let backup = choose(backups, &catalog::namespace_uids(&repository)?, &self.cluster, choice)?;
-                let lacks_hooks = catalog::without_hooks(&repository)?.contains(&backup.id);
-                let warning = "the backup was made without the pod's hooks, and is at best crash consistent";
-                outcome.warning = lacks_hooks.then(|| warning.to_owned());
+                let caveat = catalog::caveats(&repository)?.remove(&backup.id);
+                outcome.warning = caveat.map(|caveat| format!("the backup {caveat}"));
                 outcome.backup = Some(backup);
             }
             (Work::Restore { target, .. }, Some(backup)) => {

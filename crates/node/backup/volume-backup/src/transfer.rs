@@ -15,7 +15,7 @@ use foundation::task::Thread;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::catalog::{self, BLOCK_FILE, Backup, WITHOUT_HOOKS};
+use crate::catalog::{self, BLOCK_FILE, Backup, WITH_WRITER, WITHOUT_HOOKS};
 use crate::identity::Expected;
 use crate::mount::MountedImage;
 use crate::protocol::{
@@ -200,6 +200,7 @@ impl<'a> Transfer<'a> {
         };
         request.tags.extend(self.object_tags.iter().flatten().cloned());
         request.tags.extend(grant.lacks_hooks.then(|| WITHOUT_HOOKS.to_owned()));
+        request.tags.extend(grant.has_writer.then(|| WITH_WRITER.to_owned()));
         let saved = match data {
             Data::Directory(directory) => {
                 if let (Ok(repository), Ok(volume)) =
@@ -355,6 +356,7 @@ mod tests {
                 fs_type: None,
             },
             lacks_hooks: false,
+            has_writer: false,
         };
         // Reading the larger image would take hours.
         for (bytes, failure) in [(1, None), (8 << 40, Some("timed out")), (0, Some(SNAPSHOT_LOST))] {

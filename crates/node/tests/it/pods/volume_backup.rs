@@ -274,6 +274,8 @@ async fn overwrite(world: &World) -> anyhow::Result<()> {
     ensure!(refusal.contains("uses its volume"), "{refusal}");
     ensure!(refusal.contains("pod db-"), "{refusal}");
     shell(world, "grep newer /data/file").await?;
+    let elsewhere = format!("volume backup default/data --repository {}", path(world, "other"));
+    engenho(world, "n2", &elsewhere).await?.ok()?;
     scale(world, 0).await?;
     eventually("only --yes is missing", SOON, async || {
         let refusal = volume(world, "n2", &line).await?.refused(4)?;
@@ -281,7 +283,9 @@ async fn overwrite(world: &World) -> anyhow::Result<()> {
         Ok(())
     })
     .await?;
-    volume(world, "n2", &forced).await?.ok()?;
+    let restored = volume(world, "n2", &forced).await?;
+    ensure!(restored.stderr.contains("in another repository"), "{}", restored.stderr);
+    restored.ok()?;
     scale(world, 1).await?;
     expect_restored(world).await
 }

@@ -15,7 +15,7 @@ mod rebind;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -172,8 +172,8 @@ pub struct Recovery {
     repository: Arc<Repository>,
     is_backup_chosen: bool,
     warn: fn(&str),
-    /// The IDs of the backups that were made without their pre hooks.
-    without_hooks: OnceCell<BTreeSet<String>>,
+    /// See [`catalog::caveats`].
+    caveats: OnceCell<BTreeMap<String, &'static str>>,
 }
 
 impl Recovery {
@@ -195,7 +195,7 @@ impl Recovery {
             repository,
             is_backup_chosen: false,
             warn: |warning| tracing::warn!(warning, "restoring a volume with a warning"),
-            without_hooks: OnceCell::new(),
+            caveats: OnceCell::new(),
         }
     }
 
@@ -286,12 +286,9 @@ impl Recovery {
             }
         }
         let repository = Arc::clone(&self.repository);
-        let list = || blocking(move || catalog::without_hooks(&repository));
-        if self.without_hooks.get_or_try_init(list).await?.contains(&backup.id) {
-            (self.warn)(&format!(
-                "{claim}: backup {:.8} was made without the pod's hooks, and is at best crash consistent",
-                backup.id
-            ));
+        let list = || blocking(move || catalog::caveats(&repository));
+        if let Some(caveat) = self.caveats.get_or_try_init(list).await?.get(&backup.id) {
+            (self.warn)(&format!("{claim}: backup {:.8} {caveat}", backup.id));
         }
         Ok(())
     }

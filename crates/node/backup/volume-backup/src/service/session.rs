@@ -203,7 +203,7 @@ impl Service {
                 }
                 *writer = Box::pin(self.writer(&held.claim, &others)).await?;
                 let last = self
-                    .grant(connection, &source, lacks_hooks, async {
+                    .grant(connection, &source, lacks_hooks, writer.is_some(), async {
                         Ok(Data::Directory(directory.clone()))
                     })
                     .await?;
@@ -239,7 +239,9 @@ impl Service {
                         fs_type: volume.spec.fs_type.clone(),
                     })
                 };
-                let last = self.grant(connection, &source, lacks_hooks, Box::pin(image)).await;
+                let last = self
+                    .grant(connection, &source, lacks_hooks, false, Box::pin(image))
+                    .await;
                 if volume.allows_layers() && volume.spec.fs_type.is_some() {
                     self.check_snapshot(volume.name()).await?;
                 }
@@ -265,6 +267,7 @@ impl Service {
         connection: &mut Connection,
         source: &Source,
         lacks_hooks: bool,
+        has_writer: bool,
         data: impl Future<Output = Result<Data>>,
     ) -> Result<LastBackup> {
         let exchange = async {
@@ -277,6 +280,7 @@ impl Service {
                     source: source.clone(),
                     data,
                     lacks_hooks,
+                    has_writer,
                 }))?)
                 .await?;
             receive::<Outcome>(connection).await

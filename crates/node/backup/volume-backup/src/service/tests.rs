@@ -114,7 +114,8 @@ async fn backup_between_hooks_counts_only_if_its_volume_remains() {
 async fn backup_of_a_directory_with_a_writer_warns_unless_it_has_a_pre_hook() {
     for (pre, expected) in [("", &["thaw", "Event", "Event"][..]), ("dump", &["dump", "thaw"][..])] {
         let (dir, commands) = (tempfile::tempdir().unwrap(), Commands::default());
-        let (mut client, ..) = begin(service(dir.path(), pre, &commands)).await;
+        let (mut client, _, grant) = begin(service(dir.path(), pre, &commands)).await;
+        assert_eq!(grant.unwrap().has_writer, pre.is_empty());
         let outcome: Outcome = Ok(LastBackup::default());
         client.write_all(&protocol::encode(&outcome).unwrap()).await.unwrap();
         let verdict: Result<Verdict, String> = receive(&mut client).await.unwrap();
