@@ -54,7 +54,7 @@ impl Shared {
         if !self.is_trusted(&peer) && self.requests.floods.record(peer, load, Instant::now()) {
             tracing::warn!(
                 member = %peer.short(),
-                ?load,
+                kind = ?load,
                 per_minute = load.threshold(),
                 "a node or witness is flooding this member; inspect it, and remove it with `engenho expel`"
             );
