@@ -99,7 +99,7 @@ fn list(volumes: &[LocalVolume], data_dir: &Path, output: Output) -> Result<(), 
     let images = volume_images::list(data_dir)?;
     let images = images
         .iter()
-        .map(|image| (&image.volume, backup(image.persistent_volume()), Some(image)));
+        .map(|image| (&image.volume, image.persistent_volume().and_then(backup), Some(image)));
     let volumes = volumes
         .iter()
         .map(|volume| (volume, backup(&volume.name), None))
