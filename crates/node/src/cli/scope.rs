@@ -13,7 +13,7 @@ pub(crate) enum Scope {
     Host,
     /// Only the cluster in `--kubeconfig`.
     Kubeconfig,
-    /// A backup repository. A kubeconfig is refused.
+    /// A backup repository. A kubeconfig is refused, and no member is needed.
     Repository,
     /// Only its arguments.
     Offline,

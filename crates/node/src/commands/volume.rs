@@ -41,7 +41,7 @@ pub fn volume(
         }
         VolumeCommand::Backups(args) => volume_backup::backups(&args),
         VolumeCommand::Restore(args) => volume_backup::restore(&args, data_dir, target, inventory.clone()),
-        VolumeCommand::Forget(args) => volume_backup::forget(&args),
+        VolumeCommand::Forget(args) => volume_backup::forget(&args, data_dir),
         VolumeCommand::Replicas(command) => block_on(volume_replicas::run(command, target)),
         VolumeCommand::Delete { name, yes } => {
             let (volumes, images) = (directories(&inventory)?, volume_images::list(data_dir)?);

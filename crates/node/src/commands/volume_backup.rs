@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context;
+use engenho_admin::api::FullStatus;
 use engenho_admin::remote::KubeContext;
 use engenho_admin::volumes::{BackupVerification, VolumeBackup};
 use engenho_admin::{Client, Target};
@@ -41,6 +42,9 @@ pub(super) fn backup(args: &VolumeBackupArgs, is_new_repository: bool, data_dir:
     }
     let (mut saved, mut failures) = (Vec::new(), Vec::new());
     for claim in claims {
+        if transfer::must_wait(data_dir, &claim) {
+            note(&format!("{claim}: waiting for another backup in its namespace"));
+        }
         match transfer.back_up(&claim, false) {
             Ok(done) => {
                 for warning in done.warnings {
@@ -67,22 +71,19 @@ pub(super) fn backups(args: &VolumeBackupsArgs) -> Result<(), CommandError> {
     print_backups(&backups, args.output.output)
 }
 
-pub(super) fn forget(args: &VolumeForgetArgs) -> Result<(), CommandError> {
+pub(super) fn forget(args: &VolumeForgetArgs, data_dir: &Path) -> Result<(), CommandError> {
     let repository = args.repository.config()?.open()?;
-    let ids = catalog::full_ids(&repository, &args.ids)?;
+    let ids = Vec::from_iter(catalog::full_ids(&repository, &args.ids)?);
     let count = plural(ids.len(), "backup");
     let mut backups = catalog::list_reporting(&repository, |_| ())?;
     backups.sort_by_key(|backup| backup.time_ms);
-    let newest = BTreeMap::from_iter(
-        backups
-            .iter()
-            .map(|backup| (backup.source.claim.to_string(), &backup.id)),
-    );
-    for (claim, id) in newest.iter().filter(|(_, id)| ids.contains(id.as_str())) {
-        note(&format!(
-            "warning: {id:.8} is the newest backup of {}, and LAST BACKUP counts it until the next one",
-            clean(claim)
-        ));
+    let mut newest = BTreeMap::from_iter(backups.iter().map(|backup| (backup.source.claim.to_string(), backup)));
+    newest.retain(|_, backup| ids.contains(&backup.id));
+    for (claim, backup) in &newest {
+        note(&clean(&format!(
+            "warning: {:.8} is the newest backup of {claim}",
+            backup.id
+        )));
     }
     if !args.yes {
         confirm(
@@ -91,8 +92,15 @@ pub(super) fn forget(args: &VolumeForgetArgs) -> Result<(), CommandError> {
             "type `yes` to delete them",
         )?;
     }
-    repository.forget(&Vec::from_iter(ids)).map_err(anyhow::Error::from)?;
+    repository.forget(&ids).map_err(anyhow::Error::from)?;
     print(&format!("deleted {count}"))?;
+    let unrecorded = transfer::report_forgotten(data_dir, &ids);
+    for (claim, backup) in newest.iter().filter(|(_, backup)| !unrecorded.contains(&backup.id)) {
+        note(&clean(&format!(
+            "warning: LAST BACKUP of {claim} may count {:.8} until node {} makes the next backup",
+            backup.id, backup.source.node
+        )));
+    }
     if !transfer::prune(&repository)? {
         note("the repository is in use, so the next prune will free the space");
     } else if repository.keeps_deleted_data() {
@@ -111,16 +119,17 @@ pub(super) fn restore(
     let repository = Arc::new(source_repository(&args.repository, data_dir)?.open()?);
     let backups = catalog::list_reporting(&repository, note)?;
     block_on(Box::pin(async {
-        let (cluster, node) = own_member(data_dir).await?;
+        let reply = Client::new(data_dir).status_reply().await?;
+        let (cluster, node) = identify(&reply.status)?;
         let context = kubeconfig(target)?;
         let mut recovery = Recovery::new(&context, &node, data_dir, inventory, Arc::clone(&repository)).await?;
         recovery.set_warn(|warning| note(&format!("warning: {}", clean(warning))));
         let is_of_other_claim = args.from.is_some() && args.from != args.claim;
         recovery.set_backup_chosen(args.claim.is_some() && (args.backup.is_some() || is_of_other_claim));
         let (mut restored, mut failures) = (Vec::new(), Vec::new());
-        let records = Client::new(data_dir).status_reply().await?.volume_backups;
         for (claim, backup) in select(args, &recovery, &backups, &cluster, &mut failures).await? {
-            if let Some(cause) = newer_elsewhere(&records, &backups, &backup).filter(|_| args.backup.is_none()) {
+            let newer = newer_elsewhere(&reply.volume_backups, &backups, &backup);
+            if let Some(cause) = newer.filter(|_| args.backup.is_none()) {
                 // The user has chosen neither the backup nor the repository.
                 if !args.repository.has_location() {
                     let hint = format!(
@@ -218,7 +227,11 @@ async fn select(
 
 /// Returns the cluster id and the name of the running member.
 pub(super) async fn own_member(data_dir: &Path) -> Result<(String, String), CommandError> {
-    let status = Client::new(data_dir).status().await?.cluster;
+    identify(&Client::new(data_dir).status().await?)
+}
+
+fn identify(status: &FullStatus) -> Result<(String, String), CommandError> {
+    let status = &status.cluster;
     let member = status.members.first().context("this member has not joined a cluster")?;
     Ok((status.cluster_id.to_string(), member.name.clone()))
 }

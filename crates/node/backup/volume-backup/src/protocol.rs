@@ -46,6 +46,10 @@ pub(crate) enum Request {
     Checked(Findings),
     /// Asks for the repository of the member's schedule, if it has one.
     Repository,
+    /// Names backups that were deleted. The reply has those that were the last of a volume.
+    Forgotten(Vec<String>),
+    /// Asks whether a session would wait for another one in this namespace.
+    IsBusy(String),
 }
 
 /// The result of reading a repository back.

@@ -25,6 +25,8 @@ use crate::{ClaimName, RepositoryConfig, now_ms};
 
 /// Guards against a member that hangs. Its own limits, for the queue, the hooks and a snapshot, are shorter.
 const REPLY_DEADLINE: Duration = Duration::from_secs(24 * 3600);
+/// Time for a request that a command can do without.
+const NOTICE_DEADLINE: Duration = Duration::from_secs(10);
 
 /// A backup that is in the repository.
 pub struct Completed {
@@ -272,6 +274,23 @@ pub fn claims(data_dir: &Path, only: Option<ClaimName>) -> Result<Vec<ClaimName>
 /// Returns the repository of the running member's schedule, or `None` if it has no schedule.
 pub fn scheduled_repository(data_dir: &Path) -> Result<Option<RepositoryConfig>> {
     ask(data_dir, &Request::Repository)
+}
+
+/// Tells the member that backups were deleted. Returns those that it had recorded as the last of a volume, and none if
+/// it does not answer.
+pub fn report_forgotten(data_dir: &Path, ids: &[String]) -> Vec<String> {
+    ask_briefly(data_dir, &Request::Forgotten(ids.to_vec())).unwrap_or_default()
+}
+
+/// Returns whether the member says that a backup of the claim would wait for another one.
+pub fn must_wait(data_dir: &Path, claim: &ClaimName) -> bool {
+    ask_briefly(data_dir, &Request::IsBusy(claim.namespace.clone())).unwrap_or_default()
+}
+
+fn ask_briefly<T: DeserializeOwned>(data_dir: &Path, request: &Request) -> Result<T> {
+    let mut member = connect(data_dir)?;
+    member.get_ref().set_read_timeout(Some(NOTICE_DEADLINE))?;
+    exchange(&mut member, request)
 }
 
 /// Sends the member a request that has one reply.

@@ -147,6 +147,8 @@ impl<'a> Audit<'a> {
                 self.ignore(is_remote, "data-dir", "with --kubeconfig or --context");
             }
             Some(Scope::Host) => self.ignore(true, "kubeconfig context", &format!("{on}, which acts on this machine")),
+            // It tells the member, if there is one.
+            Some(Scope::Repository) if command == "volume forget" => {}
             Some(Scope::Kubeconfig | Scope::Repository) => self.ignore(true, "data-dir", &on),
             Some(Scope::Offline) => self.ignore(true, "data-dir kubeconfig context", &on),
             Some(Scope::Member | Scope::MemberAndCluster) | None => {}

@@ -150,9 +150,10 @@ fn scenario(class: &str, claims: &[&str]) {
         with_deadline(replace_machines(world)).await?;
         with_deadline(recover(world, claims)).await?;
         if class == "sized" {
-            with_deadline(move_to_directory(world)).await?;
+            with_deadline(move_to_directory(world)).await
+        } else {
+            with_deadline(forget_elsewhere(world)).await
         }
-        Ok(())
     });
 }
 
@@ -376,5 +377,36 @@ async fn recover(world: &mut World, claims: &[&str]) -> anyhow::Result<()> {
     // Only the schedule's repository can tell that the claim has no backup.
     let failure = world.cluster.members[0].cli(&without_flags).await?.refused(1)?;
     ensure!(failure.contains("no backup of default/absent"), "{failure}");
+    Ok(())
+}
+
+/// Makes the claim's last backup in another repository than that of the schedule, and deletes it.
+async fn forget_elsewhere(world: &mut World) -> anyhow::Result<()> {
+    let member = &mut world.cluster.members[0];
+    member.stop(READY).await?;
+    member
+        .flags
+        .retain(|flag| !flag.starts_with("--volume-backup-interval"));
+    member.up()?;
+    member.ready(READY).await?;
+    shell(world, "true").await?;
+    let (member, other) = (&world.cluster.members[0], path(world, "third"));
+    let line = format!("volume backup default/data -o json --repository {other}");
+    let saved = engenho(world, "n1", &line).await?.ok()?.parse::<Value>()?;
+    let id = saved["backups"][0]["id"].as_str().unwrap_or_default();
+    let refusal = member.cli(&["volume", "restore", "default/data", "--yes"]).await?;
+    ensure!(refusal.stderr.contains("pass its --repository"), "{}", refusal.stderr);
+    refusal.refused(1)?;
+
+    let list = async || member.cli(&["volume", "list", "-o", "json"]).await?.ok();
+    ensure!(list().await?.contains(id));
+    let forgotten = engenho(world, "n1", &format!("volume forget {id} --yes --repository {other}")).await?;
+    let said = &forgotten.stderr;
+    ensure!(
+        said.contains("is the newest backup of default/data") && !said.contains("LAST BACKUP"),
+        "{said}"
+    );
+    forgotten.ok()?;
+    ensure!(!list().await?.contains(id));
     Ok(())
 }

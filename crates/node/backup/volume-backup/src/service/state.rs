@@ -178,6 +178,15 @@ impl State {
         self.verified.drain(..self.verified.len().saturating_sub(VERIFIED_MAX));
     }
 
+    /// Drops all mention of deleted backups. Returns those that were the last of a volume.
+    pub fn forget(&mut self, ids: &[String]) -> Vec<String> {
+        self.verified.retain(|known| !ids.contains(&known.backup));
+        self.damaged.retain(|id| !ids.contains(id));
+        let records = self.volumes.values_mut().map(|entry| &mut entry.record);
+        let dropped = records.filter_map(|record| record.last.take_if(|last| ids.contains(&last.id)));
+        dropped.map(|last| last.id).collect()
+    }
+
     pub fn records(&self) -> Vec<VolumeBackup> {
         latest_by_claim(self.volumes.values().map(|entry| entry.record.clone()).collect())
     }

@@ -2,6 +2,7 @@ use std::convert::Infallible;
 
 use engenho_cri::v1::ExecSyncResponse;
 use futures_util::FutureExt;
+use serde::de::DeserializeOwned;
 use tokio::io::{AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::task::JoinHandle;
@@ -80,16 +81,58 @@ fn service_with(dir: &Path, pre: &str, commands: &Commands, annotations: &serde_
     )
 }
 
-async fn begin(service: Arc<Service>) -> (Connection, JoinHandle<()>, Result<Grant, String>) {
+async fn send<T: DeserializeOwned>(service: Arc<Service>, request: &Request) -> (Connection, JoinHandle<()>, T) {
     let (client, server) = UnixStream::pair().unwrap();
     let (mut client, session) = (BufReader::new(client), tokio::spawn(service.serve(server)));
+    client.write_all(&protocol::encode(request).unwrap()).await.unwrap();
+    let reply = receive(&mut client).await.unwrap();
+    (client, session, reply)
+}
+
+async fn ask<T: DeserializeOwned>(service: &Arc<Service>, request: Request) -> T {
+    let (_, _, reply) = send::<Result<T, String>>(Arc::clone(service), &request).await;
+    reply.unwrap()
+}
+
+async fn begin(service: Arc<Service>) -> (Connection, JoinHandle<()>, Result<Grant, String>) {
     let begin = Request::Begin {
         claim: "shop/data".parse().unwrap(),
         is_scheduled: false,
     };
-    client.write_all(&protocol::encode(&begin).unwrap()).await.unwrap();
-    let grant = receive(&mut client).await.unwrap();
-    (client, session, grant)
+    send(service, &begin).await
+}
+
+#[tokio::test]
+async fn namespace_is_busy_only_during_one_of_its_sessions() {
+    let dir = tempfile::tempdir().unwrap();
+    let service = service(dir.path(), "freeze", &Commands::default());
+    let is_busy = async |namespace: &str| ask::<bool>(&service, Request::IsBusy(namespace.into())).await;
+    let (client, session, _) = begin(Arc::clone(&service)).await;
+    assert!(is_busy("shop").await && !is_busy("other").await);
+    drop(client);
+    session.await.unwrap();
+    assert!(!is_busy("shop").await);
+}
+
+#[tokio::test]
+async fn forgotten_backup_is_no_longer_the_last_or_verified() {
+    let dir = tempfile::tempdir().unwrap();
+    let service = service(dir.path(), "freeze", &Commands::default());
+    let mut last = LastBackup::default();
+    last.id.push_str("new");
+    service.record("pvc-u", "shop/data", Ok(last)).await;
+    let proof = Verification {
+        claim: "shop/data".into(),
+        backup: "new".into(),
+        time_ms: 1,
+    };
+    service.update(|state| state.verified.push(proof)).await;
+    for (id, is_last) in [("old", false), ("new", true)] {
+        let dropped: Vec<String> = ask(&service, Request::Forgotten(vec![id.into()])).await;
+        assert_eq!(dropped, Vec::from_iter(is_last.then_some(id)));
+        assert_eq!(saved_records(dir.path())[0].last.is_none(), is_last);
+        assert_eq!(saved_verifications(dir.path()).is_empty(), is_last);
+    }
 }
 
 #[tokio::test]
