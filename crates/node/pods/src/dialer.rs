@@ -64,7 +64,7 @@ impl EgressDialer {
         }
         let handles = self.slot.get();
         let server = handles
-            .ok_or_else(|| dial("this member runs no pods".to_owned()))?
+            .ok_or_else(|| dial("the kubelet is not running: the member is starting, or runs no pods".to_owned()))?
             .server;
         let (near, far) = tokio::io::duplex(BUFFER_BYTES);
         let serving = async move { server.serve_trusted(far).await };

@@ -389,7 +389,7 @@ async fn forget_elsewhere(world: &mut World) -> anyhow::Result<()> {
         .retain(|flag| !flag.starts_with("--volume-backup-interval"));
     member.up()?;
     member.ready(READY).await?;
-    shell(world, "true").await?;
+    eventually("the kubelet has started", SOON, async || shell(world, "true").await).await?;
     let (member, other) = (&world.cluster.members[0], path(world, "third"));
     let line = format!("volume backup default/data -o json --repository {other}");
     let saved = engenho(world, "n1", &line).await?.ok()?.parse::<Value>()?;
