@@ -1,16 +1,18 @@
 //! Instructions that one member executes for each operation of the main paths, compared with their record.
 //!
-//! Unlike a rate, a count on an idle machine hardly depends on its speed, so it shows a growth of a few percent.
+//! Unlike a rate, a count shows a growth of a few percent. That of a write is higher on a slow or busy machine, where
+//! only a baseline from the same run is comparable.
 
 mod counter;
 mod paths;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use engenho_harness::Cluster;
 
 use self::counter::Counter;
+use super::api::progress;
 use super::report::{Report, Row};
 use crate::record::{Figures, Record};
 
@@ -26,11 +28,30 @@ pub struct Args {
     /// Replace the record with the measured counts
     #[arg(long)]
     record: bool,
+    /// Compare with this binary, which runs at the same time, instead of the record
+    #[arg(long, value_name = "FILE", conflicts_with = "record")]
+    baseline: Option<PathBuf>,
 }
 
 /// Counts each path. Its target is its record, and the growth that is allowed.
 pub async fn measure(binary: &Path, args: &Args) -> anyhow::Result<Report> {
-    let record = if args.record { None } else { Some(RECORD.read()?) };
+    let (before, counts) = match &args.baseline {
+        Some(baseline) => tokio::try_join!(Box::pin(count(baseline)), Box::pin(count(binary)))?,
+        None if args.record => {
+            let counts = Box::pin(count(binary)).await?;
+            RECORD.write(&counts)?;
+            (counts.clone(), counts)
+        }
+        None => (RECORD.read()?, Box::pin(count(binary)).await?),
+    };
+    let rows = compare(&before, &counts);
+    if args.baseline.is_none() && rows.iter().any(|row| !row.kept) {
+        progress("a slow or busy machine raises the counts of writes: confirm the growth with --baseline");
+    }
+    Ok(Report::new(rows))
+}
+
+async fn count(binary: &Path) -> anyhow::Result<Figures> {
     let cluster = Cluster::empty(binary)?;
     let mut member = cluster.next_member();
     member.wrapper = Counter::wrapper(cluster.root()).await?;
@@ -42,10 +63,7 @@ pub async fn measure(binary: &Path, args: &Args) -> anyhow::Result<Report> {
     member.kill().await?;
     let counts = counter.into_counts();
     cluster.finish().await?;
-    if args.record {
-        RECORD.write(&counts)?;
-    }
-    Ok(Report::new(compare(record.as_ref().unwrap_or(&counts), &counts)))
+    Ok(counts)
 }
 
 /// Returns a row for each path. A path without a record misses its target.
