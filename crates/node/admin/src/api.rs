@@ -419,6 +419,11 @@ pub trait AdminApi: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Like [`Self::check_removal`]. Returns false if the member's images could not be checked.
+    async fn guard_removal(&self, removal: Removal<'_>) -> Result<bool, Failure> {
+        self.check_removal(removal).await.map(|()| false)
+    }
+
     /// Fails if this member has the last copy of an image that a workload names.
     async fn check_image_removal(&self, _name: &str) -> Result<(), Failure> {
         Ok(())

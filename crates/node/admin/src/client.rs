@@ -486,6 +486,28 @@ impl Client {
         })
     }
 
+    /// Like [`Self::expel`]. Returns false if the member's images could not be checked for last copies.
+    pub fn expel_guarded<'a>(
+        &'a self,
+        member: &'a str,
+        reason: &'a str,
+    ) -> LocalBoxFuture<'a, Result<bool, ClientError>> {
+        Box::pin(async move {
+            let body = wire::GuardedExpelBody {
+                member: member.to_owned(),
+                reason: reason.to_owned(),
+                reports_images: true,
+            };
+            match self.post(wire::EXPEL, &body).await {
+                // The member that answers runs a release without that check.
+                Err(error) if error.to_string().contains("unknown field `reportsImages`") => {
+                    self.expel(member, reason).await.map(|()| false)
+                }
+                reply => reply,
+            }
+        })
+    }
+
     /// See [`super::api::AdminApi::chain`].
     pub fn chain(&self) -> LocalBoxFuture<'_, Result<Bundle, ClientError>> {
         Box::pin(async move {

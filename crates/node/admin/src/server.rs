@@ -397,6 +397,11 @@ pub(crate) async fn route(method: &Method, path: &str, body: &[u8], api: &dyn Ad
             write(&api.leave().await?)
         }
         ("POST", wire::EXPEL) => {
+            if let Ok(wire::GuardedExpelBody { member, reason, .. }) = read(body) {
+                let has_checked_images = api.guard_removal(Removal::Expel(&member)).await?;
+                api.expel(&member, &reason).await?;
+                return write(&has_checked_images);
+            }
             let ExpelBody { member, reason, force } = read(body)?;
             if !force {
                 api.check_removal(Removal::Expel(&member)).await?;

@@ -47,7 +47,7 @@ pub const BINARIES: &str = "/v1/binaries";
 pub const VOLUMES: &str = "/v1/volumes";
 /// `POST`, optionally with a [`LeaveBody`].
 pub const LEAVE: &str = "/v1/leave";
-/// `POST` [`ExpelBody`].
+/// `POST` [`ExpelBody`]. With the field `reportsImages`, the reply is whether the member's images were checked.
 pub const EXPEL: &str = "/v1/expel";
 /// `GET`: the chain bundle as it is exported.
 pub const CHAIN: &str = "/v1/chain";
@@ -111,6 +111,15 @@ pub struct RoleBody {
 pub struct LeaveBody {
     /// Skips the check for last copies of volumes.
     pub force: bool,
+}
+
+/// Request to expel a member without force, which members up to 0.3.0 reject.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub(crate) struct GuardedExpelBody {
+    pub member: String,
+    pub reason: String,
+    pub reports_images: bool,
 }
 
 /// Request to expel a member.

@@ -19,24 +19,25 @@ const CONCURRENT_QUERIES: usize = 16;
 const QUERIES_TIMEOUT: Duration = Duration::from_secs(40);
 
 impl ImageService {
-    /// Returns the images that the cluster would lose with a member. Another member must be able to answer.
-    pub fn last_copies_of(&self, member: MemberId) -> BoxFuture<'_, Result<Vec<String>>> {
+    /// Returns the images that the cluster would lose with a member, or `None` if that member cannot be asked.
+    pub fn last_copies_of(&self, member: MemberId) -> BoxFuture<'_, Result<Option<Vec<String>>>> {
         Box::pin(async move {
-            // A member that shares no images is no source for the others, and cannot ask them.
-            let Some(open) = self.opened() else {
-                return Ok(Vec::new());
-            };
-            let Some(exchange) = open.exchange.as_ref() else {
-                return Ok(Vec::new());
-            };
-            if others_with_images(&self.member).is_empty() {
-                return Ok(Vec::new());
+            let (is_own, others) = (member == self.member.id(), others_with_images(&self.member));
+            if others.is_empty() || !is_own && !others.contains(&member) {
+                return Ok(Some(Vec::new()));
             }
-            let candidates = match member == self.member.id() {
-                true => open.images.irreplaceable(None),
+            // A member that shares no images is no source for the others, and cannot ask them.
+            let Some((open, exchange)) = self.opened().and_then(|open| Some((open, open.exchange.as_ref()?))) else {
+                return Ok(is_own.then(Vec::new));
+            };
+            let candidates = match is_own {
+                true => Some(open.images.irreplaceable(None)),
                 false => exchange.irreplaceable_at(member).await,
             };
-            self.last_copies(open, member, candidates).await
+            match candidates {
+                Some(candidates) => self.last_copies(open, member, candidates).await.map(Some),
+                None => Ok(None),
+            }
         })
     }
 

@@ -2,20 +2,14 @@
 
 use engenho_admin::api::RoleRequest;
 use engenho_admin::{Client, Target};
-use revoada::member::MemberStatus;
-use revoada_core::Class;
 use revoada_core::chain::{AccessChange, Block, Event};
 use revoada_core::join_secret::EXPIRES_MS;
 use serde_json::{Value, json};
 
 use super::key_exposure::KeyExposure;
 use super::print_json;
-use super::status::with_health;
 use crate::cli::{ExpelArgs, LeaveArgs, MemberArgs, Output};
 use crate::output::{CommandError, clean, print};
-
-/// The highest format level of the first release that checks for last copies of images.
-const IMAGE_CHECK_LEVEL: u32 = 6;
 
 /// Prefers a member as a voter.
 pub async fn promote(args: MemberArgs, target: &Target) -> Result<(), CommandError> {
@@ -89,17 +83,16 @@ pub async fn expel(args: ExpelArgs, force: bool, target: &Target) -> Result<(), 
     let before = client.chain().await?;
     // The member that answers may be the one that goes.
     let secrets = match before.blocks.iter().any(adds_join_secret) {
-        true => super::join_secret::valid(&client, Class::Node).await?,
+        true => super::join_secret::valid(&client, revoada_core::Class::Node).await?,
         false => Vec::new(),
     };
-    let unchecked = match force {
-        true => None,
-        false => unchecked_images(
-            &with_health(&client.status_reply().await?).cluster.members,
-            &args.member,
-        ),
+    let are_images_unchecked = match force {
+        true => client
+            .expel_with(&args.member, &args.reason, true)
+            .await
+            .map(|()| false)?,
+        false => !client.expel_guarded(&args.member, &args.reason).await?,
     };
-    client.expel_with(&args.member, &args.reason, force).await?;
     let keys = KeyExposure::of(&before, &args.member);
     let mut words = format!(
         "{} is expelled: its key, and the kubeconfigs and tickets that it issued, are rejected from now on",
@@ -107,44 +100,20 @@ pub async fn expel(args: ExpelArgs, force: bool, target: &Target) -> Result<(), 
     );
     words += keys.warning();
     words += &super::join_secret::warnings(&secrets);
-    if let Some(cause) = unchecked {
-        words += &format!(
-            "\nwarning: its images were not checked for last copies, because {cause}; import again any that only it had"
-        );
-    }
     let mut result = json!({
         "expelled": args.member,
         "reason": args.reason,
         "hadKeys": keys == KeyExposure::Certain,
         "mayHaveKeys": keys != KeyExposure::Never,
     });
+    if are_images_unchecked {
+        result["imagesUnchecked"] = json!(true);
+        words += "\nwarning: its images could not be checked for last copies: import again any that only it had";
+    }
     if !secrets.is_empty() {
         result["validJoinSecrets"] = json!(secrets);
     }
-    if unchecked.is_some() {
-        result["imagesUnchecked"] = json!(true);
-    }
     print_result(args.output.output, &result, &words)
-}
-
-/// Returns why the member with this name or ID prefix cannot be checked for last copies of images.
-fn unchecked_images(members: &[MemberStatus], wanted: &str) -> Option<&'static str> {
-    let by_id = || {
-        members
-            .iter()
-            .find(|it| it.id.to_string().starts_with(&wanted.to_lowercase()))
-    };
-    let member = members.iter().find(|it| it.name == wanted).or_else(by_id)?;
-    let is_old = |it: &MemberStatus| it.format_levels.max < IMAGE_CHECK_LEVEL;
-    if member.class == Class::Witness {
-        None
-    } else if member.state != "alive" {
-        Some("it is down or unhealthy")
-    } else if is_old(member) || members.iter().any(|it| it.is_self && is_old(it)) {
-        Some("the check needs 0.4.0 or later on it and on the member that answered")
-    } else {
-        None
-    }
 }
 
 fn adds_join_secret(block: &Block) -> bool {
@@ -158,33 +127,5 @@ pub(super) fn print_result(output: Output, value: &Value, words: &str) -> Result
     match output {
         Output::Json => print_json(value),
         _ => print(words),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::output::example_status;
-
-    #[test]
-    fn images_are_unchecked_if_a_member_is_down_or_old() {
-        for (class, state, levels, expected) in [
-            (Class::Node, "alive", [6, 6], None),
-            (Class::Node, "dead", [6, 6], Some("down")),
-            (Class::Control, "unhealthy", [6, 6], Some("unhealthy")),
-            (Class::Witness, "dead", [6, 6], None),
-            (Class::Node, "alive", [6, 5], Some("0.4.0")),
-            (Class::Node, "alive", [5, 6], Some("0.4.0")),
-        ] {
-            let mut members = vec![example_status().cluster.members.remove(0); 2];
-            for (index, member) in members.iter_mut().enumerate() {
-                (member.name, member.is_self) = (format!("n{index}"), index == 0);
-                member.format_levels.max = levels[index];
-            }
-            (members[1].class, members[1].state) = (class, state.to_owned());
-            let cause = unchecked_images(&members, "n1");
-            assert_eq!(cause.is_some(), expected.is_some(), "{class:?} {state} {levels:?}");
-            assert!(cause.unwrap_or_default().contains(expected.unwrap_or_default()));
-        }
     }
 }

@@ -77,7 +77,7 @@ async fn next(client: &Client) -> Result<StatusReply, CommandError> {
 }
 
 /// Returns the status with the state `unhealthy` for the live members that have findings.
-pub(super) fn with_health(reply: &StatusReply) -> FullStatus {
+fn with_health(reply: &StatusReply) -> FullStatus {
     let mut status = reply.status.clone();
     for member in status.cluster.members.iter_mut().filter(|it| it.state == "alive") {
         if reply.unhealthy.iter().any(|it| it.member == member.id) {

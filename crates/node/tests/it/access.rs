@@ -205,6 +205,7 @@ fn expel_revokes_the_members_kubeconfigs_watches_and_tickets() {
         let expelled = json_of(founder, &["expel", "n2"]).await?;
         assert_eq!(expelled["hadKeys"], false);
         assert_eq!(expelled["mayHaveKeys"], true);
+        assert_eq!(expelled["imagesUnchecked"], true);
         let ended = tokio::time::timeout(SOON, watch.next(2 * SOON))
             .await
             .context("the watch is still open")?;
@@ -285,5 +286,34 @@ fn tickets_and_kubeconfigs_are_listed_and_revoked_one_by_one() {
         let listed = json_of(member, &["kubeconfig", "list"]).await?;
         assert_eq!([&listed[0]["revoked"], &listed[1]["revoked"]], [true, false]);
         cluster.finish().await
+    });
+}
+
+#[test]
+fn status_warns_while_the_member_file_cannot_be_saved() {
+    side_by_side(async || {
+        let cluster = Cluster::start(binary(), 1).await?;
+        let member = cluster.member("n1")?;
+        let until_warns = async |expected: bool| {
+            eventually("the warning changes", SOON, async || {
+                let warnings = json_of(member, &["status"]).await?["warnings"].to_string();
+                ensure!(warnings.contains("failed to save") == expected, "{warnings}");
+                Ok(())
+            })
+            .await
+        };
+        // The member may write the file between the two steps.
+        let file = member.data_dir().join("member.bin");
+        eventually("a directory replaces the file", SOON, async || {
+            std::fs::remove_file(&file)?;
+            Ok(std::fs::create_dir(&file)?)
+        })
+        .await?;
+        member.ticket(1).await?;
+        until_warns(true).await?;
+        std::fs::remove_dir(&file)?;
+        until_warns(false).await?;
+        ensure!(file.is_file());
+        Ok(())
     });
 }

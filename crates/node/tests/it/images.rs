@@ -211,6 +211,19 @@ fn last_copy_of_a_needed_image_is_not_removed_without_force() {
 }
 
 #[test]
+fn expel_does_not_warn_of_images_that_it_has_checked() {
+    side_by_side(async || {
+        let cluster = Cluster::start(binary(), 2).await?;
+        cluster.settled(SETTLED).await?;
+        cluster.members[1].import(&TestImage::noise(1024, 1), NAME).await?;
+        cluster.members[0].wait_for_peer_bytes(NAME, 0).await?;
+        let said = cluster.members[0].cli(&["expel", "n2"]).await?.ok()?;
+        ensure!(said.contains("n2 is expelled") && !said.contains("images"), "{said}");
+        Ok(())
+    });
+}
+
+#[test]
 fn new_member_fetches_the_snapshot_from_all_replicas_and_the_binary_from_a_peer() {
     side_by_side(async || {
         let mut cluster = Cluster::start(binary(), 3).await?;

@@ -46,6 +46,11 @@ impl Member {
     pub fn alarms(&self) -> Vec<Alarm> {
         self.shared.alarms()
     }
+
+    /// Returns why the member file is out of date, if its latest write failed. The member retries that.
+    pub fn save_failure(&self) -> Option<String> {
+        self.shared.trust.save_failure()
+    }
 }
 
 impl Shared {

@@ -65,6 +65,7 @@ pub struct MemberTrust {
     fenced: Mutex<Option<Block>>,
     /// Held while the file is written.
     saving: Mutex<()>,
+    save_failure: Mutex<Option<String>>,
     adopted_epoch: Mutex<u64>,
     claim: watch::Sender<EpochClaim>,
     changed: tokio::sync::Notify,
@@ -102,6 +103,7 @@ impl MemberTrust {
             recovery: Mutex::new(recovery),
             fenced: Mutex::new(None),
             saving: Mutex::new(()),
+            save_failure: Mutex::new(None),
             claim: watch::Sender::new(EpochClaim::None),
             changed: tokio::sync::Notify::new(),
         }
@@ -205,10 +207,18 @@ impl MemberTrust {
             recovery: self.recovery.lock().clone(),
             fenced: self.fenced.lock().clone(),
         };
-        revoada_log::write_file(&*self.disk, &self.path, &stored.encode()).map_err(|source| TrustFileError::Io {
+        let saved = revoada_log::write_file(&*self.disk, &self.path, &stored.encode());
+        let saved = saved.map_err(|source| TrustFileError::Io {
             path: self.path.clone(),
             source,
-        })
+        });
+        *self.save_failure.lock() = saved.as_ref().err().map(ToString::to_string);
+        saved
+    }
+
+    /// Returns the error of the latest [`Self::save`].
+    pub(super) fn save_failure(&self) -> Option<String> {
+        self.save_failure.lock().clone()
     }
 
     /// [`Self::save`] on a blocking thread. Returns `None` if the runtime is shutting down.

@@ -192,7 +192,7 @@ impl Member {
                 let unsaved = |cause: &str| {
                     AdminError::Refused(format!(
                         "the cluster's release keys were changed, but this member has not saved them ({cause}): do not \
-                         install a binary on it until it is healthy in `engenho status`"
+                         install a binary on it until `engenho status` there shows it as healthy and without a warning"
                     ))
                 };
                 if !has_keys(&self.membership_view()) {

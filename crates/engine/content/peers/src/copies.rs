@@ -10,19 +10,18 @@ use crate::exchange::Exchange;
 use crate::wire::{ImageInfo, Request};
 
 impl Exchange {
-    /// Returns another member's references that a registry may lack. Returns none if it is down, or runs a release up
-    /// to 0.3.0.
-    pub fn irreplaceable_at(&self, member: MemberId) -> BoxFuture<'_, BTreeSet<String>> {
+    /// Returns another member's references that a registry may lack. Returns `None` if it does not answer, or runs a
+    /// release up to 0.3.0.
+    pub fn irreplaceable_at(&self, member: MemberId) -> BoxFuture<'_, Option<BTreeSet<String>>> {
         Box::pin(async move {
             let mut others: HashSet<MemberId> = self.members.peers().iter().map(|peer| peer.id).collect();
             if !others.remove(&member) {
-                return BTreeSet::new();
+                return None;
             }
             let request = crate::tags::question_request("irreplaceable images");
             let answers = self.query_all::<Option<Vec<u8>>>(&request, &others).await;
-            let answer = answers.into_iter().find(|(id, _)| *id == member);
-            let answer = answer.and_then(|(_, answer)| answer).unwrap_or_default();
-            String::from_utf8_lossy(&answer).lines().map(str::to_owned).collect()
+            let answer = answers.into_iter().find(|(id, _)| *id == member)?.1?;
+            Some(String::from_utf8_lossy(&answer).lines().map(str::to_owned).collect())
         })
     }
 

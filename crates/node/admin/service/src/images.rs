@@ -33,13 +33,16 @@ fn refuse(holder: &str, references: &[String], purpose: &str) -> Result<(), Fail
 }
 
 impl AdminService {
-    pub(crate) async fn guard_images(&self, id: MemberId) -> Result<(), Failure> {
+    /// Returns false if the member's images could not be checked.
+    pub(crate) async fn guard_images(&self, id: MemberId) -> Result<bool, Failure> {
         // Without a quorum the workloads are unknown, and the removal fails with a better message.
         if !self.member.status().quorum {
-            return Ok(());
+            return Ok(false);
         }
-        let last = self.content.last_copies_of(id).await.map_err(unchecked)?;
-        refuse(&member_name(&self.member, &id), &last, "remove the member anyway")
+        let Some(last) = self.content.last_copies_of(id).await.map_err(unchecked)? else {
+            return Ok(false);
+        };
+        refuse(&member_name(&self.member, &id), &last, "remove the member anyway").map(|()| true)
     }
 
     pub(crate) async fn check_image_removal(&self, name: &str) -> Result<(), Failure> {

@@ -261,6 +261,11 @@ impl AdminService {
                 Vec::from_iter(idle_leader.into_iter().chain(import)),
                 self.warnings.all(&self.member),
                 recovery::warnings(&self.member),
+                Vec::from_iter(self.member.save_failure().map(|cause| {
+                    format!(
+                        "this member failed to save the cluster's members and release keys ({cause}): check its disk"
+                    )
+                })),
                 links::warnings(&self.member, |ids| self.names(ids)),
                 self.virtual_ip_warnings(),
                 Vec::from_iter(self.external_ip_warning()),
@@ -284,17 +289,21 @@ impl AdminService {
     }
 
     async fn check_removal(&self, removal: Removal<'_>) -> Result<(), Failure> {
+        self.guard_removal(removal).await.map(drop)
+    }
+
+    async fn guard_removal(&self, removal: Removal<'_>) -> Result<bool, Failure> {
         self.guard_copies(removal).await?;
         let id = match removal {
             // A drained member still relays.
-            Removal::Drain(_) => return Ok(()),
+            Removal::Drain(_) => return Ok(true),
             Removal::Expel(member) => self.find(member)?,
             Removal::Leave => self.member.id(),
         };
-        let mut checked = links::guard_relay(&self.member, id, |ids| self.names(ids));
-        if checked.is_ok() {
-            checked = self.guard_images(id).await;
-        }
+        let checked = match links::guard_relay(&self.member, id, |ids| self.names(ids)) {
+            Ok(()) => self.guard_images(id).await,
+            Err(refusal) => Err(refusal),
+        };
         if checked.is_err() {
             self.cancel_departure(id).await;
         }
@@ -578,6 +587,7 @@ impl AdminApi for AdminService {
         fn volumes() -> Result<Vec<VolumeRow>, Failure>;
         fn change_volumes(request: VolumeRequest) -> Result<Vec<VolumeRow>, Failure>;
         fn check_removal<'a>(removal: Removal<'a>) -> Result<(), Failure>;
+        fn guard_removal<'a>(removal: Removal<'a>) -> Result<bool, Failure>;
         fn check_image_removal<'a>(name: &'a str) -> Result<(), Failure>;
         fn explain<'a>(pod: &'a str) -> Result<serde_json::Value, Failure>;
         fn ticket(request: TicketRequest) -> Result<TicketReply, Failure>;
