@@ -21,17 +21,15 @@ pub struct Image {
     /// The columns that local-path volumes have too.
     pub volume: LocalVolume,
     entry: Entry,
-    /// True if at most snapshots will remain.
-    is_deleted: bool,
 }
 
 impl Image {
-    /// Returns the name of the PersistentVolume, which identifies backups. A deleted volume has none, because the one
-    /// that a restore put in its place has the same.
+    /// Returns the name of the PersistentVolume, which identifies backups. Snapshots without a replica have none, because
+    /// a restore may have given that name to another volume.
     pub fn persistent_volume(&self) -> Option<&str> {
         let label = self.entry.label.as_ref();
         let name = label.map_or(&self.entry.volume, |label| &label.persistent_volume);
-        (!self.is_deleted).then_some(name)
+        self.entry.image.is_some().then_some(name)
     }
 
     /// Returns the field `image` of the JSON output.
@@ -115,10 +113,6 @@ pub fn list(data_dir: &Path) -> anyhow::Result<Vec<Image>> {
             claim: claim(&entry),
             path: directories.store.join(&entry.volume),
         },
-        is_deleted: cluster
-            .iter()
-            .flat_map(|(_, rows)| rows)
-            .any(|row| row.name == entry.volume && row.is_deleted()),
         entry,
     };
     Ok(entries.into_iter().map(image).collect())
