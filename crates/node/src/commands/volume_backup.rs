@@ -94,8 +94,9 @@ pub(super) fn forget(args: &VolumeForgetArgs, data_dir: &Path) -> Result<(), Com
     }
     repository.forget(&ids).map_err(anyhow::Error::from)?;
     print(&format!("deleted {count}"))?;
-    let unrecorded = transfer::report_forgotten(data_dir, &ids);
-    for (claim, backup) in newest.iter().filter(|(_, backup)| !unrecorded.contains(&backup.id)) {
+    let informed = transfer::report_forgotten(data_dir, &backups, &ids);
+    newest.retain(|_, backup| informed.as_ref() != Some(&backup.source.node));
+    for (claim, backup) in &newest {
         note(&clean(&format!(
             "warning: LAST BACKUP of {claim} may count {:.8} until node {} makes the next backup",
             backup.id, backup.source.node

@@ -4,6 +4,7 @@
 //! messages are each wrapped in a `Result`. A session lasts no longer than its connection, so the post hooks also run
 //! when the client is killed.
 
+use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
@@ -46,8 +47,11 @@ pub(crate) enum Request {
     Checked(Findings),
     /// Asks for the repository of the member's schedule, if it has one.
     Repository,
-    /// Names backups that were deleted. The reply has those that were the last of a volume.
-    Forgotten(Vec<String>),
+    /// Names backups that were deleted, and the newest that their volumes have left. The reply is the member's name.
+    Forgotten {
+        ids: Vec<String>,
+        remaining: BTreeMap<String, LastBackup>,
+    },
     /// Asks whether a session would wait for another one in this namespace.
     IsBusy(String),
 }

@@ -147,12 +147,7 @@ impl<'a> Transfer<'a> {
         let session = Session::watch(member)?;
         let copied = self.copy(&grant, &earlier, is_scheduled, Arc::clone(&session.has_ended));
         let outcome: Outcome = match &copied {
-            Ok((backup, _)) => Ok(LastBackup {
-                id: backup.id.clone(),
-                time_ms: backup.time_ms,
-                bytes: backup.bytes,
-                duration_ms: started.elapsed().as_millis() as u64,
-            }),
+            Ok((backup, _)) => Ok(record_of(backup, started.elapsed())),
             Err(error) => Err(format!("{error:#}")),
         };
         let verdict = session.finish(&outcome);
@@ -276,10 +271,23 @@ pub fn scheduled_repository(data_dir: &Path) -> Result<Option<RepositoryConfig>>
     ask(data_dir, &Request::Repository)
 }
 
-/// Tells the member that backups were deleted. Returns those that it had recorded as the last of a volume, and none if
-/// it does not answer.
-pub fn report_forgotten(data_dir: &Path, ids: &[String]) -> Vec<String> {
-    ask_briefly(data_dir, &Request::Forgotten(ids.to_vec())).unwrap_or_default()
+/// Tells the member that those of `backups` with these IDs were deleted. Returns its name, or `None` if it does not answer.
+pub fn report_forgotten(data_dir: &Path, backups: &[Backup], ids: &[String]) -> Option<String> {
+    let (deleted, mut kept): (Vec<_>, Vec<_>) = backups.iter().partition(|backup| ids.contains(&backup.id));
+    kept.retain(|backup| deleted.iter().any(|other| other.source.is_same_series(&backup.source)));
+    kept.sort_by_key(|backup| backup.time_ms);
+    let by_volume = |backup: &Backup| (backup.source.volume.clone(), record_of(backup, Duration::ZERO));
+    let (ids, remaining) = (ids.to_vec(), kept.into_iter().map(by_volume).collect());
+    ask_briefly(data_dir, &Request::Forgotten { ids, remaining }).ok()
+}
+
+fn record_of(backup: &Backup, duration: Duration) -> LastBackup {
+    LastBackup {
+        id: backup.id.clone(),
+        time_ms: backup.time_ms,
+        bytes: backup.bytes,
+        duration_ms: duration.as_millis() as u64,
+    }
 }
 
 /// Returns whether the member says that a backup of the claim would wait for another one.

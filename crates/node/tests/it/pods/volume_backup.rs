@@ -380,7 +380,7 @@ async fn recover(world: &mut World, claims: &[&str]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Makes the claim's last backup in another repository than that of the schedule, and deletes it.
+/// Makes two backups in another repository than that of the schedule, and deletes the newer.
 async fn forget_elsewhere(world: &mut World) -> anyhow::Result<()> {
     let member = &mut world.cluster.members[0];
     member.stop(READY).await?;
@@ -392,14 +392,22 @@ async fn forget_elsewhere(world: &mut World) -> anyhow::Result<()> {
     eventually("the kubelet has started", SOON, async || shell(world, "true").await).await?;
     let (member, other) = (&world.cluster.members[0], path(world, "third"));
     let line = format!("volume backup default/data -o json --repository {other}");
-    let saved = engenho(world, "n1", &line).await?.ok()?.parse::<Value>()?;
-    let id = saved["backups"][0]["id"].as_str().unwrap_or_default();
-    let refusal = member.cli(&["volume", "restore", "default/data", "--yes"]).await?;
-    ensure!(refusal.stderr.contains("pass its --repository"), "{}", refusal.stderr);
-    refusal.refused(1)?;
-
-    let list = async || member.cli(&["volume", "list", "-o", "json"]).await?.ok();
-    ensure!(list().await?.contains(id));
+    let back_up = async || {
+        let saved = engenho(world, "n1", &line).await?.ok()?.parse::<Value>()?;
+        anyhow::Ok(saved["backups"][0]["id"].as_str().unwrap_or_default().to_owned())
+    };
+    let (earlier, id) = (back_up().await?, back_up().await?);
+    let until_last = async |id: &str| {
+        eventually("the status and the leader's ledger have the backup", SOON, async || {
+            let status = member.cli(&["status", "-o", "json"]).await?.ok()?.parse::<Value>()?;
+            ensure!(status["volumeBackups"][0]["last"]["id"] == id, "{status}");
+            let volumes = world.session().ok("get pv -o json").await?;
+            ensure!(volumes.contains(id), "{volumes}");
+            Ok(())
+        })
+        .await
+    };
+    until_last(&id).await?;
     let forgotten = engenho(world, "n1", &format!("volume forget {id} --yes --repository {other}")).await?;
     let said = &forgotten.stderr;
     ensure!(
@@ -407,6 +415,12 @@ async fn forget_elsewhere(world: &mut World) -> anyhow::Result<()> {
         "{said}"
     );
     forgotten.ok()?;
-    ensure!(!list().await?.contains(id));
+    until_last(&earlier).await?;
+
+    let refusal = member
+        .cli(&["volume", "restore", "default/data", "--yes"])
+        .await?
+        .refused(1)?;
+    ensure!(refusal.contains("pass its --repository"), "{refusal}");
     Ok(())
 }

@@ -103,11 +103,10 @@ impl Service {
                 let schedule = self.backups.config.schedule.as_ref();
                 reply(Ok(schedule.map(|schedule| &schedule.repository)))
             }
-            Ok(Ok(Request::Forgotten(ids))) => {
-                let mut dropped = Vec::new();
-                let update = self.update(|state| dropped = state.forget(&ids));
+            Ok(Ok(Request::Forgotten { ids, remaining })) => {
+                let update = self.update(|state| state.forget(&ids, remaining));
                 let result = Box::pin(self.unless_refused(update)).await;
-                reply(result.map(|()| dropped))
+                reply(result.map(|()| &self.node.name))
             }
             Ok(Ok(Request::IsBusy(namespace))) => reply(Ok(self.namespace_lock(&namespace).try_lock().is_err())),
             Ok(Err(error)) => reply(Err::<(), _>(error)),

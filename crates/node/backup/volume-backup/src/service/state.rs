@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use engenho_admin::volumes::{VolumeBackup, latest_by_claim};
+use engenho_admin::volumes::{LastBackup, VolumeBackup, latest_by_claim};
 use engenho_versioned::{Error, Format};
 use serde::{Deserialize, Serialize};
 
@@ -178,13 +178,16 @@ impl State {
         self.verified.drain(..self.verified.len().saturating_sub(VERIFIED_MAX));
     }
 
-    /// Drops all mention of deleted backups. Returns those that were the last of a volume.
-    pub fn forget(&mut self, ids: &[String]) -> Vec<String> {
+    /// Drops all mention of deleted backups. A volume's entry in `remaining` replaces its last, and the schedule retries.
+    pub fn forget(&mut self, ids: &[String], mut remaining: BTreeMap<String, LastBackup>) {
         self.verified.retain(|known| !ids.contains(&known.backup));
         self.damaged.retain(|id| !ids.contains(id));
-        let records = self.volumes.values_mut().map(|entry| &mut entry.record);
-        let dropped = records.filter_map(|record| record.last.take_if(|last| ids.contains(&last.id)));
-        dropped.map(|last| last.id).collect()
+        for (volume, entry) in &mut self.volumes {
+            if entry.record.last.as_ref().is_some_and(|last| ids.contains(&last.id)) {
+                entry.record.last = remaining.remove(volume);
+                entry.needs_retry = true;
+            }
+        }
     }
 
     pub fn records(&self) -> Vec<VolumeBackup> {

@@ -118,20 +118,33 @@ async fn namespace_is_busy_only_during_one_of_its_sessions() {
 async fn forgotten_backup_is_no_longer_the_last_or_verified() {
     let dir = tempfile::tempdir().unwrap();
     let service = service(dir.path(), "freeze", &Commands::default());
-    let mut last = LastBackup::default();
-    last.id.push_str("new");
-    service.record("pvc-u", "shop/data", Ok(last)).await;
+    let backup = |id: &str| LastBackup {
+        id: id.into(),
+        ..LastBackup::default()
+    };
+    service.record("pvc-u", "shop/data", Ok(backup("c"))).await;
     let proof = Verification {
         claim: "shop/data".into(),
-        backup: "new".into(),
+        backup: "c".into(),
         time_ms: 1,
     };
     service.update(|state| state.verified.push(proof)).await;
-    for (id, is_last) in [("old", false), ("new", true)] {
-        let dropped: Vec<String> = ask(&service, Request::Forgotten(vec![id.into()])).await;
-        assert_eq!(dropped, Vec::from_iter(is_last.then_some(id)));
-        assert_eq!(saved_records(dir.path())[0].last.is_none(), is_last);
-        assert_eq!(saved_verifications(dir.path()).is_empty(), is_last);
+    for (id, left, last) in [
+        ("a", Some("b"), Some("c")),
+        ("c", Some("b"), Some("b")),
+        ("b", None, None),
+    ] {
+        let request = Request::Forgotten {
+            ids: vec![id.into()],
+            remaining: left.iter().map(|id| ("pvc-u".to_owned(), backup(id))).collect(),
+        };
+        assert_eq!(ask::<String>(&service, request).await, "n1");
+        assert_eq!(saved_records(dir.path())[0].last, last.map(backup));
+        assert_eq!(saved_verifications(dir.path()).is_empty(), id != "a");
+        assert_eq!(
+            service.with_state(|state| state.volumes["pvc-u"].needs_retry),
+            id != "a"
+        );
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use engenho_admin::volumes::{BackupVerification, LastBackup};
+use engenho_admin::volumes::{BackupVerification, LastBackup, VolumeBackup};
 use engenho_controller_runtime::reference;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
@@ -162,7 +162,13 @@ fn judge(
         .chain(known.and_then(|known| known.verified.clone()));
     let is_void =
         |it: &BackupVerification| ledger.is_damaged && ledger.last.as_ref().is_some_and(|last| last.id == it.backup);
-    let verified = verified.filter(|it| !is_void(it)).max_by_key(|it| it.time_ms);
+    let forgotten = known
+        .and_then(|known| known.last.as_ref())
+        .filter(|old| ledger.last.as_ref().is_none_or(|last| last.time_ms < old.time_ms));
+    let is_forgotten = |it: &BackupVerification| forgotten.is_some_and(|old| old.id == it.backup);
+    let verified = verified
+        .filter(|it| !is_void(it) && !is_forgotten(it))
+        .max_by_key(|it| it.time_ms);
     ledger.verified = verified;
     let (reason, message) = if view.now_ms > ledger.deadline_ms {
         ledger.cause = detail.map_or_else(|| cause.clone(), |detail| format!("{cause}: {detail}"));
@@ -182,6 +188,12 @@ fn judge(
         plan.warn(reference(claim), reason, message);
     }
     ledger
+}
+
+/// Returns whether the node that made `last` has dropped it from its record, and has not just lost its state.
+fn has_forgotten(record: &VolumeBackup, last: &LastBackup) -> bool {
+    let has_recorded = record.attempt_ms >= last.time_ms && (record.error.is_none() || record.since_ms <= last.time_ms);
+    has_recorded && record.last.as_ref().is_none_or(|own| own.time_ms < last.time_ms)
 }
 
 /// Returns what the schedules in the members' configurations expect of a claim.
@@ -236,6 +248,9 @@ fn of_members(
         {
             failure = Some(api::shorten(error));
         }
+        ledger
+            .last
+            .take_if(|last| peer.name == ledger.node && has_forgotten(record, last));
         let is_newer = |last: &&LastBackup| {
             !is_future(view, last.time_ms) && ledger.last.as_ref().is_none_or(|it| it.time_ms < last.time_ms)
         };

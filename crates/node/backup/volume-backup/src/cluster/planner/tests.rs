@@ -331,6 +331,40 @@ fn claim_on_a_member_without_a_schedule_is_overdue_until_it_opts_out() {
 }
 
 #[test]
+fn ledger_drops_a_backup_that_its_node_forgot_but_outlives_the_nodes_state() {
+    for (has_attempted, error, left, expected) in [
+        (true, None, Some("0"), Some("0")),
+        (true, None, None, None),
+        (false, None, None, Some("1")),
+        (true, Some("failed"), None, Some("1")),
+    ] {
+        let mut world = World::scheduled(false);
+        let saved_ms = world.view.now_ms;
+        let proof = crate::Verification {
+            claim: "shop/data".into(),
+            backup: "1".into(),
+            time_ms: saved_ms,
+        };
+        world.view.peers[1].notice.verified.push(proof);
+        world.pass(1_000);
+        world.view.peers[1].notice.verified.clear();
+        let record = &mut world.view.peers[1].records[0];
+        record.since_ms = saved_ms + 1;
+        record.attempt_ms = if has_attempted { saved_ms + 2 } else { 0 };
+        record.error = error.map(str::to_owned);
+        record.last = left.map(|id| serde_json::from_value(json!({"id": id, "timeMs": saved_ms - 1})).unwrap());
+        world.pass(1_000);
+        let mut records = Vec::new();
+        world.report().amend(&mut records);
+        assert_eq!(records[0].last.as_ref().map(|last| last.id.as_str()), expected);
+        assert_eq!(
+            world.report().verifications().count(),
+            usize::from(expected == Some("1"))
+        );
+    }
+}
+
+#[test]
 fn damage_that_another_member_found_lasts_until_the_next_backup() {
     let mut world = World::new();
     world.publish(1);
