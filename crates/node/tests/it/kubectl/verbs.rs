@@ -2,6 +2,7 @@
 //! crosses the mesh.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -10,6 +11,8 @@ use engenho_harness::{Cluster, Kubectl, eventually};
 use crate::support::{SETTLED, binary, side_by_side};
 
 const NAMESPACE: &str = "verbs";
+/// An older kubectl describes kinds such as IPAddress through beta versions, which upstream does not serve by default either.
+const KUBECTL_MINOR_MIN: u32 = 34;
 /// One object of each kind: the built-in ones, and the custom resources of Gateway API, volume snapshots, Helm and backups.
 const KINDS: [&str; 6] = [
     include_str!("../kinds.yaml"),
@@ -82,6 +85,13 @@ fn every_kubectl_verb_works_on_every_kind() {
             );
             return cluster.finish().await;
         };
+        let minor = minor_version(&kubectl, &cluster.members[0].kubeconfig()).await?;
+        if minor < KUBECTL_MINOR_MIN {
+            eprintln!(
+                "skipped: kubectl 1.{minor} is too old for some kinds; scripts/install-test-tools.sh gets a newer one"
+            );
+            return cluster.finish().await;
+        }
         let shape = ["formation", "set", "--voters", "1", "--standbys", "0"];
         cluster.members[0].cli(&shape).await?.ok()?;
         cluster.grow(1).await?;
@@ -100,6 +110,13 @@ fn every_kubectl_verb_works_on_every_kind() {
         prune(&kubectl, member, &objects).await?;
         cluster.finish().await
     });
+}
+
+async fn minor_version(kubectl: &Kubectl, config: &Path) -> anyhow::Result<u32> {
+    let text = kubectl.ok(config, &["version", "--client", "-o", "json"]).await?;
+    let version: serde_json::Value = serde_json::from_str(&text)?;
+    let minor = version["clientVersion"]["minor"].as_str().context(text)?;
+    Ok(minor.trim_end_matches('+').parse()?)
 }
 
 /// Checks that there is an object of every kind that the server serves.
