@@ -161,7 +161,8 @@ fn node_class_serves_kubectl_but_rejects_admin_commands_until_changed() {
         );
         let is_drain = |line: &str| line.contains("n2 drained, by n1") && line.contains("asked for by alice (sudo as ");
         assert!(log.lines().any(is_drain), "{log}");
-        control.cli(&["chain", "verify"]).await?.ok().map(drop)
+        control.cli(&["chain", "verify"]).await?.ok()?;
+        cluster.finish().await
     });
 }
 
@@ -180,7 +181,8 @@ fn witness_rejects_admin_commands() {
                     .contains("is a witness")
             );
         }
-        cluster.member("n2")?.cli(&["leave"]).await?.ok().map(drop)
+        cluster.member("n2")?.cli(&["leave"]).await?.ok()?;
+        cluster.finish().await
     });
 }
 
@@ -214,7 +216,7 @@ fn expel_revokes_the_members_kubeconfigs_watches_and_tickets() {
         until_secrets_answer(&founder.kubeconfig(), 200).await?;
         until_refused(&cluster, &ticket, "issuer is no control member").await?;
         assert_eq!(json_of(founder, &["status"]).await?["formatLevel"], 1);
-        Ok(())
+        cluster.finish().await
     });
 }
 
@@ -314,6 +316,6 @@ fn status_warns_while_the_member_file_cannot_be_saved() {
         std::fs::remove_dir(&file)?;
         until_warns(false).await?;
         ensure!(file.is_file());
-        Ok(())
+        cluster.finish().await
     });
 }

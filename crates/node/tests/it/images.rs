@@ -197,7 +197,7 @@ fn last_copy_of_a_needed_image_is_not_removed_without_force() {
 
         if !rustix::process::geteuid().is_root() {
             eprintln!("skipped: `engenho reset` needs root");
-            return Ok(());
+            return cluster.finish().await;
         }
         let store = second.data_dir().join("images");
         let said = second.cli(&["reset", "--yes"]).await?.ok()?;
@@ -206,7 +206,7 @@ fn last_copy_of_a_needed_image_is_not_removed_without_force() {
         ensure!(error.contains(NAME), "{error}");
         second.cli(&["reset", "--yes", "--force"]).await?.ok()?;
         ensure!(!store.exists());
-        Ok(())
+        cluster.finish().await
     });
 }
 
@@ -219,7 +219,7 @@ fn expel_does_not_warn_of_images_that_it_has_checked() {
         cluster.members[0].wait_for_peer_bytes(NAME, 0).await?;
         let said = cluster.members[0].cli(&["expel", "n2"]).await?.ok()?;
         ensure!(said.contains("n2 is expelled") && !said.contains("images"), "{said}");
-        Ok(())
+        cluster.finish().await
     });
 }
 

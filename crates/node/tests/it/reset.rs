@@ -31,6 +31,6 @@ fn archive_is_refused_for_a_last_copy_while_the_member_is_admitted() {
             let error = cluster.members[index].cli(&command).await?.refused(code)?;
             ensure!(error.contains(expected), "{error}");
         }
-        Ok(())
+        cluster.finish().await
     });
 }

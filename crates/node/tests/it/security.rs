@@ -121,6 +121,6 @@ fn output_has_no_terminal_or_bidirectional_controls() {
             blocks.to_string().contains("stolen\u{202e}"),
             "JSON keeps the value: {blocks}"
         );
-        Ok(())
+        cluster.finish().await
     });
 }

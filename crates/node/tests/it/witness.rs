@@ -134,6 +134,6 @@ fn at_level_3_a_witness_hands_over_entries_without_leading() {
         ensure!(std::fs::read_to_string(n2.log())?.contains("adopting log entries from a witness"));
         let refusal = cluster.member("n3")?.cli(&["recover", "--yes"]).await?.refused(4)?;
         ensure!(refusal.contains("a witness cannot recover"), "{refusal}");
-        cluster.kill_all().await
+        cluster.finish().await
     });
 }

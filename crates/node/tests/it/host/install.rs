@@ -108,7 +108,7 @@ fn data_of_a_newer_release_is_refused_before_any_change() {
         assert!(is_guarded());
         changes(&root, &[]).await?;
         assert_eq!(changes(&root, &["--zone=a"]).await?, [""; 0]);
-        Ok(())
+        cluster.finish().await
     });
 }
 
@@ -134,7 +134,7 @@ fn new_pool_of_a_member_warns_that_addresses_move() {
         assert!(warns(&[pool]).await?);
         assert!(!warns(&[pool, "--zone=a", "--dry-run"]).await?);
         assert!(warns(&["--lb-pool=192.0.2.204/30", "--dry-run"]).await?);
-        Ok(())
+        cluster.finish().await
     });
 }
 
