@@ -2,6 +2,7 @@
 
 mod backoff;
 pub mod boot;
+pub mod disposal;
 pub mod file;
 pub mod helper;
 pub mod input;
