@@ -27,6 +27,9 @@ pub const STORAGE: u32 = 6;
 /// First level with release keys, which every binary of this level enforces.
 pub const RELEASE_KEYS: u32 = 6;
 
+/// First level with volume operations that the leader owns, repairs of snapshots, and nodes that fence their own pods.
+pub const CUSTODY: u32 = 7;
+
 /// The level that a command raises a cluster to as a side effect. Only an operator's explicit request goes higher, so
 /// that the previous release can still replace this one.
 pub const IMPLICIT_MAX: u32 = RECEIPTS;
@@ -34,7 +37,7 @@ pub const IMPLICIT_MAX: u32 = RECEIPTS;
 /// The levels that this build reads and writes.
 pub const SUPPORTED: Levels = Levels {
     min: FIRST,
-    max: STORAGE,
+    max: CUSTODY,
 };
 
 /// An inclusive range of levels. The default is assumed for a member that announces none.
