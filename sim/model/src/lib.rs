@@ -1,0 +1,1 @@
+//! Exhaustive model checks of role transitions and volume failover.
