@@ -53,6 +53,13 @@ pub(super) fn start(deps: &KubeletDeps, client: Client, node: Client, stop: Canc
     deps.member.run(task::critical("deleted claim keeper", async move {
         ended.run_until_cancelled(keeper).await;
     }));
+    let held = Arc::clone(&deps.warnings);
+    let report = Box::new(move |found| held.set("held claims", found));
+    let recorder = volumes::record_bindings(volume_inventory(&deps.paths), client.clone(), report);
+    let ended = stop.clone();
+    deps.member.run(task::critical("claim binding recorder", async move {
+        ended.run_until_cancelled(recorder).await;
+    }));
     let (dir, warnings) = (deps.paths.kubelet.clone(), Arc::clone(&deps.warnings));
     let report = Box::new(move |found| warnings.set("volumes", found));
     deps.member.run(task::critical("local volume reclaimer", async move {

@@ -116,13 +116,13 @@ pub struct VolumeRestoreArgs {
     /// With --all, restore only the claims that were last backed up on this node
     #[arg(long, value_name = "NAME", conflicts_with = "claim")]
     pub from_node: Option<String>,
-    /// Backup to restore, as printed by `engenho volume backups`, even if an orphan is newer [default: the newest]
+    /// Backup to restore, as printed by `engenho volume backups`, even if newer data is known [default: the newest]
     #[arg(long, value_name = "ID")]
     pub backup: Option<String>,
     /// Restore a backup of this other claim
     #[arg(long, value_name = "NAMESPACE/CLAIM")]
     pub from: Option<ClaimName>,
-    /// Replace the data that the claim has now
+    /// Replace the data that the claim has now, which is then kept for a day
     #[arg(short, long)]
     pub yes: bool,
     #[command(flatten)]
@@ -137,6 +137,9 @@ pub struct VolumeForgetArgs {
     /// Backups to delete, as printed by `engenho volume backups`
     #[arg(value_name = "ID", required = true)]
     pub ids: Vec<String>,
+    /// Delete even the last backup of a claim that can be restored
+    #[arg(long)]
+    pub allow_last: bool,
     /// Do not ask for confirmation
     #[arg(short, long)]
     pub yes: bool,

@@ -10,10 +10,12 @@ use engenho_admin::remote::KubeContext;
 use engenho_admin::volumes::{BackupVerification, VolumeBackup};
 use engenho_admin::{Client, Target};
 use engenho_engine::volumes::local_path::Inventory;
-use engenho_volume_backup::catalog::{self, Backup};
-use engenho_volume_backup::restore::Recovery;
+use engenho_volume_backup::catalog::Backup;
+use engenho_volume_backup::lineage::Catalog;
+use engenho_volume_backup::restore::{Kept, Recovery, is_damage, later_record};
 use engenho_volume_backup::transfer::{self, Transfer};
-use engenho_volume_backup::{ClaimName, RepositoryConfig};
+use engenho_volume_backup::{ClaimName, RepositoryConfig, retention, verify};
+use foundation::disposal::Consent;
 use serde_json::json;
 
 use super::snapshot::note;
@@ -66,18 +68,35 @@ pub(super) fn backup(args: &VolumeBackupArgs, is_new_repository: bool, data_dir:
 }
 
 pub(super) fn backups(args: &VolumeBackupsArgs) -> Result<(), CommandError> {
-    let mut backups = catalog::list_reporting(&args.repository.config()?.open()?, note)?;
-    backups.retain(|backup| args.claim.as_ref().is_none_or(|claim| *claim == backup.source.claim));
+    let catalog = Catalog::read(&args.repository.config()?.open()?)?;
+    for id in catalog.damaged() {
+        note(&format!(
+            "warning: backup {id:.8} is left out, because its snapshot file is damaged or missing"
+        ));
+    }
+    let mut backups = catalog.backups;
+    backups
+        .retain(|backup| !backup.is_damaged && args.claim.as_ref().is_none_or(|claim| *claim == backup.source.claim));
     print_backups(&backups, args.output.output)
 }
 
 pub(super) fn forget(args: &VolumeForgetArgs, data_dir: &Path) -> Result<(), CommandError> {
-    let repository = args.repository.config()?.open()?;
-    let ids = Vec::from_iter(catalog::full_ids(&repository, &args.ids)?);
+    let config = args.repository.config()?;
+    let repository = config.open()?;
+    let catalog = Catalog::read(&repository)?;
+    let ids = Vec::from_iter(catalog.full_ids(&args.ids)?);
+    let mut damaged = catalog.damaged();
+    damaged.retain(|id| !ids.contains(id));
+    verify::report_damage(data_dir, &config, &catalog, damaged);
+    let consent = if args.allow_last {
+        Consent::Named
+    } else {
+        Consent::Implied
+    };
+    retention::check_forget(&repository, &catalog, &ids, consent, "pass --allow-last")?;
     let count = plural(ids.len(), "backup");
-    let mut backups = catalog::list_reporting(&repository, |_| ())?;
-    backups.sort_by_key(|backup| backup.time_ms);
-    let mut newest = BTreeMap::from_iter(backups.iter().map(|backup| (backup.source.claim.to_string(), backup)));
+    let backups = catalog.backups.iter();
+    let mut newest = BTreeMap::from_iter(backups.map(|backup| (backup.source.claim.to_string(), backup)));
     newest.retain(|_, backup| ids.contains(&backup.id));
     for (claim, backup) in &newest {
         note(&clean(&format!(
@@ -91,10 +110,18 @@ pub(super) fn forget(args: &VolumeForgetArgs, data_dir: &Path) -> Result<(), Com
             &format!("This permanently deletes {count}."),
             "type `yes` to delete them",
         )?;
+        // Another command may have deleted backups during the question.
+        retention::check_forget(
+            &repository,
+            &Catalog::read(&repository)?,
+            &ids,
+            consent,
+            "pass --allow-last",
+        )?;
     }
     repository.forget(&ids).map_err(anyhow::Error::from)?;
     print(&format!("deleted {count}"))?;
-    let informed = transfer::report_forgotten(data_dir, &backups, &ids);
+    let informed = transfer::report_forgotten(data_dir, &catalog, &ids);
     newest.retain(|_, backup| informed.as_ref() != Some(&backup.source.node));
     for (claim, backup) in &newest {
         note(&clean(&format!(
@@ -116,42 +143,55 @@ pub(super) fn restore(
     target: &Target,
     inventory: Inventory,
 ) -> Result<(), CommandError> {
+    let config = source_repository(&args.repository, data_dir)?;
     // Opened and dropped outside the async runtime, because it blocks.
-    let repository = Arc::new(source_repository(&args.repository, data_dir)?.open()?);
-    let backups = catalog::list_reporting(&repository, note)?;
+    let repository = Arc::new(config.open()?);
+    let catalog = Catalog::read(&repository)?;
+    verify::report_damage(data_dir, &config, &catalog, catalog.damaged());
     block_on(Box::pin(async {
         let reply = Client::new(data_dir).status_reply().await?;
         let (cluster, node) = identify(&reply.status)?;
         let context = kubeconfig(target)?;
         let mut recovery = Recovery::new(&context, &node, data_dir, inventory, Arc::clone(&repository)).await?;
         recovery.set_warn(|warning| note(&format!("warning: {}", clean(warning))));
-        let is_of_other_claim = args.from.is_some() && args.from != args.claim;
-        recovery.set_backup_chosen(args.claim.is_some() && (args.backup.is_some() || is_of_other_claim));
+        recovery.set_backup_chosen(args.backup.is_some());
+        // The repository's own order decides among its backups.
+        let mut elsewhere = reply.volume_backups;
+        for record in &mut elsewhere {
+            record
+                .last
+                .take_if(|last| catalog.backups.iter().any(|backup| backup.id == last.id));
+        }
         let (mut restored, mut failures) = (Vec::new(), Vec::new());
-        for (claim, backup) in select(args, &recovery, &backups, &cluster, &mut failures).await? {
-            let newer = newer_elsewhere(&reply.volume_backups, &backups, &backup);
-            if let Some(cause) = newer.filter(|_| args.backup.is_none()) {
-                // The user has chosen neither the backup nor the repository.
-                if !args.repository.has_location() {
-                    let hint = format!(
-                        "pass its --repository, or restore by name with --backup {:.8}",
-                        backup.id
-                    );
-                    failures.push((claim, anyhow::anyhow!("{cause}: {hint}")));
-                    continue;
-                }
-                note(&format!("warning: {}", clean(&cause)));
+        for (claim, backup) in select(args, &recovery, &catalog, &cluster, &mut failures).await? {
+            if let Some(cause) = later_record(&elsewhere, &backup).filter(|_| args.backup.is_none()) {
+                let hint = format!(
+                    "pass its --repository, or restore by name with --backup {:.8}",
+                    backup.id
+                );
+                failures.push((claim, anyhow::anyhow!("{cause}: {hint}")));
+                continue;
             }
             match Box::pin(recovery.restore(&claim, &backup, args.yes && args.claim.is_some())).await {
-                Ok(volume) if args.output.output == Output::Json => {
-                    restored.push(json!({"claim": claim, "backup": backup, "volume": volume}));
+                Ok(done) if args.output.output == Output::Json => {
+                    restored.push(
+                        json!({"claim": claim, "backup": backup, "volume": done.volume, "replaced": done.replaced}),
+                    );
                 }
-                Ok(_) => print(&format!(
-                    "restored {claim} from backup {:.8} of {} ({})",
-                    backup.id,
-                    rfc3339(backup.time_ms),
-                    bytes(backup.bytes)
-                ))?,
+                Ok(done) => {
+                    print(&format!(
+                        "restored {claim} from backup {:.8} of {} ({})",
+                        backup.id,
+                        rfc3339(backup.time_ms),
+                        bytes(backup.bytes)
+                    ))?;
+                    done.replaced
+                        .iter()
+                        .try_for_each(|kept| print(&clean(&way_back(kept))))?;
+                }
+                Err(error) if is_damage(&error) => {
+                    failures.push((claim, verify::damage_of(data_dir, &config, &catalog, &backup, &error)));
+                }
                 Err(error) => failures.push((claim, error)),
             }
         }
@@ -162,17 +202,12 @@ pub(super) fn restore(
     }))
 }
 
-/// Returns a message if the cluster has recorded a later backup than `chosen`, which is not among `backups`.
-fn newer_elsewhere(records: &[VolumeBackup], backups: &[Backup], chosen: &Backup) -> Option<String> {
-    let claim = chosen.source.claim.to_string();
-    let last = records.iter().find(|record| record.claim == claim)?.last.as_ref()?;
-    (last.time_ms > chosen.time_ms && backups.iter().all(|backup| backup.id != last.id)).then(|| {
-        format!(
-            "the last backup of {claim}, of {}, is in another repository or was deleted, and that in this one is of {}",
-            rfc3339(last.time_ms),
-            rfc3339(chosen.time_ms)
-        )
-    })
+/// Returns the line that says how to undo a restore.
+fn way_back(Kept { name, expires }: &Kept) -> String {
+    match expires {
+        Some(time) => format!("its former data is kept until {time}; `engenho volume undelete {name}` brings it back"),
+        None => format!("its former data is kept as an orphan; `engenho volume adopt {name}` brings it back"),
+    }
 }
 
 /// Returns the repository to restore from: that of the flags, or else that of the member's schedule.
@@ -200,20 +235,16 @@ fn source_repository(flags: &RepositoryFlags, data_dir: &Path) -> Result<Reposit
 async fn select(
     args: &VolumeRestoreArgs,
     recovery: &Recovery,
-    backups: &[Backup],
+    catalog: &Catalog,
     cluster: &str,
     failures: &mut Vec<(ClaimName, anyhow::Error)>,
 ) -> anyhow::Result<Vec<(ClaimName, Backup)>> {
     if let Some(claim) = &args.claim {
-        let backup = catalog::choose(
-            backups,
-            cluster,
-            args.from.as_ref().unwrap_or(claim),
-            args.backup.as_deref(),
-        )?;
-        return Ok(vec![(claim.clone(), backup.clone())]);
+        let source = args.from.as_ref().unwrap_or(claim);
+        let backup = Box::pin(recovery.choose(catalog, cluster, source, args.backup.as_deref())).await?;
+        return Ok(vec![(claim.clone(), backup)]);
     }
-    let lost = Box::pin(recovery.lost_claims(backups, cluster, args.from_node.as_deref())).await?;
+    let lost = Box::pin(recovery.lost_claims(catalog, cluster, args.from_node.as_deref())).await?;
     for (claim, reason) in &lost.skipped {
         note(&format!("skipping {claim}: {}", clean(reason)));
     }

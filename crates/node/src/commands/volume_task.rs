@@ -8,7 +8,6 @@ use engenho_volume_backup::restore::{Destination, LocalNode, Rebound};
 use engenho_volume_backup::verify::{self, ReadData};
 use serde_json::json;
 
-use super::snapshot::note;
 use super::volume_backup::{kubeconfig, own_member};
 use super::{block_on, print_json};
 use crate::cli::{Output, VolumeTask};
@@ -89,7 +88,7 @@ pub(super) fn run(task: &VolumeTask, data_dir: &Path, target: &Target) -> Result
                 cluster = own_member(data_dir).await?.0;
                 Ok(())
             });
-            let done = verify::rehearse(data_dir, &config, &cluster, claim, backup.as_deref(), note)
+            let done = verify::rehearse(data_dir, &config, &cluster, claim, backup.as_deref())
                 .map_err(|error| CommandError::from(error).or_hint(REPOSITORY_HINT))?;
             if output.output == Output::Json {
                 return print_json(&json!(done));

@@ -3,7 +3,7 @@
 //! A PersistentVolume with the policy Delete has a finalizer, so that the policy also applies if it is deleted before
 //! its claim. A PersistentVolume that is merely missing never causes a deletion.
 //!
-//! It also marks the local-path volumes whose data is to be kept.
+//! It also marks the local-path volumes whose data is to be kept, and keeps the data that a restore has replaced.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use engenho_controller_runtime::EventKind::{Normal, Warning};
 use engenho_controller_runtime::{Cache, ControlError, Key, Reconciler, Requeue, Watches, times};
 use engenho_scheduler::REPLICA_LABEL_PREFIX;
 use engenho_volume_api::local_path::{is_shared, shared_node};
-use engenho_volume_api::{FINALIZER, Parameters, Volume, handle_of, quantity};
+use engenho_volume_api::{FINALIZER, Parameters, REPLACED_DATA, Volume, handle_of, quantity};
 use engenho_volumes::storage::{
     STORAGE, amount, annotate, annotation, capacity, claim_phase, claim_ref, is_terminating, referred, requested,
     volume_name, volume_phase,
@@ -233,6 +233,10 @@ impl Reconciler for PersistentVolumes {
         let Some(stored) = cluster.cache.get::<PersistentVolume>(key) else {
             return Ok(Requeue::OnChange);
         };
+        if annotation(&stored.metadata, REPLACED_DATA).is_some() && cluster.keeps_claims() {
+            Box::pin(keep::keep_replaced(cluster, &stored)).await?;
+            return Ok(Requeue::OnChange);
+        }
         let Some(handle) = handle_of(&stored) else {
             return Box::pin(self.mark_directory(&stored)).await;
         };

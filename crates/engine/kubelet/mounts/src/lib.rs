@@ -12,6 +12,7 @@
 //! Requires Linux 5.6 or later, and root.
 
 mod api;
+mod bindings;
 mod blocking;
 mod claims;
 mod clock;
@@ -53,6 +54,7 @@ mod watch_manager;
 #[path = "../tests/it/main.rs"]
 mod it;
 
+pub use bindings::{Hold, record_bindings};
 #[allow(deprecated)]
 pub use compat::{VolumesOptions, reclaim, reclaim_and_report};
 pub use error::{SetUpError, VolumeError, VolumeFailure};

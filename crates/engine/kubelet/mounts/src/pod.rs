@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use crate::bindings::History;
 use crate::blocking::{blocking, reporting};
 use crate::claims::{BoundClaim, look_up};
 use crate::csi::{Request, StepError};
@@ -179,6 +180,7 @@ impl PodState {
     ) -> (Vec<VolumePlan>, Vec<VolumeFailure>) {
         let mut claims: BTreeMap<String, Result<BoundClaim, String>> =
             look_up(&inner.client, pod, volumes).await.into_iter().collect();
+        refuse_held(inner, &mut claims).await;
         let (mut all, mut failures) = (Vec::new(), Vec::new());
         for volume in volumes {
             let planned = match claims.remove(&volume.name).transpose() {
@@ -198,6 +200,25 @@ impl PodState {
             }
         }
         (all, failures)
+    }
+}
+
+/// Fails the claims that have had newer data than that of their volume.
+async fn refuse_held(inner: &Inner, claims: &mut BTreeMap<String, Result<BoundClaim, String>>) {
+    if claims.is_empty() {
+        return;
+    }
+    let records = inner.local_paths.clone();
+    let history = blocking(move || History::read(&records)).await;
+    for found in claims.values_mut() {
+        let reason = match (&*found, &history) {
+            (Ok(bound), Ok(history)) => history.hold_of(&bound.volume).map(|hold| hold.to_string()),
+            (Ok(_), Err(error)) => Some(error.to_string()),
+            (Err(_), _) => None,
+        };
+        if let Some(reason) = reason {
+            *found = Err(reason);
+        }
     }
 }
 

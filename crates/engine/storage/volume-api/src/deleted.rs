@@ -42,8 +42,8 @@ pub struct DeletedClaimSpec {
     /// Time at which the data is erased, in RFC 3339.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub expires: String,
-    /// The data does not give way when its space is needed. It is set for a day on data that a revert or an undeletion
-    /// has replaced.
+    /// The data does not give way when its space is needed. It is set for a day on data that a restore, a revert or an
+    /// undeletion has replaced.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub protected: bool,
     /// The cluster's incarnation at the deletion.
@@ -118,6 +118,8 @@ impl DeletedClaim {
     pub const FORMAT_LEVEL: u32 = 6;
     /// Annotation of a PersistentVolume, a StorageClass or `kube-system` with the period for which data is kept.
     pub const PERIOD_ANNOTATION: &str = "storage.engenho.io/keep-deleted-claims";
+    /// Annotation of a PersistentVolume whose data a restore, a revert or an undeletion replaces.
+    pub const REPLACED_ANNOTATION: &str = "storage.engenho.io/protect-kept-data";
     /// The period of a new cluster.
     pub const PERIOD_MS_DEFAULT: u64 = DAY_MS;
     /// The state of data that can be brought back.
@@ -139,6 +141,11 @@ impl DeletedClaim {
             (text, None) => u64::try_from(duration::parse(text)?).ok()? / 1_000_000,
         };
         (period_ms <= PERIOD_MS_MAX).then_some(period_ms)
+    }
+
+    /// Returns whether other data was put in its place on request. Otherwise its claim was deleted.
+    pub fn was_replaced(&self) -> bool {
+        !self.spec.persistent_volume["metadata"]["annotations"][Self::REPLACED_ANNOTATION].is_null()
     }
 
     /// Returns whether the data can no longer be brought back.

@@ -25,7 +25,10 @@ mod volume;
 pub use class::{ParameterError, Parameters, SIZE_BYTES_MAX};
 pub use deleted::{DeletedClaim, DeletedClaimSpec, DeletedClaimStatus, KeptCopy, KeptSnapshot, Undeletion};
 pub use node::NodeStorage;
-pub use persistent_volume::{former_claims, handle_of, persistent_volume, quantity, record_former_claims};
+pub use persistent_volume::{
+    REPLACED_DATA, former_claims, handle_of, persistent_volume, quantity, record_former_claims, record_replaced_data,
+    record_restored_claims,
+};
 pub use revert::{RevertSpec, RevertStatus, VolumeRevert};
 pub use snapshot::{SnapshotHandle, SnapshotRequest, SnapshotState};
 pub use volume::{ClaimRef, NodeStatus, Source, Volume, VolumeSpec, VolumeStatus};

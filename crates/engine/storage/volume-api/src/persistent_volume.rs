@@ -14,8 +14,12 @@ use crate::{DRIVER, FINALIZER, TOPOLOGY_KEY, Volume, VolumeSpec};
 /// The annotation with the UIDs of the claims that had a PersistentVolume's data before, separated by commas.
 const FORMER_CLAIMS: &str = "storage.engenho.io/former-claims";
 const FORMER_CLAIMS_MAX: usize = 16;
+/// The annotation with which a restore asks the leader to keep the data that it has replaced. Its value is the
+/// PersistentVolume of that data, as JSON. Under a leader that ignores it, the data stays as an orphan.
+pub const REPLACED_DATA: &str = "storage.engenho.io/replaced-data";
 
-/// Returns the UIDs of the claims that had a PersistentVolume's data before a move or an undeletion, the latest first.
+/// Returns the UIDs of the claims that had a PersistentVolume's data before a move, an undeletion or a restore. The last
+/// is that of the claim with which the data began, and is the data's identity.
 pub fn former_claims(volume: &PersistentVolume) -> Vec<&str> {
     let text = volume
         .metadata
@@ -37,6 +41,31 @@ pub fn record_former_claims(old: &PersistentVolume, new: &mut PersistentVolume) 
         let annotations = new.metadata.annotations.get_or_insert_default();
         annotations.insert(FORMER_CLAIMS.to_owned(), uids.join(","));
     }
+}
+
+/// Records that `volume` has got the data of a backup of these claims, of which the first one comes last.
+pub fn record_restored_claims(volume: &mut PersistentVolume, restored: &[&str]) {
+    let mut uids = former_claims(volume);
+    for &uid in restored.iter().filter(|uid| !uid.is_empty()) {
+        uids.retain(|known| *known != uid);
+        uids.push(uid);
+    }
+    let text = uids[uids.len().saturating_sub(FORMER_CLAIMS_MAX)..].join(",");
+    if !text.is_empty() {
+        let annotations = volume.metadata.annotations.get_or_insert_default();
+        annotations.insert(FORMER_CLAIMS.to_owned(), text);
+    }
+}
+
+/// Sets [`REPLACED_DATA`] on `new`, which takes the place of `old`.
+pub fn record_replaced_data(old: &PersistentVolume, new: &mut PersistentVolume) {
+    let mut annotations = old.metadata.annotations.clone().unwrap_or_default();
+    annotations.remove(REPLACED_DATA);
+    let labels = old.metadata.labels.clone().unwrap_or_default();
+    let metadata = serde_json::json!({"name": old.metadata.name, "labels": labels, "annotations": annotations});
+    let saved = serde_json::json!({"metadata": metadata, "spec": old.spec});
+    let annotations = new.metadata.annotations.get_or_insert_default();
+    annotations.insert(REPLACED_DATA.to_owned(), saved.to_string());
 }
 
 /// Returns the name of a PersistentVolume's Volume, or `None` if it has another driver.

@@ -161,6 +161,31 @@ impl Repository {
         Ok(report)
     }
 
+    /// Returns those of these snapshots that lack a tree, an index entry or a pack. It reads no file content.
+    pub fn damaged_among(&self, ids: &[String]) -> Result<BTreeSet<String>> {
+        let _lock = self.lock_if_possible()?;
+        let reader = self.reader()?;
+        let mut checker = Checker {
+            reader: &reader,
+            sizes: self.pack_sizes()?,
+            lost_blobs: BTreeSet::new(),
+            damaged_packs: BTreeSet::new(),
+            trees: BTreeMap::new(),
+        };
+        let mut damaged = BTreeSet::new();
+        for id in ids {
+            let is_whole = match self.find(id) {
+                Ok(snapshot) => checker.is_whole(snapshot.tree.into_inner(), 0)?,
+                Err(Error::Format(_) | Error::NoSnapshot { .. }) => false,
+                Err(error) => return Err(error),
+            };
+            if !is_whole {
+                damaged.insert(id.clone());
+            }
+        }
+        Ok(damaged)
+    }
+
     fn damaged_keys(&self) -> Result<Vec<String>> {
         let keys = self.storage.list(FileType::Key.dirname())?;
         if keys.is_empty() {

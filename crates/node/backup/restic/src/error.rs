@@ -60,6 +60,11 @@ pub enum Error {
 }
 
 impl Error {
+    /// Returns whether the repository has lost or damaged data, as opposed to being unreachable.
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Self::Format(_) | Self::LostPack { .. })
+    }
+
     pub(crate) fn file(verb: &'static str, path: &Path, cause: impl Display) -> Self {
         Self::File {
             verb,

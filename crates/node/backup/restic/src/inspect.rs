@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use rustic_core::Id;
 use rustic_core::repofile::{BlobType, Node};
 
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::reader::Reader;
 use crate::repository::Repository;
 use crate::restore::{BLOCK_BYTES, Restored, hard_link_key, top_directory};
@@ -68,6 +68,44 @@ impl Repository {
             })?;
             Ok(totals)
         })
+    }
+
+    /// Returns whether the snapshot `id` restores if any of `others` does. It reads only the content that they do not
+    /// all share with it, because damage to the rest affects all alike.
+    pub fn can_replace(&self, id: &str, others: &[String]) -> Result<bool> {
+        let _lock = self.lock_if_possible()?;
+        let is_loss = |error: &Error| error.is_damage() || matches!(error, Error::NoSnapshot { .. });
+        self.with_reader(|reader| {
+            let mut shared: Option<BTreeSet<Id>> = None;
+            for other in others {
+                match (self.content_of(reader, other), &mut shared) {
+                    (Ok(blobs), Some(shared)) => shared.retain(|blob| blobs.contains(blob)),
+                    (Ok(blobs), shared) => *shared = Some(blobs),
+                    (Err(error), _) if is_loss(&error) => {}
+                    (Err(error), _) => return Err(error),
+                }
+            }
+            let Some(shared) = shared else { return Ok(true) };
+            let read = self.content_of(reader, id).and_then(|blobs| {
+                reader.read_data(blobs.difference(&shared).copied(), &|id, content| {
+                    content.map(drop).ok_or_else(|| reader.loss(BlobType::Data, id))
+                })
+            });
+            match read {
+                Err(error) if is_loss(&error) => Ok(false),
+                read => read.map(|()| true),
+            }
+        })
+    }
+
+    /// Returns the blobs of a snapshot's files.
+    fn content_of(&self, reader: &Reader, id: &str) -> Result<BTreeSet<Id>> {
+        let mut blobs = BTreeSet::new();
+        reader.walk(top_directory(reader, &self.find(id)?)?.0, &mut |node| {
+            blobs.extend(node.content.iter().flatten().map(|id| id.into_inner()));
+            Ok(())
+        })?;
+        Ok(blobs)
     }
 }
 

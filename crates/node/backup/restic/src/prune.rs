@@ -31,6 +31,7 @@ impl Repository {
                 ));
             }
             let refusals = parallel::map(&ids, parallel::REQUESTS_MAX, |id| {
+                self.remove_label(id)?;
                 match self.storage.remove(&file_name(FileType::Snapshot, id)) {
                     Err(error @ Error::DeletionRefused(_)) => Ok(Some(error)),
                     removed => removed.map(|()| None),
@@ -57,7 +58,8 @@ impl Repository {
                 self.storage.write(&file_name(FileType::Index, &hash(&index)), index)?;
             }
             Ok(opened.prune(&options, plan)?)
-        })
+        })?;
+        self.remove_lone_labels()
     }
 }
 

@@ -176,12 +176,6 @@ impl Repository {
         Ok(snapshots)
     }
 
-    /// Returns the IDs of the snapshots that [`Self::list`] leaves out.
-    pub fn list_damaged(&self) -> Result<Vec<String>> {
-        let damaged = self.read_snapshots()?.into_iter().filter(|(_, file)| file.is_err());
-        Ok(damaged.map(|(id, _)| hex(&id)).collect())
-    }
-
     /// Fails unless the location still holds this repository.
     pub(crate) fn confirm_identity(&self) -> Result<()> {
         let config = self.storage.read(CONFIG, None)?.ok_or_else(|| Error::NoRepository {

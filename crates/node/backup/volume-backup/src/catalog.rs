@@ -1,12 +1,12 @@
-//! The backups in a repository: their restic tags, the choice of one to restore, and retention.
+//! The backups in a repository, and their restic tags.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use anyhow::{Result, bail, ensure};
-use engenho_restic::{Repository, Retention, Snapshot};
+use anyhow::Result;
+use engenho_restic::{Repository, Snapshot};
 use serde::{Deserialize, Serialize};
 
-use crate::{ClaimName, Keep, now_ms, unix_ms};
+use crate::{ClaimName, unix_ms};
 
 /// The content of a backup that is a volume's directory tree. A new format needs a new name, and must keep the tags
 /// `cluster`, `claim` and `claim-uid`, so that this build refuses it instead of restoring an older backup.
@@ -25,8 +25,8 @@ pub(crate) const SCHEDULE: &str = "schedule=";
 pub(crate) const NAMESPACE_UID: &str = "namespace-uid=";
 /// With the value `false` on a claim or a PersistentVolume, the schedule skips the volume.
 pub(crate) const BACKUP_ANNOTATION: &str = "engenho.io/backup";
-/// Tolerated difference between the clocks of two machines.
-const CLOCK_SKEW_MS_MAX: u64 = 3_600_000;
+/// The start of the tag with [`Backup::version`].
+pub(crate) const VERSION: &str = "version=";
 
 /// The volume that a backup was made of.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +38,10 @@ pub struct Source {
     pub claim: ClaimName,
     /// UID of the claim.
     pub claim_uid: String,
+    /// The data's identity: the UID of the claim with which it began, before any restore, move or undeletion. Older
+    /// releases have recorded none.
+    #[serde(default)]
+    pub line: String,
     /// Name of the PersistentVolume.
     pub volume: String,
     /// Changes when the volume's directory or image is replaced, such as by a restore or by an empty one.
@@ -61,6 +65,7 @@ impl Source {
             format!("cluster={}", self.cluster),
             format!("claim={}", self.claim),
             format!("claim-uid={}", self.claim_uid),
+            format!("line={}", self.line),
             format!("volume={}", self.volume),
             format!("generation={}", self.generation),
             format!("storage-class={}", self.storage_class),
@@ -70,7 +75,12 @@ impl Source {
         ]
     }
 
-    /// Returns whether backups of both are versions of the same data.
+    /// Returns whether the data is that of one of these claims, given by UID, or descends from it.
+    pub(crate) fn is_of(&self, uids: &[String]) -> bool {
+        uids.contains(&self.claim_uid) || uids.contains(&self.line)
+    }
+
+    /// Returns whether both are the same directory or image.
     pub(crate) fn is_same_series(&self, other: &Self) -> bool {
         (&self.cluster, &self.claim, &self.volume, &self.generation)
             == (&other.cluster, &other.claim, &other.volume, &other.generation)
@@ -85,6 +95,10 @@ pub struct Backup {
     pub id: String,
     /// Start of the backup, in milliseconds since the Unix epoch.
     pub time_ms: u64,
+    /// Its place among the backups of its claim's name in the repository: the time of its start, or one more than the
+    /// highest before it. Older releases have recorded none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<u64>,
     /// The volume.
     #[serde(flatten)]
     pub source: Source,
@@ -95,9 +109,17 @@ pub struct Backup {
     /// The name of its format, if this build cannot restore it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unknown_format: Option<String>,
+    /// True if its snapshot file is damaged or missing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_damaged: bool,
 }
 
 impl Backup {
+    /// Returns the version, for which the time stands in if there is none.
+    pub(crate) fn rank(&self) -> u64 {
+        self.version.unwrap_or(self.time_ms)
+    }
+
     /// Returns `None` for a snapshot that is not the backup of a claim.
     pub(crate) fn of(snapshot: &Snapshot) -> Option<Self> {
         let tag = |key: &str| {
@@ -113,10 +135,14 @@ impl Backup {
         Some(Self {
             id: snapshot.id.clone(),
             time_ms: unix_ms(snapshot.time),
+            version: tag("version").and_then(|text| text.parse().ok()),
             source: Source {
                 cluster: tag("cluster")?,
                 claim: tag("claim")?.parse().ok()?,
                 claim_uid: tag("claim-uid")?,
+                line: tag("line")
+                    .filter(|line| !line.is_empty())
+                    .or_else(|| tag("claim-uid"))?,
                 volume: tag("volume")?,
                 generation: tag("generation")?,
                 node: snapshot.host.clone(),
@@ -128,19 +154,9 @@ impl Backup {
             scheduled: tag("scheduled").as_deref() == Some("true") || schedule_of(snapshot).is_some(),
             bytes: snapshot.size_bytes,
             unknown_format: is_unknown.then_some(content),
+            is_damaged: false,
         })
     }
-}
-
-/// Returns the backups of all claims, oldest first. Blocks.
-pub fn list(repository: &Repository) -> Result<Vec<Backup>> {
-    Ok(repository.list()?.iter().filter_map(Backup::of).collect())
-}
-
-/// As [`list`], for a command, which has no log. `warn` is told of each damaged backup, which may be a claim's newest.
-pub fn list_reporting(repository: &Repository, warn: impl Fn(&str)) -> Result<Vec<Backup>> {
-    let snapshots = repository.list_reporting(|error| warn(&format!("warning: a backup is left out: {error}")))?;
-    Ok(snapshots.iter().filter_map(Backup::of).collect())
 }
 
 /// Returns the [`caveat`] of each backup that has one, by the backup's ID. Blocks.
@@ -170,141 +186,12 @@ pub(crate) fn namespace_uids(repository: &Repository) -> Result<BTreeMap<String,
         .collect())
 }
 
-fn schedule_of(snapshot: &Snapshot) -> Option<&str> {
+pub(crate) fn schedule_of(snapshot: &Snapshot) -> Option<&str> {
     snapshot.tags.iter().find_map(|tag| tag.strip_prefix(SCHEDULE))
 }
 
-fn lacks_hooks(snapshot: &Snapshot) -> bool {
+pub(crate) fn lacks_hooks(snapshot: &Snapshot) -> bool {
     snapshot.tags.iter().any(|tag| tag == WITHOUT_HOOKS)
-}
-
-/// Returns the full IDs that start with `prefixes`, also of backups too damaged to be listed. Blocks.
-pub fn full_ids(repository: &Repository, prefixes: &[String]) -> Result<BTreeSet<String>> {
-    let backups = list(repository)?;
-    let full_id = |prefix: &String| {
-        by_id(&backups, prefix)
-            .map(|backup| backup.id.clone())
-            .or_else(|error| {
-                let mut damaged = repository.list_damaged()?;
-                damaged.retain(|id| !prefix.is_empty() && id.starts_with(prefix));
-                let is_unique = damaged.len() == 1 && backups.iter().all(|backup| !backup.id.starts_with(prefix));
-                damaged.pop().filter(|_| is_unique).ok_or(error)
-            })
-    };
-    prefixes.iter().map(full_id).collect()
-}
-
-/// Returns the backup whose ID starts with `prefix`.
-pub fn by_id<'a>(backups: &'a [Backup], prefix: &str) -> Result<&'a Backup> {
-    let mut found = backups
-        .iter()
-        .filter(|backup| !prefix.is_empty() && backup.id.starts_with(prefix));
-    match (found.next(), found.next()) {
-        (Some(backup), None) => Ok(backup),
-        (None, _) => bail!("the repository has no backup {prefix:?}: run `engenho volume backups` to list them"),
-        _ => bail!("the IDs of several backups start with {prefix}: give more digits"),
-    }
-}
-
-/// Returns the backup of `claim` with this ID, or else its newest. Another cluster's is chosen only if there is no doubt.
-pub fn choose<'a>(backups: &'a [Backup], cluster: &str, claim: &ClaimName, id: Option<&str>) -> Result<&'a Backup> {
-    let backup = find(backups, cluster, claim, id)?;
-    if let Some(format) = &backup.unknown_format {
-        bail!(
-            "backup {:.8} has the unknown format {format:?}: use a newer engenho, or choose another with --backup",
-            backup.id
-        );
-    }
-    Ok(backup)
-}
-
-fn find<'a>(backups: &'a [Backup], cluster: &str, claim: &ClaimName, id: Option<&str>) -> Result<&'a Backup> {
-    if let Some(id) = id {
-        let backup = by_id(backups, id)?;
-        let owner = &backup.source.claim;
-        ensure!(
-            owner == claim,
-            "backup {id} is of the claim {owner}, not {claim}: pass --from {owner} to use it"
-        );
-        return Ok(backup);
-    }
-    let mut found: Vec<&Backup> = backups.iter().filter(|backup| backup.source.claim == *claim).collect();
-    if found.iter().any(|backup| backup.source.cluster == cluster) {
-        found.retain(|backup| backup.source.cluster == cluster);
-    }
-    let Some(&newest) = found.last() else {
-        bail!("the repository has no backup of {claim}: run `engenho volume backups` to list them");
-    };
-    let advice = format!("run `engenho volume backups {claim}`, and choose one with --backup");
-    ensure!(
-        found
-            .iter()
-            .all(|backup| backup.source.cluster == newest.source.cluster),
-        "several clusters have backups of {claim}: {advice}"
-    );
-    // Retention keeps such a backup, so it would pass for the newest until its date.
-    let horizon_ms = now_ms() + CLOCK_SKEW_MS_MAX;
-    ensure!(
-        newest.time_ms <= horizon_ms || found.iter().all(|backup| backup.time_ms > horizon_ms),
-        "backup {:.8} of {claim} is dated in the future by this machine's clock, and may not be the newest: {advice}",
-        newest.id
-    );
-    let has_earlier_data = found
-        .iter()
-        .any(|backup| backup.bytes > 0 && !backup.source.is_same_series(&newest.source));
-    ensure!(
-        newest.bytes > 0 || !has_earlier_data,
-        "the newest backup of {claim} is empty, unlike those of its earlier volume: {advice}"
-    );
-    Ok(newest)
-}
-
-/// Returns the IDs of the backups of the members' schedules that `latest` makes obsolete.
-pub(crate) fn expired(snapshots: Vec<Snapshot>, latest: &Backup, keep: Keep) -> Vec<String> {
-    expired_of(snapshots, latest, keep, None)
-}
-
-/// As [`expired`], for the backups of a BackupSchedule.
-pub(crate) fn expired_of(
-    mut snapshots: Vec<Snapshot>,
-    latest: &Backup,
-    keep: Keep,
-    schedule: Option<&str>,
-) -> Vec<String> {
-    snapshots.retain(|snapshot| schedule_of(snapshot) == schedule);
-    // Backups from the future, after a clock was set back, must not take the places of current ones.
-    let counts = |backup: Backup| {
-        backup.scheduled
-            && backup.unknown_format.is_none()
-            && backup.source.is_same_series(&latest.source)
-            && backup.time_ms <= latest.time_ms
-    };
-    snapshots.retain(|snapshot| Backup::of(snapshot).is_some_and(counts));
-    let Keep {
-        last,
-        daily,
-        weekly,
-        monthly,
-    } = keep;
-    let mut ids = Retention {
-        last,
-        daily,
-        weekly,
-        monthly,
-        ..Retention::default()
-    }
-    .expired(&snapshots);
-    let last_with_data = snapshots.iter().rfind(|snapshot| snapshot.size_bytes > 0);
-    let last_with_hooks = snapshots.iter().rfind(|snapshot| !lacks_hooks(snapshot));
-    let mut kept = vec![&latest.id];
-    kept.extend(
-        last_with_data
-            .into_iter()
-            .chain(last_with_hooks)
-            .map(|snapshot| &snapshot.id),
-    );
-    ids.retain(|id| !kept.contains(&id));
-    ids
 }
 
 #[cfg(test)]
@@ -316,6 +203,7 @@ pub(crate) mod tests {
             cluster: "c".into(),
             claim: "shop/data".parse().unwrap(),
             claim_uid: "u".into(),
+            line: "u".into(),
             volume: "pvc-u".into(),
             generation: "1".into(),
             node: "n1".into(),
@@ -326,8 +214,17 @@ pub(crate) mod tests {
         }
     }
 
+    /// Returns a manual backup of one byte, with an empty ID and the time 0.
+    pub(crate) fn backup() -> Backup {
+        Backup {
+            id: String::new(),
+            scheduled: false,
+            ..Backup::of(&snapshot(0, 1, "")).unwrap()
+        }
+    }
+
     /// Returns a scheduled backup in which `tag` overrides one of the usual tags.
-    fn snapshot(second: i64, size_bytes: u64, tag: &str) -> Snapshot {
+    pub(crate) fn snapshot(second: i64, size_bytes: u64, tag: &str) -> Snapshot {
         Snapshot {
             id: second.to_string(),
             time: jiff::Timestamp::from_second(second).unwrap(),
@@ -353,40 +250,11 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn retention_deletes_only_older_scheduled_backups_of_the_series() {
-        let keep = Keep {
-            last: 1,
-            ..Keep::default()
-        };
-        let latest = Backup::of(&snapshot(3, 1, "")).unwrap();
-        for tag in [
-            "cluster=d",
-            "claim=a/b",
-            "volume=v",
-            "generation=2",
-            "scheduled=false",
-            "schedule=daily",
-            "engenho=image",
-        ] {
-            let all = vec![
-                snapshot(1, 1, tag),
-                snapshot(2, 1, ""),
-                snapshot(3, 1, ""),
-                snapshot(9, 1, ""),
-            ];
-            assert_eq!(expired(all, &latest, keep), ["2"], "{tag}");
-        }
-        let named = ["schedule=a", "schedule=b", "", "schedule=a"].into_iter().zip(0..);
-        let named = named.map(|(tag, second)| snapshot(second, 1, tag)).collect();
-        assert_eq!(expired_of(named, &latest, keep, Some("a")), ["0"]);
-        let emptied = vec![snapshot(1, 1, ""), snapshot(2, 0, ""), snapshot(3, 0, "")];
-        assert_eq!(expired(emptied, &latest, keep), ["2"]);
-        let degraded = vec![
-            snapshot(1, 1, ""),
-            snapshot(2, 1, WITHOUT_HOOKS),
-            snapshot(3, 1, WITHOUT_HOOKS),
-        ];
-        assert_eq!(expired(degraded, &latest, keep), ["2"]);
+    fn line_and_version_are_read_from_their_tags() {
+        let mut stored = snapshot(1, 1, "line=first");
+        stored.tags.push("version=7".to_owned());
+        let backup = Backup::of(&stored).unwrap();
+        assert_eq!((backup.source.line.as_str(), backup.rank()), ("first", 7));
     }
 
     #[test]
@@ -395,39 +263,6 @@ pub(crate) mod tests {
         assert_eq!(of(""), None);
         assert!(of(WITH_WRITER).unwrap().contains("could write"));
         assert!(of(WITHOUT_HOOKS).unwrap().contains("hooks"));
-    }
-
-    #[test]
-    fn newest_backup_is_chosen_unless_there_is_doubt() {
-        for (size, tag, cluster, id, expected) in [
-            (1, "", "c", None, Some("2")),
-            (1, "", "c", Some("1"), Some("1")),
-            (1, "", "c", Some(""), None),
-            (1, "", "new", None, Some("2")),
-            (1, "cluster=d", "c", None, Some("1")),
-            (1, "cluster=d", "new", None, None),
-            (1, "claim=a/b", "c", Some("2"), None),
-            (0, "volume=v", "c", None, None),
-            (1, "engenho=image", "c", None, None),
-            (1, "engenho=image", "c", Some("2"), None),
-            (1, "engenho=image", "c", Some("1"), Some("1")),
-        ] {
-            let all = [snapshot(1, 1, ""), snapshot(2, size, tag)].map(|snapshot| Backup::of(&snapshot).unwrap());
-            let chosen = choose(&all, cluster, &source().claim, id).ok();
-            assert_eq!(
-                chosen.map(|backup| backup.id.as_str()),
-                expected,
-                "{tag} {cluster} {id:?}"
-            );
-        }
-    }
-
-    #[test]
-    fn backup_from_the_future_is_not_taken_for_the_newest() {
-        let all = [1, 1 << 36].map(|second| Backup::of(&snapshot(second, 1, "")).unwrap());
-        let error = choose(&all, "c", &source().claim, None).unwrap_err();
-        assert!(error.to_string().contains("future"), "{error}");
-        choose(&all[1..], "c", &source().claim, None).expect("only this machine's clock is behind");
     }
 
     proptest::proptest! {

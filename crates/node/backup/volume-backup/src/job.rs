@@ -22,7 +22,7 @@ use crate::config::LOCK_WAIT;
 use crate::task::{Outcome, Step};
 use crate::transfer::{self, Mandate, Transfer};
 use crate::verify::{self, ReadBack};
-use crate::{ClaimName, Keep, RepositoryConfig, catalog};
+use crate::{ClaimName, Keep, RepositoryConfig, retention};
 
 /// The hidden subcommand.
 pub const COMMAND: &str = "volume-backup-job";
@@ -216,7 +216,7 @@ impl Job {
                     },
                 )?;
                 let done = transfer.back_up(claim, true)?;
-                let expired = catalog::expired(transfer.repository.list()?, &done.backup, *keep);
+                let expired = retention::expired(&transfer, &done.backup, *keep, None)?;
                 let mut retention = None;
                 if !expired.is_empty() {
                     match transfer.repository.forget(&expired) {

@@ -26,8 +26,17 @@ pub(crate) struct MountedImage {
 impl MountedImage {
     /// Mounts an image with options such as `ro`. The replay of its journal writes to it in any case.
     pub fn new(path: &Path, fs_type: &str, options: &[&str]) -> Result<Self> {
+        Self::open(path, true, fs_type, options)
+    }
+
+    /// Mounts an image without ever writing to it. That fails if its journal needs a replay.
+    pub fn read_only(path: &Path, fs_type: &str) -> Result<Self> {
+        Self::open(path, false, fs_type, &["ro"])
+    }
+
+    fn open(path: &Path, may_write: bool, fs_type: &str, options: &[&str]) -> Result<Self> {
         let mount = || -> io::Result<Self> {
-            let image = File::options().read(true).write(true).open(path)?;
+            let image = File::options().read(true).write(may_write).open(path)?;
             let device = LoopFile::attach(&image)?;
             let context = fsopen(fs_type, FsOpenFlags::FSOPEN_CLOEXEC)?;
             fsconfig_set_string(&context, "source", device.path())?;

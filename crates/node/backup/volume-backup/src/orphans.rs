@@ -1,6 +1,7 @@
 //! The images and directories on this machine that may hold a claim's data without being its volume. Everything here
 //! blocks.
 
+use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -9,6 +10,7 @@ use engenho_mounts::local_path::LocalVolume;
 use engenho_replica_store::Entry;
 use serde::{Deserialize, Serialize};
 
+use crate::mount::MountedImage;
 use crate::tree;
 
 /// Number of entries after which the search for a directory's last change gives up.
@@ -45,22 +47,43 @@ impl Orphan {
 
     /// Returns `None` for an empty directory.
     pub fn of_directory(volume: &LocalVolume) -> Option<Self> {
-        let mut entries = 0;
-        let mut changed_ms = 0;
-        let walked = tree::walk(&volume.path, &mut |_, metadata| {
-            // A program can set the modification time of a file, but not the time of its inode's change.
-            let ms = metadata.ctime().saturating_mul(1_000) + metadata.ctime_nsec() / 1_000_000;
-            changed_ms = changed_ms.max(u64::try_from(ms).unwrap_or(0));
-            entries += 1;
-            ensure!(entries <= ENTRIES_MAX, "too many entries");
-            Ok(())
-        });
-        (entries > 1 || walked.is_err()).then(|| Self {
+        // A program can set the modification time of a file, but not the time of its inode's change.
+        let changed_ms = last_change_ms(&volume.path, |entry| (entry.ctime(), entry.ctime_nsec()))?;
+        Some(Self {
             name: volume.name.clone(),
             claim: volume.claim.clone(),
             is_image: false,
-            changed_ms: walked.map_or(UNKNOWN_MS, |()| changed_ms),
+            changed_ms,
         })
+    }
+}
+
+/// Returns the latest time of a tree's entries, or [`UNKNOWN_MS`]. Returns `None` for an empty directory.
+fn last_change_ms(root: &Path, time: fn(&Metadata) -> (i64, i64)) -> Option<u64> {
+    let mut entries = 0;
+    let mut changed_ms = 0;
+    let walked = tree::walk(root, &mut |_, metadata| {
+        let (seconds, nanoseconds) = time(metadata);
+        let ms = seconds.saturating_mul(1_000).saturating_add(nanoseconds / 1_000_000);
+        changed_ms = changed_ms.max(u64::try_from(ms).unwrap_or(0));
+        entries += 1;
+        ensure!(entries <= ENTRIES_MAX, "too many entries");
+        Ok(())
+    });
+    (entries > 1 || walked.is_err()).then(|| walked.map_or(UNKNOWN_MS, |()| changed_ms))
+}
+
+/// Returns the last modification of a file in a tree, or 0. A restore and a move preserve that time.
+pub(crate) fn modified_ms(root: &Path) -> u64 {
+    last_change_ms(root, |entry| (entry.mtime(), entry.mtime_nsec())).unwrap_or(0)
+}
+
+/// As [`modified_ms`], for the files in an unused image. The image's own time would count a mere unmount.
+pub(crate) fn image_modified_ms(image: &Path, fs_type: Option<&str>) -> u64 {
+    let written_ms = changed_ns(image).map_or(UNKNOWN_MS, |ns| ns / 1_000_000);
+    match fs_type.and_then(|fs_type| MountedImage::read_only(image, fs_type).ok()) {
+        Some(mounted) => modified_ms(&mounted.root()).min(written_ms),
+        None => written_ms,
     }
 }
 

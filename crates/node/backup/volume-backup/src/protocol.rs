@@ -54,6 +54,8 @@ pub(crate) enum Request {
     },
     /// Asks whether a session would wait for another one in this namespace.
     IsBusy(String),
+    /// Asks for the IDs of the backups that any member has found damaged.
+    Damaged,
 }
 
 /// The result of reading a repository back.
@@ -67,6 +69,9 @@ pub(crate) struct Findings {
     pub verified: Vec<(String, Verification)>,
     /// IDs of the backups that do not restore.
     pub damaged: Vec<String>,
+    /// The newest other backup of their volumes, by the name of the PersistentVolume.
+    #[serde(default)]
+    pub remaining: BTreeMap<String, LastBackup>,
 }
 
 /// The pre hooks have run, and `data` may be read.

@@ -5,14 +5,16 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use engenho_restic::{Error, Location, Repository};
+use foundation::disposal::Consent;
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::{self, Backup};
 use crate::config::{LOCK_WAIT, require_mounted};
+use crate::lineage::Catalog;
 use crate::restore::populate::{self, Target};
 use crate::transfer::{self, Transfer};
 use crate::verify::{self, Findings, ReadBack};
-use crate::{ClaimName, Keep, RepositoryConfig};
+use crate::{ClaimName, Keep, RepositoryConfig, retention};
 
 /// The keys of a Secret that become the child's environment: the access key, its secret, and an optional token.
 pub(crate) const S3_KEYS: [&str; 3] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
@@ -34,6 +36,9 @@ pub(crate) enum Work {
     Forget {
         claim: ClaimName,
         snapshot: String,
+        /// True if it may be the claim's last backup that restores.
+        #[serde(default, rename = "allowsLast", skip_serializing_if = "std::ops::Not::not")]
+        allows_last: bool,
     },
     /// Also creates the repository if it has no ID yet, and prunes it.
     Check {
@@ -211,14 +216,24 @@ impl Step {
                     &mut outcome,
                 )?;
             }
-            (Work::Forget { claim, snapshot }, _) => {
-                let backups = catalog::list(&repository)?;
-                let found = backups.iter().find(|backup| backup.id == *snapshot);
+            (
+                Work::Forget {
+                    claim,
+                    snapshot,
+                    allows_last,
+                },
+                _,
+            ) => {
+                let catalog = Catalog::read(&repository)?;
+                let found = catalog.backups.iter().find(|backup| backup.id == *snapshot);
                 ensure!(
                     found.is_none_or(|backup| backup.source.claim == *claim),
                     "backup {snapshot:.8} is not of the claim {claim}"
                 );
-                repository.forget(std::slice::from_ref(snapshot))?;
+                let ids = std::slice::from_ref(snapshot);
+                let consent = if *allows_last { Consent::Named } else { Consent::Implied };
+                retention::check_forget(&repository, &catalog, ids, consent, "set spec.allowLast")?;
+                repository.forget(ids)?;
             }
             (Work::Check { scope, .. }, _) => {
                 let findings = verify::read_back(&repository, scope)?;
@@ -230,14 +245,21 @@ impl Step {
             (Work::Prune, _) => prune(&repository, &mut outcome),
             (Work::Probe, _) => repository.probe()?,
             (Work::Restore { choice, .. }, None) => {
-                let backups = catalog::list(&repository)?;
+                let backups = Catalog::read(&repository)?;
                 let backup = choose(backups, &catalog::namespace_uids(&repository)?, &self.cluster, choice)?;
                 let caveat = catalog::caveats(&repository)?.remove(&backup.id);
                 outcome.warning = caveat.map(|caveat| format!("the backup {caveat}"));
                 outcome.backup = Some(backup);
             }
             (Work::Restore { target, .. }, Some(backup)) => {
-                outcome.image_bytes = populate::write(&repository, backup, target, &self.data_dir)?;
+                outcome.image_bytes = match populate::write(&repository, backup, target, &self.data_dir) {
+                    Err(error) if crate::restore::is_damage(&error) => bail!(
+                        "backup {:.8} is damaged, so nothing is restored: create the Restore again with the \
+                         snapshotId of another backup; {error:#}",
+                        backup.id
+                    ),
+                    written => written?,
+                };
                 outcome.backup = Some(backup.clone());
             }
         }
@@ -298,9 +320,10 @@ fn back_up(
     let mut warnings = Vec::from_iter(done.error.into_iter().chain(done.warnings));
     if let Some((name, keep)) = schedule {
         let expire = || {
-            let mut expired = catalog::expired_of(repository.list()?, &done.backup, keep, Some(name));
+            let mut expired = retention::expired(transfer, &done.backup, keep, Some(name))?;
             expired.truncate(EXPIRED_MAX);
-            repository.forget(&expired).map(|()| expired)
+            repository.forget(&expired)?;
+            anyhow::Ok(expired)
         };
         match expire() {
             Ok(expired) => outcome.forgotten = expired,
@@ -314,17 +337,18 @@ fn back_up(
 
 /// Returns the backup to restore. Those of other claims are not even named in an error.
 fn choose(
-    mut backups: Vec<Backup>,
+    mut catalog: Catalog,
     namespace_uids: &BTreeMap<String, String>,
     cluster: &str,
     choice: &Choice,
 ) -> Result<Backup> {
     let claim = &choice.source;
     let id = choice.snapshot.as_deref();
+    let backups = &mut catalog.backups;
     backups.retain(|backup| backup.source.claim == *claim);
     let of_all_clusters = backups.len();
     backups.retain(|backup| choice.allows_other_clusters || backup.source.cluster == cluster);
-    if backups.is_empty() {
+    if backups.is_empty() && catalog.unlabelled.is_empty() {
         ensure!(
             of_all_clusters == 0,
             "only other clusters have backups of {claim}: set allowOtherClusters in the BackupRepository"
@@ -337,7 +361,10 @@ fn choose(
             .iter()
             .any(|backup| is_wanted(backup) && backup.source.cluster == cluster);
         backups.retain(|backup| {
-            backup.source.cluster != cluster || namespace.owns(backup, namespace_uids.get(&backup.id))
+            // A damaged backup has no readable UID, and must still keep an older one from passing for the newest.
+            backup.source.cluster != cluster
+                || backup.is_damaged
+                || namespace.owns(backup, namespace_uids.get(&backup.id))
         });
         // An older backup of another cluster must not take the place of those that are withheld.
         ensure!(
@@ -350,7 +377,7 @@ fn choose(
             claim.namespace
         );
     }
-    let chosen = catalog::choose(&backups, cluster, claim, id);
+    let chosen = catalog.choose(cluster, claim, &[], id);
     let chosen = chosen.map_err(|error| anyhow::Error::msg(error.to_string().replace("--backup", "spec.snapshotId")));
     chosen.cloned()
 }
@@ -358,6 +385,13 @@ fn choose(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn catalog_of(backups: &[Backup]) -> Catalog {
+        Catalog {
+            backups: backups.to_vec(),
+            ..Catalog::default()
+        }
+    }
 
     #[test]
     fn restore_sees_only_the_backups_of_its_claim_and_cluster() {
@@ -369,9 +403,7 @@ mod tests {
                 cluster: cluster.to_owned(),
                 ..catalog::tests::source()
             },
-            scheduled: false,
-            bytes: 1,
-            unknown_format: None,
+            ..crate::catalog::tests::backup()
         };
         let all = [
             backup("1", "shop/data", "c"),
@@ -391,7 +423,7 @@ mod tests {
                 allows_other_clusters,
                 namespace: None,
             };
-            match choose(all.to_vec(), &BTreeMap::new(), cluster, &choice) {
+            match choose(catalog_of(&all), &BTreeMap::new(), cluster, &choice) {
                 Ok(chosen) => assert_eq!(Some(chosen.id.as_str()), expected),
                 Err(error) => assert!(expected.is_none() && !error.to_string().contains("bank"), "{error}"),
             }
@@ -404,9 +436,7 @@ mod tests {
             id: id.to_owned(),
             time_ms,
             source: catalog::tests::source(),
-            scheduled: false,
-            bytes: 1,
-            unknown_format: None,
+            ..crate::catalog::tests::backup()
         };
         // The clock of the node that made the third was ahead.
         let all = [backup("1", 5), backup("2", 15), backup("3", 25)];
@@ -428,7 +458,7 @@ mod tests {
                     created_ms,
                 }),
             };
-            match choose(all.to_vec(), &uids, "c", &choice) {
+            match choose(catalog_of(&all), &uids, "c", &choice) {
                 Ok(chosen) => assert_eq!(Some(chosen.id.as_str()), expected),
                 Err(error) => assert!(
                     expected.is_none() && error.to_string().contains("add shop to spec.allowRecreatedNamespaces"),

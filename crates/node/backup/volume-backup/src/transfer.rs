@@ -1,5 +1,6 @@
 //! The client of a backup session, which copies the volume to the repository. Everything here blocks.
 
+use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -17,6 +18,7 @@ use serde::de::DeserializeOwned;
 
 use crate::catalog::{self, BLOCK_FILE, Backup, WITH_WRITER, WITHOUT_HOOKS};
 use crate::identity::Expected;
+use crate::lineage::Catalog;
 use crate::mount::MountedImage;
 use crate::protocol::{
     self, Data, Grant, LINE_BYTES_MAX, Outcome, Request, SNAPSHOT_LOST, SOCKET_NAME, UNDECODABLE, Verdict,
@@ -51,7 +53,7 @@ pub(crate) enum Mandate {
 
 /// Backs up the claims of the member in a data directory.
 pub struct Transfer<'a> {
-    data_dir: &'a Path,
+    pub(crate) data_dir: &'a Path,
     config: &'a RepositoryConfig,
     pub(crate) repository: Repository,
     warning: Option<String>,
@@ -134,7 +136,7 @@ impl<'a> Transfer<'a> {
 
     /// Backs up one claim between its hooks.
     pub fn back_up(&self, claim: &ClaimName, is_scheduled: bool) -> Result<Completed> {
-        let earlier = catalog::list(&self.repository)?;
+        let earlier = Catalog::read(&self.repository)?;
         let mut member = connect(self.data_dir)?;
         let grant: Grant = exchange(
             &mut member,
@@ -162,6 +164,12 @@ impl<'a> Transfer<'a> {
             }
             copied => copied?,
         };
+        // Without its label, damage to the backup only makes restores more cautious.
+        if verdict.is_ok()
+            && let Err(error) = self.repository.label(&backup.id)
+        {
+            tracing::warn!(%error, "failed to label a volume backup");
+        }
         match verdict {
             Ok(verdict) => Ok(Completed {
                 backup,
@@ -182,7 +190,7 @@ impl<'a> Transfer<'a> {
     fn copy(
         &self,
         grant: &Grant,
-        earlier: &[Backup],
+        earlier: &Catalog,
         is_scheduled: bool,
         is_cancelled: Arc<AtomicBool>,
     ) -> Result<(Backup, Vec<String>)> {
@@ -195,6 +203,8 @@ impl<'a> Transfer<'a> {
             parent: None,
             is_cancelled,
         };
+        let version = earlier.next_version(&source.claim, now_ms());
+        request.tags.push(format!("{}{version}", catalog::VERSION));
         request.tags.extend(self.object_tags.iter().flatten().cloned());
         request.tags.extend(grant.lacks_hooks.then(|| WITHOUT_HOOKS.to_owned()));
         request.tags.extend(grant.has_writer.then(|| WITH_WRITER.to_owned()));
@@ -208,7 +218,10 @@ impl<'a> Transfer<'a> {
                         "the repository is inside the volume: choose another directory"
                     );
                 }
-                let parent = earlier.iter().rfind(|backup| backup.source.is_same_series(source));
+                let parent = earlier
+                    .backups
+                    .iter()
+                    .rfind(|backup| !backup.is_damaged && backup.source.is_same_series(source));
                 request.parent = parent.map(|backup| backup.id.clone());
                 self.repository.backup(directory, &request)?
             }
@@ -271,14 +284,27 @@ pub fn scheduled_repository(data_dir: &Path) -> Result<Option<RepositoryConfig>>
     ask(data_dir, &Request::Repository)
 }
 
-/// Tells the member that those of `backups` with these IDs were deleted. Returns its name, or `None` if it does not answer.
-pub fn report_forgotten(data_dir: &Path, backups: &[Backup], ids: &[String]) -> Option<String> {
-    let (deleted, mut kept): (Vec<_>, Vec<_>) = backups.iter().partition(|backup| ids.contains(&backup.id));
-    kept.retain(|backup| deleted.iter().any(|other| other.source.is_same_series(&backup.source)));
-    kept.sort_by_key(|backup| backup.time_ms);
+/// Tells the member that the backups with these IDs were deleted. Returns its name, or `None` if it does not answer.
+pub fn report_forgotten(data_dir: &Path, catalog: &Catalog, ids: &[String]) -> Option<String> {
+    let request = Request::Forgotten {
+        ids: ids.to_vec(),
+        remaining: remaining(catalog, ids, &known_damage(data_dir)),
+    };
+    ask_briefly(data_dir, &request).ok()
+}
+
+/// Returns the newest backup that is left of each volume with one of `ids`, by the name of the PersistentVolume.
+pub(crate) fn remaining(catalog: &Catalog, ids: &[String], damaged: &[String]) -> BTreeMap<String, LastBackup> {
+    let (lost, mut kept): (Vec<_>, Vec<_>) = catalog.backups.iter().partition(|backup| ids.contains(&backup.id));
+    kept.retain(|backup| !backup.is_damaged && !damaged.contains(&backup.id));
+    kept.retain(|backup| lost.iter().any(|other| other.source.is_same_series(&backup.source)));
     let by_volume = |backup: &Backup| (backup.source.volume.clone(), record_of(backup, Duration::ZERO));
-    let (ids, remaining) = (ids.to_vec(), kept.into_iter().map(by_volume).collect());
-    ask_briefly(data_dir, &Request::Forgotten { ids, remaining }).ok()
+    kept.into_iter().map(by_volume).collect()
+}
+
+/// Returns the IDs of the backups that the members have found damaged, or none if this one does not answer.
+pub(crate) fn known_damage(data_dir: &Path) -> Vec<String> {
+    ask_briefly(data_dir, &Request::Damaged).unwrap_or_default()
 }
 
 fn record_of(backup: &Backup, duration: Duration) -> LastBackup {

@@ -11,7 +11,8 @@ use engenho_restic::{CheckOptions, CheckReport, Error, RepairReport, Repository}
 use foundation::ordered::Order;
 use serde::{Deserialize, Serialize};
 
-use crate::catalog::{self, Backup};
+use crate::catalog::Backup;
+use crate::lineage::Catalog;
 use crate::protocol::{self, Request};
 use crate::{ClaimName, RepositoryConfig, now_ms, transfer};
 
@@ -115,7 +116,8 @@ pub fn check(data_dir: &Path, config: &RepositoryConfig, read_data: ReadData, ma
     let repository = config.open()?;
     let options = CheckOptions::new(read_data);
     // A backup that arrives during the check may not be covered by it.
-    let backups = catalog::list_reporting(&repository, |_| ())?;
+    let catalog = Catalog::read(&repository)?;
+    let backups = &catalog.backups;
     let mut report = repository.check(&options)?;
     let mut repair = None;
     if may_repair {
@@ -124,10 +126,16 @@ pub fn check(data_dir: &Path, config: &RepositoryConfig, read_data: ReadData, ma
     if repair.is_some() {
         report = repository.check(&options)?;
     }
+    let missing = backups
+        .iter()
+        .filter(|backup| backup.is_damaged)
+        .map(|backup| backup.id.clone());
+    let missing = Vec::from_iter(missing.filter(|id| !report.damaged_snapshots.contains(id)));
+    report.damaged_snapshots.extend(missing);
     let is_damaged = |backup: &&Backup| report.damaged_snapshots.contains(&backup.id);
     let mut newest = BTreeMap::new();
     if read_data == ReadData::All {
-        for backup in &backups {
+        for backup in backups {
             newest.insert((&backup.source.cluster, &backup.source.claim), backup);
         }
     }
@@ -138,6 +146,7 @@ pub fn check(data_dir: &Path, config: &RepositoryConfig, read_data: ReadData, ma
         is_intact: Some(report.is_intact()).filter(|is_intact| !is_intact || read_data == ReadData::All),
         verified: verified.take(FINDINGS_MAX).map(proof).collect(),
         damaged: report.damaged_snapshots.iter().take(FINDINGS_MAX).cloned().collect(),
+        remaining: transfer::remaining(&catalog, &report.damaged_snapshots, &transfer::known_damage(data_dir)),
     };
     Ok(Checked {
         repository: repository.id().to_owned(),
@@ -219,7 +228,7 @@ pub(crate) fn read_back(repository: &Repository, scope: &ReadBack) -> Result<Fin
     {
         match repository.verify(id) {
             Ok(_) => findings.verified.push(id.clone()),
-            Err(Error::Format(_) | Error::LostPack { .. }) => drop(damaged.insert(id.clone())),
+            Err(error) if error.is_damage() => drop(damaged.insert(id.clone())),
             // A retention has deleted it meanwhile.
             Err(Error::NoSnapshot { .. }) => {}
             Err(error) => return Err(error.into()),
@@ -282,35 +291,29 @@ pub struct Rehearsed {
 }
 
 /// Reads, decrypts and verifies everything that a restore of `claim` would, and writes nothing. The backup is chosen as
-/// by [`catalog::choose`]. `warn` is told of backups that cannot be listed.
+/// by [`Catalog::choose`].
 pub fn rehearse(
     data_dir: &Path,
     config: &RepositoryConfig,
     cluster: &str,
     claim: &ClaimName,
     id: Option<&str>,
-    warn: impl Fn(&str),
 ) -> Result<Rehearsed> {
     let repository = config.open()?;
-    let backups = catalog::list_reporting(&repository, warn)?;
-    let backup = catalog::choose(&backups, cluster, claim, id)?;
+    let catalog = Catalog::read(&repository)?;
+    report_damage(data_dir, config, &catalog, catalog.damaged());
+    let backup = catalog.choose(cluster, claim, &[], id)?;
     let started = Instant::now();
-    let mut findings = protocol::Findings {
-        location: config.address(),
-        ..protocol::Findings::default()
-    };
     let totals = match repository.verify(&backup.id) {
-        Ok(totals) => totals,
-        Err(error) => {
-            if matches!(error, Error::Format(_) | Error::LostPack { .. }) {
-                (findings.is_intact, findings.damaged) = (Some(false), vec![backup.id.clone()]);
-                record(data_dir, findings);
-            }
-            anyhow::bail!("backup {:.8} of {claim} does not restore: {error}", backup.id);
-        }
+        Err(error) if error.is_damage() => return Err(damage_of(data_dir, config, &catalog, backup, &error)),
+        totals => totals?,
     };
     let duration_ms = started.elapsed().as_millis() as u64;
-    findings.verified.push(proof(backup));
+    let findings = protocol::Findings {
+        location: config.address(),
+        verified: vec![proof(backup)],
+        ..protocol::Findings::default()
+    };
     Ok(Rehearsed {
         backup: backup.clone(),
         files: totals.files,
@@ -319,6 +322,39 @@ pub fn rehearse(
         duration_ms,
         recorded: record(data_dir, findings),
     })
+}
+
+/// Tells the member in `data_dir` that these backups do not restore, so that its status stops counting them.
+pub fn report_damage(data_dir: &Path, config: &RepositoryConfig, catalog: &Catalog, mut damaged: Vec<String>) {
+    if damaged.is_empty() {
+        return;
+    }
+    damaged.truncate(FINDINGS_MAX);
+    let findings = protocol::Findings {
+        location: config.address(),
+        is_intact: Some(false),
+        remaining: transfer::remaining(catalog, &damaged, &transfer::known_damage(data_dir)),
+        damaged,
+        ..protocol::Findings::default()
+    };
+    record(data_dir, findings);
+}
+
+/// Reports a backup whose data could not be read, and returns the error that names the other choices.
+pub fn damage_of(
+    data_dir: &Path,
+    config: &RepositoryConfig,
+    catalog: &Catalog,
+    backup: &Backup,
+    cause: &dyn std::fmt::Display,
+) -> anyhow::Error {
+    report_damage(data_dir, config, catalog, vec![backup.id.clone()]);
+    let claim = &backup.source.claim;
+    let choices = catalog.choices(claim, &backup.id);
+    anyhow::anyhow!(
+        "backup {:.8} of {claim} is damaged, and does not restore: {choices} ({cause})",
+        backup.id
+    )
 }
 
 fn proof(backup: &Backup) -> (String, crate::Verification) {
@@ -348,7 +384,7 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let at = |name: &str| home.path().join(name);
         let config = crate::config::tests::config_in(&home, "secret");
-        let source = catalog::tests::source();
+        let source = crate::catalog::tests::source();
         fs::create_dir(at("in")).unwrap();
         fs::write(at("in/file"), Vec::from_iter((0..1 << 16).map(|_| fastrand::u8(..)))).unwrap();
         let request = BackupRequest {
@@ -361,7 +397,7 @@ mod tests {
             .unwrap()
             .backup(&at("in"), &request)
             .unwrap();
-        let rehearsal = || rehearse(home.path(), &config, "c", &source.claim, None, |_| ());
+        let rehearsal = || rehearse(home.path(), &config, "c", &source.claim, None);
         let done = rehearsal().unwrap();
         assert_eq!((done.files, done.bytes, done.recorded), (1, 1 << 16, false));
 

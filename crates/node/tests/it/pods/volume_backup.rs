@@ -269,6 +269,13 @@ async fn overwrite(world: &World) -> anyhow::Result<()> {
         "restore default/data --kubeconfig {}",
         world.cluster.members[1].kubeconfig().display()
     );
+    let listed = volume(world, "n2", "backups default/data -o json")
+        .await?
+        .ok()?
+        .parse::<Value>()?;
+    let id = listed["backups"][0]["id"].as_str().unwrap_or_default();
+    let unnamed = format!("{line} --yes");
+    let line = format!("{line} --backup {id}");
     let forced = format!("{line} --yes");
     shell(world, "echo newer >/data/file").await?;
     let refusal = volume(world, "n2", &forced).await?.refused(4)?;
@@ -284,9 +291,10 @@ async fn overwrite(world: &World) -> anyhow::Result<()> {
         Ok(())
     })
     .await?;
-    let restored = volume(world, "n2", &forced).await?;
-    ensure!(restored.stderr.contains("in another repository"), "{}", restored.stderr);
-    restored.ok()?;
+    let refusal = volume(world, "n2", &unnamed).await?.refused(1)?;
+    ensure!(refusal.contains("in another repository"), "{refusal}");
+    let restored = volume(world, "n2", &forced).await?.ok()?;
+    ensure!(restored.contains("`engenho volume undelete "), "{restored}");
     scale(world, 1).await?;
     expect_restored(world).await
 }
@@ -416,6 +424,9 @@ async fn forget_elsewhere(world: &mut World) -> anyhow::Result<()> {
     );
     forgotten.ok()?;
     until_last(&earlier).await?;
+    let line = format!("volume forget {earlier} --yes --repository {other}");
+    let refusal = engenho(world, "n1", &line).await?.refused(4)?;
+    ensure!(refusal.contains("--allow-last"), "{refusal}");
 
     let refusal = member
         .cli(&["volume", "restore", "default/data", "--yes"])

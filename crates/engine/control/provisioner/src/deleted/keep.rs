@@ -5,8 +5,11 @@ use std::sync::Arc;
 
 use engenho_controller_runtime::{ControlError, Kind, controller_of, times};
 use engenho_volume_api::local_path::shared_node;
-use engenho_volume_api::{ClaimRef, DeletedClaim, TOPOLOGY_KEY, handle_of};
-use engenho_volumes::storage::{PROVISIONED_BY, annotation, claim_ref, name, uid, volume_class, volume_name};
+use engenho_volume_api::{ClaimRef, DeletedClaim, REPLACED_DATA, TOPOLOGY_KEY, handle_of};
+use engenho_volumes::storage::{
+    PROVISIONED_BY, annotate, annotation, claim_ref, name, remove_annotation, uid, volume_class, volume_name,
+};
+use foundation::disposal;
 use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use parking_lot::Mutex;
@@ -20,7 +23,7 @@ use crate::install::NAMESPACE;
 /// time, so that no order of deletions loses the data.
 pub(crate) const MARK: &str = "engenho.io/local-path-kept";
 /// Annotation of a PersistentVolume whose data a revert or an undeletion replaces. Its DeletedClaim is protected.
-pub(crate) const PROTECT: &str = "storage.engenho.io/protect-kept-data";
+pub(crate) const PROTECT: &str = DeletedClaim::REPLACED_ANNOTATION;
 const LOCAL_PATH: &str = "engenho.io/local-path";
 /// Maximum number of deleted claims that are remembered.
 const RECENT_MAX: usize = 512;
@@ -179,6 +182,21 @@ fn template(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaim>) ->
     annotations.retain(|key, _| !BINDING_PREFIXES.iter().any(|prefix| key.starts_with(prefix)));
     let labels = claim.metadata.labels.clone().unwrap_or_default();
     json!({"metadata": {"labels": labels, "annotations": annotations}, "spec": claim.spec})
+}
+
+/// Keeps the data that a restore has replaced with that of `successor`, and then removes the request.
+pub(crate) async fn keep_replaced(cluster: &Cluster, successor: &PersistentVolume) -> Result<(), ControlError> {
+    let request = annotation(&successor.metadata, REPLACED_DATA).unwrap_or_default();
+    // Data that a damaged request names stays as an orphan.
+    let saved = PersistentVolume::from_json(request.as_bytes()).ok();
+    if let Some(mut saved) = saved.filter(|saved| handle_of(saved).or(directory_of(saved)).is_some()) {
+        annotate(&mut saved.metadata, PROTECT, "true");
+        let period_ms = configured_period_ms(cluster, &saved).max(disposal::KEEP.as_millis() as u64);
+        keep(cluster, &saved, period_ms).await?;
+    }
+    let mut next = successor.clone();
+    remove_annotation(&mut next.metadata, REPLACED_DATA);
+    cluster.objects.replace(&next).await.map(drop)
 }
 
 /// Creates the DeletedClaim for the data of a PersistentVolume, unless it exists.

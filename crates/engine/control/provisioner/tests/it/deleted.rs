@@ -412,3 +412,23 @@ async fn shared_directory_is_kept_by_the_node_in_charge() {
     let bound = cluster.bound(CLAIMS, "c").await;
     assert_eq!(bound["spec"]["hostPath"]["path"], "/nas/pvc-1");
 }
+
+#[tokio::test(start_paused = true)]
+async fn data_that_a_restore_has_replaced_is_protected_for_a_day() {
+    let cluster = Cluster::keeping().await;
+    let name = cluster.claim("c", "sized", json!({})).await.unwrap();
+    let mut former = cluster.bound(CLAIMS, "c").await;
+    former["spec"]["csi"].take();
+    former["spec"]["hostPath"] = json!({"path": "/v/pvc-former"});
+    former["metadata"] = json!({"name": "pvc-former", "annotations": {
+        "pv.kubernetes.io/provisioned-by": "engenho.io/local-path", DeletedClaim::PERIOD_ANNOTATION: "1h",
+    }});
+    let request = json!({"metadata": {"annotations": {engenho_volume_api::REPLACED_DATA: former.to_string()}}});
+    cluster.patch(PVS, &name, request).await;
+    cluster.run().await;
+    cluster.pass(23 * 3600).await;
+    let kept = cluster.deleted().await.remove(0);
+    assert_eq!((kept.name(), kept.title().as_str()), ("pvc-former", "default/c"));
+    assert!(kept.spec.protected && kept.was_replaced() && !kept.is_erasing());
+    assert!(!cluster.get(PVS, &name).await.to_string().contains("pvc-former"));
+}

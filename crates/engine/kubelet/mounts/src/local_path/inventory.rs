@@ -13,6 +13,7 @@ use super::records::{Record, Records, discover, is_absent};
 use super::set_up::LocalPath;
 use super::staging::work_dir;
 use super::users::{container_of, find_process};
+use crate::bindings::{History, Hold};
 use crate::layout::{Layout, is_component};
 use crate::tree::{remove_tree, usage_of};
 use crate::{VolumeError, mountinfo};
@@ -65,7 +66,7 @@ impl LocalVolume {
 #[derive(Debug, Clone)]
 pub struct Inventory {
     layout: Layout,
-    pub(super) live: Records,
+    pub(crate) live: Records,
     saved: Records,
 }
 
@@ -88,6 +89,14 @@ impl Inventory {
         known
             .chain(found.map(|(name, record)| LocalVolume::new(name, record, false)))
             .collect()
+    }
+
+    /// Returns the reason that a PV of any built-in provisioner must not be used, if its claim has had newer data.
+    ///
+    /// # Errors
+    /// The node's history of bindings cannot be read.
+    pub fn hold_of(&self, volume: &PersistentVolume) -> Result<Option<Hold>, VolumeError> {
+        Ok(History::read(&self.live)?.hold_of(volume))
     }
 
     /// Returns a volume that has a record.
@@ -234,6 +243,7 @@ pub fn used_bytes(path: &Path) -> Result<u64, VolumeError> {
 }
 
 fn move_records(from: &Records, to: &Records) -> Result<(), VolumeError> {
+    History::relocate(from, to)?;
     from.all().iter().try_for_each(|(name, record)| {
         to.save(name, record)?;
         from.remove(name)

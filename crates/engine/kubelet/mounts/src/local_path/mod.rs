@@ -13,8 +13,8 @@ mod users;
 pub(crate) use inventory::remove_data;
 pub use inventory::{Inventory, LocalVolume, VolumeState, used_bytes};
 pub use lock::VolumeLock;
-pub(crate) use relocate::moved_to;
 pub use relocate::{MOVED_TO, is_on, recreate_volume, saved_volume};
+pub(crate) use relocate::{hostnames, moved_to};
 pub use restore::{PROVISIONERS, Placement, Restore, Restorer, Target};
 pub use users::{container_mounts, container_of};
 

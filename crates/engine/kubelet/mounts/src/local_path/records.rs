@@ -75,6 +75,11 @@ impl Records {
         self.dir.join(format!("{name}.moving"))
     }
 
+    /// Returns the file of [`crate::bindings`].
+    pub fn history_file(&self) -> PathBuf {
+        self.dir.join("bindings.history")
+    }
+
     pub fn hold_file(&self, name: &str) -> PathBuf {
         self.dir.join(format!("{name}.hold"))
     }

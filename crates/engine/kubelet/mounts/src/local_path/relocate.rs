@@ -38,7 +38,7 @@ pub(crate) fn moved_to(volume: &PersistentVolume) -> Option<&String> {
 }
 
 /// Returns the host names in a PV's node affinity.
-pub(super) fn hostnames(volume: &PersistentVolume) -> Vec<&String> {
+pub(crate) fn hostnames(volume: &PersistentVolume) -> Vec<&String> {
     let required = volume
         .spec
         .iter()

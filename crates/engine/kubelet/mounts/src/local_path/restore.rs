@@ -17,7 +17,7 @@ use super::relocate::{HOSTNAME, hostnames, is_on, recreate_volume, saved_volume,
 use super::set_up::{CREATED, DIRECTORY, LocalPath, PENDING};
 use super::shared::{self, SHARED_NODE, is_shared};
 use super::staging::{Staging, has_data};
-use super::{Inventory, VolumeLock, directory_of};
+use super::{ADOPTED, Inventory, KEPT, VolumeLock, directory_of};
 use crate::VolumeError;
 use crate::api::with_timeout;
 use crate::blocking::blocking;
@@ -27,6 +27,7 @@ use crate::layout::is_component;
 /// The provisioners of the StorageClasses whose claims can be restored.
 pub const PROVISIONERS: [&str; 2] = ["engenho.io/local-path", "rancher.io/local-path"];
 const MICROK8S: &str = "microk8s.io/hostpath";
+const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 const PROVISIONING_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -311,9 +312,12 @@ impl Restore {
 
     /// Moves the staged data into place, and the PersistentVolume to this node if its own is gone.
     ///
+    /// Replaced data is never deleted. It becomes an orphan beside the volume, and this returns a PersistentVolume for
+    /// it, which does not exist in the API.
+    ///
     /// # Errors
     /// A condition of [`Restorer::begin`] no longer holds, or a request or system call failed.
-    pub async fn commit(self) -> Result<(), VolumeError> {
+    pub async fn commit(self) -> Result<Option<Box<PersistentVolume>>, VolumeError> {
         let Self {
             restorer,
             namespace,
@@ -332,9 +336,9 @@ impl Restore {
         // An existing directory is replaced before the PV points to it. A missing one is created last, so that a restore
         // that was interrupted before then finds no data in its way.
         let first = staging.clone();
-        let is_swapped = blocking(move || match is_absent(&first.path) {
-            true => Ok(false),
-            false => first.swap().map(|()| true),
+        let swapped = blocking(move || match is_absent(&first.path) {
+            true => Ok(None),
+            false => first.swap().map(Some),
         })
         .await?;
         if is_here {
@@ -342,7 +346,7 @@ impl Restore {
             if is_shared(&volume) {
                 mark["metadata"]["annotations"][SHARED_NODE] = restorer.node_name.as_str().into();
             }
-            with_timeout(restorer.volumes().patch(&name, Patch::Merge(&mark))).await?;
+            *volume = with_timeout(restorer.volumes().patch(&name, Patch::Merge(&mark))).await?;
         } else {
             let labels = with_timeout(restorer.nodes().get(&restorer.node_name))
                 .await?
@@ -362,13 +366,34 @@ impl Restore {
             volume = new;
         }
         blocking(move || {
-            if !is_swapped {
-                staging.swap()?;
-            }
+            let replaced = match swapped {
+                Some(replaced) => replaced,
+                None => staging.swap()?,
+            };
             LocalPath::new(path, &volume, &Pod::default()).set_up(&name, &records)?;
             records.end_restore(&name);
-            Ok(())
+            let kept = replaced.map(|path| kept_volume(&volume, &path));
+            if let Some(kept) = &kept {
+                restorer.inventory.register(kept)?;
+            }
+            Ok(kept)
         })
         .await
     }
+}
+
+/// Returns the PV of the former data of `volume`, which is now in `path`.
+fn kept_volume(volume: &PersistentVolume, path: &Path) -> Box<PersistentVolume> {
+    let mut kept = Box::new(volume.clone());
+    kept.metadata.name = path.file_name().map(|name| name.to_string_lossy().into_owned());
+    let annotations = kept.metadata.annotations.get_or_insert_default();
+    annotations.remove(ADOPTED);
+    annotations.insert(PROVISIONED_BY.into(), PROVISIONERS[0].into());
+    annotations.insert(KEPT.into(), "true".into());
+    let spec = kept.spec.get_or_insert_default();
+    let local = spec.local.iter_mut().map(|local| &mut local.path);
+    for text in local.chain(spec.host_path.iter_mut().map(|host| &mut host.path)) {
+        *text = path.to_string_lossy().into_owned();
+    }
+    kept
 }

@@ -1,11 +1,13 @@
-//! The staging directory of a restore, and its atomic swap with the volume's directory.
+//! The staging directory of a restore, and its swap with the volume's directory, whose data is kept.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
-use rustix::fs::{CWD, RenameFlags, renameat_with, syncfs};
-use rustix::io::Errno;
+use data_encoding::HEXLOWER;
+use rustix::fs::syncfs;
+use sha2::{Digest, Sha256};
 
 use super::records::is_absent;
 use super::set_up::require_mounted;
@@ -14,7 +16,7 @@ use crate::mounting::{OPEN_TO_ALL, make_dir};
 use crate::tree::remove_tree;
 use crate::{VolumeError, mountinfo};
 
-/// Returns the directory next to a volume that holds the staged data, and the replaced data after the swap.
+/// Returns the directory next to a volume that holds the staged data.
 pub(super) fn work_dir(name: &str, path: &Path) -> PathBuf {
     path.with_file_name(format!(".{name}.restore"))
 }
@@ -25,6 +27,20 @@ pub(super) fn has_data(path: &Path) -> Result<bool, VolumeError> {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
         entries => Ok(entries.map_err(VolumeError::io("read", path))?.next().is_some()),
     }
+}
+
+/// Returns a new name of the provisioner's form, so that the directory is found as an orphan even without a record.
+fn kept_name(volume: &str) -> String {
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    let id = HEXLOWER.encode(&Sha256::digest(format!("{volume} {}", now.as_nanos())));
+    format!(
+        "pvc-{}-{}-{}-{}-{}",
+        &id[..8],
+        &id[8..12],
+        &id[12..16],
+        &id[16..20],
+        &id[20..32]
+    )
 }
 
 /// A locked volume with a staging directory, which is removed on drop.
@@ -85,32 +101,25 @@ impl Staging {
         Ok(())
     }
 
-    /// Syncs the staged data and makes it the volume's directory.
-    pub fn swap(&self) -> Result<(), VolumeError> {
+    /// Syncs the staged data and makes it the volume's directory. Returns the new place of the data that it replaces.
+    pub fn swap(&self) -> Result<Option<PathBuf>, VolumeError> {
         let data = File::open(&self.data).map_err(VolumeError::io("open", &self.data))?;
         syncfs(&data).map_err(VolumeError::os("sync", &self.data))?;
         self.check()?;
         // rename(2) replaces only an empty directory.
         let rename =
             |from: &Path, to: &Path| foundation::file::rename(from, to).map_err(VolumeError::io("replace", to));
-        if !self.replace || is_absent(&self.path) {
-            return rename(&self.data, &self.path);
+        if !self.replace || !has_data(&self.path)? {
+            return rename(&self.data, &self.path).map(|()| None);
         }
-        match renameat_with(CWD, &self.data, CWD, &self.path, RenameFlags::EXCHANGE) {
-            // NFS cannot exchange. After a crash between these renames, pods wait and the old data is kept.
-            Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => {
-                let aside = self.path.with_file_name(format!("{}.replaced", self.name));
-                remove_tree(&aside)?;
-                rename(&self.path, &aside)?;
-                rename(&self.data, &self.path)?;
-                rename(&aside, &self.data)
-            }
-            exchanged => {
-                exchanged.map_err(VolumeError::os("replace", &self.path))?;
-                let parent = self.path.parent().unwrap_or(&self.path);
-                foundation::file::sync_directory(parent).map_err(VolumeError::io("sync", parent))
-            }
+        // After a crash between these renames, pods wait and the former data is an orphan.
+        let kept = self.path.with_file_name(kept_name(&self.name));
+        rename(&self.path, &kept)?;
+        if let Err(error) = rename(&self.data, &self.path) {
+            rename(&kept, &self.path)?;
+            return Err(error);
         }
+        Ok(Some(kept))
     }
 }
 

@@ -265,9 +265,12 @@ fn restore_replaces_data_only_if_told_and_unused() {
         world.volumes.set_up(&pod).await.expect_err("it is locked");
         fs::write(restore.staging().join("file"), "restored").unwrap();
         assert_eq!(fs::read_to_string(&file).unwrap(), "data");
-        restore.commit().await.unwrap();
+        let kept = restore.commit().await.unwrap().unwrap();
         assert_eq!(fs::read_to_string(&file).unwrap(), "restored");
-        assert_eq!(fs::read_dir(world.path("volumes")).unwrap().count(), 1);
+        let kept = world.inventory().recorded(&kept.metadata.name.unwrap()).unwrap();
+        assert_eq!(fs::read_to_string(kept.path.join("file")).unwrap(), "data");
+        assert_eq!(kept.claim.as_deref(), Some("ns/c51"));
+        assert_eq!(fs::read_dir(world.path("volumes")).unwrap().count(), 2);
         world.volumes.set_up(&pod).await.unwrap();
         world.end().await;
     });

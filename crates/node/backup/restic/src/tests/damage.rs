@@ -3,7 +3,7 @@
 use rustic_core::repofile::BlobType;
 
 use super::*;
-use crate::{CheckOptions, CheckReport, ReadData};
+use crate::{CheckOptions, CheckReport, ReadData, Unreadable};
 
 impl Fixture {
     pub(super) fn check(&self, share: ReadData) -> CheckReport {
@@ -157,7 +157,8 @@ fn damaged_or_lost_index_is_rebuilt_from_the_packs() {
         fixture.edit(name, |content| content[20] ^= 1);
     }
     assert_eq!(fixture.check(ReadData::None).damaged_files, names);
-    assert_eq!(fixture.repository.list_damaged().unwrap(), [snapshot.id.as_str()]);
+    let unreadable = fixture.repository.list_with_unreadable().unwrap().1;
+    assert_eq!(unreadable, [Unreadable::Unlabelled(snapshot.id.clone())]);
     assert!(matches!(fixture.repository.prune(), Err(Error::Format(_))));
     fixture.repository.forget(&[snapshot.id]).unwrap();
     fixture.repository.prune().unwrap();
@@ -169,4 +170,43 @@ fn damaged_or_lost_index_is_rebuilt_from_the_packs() {
     ));
     let checked = fixture.repository.check(&CheckOptions::default());
     assert!(matches!(checked, Err(Error::NoRepository { .. })));
+}
+
+#[test]
+fn label_describes_a_damaged_or_missing_snapshot_until_it_is_forgotten_or_pruned() {
+    let fixture = Fixture::new();
+    let repository = &fixture.repository;
+    let unreadable = || repository.list_with_unreadable().unwrap().1;
+    let [damaged, missing] = [0, 1].map(|number| {
+        fixture.add_files(number..number + 1, 100);
+        let snapshot = fixture.backup(None).unwrap();
+        repository.label(&snapshot.id).unwrap();
+        snapshot
+    });
+    assert_eq!(unreadable(), []);
+    fixture.assert_restic_accepts();
+
+    fixture.edit(&format!("snapshots/{}", damaged.id), |content| content[20] ^= 1);
+    repository.storage.remove(&format!("snapshots/{}", missing.id)).unwrap();
+    let missing = Unreadable::Missing(missing);
+    assert_eq!(unreadable(), [Unreadable::Damaged(damaged.clone()), missing.clone()]);
+    repository.forget(&[damaged.id]).unwrap();
+    assert_eq!(unreadable(), [missing]);
+    repository.prune().unwrap();
+    assert_eq!(unreadable(), []);
+}
+
+#[test]
+fn snapshot_that_lacks_a_pack_replaces_no_other() {
+    let fixture = Fixture::new();
+    let repository = &fixture.repository;
+    let ids = [(0, 1_000), (1, 100_000)].map(|(number, bytes)| {
+        fixture.add_files(number..number + 1, bytes);
+        fixture.backup(None).unwrap().id
+    });
+    assert!(repository.can_replace(&ids[1], &ids[..1]).unwrap());
+    repository.storage.remove(&fixture.pack(BlobType::Data)).unwrap();
+    assert_eq!(Vec::from_iter(repository.damaged_among(&ids).unwrap()), ids[1..]);
+    assert!(!repository.can_replace(&ids[1], &ids[..1]).unwrap());
+    assert!(repository.can_replace(&ids[0], &ids[1..]).unwrap());
 }

@@ -137,7 +137,7 @@ fn check(plural: &str, spec: &Value, old: Option<&Value>) -> Result<(), Invalid>
             require(json_selector::is_valid(&spec["selector"]), "spec.selector", SELECTOR)
         }
         BACKUPS => {
-            let detail = "is immutable, except for forget; create another Backup";
+            let detail = "is immutable, except for forget and allowLast; create another Backup";
             require(keeps(&["repositoryName", "claimName", "scheduleName"]), "spec", detail)
         }
         RESTORES => {

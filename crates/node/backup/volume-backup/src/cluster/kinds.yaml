@@ -126,13 +126,14 @@
     - {name: Node, type: string, jsonPath: .status.node, priority: 1}
   spec:
     type: object
-    description: Immutable, except for `forget`.
+    description: Immutable, except for `forget` and `allowLast`.
     required: [repositoryName, claimName]
     properties:
       repositoryName: {type: string, maxLength: 253, pattern: "^[a-z0-9][-.a-z0-9]*$", description: The BackupRepository.}
       claimName: {type: string, maxLength: 253, pattern: "^[a-z0-9][-.a-z0-9]*$", description: The PersistentVolumeClaim.}
       scheduleName: {type: string, maxLength: 253, pattern: "^[a-z0-9][-.a-z0-9]*$", description: The BackupSchedule whose retention applies.}
       forget: {type: boolean, description: "Deletes the backup from the repository, and then this object."}
+      allowLast: {type: boolean, description: Lets `forget` delete the last backup of the claim that can be restored.}
   status:
     phase: {type: string, description: "Pending, Running, Completed, Failed, Damaged or Lost."}
     node: {type: string, description: The node that made the backup.}
@@ -174,5 +175,6 @@
     snapshotId: {type: string, description: The ID of the restored restic snapshot.}
     backupTime: {type: string, format: date-time, description: The time of that backup.}
     imageBytes: {type: integer, format: int64, description: The size of the new volume's image.}
+    formerClaims: {type: array, items: {type: string}, description: The UIDs of the earlier claims of this name whose data was restored.}
     directory: {type: string, description: The directory of a new local-path volume.}
     task: {type: object, x-kubernetes-preserve-unknown-fields: true, description: The work that a member is doing.}

@@ -160,6 +160,7 @@ pub(super) struct BackupSpec {
     pub claim_name: String,
     pub schedule_name: String,
     pub forget: bool,
+    pub allow_last: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -212,6 +213,9 @@ pub(super) struct RestoreStatus {
     pub image_bytes: Option<u64>,
     /// The place of a local-path volume's data. The class or the configuration may name another by now.
     pub directory: Option<PathBuf>,
+    /// The UIDs of the claims whose data the backup has, if those had the name of the new claim.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub former_claims: Vec<String>,
 }
 
 impl<Spec: DeserializeOwned, Own: Default + Serialize + DeserializeOwned> Object<Spec, Own> {

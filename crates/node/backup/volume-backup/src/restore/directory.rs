@@ -2,12 +2,18 @@
 
 use std::sync::Arc;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
+use engenho_client::Patch;
 use engenho_mounts::local_path::{Placement, VolumeState};
-use k8s_openapi::api::core::v1::Node;
+use engenho_volume_api::record_replaced_data;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume};
+use kube::ResourceExt;
+use serde_json::json;
 
+use super::kept::{reserve_beside, room_to_keep};
 use super::{Binding, Condition, Content, HAS_DATA, LocalNode, blocking, has_ended, in_use, refusal, unchanged};
-use crate::ClaimName;
+use crate::catalog::Backup;
+use crate::{ClaimName, api};
 
 impl LocalNode {
     pub(super) async fn directory_condition(&self, claim: &ClaimName) -> Result<Condition> {
@@ -36,12 +42,13 @@ impl LocalNode {
         })
     }
 
+    /// Returns the name of the PersistentVolume, and that of the replaced data.
     pub(super) async fn restore_directory(
         &self,
         binding: &mut Binding,
         content: Content<'_>,
         may_replace: bool,
-    ) -> Result<String> {
+    ) -> Result<(String, Option<String>)> {
         let claim = &binding.name;
         match binding.claim.metadata.uid {
             Some(_) => Box::pin(self.check_directory(claim, may_replace)).await?,
@@ -51,15 +58,55 @@ impl LocalNode {
         let (volume, staging) = (restore.volume().to_owned(), restore.staging().to_owned());
         let repository = Arc::clone(content.repository);
         let id = content.backup.id.clone();
-        let usage = content.usage().await?;
+        let needed_bytes = content.usage.bytes;
         let kept = self.kept_data().await;
+        let has_data = std::fs::read_dir(restore.path()).is_ok_and(|mut entries| entries.next().is_some());
+        let name = claim.clone();
         let copied = blocking(move || {
-            kept.require_space(&staging, usage.bytes, 0)?;
+            if has_data {
+                room_to_keep(
+                    &name,
+                    kept.require_space(&staging, needed_bytes, reserve_beside(&staging)?),
+                )?;
+            } else {
+                kept.require_space(&staging, needed_bytes, 0)?;
+            }
             Ok(repository.restore(&id, &staging)?)
         });
         copied.await.map_err(unchanged)?;
-        Box::pin(restore.commit()).await?;
-        Ok(volume)
+        let replaced = Box::pin(restore.commit()).await?;
+        let recorded = Box::pin(self.record_restore(binding, &volume, content.backup, replaced.as_deref())).await;
+        recorded.context("the claim is restored, and any former data is an orphan: see `engenho volume list`")?;
+        Ok((volume, replaced.map(|replaced| replaced.name_any())))
+    }
+
+    /// Records the line of the new data in its PersistentVolume, ends its hold, and has the replaced data kept.
+    async fn record_restore(
+        &self,
+        binding: &Binding,
+        name: &str,
+        backup: &Backup,
+        replaced: Option<&PersistentVolume>,
+    ) -> Result<()> {
+        let live = self.get::<PersistentVolume>(name).await?;
+        let live = live.context("its PersistentVolume is gone")?;
+        let mut next = live.clone();
+        binding.continue_line(&mut next, backup);
+        if let Some(replaced) = replaced {
+            record_replaced_data(replaced, &mut next);
+        }
+        if let Some(hold) = self.inventory.hold_of(&live)? {
+            let (key, value) = hold.release();
+            next.annotations_mut().insert(key.to_owned(), value.to_owned());
+        }
+        let changed = next.annotations_mut();
+        changed.retain(|key, value| live.annotations().get(key) != Some(value));
+        if !changed.is_empty() {
+            let patch = json!({"metadata": {"uid": live.uid(), "annotations": changed}});
+            let volumes = self.client.all::<PersistentVolume>();
+            api::call("update the PersistentVolume", volumes.patch(name, Patch::Merge(&patch))).await?;
+        }
+        Ok(())
     }
 
     /// Refuses early, with the right exit code. The restorer checks the same under its lock.

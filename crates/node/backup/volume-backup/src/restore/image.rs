@@ -1,7 +1,7 @@
 //! Restore of the volumes of `engenho.io/volume`.
 //!
 //! No replica is ever overwritten. The backup becomes a new Volume, the PersistentVolume is replaced by one that refers
-//! to it, and the old Volume is deleted last.
+//! to it, and the leader keeps the old Volume like that of a deleted claim.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -10,12 +10,16 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail, ensure};
 use engenho_apimachinery::quantity::Quantity;
 use engenho_restic::Repository;
-use engenho_volume_api::{ClaimRef, NodeStorage, Parameters, Volume, VolumeSpec, handle_of, persistent_volume};
+use engenho_volume_api::{
+    ClaimRef, NodeStorage, Parameters, Volume, VolumeSpec, handle_of, persistent_volume, record_replaced_data,
+};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use kube::ResourceExt;
 
 use super::filesystem::{self, Layout};
 use super::import::{ImportLock, Plan, Replaced};
+use super::kept::room_to_keep;
+use super::rebind::wait_for;
 use super::{Binding, Condition, Content, HAS_DATA, LocalNode, has_ended, in_use, refusal, unchanged};
 use crate::catalog::{BLOCK_FILE, Backup};
 use crate::tree::Usage;
@@ -40,13 +44,14 @@ impl LocalNode {
         }
     }
 
+    /// Returns the name of the PersistentVolume, and that of the replaced data.
     pub(super) async fn restore_image(
         &self,
         lock: &ImportLock,
         binding: &mut Binding,
         content: Content<'_>,
         may_replace: bool,
-    ) -> Result<String> {
+    ) -> Result<(String, Option<String>)> {
         self.check_storage().await?;
         let name = format!("restored-{:032x}", fastrand::u128(..));
         if binding.claim.metadata.uid.is_none() {
@@ -55,19 +60,26 @@ impl LocalNode {
         let old = self.check_image("restore", binding, may_replace).await?;
         let mut new = Box::new(Volume::new(&name, new_spec(binding, old.as_deref(), &self.node)?));
         let backup = content.backup.clone();
-        let usage = content.usage().await?;
+        let usage = content.usage;
         let size_bytes_max = fit(&mut new.spec, &backup)?;
-        self.require_image_space(lock, usage.bytes.min(size_bytes_max))
-            .await
-            .map_err(unchanged)?;
+        let old_name = old.as_ref().map(|old| old.name().to_owned());
+        let (kept, lost) = match &old {
+            Some(old) if self.is_lost(old).await? => (None, old_name),
+            _ => (old_name, None),
+        };
+        let space = self.require_image_space(lock, usage.bytes.min(size_bytes_max)).await;
+        match kept {
+            Some(_) => room_to_keep(&binding.name, space).map_err(unchanged)?,
+            None => space.map_err(unchanged)?,
+        }
         let repository = Arc::clone(content.repository);
         let spec = new.spec.clone();
         let plan = Plan {
             build: Box::new(move |work| build(&repository, &backup.id, &spec, size_bytes_max, usage, work)),
             bytes: usage.bytes,
-            replaced: old.map(|old| Replaced {
-                volume: old.name().to_owned(),
-                may_have_data: may_replace,
+            replaced: lost.map(|volume| Replaced {
+                volume,
+                may_have_data: false,
                 changed_ns: None,
             }),
             adopted: None,
@@ -75,7 +87,12 @@ impl LocalNode {
         let recheck = Box::pin(async { self.check_image("restore", binding, may_replace).await.map(drop) });
         Box::pin(self.import(lock, &mut new, plan, recheck)).await?;
 
-        let bound = Box::pin(self.bind(binding, Box::new(successor(binding, &new)))).await;
+        let mut next = Box::new(successor(binding, &new));
+        binding.continue_line(&mut next, content.backup);
+        if let (Some(_), Some(former)) = (&kept, &binding.volume) {
+            record_replaced_data(former, &mut next);
+        }
+        let bound = Box::pin(self.bind(binding, next)).await;
         bound.with_context(|| {
             format!(
                 "failed to bind {} to the Volume {name}: repeat the restore on this node",
@@ -85,7 +102,21 @@ impl LocalNode {
         if let Some(kept) = Box::pin(self.end_import(lock, None)).await? {
             bail!("the claim is restored, but {kept}: restart the claim's pods");
         }
-        Ok(new.spec.persistent_volume)
+        if let Some(old) = &kept {
+            let released = wait_for(format!("the release of the old Volume {old}")).until(async || {
+                let mut nodes = self
+                    .volume(old)
+                    .await?
+                    .map(|old| old.status.nodes)
+                    .unwrap_or_default()
+                    .into_values();
+                ensure!(!nodes.any(|node| node.in_use), "a node uses it");
+                Ok(())
+            });
+            let released = released.await;
+            released.context("the claim is restored, but a pod may use its former data: restart the claim's pods")?;
+        }
+        Ok((new.spec.persistent_volume, kept))
     }
 
     /// Fails unless this node can take a replica.
@@ -381,9 +412,7 @@ mod tests {
             id: String::new(),
             time_ms: 0,
             source,
-            scheduled: false,
-            bytes: 1,
-            unknown_format: None,
+            ..crate::catalog::tests::backup()
         };
         let mut spec = new_spec(&binding, Some(&from_value(old).unwrap()), "n2").unwrap();
         assert_eq!(

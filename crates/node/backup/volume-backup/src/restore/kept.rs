@@ -1,18 +1,57 @@
-//! The data of deleted claims on this node, which an error about a lack of space names.
+//! Kept data: that which a restore replaces, and that which an error about a lack of space names.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use engenho_host::text::bytes;
 use engenho_volume_api::DeletedClaim;
+use foundation::Wait;
+use foundation::disposal::{self, Consent, Copies, Custody, Verdict};
+use serde::Serialize;
 
 use super::{LocalNode, filesystem};
-use crate::lifecycle;
+use crate::{ClaimName, lifecycle};
 
 /// Maximum number of entries that an error names.
 const NAMED_MAX: usize = 3;
+
+/// Time for the leader to take charge of replaced data.
+const HANDOVER_DEADLINE: Duration = Duration::from_secs(15);
+/// Limit of the space that must stay free beside a replaced directory.
+const RESERVE_BYTES_MAX: u64 = 4 << 30;
+
+/// The data that a restore has replaced.
+#[derive(Debug, Clone, Serialize)]
+pub struct Kept {
+    /// Its name in `engenho volume deleted`, or else in `engenho volume list`.
+    pub name: String,
+    /// The time of its erasure, or `None` if it is an orphan because the leader has not taken charge of it.
+    pub expires: Option<String>,
+}
+
+/// Returns the space that must stay free beside a replaced directory, which does not give way to pods. Blocks.
+pub(super) fn reserve_beside(directory: &Path) -> Result<u64> {
+    let status = rustix::fs::statvfs(directory)?;
+    Ok((status.f_blocks.saturating_mul(status.f_frsize) / 20).min(RESERVE_BYTES_MAX))
+}
+
+/// Refuses to replace a claim's data unless it can be kept. `space` is the check of the room for the new data.
+pub(super) fn room_to_keep(claim: &ClaimName, space: Result<()>) -> Result<()> {
+    let custody = match space {
+        Ok(()) => Custody::Kept(Duration::ZERO),
+        Err(_) => Custody::Impossible,
+    };
+    match (disposal::decide(Copies::Last, custody, Consent::Implied), space) {
+        (Verdict::Refuse, Err(error)) => Err(anyhow!(
+            "there is no room to keep its present data beside the restored: {error:#}; to give the present data up, \
+             delete the claim, run `engenho volume erase {claim}`, and repeat the restore"
+        )),
+        (_, space) => space,
+    }
+}
 
 /// Descriptions of a node's largest kept data.
 pub(super) struct KeptData(Vec<String>);
@@ -42,6 +81,19 @@ impl KeptData {
 }
 
 impl LocalNode {
+    /// Waits until the leader keeps replaced data.
+    pub(super) async fn await_kept(&self, name: String) -> Kept {
+        let all = self.client.custom::<DeletedClaim>("");
+        let wait = Wait::new("the kept data", HANDOVER_DEADLINE).every(Duration::from_millis(100));
+        let found = wait
+            .until_some(|| async { super::read(all.clone(), &name).await.ok()? })
+            .await;
+        Kept {
+            expires: found.ok().map(|kept| kept.spec.expires),
+            name,
+        }
+    }
+
     /// A failure to list the data only makes a later error less helpful.
     pub(super) async fn kept_data(&self) -> KeptData {
         let all = Box::pin(lifecycle::list(&self.client)).await;

@@ -2,12 +2,12 @@
 
 use anyhow::{Result, anyhow, ensure};
 use engenho_client::Selector;
-use engenho_volume_api::former_claims;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 
-use super::{Condition, Recovery};
-use crate::catalog::{self, Backup};
+use super::{Binding, Condition, Recovery};
+use crate::catalog::Backup;
+use crate::lineage::Catalog;
 use crate::{ClaimName, api};
 
 /// The work of `restore --all`.
@@ -21,40 +21,53 @@ pub struct LostClaims {
     pub failed: Vec<(ClaimName, anyhow::Error)>,
 }
 
-/// The backups that have a claim's name, oldest first.
+/// The backups that have a claim's name.
 struct History {
-    /// Those of the claim, and of the claims whose data it got by a move or an undeletion.
-    own: Vec<Backup>,
-    /// Those of other claims of this cluster.
-    namesakes: Vec<Backup>,
+    /// The UIDs of the claim, and of those that had its data.
+    line: Vec<String>,
+    /// The backups of that line, and those of other claims of this cluster.
+    catalog: Catalog,
 }
 
 impl History {
-    fn of(backups: &[Backup], cluster: &str, claim: &ClaimName, uids: &[&str]) -> Self {
-        let named = backups.iter().filter(|backup| backup.source.claim == *claim).cloned();
-        let (own, mut namesakes): (Vec<Backup>, Vec<Backup>) =
-            named.partition(|backup| uids.contains(&backup.source.claim_uid.as_str()));
-        namesakes.retain(|backup| backup.source.cluster == cluster);
-        Self { own, namesakes }
+    fn of(catalog: &Catalog, cluster: &str, claim: &ClaimName, line: Vec<String>) -> Self {
+        let catalog = catalog.filter(|Backup { source, .. }| {
+            source.claim == *claim && (source.is_of(&line) || source.cluster == cluster)
+        });
+        Self { line, catalog }
+    }
+
+    fn newest_own(&self) -> Option<&Backup> {
+        self.catalog
+            .backups
+            .iter()
+            .rfind(|backup| backup.source.is_of(&self.line))
     }
 
     fn last_node(&self) -> Option<&str> {
-        Some(&self.own.last().or(self.namesakes.last())?.source.node)
+        Some(&self.catalog.backups.last()?.source.node)
     }
 
     /// Returns a sentence on the backups that are passed over for a claim that has none of its own.
     fn describe_namesakes(&self) -> Option<String> {
-        let newest = self.namesakes.last().filter(|_| self.own.is_empty())?;
+        let newest = self.catalog.backups.last().filter(|_| self.newest_own().is_none())?;
         Some(format!(
-            "only an earlier claim of its name has backups: if that is its data, run `engenho volume restore {}`",
+            "only another claim of its name has backups: if that is its data, run `engenho volume restore {}`",
             newest.source.claim
         ))
+    }
+
+    /// Returns whether the claim's newest backup may have data.
+    fn may_have_data(&self) -> bool {
+        match self.catalog.backups.last() {
+            Some(newest) => newest.bytes > 0 || !newest.source.is_of(&self.line),
+            None => false,
+        }
     }
 }
 
 impl LostClaims {
     fn add(&mut self, claim: ClaimName, condition: Result<Condition>, history: &History, cluster: &str) {
-        let own = &history.own;
         match (condition, history.describe_namesakes()) {
             (Err(error), _) => self.failed.push((claim, error)),
             (Ok(Condition::Intact(reason)), _) => self.skipped.push((claim, reason)),
@@ -64,11 +77,11 @@ impl LostClaims {
             (Ok(Condition::Lost), Some(namesakes)) => {
                 self.failed.push((claim, anyhow!("its data is lost, and {namesakes}")));
             }
-            (Ok(Condition::Empty), None) if own.last().is_none_or(|backup| backup.bytes == 0) => {
+            (Ok(Condition::Empty), None) if !history.may_have_data() => {
                 let reason = "it is empty, and has no recent backup with data";
                 self.skipped.push((claim, reason.to_owned()));
             }
-            (Ok(_), None) => match catalog::choose(own, cluster, &claim, None) {
+            (Ok(_), None) => match history.catalog.choose(cluster, &claim, &history.line, None) {
                 Ok(backup) => self.backups.push(backup.clone()),
                 Err(error) => self.failed.push((claim, error.context("its data is lost"))),
             },
@@ -79,7 +92,8 @@ impl LostClaims {
 impl Recovery {
     /// Returns the claims that lack their data. They are matched by UID, so a new claim never gets a namesake's data.
     /// With `from_node`, only the claims that this node backed up last count.
-    pub async fn lost_claims(&self, backups: &[Backup], cluster: &str, from_node: Option<&str>) -> Result<LostClaims> {
+    pub async fn lost_claims(&self, catalog: &Catalog, cluster: &str, from_node: Option<&str>) -> Result<LostClaims> {
+        let backups = &catalog.backups;
         ensure!(
             from_node.is_none_or(|node| backups.iter().any(|backup| backup.source.node == node)),
             "the repository has no backup from that node: run `engenho volume backups` to list them"
@@ -98,14 +112,8 @@ impl Recovery {
             };
             let uid = object.uid().unwrap_or_default();
             let binding = Box::pin(self.local.binding(&claim, object)).await;
-            let own_binding = binding
-                .as_ref()
-                .ok()
-                .filter(|binding| binding.require_own_volume().is_ok());
-            let volume = own_binding.and_then(|binding| binding.volume.as_deref());
-            let mut uids = volume.map(former_claims).unwrap_or_default();
-            uids.push(&uid);
-            let history = History::of(backups, cluster, &claim, &uids);
+            let line = binding.as_ref().map_or_else(|_| vec![uid], Binding::line);
+            let history = History::of(catalog, cluster, &claim, line);
             if from_node.is_some() && from_node != history.last_node() {
                 continue;
             }
@@ -122,29 +130,49 @@ impl Recovery {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::catalog::tests::backup;
+
+    fn plan(backups: &[Backup], uids: &[&str], condition: Condition) -> LostClaims {
+        let catalog = Catalog {
+            backups: backups.to_vec(),
+            ..Catalog::default()
+        };
+        let claim = backup().source.claim;
+        let history = History::of(
+            &catalog,
+            "c",
+            &claim,
+            uids.iter().map(|uid| (*uid).to_owned()).collect(),
+        );
+        assert_eq!(history.last_node(), Some("n1"));
+        let mut lost = LostClaims::default();
+        lost.add(claim, Ok(condition), &history, "c");
+        lost
+    }
 
     #[test]
     fn backups_of_a_former_claim_are_used_and_those_of_a_namesake_are_named() {
-        let source = catalog::tests::source();
-        let backups = [Backup {
-            id: "1".into(),
-            time_ms: 1,
-            source: source.clone(),
-            scheduled: false,
-            bytes: 1,
-            unknown_format: None,
-        }];
-        let plan = |uids: &[&str], condition: Condition| {
-            let history = History::of(&backups, "c", &source.claim, uids);
-            assert_eq!(history.last_node(), Some("n1"));
-            let mut lost = LostClaims::default();
-            lost.add(source.claim.clone(), Ok(condition), &history, "c");
-            lost
-        };
+        let all = [backup()];
         let advice = "run `engenho volume restore shop/data`";
-        assert_eq!(plan(&["u", "new"], Condition::Lost).backups, backups);
-        assert_eq!(plan(&["u", "new"], Condition::Empty).backups, backups);
-        assert!(plan(&["new"], Condition::Lost).failed[0].1.to_string().contains(advice));
-        assert!(plan(&["new"], Condition::Empty).skipped[0].1.contains(advice));
+        assert_eq!(plan(&all, &["u", "new"], Condition::Lost).backups, all);
+        assert_eq!(plan(&all, &["u", "new"], Condition::Empty).backups, all);
+        assert!(
+            plan(&all, &["new"], Condition::Lost).failed[0]
+                .1
+                .to_string()
+                .contains(advice)
+        );
+        assert!(plan(&all, &["new"], Condition::Empty).skipped[0].1.contains(advice));
+    }
+
+    #[test]
+    fn rewound_claim_never_gets_its_own_backup_in_place_of_a_later_one() {
+        let mut all = [backup(), backup()];
+        all[1].id = "later".into();
+        all[1].source.claim_uid = "successor".into();
+        assert_eq!(plan(&all, &["u"], Condition::Lost).backups, all[1..]);
+        all[1].source.line = "successor".into();
+        let lost = plan(&all, &["u"], Condition::Lost);
+        assert!(lost.backups.is_empty() && format!("{:#}", lost.failed[0].1).contains("newer backup later"));
     }
 }

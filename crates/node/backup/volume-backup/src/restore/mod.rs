@@ -21,12 +21,14 @@ use std::sync::Arc;
 
 use anyhow::{Result, bail, ensure};
 use engenho_admin::remote::KubeContext;
+use engenho_admin::volumes::VolumeBackup;
 use engenho_client::{Api, Client, Kind as _, Selector};
+use engenho_host::text::rfc3339;
 use engenho_mounts::local_path::{DEFAULT_ROOT, Inventory, LocalVolume, Restorer, directory_of};
 use engenho_replica_store::Store;
 use engenho_restic::{Repository, SnapshotSize};
 use engenho_volume_agent::Directories;
-use engenho_volume_api::{Volume, handle_of, is_ours};
+use engenho_volume_api::{Volume, former_claims, handle_of, is_ours, record_restored_claims};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
@@ -34,10 +36,12 @@ use serde::Serialize;
 use serde_json::json;
 use tokio::sync::OnceCell;
 
+pub use self::kept::Kept;
 pub use self::lost::LostClaims;
 pub use self::migrate::Destination;
 use crate::api::{self, ClaimEvents};
 use crate::catalog::{self, Backup};
+use crate::lineage::Catalog;
 use crate::notice::ORPHANS_MAX;
 use crate::service::duty::Peer;
 use crate::tree::{BLOCK_BYTES, Usage};
@@ -56,6 +60,15 @@ pub struct Rebound {
     pub changed: bool,
     /// Data that was kept, and other things that the user should know.
     pub notes: Vec<String>,
+}
+
+/// The result of a restore.
+#[derive(Debug, Clone)]
+pub struct Restored {
+    /// Name of the claim's PersistentVolume.
+    pub volume: String,
+    /// The data that the restore has replaced, if there was any.
+    pub replaced: Option<Kept>,
 }
 
 /// The state of a claim's data.
@@ -128,6 +141,21 @@ impl Binding {
             self.name
         );
         Ok(())
+    }
+
+    /// Returns the UIDs of the claim, and of the claims that had its data before.
+    fn line(&self) -> Vec<String> {
+        let volume = self.volume.as_deref().filter(|_| self.require_own_volume().is_ok());
+        let former = volume.into_iter().flat_map(former_claims).map(str::to_owned);
+        former.chain(self.claim.uid()).collect()
+    }
+
+    /// Makes the claim's PersistentVolume continue the line of a backup. A copy under another name begins a new one.
+    fn continue_line(&self, volume: &mut PersistentVolume, backup: &Backup) {
+        let source = &backup.source;
+        if source.claim == self.name && self.claim.metadata.uid.as_ref() != Some(&source.claim_uid) {
+            record_restored_claims(volume, &[&source.claim_uid, &source.line]);
+        }
     }
 
     fn is_block(&self) -> bool {
@@ -209,10 +237,22 @@ impl Recovery {
         self.is_backup_chosen = is_chosen;
     }
 
-    /// Restores a backup into `claim`, which is created if it is missing. Returns the name of the PersistentVolume.
+    /// Returns the backup of `claim` with this ID, or else the newest of its line.
+    pub async fn choose(
+        &self,
+        catalog: &Catalog,
+        cluster: &str,
+        claim: &ClaimName,
+        id: Option<&str>,
+    ) -> Result<Backup> {
+        let line = Box::pin(self.local.binding_by_name(claim)).await?.line();
+        catalog.choose(cluster, claim, &line, id).cloned()
+    }
+
+    /// Restores a backup into `claim`, which is created if it is missing. The data that it replaces is kept.
     ///
-    /// It fails if an orphaned or retained volume of the claim is newer than the backup.
-    pub async fn restore(&self, claim: &ClaimName, backup: &Backup, may_replace: bool) -> Result<String> {
+    /// It fails if an orphaned, retained or kept volume of the claim is newer than the backup.
+    pub async fn restore(&self, claim: &ClaimName, backup: &Backup, may_replace: bool) -> Result<Restored> {
         let local = &self.local;
         let source = &backup.source;
         let object = match local.claim(claim).await? {
@@ -237,31 +277,50 @@ impl Recovery {
             Kind::Foreign => return Err(foreign(&binding)),
         };
         Box::pin(self.check_backup(&binding, backup)).await?;
+        let repository = Arc::clone(&self.repository);
+        let id = backup.id.clone();
+        let is_new = binding.claim.metadata.uid.is_none();
+        let measured = blocking(move || {
+            // The claim is created before its data is read.
+            if is_new && !repository.damaged_among(std::slice::from_ref(&id))?.is_empty() {
+                repository.verify(&id)?;
+            }
+            Ok(usage_of(&repository.size(&id)?))
+        });
         let content = Content {
             repository: &self.repository,
             backup,
+            usage: measured.await.map_err(unchanged)?,
         };
-        let volume = match &lock {
+        let (volume, replaced) = match &lock {
             None => Box::pin(local.restore_directory(&mut binding, content, may_replace)).await?,
             Some(lock) => Box::pin(local.restore_image(lock, &mut binding, content, may_replace)).await?,
         };
         let message = format!("Restored backup {:.8} on node {}", backup.id, local.node);
         local.record_event(&binding, "VolumeRestored", &message).await;
-        Ok(volume)
+        let replaced = match replaced {
+            Some(name) => Some(Box::pin(local.await_kept(name)).await),
+            None => None,
+        };
+        Ok(Restored { volume, replaced })
     }
 
     /// Fails or warns if the backup is not the best data that the claim can get.
     async fn check_backup(&self, binding: &Binding, backup: &Backup) -> Result<()> {
         let claim = &binding.name;
-        if let Some(newer) = Box::pin(self.local.newer_data(binding, backup)).await? {
+        let source = Box::pin(self.local.binding_by_name(&backup.source.claim)).await?;
+        if let Some(newer) = Box::pin(self.local.newer_data(&source, backup)).await? {
             ensure!(
                 self.is_backup_chosen,
-                "{}: run `engenho volume adopt {} {claim}` on its node, or restore {claim} by name with --backup {:.8}",
+                "{}: run {}, or restore {claim} by name with --backup {:.8}",
                 newer.description,
-                newer.name,
+                newer.command,
                 backup.id
             );
-            (self.warn)(&format!("{claim}: {}; that data is kept", newer.description));
+            (self.warn)(&format!(
+                "{claim}: {}; {} brings it back",
+                newer.description, newer.command
+            ));
         }
         for peer in self.local.nodes().await?.iter().map(Peer::of) {
             let reason = match peer {
@@ -274,16 +333,6 @@ impl Recovery {
                 "{claim}: node {} {reason}, so newer data there may go unnoticed: run `engenho volume list` on it",
                 peer.name
             ));
-        }
-        for kept in crate::lifecycle::list(&self.local.client).await? {
-            if kept.title() == claim.to_string() && kept.spec.deleted_ms > backup.time_ms && !kept.is_erasing() {
-                (self.warn)(&format!(
-                    "{claim}: the data of the deleted claim is newer than the backup, and `engenho volume undelete {}` \
-                     brings it back until {}",
-                    kept.name(),
-                    kept.spec.expires
-                ));
-            }
         }
         let repository = Arc::clone(&self.repository);
         let list = || blocking(move || catalog::caveats(&repository));
@@ -299,15 +348,20 @@ impl Recovery {
 struct Content<'a> {
     repository: &'a Arc<Repository>,
     backup: &'a Backup,
+    usage: Usage,
 }
 
-impl Content<'_> {
-    async fn usage(self) -> Result<Usage> {
-        let repository = Arc::clone(self.repository);
-        let id = self.backup.id.clone();
-        let size = blocking(move || Ok(repository.size(&id)?)).await.map_err(unchanged)?;
-        Ok(usage_of(&size))
-    }
+/// Returns a sentence on a later backup than `chosen` that the cluster has recorded of its claim.
+pub fn later_record(records: &[VolumeBackup], chosen: &Backup) -> Option<String> {
+    let claim = chosen.source.claim.to_string();
+    let last = records.iter().find(|record| record.claim == claim)?.last.as_ref()?;
+    (last.id != chosen.id && last.time_ms > chosen.time_ms).then(|| {
+        format!(
+            "the last backup of {claim}, of {}, is in another repository or was deleted, and that in this one is of {}",
+            rfc3339(last.time_ms),
+            rfc3339(chosen.time_ms)
+        )
+    })
 }
 
 fn usage_of(size: &SnapshotSize) -> Usage {
@@ -351,14 +405,20 @@ impl LocalNode {
     }
 
     async fn condition(&self, binding: &Binding) -> Result<Condition> {
-        match binding.kind() {
+        let condition = match binding.kind() {
             _ if binding.claim.metadata.deletion_timestamp.is_some() => {
-                Ok(Condition::Intact("it is being deleted".to_owned()))
+                return Ok(Condition::Intact("it is being deleted".to_owned()));
             }
-            Kind::Directory => Box::pin(self.directory_condition(&binding.name)).await,
-            Kind::Image => Box::pin(self.image_condition(binding)).await,
-            Kind::Foreign => Ok(Condition::Intact("it has no built-in provisioner".to_owned())),
+            Kind::Directory => Box::pin(self.directory_condition(&binding.name)).await?,
+            Kind::Image => Box::pin(self.image_condition(binding)).await?,
+            Kind::Foreign => Condition::Intact("it has no built-in provisioner".to_owned()),
+        };
+        if let (Condition::Intact(_), Some(volume)) = (&condition, &binding.volume)
+            && let Some(hold) = self.inventory.hold_of(volume)?
+        {
+            bail!("{hold}");
         }
+        Ok(condition)
     }
 
     async fn record_event(&self, binding: &Binding, reason: &str, message: &str) {
@@ -400,6 +460,12 @@ impl LocalNode {
         };
         self.resume(&mut binding).await?;
         Ok(binding)
+    }
+
+    /// The claim of the result is empty if it does not exist.
+    async fn binding_by_name(&self, name: &ClaimName) -> Result<Binding> {
+        let claim = self.claim(name).await?.unwrap_or_default();
+        self.binding(name, claim).await
     }
 
     fn claims(&self, claim: &ClaimName) -> Api<PersistentVolumeClaim> {
@@ -460,7 +526,7 @@ fn new_volume_name() -> String {
 }
 
 /// The reason to refuse a restore without `--yes`.
-const HAS_DATA: &str = "its volume has data; pass --yes to replace that data";
+const HAS_DATA: &str = "its volume has data; pass --yes to replace that data, which is then kept for a day";
 
 fn refusal(verb: &str, claim: &ClaimName, reason: &str) -> anyhow::Error {
     engenho_host::failure::refused(format!("refusing to {verb} {claim}: {reason}"))
@@ -479,9 +545,22 @@ fn foreign(binding: &Binding) -> anyhow::Error {
     )
 }
 
-/// Returns a single message, because only the advice of the outermost error becomes the command's hint.
-fn unchanged(cause: impl std::fmt::Display) -> anyhow::Error {
-    anyhow::anyhow!("failed to write the new volume, so the data of the claim is unchanged: {cause:#}")
+/// The failure to write a new volume. It is a single message, because only the advice of the outermost error becomes
+/// the command's hint.
+#[derive(Debug, thiserror::Error)]
+#[error("failed to write the new volume, so the data of the claim is unchanged: {0:#}")]
+struct Unchanged(anyhow::Error);
+
+fn unchanged(cause: impl Into<anyhow::Error>) -> anyhow::Error {
+    Unchanged(cause.into()).into()
+}
+
+/// Returns whether a restore has failed because its backup is damaged.
+pub fn is_damage(error: &anyhow::Error) -> bool {
+    match error.downcast_ref::<Unchanged>() {
+        Some(Unchanged(cause)) => is_damage(cause),
+        None => error.downcast_ref().is_some_and(engenho_restic::Error::is_damage),
+    }
 }
 
 fn in_use(user: &str) -> String {

@@ -4,7 +4,7 @@ use anyhow::Result;
 use engenho_client::Selector;
 use engenho_host::text::rfc3339;
 use engenho_mounts::local_path::{VolumeState, directory_of, is_on};
-use engenho_volume_api::{Volume, handle_of};
+use engenho_volume_api::{DeletedClaim, Volume, handle_of};
 use foundation::ordered::Order;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -13,7 +13,7 @@ use kube::ResourceExt;
 use super::{Binding, LocalNode, blocking, is_retained};
 use crate::catalog::Backup;
 use crate::notice::Notice;
-use crate::orphans::{Orphan, UNKNOWN_MS};
+use crate::orphans::{self, Orphan, UNKNOWN_MS};
 use crate::{api, lifecycle, unix_ms};
 
 /// The objects that decide whether the cluster uses an image or a directory.
@@ -140,8 +140,8 @@ fn claim_of(volume: &PersistentVolume) -> Option<String> {
 
 /// Newer data of a claim.
 pub(super) struct Newer {
-    /// The name to adopt.
-    pub name: String,
+    /// The command that gives it to the claim, in backticks, and the place to run it.
+    pub command: String,
     /// A sentence that names each copy and its node.
     pub description: String,
 }
@@ -193,9 +193,11 @@ impl LocalNode {
             Ok(local)
         });
         let mut found = objects.newer(&self.node, &local.await?, &subject);
-        // Its owner has given that data up, and the restore leaves it where it is.
         let deleted = lifecycle::list(&self.client).await?;
         found.retain(|(_, copy)| deleted.iter().all(|kept| kept.name() != copy.name));
+        if found.is_empty() {
+            return Box::pin(self.newer_kept(&objects, &deleted, &subject)).await;
+        }
         let describe = |(node, copy): &(String, Orphan)| {
             let kind = if copy.is_image { "image" } else { "directory" };
             let time = match copy.changed_ms {
@@ -204,8 +206,11 @@ impl LocalNode {
             };
             format!("the orphaned {kind} {} on node {node} {time}", copy.name)
         };
-        Ok(found.first().map(|(_, newest)| Newer {
-            name: newest.name.clone(),
+        Ok(found.first().map(|(node, newest)| Newer {
+            command: format!(
+                "`engenho volume adopt {} {}` on node {node}",
+                newest.name, subject.claim
+            ),
             description: format!(
                 "backup {:.8} is of {}, but {}",
                 backup.id,
@@ -213,6 +218,62 @@ impl LocalNode {
                 Vec::from_iter(found.iter().take(4).map(describe)).join(", and ")
             ),
         }))
+    }
+
+    /// Returns the kept data of a deleted claim that has changed since the backup. It would expire unnoticed. Data that
+    /// was replaced on request does not count.
+    async fn newer_kept(
+        &self,
+        objects: &Objects,
+        deleted: &[DeletedClaim],
+        subject: &Subject<'_>,
+    ) -> Result<Option<Newer>> {
+        let backup = subject.backup;
+        for kept in deleted.iter().rev() {
+            let is_candidate = kept.title() == subject.claim && !kept.is_erasing() && !kept.was_replaced();
+            if is_candidate
+                && kept.spec.deleted_ms > backup.time_ms
+                && self.modified_ms(objects, kept).await? > backup.time_ms
+            {
+                return Ok(Some(Newer {
+                    command: format!("`engenho volume undelete {}`", kept.name()),
+                    description: format!(
+                        "backup {:.8} is of {}, but the data of the deleted claim may be newer, and is kept until {}",
+                        backup.id,
+                        rfc3339(backup.time_ms),
+                        kept.spec.expires
+                    ),
+                }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the time of the last change to kept data, or [`UNKNOWN_MS`].
+    async fn modified_ms(&self, objects: &Objects, kept: &DeletedClaim) -> Result<u64> {
+        let name = kept.name();
+        if kept.spec.path.is_some() {
+            if let Some(volume) = self.inventory.recorded(name) {
+                return blocking(move || Ok(orphans::modified_ms(&volume.path))).await;
+            }
+            let mut published = objects.nodes.iter().flat_map(|node| Notice::of(node).orphans);
+            let orphan = published.find(|orphan| orphan.name == name);
+            return Ok(orphan.map_or(UNKNOWN_MS, |orphan| orphan.changed_ms));
+        }
+        let Some(volume) = objects.volumes.iter().find(|volume| volume.name() == name) else {
+            return Ok(0);
+        };
+        let is_current = volume.in_sync_nodes().contains(&self.node.as_str());
+        let Some(image) = self
+            .entry(name)
+            .await?
+            .and_then(|entry| entry.image)
+            .filter(|_| is_current)
+        else {
+            return Ok(UNKNOWN_MS);
+        };
+        let fs_type = volume.spec.fs_type.clone();
+        blocking(move || Ok(orphans::image_modified_ms(&image, fs_type.as_deref()))).await
     }
 }
 
@@ -238,9 +299,7 @@ mod tests {
             id: String::new(),
             time_ms: 10,
             source: crate::catalog::tests::source(),
-            scheduled: false,
-            bytes: 1,
-            unknown_format: None,
+            ..crate::catalog::tests::backup()
         };
         let subject = Subject {
             claim: "shop/data".into(),

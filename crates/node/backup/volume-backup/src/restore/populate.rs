@@ -145,7 +145,7 @@ pub(crate) fn directory_volume(
     rebind::directory_volume(&binding(claim, class), &volume_name(claim), path, node, is_local)
 }
 
-/// Fails if an orphaned or retained volume of a claim is newer than its backup. `client` needs only to read.
+/// Fails if an orphaned, retained or kept volume of a claim is newer than its backup. `client` needs only to read.
 pub(crate) async fn refuse_newer_data(
     client: Client,
     (node, data_dir, inventory): (&str, &Path, Inventory),
@@ -163,8 +163,9 @@ pub(crate) async fn refuse_newer_data(
         None => Ok(()),
         Some(newer) => bail!(
             "newer data exists: create the Restore again with the snapshotId {:.8}, or have an administrator run \
-             `engenho volume adopt`; {}",
+             {}; {}",
             backup.id,
+            newer.command,
             newer.description
         ),
     }
@@ -289,9 +290,7 @@ mod tests {
             id: repository.backup(&at("in"), &request).unwrap().snapshot.id,
             time_ms: 0,
             source: catalog::tests::source(),
-            scheduled: false,
-            bytes: 0,
-            unknown_format: None,
+            ..crate::catalog::tests::backup()
         };
         let target = Target::Directory { path: at("pvc-u") };
         for _ in 0..2 {

@@ -68,6 +68,7 @@ impl Service {
             is_intact: Some(found.damage.is_none()),
             verified: verified.map(proof).collect(),
             damaged: found.damaged,
+            ..protocol::Findings::default()
         };
         self.update(|state| {
             state.add_findings(&self.node.cluster, true, findings);

@@ -56,6 +56,26 @@ impl Service {
         Ok(peers)
     }
 
+    /// Returns the IDs of the backups that any member has found damaged.
+    pub(super) async fn known_damage(&self) -> Result<Vec<String>> {
+        let peers = self.peers().await?;
+        Ok(peers.into_iter().flat_map(|peer| peer.notice.damaged).collect())
+    }
+
+    /// Stops counting the last backups of this node's volumes that another member has found damaged.
+    async fn follow_damage(&self) {
+        let last_ids = self.with_state(|state| {
+            let records = state.volumes.values().filter_map(|entry| entry.record.last.as_ref());
+            Vec::from_iter(records.map(|last| last.id.clone()))
+        });
+        if !last_ids.is_empty()
+            && let Ok(damaged) = self.known_damage().await
+            && last_ids.iter().any(|id| damaged.contains(id))
+        {
+            self.update(|state| state.discount(&damaged, BTreeMap::new())).await;
+        }
+    }
+
     /// Returns what the members know of the repository at a location.
     pub(super) async fn expected(&self, location: &str) -> Result<Expected> {
         let peers = self.peers().await?;
@@ -102,6 +122,9 @@ impl Service {
                 .warnings
                 .set("orphaned images", image_warnings(&found, &earlier));
             self.changed.notify_one();
+            if round >= FIRST_SEARCHES {
+                Box::pin(self.follow_damage()).await;
+            }
             tokio::time::sleep(if round < FIRST_SEARCHES { FIRST_PERIOD } else { PERIOD }).await;
         }
     }

@@ -108,6 +108,7 @@ impl Service {
                 let result = Box::pin(self.unless_refused(update)).await;
                 reply(result.map(|()| &self.node.name))
             }
+            Ok(Ok(Request::Damaged)) => reply(Box::pin(self.known_damage()).await),
             Ok(Ok(Request::IsBusy(namespace))) => reply(Ok(self.namespace_lock(&namespace).try_lock().is_err())),
             Ok(Err(error)) => reply(Err::<(), _>(error)),
             Err(_) => return,

@@ -85,6 +85,9 @@ pub(super) struct Entry {
     /// Whether the claim had opted out when this node could last read it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub opts_out: Option<bool>,
+    /// The last backup, once it was found damaged. It counts again if it is verified.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub damaged: Option<LastBackup>,
 }
 
 /// The order of the namespaces. After a backup, its namespace yields to the others for as long as that took, so a
@@ -162,12 +165,14 @@ impl State {
             .retain(|id| !findings.damaged.contains(id) && !is_verified(id));
         self.damaged.extend(findings.damaged.iter().cloned());
         self.damaged.drain(..self.damaged.len().saturating_sub(DAMAGED_MAX));
-        for Entry { record, .. } in self.volumes.values_mut() {
-            let Some(last) = &record.last else { continue };
-            if findings.damaged.contains(&last.id) {
-                record.error = Some(NOT_RESTORABLE.to_owned());
-            } else if findings.verified.iter().any(|(_, proof)| proof.backup == last.id) {
-                record.error.take_if(|error| error == NOT_RESTORABLE);
+        self.discount(&findings.damaged, findings.remaining);
+        for Entry { record, damaged, .. } in self.volumes.values_mut() {
+            let is_intact = |last: &mut LastBackup| findings.verified.iter().any(|(_, proof)| proof.backup == last.id);
+            // A later backup has ended the error.
+            if let Some(last) = damaged.take_if(is_intact)
+                && record.error.take_if(|error| error == NOT_RESTORABLE).is_some()
+            {
+                record.last = Some(last);
             }
         }
         self.verified.retain(|known| !findings.damaged.contains(&known.backup));
@@ -176,6 +181,18 @@ impl State {
             self.verified.push(verification);
         }
         self.verified.drain(..self.verified.len().saturating_sub(VERIFIED_MAX));
+    }
+
+    /// Replaces each last backup that is damaged with its volume's entry in `remaining`. The schedule then retries.
+    pub fn discount(&mut self, damaged: &[String], mut remaining: BTreeMap<String, LastBackup>) {
+        for (volume, entry) in &mut self.volumes {
+            if let Some(last) = entry.record.last.take_if(|last| damaged.contains(&last.id)) {
+                entry.damaged = Some(last);
+                entry.record.last = remaining.remove(volume);
+                entry.record.error = Some(NOT_RESTORABLE.to_owned());
+                entry.needs_retry = true;
+            }
+        }
     }
 
     /// Drops all mention of deleted backups. A volume's entry in `remaining` replaces its last, and the schedule retries.
@@ -220,7 +237,7 @@ impl State {
 impl Entry {
     /// Returns whether this member's schedule has been backing the volume up.
     pub fn had_backups(&self) -> bool {
-        self.turn_ms.is_some() && self.record.last.is_some() && !self.record.excluded
+        self.turn_ms.is_some() && (self.record.last.is_some() || self.damaged.is_some()) && !self.record.excluded
     }
 
     fn is_due(&self, interval: Duration, now_ms: u64) -> bool {
@@ -251,13 +268,19 @@ mod tests {
     fn damaged_last_backup_is_a_failure_until_it_is_verified() {
         let mut state = State::default();
         state.entry("n1", "v", "shop/data", 0).record.last = Some(Default::default());
+        let earlier = LastBackup {
+            id: "earlier".into(),
+            ..LastBackup::default()
+        };
         let damaged = Findings {
             damaged: vec![String::new()],
+            remaining: [("v".to_owned(), earlier.clone())].into(),
             ..Findings::default()
         };
         state.add_findings("c", false, damaged);
         state.add_findings("c", false, Findings::default());
         assert_eq!(state.records()[0].error.as_deref(), Some(NOT_RESTORABLE));
+        assert_eq!(state.records()[0].last, Some(earlier));
         let proof = Verification {
             claim: "shop/data".into(),
             backup: String::new(),
@@ -269,6 +292,7 @@ mod tests {
         };
         state.add_findings("c", false, verified);
         assert_eq!(state.records()[0].error, None);
+        assert_eq!(state.records()[0].last, Some(LastBackup::default()));
     }
 
     #[test]

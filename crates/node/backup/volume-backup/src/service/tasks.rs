@@ -124,6 +124,14 @@ impl Service {
             return Ok(first);
         };
         if choice.snapshot.is_none() {
+            let records = self.peers().await?.into_iter().flat_map(|peer| peer.records);
+            let records = engenho_admin::volumes::latest_by_claim(records.collect());
+            if let Some(cause) = crate::restore::later_record(&records, backup) {
+                bail!(
+                    "{cause}: create the Restore again with the snapshotId {:.8}, or with another repository",
+                    backup.id
+                );
+            }
             let here = (self.node.name.as_str(), data_dir.as_path(), self.node.inventory.clone());
             Box::pin(populate::refuse_newer_data(
                 self.volume_reader(),

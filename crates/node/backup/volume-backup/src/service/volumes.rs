@@ -7,7 +7,7 @@ use anyhow::{Result, bail};
 use engenho_client::Selector;
 use engenho_mounts::local_path::{VolumeState, is_on};
 use engenho_volume_api::local_path::{is_shared, shared_node};
-use engenho_volume_api::{Volume, handle_of};
+use engenho_volume_api::{Volume, former_claims, handle_of};
 use foundation::ordered::Order;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
@@ -149,10 +149,14 @@ impl Service {
         if phase != "Bound" || (owner.namespace.as_ref()?, owner.name.as_ref()?) != (&claim.namespace, &claim.name) {
             return None;
         }
+        let claim_uid = owner.uid.clone().unwrap_or_default();
         Some(Source {
             cluster: self.node.cluster.clone(),
             claim: claim.clone(),
-            claim_uid: owner.uid.clone().unwrap_or_default(),
+            line: former_claims(volume)
+                .last()
+                .map_or_else(|| claim_uid.clone(), |first| (*first).to_owned()),
+            claim_uid,
             volume: volume.name_any(),
             generation: String::new(),
             node: self.node.name.clone(),
@@ -220,6 +224,13 @@ impl Service {
             match backup_node(volume) {
                 Some(node) => bail!("node {node} backs up {claim}: run the command there"),
                 None => bail!("the volume of {claim} has no data yet: start a pod that uses it"),
+            }
+        }
+        // A backup of older data would become the claim's newest.
+        if let Some(volume) = self.persistent_volume(&held.volume).await? {
+            let inventory = self.node.inventory.clone();
+            if let Some(hold) = tokio::task::spawn_blocking(move || inventory.hold_of(&volume)).await?? {
+                bail!("{hold}");
             }
         }
         Ok((held, bound.source))

@@ -202,7 +202,9 @@ fn forget(
         let message = "the BackupRepository now names another repository: delete this object".to_owned();
         return Err(("RepositoryReplaced", message));
     }
-    let has_failed = backup.ready().is_some_and(|ready| ready.reason == "ForgetFailed");
+    let has_failed = backup
+        .ready()
+        .is_some_and(|ready| ready.reason == "ForgetFailed" && ready.observed_generation == backup.metadata.generation);
     if has_failed && !has_passed(view, unix_ms(status.ended_at.as_ref()), RETRY_MS) {
         return Ok(());
     }
@@ -215,6 +217,7 @@ fn forget(
     let work = Work::Forget {
         claim: backup.claim(&backup.spec.claim_name),
         snapshot: status.snapshot_id.clone(),
+        allows_last: backup.spec.allow_last,
     };
     plan.wish(view, Subject::Backup(index), node, repository.name(), work);
     Ok(())

@@ -272,6 +272,15 @@ fn of_members(
         let is_reported = notices().any(|notice| notice.damaged.contains(&last.id));
         ledger.is_damaged = is_reported || was_damaged.is_some_and(|known| !is_cleared(known));
     }
+    // A node stops counting a damaged backup. The alarm lasts until there is a later one.
+    if let Some(known) = known {
+        let is_lost = |lost: &LastBackup| {
+            ledger.last.as_ref().is_none_or(|last| last.time_ms < lost.time_ms)
+                && notices().any(|notice| notice.damaged.contains(&lost.id))
+        };
+        let is_unreplaced = known.is_damaged && known.last.is_none() && ledger.last.is_none();
+        ledger.is_damaged |= is_unreplaced || known.last.as_ref().is_some_and(is_lost);
+    }
     ledger.deadline_ms = deadline_ms(
         interval_seconds.saturating_mul(1_000),
         ledger.since_ms,

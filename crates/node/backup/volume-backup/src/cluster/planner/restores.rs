@@ -4,7 +4,7 @@ use std::path::Path;
 
 use engenho_controller_runtime::{EventKind, reference};
 use engenho_host::text::rfc3339;
-use engenho_volume_api::{NodeStorage, Source, Volume, persistent_volume};
+use engenho_volume_api::{NodeStorage, Source, Volume, persistent_volume, record_restored_claims};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
@@ -90,6 +90,7 @@ fn advance(
         return Err(("ClassNotFound", "the claim has no StorageClass that exists".to_owned()));
     };
     if let Some((task, outcome)) = take_ended(view, &mut restore.status.task) {
+        let name = restore.claim(&restore.spec.claim_name);
         let status = &mut restore.status.own;
         status.ended_at = Some(time(view.now_ms));
         let Some(backup) = outcome.backup else {
@@ -106,6 +107,9 @@ fn advance(
             } => Some(path),
             _ => None,
         };
+        if backup.source.claim == name {
+            status.former_claims = vec![backup.source.claim_uid, backup.source.line];
+        }
         (status.snapshot_id, status.backup_time) = (backup.id, Some(time(backup.time_ms)));
         if let Some(warning) = outcome.warning {
             plan.warn(reference(claim), "RestoreWarning", warning);
@@ -314,7 +318,7 @@ fn bind(
         }
         (None, image) => image?,
     };
-    let volume = match (written, view.volumes.get(&name)) {
+    let mut volume = match (written, view.volumes.get(&name)) {
         (Target::Directory { path }, _) => {
             // Another volume may have been provisioned meanwhile.
             refuse_overlap(view, &path)?;
@@ -346,6 +350,10 @@ fn bind(
             return waiting(format!("the volume is being created: {}", volume.status.message).trim_end_matches(": "));
         }
     };
+    record_restored_claims(
+        &mut volume,
+        &Vec::from_iter(status.former_claims.iter().map(String::as_str)),
+    );
     plan.writes
         .push(Write::Create("/api/v1/persistentvolumes".to_owned(), json!(volume)));
     waiting("the claim is being bound")
