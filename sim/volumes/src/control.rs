@@ -57,6 +57,7 @@ impl Control {
         let nodes = (0..nodes).map(|node| (NAMES[node].to_owned(), facts(node))).collect();
         Self {
             cluster: Cluster {
+                guarded: true,
                 rebuild_after_ms: 15_000,
                 nodes,
                 ..Cluster::default()

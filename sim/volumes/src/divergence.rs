@@ -9,11 +9,46 @@ use crate::world::{NAMES, World};
 const FOREVER_MS: u64 = 1 << 40;
 
 impl World {
-    /// All machines lose power some time after a write, and one returns. It serves exactly if it was not rolled back.
+    /// All machines lose power, and one returns, perhaps without the last write. It waits for the others or the operator.
+    pub fn lone_reboot_drill(&mut self) -> Checked {
+        let Some(survivor) = self.redundant_copy() else {
+            return Ok(());
+        };
+        let backup = self.back_up(survivor);
+        self.control.no_quorum_until_ms = u64::MAX;
+        self.submit(self.primary(), Kind::Write, 0..8);
+        self.verify()?;
+        self.pause(4_000)?;
+        (0..self.nodes.len()).for_each(|node| self.cut_power(node, FOREVER_MS));
+        let is_rolled_back = self.rng.bool();
+        if is_rolled_back {
+            self.roll_back(survivor, backup, 0);
+        }
+        self.nodes[survivor].down_until_ms = 0;
+        self.control.no_quorum_until_ms = 0;
+        self.control.edit().wish.attached = Some(NAMES[survivor].to_owned());
+        self.pause(20_000)?;
+        let waits = self.is_stuck() && self.nodes[survivor].device.is_none();
+        ensure!(waits, Reads, "a rebooted copy is served alone");
+        if !is_rolled_back && self.rng.bool() {
+            self.decide(NAMES[survivor].to_owned());
+            self.wait_for("a device on the chosen copy", |world| {
+                world.nodes[survivor].device.is_some()
+            })?;
+        }
+        self.heal();
+        self.verify_after_rollback()
+    }
+
+    /// All machines lose power some time after a write, and one returns. Below format level 7, it serves exactly if it
+    /// was not rolled back.
     pub fn survivor_drill(&mut self) -> Checked {
         let Some(survivor) = self.redundant_copy() else {
             return Ok(());
         };
+        self.control.cluster.guarded = false;
+        self.control.plan_at_ms = 0;
+        self.pause(1_000)?;
         let backup = self.back_up(survivor);
         self.submit(self.primary(), Kind::Write, 0..8);
         self.verify()?;
@@ -97,8 +132,12 @@ impl World {
         Ok(())
     }
 
-    /// Writes to all copies, stops the newer ones, and serves the volume from the earlier state of `old`.
+    /// Writes to all copies, stops the newer ones, and serves the volume from the earlier state of `old`, as a cluster
+    /// below format level 7 does.
     fn fork(&mut self, old: usize, newer: &[usize]) -> Checked {
+        self.control.cluster.guarded = false;
+        self.control.plan_at_ms = 0;
+        self.pause(1_000)?;
         let backup = self.back_up(old);
         // Only writes that the record has not heard of can be lost unnoticed.
         self.control.no_quorum_until_ms = u64::MAX;

@@ -8,6 +8,7 @@ use crate::Invariant::{self, *};
 
 /// The name of each bug, the invariant that it must violate, and what it does.
 const MUTATIONS: &[(&str, Invariant, &str)] = &[
+    ("trust-rebooted", Reads, "a rebooted copy goes on without the others"),
     (
         "never-renew",
         Reads,

@@ -171,6 +171,11 @@ impl World {
         {
             let mut report = process.replica.report();
             report.primary = process.primary.report();
+            // The data must be safe without a lease. `sim-model` checks those.
+            let fencing = self.control.object.record.fencing.as_ref();
+            report.fenced = fencing
+                .map(|fencing| fencing.since)
+                .filter(|since| *since <= report.revision);
             if self.control.object.reports.get(NAMES[node]) != Some(&report) {
                 trace!(self, "{} reports {report:?}", NAMES[node]);
                 self.control.edit().reports.insert(NAMES[node].to_owned(), report);

@@ -42,7 +42,8 @@ impl World {
             13..15 => self.lost_source_drill()?,
             15 => self.planned_stop_drill()?,
             16 => self.failed_sync_drill()?,
-            17..19 => self.survivor_drill()?,
+            17..19 if self.rng.bool() => self.survivor_drill()?,
+            17..19 => self.lone_reboot_drill()?,
             // It may leave damage behind that cannot be repaired.
             _ => return self.scrub_drill(),
         }
@@ -127,7 +128,12 @@ impl World {
     pub fn is_stuck(&self) -> bool {
         matches!(
             self.control.obstacle,
-            Some(Obstacle::Unavailable(_) | Obstacle::Undecided(_) | Obstacle::RolledBack(_))
+            Some(
+                Obstacle::Unavailable(_)
+                    | Obstacle::Undecided(_)
+                    | Obstacle::RolledBack(_)
+                    | Obstacle::Unverified { .. }
+            )
         )
     }
 

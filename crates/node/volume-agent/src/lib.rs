@@ -8,11 +8,12 @@
 //! | `supervisor` | Keeps the data path running while the node has volumes |
 //! | `port` | Chooses the replication port |
 //! | `worker` | Passes one volume's record to the data path, and its report back |
+//! | `lease` | Renews the lease of a volume's pods through the quorum |
 //! | `csi`, `staging` | Mount volumes for the kubelet |
 //! | `closing` | Remembers the devices that were busy when their volumes were unstaged |
 //! | `revival` | Has a file system mounted again that stopped after I/O errors |
 //! | `release` | Unmounts everything for a shutdown or a reset |
-//! | `shutdown_unit`, `users` | Do so at a shutdown that finds the member stopped |
+//! | `shutdown_unit` | Does so at a shutdown that finds the member stopped |
 //! | `abandoned` | Releases the hung devices of a data path that was killed |
 //! | `tether` | Has the devices of a killed container freed |
 //! | `disk` | Notices that the disk of the images is not mounted |
@@ -29,6 +30,7 @@ mod csi;
 mod directories;
 mod disk;
 mod filesystem;
+mod lease;
 mod mount;
 mod objects;
 mod offer;
@@ -43,7 +45,6 @@ mod superblock;
 mod supervisor;
 mod tether;
 mod trim;
-mod users;
 mod worker;
 
 pub use abandoned::hung_devices;

@@ -10,16 +10,17 @@ use std::sync::mpsc::{self, TryRecvError};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use engenho_datapath::{Client, Device, Status};
+use engenho_datapath::{Client, Device, Status, Users};
 use engenho_volume_api::Volume;
 use foundation::task::Thread;
-use foundation::{file, input};
+use foundation::{Wait, file, input};
 use futures_util::future::join_all;
+use rustix::process::Signal;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::shutdown_unit::{self, SHUTDOWN_COMMAND, is_host_shutting_down};
-use crate::{Agent, Directories, abandoned, mount, staging, users};
+use crate::{Agent, Directories, abandoned, mount, staging};
 
 /// Time without a write after which unmounting has stalled. The devices are then cut off, which loses only unflushed
 /// writes.
@@ -40,6 +41,11 @@ const STOP_MAX: Duration = Duration::from_secs(25);
 const NOTICE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// Source of that warning.
 const WARNINGS: &str = "volume cut-off";
+/// Each signal for the pods at a shutdown without a kubelet, and the time that they get after it.
+const SIGNALS: [(Signal, Duration); 2] = [
+    (Signal::TERM, Duration::from_secs(20)),
+    (Signal::KILL, Duration::from_secs(5)),
+];
 
 /// Unmounts the volumes while their peers can still be reached, and stops the data path.
 pub(crate) async fn shut_down(agent: &Agent, period: Option<Range<Instant>>, pods_stopped: CancellationToken) {
@@ -256,7 +262,7 @@ async fn release_without_member(run: &Path, state: &Path, kubelet: &Path) -> Vec
     let (open, mut problems) = (devices(client).await, Vec::new());
     let paths: Vec<&Path> = open.values().map(|device| &*device.path).collect();
     if !paths.is_empty()
-        && let Err(error) = users::terminate(&paths, kubelet).await
+        && let Err(error) = terminate_pods(&paths, kubelet).await
     {
         problems.push(format!("failed to stop the pods of volumes: {error:#}"));
     }
@@ -274,6 +280,19 @@ async fn release_without_member(run: &Path, state: &Path, kubelet: &Path) -> Vec
     }
     problems.extend(stop(client, state).await);
     problems
+}
+
+/// Ends the processes of the kubelet's pods that have one of these devices.
+async fn terminate_pods(devices: &[&Path], kubelet: &Path) -> Result<()> {
+    let users = Users::of(devices.iter().copied(), &kubelet.canonicalize()?)?;
+    for (signal, grace) in SIGNALS {
+        users.signal(signal);
+        let wait = Wait::new("the exit of pods", grace).every(POLL_INTERVAL);
+        if wait.until_true(|| users.have_exited()).await.is_ok() {
+            break;
+        }
+    }
+    Ok(())
 }
 
 fn block_on<T>(future: impl Future<Output = T>) -> std::io::Result<T> {

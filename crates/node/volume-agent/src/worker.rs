@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::objects::FAILURES_UNTIL_WARNING;
-use crate::{Agent, disk, mount, objects, revival, staging, trim};
+use crate::{Agent, disk, lease, mount, objects, revival, staging, trim};
 
 /// Time for which a snapshot waits for the page cache to be written. It is crash consistent either way.
 const FLUSH_MAX: Duration = Duration::from_secs(10);
@@ -108,6 +108,7 @@ async fn work(agent: Arc<Agent>, name: String, mut views: watch::Receiver<View>)
     let labels = Box::pin(reconcile(name, views.clone(), |view| label(agent, view)));
     tokio::select! {
         () = Box::pin(revival::run(agent, name)) => {}
+        () = Box::pin(lease::run(agent, name)) => {}
         () = Box::pin(trim::run(agent, name)) => {}
         () = labels => {}
         () = records => {}

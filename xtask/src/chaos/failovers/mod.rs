@@ -30,7 +30,7 @@ const PROGRESS: &str =
 enum Fault {
     /// The machine loses its unsynced writes, and reboots.
     PowerCut,
-    /// The old primary keeps running, and clients still reach it.
+    /// Clients still reach the old primary, until its lease ends.
     Partition,
     /// The member, the data path and its keeper die. The pod and its mounts stay.
     Kill,

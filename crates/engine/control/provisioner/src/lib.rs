@@ -51,9 +51,7 @@ pub fn add(manager: &mut Manager, incarnation: impl Fn() -> Option<String> + Sen
     manager.add_reconciler(install::Install(cluster.clone()));
     manager.add_reconciler(capacity::Capacity(cluster.clone()));
     manager.add_reconciler(claims::Claims(cluster.clone()));
-    manager.add_reconciler(volume::Volumes {
-        cluster: cluster.clone(),
-    });
+    manager.add_reconciler(volume::Volumes::new(cluster.clone()));
     // Its event handlers must see a deleted claim before the claim's volume is reclaimed.
     manager.add_reconciler(deleted::DeletedClaims::new(cluster.clone()));
     manager.add_reconciler(revert::Reverts(cluster.clone()));

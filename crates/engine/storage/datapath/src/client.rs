@@ -145,6 +145,14 @@ impl Client {
         self.call(Request::FailDevice { volume: volume.into() }).await
     }
 
+    /// Extends the lease of the volume's pods, after the quorum has committed a renewal that was sent at the
+    /// [time](crate::lease_time_ms) `asked_ms`.
+    pub async fn renew_lease(&self, volume: &str, asked_ms: u64) -> Result<(), Error> {
+        let volume = volume.into();
+        self.call_within(Request::RenewLease { volume, asked_ms }, ANSWER_MAX)
+            .await
+    }
+
     /// Flushes and removes the volume's block device. Refused while it is mounted, unless it has failed.
     pub async fn close_device(&self, volume: &str) -> Result<(), Error> {
         self.call(Request::CloseDevice { volume: volume.into() }).await

@@ -104,6 +104,8 @@ pub struct VolumeStatus {
     pub device: Option<Device>,
     /// A current failure, for an Event.
     pub problem: Option<String>,
+    /// Whether the other copies have not renewed the lease in time. See [`crate::Client::renew_lease`].
+    pub needs_renewal: bool,
     pub statistics: Statistics,
 }
 
@@ -223,6 +225,10 @@ pub(crate) enum Request {
     },
     FailDevice {
         volume: String,
+    },
+    RenewLease {
+        volume: String,
+        asked_ms: u64,
     },
     CloseDevice {
         volume: String,

@@ -10,6 +10,7 @@
 //! | View | One for a running backup of a file system | Reads its temporary snapshot |
 //! | Timer | One for a volume | Drives the primary's timeouts, resyncs and scrubs |
 //! | Link | Two at each end, for a volume's remote replica | Read and write the connection |
+//! | Lease | One, and two at each end for a peer | Renew and grant leases, and stop the pods of an expired one |
 //! | Control | One for a request | Answers the member |
 
 mod assignments;
@@ -17,8 +18,10 @@ mod client;
 mod control;
 mod hello;
 mod host;
+mod leases;
 mod registry;
 mod server;
+mod users;
 mod volume;
 
 pub use assignments::{check_record_formats, has_assignments, stored_record};
@@ -26,4 +29,6 @@ pub use client::Client;
 pub use control::{
     COMMAND, Config, Device, Error, Info, KEEPER_COMMAND, Refusal, Statistics, Status, VolumeOptions, VolumeStatus,
 };
+pub use leases::lease_time_ms;
 pub use server::{keeper_main, main};
+pub use users::Users;

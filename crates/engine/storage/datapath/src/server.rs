@@ -22,9 +22,9 @@ use crate::control::{
     CONFIG_FILE, Info, PROCESSES, PROTOCOL, Refusal, Request, Response, SOCKET, STOP_STEP_MAX, Status, WATCH_MAX,
     failed_to,
 };
-use crate::hello;
 use crate::host::{Host, about};
 use crate::registry::Registry;
+use crate::{hello, leases};
 
 const REQUEST_BYTES_MAX: u64 = 4 << 20;
 const REQUESTS_MAX: usize = 512;
@@ -105,6 +105,8 @@ fn serve(keeper: Keeper, run_dir: &Path, listener: &UnixListener) -> io::Result<
         keeper,
         socket,
     });
+    let enforcer = server.clone();
+    Thread::critical("volume leases").spawn(move || leases::enforce(&enforcer.host, &enforcer.registry))?;
     let upkeep = server.clone();
     Thread::critical("volume upkeep").spawn(move || upkeep.keep_up())?;
     loop {
@@ -131,9 +133,12 @@ fn listen(host: &Host, registry: &Arc<Registry>) -> Result<Listener, engenho_pee
     let bind = |address| {
         let (known, served) = (registry.clone(), registry.clone());
         let is_known = move |key: &PublicKey| known.all().iter().any(|volume| volume.admits(key));
-        let serve = move |mut link: Link| match hello::requested(&mut link).map(|name| served.get(&name)) {
-            Some(Ok(volume)) => volume.serve_link(link),
-            _ => hello::refuse(link),
+        let serve = move |mut link: Link| match hello::requested(&mut link).as_deref() {
+            Some(leases::HELLO) => leases::serve(link, &served),
+            name => match name.map(|name| served.get(name)) {
+                Some(Ok(volume)) => volume.serve_link(link),
+                _ => hello::refuse(link),
+            },
         };
         Listener::bind(address, &host.identity, &host.links, is_known, serve)
     };
@@ -204,6 +209,9 @@ impl Server {
             Request::OpenDevice { volume } => respond(stream, registry.get(&volume)?.open_device()),
             Request::FailDevice { volume } => {
                 respond(stream, registry.get(&volume).map(|volume| volume.cut_off_device()))
+            }
+            Request::RenewLease { volume, asked_ms } => {
+                respond(stream, registry.get(&volume).map(|volume| volume.renew_lease(asked_ms)));
             }
             Request::CloseDevice { volume } => {
                 respond(

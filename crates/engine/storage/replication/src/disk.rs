@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::{Regions, Seed, SnapshotReport};
 
 /// A failed storage operation.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum DiskError {
     #[error("the host's disk is full")]
     Full,

@@ -2,7 +2,8 @@
 //!
 //! [`plan`] computes a volume's [`Record`] from the nodes' [`Report`]s. On each node, a [`Replica`] applies the record
 //! and the primary's [`Request`]s to a [`Disk`]. On one node, a [`Primary`] turns a device's [`Io`] into requests.
-//! `docs/VOLUME-PROTOCOL.md` explains why this is safe, and `sim/volumes` drives all three.
+//! That node's pods run under a [`Lease`]. `docs/VOLUME-PROTOCOL.md` explains why this is safe. `sim/volumes` drives the
+//! state machines with random faults, and `sim/model` explores a failover exhaustively.
 
 /// Evaluates to true if the simulation has enabled the named bug.
 macro_rules! mutated {
@@ -16,6 +17,7 @@ macro_rules! mutated {
 }
 
 mod disk;
+mod lease;
 mod metadata;
 #[cfg(feature = "mutations")]
 pub mod mutation;
@@ -29,13 +31,14 @@ mod tuning;
 mod wire;
 
 pub use disk::{Disk, DiskError};
+pub use lease::{Grants, LEASE_WAIT_MS, Lease, LeaseState};
 pub use metadata::{Departure, describe};
 pub use planner::input::{Cluster, Decision, NodeFacts, Plan, Wish};
 pub use planner::obstacle::{Causes, Obstacle};
 pub use planner::plan;
 pub use primary::device::{DeviceFailure, DeviceState, IoError};
 pub use primary::{Output, Primary};
-pub use record::{Peer, Phase, Placement, Record, ReplicaState, Seed, Snapshot, SnapshotState, Verdict};
+pub use record::{Fencing, Peer, Phase, Placement, Record, ReplicaState, Seed, Snapshot, SnapshotState, Verdict};
 pub use regions::Regions;
 pub use replica::Replica;
 pub use report::{Fault, PrimaryReport, ReplicaReport, Report, SnapshotReport};

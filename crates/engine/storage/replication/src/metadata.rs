@@ -13,7 +13,7 @@ pub(crate) type Stamp = (u64, u64);
 const DEPARTURES_MAX: usize = 16;
 
 /// The point at which the volume went on without an image.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Departure {
     pub instance: u64,
@@ -23,7 +23,7 @@ pub struct Departure {
 }
 
 /// See [`ReplicaReport`] for the fields that it shares.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Metadata {
     pub origin: u64,
     pub instance: u64,
@@ -33,7 +33,7 @@ pub(crate) struct Metadata {
     pub active: u64,
     pub write_set: BTreeMap<String, u64>,
     pub joined: u64,
-    /// The boot in which the image was last opened.
+    /// The boot in which the image was created or last activated.
     pub boot_id: String,
     /// The token of the writer whose acknowledged writes are all here, flushed or not.
     pub holds: Option<u64>,

@@ -1,4 +1,4 @@
-//! The switch for deliberate bugs, which `sim-volumes --mutations` must catch.
+//! The switch for deliberate bugs, which `sim-volumes --mutations` or `sim-model --mutations` must catch.
 
 use std::cell::Cell;
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 /// The authoritative state of a volume. The default is the record of a volume that was never planned.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Record {
     /// The first revision. It tells this volume from an earlier one with the same name.
@@ -31,6 +31,12 @@ pub struct Record {
     pub primary: Option<String>,
     /// Whether the primary may create a device.
     pub attached: bool,
+    /// Whether the nodes hold [leases](crate::Lease) and report reboots. See [`crate::Cluster::guarded`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub guarded: bool,
+    /// The last attached node, while its pods may still run. No other node is attached meanwhile.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fencing: Option<Fencing>,
     /// Since when an idle volume has waited for an unreachable replica instead of dropping it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stalled_since_ms: Option<u64>,
@@ -49,8 +55,17 @@ pub struct Record {
     pub scrubbed: Option<Verdict>,
 }
 
+/// A node that has lost the attachment.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Fencing {
+    pub node: String,
+    /// The revision that took the attachment away.
+    pub since: u64,
+}
+
 /// The stage in a volume's life.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Phase {
     #[default]
     Creating,
@@ -62,7 +77,7 @@ pub enum Phase {
 }
 
 /// A replica's entry in the record.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Placement {
     pub state: ReplicaState,
@@ -77,7 +92,7 @@ pub struct Placement {
 }
 
 /// The role of a replica.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ReplicaState {
     /// The node creates the volume's first content.
     Seeding,
@@ -102,7 +117,7 @@ impl ReplicaState {
 }
 
 /// The public key and the address of a node's data path. Each is empty until the node publishes it.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Peer {
     pub key: String,
@@ -110,7 +125,7 @@ pub struct Peer {
 }
 
 /// A finished snapshot that a new volume starts from.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Seed {
     pub volume: String,
@@ -118,7 +133,7 @@ pub struct Seed {
 }
 
 /// A snapshot's entry in the record.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Snapshot {
     pub state: SnapshotState,
@@ -134,7 +149,7 @@ pub struct Snapshot {
 }
 
 /// The stage in a snapshot's life.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum SnapshotState {
     #[default]
     Pending,
@@ -143,7 +158,7 @@ pub enum SnapshotState {
 }
 
 /// The damage that a scrub, a resync or a read found.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Verdict {
     /// The number of the last finished scrub.
@@ -168,6 +183,17 @@ impl Record {
     /// Returns true if the node is the primary.
     pub fn is_primary(&self, node: &str) -> bool {
         self.primary.as_deref() == Some(node)
+    }
+
+    /// Returns true if the node may create a device and renew its lease.
+    pub fn is_attached_to(&self, node: &str) -> bool {
+        self.attached && self.is_primary(node)
+    }
+
+    /// Returns the node whose pods may run.
+    pub fn lease_holder(&self) -> Option<&str> {
+        let fenced = self.fencing.as_ref().map(|fencing| fencing.node.as_str());
+        fenced.or(self.primary.as_deref().filter(|_| self.attached))
     }
 
     /// Returns the state of the node's replica.

@@ -6,7 +6,7 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 /// A set of region numbers. Region `n` starts at `n` times [`crate::REGION_BYTES`].
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Regions(BTreeMap<u32, u64>);
 
 /// Returns the regions that a range of bytes touches.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::{Departure, Verdict};
 
 /// One node's state of a volume. A new report replaces the old one as a whole.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Report {
     /// The revision of the record that the node holds.
@@ -31,10 +31,14 @@ pub struct Report {
     pub primary: Option<PrimaryReport>,
     /// Whether a request from the primary arrived recently. The driver sets it, and the planner does not use it.
     pub hears_primary: bool,
+    /// The [`since`](crate::Fencing::since) of a fencing whose lease has ended, as far as it came from this node. The
+    /// driver sets it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fenced: Option<u64>,
 }
 
 /// The durable state of a replica.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ReplicaReport {
     pub instance: u64,
@@ -55,7 +59,7 @@ pub struct ReplicaReport {
 }
 
 /// A node's copy of a snapshot.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct SnapshotReport {
     pub id: String,
@@ -66,7 +70,7 @@ pub struct SnapshotReport {
 }
 
 /// The primary's view of the write set.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PrimaryReport {
     pub epoch: u64,
@@ -74,6 +78,9 @@ pub struct PrimaryReport {
     pub serving: bool,
     /// The replicas that answered the latest attempt to open them, and have the data.
     pub answering: BTreeSet<String>,
+    /// Those of them that have been in no session since their hosts booted. They may have been rolled back.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub rebooted: BTreeSet<String>,
     /// The replicas that the primary asks to drop.
     pub faults: BTreeMap<String, Fault>,
     /// The images that have left the write set. The list is current while the primary is serving.
@@ -86,7 +93,7 @@ pub struct PrimaryReport {
 }
 
 /// The reason to drop a replica, from the mildest to the worst.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Fault {
     DiskFull,
     DiskError,

@@ -10,7 +10,7 @@ pub const IO_BYTES_MAX: u64 = 4 << 20;
 pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
 /// Settings of the state machines.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Tuning {
     /// [`REGION_BYTES`], except in tests.
     pub region_bytes: u64,

@@ -15,7 +15,7 @@ const VERSION: u8 = 1;
 const WRITE_VARIANTS: (u32, u32) = (2, 1);
 
 /// An operation on a device.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Io {
     Read {
         offset: u64,
@@ -56,13 +56,13 @@ impl Io {
 }
 
 /// A message from a primary to a replica.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Request {
     pub(crate) id: u64,
     pub(crate) command: Command,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) enum Command {
     /// Fences every earlier session, and starts one on this connection.
     Open(Open),
@@ -109,7 +109,7 @@ pub(crate) enum Command {
     },
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Open {
     pub incarnation: String,
     pub epoch: u64,
@@ -120,22 +120,27 @@ pub(crate) struct Open {
 }
 
 /// A replica's answer to a [`Request`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Response {
     pub(crate) id: u64,
     pub(crate) result: Result<Reply, Refusal>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) enum Reply {
     Done,
     Opened(Box<Opened>),
     Data(Bytes),
-    Digest { hash: [u8; 32], doubtful: bool },
+    Digest {
+        hash: [u8; 32],
+        doubtful: bool,
+    },
     Regions(Regions),
+    /// `Opened`, by a replica that was not activated since its host booted. It needs a guarded record.
+    Rebooted(Box<Opened>),
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Opened {
     /// Whether the replica has every write that was acknowledged under the token.
     pub intact: bool,
@@ -152,7 +157,7 @@ pub(crate) struct Opened {
     pub departures: Vec<Departure>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) enum Refusal {
     /// The connection has no session, or the two nodes hold different records.
     Closed,

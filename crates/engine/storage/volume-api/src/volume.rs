@@ -128,6 +128,9 @@ pub struct NodeStatus {
     pub in_use: bool,
     /// Set after the file system is created and flushed, and before it is first mounted.
     pub formatted: bool,
+    /// Changes whenever the attached node renews its [lease](engenho_replication::Lease) through the quorum.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lease_renewal: Option<u64>,
     /// The data path's report.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub report: Option<Report>,

@@ -1,8 +1,8 @@
 //! Volumes of the classes `sized` and `replicated`.
 
 use anyhow::{Context, Result, ensure};
-use engenho_harness::eventually;
 use engenho_harness::volumes::{self, DATA_PATH, KEEPER, VolumeState, claim, mount_claim, stateful_set};
+use engenho_harness::{Direction, eventually};
 use serde_json::{Value, json};
 
 use super::SOON;
@@ -258,6 +258,13 @@ impl Progress {
         })
     }
 
+    fn has_processes(&self) -> bool {
+        let variable = format!("UID={}", self.uid);
+        let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+        let mut environments = processes.filter_map(|process| std::fs::read(process.path().join("environ")).ok());
+        environments.any(|all| all.split(|byte| *byte == 0).any(|one| one == variable.as_bytes()))
+    }
+
     async fn continued(&self, world: &World) -> Result<Self> {
         let next = Self::wait(world).await?;
         ensure!(next.uid == self.uid, "the pod was replaced");
@@ -329,7 +336,10 @@ async fn failover(world: &mut World) -> Result<()> {
     let before = Progress::wait(world).await?;
     let host = world.ground.host(&before.node)?.clone();
     world.cluster.member_mut(&host.name)?.kill().await?;
-    world.ground.power_off(&host)?;
+    ensure!(before.has_processes(), "the pod ended with its member");
+    let others = Vec::from_iter(world.ground.hosts().iter().map(|other| other.name.clone()));
+    let others = || others.iter().filter(|other| **other != host.name);
+    others().try_for_each(|other| world.ground.cut(&host.name, other, Direction::Both))?;
     // `cargo xtask bench volumes` measures how long this takes.
     eventually("the pod moves", 2 * SOON, async || {
         let pod = world.session().pod("writer-0").await?;
@@ -338,8 +348,11 @@ async fn failover(world: &mut World) -> Result<()> {
     })
     .await?;
     let after = Progress::wait(world).await?;
+    ensure!(!before.has_processes(), "the cut-off pod runs beside its replacement");
     before.is_kept(world).await?;
 
+    others().try_for_each(|other| world.ground.heal(&host.name, other, Direction::Both))?;
+    world.ground.power_off(&host)?;
     world.ground.power_on(&host)?;
     world.restart_all().await?;
     until_healthy(world, "data").await?;

@@ -2,8 +2,10 @@
 //! them. Keys are nodes.
 //!
 //! A wrong verdict costs a restart, but no flushed data: the replicas fence the old node before the new one writes.
+//! Nor do two pods run: a replacement gets the volume only once the old node's lease has ended.
 
 pub(crate) mod plan;
+pub(crate) mod renewals;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

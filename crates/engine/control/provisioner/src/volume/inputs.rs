@@ -31,7 +31,7 @@ fn periodic_scrub_ms(volume: &Volume, now_ms: u64) -> u64 {
     }
 }
 
-pub(super) fn wish(cluster: &Cluster, volume: &Volume, record: &Record) -> Wish {
+pub(super) fn wish(cluster: &Cluster, volume: &Volume, record: &Record, renewal_left_ms: u64) -> Wish {
     let spec = &volume.spec;
     let copying = cluster.cache.by_index::<CachedVolume>(volume.name());
     let copied = copying
@@ -56,6 +56,7 @@ pub(super) fn wish(cluster: &Cluster, volume: &Volume, record: &Record) -> Wish 
         size_bytes: spec.size_bytes,
         replicas: spec.replicas.into(),
         attached: spec.attached_node.clone(),
+        renewal_left_ms,
         preferred: Some(spec.attached_node.as_ref().unwrap_or(&spec.first_node).clone()),
         seed: spec.source.clone().map(|source| Seed {
             volume: source.volume.unwrap_or_default(),
@@ -119,6 +120,7 @@ pub(super) fn facts(
     };
     engenho_replication::Cluster {
         incarnation,
+        guarded: cluster.context.deps.members.format_level() >= revoada_core::format::CUSTODY,
         now_ms: cluster.context.now_unix_ms(),
         rebuild_after_ms: REBUILD_AFTER_MS,
         nodes: cluster.liveness.members().into_iter().map(of_member).collect(),

@@ -20,6 +20,7 @@ use crate::cluster::{
     Cluster, claim_of_volume, claim_reference, named, persistent_volumes_of, set_finalizer, volume_of_claim,
 };
 use crate::failover::plan::time_to_fence;
+use crate::failover::renewals::Renewals;
 use crate::liveness::Presence;
 
 /// Longest interval between two reconciles. It bounds the delay of a periodic scrub.
@@ -32,10 +33,18 @@ const LEVEL_RETRY: Duration = Duration::from_secs(30);
 const MEMBERSHIP_RETRY: Duration = Duration::from_millis(500);
 
 pub(crate) struct Volumes {
-    pub cluster: Arc<Cluster>,
+    cluster: Arc<Cluster>,
+    renewals: Renewals,
 }
 
 impl Volumes {
+    pub fn new(cluster: Arc<Cluster>) -> Self {
+        Self {
+            cluster,
+            renewals: Renewals::new(),
+        }
+    }
+
     /// Updates the parts of the spec that follow other objects and the reports.
     fn follow(&self, volume: &mut Volume, incarnation: &str) {
         let cluster = &*self.cluster;
@@ -173,8 +182,9 @@ impl Volumes {
             .nodes
             .iter()
             .filter_map(|(node, status)| Some((node.clone(), status.report.clone()?)));
+        let renewal_left_ms = self.renewals.observe(stored);
         let (wish, facts) = (
-            inputs::wish(cluster, &next, &record),
+            inputs::wish(cluster, &next, &record, renewal_left_ms),
             inputs::facts(cluster, &next, &record, incarnation),
         );
         let plan = engenho_replication::plan(&record, &reports.collect(), &wish, &facts);
@@ -196,7 +206,6 @@ impl Volumes {
             cluster.objects.replace(&next).await?;
             summary::of_scrub(&record, &plan.record)
                 .into_iter()
-                .chain(summary::of_unverified_survivor(stored, &record, &plan.record))
                 .chain(discarded.map(|decision| summary::of_discarded_decision(&decision.node)))
                 .for_each(|notice| self.notify(&next, notice));
             return Ok(Requeue::OnChange);
@@ -217,9 +226,10 @@ impl Volumes {
         }
         let waits = [
             detach_after,
+            (record.fencing.is_some() && renewal_left_ms > 0).then_some(Duration::from_millis(renewal_left_ms)),
             plan.requeue_after_ms.map(Duration::from_millis),
             plan.obstacle.map(|_| OBSTACLE_RETRY),
-            (!next.allows_layers()).then_some(LEVEL_RETRY),
+            (!record.guarded).then_some(LEVEL_RETRY),
         ];
         Ok(Requeue::After(waits.into_iter().flatten().fold(RESYNC, Duration::min)))
     }
@@ -273,6 +283,7 @@ impl Reconciler for Volumes {
 
     async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
         let Some(stored) = self.cluster.volume(&key.name) else {
+            self.renewals.forget(&key.name);
             return Ok(Requeue::OnChange);
         };
         // The planner gives up the replicas of a node that is not a member.

@@ -27,7 +27,13 @@ pub(super) fn status(
         Phase::Deleting => "Deleting",
         Phase::Recovering => "Unavailable",
         Phase::Active if volume.is_kept() && !is_terminating(&volume.metadata) => DeletedClaim::KEPT,
-        Phase::Active if good == 0 || matches!(obstacle, Some(Obstacle::Unavailable(_) | Obstacle::RolledBack(_))) => {
+        Phase::Active
+            if good == 0
+                || matches!(
+                    obstacle,
+                    Some(Obstacle::Unavailable(_) | Obstacle::RolledBack(_) | Obstacle::Unverified { .. })
+                ) =>
+        {
             "Unavailable"
         }
         Phase::Active if good < desired || record.nodes_in(ReplicaState::Diverged).next().is_some() => "Degraded",
@@ -133,26 +139,6 @@ pub(super) fn of_scrub(before: &Record, now: &Record) -> Vec<Notice> {
         .collect()
 }
 
-/// Returns the Event for a volume that goes on without the only replicas that remember its latest writes.
-///
-/// The others have rebooted since. That looks exactly like their return from a snapshot that was taken in this epoch.
-pub(super) fn of_unverified_survivor(volume: &Volume, before: &Record, now: &Record) -> Option<Notice> {
-    let remembers = |node: &str| {
-        let report = volume.status.nodes.get(node).and_then(|status| status.report.as_ref());
-        let written = report.and_then(|report| report.confirmed);
-        written.is_some_and(|(epoch, _)| epoch >= now.served)
-    };
-    let is_dropped = |node: &&str| now.state_of(node) == Some(ReplicaState::Away) && remembers(node);
-    let dropped = before.in_sync().find(is_dropped)?;
-    let survivor = now.in_sync().next()?;
-    let message = format!(
-        "The volume continues on node {survivor}, which has rebooted, without the copy on node {dropped}. If \
-         {survivor} was started from a VM snapshot or a disk backup, it may lack the last 5 minutes of writes: stop the \
-         pods, and bring {dropped} back"
-    );
-    (now.floor == before.floor && !now.in_sync().any(remembers)).then_some((Warning, "VolumeUnverified", message))
-}
-
 /// Returns the Event for an operator's choice of a copy that could not be applied.
 pub(super) fn of_discarded_decision(node: &str) -> Notice {
     let message = format!(
@@ -185,29 +171,6 @@ mod tests {
             let status = status(&volume, &record, None, |_| Presence::Up, |_| false);
             assert_eq!([status.state, status.in_sync], expected);
             assert!(status.message.contains(&format!("node {node}: no disk")));
-        }
-    }
-
-    #[test]
-    fn survivor_is_unverified_if_only_the_dropped_copy_remembers_recent_writes() {
-        let record = |other: &str| -> Record {
-            let replicas = serde_json::json!({"a": {"state": "InSync"}, "b": {"state": other}});
-            serde_json::from_value(serde_json::json!({"served": 7, "replicas": replicas})).unwrap()
-        };
-        for (survivor, dropped, state, warns) in [
-            (None, Some(7), "Away", true),
-            (Some(7), Some(7), "Away", false),
-            (None, Some(6), "Away", false),
-            (None, None, "Away", false),
-            (None, Some(7), "InSync", false),
-        ] {
-            let mut volume = Volume::default();
-            for (node, epoch) in [("a", survivor), ("b", dropped)] {
-                let report = &mut volume.status.nodes.entry(node.into()).or_default().report;
-                report.get_or_insert_default().confirmed = epoch.map(|epoch| (epoch, 0));
-            }
-            let notice = of_unverified_survivor(&volume, &record("InSync"), &record(state));
-            assert_eq!(notice.is_some(), warns, "{survivor:?} {dropped:?} {state}");
         }
     }
 

@@ -2,6 +2,7 @@
 
 use engenho_controller_runtime::Members;
 use engenho_controller_runtime::testing::health_with;
+use engenho_volume_api::PATH;
 use revoada_core::health::Cause;
 use serde_json::json;
 
@@ -38,6 +39,22 @@ async fn pod_of_a_dead_machine_is_replaced() {
     cluster.pod("p", "n3", &["c"], |_| {}).await;
     let record = cluster.volume(&name).await.spec.record.unwrap();
     assert!(record.is_primary("n3") && record.attached);
+}
+
+#[tokio::test(start_paused = true)]
+async fn replacement_waits_out_a_renewal_through_the_quorum_also_under_a_new_leader() {
+    let (mut cluster, name) = running().await;
+    let renewal = json!({"status": {"nodes": {"n1": {"leaseRenewal": 1}}}});
+    cluster.patch(PATH, &format!("{name}/status"), renewal).await;
+    cluster.stop("n1", true).await;
+    cluster.pass(1).await;
+    cluster.pod("p", "n3", &["c"], |_| {}).await;
+    cluster.restart().await;
+    cluster.pass(12).await;
+    let record = cluster.volume(&name).await.spec.record.unwrap();
+    assert!(record.is_primary("n3") && !record.attached);
+    cluster.pass(2).await;
+    assert!(cluster.volume(&name).await.spec.record.unwrap().is_attached_to("n3"));
 }
 
 #[tokio::test(start_paused = true)]

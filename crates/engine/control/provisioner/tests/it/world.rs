@@ -46,6 +46,7 @@ fn report(record: &Record, node: &str, hears_primary: bool, unrepaired: Option<u
         revision: record.revision,
         incarnation: record.incarnation.clone(),
         hears_primary,
+        fenced: record.fencing.as_ref().map(|fencing| fencing.since),
         replica: placed.map(|placed| ReplicaReport {
             instance: 1,
             size_bytes: record.size_bytes,

@@ -24,6 +24,16 @@ pub(super) fn token_of(device: &engenho_blockdev::Device) -> Option<u64> {
         .map(|bytes| u64::from_le_bytes(*bytes))
 }
 
+/// Returns the end of a device's lease, which follows the token in its tag. Earlier releases stored none.
+pub(super) fn lease_of(device: &engenho_blockdev::Device) -> u64 {
+    let bytes = device.tag.get(size_of::<u64>()..).and_then(<[u8]>::first_chunk);
+    bytes.map_or(0, |bytes| u64::from_le_bytes(*bytes))
+}
+
+pub(super) fn tag_of(token: u64, lease_until_ms: u64) -> Vec<u8> {
+    [token.to_le_bytes(), lease_until_ms.to_le_bytes()].concat()
+}
+
 fn io_of(op: Op) -> Io {
     match op {
         Op::Read { offset, length } => Io::Read {
@@ -52,7 +62,10 @@ impl Volume {
             return Ok(device.clone());
         }
         let record = self.record();
-        if !record.attached || !record.is_primary(&self.host.config.node) {
+        if let Some(fencing) = &record.fencing {
+            return Err(not_ready(&format!("its pods on node {} may still run", fencing.node)));
+        }
+        if !record.is_attached_to(&self.host.config.node) {
             return Err(not_ready("it is not attached to this node"));
         }
         let token = random().map_err(failed_to("create a device token"))?;
@@ -72,7 +85,13 @@ impl Volume {
             ));
         };
         drop(driver);
-        let created = self.host.frontend.attach(&self.name, &token.to_le_bytes(), size_bytes);
+        let Some(until_ms) = self.lease_until_ms() else {
+            return Err(not_ready("its other copies have not granted the lease"));
+        };
+        let created = self
+            .host
+            .frontend
+            .attach(&self.name, &tag_of(token, until_ms), size_bytes);
         created.and_then(|device| self.serve_device(&device)).map_err(refused)
     }
 

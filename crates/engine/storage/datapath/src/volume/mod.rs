@@ -5,6 +5,7 @@
 mod device;
 pub(crate) mod export;
 mod inbox;
+mod lease;
 mod links;
 mod primary;
 mod replica;
@@ -38,6 +39,7 @@ pub(crate) struct Volume {
     /// Signals a new state of the device, or an earlier deadline.
     primary_changed: Condvar,
     incoming: Mutex<links::Incoming>,
+    leases: Mutex<lease::Leases>,
     inbox: inbox::Inbox,
     /// The newest record that is on disk.
     record: Mutex<Arc<Record>>,
@@ -68,6 +70,7 @@ impl Volume {
             primary: Mutex::new(primary::Driver::new(&host.config.node, resumed)?),
             primary_changed: Condvar::new(),
             incoming: Mutex::new(links::Incoming::new()),
+            leases: Mutex::new(lease::Leases::new(device.map_or(0, device::lease_of))),
             inbox: inbox::Inbox::default(),
             record: Mutex::default(),
             options: Mutex::default(),
@@ -128,6 +131,8 @@ impl Volume {
 
     fn apply(self: &Arc<Self>, record: Record) {
         let record = Arc::new(record);
+        let previous = self.record();
+        self.leases.lock().leave_record(&previous, &self.host.config.node);
         *self.record.lock() = record.clone();
         self.inbox.request_apply();
         self.review_incoming();
@@ -142,14 +147,17 @@ impl Volume {
         let replica = self.replica_status.lock().clone();
         let driver = self.primary.lock();
         let hears_primary = self.incoming.lock().is_linked;
+        let lease = self.leases.lock().status;
         VolumeStatus {
             report: replica.report.map(|report| Report {
                 primary: driver.machine.report(),
                 hears_primary,
+                fenced: lease.fenced,
                 ..report
             }),
             device: driver.device.clone(),
-            problem: replica.problem.or_else(|| driver.problem()),
+            problem: replica.problem.or_else(|| lease.problem()).or_else(|| driver.problem()),
+            needs_renewal: lease.needs_renewal,
             statistics: *self.statistics.lock(),
         }
     }

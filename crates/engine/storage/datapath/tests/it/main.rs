@@ -9,6 +9,7 @@ mod damage;
 mod failures;
 mod full_host;
 mod hung_disk;
+mod leases;
 mod lifecycle;
 mod os;
 mod power_cuts;
@@ -26,3 +27,6 @@ mod control;
 #[allow(dead_code)]
 #[path = "../../src/volume/inbox.rs"]
 mod inbox;
+#[allow(dead_code)]
+#[path = "../../src/users.rs"]
+mod users;

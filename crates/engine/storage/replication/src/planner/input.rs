@@ -7,13 +7,16 @@ use serde::{Deserialize, Serialize};
 use crate::{Obstacle, Record, Seed};
 
 /// The desired state of a volume.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Wish {
     /// A multiple of 4096, at most [`crate::VOLUME_BYTES_MAX`]. A volume never shrinks.
     pub size_bytes: u64,
     pub replicas: usize,
-    /// The node that needs the device. A change fences the previous node at once.
+    /// The node that needs the device. A change ends the writes of the previous node at once, and then waits until its
+    /// pods have stopped.
     pub attached: Option<String>,
+    /// The time until the [lease holder's](Record::lease_holder) last renewal through the quorum has run out.
+    pub renewal_left_ms: u64,
     /// The best node for a replica. A volume with one replica is created there, or moved there from its seed.
     pub preferred: Option<String>,
     pub seed: Option<Seed>,
@@ -29,7 +32,7 @@ pub struct Wish {
 }
 
 /// The operator's choice of the copy to continue from. The other copies that report are overwritten.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Decision {
     /// A node that reports a complete replica.
@@ -43,6 +46,8 @@ pub struct Decision {
 pub struct Cluster {
     /// A text that changes whenever committed records may have been rewound, as by a restore, and never recurs.
     pub incarnation: String,
+    /// Whether every node knows leases and reports of reboots, as from format level 7.
+    pub guarded: bool,
     /// Unix time.
     pub now_ms: u64,
     /// The time for which a replica may be away before it is rebuilt elsewhere.

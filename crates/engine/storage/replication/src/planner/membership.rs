@@ -9,7 +9,7 @@ use crate::{Fault, Obstacle, PrimaryReport};
 
 /// The number of drops in a row after which a replica is rebuilt elsewhere.
 const FAILURES_MAX: u32 = 5;
-/// The first and the longest delay before a dropped replica is tried again. A failed attempt stalls I/O.
+/// The first and the longest delay before a dropped replica is tried again. Each attempt costs a session.
 const RETRY_MS: (u64, u64) = (1_000, 300_000);
 
 impl Planner<'_> {
@@ -17,6 +17,7 @@ impl Planner<'_> {
         self.next.scrub = self.next.scrub.max(self.wish.scrub);
         self.promote_joined();
         let primary = self.primary_report();
+        let mut unverified = None;
         if let Some(primary) = primary {
             if primary.verdict.scrub > self.old.scrubbed.as_ref().map_or(0, |verdict| verdict.scrub) {
                 self.next.scrubbed = Some(primary.verdict.clone());
@@ -24,7 +25,7 @@ impl Planner<'_> {
             if primary.serving && !mutated!("forget-served") {
                 self.next.served = self.old.epoch;
             }
-            self.drop_faulty(primary);
+            unverified = self.drop_faulty(primary);
             if primary.serving && self.next.write_set().eq(self.old.write_set()) {
                 self.next.ready_bytes = self.old.size_bytes;
                 self.keep_diverged(primary);
@@ -39,14 +40,13 @@ impl Planner<'_> {
         let lost = |node: &str| fault(node) >= Some(Fault::Unreachable) || !self.is_alive(node);
         if self.next.in_sync().all(lost) {
             let rolled_back = |node: &&str| fault(node) == Some(Fault::RolledBack);
-            let cause = |node: &str| match fault(node) {
-                Some(Fault::Missing) => Cause::NoImage,
-                _ => self.absence_of(node).unwrap_or(Cause::Unreachable),
-            };
+            let cause = |node: &str| self.cause_of_loss(node, fault(node));
             self.obstacle = Some(match self.next.in_sync().find(rolled_back) {
                 Some(node) => Obstacle::RolledBack(node.to_owned()),
                 None => Obstacle::Unavailable(Causes::new(self.next.in_sync().map(|node| (node, cause(node))))),
             });
+        } else if unverified.is_some() {
+            self.obstacle = unverified;
         } else {
             self.rebuild();
             if let Some(offset) = primary.and_then(|primary| primary.unreadable_at) {
@@ -56,6 +56,14 @@ impl Planner<'_> {
             if !diverged.is_empty() {
                 self.obstacle = Some(Obstacle::Diverged(diverged));
             }
+        }
+    }
+
+    fn cause_of_loss(&self, node: &str, fault: Option<Fault>) -> Cause {
+        match fault {
+            Some(Fault::Missing | Fault::DiskError) => Cause::NoImage,
+            Some(Fault::DiskFull) => Cause::NoRoom,
+            _ => self.absence_of(node).unwrap_or(Cause::Unreachable),
         }
     }
 
@@ -73,7 +81,10 @@ impl Planner<'_> {
     }
 
     /// Drops the replicas that the primary asks for, provided that one remains which it has just seen with the data.
-    fn drop_faulty(&mut self, primary: &PrimaryReport) {
+    ///
+    /// A rebooted copy looks exactly like one from a VM snapshot. Unless another vouches for it, the in-sync replicas
+    /// that it was not compared with stay, and the obstacle is returned.
+    fn drop_faulty(&mut self, primary: &PrimaryReport) -> Option<Obstacle> {
         let mut faults = primary.faults.clone();
         for node in self.old.in_sync().filter(|node| self.died_as_primary(node)) {
             if !primary.answering.contains(node) {
@@ -89,8 +100,14 @@ impl Planner<'_> {
             .min_by_key(|node| fault(node))
             .map(str::to_owned);
         if survivor.is_none() && !mutated!("drop-last-copy") {
-            return;
+            return None;
         }
+        let is_verified = self
+            .next
+            .in_sync()
+            .filter(good)
+            .any(|node| !primary.rebooted.contains(node));
+        let mut awaited = Vec::new();
         for node in self
             .old
             .write_set()
@@ -99,11 +116,22 @@ impl Planner<'_> {
             if fault(node) == Some(Fault::Unreachable) && self.may_stay(node) {
                 continue;
             }
+            let is_compared = good(&node) || fault(node) == Some(Fault::RolledBack);
+            if self.next.state_of(node) == Some(InSync)
+                && survivor.is_some()
+                && !(is_verified || is_compared || mutated!("trust-rebooted"))
+            {
+                awaited.push((node, self.cause_of_loss(node, fault(node))));
+                continue;
+            }
             self.set_state(node, Away);
             if let Some(placement) = self.next.replicas.get_mut(node) {
                 placement.failures = placement.failures.saturating_add(1);
             }
         }
+        let copy = survivor.filter(|_| !awaited.is_empty())?;
+        let others = Causes::new(awaited);
+        Some(Obstacle::Unverified { copy, others })
     }
 
     /// Returns true if the volume is failing over from this node. Its successor need not time out on it again.

@@ -1,5 +1,6 @@
 //! The planner: a volume's next record, from its reports, its desired state and the state of the cluster.
 
+mod attachment;
 mod divergence;
 pub(crate) mod input;
 mod membership;
@@ -24,6 +25,7 @@ pub fn plan(record: &Record, reports: &BTreeMap<String, Report>, wish: &Wish, cl
     let next = Record {
         revision: record.revision.saturating_add(1),
         stalled_since_ms: None,
+        guarded: cluster.guarded,
         ..record.clone()
     };
     let mut planner = Planner {
@@ -82,22 +84,6 @@ impl<'a> Planner<'a> {
         self.appoint_primary();
     }
 
-    fn appoint_primary(&mut self) {
-        let active = self.next.phase == Phase::Active;
-        let usable = || self.next.in_sync().filter(|node| self.is_alive(node));
-        let caretaker = usable()
-            .find(|node| self.old.is_primary(node))
-            .or_else(|| usable().next());
-        let primary = self
-            .wish
-            .attached
-            .as_deref()
-            .or(caretaker)
-            .or(self.old.primary.as_deref());
-        self.next.primary = primary.filter(|_| active).map(str::to_owned);
-        self.next.attached = active && self.wish.attached.is_some();
-    }
-
     fn forget_removed(&mut self) {
         for node in self.old.nodes_in(ReplicaState::Removing) {
             let report = self.report_since(node, self.old.replicas[node].since);
@@ -110,6 +96,7 @@ impl<'a> Planner<'a> {
 
     fn list_nodes(&mut self) {
         let mut nodes: BTreeSet<&String> = self.next.replicas.keys().chain(&self.next.primary).collect();
+        nodes.extend(self.next.fencing.iter().map(|fencing| &fencing.node));
         nodes.extend(self.next.snapshots.values().flat_map(|snapshot| &snapshot.holders));
         for (node, report) in self.reports.iter().filter(|(node, _)| self.old.mentions(node)) {
             if report

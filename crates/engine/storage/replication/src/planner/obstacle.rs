@@ -35,6 +35,12 @@ pub enum Obstacle {
     )]
     RolledBack(String),
     #[error(
+        "the copy on {copy} has rebooted, and only another copy can show that it has the latest writes: {others}; failing \
+         that, continue from it with `engenho volume recover --from {copy}`, which loses nothing unless that machine \
+         was started from a VM snapshot or a disk backup"
+    )]
+    Unverified { copy: String, others: Causes },
+    #[error(
         "the volume runs on a copy that was rolled back or chosen, and the writes that it lost are kept on {}; choose \
          the copy to continue from with `engenho volume recover --from NODE`, which overwrites the others",
         list(.0)

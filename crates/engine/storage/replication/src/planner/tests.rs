@@ -346,6 +346,42 @@ fn failover_drops_the_dead_primary_as_soon_as_only_another_replica_answers() {
 }
 
 #[test]
+fn rebooted_copy_waits_for_one_that_it_was_not_compared_with() {
+    for (is_rebooted, fault, waits) in [
+        (true, Fault::Unreachable, true),
+        (true, Fault::Missing, true),
+        (true, Fault::RolledBack, false),
+        (true, Fault::DiskFull, false),
+        (false, Fault::Unreachable, false),
+    ] {
+        let mut volume = Volume::active();
+        volume.wish.attached = Some("a".to_owned());
+        volume.report_faults(&[("c", fault)]);
+        let primary = volume.report("a").primary.as_mut().unwrap();
+        primary.rebooted.extend(is_rebooted.then(|| "a".to_owned()));
+        let message = volume.plan().obstacle.map(|obstacle| obstacle.to_string());
+        let names_way_out = message.is_some_and(|message| message.contains("engenho volume recover --from a"));
+        assert_eq!(names_way_out, waits, "{fault:?}");
+        assert_eq!(volume.record.is_last_copy("a"), !waits, "{fault:?}");
+    }
+}
+
+#[test]
+fn next_node_is_attached_once_the_holder_or_a_copy_confirms_the_end_of_the_lease() {
+    for (witness, renewal_left_ms, attaches) in [("a", 1, true), ("c", 0, true), ("c", 1, false), ("b", 0, false)] {
+        let mut volume = Volume::active();
+        volume.cluster.guarded = true;
+        for node in ["a", "b"] {
+            volume.wish.attached = Some(node.to_owned());
+            assert_eq!(volume.plan().record.attached, node == "a");
+        }
+        volume.report(witness).fenced = Some(volume.record.revision);
+        volume.wish.renewal_left_ms = renewal_left_ms;
+        assert_eq!(volume.plan().record.is_attached_to("b"), attaches, "{witness}");
+    }
+}
+
+#[test]
 fn surplus_replica_stays_after_a_restart_of_the_primary_that_found_damage() {
     let mut volume = Volume::active();
     volume.wish.replicas = 1;

@@ -13,7 +13,7 @@ const WARM_CHECKPOINTS: usize = 8;
 /// The most regions that stay marked for that reason. A failover compares them all.
 const WARM_REGIONS_MAX: u64 = 256;
 
-#[derive(Default)]
+#[derive(Clone, Default, Hash)]
 pub(super) struct Checkpoints {
     /// The regions written since the last checkpoint's flush was sent.
     hot: Regions,

@@ -27,7 +27,7 @@ const SLOW_COPY_MS: u64 = 3_000;
 const YIELD_MS_MAX: u64 = 10_000;
 
 /// The work on one region.
-#[derive(Default)]
+#[derive(Clone, Default, Hash)]
 pub(super) struct Job {
     region: u64,
     /// The resync targets that need the region.
@@ -61,7 +61,7 @@ impl Digest {
 }
 
 /// The progress of one resync. It outlives a session unless a replica may have lost writes.
-#[derive(Default)]
+#[derive(Clone, Default, Hash)]
 struct Resync {
     since: u64,
     /// Whether the bitmaps do not suffice, and the allocated regions are still to be added.
@@ -74,7 +74,7 @@ struct Resync {
     retry_at_ms: u64,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default, Hash)]
 pub(super) struct Copies {
     /// Regions in which the complete replicas may differ after a crash.
     unequal: Regions,

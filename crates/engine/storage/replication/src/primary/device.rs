@@ -9,7 +9,7 @@ use crate::wire::Command;
 use crate::{DiskError, Io, SnapshotState};
 
 /// The state of the block device on the primary.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum DeviceState {
     None,
     /// A new or resumed device waits for its first session in this process.
@@ -23,7 +23,7 @@ pub enum DeviceState {
 }
 
 /// The reason that a device's cached state no longer matches the volume.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum DeviceFailure {
     #[error("the volume is no longer attached to this node")]
     Superseded,
@@ -32,7 +32,7 @@ pub enum DeviceFailure {
 }
 
 /// A failed operation on a device. After a failed write, each block has its old or its new content.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum IoError {
     #[error("the disk of the only replica is full")]
     NoSpace,

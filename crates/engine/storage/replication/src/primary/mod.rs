@@ -3,6 +3,7 @@
 //! Work proceeds in sessions. A session opens the whole write set, makes the complete replicas equal, activates them
 //! and then serves. Any disturbance ends it, and the next one sends the unanswered I/O again, in order, to all.
 
+mod candidates;
 mod checkpoint;
 mod copy;
 pub(crate) mod device;
@@ -19,13 +20,14 @@ use bytes::Bytes;
 
 use crate::wire::{Command, Opened, Refusal, Reply};
 use crate::{DiskError, Fault, Io, PrimaryReport, Record, ReplicaState, Request, Response, Tuning};
+use candidates::Candidate;
 use checkpoint::Checkpoints;
 use copy::{Copies, Job};
 use device::{DeviceFailure, DeviceState, IoError};
 use rollback::History;
 
 /// An action for the driver. Carry them out in order.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Output {
     Send {
         to: String,
@@ -42,7 +44,7 @@ pub enum Output {
     },
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Stage {
     Opening,
     Reconciling,
@@ -51,12 +53,14 @@ enum Stage {
 }
 
 /// A replica of the write set, during one session.
-#[derive(Default)]
+#[derive(Clone, Default, Hash)]
 struct Member {
     node: String,
     opened: Option<Box<Opened>>,
     /// Whether it has all flushed data. Otherwise it is the target of a resync.
     complete: bool,
+    /// Whether it has been in no session since its host booted.
+    is_rebooted: bool,
     /// Whether it was told that its resync has ended.
     joining: bool,
     /// Whether a message to or from it took long enough to show progress.
@@ -68,6 +72,7 @@ struct Member {
 }
 
 /// One command, sent to one or more members.
+#[derive(Clone, Hash)]
 struct Call {
     purpose: Purpose,
     waiting: Vec<usize>,
@@ -75,6 +80,7 @@ struct Call {
     replies: Vec<(usize, Reply)>,
 }
 
+#[derive(Clone, Hash)]
 enum Purpose {
     Open,
     Activate,
@@ -99,6 +105,7 @@ enum Purpose {
 }
 
 /// The writer of a volume. It is inert while the record names another node, and it never blocks.
+#[derive(Clone, Hash)]
 pub struct Primary {
     node: String,
     tuning: Tuning,
@@ -113,8 +120,9 @@ pub struct Primary {
     stage: Stage,
     /// Whether the intact replicas differ only by the I/O in `queue` and `calls`.
     equal: bool,
-    /// The write set, with the local replica first.
+    /// The write set without the candidates, with the local replica first.
     members: Vec<Member>,
+    candidates: BTreeMap<String, Candidate>,
     /// The connections, each with the time since which it has owed a response, across sessions.
     connected: BTreeMap<String, Option<u64>>,
     absent_since_ms: BTreeMap<String, u64>,
@@ -153,6 +161,7 @@ impl Primary {
             stage: Stage::Opening,
             equal: false,
             members: Vec::new(),
+            candidates: BTreeMap::new(),
             connected: BTreeMap::new(),
             absent_since_ms: BTreeMap::new(),
             lost_targets: BTreeSet::new(),
@@ -193,6 +202,7 @@ impl Primary {
         self.stopping
             .retain(|node| record.is_primary(&self.node) && record.write_set().any(|other| other == node));
         self.resume_at_ms = 0;
+        self.review_candidates(&previous);
         self.restart();
         self.absent_since_ms
             .retain(|node, _| self.members.iter().any(|member| member.node == *node));
@@ -211,6 +221,9 @@ impl Primary {
 
     /// Notes the loss of the connection to a node.
     pub fn disconnected(&mut self, node: &str) {
+        if let Some(candidate) = self.candidates.get_mut(node) {
+            candidate.asked = None;
+        }
         if self.connected.remove(node).is_some() && self.index_of(node).is_some() {
             if self.record.state_of(node) == Some(ReplicaState::Syncing) {
                 self.lost_targets.insert(node.to_owned());
@@ -224,7 +237,9 @@ impl Primary {
         if let Some(silent_since_ms) = self.connected.get_mut(node) {
             *silent_since_ms = None;
         }
-        let Some(member) = self.index_of(node) else { return };
+        let Some(member) = self.index_of(node) else {
+            return self.hear_candidate(node, &response);
+        };
         match (response.id, &response.result) {
             (0, Err(Refusal::Closed)) if !mutated!("ignore-stop") => _ = self.stopping.insert(node.to_owned()),
             (0, Ok(Reply::Regions(damaged))) => {
@@ -262,6 +277,7 @@ impl Primary {
             self.expire_disk_faults();
         }
         self.watch_members();
+        self.watch_candidates();
         std::mem::take(&mut self.outputs)
     }
 
@@ -273,6 +289,7 @@ impl Primary {
     /// Returns the primary's part of the node's report.
     pub fn report(&self) -> Option<PrimaryReport> {
         let answering = self.members.iter().filter(|member| member.complete);
+        let rebooted = answering.clone().filter(|member| member.is_rebooted);
         let mut faults = self.faults.clone();
         for node in &self.stopping {
             let fault = faults.entry(node.clone()).or_insert(Fault::Unreachable);
@@ -282,6 +299,7 @@ impl Primary {
             epoch: self.record.epoch,
             serving: self.stage == Stage::Serving,
             answering: answering.map(|member| member.node.clone()).collect(),
+            rebooted: rebooted.map(|member| member.node.clone()).collect(),
             faults,
             departures: self.history.departures.clone(),
             verdict: self.copies.verdict(),

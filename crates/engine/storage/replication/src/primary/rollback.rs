@@ -11,7 +11,7 @@ use crate::Fault;
 use crate::metadata::{Departure, Stamp};
 
 /// The primary's knowledge of the replicas' progress.
-#[derive(Default)]
+#[derive(Clone, Default, Hash)]
 pub(super) struct History {
     /// The last stamp that was sent.
     pub stamp: Stamp,

@@ -6,7 +6,7 @@ use crate::wire::{Command, Open, Refusal, Reply};
 use crate::{DiskError, Fault, Regions, ReplicaState};
 
 /// The delay before a replica that refused to open is asked again.
-const REOPEN_MS: u64 = 200;
+pub(super) const REOPEN_MS: u64 = 200;
 /// The pause after a disk error, in which the planner can drop the replica.
 const DISK_PAUSE_MS: u64 = 1_000;
 /// The multiple of `silent_ms` after which a connection is given up. A slow disk alone must not cause a reconnect.
@@ -17,6 +17,18 @@ const TARGET_ABSENCE_DIVISOR: u64 = 10;
 impl Member {
     pub(super) fn is_intact(&self) -> bool {
         self.opened.as_ref().is_some_and(|opened| opened.intact)
+    }
+}
+
+impl Refusal {
+    /// Returns the reason to drop a replica that refuses so.
+    pub(super) fn fault(&self) -> Option<Fault> {
+        match self {
+            Self::Closed | Self::Superseded => None,
+            Self::Missing => Some(Fault::Missing),
+            Self::Disk(DiskError::Full) => Some(Fault::DiskFull),
+            Self::Disk(_) | Self::Invalid => Some(Fault::DiskError),
+        }
     }
 }
 
@@ -39,6 +51,7 @@ impl Primary {
         self.stage = Stage::Opening;
         let nodes = self.record.write_set().filter(|_| self.record.is_primary(&self.node));
         self.members = nodes
+            .filter(|node| !self.candidates.contains_key(*node))
             .map(|node| Member {
                 node: node.to_owned(),
                 ..Member::default()
@@ -87,21 +100,24 @@ impl Primary {
             self.tuning.absent_ms
         };
         if self.connected.contains_key(&node) && self.is_due(self.members[index].open_at_ms) {
-            let record = &self.record;
-            let open = Open {
-                incarnation: record.incarnation.clone(),
-                epoch: record.epoch,
-                floor: record.floor,
-                size_bytes: record.size_bytes,
-                token: self.token,
-                write_set: record
-                    .write_set()
-                    .map(|node| (node.to_owned(), record.replicas[node].instance))
-                    .collect(),
-            };
-            self.call(vec![index], Command::Open(open), Purpose::Open);
+            self.call(vec![index], Command::Open(self.open_command()), Purpose::Open);
         } else if self.is_due(since_ms + absent_ms) {
             self.faults.entry(node).or_insert(Fault::Unreachable);
+        }
+    }
+
+    pub(super) fn open_command(&self) -> Open {
+        let record = &self.record;
+        Open {
+            incarnation: record.incarnation.clone(),
+            epoch: record.epoch,
+            floor: record.floor,
+            size_bytes: record.size_bytes,
+            token: self.token,
+            write_set: record
+                .write_set()
+                .map(|node| (node.to_owned(), record.replicas[node].instance))
+                .collect(),
         }
     }
 
@@ -137,13 +153,10 @@ impl Primary {
     }
 
     pub(super) fn note_refusal(&mut self, index: usize, refusal: &Refusal) {
-        let fault = match refusal {
-            Refusal::Closed => return,
-            Refusal::Superseded => return self.fail_device(DeviceFailure::Superseded),
-            Refusal::Missing => Fault::Missing,
-            Refusal::Disk(DiskError::Full) => Fault::DiskFull,
-            Refusal::Disk(_) | Refusal::Invalid => Fault::DiskError,
-        };
+        if *refusal == Refusal::Superseded {
+            return self.fail_device(DeviceFailure::Superseded);
+        }
+        let Some(fault) = refusal.fault() else { return };
         self.faults.insert(self.members[index].node.clone(), fault);
         self.resume_at_ms = self.now_ms + DISK_PAUSE_MS;
         // The only disk may never open again after a failed flush, and nothing can replace it.
@@ -159,8 +172,9 @@ impl Primary {
             return;
         };
         let in_sync = placement.state == ReplicaState::InSync;
+        member.is_rebooted = matches!(result, Ok(Reply::Rebooted(_)));
         match result {
-            Ok(Reply::Opened(opened)) if opened.complete || !in_sync => {
+            Ok(Reply::Opened(opened) | Reply::Rebooted(opened)) if opened.complete || !in_sync => {
                 // The planner may promote a target that has joined at any moment, so it counts as in sync already.
                 member.complete = in_sync || (opened.complete && opened.joined == placement.since);
                 member.opened = Some(opened);
@@ -220,6 +234,7 @@ impl Primary {
         }
         self.stage = Stage::Serving;
         self.equal = true;
+        self.members.iter_mut().for_each(|member| member.is_rebooted = false);
         self.history.confirm();
         if matches!(self.device, DeviceState::Attaching | DeviceState::Ready { .. }) {
             self.device = DeviceState::Ready {

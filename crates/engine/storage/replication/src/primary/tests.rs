@@ -186,3 +186,30 @@ fn stopping_replica_is_reported_at_once_and_until_it_reconnects() {
     world.primary.connected("b");
     assert_eq!(fault(&world), None);
 }
+
+#[test]
+fn new_target_holds_up_io_only_once_it_has_answered() {
+    let mut world = World::resyncing();
+    world.primary.disconnected("b");
+    let mut record = world.primary.record.clone();
+    for state in [ReplicaState::Away, ReplicaState::Syncing] {
+        record.revision += 1;
+        record.epoch = record.revision;
+        let placement = record.replicas.get_mut("b").unwrap();
+        (placement.state, placement.since) = (state, record.revision);
+        world.primary.apply(&record);
+        world.primary.submit(record.revision, Io::Flush);
+        (0..5).for_each(|_| world.tick());
+    }
+    assert_eq!(world.completed, 2);
+    (0..50).for_each(|_| world.tick());
+    assert_eq!(world.primary.faults.get("b"), Some(&Fault::Unreachable));
+
+    world.link.clear();
+    world.primary.connected("b");
+    world.primary.submit(9, Io::Flush);
+    (0..5).for_each(|_| world.tick());
+    assert_eq!((world.completed, world.primary.members.len()), (3, 1));
+    world.transfer();
+    assert_eq!(world.primary.members.len(), 2);
+}

@@ -3,6 +3,7 @@
 use crate::metadata::Metadata;
 use crate::{Disk, DiskError, Regions, wire};
 
+#[derive(Clone, Hash)]
 pub(super) struct Image {
     pub metadata: Metadata,
     pub marked: Regions,
@@ -37,7 +38,6 @@ impl Image {
         if rebooted && !marked.is_empty() && !mutated!("ignore-reboot") {
             metadata.holds = None;
         }
-        metadata.boot_id = boot_id.to_owned();
         Ok(Some(Self {
             written_in: (!rebooted && metadata.active > 0).then_some(metadata.active),
             metadata,

@@ -11,6 +11,7 @@ use image::Image;
 use session::Session;
 
 /// The state machine of every node that a record mentions, with or without an image. Its calls block on the disk.
+#[derive(Clone, Hash)]
 pub struct Replica<D> {
     disk: D,
     node: String,
@@ -181,6 +182,7 @@ impl<D: Disk> Replica<D> {
             instance: crate::record::identity(self.nonce),
             size_bytes: self.record.size_bytes,
             complete,
+            boot_id: self.boot_id.clone(),
             ..Metadata::default()
         };
         let seed = self

@@ -7,6 +7,7 @@ use crate::wire::{Command, Open, Opened, Refusal, Reply};
 use crate::{Disk, Io, ReplicaState, Request, Response, SnapshotState, VOLUME_BYTES_MAX};
 
 /// The one writer that the replica obeys.
+#[derive(Clone, Hash)]
 pub(super) struct Session {
     pub from: String,
     pub open: Open,
@@ -125,7 +126,9 @@ impl<D: Disk> Replica<D> {
             from: from.to_owned(),
             open,
         });
-        Ok(Reply::Opened(Box::new(Opened {
+        let is_rebooted = self.record.guarded && image.metadata.boot_id != self.boot_id;
+        let reply = if is_rebooted { Reply::Rebooted } else { Reply::Opened };
+        Ok(reply(Box::new(Opened {
             intact: image.metadata.holds.is_some(),
             complete: image.metadata.complete,
             stamp: image.metadata.stamp(),
@@ -177,6 +180,7 @@ impl<D: Disk> Replica<D> {
                 image.update(disk, |metadata| {
                     metadata.holds = Some(session.open.token);
                     metadata.departures = departures;
+                    metadata.boot_id.clone_from(&self.boot_id);
                     if complete {
                         session.make_active(metadata, round);
                     } else {

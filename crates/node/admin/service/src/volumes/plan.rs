@@ -257,7 +257,8 @@ pub fn recover(volume: &Volume, node: &str, epoch: u64, alive: &Alive) -> Result
     let primary = primary.and_then(|name| volume.status.nodes.get(name)?.report.as_ref()?.primary.as_ref());
     let can_serve = |copy: &CopyRow| {
         let fault = primary.and_then(|primary| primary.faults.get(&copy.node));
-        copy.state == "InSync" && copy.reporting && copy.complete && fault != Some(&Fault::RolledBack)
+        let is_rebooted = primary.is_some_and(|primary| primary.rebooted.contains(&copy.node));
+        copy.state == "InSync" && copy.reporting && copy.complete && fault != Some(&Fault::RolledBack) && !is_rebooted
     };
     let is_stopped = row.state == "Unavailable" && !row.copies.iter().any(can_serve);
     if !is_stopped && row.copies.iter().all(|copy| copy.state != "Diverged") {
@@ -470,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn diverged_or_rolled_back_copy_can_be_chosen() {
+    fn diverged_rolled_back_or_rebooted_copy_can_be_chosen() {
         let (diverged, up) = (volume(&["InSync", "Diverged"]), alive("ab"));
         recover(&diverged, "a", 7, &up).unwrap();
         recover(&diverged, "b", 7, &up).unwrap();
@@ -479,8 +480,10 @@ mod tests {
         let mut old = json!(volume(&["InSync"]));
         old["spec"]["record"]["primary"] = "a".into();
         old["status"]["state"] = "Unavailable".into();
-        old["status"]["nodes"]["a"]["report"]["primary"] = json!({"faults": {"a": "RolledBack"}});
-        recover(&serde_json::from_value(old).unwrap(), "a", 7, &up).unwrap();
+        for primary in [json!({"faults": {"a": "RolledBack"}}), json!({"rebooted": ["a"]})] {
+            old["status"]["nodes"]["a"]["report"]["primary"] = primary;
+            recover(&serde_json::from_value(old.clone()).unwrap(), "a", 7, &up).unwrap();
+        }
     }
 
     #[test]
