@@ -148,7 +148,7 @@ pub fn manage(
                     warnings.set("add-ons", Vec::from_iter(listing.err()));
                 }
                 if pruner_term != Some((term, origin.clone())) {
-                    (pruner, pruner_term) = (Pruner::new(origin.clone()), Some((term, origin)));
+                    (pruner, pruner_term) = (Pruner::default(), Some((term, origin)));
                 }
                 (seen, due) = (state, Some(Instant::now()));
                 backoff.reset();
@@ -188,7 +188,7 @@ pub fn manage(
                 let next = match term {
                     // An import may yet bring the objects that a file names, or that keep another from being pruned.
                     Some(_) if router.is_held() => {
-                        pruner = Pruner::new(current_origin());
+                        pruner = Pruner::default();
                         Some(HELD_RECHECK)
                     }
                     Some(_) => apply::reconcile(&client, &secrets, &mut pruner, &now).await?,

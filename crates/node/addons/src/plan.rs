@@ -1,9 +1,9 @@
-//! Pruning rules: which objects hold data, how long a removed object waits, and what keeps it. Pure.
+//! Pruning rules: which objects hold data, how long any other removed object waits, and what keeps it. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use engenho_apimachinery::json::{items, text};
-use engenho_apimachinery::time;
+use foundation::disposal::{self, Consent, Copies, Custody, Verdict};
 use kube::core::ApiResource;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -13,11 +13,8 @@ pub const PRUNE: &str = "engenho.io/prune";
 
 /// Wait of an object that its manifest can create again. It covers an edit that takes several writes.
 pub const SHORT_WAIT_S: u64 = 15;
-/// Wait of an object whose deletion can destroy data.
-pub const DATA_WAIT_S: u64 = 24 * 3600;
-/// The part of [`DATA_WAIT_S`] that the deleting leader must have spent itself. A cluster that was off and a wrong clock
-/// can both make a deadline pass while nobody could see the announcement.
-pub const LEADER_WAIT_S: u64 = 3600;
+/// The deadline of an object that is never pruned: the end of the year 9999.
+const NEVER_S: u64 = 253_402_300_799;
 
 /// The groups whose objects are only configuration, except those that [`holds_data`] names.
 const STATELESS_GROUPS: [&str; 15] = [
@@ -154,9 +151,6 @@ pub struct Pending {
     pub holds_data: bool,
     /// The reason that it is not deleted even when it is due.
     pub obstacle: Option<String>,
-    /// The epoch in which its wait began.
-    #[serde(default)]
-    pub origin: String,
 }
 
 impl Pending {
@@ -167,36 +161,33 @@ impl Pending {
             due_s: 0,
             holds_data: false,
             obstacle: None,
-            origin: String::new(),
         }
     }
 
-    /// Starts the wait again in a new epoch. A restore may have undone the change that cancelled the deletion.
-    pub fn enter_epoch(&mut self, origin: &str, now_s: u64) {
-        if self.origin != origin {
-            origin.clone_into(&mut self.origin);
-            if self.holds_data {
-                self.due_s = self.due_s.max(now_s + DATA_WAIT_S);
-            }
-        }
-    }
-
-    /// Updates the deadline, which never moves closer, and returns whether the object is to be deleted now.
-    /// `watched_s` is the time for which this leader has seen it wait without an obstacle, on a monotonic clock.
+    /// Updates the deadline, and returns whether the object is to be deleted now. `watched_s` is the time for which this
+    /// leader has seen it wait without an obstacle, on a monotonic clock.
     pub fn advance(&mut self, holds_data: bool, now_s: u64, watched_s: u64) -> bool {
-        if holds_data && !self.holds_data {
-            (self.holds_data, self.due_s) = (true, self.due_s.max(now_s + DATA_WAIT_S));
+        self.holds_data |= holds_data;
+        // The removed file is kept, and is a copy of any object without data.
+        let copies = if self.holds_data {
+            Copies::Last
+        } else {
+            Copies::Redundant
+        };
+        if disposal::decide(copies, Custody::Impossible, Consent::Implied) != Verdict::Destroy {
+            self.due_s = NEVER_S;
+            return false;
         }
         if self.obstacle.is_some() {
             return false;
         }
-        let left_s = if self.holds_data { LEADER_WAIT_S } else { SHORT_WAIT_S }.saturating_sub(watched_s);
+        let left_s = SHORT_WAIT_S.saturating_sub(watched_s);
         // The two clocks tick at different moments, which must not cause a write.
         if left_s > 0 && self.due_s.saturating_add(2) < now_s + left_s {
             self.due_s = now_s + left_s;
         }
-        // A short wait ignores the wall clock, which may have been set back.
-        left_s == 0 && (!self.holds_data || self.due_s <= now_s)
+        // The wait ignores the wall clock, which may have been set back.
+        left_s == 0
     }
 
     /// Returns the text for `engenho status` and the Event, unless the object holds no data and is about to go.
@@ -209,9 +200,8 @@ impl Pending {
         }
         self.holds_data.then(|| {
             format!(
-                "add-on {file}: {entry} was removed, and will be pruned with its data at {}; to keep it, put it back in a \
-                 file or annotate it with {PRUNE}=false; to delete it now, use kubectl delete",
-                time::seconds(self.due_s.saturating_mul(1000))
+                "add-on {file}: {entry} was removed, but is not pruned, because it can hold data; to keep it, put it back \
+                 in a file or annotate it with {PRUNE}=false; to delete it with its data, use kubectl delete"
             )
         })
     }
@@ -252,22 +242,28 @@ mod tests {
     }
 
     proptest! {
-        /// Each step lets time pass, and may change the leader or make the wall clock jump.
+        /// The object may lose the sign of its data, and both clocks may jump.
         #[test]
-        fn data_is_deleted_only_after_its_announced_time_and_an_hour_of_one_leader(
-            steps in prop::collection::vec((0..20_000u64, any::<bool>(), prop::option::weighted(0.1, 0..1_000_000u64)), 0..30),
+        fn object_that_has_held_data_is_never_due(
+            steps in prop::collection::vec((any::<bool>(), 0..NEVER_S, 0..10_000_000u64), 0..30),
         ) {
             let entry = Entry { resource: resource("", "Namespace"), namespace: None, name: "a".into(), uid: "1".into() };
-            let (mut pending, mut now_s, mut watched_s) = (Pending::new("a.yaml", entry), 500_000, 0);
-            prop_assert!(!pending.advance(true, now_s, watched_s));
-            for (passed_s, is_new_leader, jump) in steps {
-                now_s = jump.unwrap_or(now_s + passed_s);
-                watched_s = if is_new_leader { 0 } else { watched_s + passed_s };
-                let announced_s = pending.due_s;
-                let is_due = pending.advance(false, now_s, watched_s);
-                prop_assert!(pending.due_s >= announced_s && announced_s >= 500_000 + DATA_WAIT_S);
-                prop_assert_eq!(is_due, now_s >= announced_s && watched_s >= LEADER_WAIT_S);
+            let mut pending = Pending::new("a.yaml", entry);
+            prop_assert!(!pending.advance(true, 0, 0));
+            for (holds_data, now_s, watched_s) in steps {
+                prop_assert!(!pending.advance(holds_data, now_s, watched_s));
+                prop_assert_eq!(pending.due_s, NEVER_S);
             }
         }
+    }
+
+    #[test]
+    fn stored_deadline_of_data_is_withdrawn() {
+        let entry = json!({"resource": resource("", "Namespace"), "namespace": null, "name": "a", "uid": "1"});
+        let stored =
+            json!({"entry": entry, "file": "a.yaml", "due_s": 5, "holds_data": true, "obstacle": null, "origin": "c"});
+        let mut pending: Pending = serde_json::from_value(stored).unwrap();
+        assert!(!pending.advance(true, 1_000_000, 1_000_000));
+        assert_eq!(pending.due_s, NEVER_S);
     }
 }

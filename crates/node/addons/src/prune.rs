@@ -17,8 +17,6 @@ use crate::secret::PruneQueue;
 
 /// Interval at which waiting objects are read again, to notice that one was annotated or deleted.
 const RECHECK_S: u64 = 30;
-/// Time after a deletion until the next check whether its operator is still needed.
-const FINALIZING_RECHECK_S: u64 = 2;
 /// The obstacle of a terminating object that stays in the queue, so that its operator is kept.
 const FINALIZING: &str = "it is terminating, and waits for its operator to remove finalizers";
 /// Maximum number of Events of one sweep.
@@ -36,18 +34,9 @@ pub struct Now {
 pub struct Pruner {
     /// The uptime since which each object has waited without an obstacle, by UID.
     watched_since_s: BTreeMap<String, u64>,
-    /// Identifies the cluster's epoch.
-    origin: String,
 }
 
 impl Pruner {
-    pub fn new(origin: String) -> Self {
-        Self {
-            origin,
-            ..Self::default()
-        }
-    }
-
     /// Cancels, announces and carries out deletions. Returns the time until the next sweep, if an object still waits.
     pub async fn sweep(
         &mut self,
@@ -68,7 +57,6 @@ impl Pruner {
             let (mut pending, entry, file) = (before.clone(), &before.entry, &before.file);
             let since_s = self.watched_since_s.get(&entry.uid).copied().unwrap_or(now.uptime_s);
             let watched_s = now.uptime_s.saturating_sub(since_s);
-            pending.enter_epoch(&self.origin, now.unix_s);
             pending.obstacle = wanted.obstacle(entry);
             let is_due = match found {
                 Found::Live { holds_data } => pending.advance(holds_data, now.unix_s, watched_s),
@@ -93,11 +81,7 @@ impl Pruner {
                 match delete_unless_kept(client, entry).await {
                     Ok(is_deleted) => {
                         tracing::info!(file, object = %entry, is_deleted, "add-on object pruned");
-                        if !is_deleted || !operators.has_operator(entry) {
-                            continue;
-                        }
-                        pending.obstacle = Some(FINALIZING.to_owned());
-                        next_s = next_s.min(FINALIZING_RECHECK_S);
+                        continue;
                     }
                     Err(error) => pending.obstacle = Some(format!("failed to delete it: {error}")),
                 }
@@ -193,7 +177,7 @@ async fn record_event(client: &Client, pending: &Pending, now: Now) -> Result<()
             "apiVersion": entry.resource.api_version, "kind": entry.resource.kind,
             "namespace": entry.namespace, "name": entry.name, "uid": entry.uid,
         },
-        "type": "Warning", "reason": "PruneScheduled", "message": pending.announcement(),
+        "type": "Warning", "reason": "PruneRefused", "message": pending.announcement(),
         "source": {"component": FIELD_MANAGER}, "firstTimestamp": time, "lastTimestamp": time, "count": 1,
     });
     let events = client.namespaced(entry.namespace.as_deref().unwrap_or("default"));

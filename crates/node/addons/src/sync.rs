@@ -338,7 +338,7 @@ pub fn announcements(mut pending: Vec<Pending>) -> Vec<String> {
     });
     shorten(
         pending.iter().filter_map(Pending::announcement).collect(),
-        "objects of add-ons wait to be pruned",
+        "removed objects of add-ons are not pruned",
     )
 }
 

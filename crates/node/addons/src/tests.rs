@@ -10,8 +10,8 @@ use engenho_controller_runtime::testing::{World, until};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::plan::{DATA_WAIT_S, LEADER_WAIT_S};
 
+const DAY_S: u64 = 24 * 3600;
 const NAMESPACE: &str = "---\n{apiVersion: v1, kind: Namespace, metadata: {name: shop}}\n";
 const SHOP: &str = "/api/v1/namespaces/shop";
 
@@ -111,9 +111,9 @@ impl Rig {
     /// Lets every wait pass.
     async fn much_later(&mut self) -> String {
         for _ in 0..2 {
-            self.after(DATA_WAIT_S).await;
+            self.after(DAY_S).await;
         }
-        self.after(DATA_WAIT_S).await
+        self.after(DAY_S).await
     }
 
     async fn has(&self, path: &str) -> bool {
@@ -152,47 +152,28 @@ async fn empty_or_open_file_removes_nothing() {
 }
 
 #[tokio::test]
-async fn namespace_is_announced_can_be_kept_and_waits_under_each_leader() {
+async fn namespace_is_announced_and_never_pruned() {
     let mut rig = Rig::new().await;
     rig.write("app.yaml", NAMESPACE);
     rig.after(0).await;
     fs::remove_file(rig.path("app.yaml")).unwrap();
     assert_eq!(rig.after(0).await, "");
-    let announced = "Namespace shop was removed, and will be pruned with its data at 2023-11-15T22:13:23Z";
+    let announced = "Namespace shop was removed, but is not pruned, because it can hold data";
     assert!(rig.after(3).await.contains(announced));
     let events = rig.world.get("/api/v1/namespaces/default/events").await.unwrap();
     assert!(events["items"][0]["message"].as_str().unwrap().contains(announced));
 
     fs::rename(rig.path(".removed/app.yaml"), rig.path("app.yaml")).unwrap();
-    rig.after(DATA_WAIT_S).await;
+    rig.after(DAY_S).await;
     assert_eq!(rig.much_later().await, "");
     assert!(rig.has(SHOP).await);
 
     rig.write("app.yaml", &map("a"));
     rig.after(0).await;
-    rig.after(DATA_WAIT_S - 1).await;
-    // The deadline has passed when the next leader starts.
-    rig.pruner = Pruner::default();
-    assert!(rig.after(DATA_WAIT_S).await.contains("will be pruned"));
-    rig.after(LEADER_WAIT_S - 1).await;
+    assert!(rig.much_later().await.contains(announced));
     assert!(rig.has(SHOP).await);
-    assert_eq!(rig.after(1).await, "");
-    assert!(!rig.has(SHOP).await);
-}
-
-#[tokio::test]
-async fn restore_starts_the_whole_wait_again() {
-    let mut rig = Rig::new().await;
-    rig.write("app.yaml", NAMESPACE);
-    rig.after(0).await;
-    rig.write("app.yaml", &map("a"));
-    rig.after(0).await;
-    rig.pruner = Pruner::new("restored".to_owned());
-    assert!(rig.after(2 * DATA_WAIT_S).await.contains("at 2023-11-17T22:13:20Z"));
-    rig.after(DATA_WAIT_S - 1).await;
-    assert!(rig.has(SHOP).await);
-    rig.after(1).await;
-    assert!(!rig.has(SHOP).await);
+    assert_eq!(rig.world.send("DELETE", SHOP, json!({})).await.0, 200);
+    assert_eq!(rig.after(0).await, "");
 }
 
 const DEFINITION: &str = "---\n{apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition, metadata: {name: dbs.a.test}, \
@@ -247,7 +228,9 @@ async fn operator_outlives_the_custom_resources_of_another_file() {
     rig.after(0).await;
     assert!(rig.after(15).await.contains("needed until Db db is gone"));
     assert!(!rig.has_deployment("app").await && rig.has(DB_PATH).await);
-    assert!(rig.much_later().await.contains("it is terminating"));
+    assert!(rig.much_later().await.contains("Db db was removed, but is not pruned"));
+    assert_eq!(rig.world.send("DELETE", DB_PATH, json!({})).await.0, 200);
+    assert!(rig.after(0).await.contains("it is terminating"));
     assert!(!rig.has(DB_PATH).await && rig.has_deployment("op").await && rig.has_map("op").await);
     rig.finalize_db().await;
     assert_eq!(rig.after(0).await, "");
@@ -283,7 +266,7 @@ async fn annotation_or_objects_of_another_file_keep_a_namespace() {
     rig.write("a.yaml", &map("a"));
     assert!(rig.much_later().await.contains("that would delete objects of b.yaml"));
     rig.write("b.yaml", &map("b"));
-    assert!(rig.after(0).await.contains("will be pruned"));
+    assert!(rig.after(0).await.contains("it can hold data"));
     let keep = json!({"metadata": {"annotations": {plan::PRUNE: "false"}}});
     assert_eq!(rig.world.send("PATCH", SHOP, keep).await.0, 200);
     assert_eq!(rig.much_later().await, "");

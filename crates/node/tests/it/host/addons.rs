@@ -73,14 +73,14 @@ fn manifests_are_applied_replicated_and_pruned() {
         fs::write(file("n3", "bad.yaml"), config_map("Not_A_Name", "1").to_string())?;
         until_warning(n2, "add-on bad.yaml: ConfigMap Not_A_Name", true).await?;
         fs::remove_file(file("n3", "widget.yml"))?;
-        // Objects that hold data wait, and every member announces it.
-        until_warning(n2, "Namespace shop was removed, and will be pruned", true).await?;
+        // Objects that hold data stay, and every member announces it.
+        until_warning(n2, "Namespace shop was removed, but is not pruned", true).await?;
         until_file("n3", ".removed/widget.yml", Some(WIDGET)).await?;
         api.get("/apis/example.org/v1/namespaces/shop/widgets/w")
             .await?
             .want(200)?;
         fs::write(file("n3", "widget.yml"), WIDGET)?;
-        until_warning(n2, "will be pruned", false).await?;
+        until_warning(n2, "it can hold data", false).await?;
         assert_eq!(uid("a").await?, before);
         uid("kept").await?;
         cluster.finish().await
