@@ -2,9 +2,10 @@
 
 use std::path::Path;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 pub use engenho_s3::{Bucket, Object, Page, Server, parse_listing, split_url};
+use engenho_s3::{Existing, Overwrite};
 use futures_util::future::BoxFuture;
 use revoada_core::ClusterId;
 use tokio::io::AsyncWriteExt;
@@ -37,27 +38,34 @@ impl S3 {
 
     /// Uploads a file. The object appears only once it is complete.
     pub fn upload<'a>(&'a self, name: &'a str, path: &'a Path) -> BoxFuture<'a, Result<()>> {
-        self.0.upload(name, path)
+        self.0.upload(name, path, Overwrite::Allowed)
     }
 
-    /// Fails if the object exists and is not known to be a snapshot of `cluster`. Credentials that may not read it pass.
-    pub fn check_replaceable<'a>(
+    /// Uploads a file under a name that the user chose. Fails if the object exists and is not known to be a snapshot of
+    /// `cluster`.
+    pub fn save<'a>(
         &'a self,
         name: &'a str,
+        path: &'a Path,
         cluster: ClusterId,
         passphrases: &'a Passphrases,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let Some(mut answer) = self.0.get_before_upload(name).await? else {
-                return Ok(());
+            let url = self.url(name);
+            let overwrite = match self.0.get_before_upload(name).await? {
+                Existing::Absent => Overwrite::Allowed,
+                Existing::Unknown => Overwrite::Refused,
+                Existing::Unreadable => bail!("{url} exists, and the credentials may not read it: choose another name"),
+                Existing::Readable(mut answer) => {
+                    let head = answer.read_past(MANIFEST_BYTES_MAX).await?;
+                    ensure!(
+                        head.is_empty() || target::is_of_cluster(std::io::Cursor::new(head), cluster, passphrases),
+                        "{url} exists, and is not a snapshot of this cluster with this passphrase: choose another name"
+                    );
+                    Overwrite::Allowed
+                }
             };
-            let head = answer.read_past(MANIFEST_BYTES_MAX).await?;
-            ensure!(
-                head.is_empty() || target::is_of_cluster(std::io::Cursor::new(head), cluster, passphrases),
-                "{} exists, and is not a snapshot of this cluster with this passphrase: choose another name",
-                self.url(name)
-            );
-            Ok(())
+            self.0.upload(name, path, overwrite).await
         })
     }
 

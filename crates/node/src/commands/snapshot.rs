@@ -117,9 +117,8 @@ async fn save(args: &SnapshotFileArgs, salvage: bool, data_dir: &Path) -> Result
     if let Some(remote) = &remote {
         remote
             .s3
-            .check_replaceable(&remote.name, manifest.cluster_id, &passphrases)
+            .save(&remote.name, &remote.path, manifest.cluster_id, &passphrases)
             .await?;
-        remote.s3.upload(&remote.name, &remote.path).await?;
     }
     if let Some(kept) = kept.filter(|kept| kept.exists()) {
         note(&format!(

@@ -24,7 +24,7 @@ use tokio::io::AsyncReadExt;
 
 use self::attempts::{Attempts, Availability, Fault};
 pub use self::listing::{Object, Page, parse_listing};
-pub use self::objects::{Deletion, Download};
+pub use self::objects::{Deletion, Download, Existing, Overwrite};
 use self::refusal::Refusal;
 use self::settings::Settings;
 use self::xml::element;
@@ -213,7 +213,11 @@ impl Bucket {
             }
             action.sign(SIGNED_FOR)
         };
-        let page = listing::parse(&self.send_for_text("list", "", Method::GET, sign, Bytes::new()).await?)?;
+        let page = listing::parse(
+            &self
+                .send_for_text("list", "", Method::GET, sign, &[], Bytes::new())
+                .await?,
+        )?;
         let token = page.token.map(|token| ("continuation-token", token));
         *cursor = token.or(page.marker.map(|marker| ("marker", marker)));
         if cursor.is_some() && *cursor == current {
@@ -223,17 +227,17 @@ impl Bucket {
     }
 
     /// Uploads a file. The object appears only once it is complete.
-    pub fn upload<'a>(&'a self, name: &'a str, path: &'a Path) -> BoxFuture<'a, Result<()>> {
+    pub fn upload<'a>(&'a self, name: &'a str, path: &'a Path, overwrite: Overwrite) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let file = tokio::fs::File::open(path).await;
             let file = file.with_context(|| format!("failed to open {}", path.display()))?;
             let key = self.key(name);
             let sign: Sign<'_> = &|bucket, keys| bucket.create_multipart_upload(keys, &key).sign(SIGNED_FOR);
             let answer = self
-                .send_for_text("upload", name, Method::POST, sign, Bytes::new())
+                .send_for_text("upload", name, Method::POST, sign, &[], Bytes::new())
                 .await?;
             let id = element(&answer, "UploadId").ok_or_else(|| not_s3("no upload ID"))?;
-            let uploaded = self.upload_parts(name, &id, file).await;
+            let uploaded = self.upload_parts(name, &id, file, overwrite).await;
             if uploaded.is_err() {
                 let abort: Sign<'_> = &|bucket, keys| bucket.abort_multipart_upload(keys, &key, &id).sign(SIGNED_FOR);
                 // Report the upload's error, not that of the abort.
@@ -243,7 +247,7 @@ impl Bucket {
         })
     }
 
-    async fn upload_parts(&self, name: &str, id: &str, mut file: tokio::fs::File) -> Result<()> {
+    async fn upload_parts(&self, name: &str, id: &str, mut file: tokio::fs::File, overwrite: Overwrite) -> Result<()> {
         let (key, mut etags) = (self.key(name), Vec::<String>::new());
         for number in 1..u16::MAX {
             let mut part = Vec::new();
@@ -273,10 +277,18 @@ impl Bucket {
                 .complete_multipart_upload(keys, &key, id, std::iter::empty::<&str>())
                 .sign(SIGNED_FOR)
         };
+        let condition = (overwrite == Overwrite::Refused).then_some(("if-none-match", "*"));
         let mut attempts = self.attempts();
         loop {
             let answer = self
-                .send_for_text("upload", name, Method::POST, sign, body.clone().into())
+                .send_for_text(
+                    "upload",
+                    name,
+                    Method::POST,
+                    sign,
+                    condition.as_slice(),
+                    body.clone().into(),
+                )
                 .await?;
             // CompleteMultipartUpload can fail with status 200.
             if element(&answer, "ETag").is_some() && element(&answer, "Code").is_none() {
@@ -314,11 +326,17 @@ impl Bucket {
         name: &str,
         method: Method,
         sign: Sign<'_>,
+        headers: &[(&str, &str)],
         body: Bytes,
     ) -> Result<String> {
         let mut attempts = self.attempts();
         loop {
-            match text(self.send(verb, name, method.clone(), sign, &[], body.clone()).await?).await {
+            match text(
+                self.send(verb, name, method.clone(), sign, headers, body.clone())
+                    .await?,
+            )
+            .await
+            {
                 Err(error) if error.is::<engenho_http::Error>() => {
                     let error = error.context(self.failed(verb, name));
                     attempts.pause(Fault::NETWORK, error).await?;

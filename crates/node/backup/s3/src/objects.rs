@@ -31,6 +31,27 @@ pub enum Deletion {
     Refused(anyhow::Error),
 }
 
+/// The object that an upload would replace.
+pub enum Existing {
+    /// There is none.
+    Absent,
+    /// Its content.
+    Readable(Download),
+    /// It exists, and the credentials may not read it.
+    Unreadable,
+    /// The credentials may neither read nor list it.
+    Unknown,
+}
+
+/// The effect of an upload on an object of the same name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Overwrite {
+    /// The upload replaces it.
+    Allowed,
+    /// The server is asked to refuse the upload.
+    Refused,
+}
+
 /// The body of an object, as a stream.
 pub struct Download(Response);
 
@@ -89,12 +110,18 @@ impl Bucket {
         }
     }
 
-    /// Returns the object that an upload would replace, if it exists and the credentials may read it.
-    pub async fn get_before_upload(&self, name: &str) -> Result<Option<Download>> {
+    /// Looks for the object that an upload would replace.
+    pub async fn get_before_upload(&self, name: &str) -> Result<Existing> {
         let failed = self.failed("upload", name);
         match self.request(&failed, name, None).await? {
-            Ok(answer) => Ok(Some(Download(answer))),
-            Err(refusal) if matches!(refusal.status, StatusCode::NOT_FOUND | StatusCode::FORBIDDEN) => Ok(None),
+            Ok(answer) => Ok(Existing::Readable(Download(answer))),
+            Err(refusal) if refusal.status == StatusCode::NOT_FOUND => Ok(Existing::Absent),
+            // A name sorts before all others that begin with it, so the first page has it.
+            Err(refusal) if refusal.status == StatusCode::FORBIDDEN => Ok(match self.list(name, 0).await {
+                Ok(listed) if listed.iter().any(|(found, _)| found == name) => Existing::Unreadable,
+                Ok(_) => Existing::Absent,
+                Err(_) => Existing::Unknown,
+            }),
             Err(refusal) => Err(refusal.error(&failed)),
         }
     }

@@ -114,6 +114,7 @@ impl Refusal {
             (507, _) | (_, "QuotaExceeded" | "XMinioAdminBucketQuotaExceeded") => {
                 "check the bucket's quota and free space"
             }
+            (412, _) => "choose another name, because an object has this one",
             (401 | 403, _) => "check the credentials, their permissions and the clock",
             (404, _) => "check the bucket and the name",
             _ if self.is_transient() || self.status.is_success() => "try again later",

@@ -34,7 +34,8 @@ async fn requests(variables: &str, responses: &[(u16, &str)], client: impl Async
                     "{head}"
                 );
             }
-            seen.push(head.lines().next().unwrap().to_owned());
+            let condition = head.lines().find(|line| line.starts_with("if-none-match"));
+            seen.push(head.lines().next().unwrap().to_owned() + condition.unwrap_or_default());
             let (headers, body) = body.split_at(body.find("\r\n").map_or(0, |end| end + 2));
             let response = format!("HTTP/1.1 {status} X\r\nconnection: close\r\netag: 1\r\n{headers}\r\n{body}");
             stream.write_all(response.as_bytes()).await.unwrap();
@@ -69,6 +70,32 @@ async fn refused_default_region_falls_back_and_a_missing_object_counts_as_delete
 }
 
 #[tokio::test]
+async fn object_that_cannot_be_read_is_not_taken_for_absent() {
+    let denied = (403, "<Error><Code>AccessDenied</Code></Error>");
+    let listed = "<ListBucketResult><Contents><Key>a</Key><Size>1</Size></Contents></ListBucketResult>";
+    let responses = [denied, (200, listed), denied, EMPTY, denied, denied];
+    requests("", &responses, async |s3: Bucket| {
+        assert!(matches!(s3.get_before_upload("a").await, Ok(Existing::Unreadable)));
+        assert!(matches!(s3.get_before_upload("a").await, Ok(Existing::Absent)));
+        assert!(matches!(s3.get_before_upload("a").await, Ok(Existing::Unknown)));
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn upload_that_must_not_overwrite_is_conditional() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), "content").unwrap();
+    let responses = [(200, "<R><UploadId>1</UploadId></R>"), (200, ""), (412, ""), (204, "")];
+    let seen = requests("", &responses, async |s3: Bucket| {
+        let error = s3.upload("a", file.path(), Overwrite::Refused).await.unwrap_err();
+        assert!(error.to_string().contains("choose another name"), "{error}");
+    })
+    .await;
+    assert!(seen[2].ends_with("if-none-match: *"), "{seen:?}");
+}
+
+#[tokio::test]
 async fn completion_that_fails_with_status_200_is_repeated() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), "content").unwrap();
@@ -82,7 +109,7 @@ async fn completion_that_fails_with_status_200_is_repeated() {
         (200, "<R><ETag>&quot;1&quot;</ETag></R>"),
     ];
     let seen = requests("", &responses, async |s3: Bucket| {
-        s3.upload("a", file.path()).await.unwrap()
+        s3.upload("a", file.path(), Overwrite::Allowed).await.unwrap()
     })
     .await;
     assert!(seen[3].starts_with("POST") && seen[3].contains("uploadId=a%2Bb"));
