@@ -23,6 +23,7 @@ use revoada_core::{Class, MemberId};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use crate::awaited::Awaited;
 use crate::delta_queue::DeltaQueue;
 use crate::leader::{Leader, METHOD_POLL, METHOD_REPORT, START_WAIT, WAIT_MAX};
 use crate::redirect::{self, Redirects};
@@ -362,14 +363,15 @@ impl Follower {
             SpeakerClient::new(crate::dir(&self.deps.data_dir)),
             self.addresses.subscribe(),
         );
+        let mut awaited = Awaited::default();
         loop {
             let desired = self.desired_state(addresses.borrow_and_update().clone());
             let applied = speaker.apply(&desired);
-            let warning = applied
-                .as_ref()
-                .err()
-                .map(|error| format!("failed to hold the virtual IPs: {error}"));
-            self.deps.warnings.set("virtual IPs", warning.into_iter().collect());
+            let warnings = match &applied {
+                Ok(_) => awaited.warnings(&desired),
+                Err(error) => vec![format!("failed to hold the virtual IPs: {error}")],
+            };
+            self.deps.warnings.set("virtual IPs", warnings);
             tokio::select! {
                 _ = addresses.changed() => {}
                 () = sleep(Duration::from_millis(HEARTBEAT_INTERVAL_MS)), if applied.unwrap_or(true) => {}
@@ -389,6 +391,9 @@ impl Follower {
                 .filter_map(|voter| hosts::probe_address(peers.get(voter)?))
                 .collect(),
             needed: voters.len() / 2 + usize::from(!voters.contains(&member.id())),
+            restored_epoch: view
+                .last_recovery()
+                .and_then(|block| block.hash().0.first_chunk().copied()),
         }
     }
 

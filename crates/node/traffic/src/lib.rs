@@ -6,6 +6,7 @@
 //! quorum, the routes come from a replica instead (`stored/`).
 
 mod avoided;
+mod awaited;
 mod compat;
 mod delta_queue;
 mod follower;

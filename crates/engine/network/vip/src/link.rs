@@ -15,7 +15,7 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 use crate::os;
-use crate::packets::{self, Mac};
+use crate::packets::{self, Heard, Mac, Tag};
 
 /// The label of an IPv4 address, by which the member's detection of its own addresses skips it.
 const LABEL: &str = "engenho-vip";
@@ -183,36 +183,50 @@ impl Kernel {
     }
 
     pub fn announce(&self, link: Link, address: IpAddr) -> io::Result<()> {
-        match (address, &self.ndp) {
-            (IpAddr::V4(address), _) => {
-                let send = |packet: &Vec<u8>| {
-                    self.arp
-                        .get_ref()
-                        .send_to(packet, &os::arp_broadcast(link.index))
-                        .map(drop)
-                };
-                packets::arp_announcements(address, link.mac).iter().try_for_each(send)
+        match address {
+            IpAddr::V4(address) => {
+                let announcements = packets::arp_announcements(address, link.mac);
+                announcements.iter().try_for_each(|packet| self.send_arp(link, packet))
             }
-            (IpAddr::V6(address), Some(ndp)) => {
-                let all_nodes = SocketAddrV6::new(Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1), 0, 0, link.index);
-                ndp.get_ref()
-                    .send_to(&packets::advertisement(address, link.mac), &all_nodes.into())
-                    .map(drop)
+            IpAddr::V6(address) => {
+                let all_nodes = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
+                self.send_ndp(link, &packets::advertisement(address, link.mac), all_nodes)
             }
-            (IpAddr::V6(_), None) => Err(io::ErrorKind::Unsupported.into()),
         }
     }
 
-    /// Returns the next announcement that any host makes.
-    pub async fn next_claim(&self) -> (IpAddr, Mac) {
+    /// Asks whether another host has the address.
+    pub fn probe(&self, link: Link, address: IpAddr, tag: Tag) -> io::Result<()> {
+        match address {
+            IpAddr::V4(address) => self.send_arp(link, &packets::arp_probe(address, link.mac, tag)),
+            IpAddr::V6(address) => {
+                let (packet, group) = packets::solicitation(address, link.mac, tag);
+                self.send_ndp(link, &packet, group)
+            }
+        }
+    }
+
+    fn send_arp(&self, link: Link, packet: &[u8]) -> io::Result<()> {
+        let broadcast = os::arp_broadcast(link.index);
+        self.arp.get_ref().send_to(packet, &broadcast).map(drop)
+    }
+
+    fn send_ndp(&self, link: Link, packet: &[u8], group: Ipv6Addr) -> io::Result<()> {
+        let ndp = self.ndp.as_ref().ok_or(io::ErrorKind::Unsupported)?;
+        let group = SocketAddrV6::new(group, 0, 0, link.index);
+        ndp.get_ref().send_to(packet, &group.into()).map(drop)
+    }
+
+    /// Returns the next packet of any host about an address.
+    pub async fn next_packet(&self) -> (IpAddr, Heard) {
         tokio::select! {
-            claim = next(Some(&self.arp), packets::parse_arp) => claim,
-            claim = next(self.ndp.as_ref(), packets::parse_advertisement) => claim,
+            heard = next(Some(&self.arp), packets::parse_arp) => heard,
+            heard = next(self.ndp.as_ref(), packets::parse_ndp) => heard,
         }
     }
 }
 
-async fn next(socket: Option<&AsyncFd<Socket>>, parse: fn(&[u8]) -> Option<(IpAddr, Mac)>) -> (IpAddr, Mac) {
+async fn next(socket: Option<&AsyncFd<Socket>>, parse: fn(&[u8]) -> Option<(IpAddr, Heard)>) -> (IpAddr, Heard) {
     let Some(socket) = socket else {
         return std::future::pending().await;
     };
@@ -221,8 +235,8 @@ async fn next(socket: Option<&AsyncFd<Socket>>, parse: fn(&[u8]) -> Option<(IpAd
         let read = socket
             .async_io(Interest::READABLE, |mut socket| socket.read(&mut packet))
             .await;
-        if let Some(claim) = read.ok().and_then(|length| parse(&packet[..length])) {
-            return claim;
+        if let Some(heard) = read.ok().and_then(|length| parse(&packet[..length])) {
+            return heard;
         }
         // A flood of packets must not keep the addresses from being renewed.
         tokio::task::consume_budget().await;

@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use crate::link::{Kernel, Link, link_for, links};
+use crate::packets::Heard;
 use crate::plan::{DesiredState, HeldAddresses};
 
 /// The hidden subcommand that must call [`main`].
@@ -57,11 +58,12 @@ async fn run() -> io::Result<()> {
                     last_heartbeat = Instant::now();
                 },
             },
-            (address, sender) = kernel.next_claim() => {
-                if placed.0.get(&address).is_none_or(|(link, _)| link.mac == sender) {
+            (address, heard) = kernel.next_packet() => {
+                let is_own = placed.0.get(&address).is_some_and(|(link, _)| heard == Heard::Announcement(link.mac));
+                if is_own || !held.concerns(address) {
                     continue;
                 }
-                held.claimed(address, now_ms());
+                held.heard(address, heard, now_ms());
             }
             // Without probes, a host that is cut off would keep its addresses.
             Some(reached) = probes.join_next() => held.probed(reached?, now_ms()),
@@ -72,6 +74,15 @@ async fn run() -> io::Result<()> {
                 if !held.is_confirmed(now_ms()) && probes.is_empty() {
                     task::isolated("voter probe", probe(held.desired.voters.clone())).spawn_in(&mut probes);
                 }
+            }
+        }
+        let mut known = None;
+        for address in held.probe(now_ms()) {
+            if let Some(link) = link_for(known.get_or_insert_with(links), address)
+                && let Some(tag) = held.desired.restored_epoch
+            {
+                // A link that cannot send this cannot announce the address either.
+                let _ = kernel.probe(link, address, tag);
             }
         }
         let due = held.tick(now_ms());
