@@ -146,23 +146,21 @@ fn free_space(free: u64, capacity: u64, runs_pods: bool) -> Check {
 }
 
 fn space(directory: &Path, runs_pods: bool) -> Vec<Check> {
-    let (stat, kind) =
-        match rustix::fs::statvfs(directory).and_then(|stat| Ok((stat, rustix::fs::statfs(directory)?.f_type))) {
-            Ok(found) => found,
-            Err(error) => {
-                let found = format!("failed to get the free space of {}: {error}", directory.display());
-                return vec![Check::new(
-                    "disk space",
-                    Level::Warn,
-                    found,
-                    "choose another with --data-dir",
-                )];
-            }
-        };
+    let stat = match rustix::fs::statvfs(directory) {
+        Ok(found) => found,
+        Err(error) => {
+            let found = format!("failed to get the free space of {}: {error}", directory.display());
+            return vec![Check::new(
+                "disk space",
+                Level::Warn,
+                found,
+                "choose another with --data-dir",
+            )];
+        }
+    };
     let [free, capacity] = [stat.f_bavail, stat.f_blocks].map(|blocks| blocks.saturating_mul(stat.f_frsize));
     let mut checks = vec![free_space(free, capacity, runs_pods)];
-    // TMPFS_MAGIC and RAMFS_MAGIC of linux/magic.h.
-    if [0x0102_1994, 0x8584_58f6].contains(&i128::from(kind)) {
+    if engenho_host::data_dir::is_in_memory(directory) {
         let found = format!("{} is on tmpfs or ramfs", directory.display());
         checks.push(Check::new(
             "disk kind",

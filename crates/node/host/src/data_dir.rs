@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +35,36 @@ impl Drop for DataDir {
     /// Unlocks explicitly, because a child process shares the descriptor between `fork` and `exec`.
     fn drop(&mut self) {
         let _ = flock(&self.lock, FlockOperation::Unlock);
+    }
+}
+
+/// Returns whether `directory` is on tmpfs or ramfs.
+pub fn is_in_memory(directory: &Path) -> bool {
+    // TMPFS_MAGIC and RAMFS_MAGIC of linux/magic.h.
+    rustix::fs::statfs(directory).is_ok_and(|stat| [0x0102_1994, 0x8584_58f6].contains(&i128::from(stat.f_type)))
+}
+
+/// Fails if a reboot would erase a new member's data directory, unless the directory is meant to be temporary: it is
+/// below `/tmp` or `TMPDIR`, belongs to `engenho dev`, or has a tmpfs of its own.
+pub fn require_persistent(path: &Path) -> Result<()> {
+    let path = path
+        .canonicalize()
+        .with_context(|| format!("failed to resolve {}", path.display()))?;
+    let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
+    let is_temporary = || {
+        let roots = [std::env::temp_dir(), PathBuf::from("/tmp")];
+        let mut roots = roots.iter().filter_map(|root| root.canonicalize().ok());
+        roots.any(|root| path.starts_with(root))
+            || path.join(crate::paths::INSTANCE_FILE).exists()
+            || device(&path) != path.parent().and_then(device)
+    };
+    match is_in_memory(&path) && !is_temporary() {
+        true => Err(refused(format!(
+            "the data directory {} is in memory, so a reboot would erase the cluster: choose one on a disk with \
+             --data-dir, or one below /tmp for a temporary cluster",
+            path.display()
+        ))),
+        false => Ok(()),
     }
 }
 

@@ -200,6 +200,9 @@ pub async fn run(
 /// Locks the data directory, and checks that no restore into it was interrupted.
 fn open_data_dir(config: &RunConfig) -> Result<DataDir> {
     let data_dir = DataDir::open(&config.data_dir)?;
+    if !identity::has_been_member(data_dir.path()) {
+        engenho_host::data_dir::require_persistent(data_dir.path())?;
+    }
     container::claim_volumes();
     engenho_backup::offline::require_complete(data_dir.path())?;
     data_dir.make_room_to_start();
