@@ -1,7 +1,7 @@
 //! Removal and archiving of a member's state in its data directory, for `reset` and `uninstall`.
 //!
-//! Operators keep their own things there: volumes, a `nodePath`, mounted shares. Only the member's files and the
-//! directories that it creates are touched, and nothing on another mount.
+//! Operators keep their own things there: passphrases, volumes, a `nodePath`, mounted shares. Only the names that a
+//! member creates are touched, and nothing on another mount.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -10,14 +10,19 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
+use engenho_backup::PASSPHRASE_USED_FILE;
 use engenho_engine::volumes::Protected;
 use engenho_host::paths::Paths;
+use foundation::disposal::{self, Consent, Copies, Custody, Verdict};
 
 use crate::output::clean;
 
 const LOCK: &str = "lock";
 const RAFT: &str = "raft";
+const IMAGES: &str = "images";
 const SNAPSHOTS: &str = "snapshots";
+/// Prefixes of the files that a member saves in [`SNAPSHOTS`] by itself.
+const SNAPSHOT_PREFIXES: [&str; 3] = ["auto.", "before-upgrade.", ".snapshot-"];
 const PASSPHRASE_PREFIX: &str = "snapshot.passphrase";
 const ARCHIVE_PREFIX: &str = "archive-";
 /// Directories with the member's state, which an archive takes.
@@ -37,8 +42,40 @@ const STATE_DIRS: [&str; 14] = [
     "upgrade",
     "volume-state",
 ];
+/// Files with the member's state. `NAME.copy`, `NAME.damaged` and `STEM.tmp` belong to them.
+const STATE_FILES: &[&str] = &[
+    ".disk-probe",
+    "admin.kubeconfig",
+    "admitted",
+    "boot",
+    "chain-fork.json",
+    "cluster-info.json",
+    "cluster-settings.bin",
+    engenho_host::copied::STAMP_FILE,
+    "departed",
+    "dev-kubelet.yaml",
+    "engenho.sock",
+    "etcd.sock",
+    "founding",
+    engenho_host::paths::INSTANCE_FILE,
+    "ipv6",
+    "join-wait",
+    "material.json",
+    revoada::MEMBER_FILE,
+    engenho_host::identity::KEY_FILE,
+    engenho_host::peer_names::FILE,
+    "peers.json",
+    "pods.json",
+    "recovering.json",
+    "refused-recovery",
+    "replica.id",
+    "reserve",
+    "restore-incomplete",
+    "volume-backup.sock",
+    "volume-backups.json",
+];
 /// Directories that remain useful to the next member on this machine.
-const MACHINE_DIRS: [&str; 4] = ["addons", "images", "local-volumes", "manifests"];
+const MACHINE_DIRS: [&str; 4] = ["addons", IMAGES, "local-volumes", "manifests"];
 /// Files of the same kind.
 const MACHINE_FILES: [&str; 4] = [LOCK, "standard-paths", "uninstalled-config.toml", "volume-disk.json"];
 /// Prefixes of the member's archives, of the states that restores replaced, and of temporary directories.
@@ -58,25 +95,11 @@ pub(super) fn is_data_dir(dir: &Path) -> bool {
 }
 
 /// Removes the member's state, and the directory if nothing else is in it. Returns the paths that stay.
-pub(super) fn remove(data_dir: &Path) -> Result<Vec<PathBuf>> {
-    let (protected, is_ours) = (protected(data_dir)?, is_data_dir(data_dir));
-    let mut entries = entries(data_dir)?;
-    // The marks go last, so that a retry still recognises the directory.
-    entries.sort_by_key(|path| MARKS.contains(&name(path)));
-    // Snapshots on another file system stay, and may have no other copy of their passphrases.
-    let snapshots = data_dir.join(SNAPSHOTS);
-    let keeps_snapshots = protected.is_in(&snapshots) || snapshots.is_symlink();
-    let mut kept = Vec::new();
-    for path in entries {
-        let name = name(&path);
-        let is_needed = keeps_snapshots && name.starts_with(PASSPHRASE_PREFIX);
-        let is_own_dir = STATE_DIRS.contains(&name) || MACHINE_DIRS.contains(&name) || has_own_prefix(name);
-        if is_ours && !is_needed && (is_own_dir || is_file(&path, &protected)) {
-            kept.extend(protected.remove_rest(&path)?);
-        } else {
-            kept.push(path);
-        }
-    }
+pub(super) fn remove(data_dir: &Path, keep_images: bool) -> Result<Vec<PathBuf>> {
+    let kept = match is_data_dir(data_dir) {
+        true => remove_own(data_dir, &protected(data_dir)?, keep_images)?,
+        false => entries(data_dir)?,
+    };
     if kept.is_empty() {
         match fs::remove_dir(data_dir) {
             // The directory itself may be a mount point or a symlink.
@@ -89,6 +112,57 @@ pub(super) fn remove(data_dir: &Path) -> Result<Vec<PathBuf>> {
                 return Err(error).with_context(|| format!("failed to remove {}", data_dir.display()));
             }
             _ => {}
+        }
+    }
+    Ok(kept)
+}
+
+/// Removes the member's entries from a data directory or an archive. Returns the paths that stay.
+fn remove_own(dir: &Path, protected: &Protected, keep_images: bool) -> Result<Vec<PathBuf>> {
+    let keeps_passphrases = needs_passphrases(dir);
+    let mut entries = entries(dir)?;
+    // The marks go last, so that a retry still recognises the directory.
+    entries.sort_by_key(|path| MARKS.contains(&name(path)));
+    let mut kept = Vec::new();
+    for path in entries {
+        let name = name(&path);
+        let is_needed = (keeps_passphrases && name.starts_with(PASSPHRASE_PREFIX)) || (keep_images && name == IMAGES);
+        let is_own_dir = STATE_DIRS.contains(&name) || MACHINE_DIRS.contains(&name) || has_own_prefix(name);
+        if is_needed || !(is_own_dir || is_own_file(&path, protected)) {
+            kept.push(path);
+            continue;
+        }
+        let inside = match name {
+            _ if protected.contains(&path) || path.is_symlink() || !path.is_dir() => Vec::new(),
+            SNAPSHOTS => remove_scheduled_snapshots(&path, protected)?,
+            _ if name.starts_with(ARCHIVE_PREFIX) => remove_own(&path, protected, false)?,
+            _ => Vec::new(),
+        };
+        kept.extend(if inside.is_empty() {
+            protected.remove_rest(&path)?
+        } else {
+            inside
+        });
+    }
+    Ok(kept)
+}
+
+/// Returns whether the generated passphrases must stay. A snapshot that they open may be on a share, in a bucket or
+/// copied to another machine, and nothing shows that the user has a copy of them.
+fn needs_passphrases(data_dir: &Path) -> bool {
+    let signs = [PASSPHRASE_USED_FILE, SNAPSHOTS];
+    let is_used = signs.iter().any(|sign| data_dir.join(sign).symlink_metadata().is_ok());
+    let copies = if is_used { Copies::Last } else { Copies::Redundant };
+    disposal::decide(copies, Custody::Impossible, Consent::Implied) != Verdict::Destroy
+}
+
+/// Removes the snapshots that the member saved by itself. Returns the paths that stay.
+fn remove_scheduled_snapshots(dir: &Path, protected: &Protected) -> Result<Vec<PathBuf>> {
+    let mut kept = Vec::new();
+    for path in entries(dir)? {
+        match SNAPSHOT_PREFIXES.iter().any(|prefix| name(&path).starts_with(prefix)) {
+            true => kept.extend(protected.remove_rest(&path)?),
+            false => kept.push(path),
         }
     }
     Ok(kept)
@@ -108,7 +182,7 @@ pub(super) fn archive(data_dir: &Path, now_ms: u64) -> Result<Option<PathBuf>> {
     );
     moved.retain(|path| match name(path) {
         name if STATE_DIRS.contains(&name) => !protected.is_in(path),
-        name => !MACHINE_FILES.contains(&name) && is_file(path, &protected),
+        name => !MACHINE_FILES.contains(&name) && is_own_file(path, &protected),
     });
     if moved.is_empty() {
         return Ok(None);
@@ -137,7 +211,7 @@ pub(super) fn describe_kept(kept: &[PathBuf]) -> String {
     }
     let lines: Vec<String> = kept.iter().map(|path| clean(&path.to_string_lossy())).collect();
     format!(
-        "\nkept these volumes, mounted file systems, passphrases of their snapshots, and files that are not the member's:\n  {}",
+        "\nkept these volumes, mounted file systems, imported images, passphrases of saved snapshots, and files that are not the member's:\n  {}",
         lines.join("\n  ")
     )
 }
@@ -160,13 +234,30 @@ fn name(path: &Path) -> &str {
     path.file_name().and_then(OsStr::to_str).unwrap_or_default()
 }
 
+/// A visible name must go on with a time, because `archive-photos` is the operator's.
 fn has_own_prefix(name: &str) -> bool {
-    OWN_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+    let is_time = |rest: &str| {
+        let digits = rest.strip_suffix('Z');
+        digits.is_some_and(|digits| {
+            digits
+                .bytes()
+                .all(|byte| byte.is_ascii_digit() || b"T.".contains(&byte))
+        })
+    };
+    let mut rests = OWN_PREFIXES.iter().filter_map(|prefix| name.strip_prefix(prefix));
+    rests.any(|rest| name.starts_with('.') || is_time(rest))
 }
 
-/// Returns whether an entry is an unprotected file or socket. A dangling symlink may lead to an unmounted disk.
-fn is_file(path: &Path, protected: &Protected) -> bool {
-    !protected.is_in(path) && fs::metadata(path).is_ok_and(|found| !found.is_dir())
+/// Returns whether an entry is an unprotected file or socket of the member. A dangling symlink may lead to an unmounted
+/// disk.
+fn is_own_file(path: &Path, protected: &Protected) -> bool {
+    let name = name(path);
+    let original = name.trim_end_matches(".copy").trim_end_matches(".damaged");
+    let is_form_of = |known: &&str| original == *known || Path::new(known).with_extension("tmp") == Path::new(name);
+    let is_known = STATE_FILES.iter().chain(&MACHINE_FILES).any(is_form_of)
+        || name.starts_with(PASSPHRASE_PREFIX)
+        || foundation::file::is_temporary(name.as_ref());
+    is_known && !protected.is_in(path) && fs::metadata(path).is_ok_and(|found| !found.is_dir())
 }
 
 #[cfg(test)]
@@ -206,7 +297,7 @@ mod tests {
         create(dir.path(), &["share/snapshot"]);
         std::os::unix::fs::symlink(dir.path().join("share"), data.join("snapshots")).unwrap();
         assert_eq!(
-            remove(&data).unwrap(),
+            remove(&data, false).unwrap(),
             ["fast", "log/v/pvc-1", "snapshot.passphrase", "volumes"].map(|path| data.join(path))
         );
         assert_eq!(names(&data), ["fast", "log", "snapshot.passphrase", "volumes"]);
@@ -222,21 +313,60 @@ mod tests {
             &[
                 "lock",
                 "snapshot.passphrase",
-                "snapshots/a",
+                "member.key.copy",
+                "member.tmp",
                 "raft/a",
                 "images/a",
-                "archive-1/member.key",
+                "archive-20270101T000000Z/member.key",
             ],
         );
-        assert!(remove(&data).unwrap().is_empty() && !data.exists());
-        assert!(remove(&data).unwrap().is_empty());
+        assert!(remove(&data, false).unwrap().is_empty() && !data.exists());
+        assert!(remove(&data, false).unwrap().is_empty());
+    }
+
+    #[test]
+    fn removal_keeps_the_operators_files_and_imported_images() {
+        let dir = tempfile::tempdir().unwrap();
+        let own = [
+            "archive-photos/a",
+            "images/a",
+            "notes.txt",
+            "passphrase",
+            "snapshots/monday.snapshot",
+        ];
+        create(dir.path(), &own);
+        create(dir.path(), &["lock", "member.key", "snapshots/auto.n1.1Z.c-1.snapshot"]);
+        assert_eq!(remove(dir.path(), true).unwrap().len(), own.len());
+        assert!(own.iter().all(|file| dir.path().join(file).exists()));
+        assert_eq!(names(&dir.path().join(SNAPSHOTS)), ["monday.snapshot"]);
+        assert!(!is_data_dir(dir.path()));
+    }
+
+    #[test]
+    fn passphrase_of_a_saved_snapshot_outlives_every_removal() {
+        let dir = tempfile::tempdir().unwrap();
+        let passphrases = [
+            "snapshot.passphrase",
+            "snapshot.passphrase.previous",
+            PASSPHRASE_USED_FILE,
+        ];
+        create(dir.path(), &passphrases);
+        for _ in 0..2 {
+            create(dir.path(), &["lock", "member.key"]);
+            remove(dir.path(), false).unwrap();
+            assert_eq!(names(dir.path()), passphrases);
+        }
+        create(dir.path(), &["lock", "member.key"]);
+        let archived = archive(dir.path(), 0).unwrap().unwrap();
+        remove(dir.path(), false).unwrap();
+        assert_eq!(names(&archived), passphrases);
     }
 
     #[test]
     fn directory_that_no_member_used_is_left_alone() {
         let dir = tempfile::tempdir().unwrap();
         create(dir.path(), &["notes.txt", "images/holiday.png"]);
-        assert_eq!(remove(dir.path()).unwrap().len(), 2);
+        assert_eq!(remove(dir.path(), false).unwrap().len(), 2);
         assert_eq!(archive(dir.path(), 0).unwrap(), None);
         assert_eq!(names(dir.path()), ["images", "notes.txt"]);
     }

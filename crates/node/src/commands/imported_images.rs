@@ -4,6 +4,7 @@ use std::path::Path;
 
 use engenho_engine::content::irreplaceable_images;
 use engenho_host::paths::Paths;
+use foundation::disposal::{self, Consent, Copies, Custody, Verdict};
 
 use super::data_dir::is_data_dir;
 use crate::output::{CommandError, clean};
@@ -11,9 +12,10 @@ use crate::output::{CommandError, clean};
 /// Number of images that a message names.
 const NAMED_MAX: usize = 10;
 
-/// Names the images that may exist nowhere else. Returns `None` if there is none.
-pub(super) fn describe(data_dir: &Path) -> Result<Option<String>, CommandError> {
-    if !is_data_dir(data_dir) {
+/// Names the images that keep the image store from being removed. Returns `None` if it may be removed.
+pub(super) fn kept(data_dir: &Path, force: bool) -> Result<Option<String>, CommandError> {
+    let consent = if force { Consent::Named } else { Consent::Implied };
+    if !is_data_dir(data_dir) || disposal::decide(Copies::Last, Custody::Impossible, consent) == Verdict::Destroy {
         return Ok(None);
     }
     let names = irreplaceable_images(&Paths::new(data_dir).images).map_err(|error| {
@@ -28,14 +30,4 @@ pub(super) fn describe(data_dir: &Path) -> Result<Option<String>, CommandError> 
         count => format!(" and {count} more"),
     };
     Ok((!names.is_empty()).then(|| format!("{}{more}", clean(&named.join(", ")))))
-}
-
-/// Warns of the images that the deletion of a data directory may take from the cluster.
-pub(super) fn warn_of_deletion(data_dir: &Path) -> Result<(), CommandError> {
-    if let Some(names) = describe(data_dir)? {
-        super::snapshot::note(&format!(
-            "warning: --data deletes images that came from no registry, and may exist nowhere else: {names}"
-        ));
-    }
-    Ok(())
 }

@@ -13,7 +13,7 @@ use crate::cli::ResetArgs;
 use crate::output::{CommandError, print};
 
 /// Removes all pods with their images, mounts and network. With `--data`, also removes the member's state. With
-/// `--archive`, moves that state into a subdirectory and keeps the images. Without either flag, the images stay
+/// `--archive`, moves that state into a subdirectory and keeps the images. Otherwise the images stay
 /// if some may exist nowhere else.
 pub fn reset(args: &ResetArgs, force: bool, data_dir: &Path) -> Result<(), CommandError> {
     if args.after_stdin {
@@ -40,7 +40,6 @@ pub fn reset(args: &ResetArgs, force: bool, data_dir: &Path) -> Result<(), Comma
     }
     if args.data && !force {
         volume_images::check_reset(data_dir)?;
-        imported_images::warn_of_deletion(data_dir)?;
     }
     if args.archive
         && !force
@@ -54,16 +53,16 @@ pub fn reset(args: &ResetArgs, force: bool, data_dir: &Path) -> Result<(), Comma
             }
         })?;
     }
-    let imported = match force || args.data || args.archive || args.after_stdin {
+    let imported = match args.archive || args.after_stdin {
         true => None,
-        false => imported_images::describe(data_dir)?,
+        false => imported_images::kept(data_dir, force)?,
     };
     if !args.yes {
         let dir = data_dir.display();
         let question = match (args.data, args.archive) {
             (true, _) => format!(
-                "This stops all pods of this member and removes their images. Its state in {dir} is deleted too, with \
-                 its snapshots and add-on files, so this member can never return to its cluster."
+                "This stops all pods of this member and deletes its state in {dir}, with its scheduled snapshots and \
+                 add-on files, so this member can never return to its cluster."
             ),
             (_, true) => format!(
                 "This stops all pods of this member and moves its state into a subdirectory of {dir}. The machine \
@@ -82,13 +81,15 @@ pub fn reset(args: &ResetArgs, force: bool, data_dir: &Path) -> Result<(), Comma
     let keep_images = args.after_stdin || args.archive || imported.is_some() || !is_data_dir(data_dir);
     block_on(async { engenho_pods::reset(data_dir, keep_images).await.map_err(failed) })?;
     let mut report = format!("removed all pods of the member in {}", data_dir.display());
-    if let Some(names) = imported {
-        report += &format!(
-            "\nkept all images, because some came from no registry: {names}; `engenho reset --force` removes them"
-        );
+    if let Some(names) = &imported {
+        let way_out = match args.data {
+            true => "the next member here uses them, unless you delete their directory",
+            false => "`engenho reset --force` removes them",
+        };
+        report += &format!("\nkept all images, because some came from no registry: {names}; {way_out}");
     }
     if args.data {
-        report += &describe_kept(&remove(data_dir).map_err(failed)?);
+        report += &describe_kept(&remove(data_dir, imported.is_some()).map_err(failed)?);
     }
     if args.archive
         && let Some(archived) = archive(data_dir, now_ms()).map_err(failed)?

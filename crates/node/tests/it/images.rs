@@ -202,8 +202,15 @@ fn last_copy_of_a_needed_image_is_not_removed_without_force() {
         let store = second.data_dir().join("images");
         let said = second.cli(&["reset", "--yes"]).await?.ok()?;
         ensure!(said.contains(NAME) && store.join("images.json").exists(), "{said}");
-        let error = second.cli(&["reset", "--data"]).await?.refused(2)?;
-        ensure!(error.contains(NAME), "{error}");
+        let lock = second.data_dir().join("lock");
+        let said = second.cli(&["reset", "--data", "--yes"]).await?.ok()?;
+        let left = Vec::from_iter(
+            std::fs::read_dir(second.data_dir())?
+                .flatten()
+                .map(|entry| entry.path()),
+        );
+        ensure!(said.contains(NAME) && left == [store.clone()], "{said}");
+        std::fs::write(lock, "")?;
         second.cli(&["reset", "--yes", "--force"]).await?.ok()?;
         ensure!(!store.exists());
         cluster.finish().await

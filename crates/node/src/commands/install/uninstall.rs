@@ -22,8 +22,9 @@ pub fn uninstall(args: &UninstallArgs, force: bool, given: &EffectiveConfig) -> 
     let stored = root.path(&data_dir);
     if args.data && !force {
         volume_images::check_reset(&stored)?;
-        imported_images::warn_of_deletion(&stored)?;
     }
+    // Imported images may exist nowhere else.
+    let keep_images = !args.data || !is_data_dir(&stored) || imported_images::kept(&stored, force)?.is_some();
     if args.data && !args.yes {
         let question = format!(
             "This deletes the member's data in {}. If it is the last member, the cluster is lost.",
@@ -50,14 +51,12 @@ pub fn uninstall(args: &UninstallArgs, force: bool, given: &EffectiveConfig) -> 
             return Err(CommandError::failed(message, "stop that member first"));
         }
         engenho_traffic::stop_helpers(&data_dir).context("failed to stop the gateway")?;
-        // Images are kept with the data, because imported ones may exist nowhere else.
-        let keep_images = !args.data || !is_data_dir(&data_dir);
         block_on(async { Ok(engenho_pods::reset(&data_dir, keep_images).await?) })?;
     }
     services.iter().try_for_each(|init| init.remove(&root))?;
     let mut kept = Vec::new();
     if args.data {
-        kept = remove(&stored)?;
+        kept = remove(&stored, keep_images)?;
     } else if let Some(text) = installed.filter(|_| stored.exists()) {
         let is_guard = SavedFile::read(&stored).is_ok_and(|saved| saved.is_guard);
         let configuration = Some(text);

@@ -32,6 +32,11 @@ impl Protected {
         Ok(Self(all))
     }
 
+    /// Returns whether `path` itself is protected.
+    pub fn contains(&self, path: &Path) -> bool {
+        self.0.contains(&resolve_parent(path))
+    }
+
     /// Returns whether `path` is protected, or has a protected path below it.
     pub fn is_in(&self, path: &Path) -> bool {
         let path = resolve_parent(path);
