@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use engenho_apiserver::outbound::relay::relay;
 use engenho_apiserver::{Listener, Passthrough};
 use engenho_pki::ServingCertificate;
 use futures_util::future::BoxFuture;
@@ -41,13 +42,13 @@ impl Passthrough for Splicer {
         self.member.class() == Some(Class::Node)
     }
 
-    fn pass(&self, mut client: TcpStream) -> BoxFuture<'_, ()> {
+    fn pass(&self, client: TcpStream) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             for peer in self.remote.candidates() {
-                if let Ok(mut replica) = self.member.mesh().open(peer, StreamClass::Tls).await {
+                if let Ok(replica) = self.member.mesh().open(peer, StreamClass::Tls).await {
                     // Close as soon as the replica is lost, so that the client does not wait for the mesh's timeout.
                     tokio::select! {
-                        _ = tokio::io::copy_bidirectional(&mut client, &mut replica) => {}
+                        () = relay(client, replica) => {}
                         _ = super::api::replicas::lost(&self.member, peer) => {}
                     }
                     return;

@@ -156,7 +156,7 @@ async fn replicas(client: &Client, member: SocketAddr) -> Result<Vec<SocketAddr>
 }
 
 /// Forwards one connection. It is closed when its member is replaced, so that the client reconnects.
-async fn relay(mut client: TcpStream, mut current: watch::Receiver<Option<SocketAddr>>) {
+async fn relay(client: TcpStream, mut current: watch::Receiver<Option<SocketAddr>>) {
     let connecting = async {
         loop {
             let member = *current.borrow_and_update();
@@ -168,12 +168,12 @@ async fn relay(mut client: TcpStream, mut current: watch::Receiver<Option<Socket
             }
         }
     };
-    let Ok(mut member) = timeout(CONNECT_DEADLINE, connecting).await else {
+    let Ok(member) = timeout(CONNECT_DEADLINE, connecting).await else {
         return;
     };
     let _ = client.set_nodelay(true).and(member.set_nodelay(true));
     tokio::select! {
-        _ = tokio::io::copy_bidirectional(&mut client, &mut member) => {}
+        () = engenho_engine::apiserver::outbound::relay::relay(client, member) => {}
         _ = current.changed() => {}
     }
 }

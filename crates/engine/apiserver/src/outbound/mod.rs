@@ -6,6 +6,7 @@
 pub(crate) mod endpoint;
 mod error;
 mod https;
+pub mod relay;
 pub mod reverse_proxy;
 pub mod services;
 pub mod url;

@@ -7,6 +7,7 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use tokio::time::Instant;
 
+use super::relay::relay;
 use super::{Destination, Egress, OutboundError};
 use crate::protocol::body::{self, Body};
 use crate::protocol::identity;
@@ -135,14 +136,11 @@ impl ProxyRequest {
     }
 }
 
-/// Copies bytes between two upgraded connections until both have closed or one fails.
+/// [Relays](relay) two connections once both are upgraded.
 pub async fn join(client: OnUpgrade, backend: OnUpgrade) {
-    let Ok((client, backend)) = futures_util::future::try_join(client, backend).await else {
-        return;
-    };
-    let (mut client, mut backend) = (TokioIo::new(client), TokioIo::new(backend));
-    // There is no caller left to report an error to.
-    let _ = tokio::io::copy_bidirectional(&mut client, &mut backend).await;
+    if let Ok((client, backend)) = futures_util::future::try_join(client, backend).await {
+        relay(TokioIo::new(client), TokioIo::new(backend)).await;
+    }
 }
 
 /// Returns a copy of the request for a retry, if its method is safe and it has no body.

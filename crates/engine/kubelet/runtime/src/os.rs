@@ -400,3 +400,17 @@ pub(crate) fn set_nonblocking(fd: impl AsFd) -> io::Result<()> {
     let flags = rustix::fs::fcntl_getfl(&fd)?;
     Ok(rustix::fs::fcntl_setfl(&fd, flags | rustix::fs::OFlags::NONBLOCK)?)
 }
+
+/// Enlarges a pipe, so that it takes `bytes` more.
+pub(crate) fn grow_pipe(pipe: BorrowedFd<'_>, bytes: usize) -> io::Result<()> {
+    // SAFETY: the descriptor is open, and the command takes no pointer.
+    let size = unsafe { libc::fcntl(pipe.as_raw_fd(), libc::F_GETPIPE_SZ) };
+    let wanted = libc::c_int::try_from(bytes)
+        .map_err(io::Error::other)?
+        .saturating_add(size);
+    // SAFETY: as above.
+    match size >= 0 && unsafe { libc::fcntl(pipe.as_raw_fd(), libc::F_SETPIPE_SZ, wanted) } >= 0 {
+        true => Ok(()),
+        false => Err(io::Error::last_os_error()),
+    }
+}

@@ -7,7 +7,8 @@
 //! - `spdy` and `websocket` map either transport to the same streams (`mux`);
 //! - `exec` and `port_forward` connect these streams to the runtime.
 //!
-//! All buffers are bounded: a slow reader applies backpressure to its writer.
+//! All buffers are bounded: a slow reader applies backpressure to its writer. A connection stays open until the client
+//! has read all output.
 //!
 //! [`CriServer`] serves a whole runtime, including these streams, to crictl.
 

@@ -9,10 +9,14 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use engenho_cri::spdy::Reason;
-use futures_util::future::{self, Either};
+use futures_util::future;
 use tokio::io::{self, AsyncRead, AsyncReadExt};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+use crate::idle::Activity;
 
 /// Size of one read.
 pub(crate) const CHUNK_BYTES: usize = 32 * 1024;
@@ -22,8 +26,10 @@ const ROOM_BYTES_MIN: usize = 4 * 1024;
 const CHUNKS_MAX: usize = 16;
 /// Maximum number of messages queued for the writer.
 pub(crate) const OUT_MAX: usize = 16;
-/// Time allowed for the client to close after the last frame. Closing immediately could discard data in flight.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time that the process gets to take the input of a client that has disconnected.
+const LAST_INPUT_TIMEOUT: Duration = Duration::from_secs(300);
+/// Time after the last frame until a silent client is sent EOF. kubectl pings every 5 s while it reads.
+const SILENCE_MAX: Duration = Duration::from_secs(8);
 
 /// An outgoing message, by stream ID. A transport skips the messages that it cannot express.
 #[derive(Debug, PartialEq, Eq)]
@@ -113,12 +119,18 @@ pub(crate) fn make_room(buffer: &mut BytesMut) {
 pub(crate) struct Input {
     pieces: mpsc::Receiver<Bytes>,
     given_up: CancellationToken,
+    /// Held until the end of the stream has been read.
+    unread: Option<TaskTrackerToken>,
 }
 
 impl Input {
     /// Returns the next chunk, or `None` once the client has half-closed the stream.
     pub async fn next(&mut self) -> Option<Bytes> {
-        self.pieces.recv().await
+        let piece = self.pieces.recv().await;
+        if piece.is_none() {
+            self.unread = None;
+        }
+        piece
     }
 
     /// Returns a token that is cancelled when the client resets the stream, even if data is still queued.
@@ -156,8 +168,8 @@ impl Source {
     }
 }
 
-/// Creates both ends of a client-to-server stream.
-pub(crate) fn incoming() -> (Source, Input) {
+/// Creates both ends of a client-to-server stream. `inputs` tracks it until it is read to its end or dropped.
+pub(crate) fn incoming(inputs: &TaskTracker) -> (Source, Input) {
     let (sender, pieces) = mpsc::channel(CHUNKS_MAX);
     let given_up = CancellationToken::new();
     let source = Source {
@@ -165,34 +177,65 @@ pub(crate) fn incoming() -> (Source, Input) {
         given_up: given_up.clone(),
         taken: 0,
     };
-    (source, Input { pieces, given_up })
+    let input = Input {
+        pieces,
+        given_up,
+        unread: Some(inputs.token()),
+    };
+    (source, input)
 }
 
-/// Drives a connection until the client disconnects, or until `work` is done and all output is sent. `writing` ends
-/// after [`Outgoing::Finish`].
+/// The side that ended a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ending {
+    /// The work is done, and its output is written. The client may still be reading it, so [`linger`] must follow.
+    Finished,
+    /// The client has disconnected or broken the protocol.
+    Disconnected,
+}
+
+/// Drives a connection until `work` is done and all output is written, or until the client has disconnected and
+/// `inputs` are read. `writing` ends after [`Outgoing::Finish`].
 pub(crate) async fn run(
     work: impl Future<Output = ()>,
     reading: impl Future<Output = ()>,
     writing: impl Future<Output = ()>,
     out: mpsc::Sender<Outgoing>,
-) {
-    let (mut reading, mut writing) = (pin!(reading), pin!(writing));
+    inputs: &TaskTracker,
+    activity: &Activity,
+) -> Ending {
+    let mut reading = pin!(future::maybe_done(reading));
+    let mut writing = pin!(future::maybe_done(writing));
+    let disconnected = async {
+        future::select(reading.as_mut(), writing.as_mut()).await;
+        let taken = async {
+            reading.as_mut().await;
+            inputs.close();
+            inputs.wait().await;
+        };
+        // A process that cannot write may not read either.
+        let written = future::join(writing.as_mut(), future::pending::<()>());
+        let _ = tokio::time::timeout(LAST_INPUT_TIMEOUT, future::select(pin!(taken), pin!(written))).await;
+    };
     tokio::select! {
         () = work => {}
-        () = &mut reading => return,
-        () = &mut writing => return,
+        () = disconnected => return Ending::Disconnected,
     }
     // The queue may be full, so send and write concurrently. A send error means that the client is gone.
-    let last = pin!(async {
-        let _ = future::join(out.send(Outgoing::Finish), writing).await;
-    });
-    match future::select(last, reading).await {
-        Either::Left(((), reading)) => {
-            let _ = tokio::time::timeout(LEAVE_TIMEOUT, reading).await;
-        }
-        // The client may only have half-closed the connection.
-        Either::Right(((), last)) => last.await,
-    }
+    let mut last = pin!(future::maybe_done(future::join(out.send(Outgoing::Finish), writing)));
+    future::select(last.as_mut(), reading.as_mut()).await;
+    last.await;
+    // Some proxies close both directions at the first EOF, so that waits for the client's own goodbye.
+    future::select(reading, pin!(activity.none_for(SILENCE_MAX))).await;
+    Ending::Finished
+}
+
+/// Discards input until the client closes the connection, or until `longest` has passed.
+///
+/// Megabytes of output can still be on their way to a slow reader. Once this side is closed, the client's next ping
+/// resets the connection, and they are lost.
+pub(crate) async fn linger(reader: &mut (impl AsyncRead + Unpin), longest: Duration) {
+    let _ = tokio::time::timeout(longest, io::copy(reader, &mut io::sink())).await;
 }
 
 #[cfg(test)]
@@ -218,11 +261,41 @@ mod tests {
                 }
             }
         };
-        let running = run(work, left.cancelled(), writing, out);
-        let _ = tokio::time::timeout(LEAVE_TIMEOUT, running).await;
+        let ending = run(
+            work,
+            left.cancelled(),
+            writing,
+            out,
+            &TaskTracker::new(),
+            &Activity::new(),
+        )
+        .await;
+        assert_eq!(ending, Ending::Finished);
         assert_eq!(
             sent,
             [Outgoing::Data(1, "all".into()), Outgoing::End(1), Outgoing::Finish]
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_process_gets_the_input_of_a_client_that_has_disconnected() {
+        let (out, _outgoing) = mpsc::channel(2);
+        let inputs = TaskTracker::new();
+        let (source, mut input) = incoming(&inputs);
+        let reading = async move {
+            for piece in ["a", "b", "c"] {
+                source.put(piece.into()).await.expect("room");
+            }
+        };
+        let mut taken = Vec::new();
+        let work = async {
+            while let Some(piece) = input.next().await {
+                tokio::time::sleep(Duration::from_secs(20)).await;
+                taken.extend(piece);
+            }
+            future::pending::<()>().await;
+        };
+        let ending = run(work, reading, future::pending(), out, &inputs, &Activity::new()).await;
+        assert_eq!((ending, &taken[..]), (Ending::Disconnected, &b"abc"[..]));
     }
 }

@@ -7,10 +7,11 @@ use bytes::{Bytes, BytesMut};
 use engenho_cri::spdy::{self, Decoder, Encoder, Frame, Headers, Reason};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
+use tokio_util::task::TaskTracker;
 
 use crate::Limits;
 use crate::idle::Activity;
-use crate::mux::{self, CHUNK_BYTES, Input, OUT_MAX, Outgoing, Output, Source, incoming, make_room};
+use crate::mux::{self, CHUNK_BYTES, Ending, Input, OUT_MAX, Outgoing, Output, Source, incoming, make_room};
 
 /// Bytes consumed before a WINDOW_UPDATE is sent. A client with flow control starts with a 64 KiB window.
 const WINDOW_UPDATE_BYTES: u32 = 32 * 1024;
@@ -40,7 +41,7 @@ impl Opened {
 
 /// Runs `work` on the streams that the client opens, until it finishes or the client disconnects.
 pub(crate) async fn serve<F: Future<Output = ()>>(
-    reader: impl AsyncRead + Unpin,
+    mut reader: impl AsyncRead + Unpin,
     writer: impl AsyncWrite + Unpin,
     limits: Limits,
     work: impl FnOnce(mpsc::Receiver<Opened>) -> F,
@@ -48,7 +49,9 @@ pub(crate) async fn serve<F: Future<Output = ()>>(
     let (out, outgoing) = mpsc::channel(OUT_MAX);
     let (opened, streams) = mpsc::channel(1);
     let activity = Activity::new();
+    let inputs = TaskTracker::new();
     let incoming = Incoming {
+        inputs: inputs.clone(),
         streams: BTreeMap::new(),
         streams_max: limits.streams_max,
         last: 0,
@@ -56,16 +59,20 @@ pub(crate) async fn serve<F: Future<Output = ()>>(
         opened,
         out: out.clone(),
     };
-    let reading = incoming.read(reader, &activity);
+    let reading = incoming.read(&mut reader, &activity);
     let writing = write(writer, outgoing, &activity);
-    tokio::select! {
-        () = mux::run(work(streams), reading, writing, out) => {}
-        () = activity.none_for(limits.idle) => tracing::debug!("closing idle SPDY connection"),
+    let ending = tokio::select! {
+        ending = mux::run(work(streams), reading, writing, out, &inputs, &activity) => ending,
+        () = activity.none_for(limits.idle) => return tracing::debug!("closing idle SPDY connection"),
+    };
+    if ending == Ending::Finished {
+        mux::linger(&mut reader, limits.idle).await;
     }
 }
 
 /// State of the connection's reader.
 struct Incoming {
+    inputs: TaskTracker,
     /// Streams that the client has not closed.
     streams: BTreeMap<u32, Source>,
     streams_max: usize,
@@ -127,7 +134,7 @@ impl Incoming {
         if self.streams.len() >= self.streams_max {
             return output.reset(Reason::Refused).await;
         }
-        let (source, input) = incoming();
+        let (source, input) = incoming(&self.inputs);
         if !end {
             self.streams.insert(stream, source);
         }

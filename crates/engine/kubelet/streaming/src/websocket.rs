@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::io;
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -10,23 +11,29 @@ use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{SinkExt, StreamExt, future};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message};
 use tokio_util::io::{CopyToBytes, SinkWriter, StreamReader};
+use tokio_util::task::TaskTracker;
 
 use crate::Limits;
 use crate::idle::Activity;
-use crate::mux::{self, CHUNK_BYTES, Input, OUT_MAX, Outgoing, Output, Source, incoming};
+use crate::mux::{self, CHUNK_BYTES, Ending, Input, OUT_MAX, Outgoing, Output, Source, incoming};
 use crate::upgrade::Channels;
 
 /// Maximum size of a client message, as upstream. Some clients send a whole file in one message.
 const MESSAGE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Channel whose messages half-close another channel (v5).
 const CLOSE: u8 = 255;
+/// Longest time and most output between two pongs. kubectl gives up when it has read none for 61 s, and both its pings
+/// and their replies queue behind megabytes of data if the reader at either end is slow.
+const PONG_INTERVAL: Duration = Duration::from_secs(20);
+const PONG_BYTES: usize = 2 * CHUNK_BYTES;
 
 pub(crate) type Socket = WebSocketStream<TokioIo<Upgraded>>;
 
@@ -51,23 +58,30 @@ pub(crate) async fn serve<F: Future<Output = ()>>(
 ) {
     let (out, outgoing) = mpsc::channel(OUT_MAX);
     let activity = Activity::new();
+    let inputs = TaskTracker::new();
     let (mut sources, mut streams) = (Vec::new(), Vec::new());
     for (number, is_readable) in (0..).zip(readable) {
-        let (source, input) = incoming();
+        let (source, input) = incoming(&inputs);
         sources.push(is_readable.then_some(source));
         streams.push((input, Output::new(number, out.clone())));
     }
-    let (sink, stream) = socket.split();
-    let reading = read(stream, channels, sources, &activity);
-    let writing = write(sink, channels, outgoing, &activity);
-    tokio::select! {
-        () = mux::run(work(streams), reading, writing, out) => {}
-        () = activity.none_for(limits.idle) => tracing::debug!("closing idle WebSocket connection"),
+    let (mut sink, mut stream) = socket.split();
+    let reading = read(&mut stream, channels, sources, &activity);
+    let writing = write(&mut sink, channels, outgoing, &activity);
+    let ending = tokio::select! {
+        ending = mux::run(work(streams), reading, writing, out, &inputs, &activity) => ending,
+        () = activity.none_for(limits.idle) => return tracing::debug!("closing idle WebSocket connection"),
+    };
+    if ending == Ending::Finished
+        && let Ok(mut socket) = sink.reunite(stream)
+    {
+        let _ = tokio::time::timeout(limits.idle, socket.get_mut().shutdown()).await;
+        mux::linger(socket.get_mut(), limits.idle).await;
     }
 }
 
 async fn read(
-    mut stream: SplitStream<Socket>,
+    stream: &mut SplitStream<Socket>,
     channels: Channels,
     mut sources: Vec<Option<Source>>,
     activity: &Activity,
@@ -112,16 +126,33 @@ async fn read(
 }
 
 async fn write(
-    mut sink: SplitSink<Socket, Message>,
+    sink: &mut SplitSink<Socket, Message>,
     channels: Channels,
     mut outgoing: mpsc::Receiver<Outgoing>,
     activity: &Activity,
 ) {
-    while let Some(first) = outgoing.recv().await {
-        let mut next = Some(first);
-        while let Some(out) = next {
+    let mut pong_at = Instant::now() + PONG_INTERVAL;
+    let mut bytes_since_pong = 0;
+    loop {
+        if bytes_since_pong >= PONG_BYTES || Instant::now() >= pong_at {
+            // RFC 6455, section 5.5.3, allows this as a heartbeat. Only v5 clients need it.
+            if channels.can_close && sink.send(Message::Pong(Bytes::new())).await.is_err() {
+                return;
+            }
+            pong_at = Instant::now() + PONG_INTERVAL;
+            bytes_since_pong = 0;
+        }
+        let mut next = match tokio::time::timeout_at(pong_at, outgoing.recv()).await {
+            Ok(None) => return,
+            Ok(first) => first,
+            Err(_) => continue,
+        };
+        while let Some(out) = next.take() {
             let sent = match out {
-                Outgoing::Data(number, data) => sink.feed(encode(channels, number, &data)).await,
+                Outgoing::Data(number, data) => {
+                    bytes_since_pong += data.len();
+                    sink.feed(encode(channels, number, &data)).await
+                }
                 Outgoing::Finish => {
                     // Clients treat any other close code as an error.
                     let close = CloseFrame {
@@ -129,6 +160,7 @@ async fn write(
                         reason: "".into(),
                     };
                     let _ = sink.send(Message::Close(Some(close))).await;
+                    activity.note();
                     return;
                 }
                 // The server cannot close a single channel.
@@ -137,7 +169,9 @@ async fn write(
             if sent.is_err() {
                 return;
             }
-            next = outgoing.try_recv().ok();
+            if bytes_since_pong < PONG_BYTES {
+                next = outgoing.try_recv().ok();
+            }
         }
         if sink.flush().await.is_err() {
             return;

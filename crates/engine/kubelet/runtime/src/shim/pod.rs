@@ -457,7 +457,14 @@ impl Shim {
     }
 
     /// Drops exited containers whose output is drained, and sends `Done` to attached peers that have no streams left.
+    /// A peer that has missed output gets a failure instead.
     fn release_finished(&mut self) {
+        let cut = Vec::from_iter(self.tasks.iter_mut().flat_map(|task| task.cut.drain(..)));
+        for key in cut {
+            let message = "the output is incomplete, because the client stopped reading it; see `kubectl logs`";
+            self.answer(key, &Response::Failed(Failure::other(message)), &[]);
+            self.forget(key);
+        }
         self.tasks.retain(|task| !(task.ended && task.silent()));
         let listens = |peer: &Peer| self.tasks.iter().any(|task| task.has_client(peer.key));
         let attached = self.peers.iter().filter(|peer| peer.attached.is_some());

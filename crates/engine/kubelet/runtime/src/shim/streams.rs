@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 use super::log::{Lines, Log};
 use crate::os;
 
-/// Time after which a client that reads nothing is detached. The container's output blocks until then.
-const CLIENT_STALL: Duration = Duration::from_secs(10);
+/// Time after which the session of a client that reads nothing fails. The container's output blocks until then. Socket
+/// buffers make a slow reader look stalled for many seconds at a time.
+const CLIENT_STALL: Duration = Duration::from_secs(120);
 
 /// A container's stdout or stderr.
 pub(super) struct Output {
@@ -86,19 +87,22 @@ impl Output {
         behind.map(|client| client.since + CLIENT_STALL).min()
     }
 
-    /// Handles the poll results for the entries that [`Output::watch`] added, in the same order.
+    /// Handles the poll results for the entries that [`Output::watch`] added, in the same order. Adds the peers that
+    /// have stalled to `cut`.
     pub(super) fn proceed(
         &mut self,
         watched: &mut impl Iterator<Item = os::PollFd>,
         buffer: &mut [u8],
         log: &mut Log,
+        cut: &mut Vec<u32>,
     ) -> Flow {
         let source = watched.next().is_some_and(os::PollFd::ready);
         let now = Instant::now();
         self.clients.retain_mut(|client| {
-            let event = watched.next();
-            let gone = event.is_some_and(os::PollFd::broken);
-            !gone && client.flush(now)
+            let is_open = !watched.next().is_some_and(os::PollFd::broken) && client.flush(now);
+            let has_stalled = !client.rest.is_empty() && now >= client.since + CLIENT_STALL;
+            cut.extend(has_stalled.then_some(client.peer));
+            is_open && !has_stalled
         });
         let behind = self.clients.iter().any(|client| !client.rest.is_empty());
         match source && !behind {
@@ -128,14 +132,21 @@ impl Output {
         Flow::More
     }
 
-    /// Flushes an unterminated last line to the log.
-    pub(super) fn finish(&mut self, log: &mut Log) {
+    /// Flushes an unterminated last line to the log, and moves the clients' pending output into their pipes, where it
+    /// outlives the shim. Adds the peers for which that fails to `cut`.
+    pub(super) fn finish(&mut self, log: &mut Log, cut: &mut Vec<u32>) {
         log.finish(&mut self.lines);
+        for client in self.clients.iter_mut().filter(|client| !client.rest.is_empty()) {
+            let _ = os::grow_pipe(client.to.as_fd(), client.rest.len());
+            if client.flush(Instant::now()) && !client.rest.is_empty() {
+                cut.push(client.peer);
+            }
+        }
     }
 }
 
 impl Client {
-    /// Writes as much pending output as the client accepts. Returns `false` if the client is gone or has stalled.
+    /// Writes as much pending output as the client accepts. Returns `false` if the client is gone.
     fn flush(&mut self, now: Instant) -> bool {
         while !self.rest.is_empty() {
             match self.to.write(&self.rest) {
@@ -144,7 +155,7 @@ impl Client {
                     self.rest.drain(..taken);
                     self.since = now;
                 }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return now < self.since + CLIENT_STALL,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return true,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(_) => return false,
             }
@@ -263,5 +274,29 @@ impl Input {
             self.rest = Vec::new();
         }
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn client_that_is_behind_at_the_exit_gets_all_output() {
+        let (source, mut container) = io::pipe().unwrap();
+        let (mut client, to) = io::pipe().unwrap();
+        let mut output = Output::new(source.into(), "stdout").unwrap();
+        output.attach(1, to.into()).unwrap();
+        let mut log = Log::open(None, None).unwrap();
+        // More than the client's pipe holds.
+        for _ in 0..40 {
+            container.write_all(&[b'x'; 4096]).unwrap();
+            assert_eq!(output.copy(&mut [0; 4096], &mut log), Flow::More);
+        }
+        let mut cut = Vec::new();
+        output.finish(&mut log, &mut cut);
+        drop(output);
+        assert_eq!(client.read_to_end(&mut Vec::new()).unwrap(), 40 * 4096);
+        assert!(cut.is_empty());
     }
 }

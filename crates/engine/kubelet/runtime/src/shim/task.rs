@@ -23,6 +23,8 @@ pub(super) struct Task {
     pub(super) pid: Option<i32>,
     pub(super) started_at: i64,
     pub(super) ended: bool,
+    /// Attached peers that have missed output, and have not been told yet.
+    pub(super) cut: Vec<u32>,
     /// stdout and stderr. A terminal has only stdout.
     outputs: [Option<Output>; 2],
     input: Option<Input>,
@@ -38,6 +40,7 @@ impl Task {
             pid: None,
             started_at: 0,
             ended: false,
+            cut: Vec::new(),
             outputs: [None, None],
             input: None,
             start,
@@ -133,9 +136,9 @@ impl Task {
     pub(super) fn proceed(&mut self, watched: &mut impl Iterator<Item = os::PollFd>, buffer: &mut [u8]) {
         for place in &mut self.outputs {
             if let Some(output) = place
-                && output.proceed(watched, buffer, &mut self.log) == Flow::Ended
+                && output.proceed(watched, buffer, &mut self.log, &mut self.cut) == Flow::Ended
             {
-                output.finish(&mut self.log);
+                output.finish(&mut self.log, &mut self.cut);
                 *place = None;
             }
         }
@@ -171,7 +174,7 @@ impl Task {
                 }
             }
             // Flush a partial line, because the kubelet may now read the log tail as the termination message.
-            output.finish(&mut self.log);
+            output.finish(&mut self.log, &mut self.cut);
             if flow == Flow::Ended {
                 *place = None;
             }

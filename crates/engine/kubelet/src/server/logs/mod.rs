@@ -181,7 +181,9 @@ impl LogStream {
                 }
                 Ok(Step::End) => {
                     if !self.wait().await {
-                        return None;
+                        // The container may write more, so the response must not look complete.
+                        let is_cut = self.watcher.is_some() && !self.has_ended;
+                        return is_cut.then(|| Err(io::Error::other("the kubelet is stopping")));
                     }
                     self.log = Some(log);
                 }

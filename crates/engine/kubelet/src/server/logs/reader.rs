@@ -168,14 +168,19 @@ impl Tail {
 /// Opens a rotated file at its last `wanted` lines, and returns the reader and the number of lines found. Returns
 /// `None` if the file no longer exists or has the inode `current`.
 fn open_old(path: &Path, wanted: u64, current: u64) -> io::Result<Option<(Box<dyn Read + Send>, u64)>> {
+    let is_plain = path.extension().is_none_or(|extension| extension != "gz");
     let mut file = match File::open(path) {
+        // It may have been compressed since it was listed.
+        Err(error) if error.kind() == io::ErrorKind::NotFound && is_plain => {
+            return open_old(&path.with_added_extension("gz"), wanted, current);
+        }
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         opened => opened?,
     };
     if file.metadata()?.ino() == current {
         return Ok(None);
     }
-    if path.extension().is_none_or(|extension| extension != "gz") {
+    if is_plain {
         let tail = Tail::find(&file, wanted)?;
         file.seek(SeekFrom::Start(tail.begin))?;
         return Ok(Some((Box::new(file), tail.lines)));

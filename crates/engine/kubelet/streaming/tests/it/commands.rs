@@ -5,6 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use engenho_streaming::Limits;
 use futures_util::{SinkExt, Stream, StreamExt};
 use serde_json::Value;
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
@@ -50,6 +51,7 @@ async fn channels(socket: &mut (impl Stream<Item = Result<Message, Error>> + Unp
                 assert_eq!(u16::from(close.code), 1000);
                 return all;
             }
+            Message::Pong(_) => {}
             other => panic!("{other:?}"),
         }
     }
@@ -71,6 +73,31 @@ async fn websocket_v5_half_closes_stdin() {
     let ((), all) = in_time("the end", async { tokio::join!(sending, channels(&mut stream)) }).await;
     assert!(all[1] == sent, "{} of {LONG} bytes came back", all[1].len());
     assert_eq!((&all[2][..], exit_code(&all[3])), (&b"end\n"[..], 9));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn output_is_interleaved_with_pongs_and_the_connection_outlasts_it() {
+    let server = Server::start(Limits::default()).await;
+    let path = exec("output=1", &format!("head -c {LONG} /dev/zero"));
+    let mut socket = websocket(&server, &path, "v5.channel.k8s.io").await;
+    let mut since_pong = 0;
+    let mut total = 0;
+    while let Some(message) = in_time("a message", socket.next()).await {
+        match message.unwrap() {
+            Message::Binary(bytes) if bytes[0] == 1 => {
+                since_pong += bytes.len() - 1;
+                total += bytes.len() - 1;
+            }
+            Message::Pong(_) => since_pong = 0,
+            _ => {}
+        }
+        assert!(since_pong <= 128 * 1024);
+    }
+    assert_eq!(total, LONG);
+    // A closed socket would answer with a reset.
+    in_time("the writes", socket.get_mut().write_all(&noise(8 * LONG)))
+        .await
+        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
