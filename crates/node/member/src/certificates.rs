@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use engenho_pki::{
-    CertificateRequest, ClientSubject, ClusterCa, IssuedCertificate, Kubeconfig, RequestPolicy, ServingCertificate,
-    ServingNames, TrustBundle, Usage, first_service_address, renewal_due_at_ms, write_private,
+    CaError, CertificateRequest, ClientSubject, ClusterCa, IssuedCertificate, Kubeconfig, RequestPolicy,
+    ServingCertificate, ServingNames, TrustBundle, Usage, first_service_address, renewal_due_at_ms, write_private,
 };
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -37,8 +37,11 @@ const CALL_DEADLINE: Duration = Duration::from_secs(3);
 /// Delay between attempts.
 const PAUSE: Duration = Duration::from_millis(300);
 
-/// Maximum interval between renewal checks. Short lifetimes are checked more often.
-const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// Interval between renewal checks, which read only the wall clock. It can jump past a certificate's expiry.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Number of failed requests for the first certificate after which the failure is logged as a warning.
+const QUIET_ATTEMPTS: u32 = 100;
 
 /// Payload of [`METHOD_SIGN`].
 #[derive(Serialize, Deserialize)]
@@ -186,11 +189,15 @@ impl Certificates {
     /// `None` if the member stops first.
     pub fn first_serving<'a>(&'a self, member: &'a Member) -> BoxFuture<'a, Option<Arc<ServingCertificate>>> {
         Box::pin(async move {
-            let (stop, mut has_warned) = (member.stop_token(), false);
+            let stop = member.stop_token();
+            let mut has_warned = false;
+            let mut attempts = 0_u32;
             loop {
+                attempts = attempts.saturating_add(1);
                 match self.renew_serving(member).await {
                     Ok(holder) => return Some(holder),
-                    Err(error) if !has_warned && format!("{error:#}").contains("clock") => {
+                    // The CA refuses to sign while the clock is outside its validity.
+                    Err(error) if !has_warned && (error.is::<CaError>() || attempts > QUIET_ATTEMPTS) => {
                         has_warned = true;
                         tracing::warn!(error = %format!("{error:#}"), "failed to get a serving certificate; retrying");
                     }
@@ -318,11 +325,11 @@ impl Certificates {
         Box::pin(async move {
             let mut serving_due_ms = self.serving_due_ms();
             loop {
-                let now_ms = OsClock.unix_ms();
-                let next_ms = serving_due_ms.min(admin_due_ms).saturating_sub(now_ms);
-                let wait = Duration::from_millis(next_ms).clamp(Duration::from_millis(200), CHECK_INTERVAL_MAX);
+                let next_ms = serving_due_ms.min(admin_due_ms).saturating_sub(OsClock.unix_ms());
+                let wait = Duration::from_millis(next_ms.clamp(200, 1_000));
                 tokio::select! {
-                    () = tokio::time::sleep(wait) => {}
+                    () = tokio::time::sleep(wait), if wait < CHECK_INTERVAL => {}
+                    () = member.tick(CHECK_INTERVAL) => {}
                     () = stop.cancelled() => return,
                 }
                 if let Some(due_ms) = self.refreshed.lock().take() {

@@ -21,6 +21,7 @@ use tokio_util::task::TaskTracker;
 
 use super::announce::NodeAnnouncement;
 use super::api::{LocalApi, Stores, member_name};
+use super::clock::JumpDetector;
 use super::hold;
 use super::keys::{ClusterInfo, KeyStore};
 use super::settings::served;
@@ -34,6 +35,9 @@ const GRACE_CHECK: Duration = Duration::from_millis(250);
 /// Interval between checks for alarms. A change in gossip also causes one, because a diverged replica reports its hash
 /// only until its rebuild begins.
 const ALARM_CHECK: Duration = Duration::from_secs(2);
+
+/// Schedules are planned again if the wall clock jumps by more than this.
+const CLOCK_STEP_MAX: Duration = Duration::from_secs(1);
 
 /// Timeout for the controllers of a term to stop.
 const STOP_DEADLINE: Duration = Duration::from_secs(2);
@@ -105,6 +109,7 @@ pub async fn run(
             local.set_controllers(Some(running.clone()));
             tokio::select! {
                 () = record_alarms(&member, &running) => {}
+                () = follow_clock(&member, &running) => {}
                 _ = leadership.wait_for(|now| *now != Some(term)) => {}
                 // Restart the controllers with the new trust bundles.
                 _ = keys.changed() => {}
@@ -130,6 +135,17 @@ pub async fn run(
             () = tokio::time::sleep(PAUSE), if term.is_some() => {}
             () = stop.cancelled() => return,
         }
+    }
+}
+
+/// Tells the controllers of each jump of the wall clock. Never returns.
+async fn follow_clock(member: &Member, controllers: &Controllers) {
+    let mut detector = JumpDetector::default();
+    loop {
+        if detector.jump(member.clock().unix_ms()) > CLOCK_STEP_MAX {
+            controllers.clock_jumped();
+        }
+        member.tick(ALARM_CHECK).await;
     }
 }
 

@@ -7,6 +7,7 @@
 pub mod announce;
 pub mod api;
 pub mod certificates;
+pub mod clock;
 mod compat;
 pub mod etcd;
 mod hold;

@@ -2,12 +2,13 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use engenho_host::addresses::{self, MemberAddresses};
 use engenho_host::announcer::Announcer;
 use engenho_member::announce::{NodeAnnouncement, OwnAddresses};
 use engenho_member::certificates::Certificates;
+use engenho_member::clock::JumpDetector;
 use engenho_member::os::OsClock;
 use parking_lot::Mutex;
 use revoada::{Announcement, Member};
@@ -129,16 +130,17 @@ impl HostMonitor {
 
     /// Keeps the announcement and the certificates up to date. Never returns.
     pub async fn follow(self: Arc<Self>, member: Member, certificates: Arc<Certificates>) {
-        let (mut clock, mut huge_pages) = ((Instant::now(), OsClock.unix_ms()), engenho_pods::huge_pages());
+        let mut clock = JumpDetector::default();
+        clock.jump(OsClock.unix_ms());
+        let mut huge_pages = engenho_pods::huge_pages();
         let mut rounds = 0_u32;
         loop {
             member.tick(INTERVAL).await;
             rounds = rounds.wrapping_add(1);
-            let (then, then_ms) = std::mem::replace(&mut clock, (Instant::now(), OsClock.unix_ms()));
-            let expected_ms = u128::from(then_ms) + (clock.0 - then).as_millis();
-            let mut has_changed = expected_ms.abs_diff(clock.1.into()) > CLOCK_STEP_MAX.as_millis();
+            let now_ms = OsClock.unix_ms();
+            let mut has_changed = clock.jump(now_ms) > CLOCK_STEP_MAX;
             if has_changed {
-                tracing::warn!(now = crate::output::rfc3339(clock.1), "the system clock jumped");
+                tracing::warn!(now = crate::output::rfc3339(now_ms), "the system clock jumped");
             }
             has_changed |= self.update_addresses(&certificates);
             if rounds.is_multiple_of(ROUNDS_PER_RESOURCES) {

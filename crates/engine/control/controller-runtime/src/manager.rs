@@ -5,6 +5,7 @@ use std::sync::Arc;
 use engenho_apiserver::ApiServer;
 use engenho_store::StoreClient;
 use foundation::task::Task;
+use parking_lot::Mutex;
 use revoada_core::env::Clock;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -18,6 +19,7 @@ use crate::quarantine::Quarantine;
 use crate::reconciler::{CATCH_UP, DynReconciler, Reconciler, Runner};
 use crate::recorder::{EventRecorder, Sink};
 use crate::typed_client::TypedClient;
+use crate::work_queue::WorkQueue;
 
 /// External dependencies of the controllers.
 #[derive(Clone)]
@@ -50,6 +52,8 @@ pub struct ControllerContext {
     pub(crate) health: HealthRegistry,
     pub(crate) sink: Arc<Sink>,
     pub(crate) quarantine: Arc<Quarantine>,
+    /// The queues of the controllers that watch [`clock_jumps`](crate::Watches::clock_jumps).
+    pub(crate) clock_followers: Arc<Mutex<Vec<Arc<WorkQueue>>>>,
 }
 
 impl ControllerContext {
@@ -117,6 +121,7 @@ impl Manager {
             health,
             sink,
             quarantine: Arc::default(),
+            clock_followers: Arc::default(),
             deps,
         };
         Self {
@@ -201,6 +206,13 @@ impl ManagerHandle {
     /// Returns the health of each controller, sorted by name.
     pub fn health(&self) -> Vec<ControllerHealth> {
         self.context.health.snapshot()
+    }
+
+    /// Makes the controllers of schedules plan again, after a jump of the wall clock.
+    pub fn clock_jumped(&self) {
+        for queue in self.context.clock_followers.lock().iter() {
+            queue.add_delayed();
+        }
     }
 
     /// Returns the context that the controllers share.

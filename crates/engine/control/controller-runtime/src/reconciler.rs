@@ -81,6 +81,7 @@ pub struct Watches {
     subject: OnceLock<Subject>,
     singleton: OnceLock<Mutex<Sources>>,
     uses_cache: AtomicBool,
+    follows_clock: AtomicBool,
 }
 
 /// Lookups of the object that a key refers to.
@@ -149,6 +150,13 @@ impl Watches {
         self
     }
 
+    /// Enqueues every delayed key when the wall clock jumps. This is for schedules. A wait that ends in a deletion must
+    /// not use it, because the new time may be wrong.
+    pub fn clock_jumps(&self) -> &Self {
+        self.follows_clock.store(true, Ordering::Relaxed);
+        self
+    }
+
     /// Returns the shared cache, for custom event handlers.
     pub fn cache(&self) -> &Arc<Cache> {
         self.uses_cache.store(true, Ordering::Relaxed);
@@ -188,8 +196,12 @@ impl Runner {
             subject: OnceLock::new(),
             singleton: OnceLock::new(),
             uses_cache: AtomicBool::new(false),
+            follows_clock: AtomicBool::new(false),
         };
         reconciler.clone().watch_dyn(&watches);
+        if watches.follows_clock.into_inner() {
+            context.clock_followers.lock().push(queue.clone());
+        }
         let singleton = watches.singleton.into_inner().map(Mutex::into_inner);
         match singleton {
             Some(_) => context.health.register(name),

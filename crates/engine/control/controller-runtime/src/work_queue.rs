@@ -150,6 +150,16 @@ impl WorkQueue {
         self.wake.notify_one();
     }
 
+    /// Adds all delayed keys now.
+    pub(crate) fn add_delayed(&self) {
+        let mut state = self.state.lock();
+        if let Some(last) = state.later.last().map(|(at, _)| *at) {
+            state.promote_due(last);
+        }
+        drop(state);
+        self.wake.notify_one();
+    }
+
     /// Waits for the next key. Cancel-safe. The caller must call [`done`](Self::done) afterwards.
     pub async fn take(&self) -> Key {
         loop {

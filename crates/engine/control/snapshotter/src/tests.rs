@@ -538,6 +538,33 @@ async fn schedule_keeps_its_newest_snapshots_and_reports_a_limit() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn schedule_keeps_its_latest_snapshots_whatever_the_clock_does() {
+    const YEAR_MS: u64 = 365 * 86_400_000;
+    let cluster = Cluster::new().await;
+    cluster.schedule("@every 3m").await;
+    let start_ms = cluster.world.clock.0.load(Ordering::SeqCst);
+    let mut latest = 0;
+    for now_ms in [start_ms + YEAR_MS, start_ms, start_ms - YEAR_MS, start_ms] {
+        cluster.world.clock.0.store(now_ms, Ordering::SeqCst);
+        tokio::time::sleep(Duration::from_secs(61)).await;
+        for _ in 0..2 {
+            cluster.pass_time().await;
+            cluster.finish().await;
+        }
+        let all = cluster.world.get(SNAPSHOTS).await.unwrap()["items"].take();
+        let kept = all.as_array().unwrap().iter().map(|snapshot| &snapshot["metadata"]);
+        let kept = kept.filter(|metadata| metadata["deletionTimestamp"].is_null());
+        let numbers = kept.map(|metadata| text(&metadata["annotations"]["storage.engenho.io/schedule-sequence"]));
+        let numbers = Vec::from_iter(numbers.map(|number| number.parse::<u64>().unwrap()));
+        assert!(
+            numbers.len() == 2 && numbers.iter().all(|number| *number > latest),
+            "{all}"
+        );
+        latest = numbers[0].max(numbers[1]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn frequent_schedule_whose_snapshots_are_never_taken_is_not_ready() {
     let cluster = Cluster::new().await;
     cluster.schedule("@every 1m").await;

@@ -175,6 +175,11 @@ impl Controllers {
             .record(node, engenho_controller_runtime::EventKind::Warning, reason, message);
     }
 
+    /// Makes the controllers of schedules plan again, after a jump of the wall clock.
+    pub fn clock_jumped(&self) {
+        self.running.clock_jumped();
+    }
+
     /// Returns the health of each controller, sorted by name.
     pub fn health(&self) -> Vec<ControllerHealth> {
         self.running.health()

@@ -74,7 +74,7 @@ impl Reconciler for CronJobs {
     const NAME: &'static str = "cronjob-controller";
 
     fn watch(self: Arc<Self>, on: &Watches) {
-        on.for_kind::<CronJob>().owned_by::<Job, CronJob>();
+        on.for_kind::<CronJob>().owned_by::<Job, CronJob>().clock_jumps();
     }
 
     async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {

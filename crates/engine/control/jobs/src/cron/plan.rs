@@ -8,7 +8,7 @@ use engenho_controller_runtime::{controller_reference, reference, times};
 use foundation::ordered::Order;
 use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec, CronJobStatus, Job};
 use k8s_openapi::api::core::v1::ObjectReference;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use k8s_openapi::jiff::Timestamp;
 use k8s_openapi::jiff::fmt::strtime;
 use k8s_openapi::jiff::tz::TimeZone;
@@ -22,6 +22,8 @@ const SCHEDULED: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 const MISSED_MAX: i64 = 100;
 /// Margin added to the requeue delay, to allow for clock skew.
 const SCHEDULE_DELAY_MS: u64 = 100;
+/// A time that is further ahead is from a clock that was wrong. It exceeds the skew that members tolerate.
+const SKEW_MS_MAX: u64 = 6 * 60_000;
 
 /// Inputs of [`plan`].
 #[derive(Clone, Copy)]
@@ -68,12 +70,26 @@ fn is_deleted(job: &Job) -> bool {
     job.metadata.deletion_timestamp.is_some()
 }
 
+fn is_ahead(time: &Time, now: u64) -> bool {
+    times::unix_ms(time) > now.saturating_add(SKEW_MS_MAX)
+}
+
 /// Returns the next step and the Events to record.
 pub(crate) fn plan(view: View<'_>) -> (Step, Vec<PlannedEvent>) {
     let mut events = Vec::new();
     let spec = &view.cron.spec;
     let old = view.cron.status.clone().unwrap_or_default();
     let mut status = old.clone();
+    // Upstream would start no Job until the clock has reached that time again.
+    let begin = old
+        .last_schedule_time
+        .as_ref()
+        .or(view.cron.metadata.creation_timestamp.as_ref());
+    if begin.is_some_and(|begin| is_ahead(begin, view.now)) {
+        status.last_schedule_time = Some(times::typed(view.now));
+        return (Step::Write(status), events);
+    }
+    status.last_successful_time.take_if(|time| is_ahead(time, view.now));
     let due = match view.cron.metadata.deletion_timestamp {
         None => due(view, spec, &mut events),
         Some(_) => Due::Never,
@@ -110,7 +126,7 @@ pub(crate) fn plan(view: View<'_>) -> (Step, Vec<PlannedEvent>) {
         return (Step::Write(status), events);
     }
     // Delete only after the status is up to date. A deleted Job whose time was never recorded would be created again.
-    let surplus = surplus(spec, view.jobs);
+    let surplus = surplus(spec, view.jobs, view.now);
     if !surplus.is_empty() {
         return (Step::Delete(surplus), events);
     }
@@ -139,8 +155,8 @@ pub(crate) fn plan(view: View<'_>) -> (Step, Vec<PlannedEvent>) {
     (Step::Create(Box::new(job(view.cron, spec, &at)), wait), events)
 }
 
-/// Returns the oldest finished Jobs that exceed the history limits.
-fn surplus(spec: &CronJobSpec, jobs: &[Arc<Job>]) -> Vec<Arc<Job>> {
+/// Returns the oldest finished Jobs that exceed the history limits. Those from the future count as the oldest.
+fn surplus(spec: &CronJobSpec, jobs: &[Arc<Job>], now: u64) -> Vec<Arc<Job>> {
     let limits = [
         ("Complete", spec.successful_jobs_history_limit),
         ("Failed", spec.failed_jobs_history_limit),
@@ -157,7 +173,8 @@ fn surplus(spec: &CronJobSpec, jobs: &[Arc<Job>]) -> Vec<Arc<Job>> {
         let began = |job: &Job| {
             job.status
                 .as_ref()
-                .and_then(|status| status.start_time.as_ref().map(times::unix_ms))
+                .and_then(|status| status.start_time.as_ref())
+                .map(|time| (!is_ahead(time, now), times::unix_ms(time)))
         };
         over.order_by_key(|job| (Reverse(began(job).is_some()), began(job), name(job)));
         surplus.extend(
@@ -183,6 +200,7 @@ fn list_active(view: View<'_>, started: Option<&Arc<Job>>, status: &mut CronJobS
         }
         if outcome(job) == Some("Complete") {
             let ended = job.status.as_ref().and_then(|status| status.completion_time.clone());
+            let ended = ended.filter(|time| !is_ahead(time, view.now));
             status.last_successful_time = status.last_successful_time.take().max(ended);
         }
     }
@@ -254,7 +272,7 @@ fn due(view: View<'_>, spec: &CronJobSpec, events: &mut Vec<PlannedEvent>) -> Du
         }
     };
     let now = i64::try_from(view.now / 1000).unwrap_or(i64::MAX);
-    let seconds = |time: &k8s_openapi::apimachinery::pkg::apis::meta::v1::Time| time.0.as_second();
+    let seconds = |time: &Time| time.0.as_second();
     let created = view.cron.metadata.creation_timestamp.as_ref().map_or(now, seconds);
     let last = view
         .cron

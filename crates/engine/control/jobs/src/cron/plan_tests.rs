@@ -266,3 +266,14 @@ fn jobs_keep_fields_of_every_known_version() {
         assert_kept(&json["spec"]["jobTemplate"]["spec"], &made["spec"], &[]);
     }
 }
+
+#[test]
+fn schedule_restarts_from_now_after_a_clock_that_was_ahead() {
+    let step = |last: &str| {
+        let status = json!({"lastScheduleTime": times::text(minute(last))});
+        describe(json!({}), status, &[], "0:58")
+    };
+    assert_eq!(step("1:00"), "rest 62 min");
+    assert_eq!(step("9:00"), "write [] 58");
+    assert_eq!(step("0:58"), "rest 2 min");
+}

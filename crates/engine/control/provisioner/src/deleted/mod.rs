@@ -3,6 +3,7 @@
 //! A key is the name of a DeletedClaim, which is also that of its Volume or its former local-path PersistentVolume.
 
 pub(crate) mod admission;
+mod countdown;
 pub(crate) mod keep;
 pub(crate) mod plan;
 mod snapshots;
@@ -19,6 +20,7 @@ use engenho_volumes::storage::{annotate, annotation, is_terminating, remove_anno
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use parking_lot::Mutex;
 
+use self::countdown::{Countdowns, Period};
 use self::keep::{MARK, directory_of, policy};
 use crate::cached::{Cached, CachedVolume};
 use crate::cluster::{Cluster, named, persistent_volumes_of, set_finalizer};
@@ -39,6 +41,8 @@ pub(crate) struct DeletedClaims {
     /// The deleted local-path PersistentVolumes that have no DeletedClaim yet. One that a change of leader loses here
     /// becomes an orphan.
     released: Mutex<BTreeMap<String, Arc<PersistentVolume>>>,
+    expiries: Countdowns,
+    protections: Countdowns,
 }
 
 fn all_keys(cache: &Cache) -> Vec<Key> {
@@ -74,6 +78,8 @@ impl DeletedClaims {
         Self {
             cluster,
             released: Mutex::default(),
+            expiries: Countdowns::default(),
+            protections: Countdowns::default(),
         }
     }
 
@@ -226,14 +232,22 @@ impl DeletedClaims {
                 return cluster.objects.replace(&next).await.map(|_| Requeue::OnChange);
             }
         }
-        let age_ms = cluster.context.now_unix_ms().saturating_sub(deleted.spec.deleted_ms);
-        if deleted.spec.protected && age_ms >= PROTECTION_MS {
+        let left_of = |countdowns: &Countdowns, end_ms| {
+            let start_ms = deleted.spec.deleted_ms;
+            countdowns.left(
+                deleted.name(),
+                Period { start_ms, end_ms },
+                cluster.context.now_unix_ms(),
+            )
+        };
+        let protected_ms = deleted.spec.deleted_ms.saturating_add(PROTECTION_MS);
+        if deleted.spec.protected && left_of(&self.protections, protected_ms).is_zero() {
             let mut next = deleted.clone();
             next.spec.protected = false;
             return cluster.objects.replace(&next).await.map(|_| Requeue::OnChange);
         }
         let expires_ms = times::parse(&deleted.spec.expires).unwrap_or(u64::MAX);
-        let left = Duration::from_millis(expires_ms.saturating_sub(cluster.context.now_unix_ms()));
+        let left = left_of(&self.expiries, expires_ms);
         let end = if is_terminating(&deleted.metadata) {
             Some((Normal, "an administrator has asked for that".to_owned()))
         } else if is_gone {
@@ -334,7 +348,11 @@ impl Reconciler for DeletedClaims {
         }
         match cluster.deleted_claim(&key.name) {
             Some(deleted) => Box::pin(self.sync(&deleted, &incarnation)).await,
-            None => Ok(Requeue::OnChange),
+            None => {
+                self.expiries.forget(&key.name);
+                self.protections.forget(&key.name);
+                Ok(Requeue::OnChange)
+            }
         }
     }
 }

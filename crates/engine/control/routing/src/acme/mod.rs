@@ -236,7 +236,7 @@ impl Issuer {
             let advice = self.advice.get(&order.secret);
             // The interval applies to the Secret, so that rewriting that causes no further requests.
             let next_poll = match leaf.id {
-                Some(_) => advice.map_or(0, |advice| advice.next_poll_unix_ms),
+                Some(_) => advice.map_or(0, |advice| advice.next_poll(now)),
                 None => u64::MAX,
             };
             let advice = advice.filter(|advice| Some(&advice.id) == leaf.id.as_ref());
@@ -321,7 +321,7 @@ impl Reconciler for Certificates {
     const NAME: &'static str = "acme";
 
     fn watch(self: Arc<Self>, on: &Watches) {
-        on.singleton().signal(self.trigger.0.subscribe());
+        on.clock_jumps().singleton().signal(self.trigger.0.subscribe());
     }
 
     async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {

@@ -92,6 +92,14 @@ pub struct Advice {
 }
 
 impl Advice {
+    /// Returns the time of the next request. One beyond the longest interval was set by a wrong clock, and has come.
+    pub fn next_poll(&self, now_unix_ms: u64) -> u64 {
+        match self.next_poll_unix_ms > now_unix_ms + POLL_MAX.as_secs() * 1_000 {
+            true => 0,
+            false => self.next_poll_unix_ms,
+        }
+    }
+
     /// Asks the server. After a failure, the `known` window stays.
     pub async fn poll(
         server: &Server,

@@ -9,7 +9,7 @@ use engenho_controller_runtime::{
     ControlError, ControllerContext, Delete, EventRecorder, Key, Readiness, Reconciler, Requeue, TypedClient, Watches,
     path_of, times,
 };
-use engenho_volumes::storage::{is_terminating, name};
+use engenho_volumes::storage::{annotation, is_terminating, name, uid};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use serde_json::{Value, json};
 
@@ -20,7 +20,11 @@ use crate::source;
 
 /// Label of a VolumeSnapshot with the name of its schedule. A snapshot without it is not deleted.
 pub const LABEL: &str = "storage.engenho.io/schedule";
-/// Longest interval between two reconciles. It covers a jump of the clock, and a cause of failure that is not watched.
+/// Annotation of a VolumeSnapshot with its number in the schedule. It orders the snapshots, whatever the clock did.
+const SEQUENCE: &str = "storage.engenho.io/schedule-sequence";
+/// Annotation of a VolumeSnapshot with the UID of its claim.
+const CLAIM_UID: &str = "storage.engenho.io/claim-uid";
+/// Longest interval between two reconciles. It covers a cause of failure that is not watched.
 const RESYNC: Duration = Duration::from_secs(60);
 /// Time after which a snapshot that is pending without an error counts as failed, in milliseconds.
 const PENDING_MS_MAX: u64 = 120_000;
@@ -49,6 +53,12 @@ fn requested_ms(snapshot: &Snapshot) -> u64 {
     snapshot.metadata.creation_timestamp.as_ref().map_or(0, times::unix_ms)
 }
 
+/// Returns a snapshot's number, or 0 for one of release 0.4.0.
+fn sequence(snapshot: &Snapshot) -> u64 {
+    let number = annotation(&snapshot.metadata, SEQUENCE);
+    number.and_then(|number| number.parse().ok()).unwrap_or(0)
+}
+
 /// Returns the time of a snapshot's data.
 fn taken_ms(snapshot: &Snapshot) -> u64 {
     times::parse(text(&snapshot.status["creationTime"])).unwrap_or_else(|| requested_ms(snapshot))
@@ -58,7 +68,11 @@ fn taken_ms(snapshot: &Snapshot) -> u64 {
 /// its snapshots do not replace that one.
 fn is_of_earlier_claim(snapshot: &Snapshot, claim: &PersistentVolumeClaim) -> bool {
     let created_ms = claim.metadata.creation_timestamp.as_ref().map_or(0, times::unix_ms);
-    state(snapshot) != State::Pending && requested_ms(snapshot) < created_ms
+    let is_earlier = match annotation(&snapshot.metadata, CLAIM_UID) {
+        Some(own) => own != uid(&claim.metadata),
+        None => requested_ms(snapshot) < created_ms,
+    };
+    is_earlier && state(snapshot) != State::Pending
 }
 
 fn failed(reason: &'static str, message: String) -> Readiness {
@@ -89,7 +103,7 @@ impl Schedules {
                 && snapshot.claim_name() == Some(&*claim.name)
                 && !is_terminating(&snapshot.metadata)
         });
-        all.sort_by_key(|snapshot| std::cmp::Reverse(requested_ms(snapshot)));
+        all.sort_by_key(|snapshot| std::cmp::Reverse((sequence(snapshot), requested_ms(snapshot))));
         all
     }
 
@@ -115,6 +129,7 @@ impl Schedules {
         &self,
         schedule: &Schedule,
         claim: &Key,
+        newest: Option<&Snapshot>,
         status: &mut Value,
     ) -> Result<Option<Readiness>, ControlError> {
         let times = match plan::parse(text(&schedule.spec["schedule"])) {
@@ -149,12 +164,29 @@ impl Schedules {
             status["lastScheduleTime"] = times::text(now_ms).into();
         }
         if let Some(due_ms) = next_ms.filter(|due_ms| *due_ms <= now_ms) {
-            // The name makes a repeated attempt find the same snapshot.
             let stamp = times::text(due_ms).replace(['-', ':', 'Z'], "").replace('T', "-");
             let own = name(&schedule.metadata);
-            snapshot.metadata.name = Some(format!("{own}-{stamp}"));
+            let number = newest.map_or(0, sequence).saturating_add(1);
+            let usual = format!("{own}-{stamp}");
+            let is_taken = self
+                .context
+                .cache
+                .get::<Snapshot>(&Key::new(&claim.namespace, &usual))
+                .is_some();
+            snapshot.metadata.name = Some(match newest.map(|newest| name(&newest.metadata)) {
+                // A repeated attempt finds the same snapshot.
+                Some(newest) if newest.starts_with(&usual) => newest.to_owned(),
+                // The clock was set back, and passes this time again.
+                Some(_) if is_taken => format!("{usual}-{number}"),
+                _ => usual,
+            });
             snapshot.metadata.namespace = Some(claim.namespace.to_string());
             snapshot.metadata.labels = Some([(LABEL.to_owned(), own.to_owned())].into());
+            let annotations = snapshot.metadata.annotations.get_or_insert_default();
+            annotations.insert(SEQUENCE.to_owned(), number.to_string());
+            if let Some(present) = self.context.cache.get::<PersistentVolumeClaim>(claim) {
+                annotations.insert(CLAIM_UID.to_owned(), uid(&present.metadata).to_owned());
+            }
             match self.client.create(&snapshot).await {
                 Err(ControlError::Api {
                     code: 400 | 403 | 404 | 422,
@@ -208,7 +240,8 @@ impl Schedules {
             failed("Suspended", "spec.suspend is set".to_owned())
         } else {
             self.prune(schedule, &snapshots).await?;
-            let failure = self.run(schedule, &claim, &mut status).await?;
+            let newest = snapshots.first().map(|newest| &**newest);
+            let failure = self.run(schedule, &claim, newest, &mut status).await?;
             failure.unwrap_or_else(|| self.readiness(&stored, &snapshots))
         };
         let next_ms = times::parse(text(&status["nextScheduleTime"]));
@@ -233,6 +266,7 @@ impl Reconciler for Schedules {
 
     fn watch(self: Arc<Self>, on: &Watches) {
         on.for_kind::<Schedule>()
+            .clock_jumps()
             .reads::<PersistentVolume>()
             .reads::<Class>()
             .watches::<Snapshot>(|change, _| {

@@ -2,6 +2,7 @@
 
 use engenho_apimachinery::cron::ParseError;
 use engenho_jobs::CronSchedule;
+use foundation::disposal::{self, Consent, Copies, Custody, Verdict};
 use k8s_openapi::jiff::tz::TimeZone;
 
 /// Least time between two snapshots, in seconds.
@@ -44,7 +45,7 @@ pub(super) enum State {
     /// Not taken yet.
     Pending,
     Ready,
-    /// Taken, but without a copy at present.
+    /// Taken, but its copies were given up.
     Lost,
 }
 
@@ -55,7 +56,7 @@ pub(super) fn surplus(states: &[State], keep: usize) -> Vec<usize> {
     let (mut ready, mut lost) = (0, 0);
     let is_surplus = |&index: &usize| {
         let has_enough = ready >= keep;
-        match states[index] {
+        let is_replaced = match states[index] {
             State::Pending => index > 0,
             State::Ready => {
                 ready += 1;
@@ -65,7 +66,9 @@ pub(super) fn surplus(states: &[State], keep: usize) -> Vec<usize> {
                 lost += 1;
                 has_enough || lost > keep
             }
-        }
+        };
+        let copies = if is_replaced { Copies::Redundant } else { Copies::Last };
+        disposal::decide(copies, Custody::Impossible, Consent::Implied) == Verdict::Destroy
     };
     Vec::from_iter((0..states.len()).filter(is_surplus))
 }
