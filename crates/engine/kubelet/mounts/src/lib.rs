@@ -23,6 +23,7 @@ mod error;
 mod expand;
 mod files;
 mod fs_group;
+pub mod fstab;
 mod inner;
 mod kinds;
 mod layout;

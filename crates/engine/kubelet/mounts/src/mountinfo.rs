@@ -28,10 +28,13 @@ pub(crate) fn at<'a>(mounts: &'a [Mount], path: &Path) -> Option<&'a Mount> {
     mounts.iter().rev().find(|mount| mount.point == path)
 }
 
+pub(crate) fn is_network(fs_type: &str) -> bool {
+    NETWORK_TYPES.contains(&fs_type.split('.').next().unwrap_or_default())
+}
+
 /// Returns `path` with its symlinks resolved up to the network file system that it leads into, or `None` if it leads into
 /// none. The file system itself is not accessed, because that blocks while its server is unreachable.
 pub(crate) fn on_network(mounts: &[Mount], path: &Path) -> Option<PathBuf> {
-    let is_network = |mount: &Mount| NETWORK_TYPES.contains(&mount.fs_type.split('.').next().unwrap_or_default());
     let (mut walked, mut rest, mut links) = (PathBuf::new(), std::path::absolute(path).ok()?, 0);
     while links <= LINKS_MAX {
         let mut components = rest.components();
@@ -40,7 +43,7 @@ pub(crate) fn on_network(mounts: &[Mount], path: &Path) -> Option<PathBuf> {
         match next {
             Component::Normal(name) => {
                 walked.push(name);
-                if at(mounts, &walked).is_some_and(is_network) {
+                if at(mounts, &walked).is_some_and(|mount| is_network(&mount.fs_type)) {
                     walked.extend(after.components());
                     return Some(walked);
                 }

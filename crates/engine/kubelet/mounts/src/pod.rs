@@ -15,6 +15,7 @@ use crate::csi::{Request, StepError};
 use crate::error::{FAILED_MOUNT, SetUpError, VolumeFailure};
 use crate::files::{PodFiles, WatchedVolume};
 use crate::fs_group::FsGroup;
+use crate::fstab::{self, Needs};
 use crate::inner::Inner;
 use crate::kinds::{empty_dir, host_path, local, nfs};
 use crate::layout::{EMPTY_DIR, LOCAL, NFS, PodLayout};
@@ -284,13 +285,23 @@ async fn set_up_in_tree(
         }
         Kind::HostPath { path, r#type } => {
             let checked = path.clone();
-            reporting(blocking(move || host_path::set_up(&checked, &r#type)), report).await?;
+            let needs = match pods::sees_later_mounts(pod, &planned.name) {
+                true => Needs::Own,
+                false => Needs::Nested,
+            };
+            let set_up = blocking(move || {
+                fstab::require_mounted(&checked, needs)?;
+                host_path::set_up(&checked, &r#type)
+            });
+            reporting(set_up, report).await?;
             path
         }
         Kind::LocalPath(volume) => {
             let (records, name) = (inner.local_paths.clone(), planned.spec_name.clone());
             let dir = dir.clone();
+            let group = group.filter(|_| volume.takes_fs_group);
             let published = blocking(move || {
+                fstab::require_mounted(&volume.path, Needs::Own)?;
                 volume.acquire(&name, &records, &dir)?;
                 volume.publish(&name, &dir)?;
                 Ok(volume.path)

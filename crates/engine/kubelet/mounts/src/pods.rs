@@ -31,6 +31,18 @@ pub(crate) fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
     first.iter().chain(last)
 }
 
+/// Returns whether the host's mounts propagate into every mount of a volume.
+pub(crate) fn sees_later_mounts(pod: &Pod, volume: &str) -> bool {
+    let mounts = containers(pod).flat_map(|container| container.volume_mounts.iter().flatten());
+    let mut own = mounts.filter(|mount| mount.name == volume);
+    own.all(|mount| {
+        matches!(
+            mount.mount_propagation.as_deref(),
+            Some("HostToContainer" | "Bidirectional")
+        )
+    })
+}
+
 /// Names of volumes that containers use.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct UsedVolumes {

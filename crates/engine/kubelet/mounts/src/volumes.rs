@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use crate::blocking::blocking;
 use crate::csi::watch_plugins;
 use crate::error::{SetUpError, VolumeFailure};
+use crate::fstab::{self, Needs};
 use crate::inner::Inner;
 use crate::layout::{Layout, is_component};
 use crate::options::VolumesSetup;
@@ -157,14 +158,18 @@ impl Volumes {
         }
     }
 
-    /// Checks that the directories of a pod's local-path volumes still exist. Call it before every container start,
-    /// because a runtime creates a missing host path.
+    /// Checks that the directories of a pod's local-path volumes still exist, and that its `hostPath` shares are
+    /// mounted. Call it before every container start, because a runtime creates a missing host path.
     ///
     /// # Errors
     /// A directory is missing.
     pub async fn check_data(&self, pod_uid: &str) -> Result<(), VolumeError> {
         let ready = self.inner.known_pod(pod_uid).map(|slot| slot.ready.lock().clone());
         for up in ready.into_iter().flatten() {
+            if let Kind::HostPath { path, .. } = &up.planned.kind {
+                let path = path.clone();
+                blocking(move || fstab::require_mounted(&path, Needs::Own)).await?;
+            }
             if let Kind::LocalPath(volume) = &up.planned.kind {
                 let (volume, name) = (volume.clone(), up.planned.spec_name.clone());
                 let dir = self.inner.layout.pod(pod_uid);

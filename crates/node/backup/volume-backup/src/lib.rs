@@ -11,7 +11,6 @@ mod claim;
 pub mod cluster;
 mod compat;
 mod config;
-mod fstab;
 mod hooks;
 mod identity;
 pub mod job;
@@ -28,6 +27,8 @@ mod task;
 pub mod transfer;
 mod tree;
 pub mod verify;
+
+use engenho_mounts::fstab;
 
 pub use claim::ClaimName;
 #[allow(deprecated)]

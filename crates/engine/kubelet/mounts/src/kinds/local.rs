@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use rustix::mount::MountFlags;
 
 use crate::VolumeError;
+use crate::fstab::{self, Needs};
 use crate::mounting::{bind_with, ensure_mount_point, is_in_user_namespace, mount_new, split_options};
 
 /// Mounts the directory, or the device's filesystem, at `target`.
@@ -20,6 +21,7 @@ pub(crate) fn set_up(
     if ensure_mount_point(target)? {
         return Ok(());
     }
+    fstab::require_mounted(path, Needs::Own)?;
     let metadata = fs::metadata(path).map_err(|error| {
         if error.kind() == std::io::ErrorKind::NotFound {
             return VolumeError::Invalid(format!("path {:?} does not exist", path.display().to_string()));

@@ -19,6 +19,8 @@ use crate::mounting::{GROUP_MAY_ENTER, OPEN_TO_ALL, bind, detach, make_dir};
 pub(super) const DIRECTORY: &str = "engenho.io/local-path-directory";
 pub(super) const PENDING: &str = "pending";
 pub(super) const CREATED: &str = "created";
+/// PV annotation of a volume that an import has brought from another cluster.
+const IMPORTED: &str = "engenho.io/import-volume";
 
 /// A local-path volume of a pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,19 +34,24 @@ pub(crate) struct LocalPath {
     pub is_new: bool,
     /// True if the PV has the type `local`, and false for `hostPath`.
     pub is_local: bool,
+    /// False for an imported `hostPath` volume. Upstream applies `fsGroup` to none, so its files rely on their modes.
+    pub takes_fs_group: bool,
     /// The host that a restore moved the PV to.
     pub moved_to: Option<String>,
 }
 
 impl LocalPath {
     pub fn new(path: PathBuf, volume: &PersistentVolume, pod: &Pod) -> Self {
+        let is_local = volume.spec.as_ref().is_some_and(|spec| spec.local.is_some());
+        let annotations = volume.metadata.annotations.as_ref();
         Self {
             path,
             is_deleted: has_delete_policy(volume),
             claim: claim_of(volume),
             moved_to: moved_to(volume).cloned(),
             is_new: is_new(volume, pod),
-            is_local: volume.spec.as_ref().is_some_and(|spec| spec.local.is_some()),
+            is_local,
+            takes_fs_group: is_local || !annotations.is_some_and(|all| all.contains_key(IMPORTED)),
         }
     }
 
@@ -185,6 +192,19 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn fs_group_spares_only_an_imported_host_path() {
+        for (source, annotation, expected) in [
+            ("hostPath", IMPORTED, false),
+            ("hostPath", DIRECTORY, true),
+            ("local", IMPORTED, true),
+        ] {
+            let volume = json!({"metadata": {"annotations": {annotation: ""}}, "spec": {source: {"path": "/a"}}});
+            let volume = LocalPath::new("/a".into(), &serde_json::from_value(volume).unwrap(), &Pod::default());
+            assert_eq!(volume.takes_fs_group, expected, "{source} {annotation}");
+        }
+    }
 
     #[test]
     fn volume_is_new_only_for_its_first_pod() {
