@@ -87,8 +87,12 @@ in
       description = "engenho Kubernetes member";
       wantedBy = [ "multi-user.target" ];
       wants = [ "network-online.target" ];
+      # The member orders itself after VPNs, with drop-ins in /run.
       after = [
         "network-online.target"
+        "remote-fs.target"
+        "autofs.service"
+        "tailscaled.service"
         "containerd.service"
         "crio.service"
       ];

@@ -21,7 +21,7 @@ mod image_stream;
 mod import;
 mod import_gateway;
 mod imported_images;
-mod install;
+pub(crate) mod install;
 mod join_secret;
 mod key_exposure;
 mod keys;

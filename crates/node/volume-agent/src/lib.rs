@@ -59,7 +59,7 @@ pub use filesystem::{missing_programs, mkfs};
 pub use offer::Space;
 pub use release::{Reset, release_at_exit, shutdown_main};
 pub use room::KubeletShare;
-pub use shutdown_unit::{SHUTDOWN_COMMAND, is_host_shutting_down};
+pub use shutdown_unit::{SHUTDOWN_COMMAND, is_host_shutting_down, systemd_service};
 pub use tether::{TETHER_COMMAND, tether_main};
 
 /// Preferred TCP port of volume replication.

@@ -94,10 +94,20 @@ fn is_main_process(properties: &[u8], pid: u32) -> bool {
     text.lines().any(|line| line == wanted)
 }
 
-async fn start(options: &AgentSetup, service: &str) -> Result<()> {
-    // A member that was started in the background of another service, such as sshd or cron, is systemd's child too.
+/// A member that was started in the background of another service, such as sshd or cron, is systemd's child too.
+async fn is_main_process_of(service: &str) -> Result<bool> {
     let asked = Program::new("systemctl", &["show", "--property=MainPID", "--", service])?;
-    if !is_main_process(&asked.exit().await?.output()?, std::process::id()) {
+    Ok(is_main_process(&asked.exit().await?.output()?, std::process::id()))
+}
+
+/// Returns the systemd service whose main process this is.
+pub async fn systemd_service() -> Option<String> {
+    let service = own_service()?;
+    is_main_process_of(&service).await.ok()?.then_some(service)
+}
+
+async fn start(options: &AgentSetup, service: &str) -> Result<()> {
+    if !is_main_process_of(service).await? {
         return Ok(());
     }
     let running = std::env::current_exe()?.to_string_lossy().into_owned();

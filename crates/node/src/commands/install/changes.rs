@@ -27,6 +27,8 @@ pub enum Kind {
     Configuration,
     SavedConfiguration,
     Unit,
+    /// A drop-in that orders the unit after VPNs and network shares.
+    Ordering,
     /// The symlink that starts the service at boot.
     BootLink,
     Service,
@@ -177,8 +179,9 @@ impl Changes {
 
     /// Returns whether a file changes that the member reads when it starts.
     pub fn need_restart(&self) -> bool {
-        let is_read =
-            |change: &Change| matches!(change.edit, Edit::Write(..)) && change.kind != Kind::SavedConfiguration;
+        let is_read = |change: &Change| {
+            matches!(change.edit, Edit::Write(..)) && !matches!(change.kind, Kind::SavedConfiguration | Kind::Ordering)
+        };
         self.0.iter().any(is_read)
     }
 

@@ -5,6 +5,7 @@
 mod changes;
 mod data_check;
 mod files;
+mod ordering;
 mod readiness;
 mod report;
 mod running;
@@ -26,6 +27,7 @@ use revoada_core::ticket::Ticket;
 
 use self::changes::{Action, Changes, Kind};
 use self::files::{BINARY, DATA_DIR, JOIN_SECRET, PACKAGED_BINARY, Root, TICKET};
+pub(crate) use self::ordering::order_own_service;
 use self::readiness::{Outcome, State, Waiter};
 use self::report::Report;
 use self::running::Service;
@@ -205,6 +207,11 @@ async fn prepare(root: Root, args: &InstallArgs, given: &EffectiveConfig) -> Res
         changes.manifest(&root);
     }
     changes.file(&root, Kind::Unit, definition, text.into_bytes(), mode);
+    for (path, text) in ordering::drop_ins(init) {
+        if !root.path(&path).is_symlink() {
+            changes.file(&root, Kind::Ordering, path, text.into_bytes(), 0o644);
+        }
+    }
     changes.link(&root, link, definition);
 
     let mut action = None;
@@ -243,7 +250,8 @@ impl Installation {
             service.mark_outdated()?;
         }
         self.changes.apply(&self.root)?;
-        if self.action.is_some() || self.changes.has(Kind::Unit) || self.changes.has(Kind::BootLink) {
+        let units = [Kind::Unit, Kind::Ordering, Kind::BootLink];
+        if self.action.is_some() || units.into_iter().any(|kind| self.changes.has(kind)) {
             self.init.reread(&self.root)?;
         }
         match &self.service {

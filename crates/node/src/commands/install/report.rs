@@ -50,7 +50,17 @@ impl Report {
             (false, true) => "dry run: a real run would change nothing".to_owned(),
             (false, false) => format!("nothing changed: {files} are already installed"),
         })?;
+        let mut has_listed_ordering = false;
         for change in installation.changes.all() {
+            if change.kind == Kind::Ordering {
+                if !std::mem::replace(&mut has_listed_ordering, true) {
+                    let verb = self.verb(change.action);
+                    self.line(&format!(
+                        "  {verb} the drop-ins that order it after VPNs and network shares"
+                    ))?;
+                }
+                continue;
+            }
             self.line(&format!("  {} {}", self.verb(change.action), change.path.display()))?;
             for setting in &change.settings {
                 let [before, after] =

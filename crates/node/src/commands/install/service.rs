@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, bail};
 
 use super::files::Root;
+use super::ordering;
 use crate::cli::Init;
 
 /// Log file of the OpenRC service.
@@ -68,6 +69,7 @@ impl Init {
         };
         let images = engenho_volume_agent::Directories::new(data_dir).store;
         let text = template
+            .replace("@ORDERING@", ordering::OPENRC)
             .replace("@BINARY@", binary)
             .replace("@VOLUME_IMAGES_MOUNT@", &mount_unit(&images))
             .replace("@DATA_DIR@", &quoted(data_dir));
@@ -79,6 +81,7 @@ impl Init {
         let (definition, link) = self.paths();
         root.remove(link)?;
         root.remove(definition)?;
+        ordering::remove(self, root)?;
         self.reread(root)
     }
 

@@ -28,6 +28,7 @@ pub fn start(cx: &Context<'_>, mesh: Arc<QuicMesh>) {
     let address_book = remember_peers(mesh, cx.data_dir.join(ADDRESS_BOOK), cx.ending.clone());
     cx.member.supervise("peer addresses", address_book);
     cx.supervise("disk reserve", cx.data_dir.keep_reserve());
+    cx.supervise("service ordering", crate::commands::install::order_own_service());
     join_wait::clear(cx.data_dir.path());
     if install_guard::is_installed(cx.data_dir.path(), cx.settings.started.effective.file.as_deref()) {
         let guard = install_guard::follow(&cx.member, cx.data_dir.path());

@@ -35,7 +35,9 @@ async fn changes(root: &Path, flags: &[&str]) -> Result<Vec<String>> {
     assert_eq!(report["changed"], !changes.is_empty());
     assert_eq!(report["ready"], false, "nothing was checked");
     let words = |change: &Value| format!("{} {}", change["action"], change["kind"]).replace('"', "");
-    Ok(changes.iter().map(words).collect())
+    let mut all = Vec::from_iter(changes.iter().map(words));
+    all.dedup();
+    Ok(all)
 }
 
 #[test]
@@ -43,7 +45,7 @@ fn dry_run_predicts_the_changes_and_a_second_run_has_none() {
     side_by_side(async || {
         let dir = tempfile::tempdir()?;
         let root = dir.path();
-        let all = ["binary", "configuration", "unit", "bootLink"].map(|kind| format!("create {kind}"));
+        let all = ["binary", "configuration", "unit", "ordering", "bootLink"].map(|kind| format!("create {kind}"));
         assert_eq!(changes(root, &["--zone=a", "--dry-run"]).await?, all);
         assert_eq!(fs::read_dir(root)?.count(), 0);
         assert_eq!(changes(root, &["--zone=a"]).await?, all);
@@ -208,6 +210,11 @@ fn install_keeps_edits_and_uninstall_keeps_data() {
         assert!(first.contains("audit-policy = \"/"), "{first}");
         let unit = fs::read_to_string(root.join("etc/systemd/system/engenho.service"))?;
         assert!(unit.contains("\nExecStart=/usr/local/bin/engenho up --config /etc/engenho/config.toml\n"));
+        let ordering = |unit: &str| {
+            fs::read_to_string(root.join(format!("etc/systemd/system/{unit}.service.d/engenho-ordering.conf")))
+        };
+        assert!(ordering("engenho")?.contains("\nAfter=remote-fs.target "));
+        assert!(ordering("wg-quick@")?.contains("\nBefore=engenho.service "));
         run_cli(&root.join("usr/local/bin/engenho"), &["version"]).await?.ok()?;
 
         fs::write(&config, first.replace("zone = \"a\"", "zone = \"a\" # upstairs"))?;
