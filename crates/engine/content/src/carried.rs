@@ -9,7 +9,6 @@ use crate::reference::Reference;
 /// Holds the name in place of the usual annotations, so that a release that would ignore the history moves no tag.
 const NAME: &str = "io.engenho.carried.name";
 const PULLED: &str = "io.engenho.carried.pulled";
-const RESERVED: &str = "io.engenho.carried.reserved";
 
 /// The history of an image in another runtime's store.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,8 +19,6 @@ pub struct Carried {
     /// Unix time in seconds at which that runtime pulled it from a registry. Its tag then counts as pulled at that
     /// time, and not as imported, so it never hides the registry's build.
     pub pulled_secs: Option<u64>,
-    /// Unix time in seconds until which garbage collection keeps it, whether or not a workload names it.
-    pub reserved_secs: Option<u64>,
 }
 
 impl Carried {
@@ -30,7 +27,6 @@ impl Carried {
         Self {
             name,
             pulled_secs: None,
-            reserved_secs: None,
         }
     }
 
@@ -38,7 +34,6 @@ impl Carried {
     pub fn annotations(&self) -> BTreeMap<&'static str, String> {
         let mut annotations = BTreeMap::from([(NAME, self.name.to_string())]);
         annotations.extend(self.pulled_secs.map(|secs| (PULLED, secs.to_string())));
-        annotations.extend(self.reserved_secs.map(|secs| (RESERVED, secs.to_string())));
         annotations
     }
 
@@ -48,7 +43,6 @@ impl Carried {
         Some(Self {
             name: annotations.get(NAME)?.parse().ok()?,
             pulled_secs: secs(PULLED),
-            reserved_secs: secs(RESERVED),
         })
     }
 }

@@ -14,7 +14,6 @@ use crate::blocking::blocking;
 use crate::digest::Digest;
 use crate::error::ContentError;
 use crate::gc::{Disk, GcPolicy, GcResult, Usage};
-use crate::last_copy::Workloads;
 use crate::manifest::{CONFIG_BYTES_MAX, Layer};
 use crate::meter::ProgressMeter;
 use crate::options::ImagesOptions;
@@ -50,8 +49,7 @@ pub(crate) struct Inner {
     pub(crate) peers: OnceLock<Weak<dyn Peers>>,
     /// See [`Images::isolate`].
     pub(crate) has_other_members: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
-    pub(crate) workloads: OnceLock<Arc<dyn Workloads>>,
-    /// The images that garbage collection recently found to be needed.
+    /// The images that garbage collection recently found to be last copies.
     pub(crate) kept: parking_lot::Mutex<BTreeMap<Digest, Instant>>,
     /// See [`Images::announce_removal`].
     pub(crate) removals: parking_lot::Mutex<BTreeMap<Digest, Instant>>,
@@ -94,7 +92,6 @@ impl Images {
             tag_observers: TagObservers::default(),
             peers: OnceLock::new(),
             has_other_members: OnceLock::new(),
-            workloads: OnceLock::new(),
             kept: parking_lot::Mutex::default(),
             removals: parking_lot::Mutex::default(),
             public_pulls: PublicPulls::default(),
@@ -314,8 +311,8 @@ impl Images {
     /// Runs image garbage collection. Call it every few minutes, because it also removes orphans and syncs new layers.
     ///
     /// If the disk or the store exceeds the limits of `policy`, removes the least recently used images. Keeps images
-    /// that are pinned, held by a container, named in `in_use`, being fetched by other members, or
-    /// [needed by a workload](Images::protect_images_of).
+    /// that are pinned, held by a container, named in `in_use`, being fetched by other members, or that may be
+    /// the last copy.
     pub fn collect<'a>(
         &'a self,
         in_use: &'a BTreeSet<String>,
@@ -343,7 +340,7 @@ impl Images {
                     if unneeded.get(&image.id) == Some(image) {
                         continue;
                     }
-                    if self.is_needed(image).await {
+                    if self.must_keep(image).await {
                         in_use.insert(image.id.clone());
                     } else {
                         unneeded.insert(image.id.clone(), image.clone());

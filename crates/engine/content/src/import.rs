@@ -30,7 +30,7 @@ use crate::pull::{UnvalidatedImage, content_digests, no_matching_platform};
 use crate::reference::{Reference, Version};
 use crate::signatures::layout::LayoutSignatures;
 use crate::store::records::{Image, Origin};
-use crate::store::{Store, WorkDir, files, now_secs};
+use crate::store::{Store, WorkDir, files};
 use crate::tags::Build;
 use crate::unpack::decode::CompressionFormat;
 use crate::unpack::{self, Limits, names, tree};
@@ -39,8 +39,6 @@ use crate::unpack::{self, Limits, names, tree};
 const INDEXES_MAX: usize = 4;
 /// Number of tags that are looked up at a time among the members and in their registries.
 const LOOKUPS_MAX: usize = 16;
-/// Maximum time for which a layout can exempt its image from garbage collection.
-const RESERVED_SECS_MAX: u64 = 30 * 86_400;
 
 /// Annotation with the fully qualified reference, as written by containerd, BuildKit and Docker.
 const NAME: &str = "io.containerd.image.name";
@@ -466,9 +464,7 @@ impl<'a> ImportSource<'a> {
                     let config = self.document(&id, CONFIG_BYTES_MAX)?;
                     let names: Vec<Reference> = name.into_iter().collect();
                     let is_listed = entry.platform().is_some();
-                    let mut image = self.image(&manifest, digest, &content, &config, &names, is_listed)?;
-                    let reserved_secs = carried.as_ref().and_then(|carried| carried.reserved_secs);
-                    image.reserved_secs = reserved_secs.map(|secs| secs.min(now_secs() + RESERVED_SECS_MAX));
+                    let image = self.image(&manifest, digest, &content, &config, &names, is_listed)?;
                     content.push((id, config));
                     let stage = |layer: &Layer| {
                         let path = format!("blobs/{}/{}", layer.blob.algorithm(), layer.blob.hex());

@@ -11,8 +11,8 @@ use crate::error::ContentError;
 use crate::images::Images;
 use crate::program::EMPTY_IMAGE;
 use crate::reference::Reference;
+use crate::store::index;
 use crate::store::records::{Image, Origin, Records};
-use crate::store::{index, now_secs};
 
 /// Lifetime of an announcement. It outlasts the request, whose outcome may be unknown.
 const ANNOUNCED_FOR: Duration = Duration::from_secs(180);
@@ -21,13 +21,11 @@ const ANSWERED_MAX: usize = 1000;
 
 /// Returns the tags and repo digests of an image that a registry may lack. A tag that has moved on does not count.
 fn references<'a>(records: &'a Records, image: &'a Image) -> impl Iterator<Item = &'a String> {
-    // The registry of an image from another cluster may have run in that cluster.
-    let is_reserved = image.reserved_secs > Some(now_secs());
     let is_shared = !image.private && !image.names.contains(EMPTY_IMAGE);
     image.names.iter().chain(&image.digests).filter(move |name| {
         let is_pulled = image.origins.get(*name) == Some(&Origin::Registry);
         let is_latest = records.tags.get(*name).is_none_or(|latest| latest.build.is(image));
-        is_shared && is_latest && (is_reserved || !is_pulled)
+        is_shared && is_latest && !is_pulled
     })
 }
 

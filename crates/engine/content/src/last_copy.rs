@@ -1,13 +1,13 @@
 //! Protection of images that garbage collection could not get back.
 //!
-//! An image that a workload names is removed only if a registry has it, or if it was copied from a member that still
-//! holds it. That member in turn never relies on a copy, so members that collect at the same time cannot remove the
-//! last one between them.
+//! An image is removed only if a registry has it, or if it was copied from a member that still holds it. That member
+//! in turn never relies on a copy, so members that collect at the same time cannot remove the last one between them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use foundation::disposal::{self, Consent, Copies, Custody, Verdict};
 use futures_util::future::{BoxFuture, select_ok};
 
 use crate::blocking::blocking;
@@ -18,38 +18,24 @@ use crate::images::Images;
 use crate::pull::{REGISTRY_HEAD_START, sources};
 use crate::reference::Reference;
 use crate::source::SourceError;
-use crate::store::now_secs;
 use crate::store::records::{Image, Origin};
 
 /// Time for which a decision to keep an image is reused. The kubelet asks every few seconds under disk pressure.
 const KEPT_FOR: Duration = Duration::from_secs(30);
 
-/// The cluster's workloads, as image garbage collection needs them.
-pub trait Workloads: Send + Sync {
-    /// Returns the image references in pods and pod templates, as written there. References to images that are not in
-    /// `images` may be left out. Returns `None` if the workloads cannot be read.
-    fn references<'a>(&'a self, images: &'a Images) -> BoxFuture<'a, Option<Arc<BTreeSet<String>>>>;
-}
-
 impl Images {
-    /// Makes garbage collection keep the last copy of each image that `workloads` name. Only the first call has an
-    /// effect.
-    pub fn protect_images_of(&self, workloads: Arc<dyn Workloads>) {
-        let _ = self.0.workloads.set(workloads);
-    }
-
     /// Like [`Images::remove`], for garbage collection by the kubelet.
     ///
     /// # Errors
-    /// [`ContentError::Invalid`] if the image may be the cluster's last copy of one that a workload names.
-    pub fn remove_unless_needed<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<bool, ContentError>> {
+    /// [`ContentError::Invalid`] if the image may be the cluster's last copy.
+    pub fn remove_unless_last<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<bool, ContentError>> {
         Box::pin(async move {
             let Some(image) = self.find(name) else {
                 return Ok(false);
             };
-            if self.is_needed(&image).await || self.remove_unchanged(vec![image]).await?.is_empty() {
+            if self.must_keep(&image).await || self.remove_unchanged(vec![image]).await?.is_empty() {
                 return Err(ContentError::Invalid(format!(
-                    "image {name} is kept, because a workload may need it and this may be the last copy"
+                    "image {name} is kept, because this may be the last copy; remove it with `engenho image rm`"
                 )));
             }
             Ok(true)
@@ -74,54 +60,51 @@ impl Images {
         .await
     }
 
-    /// Returns true if the removal of `image` could leave a workload without it.
-    pub(crate) async fn is_needed(&self, image: &Image) -> bool {
-        if image.reserved_secs > Some(now_secs()) {
-            return true;
+    /// Returns true if garbage collection must not remove `image`.
+    pub(crate) async fn must_keep(&self, image: &Image) -> bool {
+        disposal::decide(self.copies(image).await, Custody::Impossible, Consent::Implied) != Verdict::Destroy
+    }
+
+    async fn copies(&self, image: &Image) -> Copies {
+        if image.origins.values().any(|origin| *origin == Origin::Import) {
+            return Copies::Last;
         }
-        let Some(workloads) = self.0.workloads.get().filter(|_| !image.is_from_registry()) else {
-            return false;
-        };
+        if image.is_from_registry() {
+            return Copies::Redundant;
+        }
         {
             let mut kept = self.0.kept.lock();
             kept.retain(|_, since| since.elapsed() < KEPT_FOR);
             if kept.contains_key(&image.id) {
-                return true;
+                return Copies::Last;
             }
         }
-        let Some(references) = workloads.references(self).await else {
-            return true;
-        };
-        let own = references
-            .iter()
-            .filter(|text| self.find_named(text).is_some_and(|found| found.id == image.id));
-        for text in own {
-            if !self.is_replaceable(image, text).await {
-                self.0.kept.lock().insert(image.id.clone(), std::time::Instant::now());
-                return true;
+        // Each repository must still have the build. A tag may have moved on, so its digest counts too.
+        let texts = image.names.iter().chain(&image.digests);
+        let references = Vec::from_iter(texts.filter_map(|text| text.parse::<Reference>().ok()));
+        let mut missing = BTreeSet::from_iter(references.iter().map(Reference::name));
+        for reference in &references {
+            if missing.contains(&reference.name()) && self.is_replaceable(image, reference).await {
+                missing.remove(&reference.name());
             }
         }
-        false
+        if missing.is_empty() && !references.is_empty() {
+            return Copies::Redundant;
+        }
+        self.0.kept.lock().insert(image.id.clone(), std::time::Instant::now());
+        Copies::Last
     }
 
-    /// Returns the stored image that a pull of a workload's image reference would find.
-    pub fn find_named(&self, text: &str) -> Option<Arc<Image>> {
-        self.find(text).or_else(|| self.offer(&text.parse().ok()?))
-    }
-
-    async fn is_replaceable(&self, image: &Image, text: &str) -> bool {
-        let Ok(reference) = text.parse::<Reference>() else {
-            return false;
-        };
+    async fn is_replaceable(&self, image: &Image, reference: &Reference) -> bool {
         let documents = Vec::from_iter(image.documents.keys().cloned());
         match image.origins.get(&reference.to_string()) {
             Some(Origin::Registry) => true,
             Some(Origin::Import) => false,
             Some(Origin::Peer) => {
                 let answers: Vec<bool> = self.ask_peers(&format!("keeps {} {reference}", image.id)).await;
-                answers.contains(&true) || self.is_in_registry(&reference, &documents).await
+                answers.contains(&true) || self.is_in_registry(reference, &documents).await
             }
-            None => self.is_in_registry(&reference, &documents).await,
+            None => self.is_in_registry(reference, &documents).await,
         }
     }
 

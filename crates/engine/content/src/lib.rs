@@ -84,7 +84,6 @@ pub use error::ContentError;
 pub use gc::{GcPolicy, GcResult, Usage};
 pub use images::Images;
 pub use irreplaceable::irreplaceable_images;
-pub use last_copy::Workloads;
 pub use mirror::Mirror;
 pub use options::ImagesOptions;
 pub use peers::{Peers, Traffic};

@@ -116,7 +116,11 @@ impl Mirror {
             (Version::Tag(_), Some(stored)) => match tokio::time::timeout(RESOLVE_TIMEOUT, asking).await {
                 Ok(Ok(found)) => found,
                 _ => {
-                    let source = TagSource::Fallback("neither the registry nor a member resolved the tag".to_owned());
+                    let reason = "neither the registry nor a member resolved the tag".to_owned();
+                    let source = match stored.is_imported_as(&reference.to_string()) {
+                        true => TagSource::Fallback(reason),
+                        false => TagSource::Unconfirmed(reason),
+                    };
                     self.images.0.tag_observers.note(&reference, source);
                     self.read(stored.manifest.clone()).await?
                 }

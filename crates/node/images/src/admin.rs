@@ -289,7 +289,9 @@ async fn import(
 
 fn pull_warning(name: &str, source: TagSource) -> Option<String> {
     match source {
-        TagSource::Fallback(reason) => Some(format!("{name} may be outdated: {reason}")),
+        TagSource::Fallback(reason) | TagSource::Unconfirmed(reason) => {
+            Some(format!("{name} may be outdated: {reason}"))
+        }
         TagSource::Import => Some(format!(
             "{name} is the latest import; to use a registry's build, run `engenho image rm --force {name}` on every member first"
         )),

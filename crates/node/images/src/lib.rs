@@ -246,7 +246,7 @@ pub struct ImageService {
     socket: Option<Socket>,
     threads: Handle,
     running_runtime: RuntimeLookup,
-    workloads: Arc<ClusterWorkloads>,
+    workloads: ClusterWorkloads,
     open: OnceCell<ImageStore>,
 }
 
@@ -263,7 +263,7 @@ impl ImageService {
             socket: options.socket,
             threads: options.threads,
             running_runtime: options.running_runtime,
-            workloads: Arc::new(ClusterWorkloads::new(member.clone())),
+            workloads: ClusterWorkloads::new(member.clone()),
             open: OnceCell::new(),
         });
         let service = Arc::clone(&content);
@@ -276,7 +276,7 @@ impl ImageService {
         content
     }
 
-    /// Lets garbage collection read the cluster's workloads. Until then, it keeps all imported images.
+    /// Lets the guards of commands read the cluster's workloads. Until then, every imported image counts as needed.
     pub fn read_workloads_from(&self, router: &Arc<ApiRouter>) {
         let _ = self.workloads.router.set(Arc::downgrade(router));
     }
@@ -337,7 +337,6 @@ impl ImageService {
         let images = tokio::task::spawn_blocking(move || Images::open(options))
             .await?
             .context("failed to open the image store")?;
-        images.protect_images_of(self.workloads.clone());
         if self.socket.is_none() {
             let member = self.member.clone();
             images.isolate(move || !others_with_images(&member).is_empty());

@@ -1,17 +1,16 @@
-//! The images that the cluster's workloads name. They are listed only when garbage collection or a command is about
-//! to remove an image that no registry is known to have.
+//! The images that the cluster's workloads name. They are listed only when a command is about to remove
+//! an image that no registry is known to have.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use engenho_apiserver::{Identity, roles};
 use engenho_client::read_body;
-use engenho_content::{Images, Reference, Workloads};
+use engenho_content::Reference;
 use engenho_member::api::ApiRouter;
-use futures_util::future::BoxFuture;
 use revoada::Member;
 use serde::Deserialize;
 use tokio::time::timeout;
@@ -31,10 +30,7 @@ const PAGE_OBJECTS: usize = 32;
 const PAGE_BYTES_MAX: usize = PAGE_OBJECTS * (3 << 20);
 const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 const LIST_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time for which a result is reused, so that one run of garbage collection lists once.
-const FRESH_FOR: Duration = Duration::from_secs(5);
 
-type References = Option<Arc<BTreeSet<String>>>;
 type Filter<'a> = &'a (dyn Fn(&str) -> bool + Sync);
 
 /// Reads the workloads from the API.
@@ -42,7 +38,6 @@ pub(crate) struct ClusterWorkloads {
     member: Member,
     /// Unset until the member serves the API.
     pub router: OnceLock<Weak<ApiRouter>>,
-    last: tokio::sync::Mutex<Option<(Instant, References)>>,
 }
 
 impl ClusterWorkloads {
@@ -50,7 +45,6 @@ impl ClusterWorkloads {
         Self {
             member,
             router: OnceLock::new(),
-            last: tokio::sync::Mutex::default(),
         }
     }
 
@@ -115,21 +109,6 @@ impl ClusterWorkloads {
         ensure!(response.status().is_success(), "status {}", response.status());
         let content = read_body(response.into_body(), PAGE_BYTES_MAX).await?;
         Ok(serde_json::from_slice(&content)?)
-    }
-}
-
-impl Workloads for ClusterWorkloads {
-    fn references<'a>(&'a self, images: &'a Images) -> BoxFuture<'a, References> {
-        Box::pin(async move {
-            let mut last = self.last.lock().await;
-            if let Some((_, references)) = last.as_ref().filter(|(at, _)| at.elapsed() < FRESH_FOR) {
-                return references.clone();
-            }
-            let is_stored = |text: &str| images.find_named(text).is_some();
-            let references = self.list_in_time(&is_stored).await.map(Arc::new);
-            *last = Some((Instant::now(), references.clone()));
-            references
-        })
     }
 }
 

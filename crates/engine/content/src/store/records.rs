@@ -54,7 +54,7 @@ pub struct Image {
     /// Origin of each tag and repo digest. It is unknown for those that an older build recorded.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) origins: BTreeMap<String, Origin>,
-    /// See [`Carried::reserved_secs`](crate::Carried::reserved_secs). Older releases ignore and drop it.
+    /// Unix time in seconds until which release 0.4.0 keeps an image from another cluster. Only that release reads it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) reserved_secs: Option<u64>,
 }
@@ -180,7 +180,6 @@ impl Records {
             merged.add_origin(reference, origin);
         }
         merged.pinned |= image.pinned;
-        merged.reserved_secs = merged.reserved_secs.max(image.reserved_secs);
         merged.private &= image.private;
         merged.used_secs = merged.used_secs.max(image.used_secs);
         known.clone()

@@ -49,6 +49,9 @@ pub enum TagSource {
     UncheckedImport(String),
     /// The image may not be the one that was last pushed or imported. The text says why.
     Fallback(String),
+    /// Neither the registry nor an import vouches for the members' build: the registry lacks the tag, denies it or is
+    /// down, or a later build is known. The pull policy `Always` must fail. The text says why.
+    Unconfirmed(String),
 }
 
 /// The result of [`Images::refresh`].

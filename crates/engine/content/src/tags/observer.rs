@@ -15,7 +15,7 @@ pub(crate) struct TagObservers(Mutex<Vec<(Reference, Weak<Mutex<TagSource>>)>>);
 impl TagObservers {
     /// Reports the result of a pull. Of concurrent results, an observer keeps the most doubtful.
     pub(crate) fn note(&self, reference: &Reference, source: TagSource) {
-        if let TagSource::Fallback(reason) = &source {
+        if let TagSource::Fallback(reason) | TagSource::Unconfirmed(reason) = &source {
             tracing::warn!(%reference, reason, "failed to confirm that an image is the latest build of its tag");
         }
         for (tag, seen) in self.0.lock().iter() {

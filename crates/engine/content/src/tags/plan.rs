@@ -348,7 +348,7 @@ impl TagSurvey {
             source,
             is_latest,
         };
-        let Some(TagRecord { change, .. }) = self.latest() else {
+        let Some(TagRecord { change, build, .. }) = self.latest() else {
             return from_registry(TagSource::Registry, true);
         };
         let manifest = self.latest_manifest();
@@ -369,12 +369,20 @@ impl TagSurvey {
                 let held = self.held().max_by_key(|held| held.rank());
                 return Choice {
                     manifest: held.map(|held| held.build.manifest.clone()),
-                    source: unavailable(),
+                    source: held.map_or_else(unavailable, |_| TagSource::Unconfirmed(UNAVAILABLE.to_owned())),
                     is_latest: false,
                 };
             }
             Err(error) if !change.is_import || change.registry.is_some() => {
-                TagSource::Fallback(format!("the registry did not resolve the tag ({error})"))
+                let reason = format!("the registry did not resolve the tag ({error})");
+                // An image from another cluster's runtime stands in for a registry that has yet to start in this one.
+                let is_carried = self
+                    .held()
+                    .any(|held| held.change.is_import && held.build.is_same(build));
+                match change.is_import || is_carried && matches!(error, SourceError::Failed(_)) {
+                    true => TagSource::Fallback(reason),
+                    false => TagSource::Unconfirmed(reason),
+                }
             }
             Err(SourceError::Failed(error)) => self
                 .doubt()
@@ -462,6 +470,26 @@ mod tests {
             survey.add_answer(&answer, false);
             prop_assert_eq!(survey.latest_manifest(), Some(Digest::of(&[1])));
             prop_assert!(survey.next_stamp(0) <= UNTRUSTED_STAMP_MAX + 1);
+        }
+    }
+
+    #[test]
+    fn only_an_import_stands_in_for_a_registry_that_does_not_resolve_the_tag() {
+        let errors = [SourceError::Failed, SourceError::NotFound, SourceError::Unauthorized];
+        for (is_latest_imported, is_held_imported, expected) in [
+            (true, true, [true; 3]),
+            (false, true, [true, false, false]),
+            (false, false, [false; 3]),
+        ] {
+            let mut report = import(1, 5);
+            report.latest.as_mut().unwrap().change.is_import = is_latest_imported;
+            report.held.as_mut().unwrap().change.is_import = is_held_imported;
+            let survey = survey(&[report]);
+            let sources = errors.map(|error| survey.choose(&Err(error(String::new()))).source);
+            assert_eq!(
+                sources.map(|source| !matches!(source, TagSource::Unconfirmed(_))),
+                expected
+            );
         }
     }
 

@@ -305,6 +305,10 @@ impl ImageManager {
         }
         let whole = began.elapsed();
         let (reference, _, alone, source) = match pulled {
+            Ok((.., TagSource::Unconfirmed(reason))) if is_always => {
+                let message = format!("{reason}; set imagePullPolicy: IfNotPresent to run the members' copy");
+                return Err(self.pull_failed(request, key, &RuntimeError::Failed(message)));
+            }
             Ok(pulled) => pulled,
             Err(error) => return Err(self.pull_failed(request, key, &error)),
         };
@@ -335,7 +339,9 @@ impl ImageManager {
         match source {
             // Upstream's message repeats the runtime's result, and names no source.
             TagSource::Registry | TagSource::Unknown => record(success("")),
-            TagSource::Fallback(reason) => self.warn_of_fallback(request, &image, &reason),
+            TagSource::Fallback(reason) | TagSource::Unconfirmed(reason) => {
+                self.warn_of_fallback(request, &image, &reason)
+            }
             TagSource::UncheckedImport(error) if is_always => {
                 let reason = format!(
                     "it is the latest import, but the registry did not answer ({error}); use IfNotPresent if \
@@ -436,7 +442,7 @@ fn already_present(request: &ImageRequest<'_>) -> String {
 /// Time for which a container shows the pull error before it shows ImagePullBackOff, in milliseconds.
 const PULL_ERROR_MS: u64 = 2_000;
 
-/// Pulls with each credential in turn, or anonymously if there is none.
+/// Pulls with each credential in turn, or anonymously if there is none. The members' copy is the last resort.
 async fn pull(
     runtime: Arc<dyn Runtime>,
     store: Option<Images>,
@@ -453,7 +459,7 @@ async fn pull(
     if auths.is_empty() {
         auths.push(None);
     }
-    let mut last = RuntimeError::Failed("no image pull was attempted".to_owned());
+    let mut last: PullResult = Err(RuntimeError::Failed("no image pull was attempted".to_owned()));
     for auth in auths {
         let observer = store.as_ref().map(|store| store.observe_tag(&spec.image));
         let pulled = match &recorded {
@@ -463,12 +469,16 @@ async fn pull(
         match pulled {
             Ok(reference) => {
                 let source = observer.map_or(TagSource::Unknown, |observer| observer.source());
-                return Ok((reference, began, began.elapsed(), source));
+                let is_confirmed = !matches!(source, TagSource::Unconfirmed(_));
+                last = Ok((reference, began, began.elapsed(), source));
+                if is_confirmed {
+                    break;
+                }
             }
-            Err(error) => last = error,
+            Err(error) => last = last.or(Err(error)),
         }
     }
-    Err(last)
+    last
 }
 
 /// Maps a pull error to the container's waiting reason and message.

@@ -26,8 +26,6 @@ use crate::destination::Destination;
 use crate::inventory::{Inventory, Need};
 use crate::verify::Baseline;
 
-/// Time for which a needed image is exempt from garbage collection. An operator's pods name theirs only after the finish.
-const RESERVED_SECS: u64 = 14 * 86_400;
 /// The directory in the data directory through which an image passes.
 const STAGING: &str = "import-images.tmp";
 
@@ -142,7 +140,7 @@ impl CarriedImages {
             let mut images = Vec::new();
             for name in names {
                 let (image, is_needed) = (name.to_string(), needs.contains_key(&name.to_string()));
-                let mut result = carrier.carry(&stores, name.clone(), is_needed).await.transpose();
+                let mut result = carrier.carry(&stores, name.clone()).await.transpose();
                 if !matches!(result, Some(Ok(_))) && is_needed {
                     if findings::is_held(&carrier.member, &image).await {
                         result = Some(Ok("present"));
@@ -221,7 +219,7 @@ struct Carrier<'a> {
 
 impl Carrier<'_> {
     /// Returns `None` if no store has the image.
-    async fn carry(&self, stores: &[Store], name: Reference, is_needed: bool) -> Result<Option<&'static str>> {
+    async fn carry(&self, stores: &[Store], name: Reference) -> Result<Option<&'static str>> {
         let found = stores.iter().filter_map(|store| Some((store, store.find(&name)?)));
         // Of equal ones, the last wins, which must be the distribution's.
         let Some((store, entry)) = found.rev().max_by_key(|(_, entry)| entry.pulled_secs) else {
@@ -241,7 +239,7 @@ impl Carrier<'_> {
             "containerd has discarded its layers (discard_unpacked_layers); use --pull while the registry answers",
         )?;
         (self.progress)(&format!("copying {image}"));
-        self.import(store, name, &entry, &blobs, is_needed).await?;
+        self.import(store, name, &entry, &blobs).await?;
         let is_stored = self
             .member
             .images()
@@ -255,17 +253,9 @@ impl Carrier<'_> {
         Ok(Some("copied"))
     }
 
-    async fn import(
-        &self,
-        store: &Store,
-        name: Reference,
-        entry: &Entry,
-        blobs: &BTreeSet<Digest>,
-        is_needed: bool,
-    ) -> Result<()> {
+    async fn import(&self, store: &Store, name: Reference, entry: &Entry, blobs: &BTreeSet<Digest>) -> Result<()> {
         let (layout, mut carried) = (self.staging.fresh()?, Carried::new(name));
         carried.pulled_secs = entry.pulled_secs;
-        carried.reserved_secs = is_needed.then(|| now_secs() + RESERVED_SECS);
         store.write_layout(&layout, &entry.digest, blobs, &carried)?;
         self.member
             .image_work(&ImageRequest::Import(layout), &mut |_, _| {})
@@ -303,7 +293,7 @@ impl Carrier<'_> {
             digest,
             pulled_secs: Some(pulled_secs),
         };
-        self.import(&self.own, name, &entry, &blobs, true).await
+        self.import(&self.own, name, &entry, &blobs).await
     }
 }
 

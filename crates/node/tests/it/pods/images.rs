@@ -13,7 +13,7 @@ use super::namespaced::Namespaced;
 use super::objects::pod;
 
 const USED: &str = "localhost/tests/used:1";
-const NAMED: &str = "localhost/tests/named:1";
+const SPARE: &str = "localhost/tests/spare:1";
 const UNUSED: &str = "localhost/tests/unused:1";
 
 fn with_file(name: &str) -> anyhow::Result<TestImage> {
@@ -117,20 +117,23 @@ pub async fn moved_tag(world: &Namespaced<'_>) -> anyhow::Result<()> {
     run("outage", "Always", "/third", "ImageFallback").await
 }
 
-/// Imports three unpinned images: a pod uses one, and a Deployment without replicas names another. They become eligible
-/// for collection after two minutes.
+/// Adds three unpinned images: an import that a pod uses, one that nothing names, and a copy from another member. They
+/// become eligible for collection after two minutes.
 pub async fn import_collectable(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let member = world.cluster.member("n1")?;
     member.import(&with_file("used")?, USED).await?;
     world.session().apply(&[sleeping("user", USED, "Never")]).await?;
     world.session().ready("app=user", 1).await?;
-    let create = format!("create deployment idle --image={NAMED} --replicas=0");
-    world.session().ok(&create).await?;
-    member.import(&with_file("named")?, NAMED).await?;
-    member.import(&with_file("unused")?, UNUSED).await
+    member.import(&with_file("spare")?, SPARE).await?;
+    world
+        .cluster
+        .member("n2")?
+        .import(&with_file("unused")?, UNUSED)
+        .await?;
+    member.cli(&["image", "pull", UNUSED]).await?.ok().map(drop)
 }
 
-/// While new images keep arriving from another member, only the unused image is collected.
+/// While new images keep arriving from another member, only the unused copy is collected.
 pub async fn collected(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let (member, source) = (world.cluster.member("n1")?, world.cluster.member("n2")?);
     let mut round = 0;
@@ -152,7 +155,7 @@ pub async fn collected(world: &Namespaced<'_>) -> anyhow::Result<()> {
             .expect("each new image runs");
         let list = member.cli(&["image", "list"]).await?.ok()?;
         assert!(list.contains(USED) && list.contains("tests/server"), "{list}");
-        assert!(list.contains(NAMED), "{list}");
+        assert!(list.contains(SPARE), "{list}");
         (!list.contains(UNUSED)).then_some(()).context(list)
     })
     .await?;

@@ -12,10 +12,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use engenho_content::testing::{Faults, TestImage, TestRegistry};
-use engenho_content::{Credentials, Digest, GcPolicy, Images, ImagesOptions, Platform, Workloads};
+use engenho_content::{Credentials, Digest, GcPolicy, Images, ImagesOptions, Platform};
 use engenho_peers::{Exchange, Members, Peer, Recipients, Socket};
 use foundation::Wait;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use revoada_core::MemberId;
 use revoada_core::key::SecretKey;
@@ -597,15 +597,6 @@ async fn connection_survives_packet_loss_at_any_point_of_startup() {
     }
 }
 
-/// Workloads that name these images, or that cannot be read.
-struct Naming(Option<Vec<String>>);
-
-impl Workloads for Naming {
-    fn references<'a>(&'a self, _: &'a Images) -> BoxFuture<'a, Option<Arc<BTreeSet<String>>>> {
-        Box::pin(async { self.0.clone().map(|names| Arc::new(BTreeSet::from_iter(names))) })
-    }
-}
-
 impl Machine {
     async fn import(&self, name: &str, seed: u8) {
         let archive = tempfile::NamedTempFile::new().unwrap();
@@ -627,44 +618,30 @@ impl Machine {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn gc_keeps_one_copy_of_an_imported_image_that_a_workload_names() {
+async fn gc_keeps_one_copy_of_an_imported_image() {
     let world = World::new(3, 1_000).await;
-    let [named, unnamed] = ["named:1", "unnamed:1"].map(|tag| world.name.replace("app:1", tag));
+    let [shared, unused] = ["shared:1", "unused:1"].map(|tag| world.name.replace("app:1", tag));
     let holders = |name: &str| -> Vec<bool> {
         let machines = world.machines.iter();
         machines.map(|machine| machine.images.find(name).is_some()).collect()
     };
-    world.machines[0].import(&named, 1).await;
-    world.machines[0].import(&unnamed, 2).await;
+    world.machines[0].import(&shared, 1).await;
+    world.machines[0].import(&unused, 2).await;
     for (number, machine) in world.machines.iter().enumerate() {
-        let workloads = Naming(Some(vec![named.clone(), world.name.clone()]));
-        machine.images.protect_images_of(Arc::new(workloads));
-        machine.images.pull(&named, None, None).await.unwrap();
+        machine.images.pull(&shared, None, None).await.unwrap();
         world.pull(number).await;
     }
     join_all(world.machines.iter().map(Machine::collect_all)).await;
-    assert_eq!(holders(&named), [true, false, false]);
-    assert_eq!(holders(&unnamed), [false; 3]);
+    assert_eq!(holders(&shared), [true, false, false]);
+    assert_eq!(holders(&unused), [true, false, false]);
     assert_eq!(holders(&world.name), [false; 3], "the registry has it");
-    world.machines[0].images.remove_unless_needed(&named).await.unwrap_err();
+    world.machines[0].images.remove_unless_last(&shared).await.unwrap_err();
 
     // Without the original, no copy relies on another.
     for machine in &world.machines[1..] {
-        machine.images.pull(&named, None, None).await.unwrap();
+        machine.images.pull(&shared, None, None).await.unwrap();
     }
-    assert!(world.machines[0].images.remove(&named).await.unwrap());
+    assert!(world.machines[0].images.remove(&shared).await.unwrap());
     join_all(world.machines.iter().map(Machine::collect_all)).await;
-    assert_eq!(holders(&named), [false, true, true]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn gc_keeps_imported_images_while_the_workloads_are_unknown() {
-    let world = World::new(1, 1_000).await;
-    let machine = world.pull(0).await;
-    machine.images.protect_images_of(Arc::new(Naming(None)));
-    let imported = world.name.replace("app:1", "imported:1");
-    machine.import(&imported, 1).await;
-    machine.collect_all().await;
-    assert!(machine.images.find(&imported).is_some());
-    assert!(machine.images.find(&world.name).is_none());
+    assert_eq!(holders(&shared), [false, true, true]);
 }

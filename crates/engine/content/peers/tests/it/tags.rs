@@ -18,11 +18,11 @@ impl Machine {
     }
 
     /// Takes a build that another runtime has pulled.
-    async fn carry(&self, name: &str, seed: u8, pulled_secs: u64, reserved_secs: Option<u64>) {
+    async fn carry(&self, name: &str, seed: u8, pulled_secs: u64) {
         let layout = tempfile::tempdir().unwrap();
         TestImage::write_layout(layout.path(), &[(&TestImage::noise(1_000, seed), None)]).unwrap();
         let mut carried = Carried::new(name.parse().unwrap());
-        (carried.pulled_secs, carried.reserved_secs) = (Some(pulled_secs), reserved_secs);
+        carried.pulled_secs = Some(pulled_secs);
         let path = layout.path().join("index.json");
         let mut index: serde_json::Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
         index["manifests"][0]["annotations"] = serde_json::json!(carried.annotations());
@@ -80,7 +80,7 @@ async fn member_that_missed_an_import_warns_until_it_gets_the_build() {
     let importer = std::mem::replace(&mut world.roster.lock()[0], late);
     let late = &world.machines[2];
     assert!(matches!(late.cached(&name).await, (1, Some(why)) if why.contains("no reachable member")));
-    assert!(matches!(late.pulled(&name).await, (1, TagSource::Fallback(_))));
+    assert!(matches!(late.pulled(&name).await, (1, TagSource::Unconfirmed(_))));
     world.roster.lock().push(importer);
     assert_eq!(late.cached(&name).await, (2, None));
 }
@@ -107,7 +107,7 @@ async fn pushes_and_imports_replace_each_other_in_order() {
         assert_eq!(first.cached(name).await, (build, None));
     }
     world.close_registry();
-    assert!(matches!(first.pulled(name).await, (2, TagSource::Fallback(why)) if why.contains("unavailable")));
+    assert!(matches!(first.pulled(name).await, (2, TagSource::Unconfirmed(why)) if why.contains("unavailable")));
     let resolved = first.images.resolve_with_warning(&name.parse().unwrap(), None).await;
     assert!(resolved.unwrap().1.unwrap().contains("unavailable"));
     first.import(name, 3).await;
@@ -309,27 +309,16 @@ async fn member_without_sharing_warns_of_an_imported_tag() {
 async fn carried_build_runs_only_while_the_registry_is_down() {
     let world = World::new(3, 1_000).await;
     let (machines, name) = (&world.machines, &world.name);
-    machines[0].carry(name, 1, 100, None).await;
-    machines[1].carry(name, 2, 300, None).await;
-    machines[1].carry(name, 3, 200, None).await;
+    machines[0].carry(name, 1, 100).await;
+    machines[1].carry(name, 2, 300).await;
+    machines[1].carry(name, 3, 200).await;
     world.close_registry();
     for machine in machines {
         assert!(matches!(machine.pulled(name).await, (2, TagSource::Fallback(_))));
     }
     world.registry.fail(Faults::default());
-    machines[0].carry(name, 3, 400, None).await;
+    machines[0].carry(name, 3, 400).await;
     assert_eq!(machines[0].pulled(name).await, (0, TagSource::Registry));
-    machines[0].carry(name, 3, 400, None).await;
+    machines[0].carry(name, 3, 400).await;
     assert_eq!(machines[0].cached(name).await, (0, None));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn gc_keeps_a_carried_image_while_it_is_reserved() {
-    let world = World::new(1, 1_000).await;
-    let machine = &world.machines[0];
-    let names = ["reserved:1", "expired:1"].map(|tag| world.name.replace("app:1", tag));
-    machine.carry(&names[0], 1, 100, Some(u64::MAX)).await;
-    machine.carry(&names[1], 2, 100, Some(200)).await;
-    machine.collect_all().await;
-    assert_eq!(names.map(|name| machine.images.find(&name).is_some()), [true, false]);
 }

@@ -65,7 +65,7 @@ impl Embedded {
 
     /// Removes an image for the kubelet's garbage collection.
     pub(super) async fn drop_image(&self, image: &v1::ImageSpec) -> Result<(), RuntimeError> {
-        let removed = self.0.options.images.remove_unless_needed(&image.image).await;
+        let removed = self.0.options.images.remove_unless_last(&image.image).await;
         match removed {
             // A concurrent call has removed it.
             Err(ContentError::Invalid(_)) if self.0.options.images.find(&image.image).is_none() => Ok(()),

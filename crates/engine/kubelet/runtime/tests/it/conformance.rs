@@ -10,7 +10,7 @@ use futures_util::FutureExt;
 
 use crate::it::setup::{BUSYBOX, Fixture};
 
-const IMAGES: [&str; 2] = ["localhost/conformance/busybox:1", "localhost/conformance/spare:1"];
+const IMAGE: &str = "localhost/conformance/busybox:1";
 
 const RESTART: &str = "kubelet_restart";
 
@@ -18,22 +18,16 @@ async fn run(parallel: usize, skipped: Vec<(&'static str, String)>) {
     let Some(fixture) = Fixture::new().await else {
         return;
     };
-    for (number, name) in IMAGES.iter().enumerate() {
-        let archive = fixture.dir.path().join("conformance.tar");
-        let command = ["sleep", if number == 0 { "1000" } else { "1001" }];
-        std::fs::write(
-            &archive,
-            image::archive(Path::new(BUSYBOX), name, &command).expect("an image"),
-        )
-        .expect("a file");
-        fixture.images.import(&archive).await.expect("an image");
-    }
+    let archive = fixture.dir.path().join("conformance.tar");
+    let content = image::archive(Path::new(BUSYBOX), IMAGE, &["sleep", "1000"]).expect("an image");
+    std::fs::write(&archive, content).expect("a file");
+    fixture.images.import(&archive).await.expect("an image");
     let scratch = fixture.dir.path().join("scratch");
     std::fs::create_dir(&scratch).expect("a directory");
     let options = fixture.options();
     let setup = Setup {
-        image: IMAGES[0].to_owned(),
-        spare_image: Some(IMAGES[1].to_owned()),
+        image: IMAGE.to_owned(),
+        spare_image: Some(fixture.pull_spare().await),
         scratch,
         cgroup_parent: format!("{}/conformance", fixture.cgroup),
         reconnect: Box::new(move || {

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use engenho_content::testing::ImageBuilder;
+use engenho_content::testing::{ImageBuilder, TestRegistry};
 use engenho_content::{Images, ImagesOptions};
 use engenho_cri::{Runtime, v1};
 use engenho_runtime::{Embedded, EmbeddedOptions, NetworkError, PodNetwork, SandboxNetwork};
@@ -100,6 +100,15 @@ pub fn is_possible() -> bool {
 }
 
 impl Fixture {
+    /// Pulls an image, and returns its name. Unlike an imported one, CRI may remove it.
+    pub async fn pull_spare(&self) -> String {
+        let registry = TestRegistry::start().await.expect("a registry");
+        let image = ImageBuilder::new().busybox(Path::new(BUSYBOX));
+        let name = registry.push("spare:1", &image.expect("busybox").cmd(&["sleep", "1001"]).build());
+        self.images.pull(&name, None, None).await.expect("an image");
+        name
+    }
+
     /// Returns `None`, after printing the reason, if the tests cannot run on this host.
     pub async fn new() -> Option<Fixture> {
         static NEXT: AtomicU32 = AtomicU32::new(0);

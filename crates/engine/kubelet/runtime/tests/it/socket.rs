@@ -28,20 +28,18 @@ async fn conformance_through_the_cri_socket() {
     let Some(fixture) = Fixture::new().await else {
         return;
     };
-    let (main, spare) = ("localhost/socket/busybox:1", "localhost/socket/spare:1");
-    for (name, seconds) in [(main, "1000"), (spare, "1001")] {
-        let archive = fixture.dir.path().join("socket.tar");
-        let content = image::archive(std::path::Path::new(BUSYBOX), name, &["sleep", seconds]).unwrap();
-        std::fs::write(&archive, content).unwrap();
-        fixture.images.import(&archive).await.unwrap();
-    }
+    let main = "localhost/socket/busybox:1";
+    let archive = fixture.dir.path().join("socket.tar");
+    let content = image::archive(std::path::Path::new(BUSYBOX), main, &["sleep", "1000"]).unwrap();
+    std::fs::write(&archive, content).unwrap();
+    fixture.images.import(&archive).await.unwrap();
     let scratch = fixture.dir.path().join("scratch");
     std::fs::create_dir(&scratch).unwrap();
     let client: Arc<dyn Runtime> = Arc::new(serve(&fixture, fixture.start().await));
     let again = Arc::clone(&client);
     let setup = Setup {
         image: main.to_owned(),
-        spare_image: Some(spare.to_owned()),
+        spare_image: Some(fixture.pull_spare().await),
         scratch,
         cgroup_parent: format!("{}/socket", fixture.cgroup),
         reconnect: Box::new(move || future::ready(Arc::clone(&again)).boxed()),
@@ -80,7 +78,8 @@ async fn truncated_ids_are_inspected_and_removed() {
     client.remove_pod_sandbox(&pod.id[..13]).await.unwrap();
     assert!(client.list_pod_sandboxes(None).await.unwrap().is_empty());
 
-    let image = fixture.images.find(IMAGE).unwrap().id.to_string()["sha256:".len()..][..13].to_owned();
+    let spare = fixture.pull_spare().await;
+    let image = fixture.images.find(&spare).unwrap().id.to_string()["sha256:".len()..][..13].to_owned();
     let inspected = info(&client, InfoSubject::Image(image.clone())).await;
     assert_eq!(inspected["imageSpec"]["config"]["Cmd"][0], "sleep");
     let spec = v1::ImageSpec {
@@ -90,5 +89,11 @@ async fn truncated_ids_are_inspected_and_removed() {
     future::try_join_all((0..5).map(|_| client.remove_image(&spec)))
         .await
         .unwrap();
-    assert!(fixture.images.find(IMAGE).is_none());
+    assert!(fixture.images.find(&spare).is_none());
+    let imported = v1::ImageSpec {
+        image: IMAGE.to_owned(),
+        ..Default::default()
+    };
+    let refusal = client.remove_image(&imported).await.unwrap_err().to_string();
+    assert!(refusal.contains("engenho image rm"), "{refusal}");
 }
