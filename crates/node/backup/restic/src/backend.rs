@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 
@@ -33,6 +34,10 @@ pub(crate) struct Backend {
     pub protected: Mutex<BTreeSet<Id>>,
     /// Index files that rustic_core gets in place of the stored ones. It can read each once.
     pub index: Mutex<Option<BTreeMap<Id, Bytes>>>,
+    /// A snapshot that rustic_core can read although it is not stored.
+    pub draft: OnceLock<(Id, Bytes)>,
+    /// The bytes that packs may still take.
+    pub room: OnceLock<Arc<AtomicU64>>,
     /// Snapshots, keys and configurations. Writing one commits an operation, which is left to the caller.
     withheld: Mutex<Vec<(FileType, Bytes)>>,
     config: OnceLock<Bytes>,
@@ -50,6 +55,8 @@ impl Backend {
             protected: Mutex::default(),
             withheld: Mutex::default(),
             index: Mutex::default(),
+            draft: OnceLock::new(),
+            room: OnceLock::new(),
             config: OnceLock::new(),
             windows,
             uploads: Mutex::default(),
@@ -96,6 +103,11 @@ impl Backend {
     /// Starts to write a pack. That is harmless even without the lock, until an index file names it.
     fn upload(&self, name: String, content: Bytes) -> Result<()> {
         let bytes = content.len();
+        if let Some(room) = self.room.get() {
+            let take = |left: u64| left.checked_sub(bytes as u64);
+            room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
+                .map_err(|_| Error::OverLimit)?;
+        }
         let mut uploads = self.uploads.lock();
         while (uploads.len() >= UPLOADS_MAX
             || uploads.iter().map(|upload| upload.1).sum::<usize>() + bytes > UPLOAD_BYTES_MAX)
@@ -159,6 +171,11 @@ impl ReadBackend for Backend {
         let known = match kind {
             FileType::Config => self.config.get().cloned(),
             FileType::Index => self.index.lock().as_mut().and_then(|files| files.remove(id)),
+            FileType::Snapshot => self
+                .draft
+                .get()
+                .filter(|draft| draft.0 == *id)
+                .map(|draft| draft.1.clone()),
             _ => None,
         };
         known.map_or_else(|| self.read(kind, id, None), Ok)

@@ -2,15 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
+use std::io::Read;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rustic_core::repofile::{BlobType, SnapshotFile};
-use rustic_core::{BackupOptions, FileType, Id, ParentOptions};
+use rustic_core::{BackupOptions, FileType, Id, ParentOptions, ReadSource, RusticResult};
 
 use crate::error::{Error, Result};
 use crate::index;
@@ -18,8 +20,8 @@ use crate::lock::{Access, Lock};
 use crate::metadata::pin_directory;
 use crate::reader::Reader;
 use crate::repository::{Repository, Snapshot};
-use crate::storage::file_name;
-use crate::walk::{Report, Source};
+use crate::storage::{file_name, hex};
+use crate::walk::{Entries, Item, Report, Source};
 
 /// The labels of a new snapshot, and its parent.
 #[derive(Clone, Debug, Default)]
@@ -30,6 +32,8 @@ pub struct BackupRequest {
     pub tags: Vec<String>,
     /// ID of an earlier snapshot of the directory. Files that have not changed since then are not read.
     pub parent: Option<String>,
+    /// Growth of the repository beyond which the backup fails with [`Error::OverLimit`].
+    pub added_bytes_max: Option<u64>,
     /// Set by another thread to end the backup with [`Error::Cancelled`].
     pub is_cancelled: Arc<AtomicBool>,
 }
@@ -38,7 +42,7 @@ pub struct BackupRequest {
 #[derive(Clone, Debug)]
 pub struct Backup {
     pub snapshot: Snapshot,
-    /// Damage to the repository, the first mount points that were skipped, and files that changed meanwhile.
+    /// Damage to the repository, and the first mount points that were skipped.
     pub warnings: Vec<String>,
 }
 
@@ -69,24 +73,46 @@ impl Survey {
     }
 }
 
-impl Repository {
-    /// Backs up `directory`, without following links or entering mounts. Fails if any file cannot be read. Data that
-    /// the repository has lost is stored again, with a warning.
-    pub fn backup(&self, directory: &Path, request: &BackupRequest) -> Result<Backup> {
-        let root = pin_directory(directory).map_err(|error| Error::file("back up", directory, error))?;
-        self.cancellable(&request.is_cancelled)
-            .archive(Arc::new(root), &request.path, request)
+/// A snapshot whose data is in the repository, but whose own file is not.
+pub(crate) struct Draft {
+    snapshot: SnapshotFile,
+    content: Bytes,
+    report: Arc<Report>,
+}
+
+/// The entries of one run of the archiver.
+struct Input(Mutex<Option<Entries>>);
+
+impl ReadSource for Input {
+    type Open = Box<dyn Read + Send>;
+    type Iter = Box<dyn Iterator<Item = RusticResult<Item>> + Send>;
+
+    fn size(&self) -> RusticResult<Option<u64>> {
+        Ok(None)
     }
 
-    /// Backs up a directory that holds nothing but `file`, under `name`.
-    pub fn backup_file(&self, file: &Path, name: &str, request: &BackupRequest) -> Result<Backup> {
-        let root = File::open(file).map_err(|error| Error::file("back up", file, error))?;
-        self.cancellable(&request.is_cancelled)
-            .archive(Arc::new(root), &format!("{}/{name}", request.path), request)
+    fn entries(&self) -> Self::Iter {
+        Box::new(self.0.lock().take().into_iter().flatten().map(Ok))
     }
+}
 
-    /// Backs up `root`, which has `path` in the snapshot.
-    fn archive(&self, root: Arc<File>, path: &str, request: &BackupRequest) -> Result<Backup> {
+/// One backup, from its lock to its snapshot file.
+pub(crate) struct Run<'a> {
+    repository: Repository,
+    request: &'a BackupRequest,
+    root: Arc<File>,
+    /// The root's path in the snapshot.
+    path: PathBuf,
+    /// The snapshot's labels, and the start of the backup.
+    labels: SnapshotFile,
+    /// `None` only during a repair.
+    lock: Option<Lock>,
+    room: Arc<AtomicU64>,
+    damage: Option<String>,
+}
+
+impl<'a> Run<'a> {
+    pub fn start(repository: &Repository, root: Arc<File>, path: &str, request: &'a BackupRequest) -> Result<Self> {
         if path
             .strip_prefix('/')
             .is_none_or(|path| path.split('/').any(|name| matches!(name, "" | "." | "..")))
@@ -98,29 +124,186 @@ impl Repository {
         if request.tags.iter().any(|tag| tag.contains(',')) {
             return Err(Error::InvalidInput("the tags of a backup must not contain commas"));
         }
-        let mut lock = self.lock(Access::Shared)?;
-        let mut warning = None;
+        let repository = repository.cancellable(&request.is_cancelled);
+        let lock = repository.lock(Access::Shared)?;
+        let mut labels = SnapshotFile {
+            hostname: request.host.clone(),
+            ..SnapshotFile::default()
+        };
+        for tag in &request.tags {
+            labels.tags.add(tag.clone());
+        }
+        Ok(Self {
+            repository,
+            request,
+            root,
+            path: path.into(),
+            labels,
+            lock: Some(lock),
+            room: Arc::new(AtomicU64::new(request.added_bytes_max.unwrap_or(u64::MAX))),
+            damage: None,
+        })
+    }
+
+    fn lock(&self) -> Result<&Lock> {
+        self.lock.as_ref().ok_or(Error::LockLost)
+    }
+
+    /// Stores the data of `entries`. Files that are as in `earlier`, or else in the request's parent, are not read.
+    pub fn draft(&mut self, earlier: Option<&Draft>, entries: &dyn Fn(Arc<Report>) -> Entries) -> Result<Draft> {
         // A run can find a damaged tree. It may also store only one of a tree and a file with the same bytes, which is
         // a fault of rustic_core. The next run adds what is missing.
-        for parent in [request.parent.clone(), None, None] {
-            let mut survey = self.survey()?;
-            if let Some(damage) = survey.damage() {
-                warning.get_or_insert(damage);
-                // restic reads only one copy of a blob, so the lost one should leave the index. That needs the
-                // exclusive lock. If the repository is in use, the next backup tries again.
-                drop((lock, survey));
-                if let Err(error) = self.repair(Duration::ZERO) {
-                    tracing::warn!(%error, "failed to repair the index of the backup repository");
-                }
-                lock = self.lock(Access::Shared)?;
-                survey = self.survey()?;
+        let parents = match earlier.map(|earlier| hex(&earlier.snapshot.id)) {
+            Some(id) => [Some(id.clone()), Some(id), None],
+            None => [self.request.parent.clone(), None, None],
+        };
+        for parent in parents {
+            let mut survey = self.repository.survey()?;
+            if self.damage.is_none() || earlier.is_none() {
+                survey = self.repair(survey)?;
             }
-            if let Some(mut backup) = self.try_backup(&lock, survey, &root, Path::new(path), request, parent)? {
-                backup.warnings.splice(..0, warning);
-                return Ok(backup);
+            if let Some(draft) = self.try_draft(survey, earlier, parent, entries)? {
+                return Ok(draft);
             }
         }
         Err(Error::Format("data that the backup needs is missing".to_owned()))
+    }
+
+    /// restic reads only one copy of a blob, so a lost one should leave the index. That needs the exclusive lock. If
+    /// the repository is in use, the next backup tries again.
+    fn repair(&mut self, survey: Survey) -> Result<Survey> {
+        let Some(damage) = survey.damage() else {
+            return Ok(survey);
+        };
+        self.damage.get_or_insert(damage);
+        drop((self.lock.take(), survey));
+        if let Err(error) = self.repository.repair(Duration::ZERO) {
+            tracing::warn!(%error, "failed to repair the index of the backup repository");
+        }
+        self.lock = Some(self.repository.lock(Access::Shared)?);
+        self.repository.survey()
+    }
+
+    /// Returns `None` if the draft turns out to be incomplete.
+    fn try_draft(
+        &self,
+        survey: Survey,
+        earlier: Option<&Draft>,
+        parent: Option<String>,
+        entries: &dyn Fn(Arc<Report>) -> Entries,
+    ) -> Result<Option<Draft>> {
+        let Survey {
+            mut reader,
+            index_files,
+            lost,
+        } = survey;
+        let repository = &self.repository;
+        if let Some(parent) = parent.as_ref().filter(|_| repository.storage.is_remote()) {
+            let tree = match earlier {
+                Some(earlier) => Ok(earlier.snapshot.tree),
+                None => repository.find(parent).map(|parent| parent.tree),
+            };
+            // This reads the parent's trees into the cache, several packs at a time. rustic_core would wait for each.
+            match tree.and_then(|tree| reader.walk(tree.into_inner(), &mut |_| Ok(()))) {
+                // A backup needs no parent.
+                Err(Error::NoSnapshot { .. } | Error::Format(_)) => {}
+                walked => walked?,
+            }
+        }
+        // rustic_core 0.13 compares inode numbers only if it is told to ignore them.
+        let parents = ParentOptions::default()
+            .ignore_inode(true)
+            .force(parent.is_none())
+            .parents(Vec::<String>::from_iter(parent));
+        let options = BackupOptions::default().no_scan(true).parent_opts(parents);
+        let draft = repository.operate(Some(self.lock()?), reader.windows.clone(), |opened, backend| {
+            *backend.index.lock() = Some(index_files);
+            backend.room.get_or_init(|| Arc::clone(&self.room));
+            if let Some(earlier) = earlier {
+                backend
+                    .draft
+                    .get_or_init(|| (*earlier.snapshot.id, earlier.content.clone()));
+            }
+            let report = Arc::new(Report {
+                failure: backend.failure.clone(),
+                is_cancelled: self.request.is_cancelled.clone(),
+                ..Report::default()
+            });
+            let input = Input(Mutex::new(Some(entries(Arc::clone(&report)))));
+            let paths = [self.request.path.as_str().into()];
+            let snapshot = opened
+                .to_indexed_ids()?
+                .archive(&options, &input, self.labels.clone(), &paths)?;
+            Ok(Draft {
+                snapshot,
+                content: backend.withheld(FileType::Snapshot)?,
+                report,
+            })
+        })?;
+        reader.index.update(&*repository.storage, &repository.key)?;
+        let stored = repository.count_stored(&reader, &lost, draft.snapshot.tree.into_inner())?;
+        repository.suspects.lock().extend(reader.damaged_packs());
+        let ancestors = self.path.components().count() as u64 - 2;
+        let is_complete = stored == Some(ancestors + draft.report.entries.load(Ordering::Relaxed));
+        Ok(is_complete.then_some(draft))
+    }
+
+    /// Writes the snapshot file, which makes the draft a backup.
+    pub fn commit(self, draft: Draft) -> Result<Backup> {
+        if self.root.metadata().is_ok_and(|status| status.nlink() == 0) {
+            return Err(Error::file(
+                "back up",
+                &self.path,
+                "the directory was removed meanwhile",
+            ));
+        }
+        let name = file_name(FileType::Snapshot, &draft.snapshot.id);
+        let storage = &self.repository.storage;
+        let lease = &self.lock()?.lease;
+        lease.check()?;
+        if draft.report.has_ended() {
+            return Err(Error::Cancelled);
+        }
+        if let Err(error) = storage.write(&name, draft.content).and_then(|()| lease.check()) {
+            // Report the first error, not that of the removal.
+            let _ = storage.remove(&name);
+            return Err(error);
+        }
+        let mut warnings = Vec::from_iter(self.damage.clone());
+        warnings.append(&mut draft.report.warnings.lock());
+        Ok(Backup {
+            snapshot: Snapshot::new(draft.snapshot),
+            warnings,
+        })
+    }
+}
+
+impl Repository {
+    /// Backs up `directory`, which nobody may write to, without following links or entering mounts. Fails if any file
+    /// cannot be read. Data that the repository has lost is stored again, with a warning.
+    pub fn backup(&self, directory: &Path, request: &BackupRequest) -> Result<Backup> {
+        let root = pin_directory(directory).map_err(|error| Error::file("back up", directory, error))?;
+        self.archive(Arc::new(root), &request.path, request)
+    }
+
+    /// Backs up a directory that holds nothing but `file`, under `name`.
+    pub fn backup_file(&self, file: &Path, name: &str, request: &BackupRequest) -> Result<Backup> {
+        let root = File::open(file).map_err(|error| Error::file("back up", file, error))?;
+        self.archive(Arc::new(root), &format!("{}/{name}", request.path), request)
+    }
+
+    /// Backs up `root`, which has `path` in the snapshot.
+    fn archive(&self, root: Arc<File>, path: &str, request: &BackupRequest) -> Result<Backup> {
+        let mut run = Run::start(self, Arc::clone(&root), path, request)?;
+        let draft = run.draft(None, &|report| {
+            let source = Source {
+                root: Arc::clone(&root),
+                path: path.into(),
+                report,
+            };
+            Box::new(source.entries())
+        })?;
+        run.commit(draft)
     }
 
     fn survey(&self) -> Result<Survey> {
@@ -147,94 +330,6 @@ impl Repository {
             index_files,
             lost,
         })
-    }
-
-    /// Reads the parent's trees into the cache, several packs at a time. rustic_core would wait for each in turn.
-    fn prefetch_parent(&self, reader: &Reader, parent: &str) -> Result<()> {
-        let walked = self
-            .find(parent)
-            .and_then(|parent| reader.walk(parent.tree.into_inner(), &mut |_| Ok(())));
-        match walked {
-            // A backup needs no parent.
-            Err(Error::NoSnapshot { .. } | Error::Format(_)) => Ok(()),
-            walked => walked,
-        }
-    }
-
-    /// Returns `None` if the backup turns out to be incomplete.
-    fn try_backup(
-        &self,
-        lock: &Lock,
-        survey: Survey,
-        root: &Arc<File>,
-        path: &Path,
-        request: &BackupRequest,
-        parent: Option<String>,
-    ) -> Result<Option<Backup>> {
-        let Survey {
-            mut reader,
-            index_files,
-            lost,
-        } = survey;
-        if let Some(parent) = parent.as_ref().filter(|_| self.storage.is_remote()) {
-            self.prefetch_parent(&reader, parent)?;
-        }
-        let mut snapshot = SnapshotFile {
-            hostname: request.host.clone(),
-            ..SnapshotFile::default()
-        };
-        for tag in &request.tags {
-            snapshot.tags.add(tag.clone());
-        }
-        // rustic_core 0.13 compares inode numbers only if it is told to ignore them.
-        let parents = ParentOptions::default()
-            .ignore_inode(true)
-            .force(parent.is_none())
-            .parents(Vec::<String>::from_iter(parent));
-        let options = BackupOptions::default().no_scan(true).parent_opts(parents);
-        let (snapshot, content, report) = self.operate(Some(lock), reader.windows.clone(), |opened, backend| {
-            *backend.index.lock() = Some(index_files);
-            let report = Arc::new(Report {
-                failure: backend.failure.clone(),
-                is_cancelled: request.is_cancelled.clone(),
-                ..Report::default()
-            });
-            let source = Source {
-                root: root.clone(),
-                path: path.to_owned(),
-                report,
-            };
-            let snapshot =
-                opened
-                    .to_indexed_ids()?
-                    .archive(&options, &source, snapshot, &[request.path.as_str().into()])?;
-            Ok((snapshot, backend.withheld(FileType::Snapshot)?, source.report))
-        })?;
-        if root.metadata().is_ok_and(|status| status.nlink() == 0) {
-            return Err(Error::file("back up", path, "the directory was removed meanwhile"));
-        }
-        reader.index.update(&*self.storage, &self.key)?;
-        let stored = self.count_stored(&reader, &lost, snapshot.tree.into_inner())?;
-        self.suspects.lock().extend(reader.damaged_packs());
-        let ancestors = path.components().count() as u64 - 2;
-        if stored != Some(ancestors + report.entries.load(Ordering::Relaxed)) {
-            return Ok(None);
-        }
-        let name = file_name(FileType::Snapshot, &snapshot.id);
-        lock.lease.check()?;
-        if report.has_ended() {
-            return Err(Error::Cancelled);
-        }
-        if let Err(error) = self.storage.write(&name, content).and_then(|()| lock.lease.check()) {
-            // Report the first error, not that of the removal.
-            let _ = self.storage.remove(&name);
-            return Err(error);
-        }
-        let warnings = report.warnings.lock().clone();
-        Ok(Some(Backup {
-            snapshot: Snapshot::new(snapshot),
-            warnings,
-        }))
     }
 
     /// Returns the number of nodes below `root`, or `None` if a blob is missing. Fails if a pack was lost meanwhile.

@@ -157,6 +157,10 @@ impl Storage for Bounded {
         self.request(self.limit(), name, |storage, name| storage.remove(name))
     }
 
+    fn free_bytes(&self) -> Result<Option<u64>> {
+        self.request(self.limit(), "", |storage, _| storage.free_bytes())
+    }
+
     fn remove_leftovers(&self) -> Result<()> {
         self.request(WALK, "", |storage, _| storage.remove_leftovers())
     }

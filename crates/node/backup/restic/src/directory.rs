@@ -143,6 +143,12 @@ impl Storage for Directory {
         })
     }
 
+    fn free_bytes(&self) -> Result<Option<u64>> {
+        // Some FUSE file systems refuse the call, or report no size.
+        let space = rustix::fs::statvfs(&self.0).ok().filter(|space| space.f_blocks > 0);
+        Ok(space.map(|space| space.f_bavail.saturating_mul(space.f_frsize)))
+    }
+
     fn remove_leftovers(&self) -> Result<()> {
         for folder in ["data", "index", "snapshots"] {
             self.at("clean", folder, |path| {

@@ -39,6 +39,11 @@ pub enum Error {
     UnknownVersion { location: String },
     #[error("the backup was cancelled")]
     Cancelled,
+    #[error(transparent)]
+    Unsteady(#[from] crate::live::Unsteady),
+    /// It would add more than [`BackupRequest::added_bytes_max`](crate::BackupRequest::added_bytes_max).
+    #[error("the backup needs more space in the repository than it may take")]
+    OverLimit,
     #[error("no single backup has the ID {id:?}: check the list of backups")]
     NoSnapshot { id: String },
     #[error("{0}")]

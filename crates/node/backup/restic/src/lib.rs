@@ -10,9 +10,11 @@ mod create;
 mod deadline;
 mod directory;
 mod error;
+mod holders;
 mod index;
 mod inspect;
 mod label;
+mod live;
 mod lock;
 mod metadata;
 mod pack;
@@ -25,7 +27,9 @@ mod restore;
 mod retention;
 mod s3;
 mod sparse;
+mod status;
 mod storage;
+mod usage;
 mod walk;
 mod windows;
 
@@ -35,10 +39,12 @@ pub use engenho_s3::{Bucket, Server};
 pub use error::Error;
 pub use inspect::SnapshotSize;
 pub use label::Unreadable;
+pub use live::{Pause, Unsteady, Writers};
 pub use repair::RepairReport;
 pub use repository::{Location, Repository, Snapshot};
 pub use restore::Restored;
 pub use retention::Retention;
+pub use usage::Usage;
 
 #[cfg(test)]
 mod tests;

@@ -5,7 +5,7 @@ use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown};
+use std::os::unix::fs::{PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
 
 use data_encoding::BASE64;
@@ -15,6 +15,8 @@ use rustic_core::repofile::{Metadata, Node, NodeType};
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, Timespec, Timestamps, XattrFlags};
 use rustix::io::Errno;
 use serde_json::{Value, json};
+
+use crate::status::{Status, Time};
 
 /// Maximum nesting of directories. Each level takes a file descriptor.
 pub(crate) const DEPTH_MAX: usize = 256;
@@ -55,7 +57,7 @@ pub(crate) fn path_of(handle: &File) -> PathBuf {
     format!("/proc/self/fd/{}", handle.as_raw_fd()).into()
 }
 
-fn timestamp(seconds: i64, nanoseconds: i64) -> Option<Timestamp> {
+fn timestamp((seconds, nanoseconds): Time) -> Option<Timestamp> {
     Timestamp::new(
         seconds.clamp(SECONDS_MIN, SECONDS_MAX),
         i32::try_from(nanoseconds).ok()?,
@@ -63,19 +65,40 @@ fn timestamp(seconds: i64, nanoseconds: i64) -> Option<Timestamp> {
     .ok()
 }
 
+/// The parts of an inode's description that its status lacks.
+#[derive(Default, PartialEq, Eq)]
+pub(crate) struct Extras {
+    /// The target of a symbolic link.
+    target: PathBuf,
+    xattrs: Vec<Value>,
+    has_skipped_xattr: bool,
+}
+
+impl Extras {
+    /// Returns `None` for an inode that has none.
+    pub fn read(handle: &File, status: &Status) -> io::Result<Option<Box<Self>>> {
+        let mut extras = Self::default();
+        if status.kind() == FileType::Symlink {
+            let target = rustix::fs::readlinkat(handle, "", Vec::<u8>::new())?;
+            extras.target = OsStr::from_bytes(target.as_bytes()).into();
+        }
+        extras.xattrs = read_xattrs(&path_of(handle), &mut extras.has_skipped_xattr)?;
+        Ok((extras != Self::default()).then(|| Box::new(extras)))
+    }
+}
+
 /// Describes an inode. `warn` is told of what the format cannot hold.
-pub(crate) fn read(name: &OsStr, handle: &File, status: &fs::Metadata, warn: impl Fn(&str)) -> io::Result<Node> {
-    let device = status.rdev();
-    let (kind, mut mode): (NodeType, u32) = match FileType::from_raw_mode(status.mode()) {
+pub(crate) fn node(name: &OsStr, status: &Status, extras: Option<&Extras>, warn: impl Fn(&str)) -> io::Result<Node> {
+    let none = Extras::default();
+    let extras = extras.unwrap_or(&none);
+    if extras.has_skipped_xattr {
+        warn("has an extended attribute whose name is not UTF-8, which was skipped");
+    }
+    let device = status.rdev;
+    let (kind, mut mode): (NodeType, u32) = match status.kind() {
         FileType::RegularFile => (NodeType::File, 0),
         FileType::Directory => (NodeType::Dir, 1 << 31),
-        FileType::Symlink => {
-            let target = rustix::fs::readlinkat(handle, "", Vec::<u8>::new())?;
-            (
-                NodeType::from_link(Path::new(OsStr::from_bytes(target.as_bytes()))),
-                1 << 27,
-            )
-        }
+        FileType::Symlink => (NodeType::from_link(&extras.target), 1 << 27),
         FileType::BlockDevice => (NodeType::Dev { device }, 1 << 26),
         FileType::CharacterDevice => (NodeType::Chardev { device }, (1 << 26) | (1 << 21)),
         FileType::Fifo => (NodeType::Fifo, 1 << 25),
@@ -83,34 +106,42 @@ pub(crate) fn read(name: &OsStr, handle: &File, status: &fs::Metadata, warn: imp
         FileType::Unknown => return Err(io::Error::other("unknown file type")),
     };
     for (linux, go) in SPECIAL_BITS {
-        if status.mode() & linux != 0 {
+        if status.mode & linux != 0 {
             mode |= go;
         }
     }
-    let mtime = timestamp(status.mtime(), status.mtime_nsec());
-    let links = if status.is_dir() { 0 } else { status.nlink() };
+    let mtime = timestamp(status.mtime);
+    let links = if status.kind() == FileType::Directory {
+        0
+    } else {
+        u64::from(status.links)
+    };
     let metadata = Metadata {
-        mode: Some(mode | (status.mode() & 0o777)),
+        mode: Some(mode | (status.mode & 0o777)),
         mtime,
         // As in restic, so that reading a file does not change its tree.
         atime: mtime,
-        ctime: timestamp(status.ctime(), status.ctime_nsec()),
-        uid: Some(status.uid()),
-        gid: Some(status.gid()),
+        ctime: timestamp(status.ctime),
+        uid: Some(status.uid),
+        gid: Some(status.gid),
         // The host's names mean nothing in a container.
         user: None,
         group: None,
-        inode: status.ino(),
-        device_id: if links > 1 { status.dev() } else { 0 },
-        size: if status.is_file() { status.len() } else { 0 },
+        inode: status.inode,
+        device_id: if links > 1 { status.device } else { 0 },
+        size: if status.kind() == FileType::RegularFile {
+            status.size
+        } else {
+            0
+        },
         links,
         // rustic_core does not export the type of an attribute.
-        extended_attributes: serde_json::from_value(Value::Array(read_xattrs(&path_of(handle), warn)?))?,
+        extended_attributes: serde_json::from_value(Value::Array(extras.xattrs.clone()))?,
     };
     Ok(Node::new_node(name, kind, metadata))
 }
 
-fn read_xattrs(path: &Path, warn: impl Fn(&str)) -> io::Result<Vec<Value>> {
+fn read_xattrs(path: &Path, has_skipped: &mut bool) -> io::Result<Vec<Value>> {
     let mut list = vec![0_u8; XATTR_BYTES_MAX];
     let length = match rustix::fs::listxattr(path, list.as_mut_slice()) {
         Ok(0) | Err(Errno::NOTSUP) => return Ok(Vec::new()),
@@ -121,7 +152,7 @@ fn read_xattrs(path: &Path, warn: impl Fn(&str)) -> io::Result<Vec<Value>> {
     let (mut attributes, mut value) = (Vec::new(), vec![0_u8; XATTR_BYTES_MAX]);
     for name in names {
         let Ok(name) = std::str::from_utf8(name) else {
-            warn("has an extended attribute whose name is not UTF-8, which was skipped");
+            *has_skipped = true;
             continue;
         };
         let length = match rustix::fs::getxattr(path, name, value.as_mut_slice()) {

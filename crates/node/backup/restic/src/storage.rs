@@ -37,6 +37,11 @@ pub(crate) trait Storage: Send + Sync {
         Ok(())
     }
 
+    /// Returns the free space, if the storage knows it.
+    fn free_bytes(&self) -> Result<Option<u64>> {
+        Ok(None)
+    }
+
     /// Returns whether requests cross a network, so that they are slow and their errors are not those of one file.
     fn is_remote(&self) -> bool {
         false

@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use rustic_core::ReadSource;
 use rustix::fs::{CWD, FileType, Mode, XattrFlags};
 use rustix::io::Errno;
 use tempfile::TempDir;
@@ -233,7 +232,7 @@ fn cancelled_backup_stops_within_a_file_and_leaves_no_snapshot() {
         path: "/file".into(),
         report: Arc::default(),
     };
-    let mut content = source.entries().next().unwrap().unwrap().open.unwrap();
+    let mut content = source.entries().next().unwrap().open.unwrap();
     content.read_exact(&mut [0]).unwrap();
     source.report.is_cancelled.store(true, Ordering::Relaxed);
     content.read_exact(&mut [0]).unwrap_err();
@@ -316,18 +315,11 @@ fn walk_does_not_follow_a_directory_that_becomes_a_link() {
         report: Arc::default(),
     };
     let mut entries = source.entries();
-    assert_eq!(entries.nth(1).unwrap().unwrap().path, Path::new("/v/a"));
+    assert_eq!(entries.nth(1).unwrap().path, Path::new("/v/a"));
     fs::rename(at("volume/a"), at("volume/b")).unwrap();
     symlink(at("outside"), at("volume/a")).unwrap();
     let mut text = String::new();
-    entries
-        .next()
-        .unwrap()
-        .unwrap()
-        .open
-        .unwrap()
-        .read_to_string(&mut text)
-        .unwrap();
+    entries.next().unwrap().open.unwrap().read_to_string(&mut text).unwrap();
     assert_eq!(text, "volume/a");
     assert!(metadata::pin_directory(&at("volume/a/")).is_err());
 }

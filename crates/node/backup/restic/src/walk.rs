@@ -1,25 +1,30 @@
-//! Walk of a directory that an untrusted process changes meanwhile. Each name is resolved once, to a file descriptor.
+//! Walk of a directory that nobody writes to, but whose content is untrusted. Each name is resolved once, to a file descriptor.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Read};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use foundation::ordered::Order;
 use parking_lot::Mutex;
-use rustic_core::{ReadSource, ReadSourceEntry, RusticResult};
-use rustix::fs::{AtFlags, StatxFlags};
+use rustic_core::ReadSourceEntry;
+use rustix::fs::FileType;
 use rustix::io::Errno;
 
-use crate::directory::if_found;
 use crate::error::{Error, Failure};
-use crate::metadata::{self, DEPTH_MAX, path_of, pin};
+use crate::metadata::{self, DEPTH_MAX, Extras, path_of, pin};
 use crate::sparse::SparseReader;
+use crate::status::Status;
 
 const WARNINGS_MAX: usize = 20;
+pub(crate) const MOUNT_POINT: &str = "is a mount point, and was skipped";
+
+/// An entry, with the content of a regular file.
+pub(crate) type Item = ReadSourceEntry<Box<dyn Read + Send>>;
+/// Each directory before its entries, in the order of their names.
+pub(crate) type Entries = Box<dyn Iterator<Item = Item> + Send>;
 
 /// The findings of a walk.
 #[derive(Default)]
@@ -40,7 +45,7 @@ impl Report {
         self.failure.get().is_some()
     }
 
-    fn warn(&self, path: &Path, text: &str) {
+    pub fn warn(&self, path: &Path, text: &str) {
         let mut warnings = self.warnings.lock();
         match warnings.len() {
             0..WARNINGS_MAX => warnings.push(format!(
@@ -52,7 +57,7 @@ impl Report {
         }
     }
 
-    fn fail(&self, path: &Path, error: &io::Error) {
+    pub fn fail(&self, path: &Path, error: &io::Error) {
         self.failure.get_or_init(|| Error::file("back up", path, error));
     }
 }
@@ -65,15 +70,8 @@ pub(crate) struct Source {
     pub report: Arc<Report>,
 }
 
-impl ReadSource for Source {
-    type Open = Content;
-    type Iter = Walk;
-
-    fn size(&self) -> RusticResult<Option<u64>> {
-        Ok(None)
-    }
-
-    fn entries(&self) -> Walk {
+impl Source {
+    pub fn entries(&self) -> Walk {
         Walk {
             source: self.clone(),
             is_started: false,
@@ -95,42 +93,31 @@ pub(crate) struct Walk {
     levels: Vec<Level>,
 }
 
-/// Returns the ID of the handle's mount, or before Linux 5.8 that of its device.
-fn mount_of(handle: &File) -> io::Result<u64> {
-    match rustix::fs::statx(handle, "", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID) {
-        Ok(status) if status.stx_mask & StatxFlags::MNT_ID.bits() != 0 => Ok(status.stx_mnt_id),
-        Ok(_) | Err(Errno::NOSYS) => Ok(handle.metadata()?.dev()),
-        Err(error) => Err(error.into()),
-    }
-}
-
 impl Walk {
-    fn visit(&mut self, path: &Path, handle: io::Result<File>) -> io::Result<Option<ReadSourceEntry<Content>>> {
+    fn visit(&mut self, path: &Path, handle: io::Result<File>) -> io::Result<Option<Item>> {
         let report = self.source.report.clone();
-        let Some(handle) = if_found(handle)? else {
-            report.warn(path, "was removed or renamed during the backup");
-            return Ok(None);
-        };
-        if mount_of(&handle)? != mount_of(&self.source.root)? {
-            report.warn(path, "is a mount point, and was skipped");
+        let handle = handle?;
+        let status = Status::of(&handle)?;
+        if status.mount != Status::of(&self.source.root)?.mount {
+            report.warn(path, MOUNT_POINT);
             return Ok(None);
         }
-        let status = handle.metadata()?;
-        let node = metadata::read(path.file_name().unwrap_or_default(), &handle, &status, |text| {
-            report.warn(path, text)
-        })?;
+        let extras = Extras::read(&handle, &status)?;
+        let name = path.file_name().unwrap_or_default();
+        let node = metadata::node(name, &status, extras.as_deref(), |text| report.warn(path, text))?;
         report.entries.fetch_add(1, Ordering::Relaxed);
-        let open = if status.is_dir() {
-            self.enter(path, handle)?;
-            None
-        } else {
-            status.is_file().then(|| Content {
+        let open: Option<Box<dyn Read + Send>> = match status.kind() {
+            FileType::Directory => {
+                self.enter(path, handle)?;
+                None
+            }
+            FileType::RegularFile => Some(Box::new(Content {
                 handle,
-                status,
                 file: None,
                 path: path.to_owned(),
                 report,
-            })
+            })),
+            _ => None,
         };
         Ok(Some(ReadSourceEntry {
             path: path.to_owned(),
@@ -148,8 +135,6 @@ impl Walk {
             names.push(entry?.file_name());
         }
         names.order();
-        // A name that is replaced meanwhile can be listed twice.
-        names.dedup();
         self.levels.push(Level {
             handle,
             path: path.to_owned(),
@@ -160,7 +145,7 @@ impl Walk {
 }
 
 impl Iterator for Walk {
-    type Item = RusticResult<ReadSourceEntry<Content>>;
+    type Item = Item;
 
     fn next(&mut self) -> Option<Self::Item> {
         while !self.source.report.has_ended() {
@@ -175,7 +160,7 @@ impl Iterator for Walk {
                 (self.source.path.clone(), self.source.root.try_clone())
             };
             match self.visit(&path, handle) {
-                Ok(Some(entry)) => return Some(Ok(entry)),
+                Ok(Some(entry)) => return Some(entry),
                 Ok(None) => {}
                 Err(error) => self.source.report.fail(&path, &error),
             }
@@ -184,10 +169,9 @@ impl Iterator for Walk {
     }
 }
 
-/// A regular file, up to the length that its node has. It is opened only if it is read.
-pub(crate) struct Content {
+/// A regular file. It is opened only if it is read.
+struct Content {
     handle: File,
-    status: fs::Metadata,
     file: Option<SparseReader>,
     path: PathBuf,
     report: Arc<Report>,
@@ -200,14 +184,9 @@ impl Content {
         }
         let file = match self.file.take() {
             Some(file) => file,
-            None => SparseReader::new(File::open(path_of(&self.handle))?, &self.status),
+            None => SparseReader::new(File::open(path_of(&self.handle))?, &self.handle.metadata()?),
         };
-        let length = self.file.insert(file).read(buffer)?;
-        let version = |status: &fs::Metadata| (status.len(), status.mtime(), status.mtime_nsec());
-        if length == 0 && version(&self.handle.metadata()?) != version(&self.status) {
-            self.report.warn(&self.path, "changed while it was read");
-        }
-        Ok(length)
+        self.file.insert(file).read(buffer)
     }
 }
 
