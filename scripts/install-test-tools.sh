@@ -41,10 +41,11 @@ command -v openssl >/dev/null || helpful+=(openssl)
 command -v jq >/dev/null && command -v curl >/dev/null || helpful+=(jq curl)
 command -v wget >/dev/null || helpful+=(wget)
 command -v ssh-agent >/dev/null || helpful+=(openssh-client)
-# `install-test-tools.sh volumes` adds the loads of `xtask bench volumes` and `xtask chaos --failovers`.
+# `install-test-tools.sh volumes` adds the loads of `xtask bench volumes` and `xtask chaos`.
 if [ "${1:-}" = volumes ]; then
   command -v fio >/dev/null || helpful+=(fio)
   compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || helpful+=(postgresql)
+  command -v sqlite3 >/dev/null || helpful+=(sqlite3)
 fi
 # `install-test-tools.sh containers` adds what scripts/container-checks.sh needs.
 if [ "${1:-}" = containers ]; then

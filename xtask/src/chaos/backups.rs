@@ -38,6 +38,17 @@ pub async fn schedule(world: &World) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Gives the repository to the cluster's new epoch, as the manual says to do after a restore.
+pub async fn take_over(world: &World) -> anyhow::Result<()> {
+    let repository = format!("--repository={}", world.root.join("backups").display());
+    let passphrase = format!("--passphrase-file={}", world.root.join("backups.passphrase").display());
+    let command = ["volume", "backup", "--all", "--take-over", &repository, &passphrase];
+    until("the restored cluster takes its repository over", async || {
+        world.any()?.engenho(&command).await.map(drop)
+    })
+    .await
+}
+
 /// Checks the invariant. Without `may_alarm`, only a backup will do, as when the cluster has had time to recover.
 pub async fn are_recent(world: &World, may_alarm: bool) -> anyhow::Result<()> {
     for database in world

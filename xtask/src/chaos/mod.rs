@@ -7,6 +7,7 @@
 mod addon;
 mod backups;
 mod checks;
+mod databases;
 mod failovers;
 mod hint;
 mod inflate;
@@ -62,6 +63,14 @@ pub struct Args {
     #[arg(long, value_name = "N", conflicts_with_all = ["steps", "minutes", "only", "no_faults", "previous"])]
     #[arg(requires = "seeds", value_parser = clap::value_parser!(u32).range(1..))]
     failovers: Option<u32>,
+    /// Instead of the steps, back up and restore PostgreSQL and SQLite under load this many times in each storage class
+    #[arg(long, value_name = "N", conflicts_with_all = ["steps", "minutes", "only", "no_faults", "previous"])]
+    #[arg(conflicts_with_all = ["failovers", "faults", "nat"], requires = "seeds")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    backups: Option<u32>,
+    /// With --backups, the largest changing file to try on local-path. The disk of --out needs room for three
+    #[arg(long, value_name = "MIB", default_value_t = 16384)]
+    hot_mib_max: u64,
     #[command(flatten)]
     programs: HostPrograms,
     /// Number of seeds to run at once
@@ -102,7 +111,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     if let Some(reason) = volumes::missing() {
         bail!("cannot create machines here: {reason}");
     }
-    if args.failovers.is_some() {
+    if args.failovers.or(args.backups).is_some() {
         args.programs.find()?;
     }
     let binary = match &args.binary {
@@ -147,9 +156,13 @@ fn existing(path: &Path) -> anyhow::Result<PathBuf> {
 /// Returns the flags that repeat a seed.
 fn replay_flags(args: &Args, seed: u64, binary: &Path) -> anyhow::Result<Vec<String>> {
     let mut flags = vec![format!("--seeds={seed}"), format!("--binary={}", binary.display())];
-    if let Some(count) = args.failovers {
+    if args.failovers.or(args.backups).is_some() {
         let programs = args.programs.find()?;
-        flags.push(format!("--failovers={count}"));
+        flags.extend(args.failovers.map(|count| format!("--failovers={count}")));
+        if let Some(count) = args.backups {
+            flags.push(format!("--backups={count}"));
+            flags.push(format!("--hot-mib-max={}", args.hot_mib_max));
+        }
         flags.push(format!("--fio={}", programs.fio.display()));
         flags.push(format!("--postgres={}", programs.postgres.display()));
         return Ok(flags);
@@ -188,7 +201,7 @@ fn run_child(args: &Args, seed: u64, binary: &Path, server: &Path, out: &Path) -
 fn run_inside(args: &Args, binary: &Path, root: &Path) -> anyhow::Result<()> {
     let mut plan = Plan::new(args.seeds.start, &args.only, !args.no_faults);
     plan.only_faults.clone_from(&args.faults);
-    if args.failovers.is_some() {
+    if args.failovers.or(args.backups).is_some() {
         plan.layout.machines = 3;
         plan.layout.provider_at = 0;
     }
@@ -215,6 +228,9 @@ fn run_inside(args: &Args, binary: &Path, root: &Path) -> anyhow::Result<()> {
 async fn play(args: &Args, plan: &mut Plan, world: &mut World) -> anyhow::Result<()> {
     if let Some(count) = args.failovers {
         return Box::pin(failovers::play(world, &args.programs.find()?, args.seeds.start, count)).await;
+    }
+    if let Some(count) = args.backups {
+        return Box::pin(databases::play(world, &args.programs.find()?, count, args.hot_mib_max)).await;
     }
     world.start().await.context("failed to set up the cluster")?;
     checks::all(world).await.context("before the first step")?;

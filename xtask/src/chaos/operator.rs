@@ -110,7 +110,11 @@ pub async fn restore(world: &mut World, step: &Step) -> anyhow::Result<()> {
         true => finish_rotation(world, restored).await?,
         false => world.keep_passphrase().await?,
     }
-    addon::recover_after_restore(world).await
+    addon::recover_after_restore(world).await?;
+    if world.has_backups {
+        super::backups::take_over(world).await?;
+    }
+    Ok(())
 }
 
 /// Starts a rotation. [`finish_rotation`] waits for its end.
