@@ -69,6 +69,11 @@ static ENTRY_POINTS: &[EntryPoint] = &[
         main: |arguments| engenho_volume_backup::job::main(&arguments[2..]),
     },
     EntryPoint {
+        subcommand: engenho_volume_backup::guard::COMMAND,
+        accepts_arguments: true,
+        main: |arguments| engenho_volume_backup::guard::main(&arguments[2..]),
+    },
+    EntryPoint {
         subcommand: datapath::COMMAND,
         accepts_arguments: true,
         main: |arguments| datapath::main(&arguments[2..]),

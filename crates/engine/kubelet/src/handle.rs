@@ -1,6 +1,8 @@
 //! Public handle of a running kubelet: its pods, containers, logs, stats and Node status.
 
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use engenho_cri::{Runtime, v1};
 use engenho_mounts::{VolumeError, Volumes};
@@ -24,6 +26,7 @@ use crate::options::Tuning;
 use crate::pleg::LastRelist;
 use crate::pod_cache::PodCache;
 use crate::pod_view::{ContainerView, LookupError, PodView};
+use crate::prober::Excuses;
 use crate::shutdown::ShutdownManager;
 use crate::sources::static_pod_reference;
 use crate::stats::{StatsProvider, Summary};
@@ -54,6 +57,7 @@ pub struct KubeletHandle {
     pub(crate) shared_disk: Arc<SharedDisk>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) last_relist: Arc<LastRelist>,
+    pub(crate) excuses: Arc<Excuses>,
     pub(crate) shutdown: Arc<ShutdownManager>,
     pub(crate) server: Arc<ServerDeps>,
 }
@@ -72,6 +76,19 @@ impl KubeletHandle {
     /// Removes unused images of `bytes`, if they share that disk.
     pub fn make_room_for_volumes(&self, bytes: u64) -> BoxFuture<'_, ()> {
         Box::pin(self.shared_disk.remove_images(bytes))
+    }
+
+    /// Returns the existing directories of a pod's cgroup in the freezer's hierarchy, or `None` if that is not mounted.
+    pub fn pod_freezers(&self, uid: &str) -> Option<Vec<PathBuf>> {
+        let folder = |name: &str| self.server.cgroups.folder("freezer", name);
+        let names = engenho_podspec::cgroups::possible_cgroups(uid, &self.node.settings());
+        let found = names.iter().map(|name| folder(name)).filter(|path| path.is_dir());
+        folder("").is_dir().then(|| found.collect())
+    }
+
+    /// Ignores the failures of a pod's probes that start before `time` has passed, because the pod is paused.
+    pub fn excuse_probes(&self, uid: &str, time: Duration) {
+        self.excuses.set(uid, time);
     }
 
     /// Returns the name of the Node.

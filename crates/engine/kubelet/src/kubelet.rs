@@ -157,6 +157,7 @@ struct Components {
     stats: Arc<StatsProvider>,
     shared_disk: Arc<SharedDisk>,
     last_relist: Arc<LastRelist>,
+    excuses: Arc<prober::Excuses>,
     tasks: TaskTracker,
     stop: CancellationToken,
 }
@@ -232,6 +233,7 @@ impl Components {
             )),
             stats,
             objects: Arc::new(objects),
+            excuses: Arc::default(),
             last_relist: Arc::default(),
             static_pods: options.static_pods,
             log_links: options.log_links,
@@ -330,6 +332,7 @@ impl Components {
                 runtime: self.runtime.clone(),
                 recorder: self.recorder.clone(),
                 metrics: self.metrics.clone(),
+                excuses: self.excuses.clone(),
                 started: Instant::now(),
                 version: self.node.features().version(),
                 stop: self.stop.clone(),
@@ -372,6 +375,7 @@ impl Components {
             metrics: self.metrics.clone(),
             last_relist: self.last_relist.clone(),
             shared_disk: self.shared_disk.clone(),
+            excuses: self.excuses.clone(),
             shutdown: Arc::new(ShutdownManager {
                 workers,
                 pod_cache: self.pod_cache.clone(),

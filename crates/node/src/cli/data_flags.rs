@@ -18,7 +18,7 @@ use super::values::{self, AddressOrOff, Seconds};
 use crate::output::CommandError;
 use crate::run::config::EtcdConfig;
 
-fn size(text: &str) -> Result<u64, String> {
+pub(super) fn size(text: &str) -> Result<u64, String> {
     let bytes = Quantity::parse(text)
         .ok()
         .and_then(|size| u64::try_from(size.value()).ok());

@@ -61,7 +61,7 @@ const CLASSES: [(SettingClass, &str); 4] = [
          helm-job-image node-monitor-grace-period pod-encryption profile registries requestheader-allowed-names \
          requestheader-client-ca-file s3-credentials-file s3-endpoint s3-region scheduler-config snapshot-interval \
          snapshot-keep snapshot-passphrase-file snapshot-s3 store-quota store-retention token-auth-file \
-         volume-backup-check-interval \
+         volume-backup-check-interval volume-backup-max-pause volume-backup-namespace-limit \
          volume-backup-interval volume-backup-keep volume-backup-keep-daily volume-backup-keep-monthly \
          volume-backup-keep-weekly volume-backup-passphrase-file volume-backup-repository volume-backup-timeout",
     ),

@@ -80,6 +80,9 @@ pub struct VolumeBackupArgs {
     /// Back up every claim on this machine
     #[arg(long, conflicts_with = "claim")]
     pub all: bool,
+    /// After a restore or recovery of the cluster, take the repository from the earlier cluster, which can then no longer write to it
+    #[arg(long)]
+    pub take_over: bool,
     #[command(flatten)]
     pub repository: RepositoryFlags,
     #[command(flatten)]
@@ -178,6 +181,12 @@ pub struct VolumeBackupFlags {
     /// Time limit of one volume's backup, scheduled or manual
     #[arg(long, value_name = "DURATION", default_value = "4h")]
     volume_backup_timeout: Seconds,
+    /// Longest time for which a backup of a local-path volume pauses its pods; a backup that needs more fails
+    #[arg(long, value_name = "DURATION", default_value = "5s")]
+    volume_backup_max_pause: Seconds,
+    /// Space that the backups of one namespace may take in a repository, such as 200Gi [default: nine tenths of a directory's space]
+    #[arg(long, value_name = "SIZE", value_parser = super::data_flags::size)]
+    volume_backup_namespace_limit: Option<u64>,
 }
 
 /// Returns `--volume-backup-check-interval`. A field of [`BackupConfig`] would break struct literals.
@@ -190,6 +199,8 @@ impl VolumeBackupFlags {
         Ok(BackupConfig {
             schedule: self.schedule(s3)?,
             timeout: Duration::from_secs(self.volume_backup_timeout.0.max(1)),
+            pause_max: Duration::from_secs(self.volume_backup_max_pause.0),
+            namespace_bytes_max: self.volume_backup_namespace_limit,
         })
     }
 

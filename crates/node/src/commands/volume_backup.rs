@@ -34,6 +34,9 @@ pub(super) const UNRECORDED_NOTE: &str = "LAST BACKUP leaves out backups from ot
 pub(super) fn backup(args: &VolumeBackupArgs, is_new_repository: bool, data_dir: &Path) -> Result<(), CommandError> {
     let config = args.repository.config()?;
     let claims = transfer::claims(data_dir, args.claim.clone())?;
+    if args.take_over {
+        transfer::take_over(data_dir, &config)?;
+    }
     let transfer = if is_new_repository {
         Transfer::replace_repository(data_dir, &config)?
     } else {
@@ -83,6 +86,7 @@ pub(super) fn backups(args: &VolumeBackupsArgs) -> Result<(), CommandError> {
 pub(super) fn forget(args: &VolumeForgetArgs, data_dir: &Path) -> Result<(), CommandError> {
     let config = args.repository.config()?;
     let repository = config.open()?;
+    transfer::require_holder(data_dir, &repository)?;
     let catalog = Catalog::read(&repository)?;
     let ids = Vec::from_iter(catalog.full_ids(&args.ids)?);
     let mut damaged = catalog.damaged();

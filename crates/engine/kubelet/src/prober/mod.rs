@@ -4,6 +4,7 @@
 //! a changed result wakes the pod worker.
 
 mod check;
+mod excuses;
 mod grpc;
 mod http;
 mod threshold;
@@ -11,6 +12,7 @@ mod tls;
 mod worker;
 
 pub(crate) use self::check::{Target, probe_url};
+pub(crate) use self::excuses::Excuses;
 pub(crate) use self::http::fetch;
 pub(crate) use self::worker::{Context, ProbedContainer, Prober};
 

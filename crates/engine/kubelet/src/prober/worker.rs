@@ -15,7 +15,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::check::{Outcome, Target, check};
 use super::threshold::{Next, ThresholdCounter};
-use super::{Health, Kind, ProbeResult};
+use super::{Excuses, Health, Kind, ProbeResult};
 use crate::clock;
 use crate::events::{self, Recorder};
 use crate::metrics::Metrics;
@@ -31,6 +31,8 @@ pub(crate) struct Context {
     pub recorder: Recorder,
     /// Counts probe results.
     pub metrics: Arc<Metrics>,
+    /// The pods that are paused.
+    pub excuses: Arc<Excuses>,
     /// Start time of the kubelet. Soon after it, probes of existing containers are jittered.
     pub started: Instant,
     /// Stops all probe workers.
@@ -216,12 +218,17 @@ impl Task {
 
     /// Executes the probe once, and records an Event unless it succeeded without a warning.
     async fn once(&self) -> Option<ProbeResult> {
+        let started = Instant::now();
         let mut outcome = check(&self.target, &self.probe).await;
         for _ in 1..TRIES {
             if !matches!(outcome, Outcome::Error(_)) {
                 break;
             }
             outcome = check(&self.target, &self.probe).await;
+        }
+        let uid = self.pod.metadata.uid.as_deref().unwrap_or_default();
+        if matches!(outcome, Outcome::Failure(_) | Outcome::Error(_)) && self.context.excuses.covers(uid, started) {
+            return None;
         }
         let name = self.kind.name();
         let (verdict, event) = match outcome {

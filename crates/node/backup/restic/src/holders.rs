@@ -8,7 +8,7 @@ use crate::repository::Repository;
 use crate::storage::{hash, hex};
 use crate::{cipher, parallel};
 
-const FOLDER: &str = "holders";
+const FOLDER: &str = "engenho-holders";
 
 impl Repository {
     /// Returns the records, in no particular order. One that is torn or of another format is left out.

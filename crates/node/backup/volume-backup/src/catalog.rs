@@ -14,9 +14,9 @@ const FILES: &str = "files";
 /// The content of a backup that is a raw block volume, in the file [`BLOCK_FILE`].
 const BLOCK: &str = "block";
 pub(crate) const BLOCK_FILE: &str = "volume.img";
-/// The tag of a backup for which a pod's required pre hook could not run.
+/// The tag of an older release's backup for which a pod's required pre hook could not run.
 pub(crate) const WITHOUT_HOOKS: &str = "hooks=skipped";
-/// The tag of a backup of a directory that a pod without a pre hook could write to.
+/// The tag of an older release's backup of a directory that a pod without a pre hook could write to.
 pub(crate) const WITH_WRITER: &str = "writer=running";
 /// The start of the tag that names a backup's BackupSchedule. Such a backup has `scheduled=false`, so that the retention of
 /// an older release leaves it alone.
@@ -112,6 +112,9 @@ pub struct Backup {
     /// True if its snapshot file is damaged or missing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_damaged: bool,
+    /// True if an older release read it while a pod could write, so that its files may be of different moments.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_be_torn: bool,
 }
 
 impl Backup {
@@ -155,6 +158,7 @@ impl Backup {
             bytes: snapshot.size_bytes,
             unknown_format: is_unknown.then_some(content),
             is_damaged: false,
+            may_be_torn: snapshot.tags.iter().any(|tag| tag == WITH_WRITER),
         })
     }
 }

@@ -21,6 +21,10 @@ pub struct BackupConfig {
     pub schedule: Option<Schedule>,
     /// Time limit of one volume's backup.
     pub timeout: Duration,
+    /// Time for which a backup of a local-path volume may pause its pods.
+    pub pause_max: Duration,
+    /// The space that one namespace may take in a repository.
+    pub namespace_bytes_max: Option<u64>,
 }
 
 /// Settings of scheduled backups.

@@ -1,6 +1,6 @@
 //! Backup hooks: the commands that a pod's annotations name, in Velero's format.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -34,6 +34,9 @@ pub(crate) struct Hook {
     pub timeout: Duration,
     /// False with `on-error: Continue`.
     pub is_required: bool,
+    /// The pod's hostPath volumes, if the container has `CAP_SYS_ADMIN`. No other can freeze a file system.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub freezable: Option<Vec<PathBuf>>,
 }
 
 impl Hook {
@@ -42,22 +45,6 @@ impl Hook {
         let is_separator = |c: char| !c.is_ascii_alphanumeric() && !"_-.".contains(c);
         let mut words = self.command.iter().flat_map(|argument| argument.split(is_separator));
         words.any(|word| word == "fsfreeze" || word == "xfs_freeze")
-    }
-
-    /// Returns whether the hook's container has `CAP_SYS_ADMIN`, without which no script can freeze a file system.
-    pub fn can_freeze(&self, pod: &Pod) -> bool {
-        let mut containers = pod
-            .spec
-            .iter()
-            .flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
-        let container = containers.find(|container| container.name == self.container);
-        container
-            .and_then(|own| own.security_context.as_ref())
-            .is_some_and(|context| {
-                let mut added = context.capabilities.iter().flat_map(|all| all.add.iter().flatten());
-                context.privileged == Some(true)
-                    || added.any(|name| ["SYS_ADMIN", "CAP_SYS_ADMIN", "ALL"].contains(&&*name.to_ascii_uppercase()))
-            })
     }
 
     /// Returns false if the hook's container mounts none of the local-path claims `directories`, or if the command
@@ -106,6 +93,25 @@ impl Hooks {
     }
 }
 
+/// Returns [`Hook::freezable`] for a container.
+fn freezable(pod: &Pod, container: &str) -> Option<Vec<PathBuf>> {
+    let spec = pod.spec.as_ref()?;
+    let mut containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+    let context = containers
+        .find(|own| own.name == container)?
+        .security_context
+        .as_ref()?;
+    let mut added = context.capabilities.iter().flat_map(|all| all.add.iter().flatten());
+    let is_admin = context.privileged == Some(true)
+        || added.any(|name| ["SYS_ADMIN", "CAP_SYS_ADMIN", "ALL"].contains(&&*name.to_ascii_uppercase()));
+    let host_paths = spec
+        .volumes
+        .iter()
+        .flatten()
+        .filter_map(|volume| volume.host_path.as_ref());
+    is_admin.then(|| host_paths.map(|source| PathBuf::from(&source.path)).collect())
+}
+
 /// Returns whether an annotation configures a hook.
 pub(crate) fn is_annotation(key: &str) -> bool {
     key.split_once('/')
@@ -117,8 +123,8 @@ pub(crate) fn uses(pod: &Pod, claim: &str) -> bool {
     volumes.any(|volume| claim_of(pod, volume).as_deref() == Some(claim))
 }
 
-/// Returns whether a running container of the pod can write to the claim, and the pod has no pre hook.
-pub(crate) fn writes_without_hook(pod: &Pod, claim: &str) -> bool {
+/// Returns whether a running container of the pod can write to the claim.
+pub(crate) fn writes(pod: &Pod, claim: &str) -> bool {
     let Some(spec) = &pod.spec else { return false };
     let is_writable = |volume: &Volume| {
         let source = volume.persistent_volume_claim.as_ref();
@@ -126,11 +132,10 @@ pub(crate) fn writes_without_hook(pod: &Pod, claim: &str) -> bool {
     };
     let volumes = Vec::from_iter(spec.volumes.iter().flatten().filter(|volume| is_writable(volume)));
     let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
-    let writes = containers
+    containers
         .filter(|container| running(pod).any(|status| status.name == container.name))
         .flat_map(|container| container.volume_mounts.iter().flatten())
-        .any(|mount| mount.read_only != Some(true) && volumes.iter().any(|volume| volume.name == mount.name));
-    writes && !matches!(parse(pod, PRE), Ok(Some(_)))
+        .any(|mount| mount.read_only != Some(true) && volumes.iter().any(|volume| volume.name == mount.name))
 }
 
 fn claim_of(pod: &Pod, volume: &Volume) -> Option<String> {
@@ -201,6 +206,7 @@ fn parse(pod: &Pod, prefixes: &[&str]) -> Result<Option<Hook>> {
         command,
         timeout,
         is_required,
+        freezable: freezable(pod, container),
     }))
 }
 
@@ -276,8 +282,8 @@ pub(crate) mod tests {
 
     #[test]
     fn only_a_running_container_with_a_writable_mount_is_a_writer() {
-        assert!(writes_without_hook(&pod(json!({})), "data"));
-        assert!(!writes_without_hook(&pod(json!({})), "other"));
+        assert!(writes(&pod(json!({})), "data"));
+        assert!(!writes(&pod(json!({})), "other"));
         for (pointer, key, value) in [
             ("/spec/containers/0/volumeMounts/0", "readOnly", json!(true)),
             ("/spec/volumes/0/persistentVolumeClaim", "readOnly", json!(true)),
@@ -286,7 +292,7 @@ pub(crate) mod tests {
             let mut pod = json!(pod(json!({})));
             pod.pointer_mut(pointer).unwrap()[key] = value;
             let pod = serde_json::from_value(pod).unwrap();
-            assert!(!writes_without_hook(&pod, "data"), "{pointer}");
+            assert!(!writes(&pod, "data"), "{pointer}");
         }
     }
 
@@ -303,7 +309,7 @@ pub(crate) mod tests {
         ] {
             let mut pod = pod(json!({"pre.hook.backup.engenho.io/command": "script"}));
             pod.spec.as_mut().unwrap().containers[0].security_context = serde_json::from_value(context).unwrap();
-            assert_eq!(parse(&pod, PRE).unwrap().unwrap().can_freeze(&pod), can_freeze);
+            assert_eq!(parse(&pod, PRE).unwrap().unwrap().freezable.is_some(), can_freeze);
         }
     }
 

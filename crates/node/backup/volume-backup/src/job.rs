@@ -19,6 +19,7 @@ use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
 use crate::config::LOCK_WAIT;
+use crate::holder::Writer;
 use crate::task::{Outcome, Step};
 use crate::transfer::{self, Mandate, Transfer};
 use crate::verify::{self, ReadBack};
@@ -39,6 +40,7 @@ const HELPER: Helper = Helper {
     reaper_name: "backup reaper",
 };
 
+/// A job of the member's schedule has the [`Writer`] in the first line of its standard input.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Job {
     /// Backs up a claim and applies the retention policy.
@@ -91,10 +93,17 @@ pub(crate) struct Runner {
 
 impl Runner {
     /// Runs a job of the member's schedule. Its child inherits the S3 credentials in the environment.
-    pub async fn run(&self, job: &Job, repository: &RepositoryConfig, limit: Duration) -> Result<Report> {
+    pub async fn run(
+        &self,
+        job: &Job,
+        writer: &Writer,
+        repository: &RepositoryConfig,
+        limit: Duration,
+    ) -> Result<Report> {
         let mut command = job.command()?;
         command.envs(engenho_s3::variables::for_child());
-        Box::pin(self.run_command(command, &repository.location, &[], limit)).await
+        let input = crate::protocol::encode(writer)?;
+        Box::pin(self.run_command(command, &repository.location, &input, limit)).await
     }
 
     /// Runs a step of a task. Its child has only that task's S3 settings.
@@ -233,12 +242,12 @@ impl Job {
                 })
             }
             Self::Prune(config, id) => Ok(Report {
-                needs_prune: !transfer::prune(&open_known(config, id)?)?,
+                needs_prune: !transfer::prune(&open_known(config, id, input)?)?,
                 ..Report::default()
             }),
             Self::Check(config, id, scope) => {
                 let mut report = Report::default();
-                let repository = open_known(config, id)?.with_lock_wait(LOCK_WAIT);
+                let repository = open_known(config, id, input)?.with_lock_wait(LOCK_WAIT);
                 report.outcome.findings = match verify::read_back(&repository, scope) {
                     Err(error) if matches!(error.downcast_ref(), Some(Error::Locked { .. })) => None,
                     findings => Some(findings?),
@@ -256,13 +265,15 @@ impl Job {
     }
 }
 
-fn open_known(config: &RepositoryConfig, id: &str) -> Result<Repository> {
+/// Opens the repository with this ID for the [`Writer`] in `input`.
+fn open_known(config: &RepositoryConfig, id: &str, input: &str) -> Result<Repository> {
     let repository = config.open_with_deadlines(RepositoryConfig::open)?;
     ensure!(
         id.is_empty() || repository.id() == id,
         "{} has another repository than before: mount its disk",
         config.location
     );
+    serde_json::from_str::<Writer>(input)?.hold(&repository)?;
     Ok(repository)
 }
 
@@ -284,9 +295,7 @@ pub fn main(arguments: &[OsString]) -> ExitCode {
         let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
         let _ = rustix::process::nice(10);
         let mut input = String::new();
-        if matches!(job, Job::Task) {
-            io::stdin().read_line(&mut input)?;
-        }
+        io::stdin().read_line(&mut input)?;
         Thread::isolated("member watch").spawn(exit_with_member)?;
         let conclusion = match job.run(&input) {
             Ok(report) => Conclusion::Done(Box::new(report)),

@@ -1,7 +1,8 @@
 //! Backup and restore of PersistentVolumeClaims, in restic repositories.
 //!
 //! The member never transfers data. A command, or a [`job`] of the schedule, opens a session with the member's
-//! [`VolumeBackups`], which runs the pods' hooks, names the directory or snapshot to read, and records the result.
+//! [`VolumeBackups`], which runs the pods' hooks, names the directory or snapshot to read, pauses the pods of a
+//! directory through a [`guard`], and records the result.
 //! [`cluster`] has the API objects, whose tasks members run in the same way, and the alarms.
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
@@ -9,8 +10,9 @@ mod api;
 pub mod catalog;
 mod claim;
 pub mod cluster;
-mod compat;
 mod config;
+pub mod guard;
+mod holder;
 mod hooks;
 mod identity;
 pub mod job;
@@ -23,6 +25,7 @@ mod protocol;
 pub mod restore;
 pub mod retention;
 mod service;
+mod share;
 mod task;
 pub mod transfer;
 mod tree;
@@ -31,11 +34,10 @@ pub mod verify;
 use engenho_mounts::fstab;
 
 pub use claim::ClaimName;
-#[allow(deprecated)]
-pub use compat::NodeAccess;
 pub use config::{BackupConfig, Keep, RepositoryConfig, Schedule};
+pub use holder::Epoch;
 pub use notice::Verification;
-pub use service::{BackupSetup, VolumeBackups, saved_records, saved_verifications};
+pub use service::{BackupSetup, Host, VolumeBackups, saved_records, saved_verifications};
 
 fn unix_ms(time: jiff::Timestamp) -> u64 {
     u64::try_from(time.as_millisecond()).unwrap_or(0)

@@ -1,7 +1,8 @@
 //! Messages of a backup session, as lines of JSON on a Unix socket of the member.
 //!
-//! The client sends a [`Request`], receives a [`Grant`], sends an [`Outcome`] and receives a [`Verdict`]. The member's
-//! messages are each wrapped in a `Result`. A session lasts no longer than its connection, so the post hooks also run
+//! The client sends a [`Request`], receives a [`Grant`], and then sends [`Progress`] and receives an [`Answer`] until it
+//! has a [`Verdict`]. The member's messages are each wrapped in a `Result`, and an error ends the session.
+//! A session lasts no longer than its connection, so the post hooks also run
 //! when the client is killed.
 
 use std::collections::BTreeMap;
@@ -11,6 +12,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use engenho_admin::volumes::LastBackup;
+use engenho_restic::Pause;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -45,6 +47,8 @@ pub(crate) enum Request {
     /// Names the repository that is about to be written. The reply is whether it is that of the member's schedule.
     Use(Identity),
     Checked(Findings),
+    /// Asks for the member as a [`Writer`](crate::holder::Writer).
+    Writer,
     /// Asks for the repository of the member's schedule, if it has one.
     Repository,
     /// Names backups that were deleted, and the newest that their volumes have left. The reply is the member's name.
@@ -78,13 +82,11 @@ pub(crate) struct Findings {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Grant {
     pub source: Source,
+    /// A client that cannot pause pods does not know this name.
+    #[serde(rename = "content")]
     pub data: Data,
-    /// True if a required pre hook could not run, because its pod is on another node.
-    #[serde(default)]
-    pub lacks_hooks: bool,
-    /// True if a pod without a pre hook can write to the directory.
-    #[serde(default)]
-    pub has_writer: bool,
+    /// Time for which the pods of a directory may be paused.
+    pub pause_max: Duration,
 }
 
 /// The data of a volume.
@@ -100,10 +102,34 @@ pub(crate) enum Data {
 /// The result of the transfer.
 pub(crate) type Outcome = Result<LastBackup, String>;
 
+/// The client's messages after the grant.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Progress {
+    Pause,
+    Resume,
+    #[serde(untagged)]
+    Done(Outcome),
+}
+
+/// The member's reply to each [`Progress`].
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Answer {
+    /// With the time after which the pods go on.
+    Paused(Duration),
+    Resumed(Pause),
+    #[serde(untagged)]
+    Done(Verdict),
+}
+
+/// Returns the way out for a local-path claim that cannot be read at one moment.
+pub(crate) fn move_to_sized(claim: &ClaimName) -> String {
+    format!("move the claim to a class with snapshots (`engenho volume move {claim} --storage-class sized`)")
+}
+
 /// The backup is valid. Without this message, the client deletes it.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Verdict {
-    /// Failures of hooks with `on-error: Continue`, and a pod that could write during the backup.
+    /// Failures of hooks with `on-error: Continue`.
     pub warnings: Vec<String>,
     /// The failure of another hook.
     pub error: Option<String>,

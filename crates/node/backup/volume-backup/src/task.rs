@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::catalog::{self, Backup};
 use crate::config::{LOCK_WAIT, require_mounted};
+use crate::holder::Writer;
 use crate::lineage::Catalog;
 use crate::restore::populate::{self, Target};
 use crate::transfer::{self, Transfer};
@@ -159,8 +160,7 @@ impl Outcome {
 pub(crate) struct Step {
     pub access: Access,
     pub work: Work,
-    /// The cluster id.
-    pub cluster: String,
+    pub writer: Writer,
     pub data_dir: PathBuf,
     /// A restore first only chooses its backup, so that the member can look for newer data. It then gets that backup.
     pub chosen: Option<Backup>,
@@ -196,6 +196,16 @@ impl Step {
             repository_id: repository.id().to_owned(),
             ..Outcome::default()
         };
+        if !matches!(self.work, Work::Restore { .. } | Work::Probe)
+            && let Err(error) = self.writer.hold(&repository)
+        {
+            if error.is::<Error>() {
+                return Err(error);
+            }
+            // The repository's ID still lets Restores read it.
+            outcome.error = Some(error.to_string());
+            return Ok(outcome);
+        }
         match (&self.work, &self.chosen) {
             (
                 Work::Backup {
@@ -208,7 +218,7 @@ impl Step {
             ) => {
                 let mut tags = vec![format!("{}{namespace_uid}", catalog::NAMESPACE_UID)];
                 tags.extend(schedule.iter().map(|name| format!("{}{name}", catalog::SCHEDULE)));
-                let transfer = Transfer::for_object(&self.data_dir, config, repository, tags);
+                let transfer = Transfer::for_object(&self.data_dir, config, repository, self.writer.clone(), tags);
                 back_up(
                     &transfer,
                     claim,
@@ -246,7 +256,12 @@ impl Step {
             (Work::Probe, _) => repository.probe()?,
             (Work::Restore { choice, .. }, None) => {
                 let backups = Catalog::read(&repository)?;
-                let backup = choose(backups, &catalog::namespace_uids(&repository)?, &self.cluster, choice)?;
+                let backup = choose(
+                    backups,
+                    &catalog::namespace_uids(&repository)?,
+                    &self.writer.cluster,
+                    choice,
+                )?;
                 let caveat = catalog::caveats(&repository)?.remove(&backup.id);
                 outcome.warning = caveat.map(|caveat| format!("the backup {caveat}"));
                 outcome.backup = Some(backup);
@@ -484,7 +499,7 @@ mod tests {
                     scope: ReadBack::after(0, 7, Vec::new()),
                     version: String::new(),
                 },
-                cluster: "c".into(),
+                writer: Writer::default(),
                 data_dir: home.path().into(),
                 chosen: None,
             };

@@ -11,30 +11,35 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use engenho_admin::ShortPath;
 use engenho_admin::volumes::LastBackup;
-use engenho_restic::{BackupRequest, Repository};
+use engenho_restic::{BackupRequest, Error, Pause, Repository, Unsteady, Writers};
 use foundation::task::Thread;
+use rustix::process::{getpriority_process, setpriority_process};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::catalog::{self, BLOCK_FILE, Backup, WITH_WRITER, WITHOUT_HOOKS};
+use crate::catalog::{self, BLOCK_FILE, Backup};
+use crate::holder::Writer;
 use crate::identity::Expected;
 use crate::lineage::Catalog;
 use crate::mount::MountedImage;
 use crate::protocol::{
-    self, Data, Grant, LINE_BYTES_MAX, Outcome, Request, SNAPSHOT_LOST, SOCKET_NAME, UNDECODABLE, Verdict,
+    self, Answer, Data, Grant, LINE_BYTES_MAX, Outcome, Progress, Request, SNAPSHOT_LOST, SOCKET_NAME, Verdict,
+    move_to_sized,
 };
+use crate::share::{self, Room};
 use crate::{ClaimName, RepositoryConfig, now_ms};
 
 /// Guards against a member that hangs. Its own limits, for the queue, the hooks and a snapshot, are shorter.
 const REPLY_DEADLINE: Duration = Duration::from_secs(24 * 3600);
 /// Time for a request that a command can do without.
 const NOTICE_DEADLINE: Duration = Duration::from_secs(10);
+const PAUSE_NICENESS: i32 = -5;
 
 /// A backup that is in the repository.
 pub struct Completed {
     /// The backup.
     pub backup: Backup,
-    /// Damage to the repository, skipped mounts, files that changed or could change meanwhile, and failures of optional hooks.
+    /// Damage to the repository, skipped mounts, and failures of optional hooks.
     pub warnings: Vec<String>,
     /// The failure of a post hook.
     pub error: Option<String>,
@@ -57,6 +62,7 @@ pub struct Transfer<'a> {
     config: &'a RepositoryConfig,
     pub(crate) repository: Repository,
     warning: Option<String>,
+    writer: Writer,
     /// For a Backup object, the tags that take the place of `scheduled=true`.
     object_tags: Option<Vec<String>>,
 }
@@ -75,12 +81,9 @@ impl<'a> Transfer<'a> {
 
     pub(crate) fn new(data_dir: &'a Path, config: &'a RepositoryConfig, mandate: Mandate) -> Result<Self> {
         let location = config.address();
-        let expected = match ask::<Expected>(data_dir, &Request::Expect(location.clone())) {
-            // The member runs an older release.
-            Err(error) if error.to_string().starts_with(UNDECODABLE) => None,
-            answer => Some(answer?),
-        };
-        let binding = expected.clone().filter(|expected| match mandate {
+        let writer: Writer = ask(data_dir, &Request::Writer)?;
+        let expected: Expected = ask(data_dir, &Request::Expect(location.clone()))?;
+        let binding = Some(expected.clone()).filter(|expected| match mandate {
             Mandate::Schedule { .. } => true,
             Mandate::Manual => expected.is_shared,
             Mandate::Replace => false,
@@ -91,33 +94,33 @@ impl<'a> Transfer<'a> {
             Mandate::Schedule { .. } => config.open_with_deadlines(open)?,
             Mandate::Manual | Mandate::Replace => open(config)?,
         };
-        let mut warning = None;
-        if let Some(expected) = expected {
-            let identity = expected.after_use(&location, repository.id(), now_ms());
-            let is_recorded: bool = ask(data_dir, &Request::Use(identity))?;
-            warning = expected.check(Some(repository.id())).is_err().then(|| {
-                let effect = if is_recorded {
-                    "the schedules now use this one"
-                } else {
-                    "to make the schedules use this one, repeat the command on a member that has the schedule"
-                };
-                format!("scheduled backups went to another repository at {location}; {effect}")
-            });
-        }
+        writer.hold(&repository)?;
+        let identity = expected.after_use(&location, repository.id(), now_ms());
+        let is_recorded: bool = ask(data_dir, &Request::Use(identity))?;
+        let warning = expected.check(Some(repository.id())).is_err().then(|| {
+            let effect = if is_recorded {
+                "the schedules now use this one"
+            } else {
+                "to make the schedules use this one, repeat the command on a member that has the schedule"
+            };
+            format!("scheduled backups went to another repository at {location}; {effect}")
+        });
         Ok(Self {
             data_dir,
             config,
             repository,
             warning,
+            writer,
             object_tags: None,
         })
     }
 
-    /// Returns the transfer for a Backup object, whose repository the caller has identified.
+    /// Returns the transfer for a Backup object, whose repository the caller has identified and holds.
     pub(crate) fn for_object(
         data_dir: &'a Path,
         config: &'a RepositoryConfig,
         repository: Repository,
+        writer: Writer,
         tags: Vec<String>,
     ) -> Self {
         Self {
@@ -125,6 +128,7 @@ impl<'a> Transfer<'a> {
             config,
             repository,
             warning: None,
+            writer,
             object_tags: Some(tags),
         }
     }
@@ -137,6 +141,7 @@ impl<'a> Transfer<'a> {
     /// Backs up one claim between its hooks.
     pub fn back_up(&self, claim: &ClaimName, is_scheduled: bool) -> Result<Completed> {
         let earlier = Catalog::read(&self.repository)?;
+        let room = Room::measure(&self.repository, &self.writer, &claim.namespace)?;
         let mut member = connect(self.data_dir)?;
         let grant: Grant = exchange(
             &mut member,
@@ -147,19 +152,22 @@ impl<'a> Transfer<'a> {
         )?;
         let started = Instant::now();
         let session = Session::watch(member)?;
-        let copied = self.copy(&grant, &earlier, is_scheduled, Arc::clone(&session.has_ended));
+        let copied = self.copy(&grant, &earlier, is_scheduled, room, &session);
+        let is_over_limit = matches!(&copied, Err(error) if matches!(error.downcast_ref(), Some(Error::OverLimit)));
+        let copied = copied.map_err(|error| explain(error, claim, room));
         let outcome: Outcome = match &copied {
             Ok((backup, _)) => Ok(record_of(backup, started.elapsed())),
             Err(error) => Err(format!("{error:#}")),
         };
-        let verdict = session.finish(&outcome);
+        let verdict = session.finish(outcome);
+        if is_over_limit {
+            share::reclaim(&self.repository);
+        }
         let is_snapshot_lost = verdict
             .as_ref()
             .is_err_and(|error| error.to_string().starts_with(SNAPSHOT_LOST));
         let (backup, warnings) = match copied {
-            Err(error)
-                if is_snapshot_lost || matches!(error.downcast_ref(), Some(engenho_restic::Error::Cancelled)) =>
-            {
+            Err(error) if is_snapshot_lost || matches!(error.downcast_ref(), Some(Error::Cancelled)) => {
                 return Err(verdict.err().unwrap_or(error));
             }
             copied => copied?,
@@ -192,7 +200,8 @@ impl<'a> Transfer<'a> {
         grant: &Grant,
         earlier: &Catalog,
         is_scheduled: bool,
-        is_cancelled: Arc<AtomicBool>,
+        room: Room,
+        session: &Session,
     ) -> Result<(Backup, Vec<String>)> {
         let Grant { source, data, .. } = grant;
         let mut request = BackupRequest {
@@ -201,13 +210,12 @@ impl<'a> Transfer<'a> {
             tags: source.tags(is_scheduled && self.object_tags.is_none()),
             // In a snapshot, a file can have the times of a write whose data it lacks, so times prove nothing.
             parent: None,
-            is_cancelled,
+            added_bytes_max: room.bytes(),
+            is_cancelled: Arc::clone(&session.has_ended),
         };
         let version = earlier.next_version(&source.claim, now_ms());
         request.tags.push(format!("{}{version}", catalog::VERSION));
         request.tags.extend(self.object_tags.iter().flatten().cloned());
-        request.tags.extend(grant.lacks_hooks.then(|| WITHOUT_HOOKS.to_owned()));
-        request.tags.extend(grant.has_writer.then(|| WITH_WRITER.to_owned()));
         let saved = match data {
             Data::Directory(directory) => {
                 if let (Ok(repository), Ok(volume)) =
@@ -218,12 +226,18 @@ impl<'a> Transfer<'a> {
                         "the repository is inside the volume: choose another directory"
                     );
                 }
-                let parent = earlier
-                    .backups
-                    .iter()
-                    .rfind(|backup| !backup.is_damaged && backup.source.is_same_series(source));
+                // A release that wrote no version may have read a file torn, although its times are still the same.
+                let is_trusted = |backup: &&Backup| backup.version.is_some() && !backup.is_damaged;
+                let mut trusted = earlier.backups.iter().filter(is_trusted);
+                let parent = trusted.rfind(|backup| backup.source.is_same_series(source));
                 request.parent = parent.map(|backup| backup.id.clone());
-                self.repository.backup(directory, &request)?
+                let mut pods = Pods {
+                    session,
+                    limit: grant.pause_max,
+                    niceness: getpriority_process(None).unwrap_or_default(),
+                };
+                self.repository
+                    .backup_live(directory, self.data_dir, &request, &mut pods)?
             }
             Data::Image { path, fs_type: None } => self.repository.backup_file(path, BLOCK_FILE, &request)?,
             Data::Image {
@@ -241,10 +255,27 @@ impl<'a> Transfer<'a> {
     }
 }
 
+/// Adds the way out to the error of a backup that was refused.
+fn explain(error: anyhow::Error, claim: &ClaimName, room: Room) -> anyhow::Error {
+    let remedy = match error.downcast_ref() {
+        Some(Error::OverLimit) => return room.refusal(&claim.namespace),
+        Some(Error::Unsteady(Unsteady::TooSlow(_))) => "raise volume-backup-max-pause",
+        Some(Error::Unsteady(Unsteady::NoRoom)) => "free space on its disk",
+        Some(Error::Unsteady(Unsteady::Disturbed(_))) => "stop that process",
+        _ => return error,
+    };
+    anyhow::anyhow!(
+        "no backup was made, because {error}: {}, or {remedy}",
+        move_to_sized(claim)
+    )
+}
+
 /// A session during the transfer. The member ends it early at its timeout, and when it stops.
 struct Session {
     member: UnixStream,
     has_ended: Arc<AtomicBool>,
+    /// The answers about pauses. The channel closes when the session ends.
+    answers: mpsc::Receiver<Answer>,
     verdict: mpsc::Receiver<Result<Verdict>>,
 }
 
@@ -253,24 +284,85 @@ impl Session {
         let (member, has_ended) = (reader.get_ref().try_clone()?, Arc::<AtomicBool>::default());
         // The member's timeout may be longer than any of ours.
         member.set_read_timeout(None)?;
+        let (answer_sender, answers) = mpsc::sync_channel(1);
         let (sender, verdict) = mpsc::sync_channel(1);
         let flag = Arc::clone(&has_ended);
         Thread::isolated("backup session watch").spawn(move || {
-            let _ = sender.send(receive(&mut reader));
+            let last = loop {
+                match receive(&mut reader) {
+                    Ok(Answer::Done(verdict)) => break Ok(verdict),
+                    Ok(answer) => drop(answer_sender.send(answer)),
+                    Err(error) => break Err(error),
+                }
+            };
+            let _ = sender.send(last);
             flag.store(true, Ordering::Relaxed);
         })?;
         Ok(Self {
             member,
             has_ended,
+            answers,
             verdict,
         })
     }
 
-    fn finish(self, outcome: &Outcome) -> Result<Verdict> {
-        send(&self.member, outcome)?;
+    /// Returns `None` if the session has ended. Its verdict has the reason.
+    fn ask(&self, progress: &Progress) -> Option<Answer> {
+        send(&self.member, progress).ok()?;
+        self.answers.recv_timeout(REPLY_DEADLINE).ok()
+    }
+
+    fn finish(self, outcome: Outcome) -> Result<Verdict> {
+        send(&self.member, &Progress::Done(outcome))?;
         self.verdict
             .recv_timeout(REPLY_DEADLINE)
             .context("the member does not answer: check `engenho status`")?
+    }
+}
+
+/// The pods of a local-path volume, which the member pauses.
+struct Pods<'a> {
+    session: &'a Session,
+    limit: Duration,
+    /// That of this thread outside a pause.
+    niceness: i32,
+}
+
+impl Writers for Pods<'_> {
+    fn limit(&self) -> Duration {
+        self.limit
+    }
+
+    fn pause(&mut self) -> Result<Duration, Error> {
+        // While pods wait for this thread, it must not wait for others. It still works without the privilege.
+        let _ = setpriority_process(None, PAUSE_NICENESS);
+        match self.session.ask(&Progress::Pause) {
+            Some(Answer::Paused(left)) => Ok(left),
+            _ => Err(Error::Cancelled),
+        }
+    }
+
+    fn resume(&mut self) -> Result<Pause, Error> {
+        let answer = self.session.ask(&Progress::Resume);
+        let _ = setpriority_process(None, self.niceness);
+        match answer {
+            Some(Answer::Resumed(course)) => Ok(course),
+            _ => Err(Error::Cancelled),
+        }
+    }
+}
+
+/// Makes the cluster of the member in `data_dir` the holder of a repository, in place of another epoch.
+pub fn take_over(data_dir: &Path, config: &RepositoryConfig) -> Result<()> {
+    ask::<Writer>(data_dir, &Request::Writer)?.take_over(&config.open()?)
+}
+
+/// Fails if the member in `data_dir` belongs to a cluster of which another epoch holds the repository. Without a member,
+/// a command acts for no cluster.
+pub fn require_holder(data_dir: &Path, repository: &Repository) -> Result<()> {
+    match ask_briefly::<Writer>(data_dir, &Request::Writer) {
+        Ok(writer) => writer.check(repository).map(drop),
+        Err(_) => Ok(()),
     }
 }
 
@@ -336,8 +428,8 @@ pub(crate) fn ask<T: DeserializeOwned>(data_dir: &Path, request: &Request) -> Re
 pub fn prune(repository: &Repository) -> Result<bool> {
     match repository.prune() {
         Ok(()) => Ok(true),
-        Err(engenho_restic::Error::Locked { .. }) => Ok(false),
-        Err(engenho_restic::Error::Format(cause) | engenho_restic::Error::LostPack { name: cause }) => bail!(
+        Err(Error::Locked { .. }) => Ok(false),
+        Err(Error::Format(cause) | Error::LostPack { name: cause }) => bail!(
             "no space is freed while the repository is damaged ({cause}): run \
              `engenho volume check --read-data --repair`, and `engenho volume forget` for each backup that it names"
         ),
@@ -393,23 +485,15 @@ mod tests {
             ..RepositoryConfig::default()
         };
         let listener = UnixListener::bind(at(SOCKET_NAME)).unwrap();
-        let older_member = || {
-            let (client, _) = listener.accept().unwrap();
-            BufReader::new(&client).lines().next();
-            send(&client, &Err::<(), _>(format!("{UNDECODABLE}: unknown variant"))).unwrap();
-        };
-        let transfer = std::thread::scope(|scope| {
-            scope.spawn(older_member);
-            Transfer::open(home.path(), &config).unwrap()
-        });
+        let repository = config.open_for_backups(&Expected::default(), true).unwrap();
+        let transfer = Transfer::for_object(home.path(), &config, repository, Writer::default(), Vec::new());
         let grant = Grant {
             source: catalog::tests::source(),
             data: Data::Image {
                 path: at("image"),
                 fs_type: None,
             },
-            lacks_hooks: false,
-            has_writer: false,
+            pause_max: Duration::ZERO,
         };
         // Reading the larger image would take hours.
         for (bytes, failure) in [(1, None), (8 << 40, Some("timed out")), (0, Some(SNAPSHOT_LOST))] {

@@ -114,6 +114,9 @@ impl Checked {
 /// Checks a repository, and with `may_repair` repairs its index. A member in `data_dir` records the result.
 pub fn check(data_dir: &Path, config: &RepositoryConfig, read_data: ReadData, may_repair: bool) -> Result<Checked> {
     let repository = config.open()?;
+    if may_repair {
+        transfer::require_holder(data_dir, &repository)?;
+    }
     let options = CheckOptions::new(read_data);
     // A backup that arrives during the check may not be covered by it.
     let catalog = Catalog::read(&repository)?;
@@ -139,7 +142,9 @@ pub fn check(data_dir: &Path, config: &RepositoryConfig, read_data: ReadData, ma
             newest.insert((&backup.source.cluster, &backup.source.claim), backup);
         }
     }
-    let verified = newest.into_values().filter(|backup| !is_damaged(backup));
+    let verified = newest
+        .into_values()
+        .filter(|backup| !is_damaged(backup) && !backup.may_be_torn);
     let findings = protocol::Findings {
         location: config.address(),
         // Data that was not read may have the damage that an earlier check found.
@@ -216,7 +221,13 @@ impl Findings {
 pub(crate) fn read_back(repository: &Repository, scope: &ReadBack) -> Result<Findings> {
     let number = scope.part;
     let of = scope.parts;
-    let listed = BTreeSet::from_iter(repository.list_reporting(drop)?.into_iter().map(|snapshot| snapshot.id));
+    let snapshots = repository.list_reporting(drop)?;
+    let torn = snapshots
+        .iter()
+        .filter_map(Backup::of)
+        .filter(|backup| backup.may_be_torn);
+    let torn = BTreeSet::from_iter(torn.map(|backup| backup.id));
+    let listed = BTreeSet::from_iter(snapshots.into_iter().map(|snapshot| snapshot.id));
     let mut report = repository.check(&CheckOptions::new(ReadData::Part { number, of }))?;
     let mut findings = Findings::default();
     let mut damaged = BTreeSet::new();
@@ -266,7 +277,9 @@ pub(crate) fn read_back(repository: &Repository, scope: &ReadBack) -> Result<Fin
         .iter()
         .filter(|id| !listed.contains(*id) && !damaged.contains(*id));
     findings.missing = missing.take(FINDINGS_MAX).cloned().collect();
-    findings.verified.retain(|id| !damaged.contains(id));
+    findings
+        .verified
+        .retain(|id| !damaged.contains(id) && !torn.contains(id));
     findings.damaged = damaged.into_iter().take(FINDINGS_MAX).collect();
     Ok(findings)
 }
@@ -308,6 +321,12 @@ pub fn rehearse(
         Err(error) if error.is_damage() => return Err(damage_of(data_dir, config, &catalog, backup, &error)),
         totals => totals?,
     };
+    anyhow::ensure!(
+        !backup.may_be_torn,
+        "backup {:.8} of {claim} can be read, but an earlier release made it while a pod could write to the volume, so \
+         a database in it may be unusable: make a new backup",
+        backup.id
+    );
     let duration_ms = started.elapsed().as_millis() as u64;
     let findings = protocol::Findings {
         location: config.address(),
@@ -378,6 +397,26 @@ mod tests {
     use engenho_restic::BackupRequest;
 
     use super::*;
+
+    #[test]
+    fn older_backup_with_a_writer_is_neither_intact_nor_verified() {
+        let home = tempfile::tempdir().unwrap();
+        let config = crate::config::tests::config_in(&home, "secret");
+        let source = crate::catalog::tests::source();
+        let request = BackupRequest {
+            path: "/shop/data".into(),
+            tags: [source.tags(false), vec!["writer=running".to_owned()]].concat(),
+            ..BackupRequest::default()
+        };
+        let repository = config.open_for_backups(&Default::default(), true).unwrap();
+        let saved = repository
+            .backup_file(&config.passphrase_file, "file", &request)
+            .unwrap();
+        let error = rehearse(home.path(), &config, "c", &source.claim, None).unwrap_err();
+        assert!(error.to_string().contains("could write"), "{error}");
+        let found = read_back(&repository, &ReadBack::after(0, 1, vec![(0, saved.snapshot.id)])).unwrap();
+        assert!(found.verified.is_empty() && found.damage.is_none());
+    }
 
     #[test]
     fn damaged_data_fails_the_rehearsal_and_is_named_by_the_check() {

@@ -16,7 +16,8 @@ const S3_SERVER: &str = "s3-credentials-file s3-endpoint s3-region";
 const BACKUP_SCHEDULE: &str = "volume-backup-passphrase-file volume-backup-keep volume-backup-keep-daily \
     volume-backup-keep-weekly volume-backup-keep-monthly volume-backup-check-interval";
 /// Flags that only a member with pods uses, besides [`BACKUP_SCHEDULE`].
-const PODS: &str = "cni pod-mtu volume-backup-interval volume-backup-repository volume-backup-timeout";
+const PODS: &str = "cni pod-mtu volume-backup-interval volume-backup-max-pause volume-backup-namespace-limit \
+    volume-backup-repository volume-backup-timeout";
 /// Flags that only a control member uses.
 const CONTROL: &str = "gateway-access-log key-provider snapshot-dir snapshot-interval snapshot-keep \
     snapshot-passphrase-file snapshot-s3";

@@ -4,6 +4,7 @@ pub mod addons;
 mod admin_socket;
 mod api_listener;
 pub mod attestation;
+mod backup_host;
 mod control_plane;
 mod credentials;
 pub mod disk_space;

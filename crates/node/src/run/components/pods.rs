@@ -122,7 +122,11 @@ impl Pods {
         let (client, reader) = engenho_pods::clients(deps)?;
         let cluster = cx.member.cluster().to_string();
         let inventory = engenho_pods::volume_inventory(&cx.paths);
-        let mut node = BackupSetup::new(client, reader, cluster, cx.name.to_owned(), inventory);
+        let host = Arc::new(super::backup_host::BackupHost {
+            member: cx.member.clone(),
+            kubelet: Arc::clone(&cx.kubelet),
+        });
+        let mut node = BackupSetup::new(client, reader, cluster, cx.name.to_owned(), inventory, host);
         node.warnings = Arc::clone(&cx.warnings);
         node.check_interval = crate::cli::backup_check_interval(&cx.settings.started.effective);
         let kubelet = Arc::clone(&cx.kubelet);

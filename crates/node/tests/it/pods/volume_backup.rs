@@ -368,6 +368,10 @@ async fn recover(world: &mut World, claims: &[&str]) -> anyhow::Result<()> {
     volume(world, "n1", "restore default/data").await?.ok()?;
     expect_restored(world).await?;
 
+    let refusal = volume(world, "n1", "backup default/data").await?.refused(1)?;
+    ensure!(refusal.contains("may still run on n2"), "{refusal}");
+    volume(world, "n1", "backup --all --take-over").await?.ok()?;
+
     let schedule = [
         format!("--volume-backup-repository={}", path(world, "repository")),
         format!("--volume-backup-passphrase-file={}", path(world, "passphrase")),
@@ -382,6 +386,12 @@ async fn recover(world: &mut World, claims: &[&str]) -> anyhow::Result<()> {
     member.up()?;
     member.ready(READY).await?;
     until_backed_up(world, "n1", claims).await?;
+    eventually("the schedule has made a backup", 3 * SOON, async || {
+        let listed = volume(world, "n1", "backups default/data").await?.ok()?;
+        ensure!(listed.contains("scheduled"), "{listed}");
+        Ok(())
+    })
+    .await?;
     // Only the schedule's repository can tell that the claim has no backup.
     let failure = world.cluster.members[0].cli(&without_flags).await?.refused(1)?;
     ensure!(failure.contains("no backup of default/absent"), "{failure}");

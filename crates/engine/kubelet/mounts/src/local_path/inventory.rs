@@ -147,6 +147,16 @@ impl Inventory {
         }
     }
 
+    /// Returns the UIDs of the pods that have a volume set up. A pod has that before its first container starts.
+    ///
+    /// # Errors
+    /// The pods' directories cannot be listed.
+    pub fn pods_using(&self, volume: &str) -> Result<Vec<String>, VolumeError> {
+        let mut pods = crate::stats::pods_on_disk(self.layout.pods())?;
+        pods.retain(|uid| self.layout.pod(uid).local_path_mark(volume).exists());
+        Ok(pods)
+    }
+
     /// Locks a volume against restores, but not against pods or other backups.
     ///
     /// # Errors

@@ -8,8 +8,10 @@ use engenho_cri::{Runtime, RuntimeError};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
 
+use super::volumes::Storage;
 use super::{PERIOD, Service};
 use crate::api;
+use crate::guard::{Guard, Order, Report};
 use crate::hooks::{self, Hook};
 
 const OUTPUT_BYTES_MAX: usize = 1024;
@@ -45,10 +47,7 @@ pub(super) struct HookFailure {
 impl HookFailure {
     /// Returns the failure of a hook whose pod runs on a node that cannot back the volume up.
     pub fn remote(hook: Hook, node: &str, cause: &str) -> Self {
-        let message = format!(
-            "the backup ran without a hook of pod {}, whose node {node} {cause}",
-            hook.pod
-        );
+        let message = format!("a hook of pod {} cannot run, because its node {node} {cause}", hook.pod);
         Self {
             hook,
             message,
@@ -60,7 +59,7 @@ impl HookFailure {
     pub fn freezing(hook: Hook) -> Self {
         let message = format!(
             "refusing to run the hook of pod {}, because fsfreeze on a local-path volume would freeze the host's file \
-             system; a sized volume needs no such hook",
+             system; a backup needs no such hook",
             hook.pod
         );
         Self {
@@ -81,7 +80,38 @@ impl Service {
         join_all(running).await.into_iter().flatten().collect()
     }
 
+    /// Runs a hook. If its script is able to freeze a file system of the host, a guard thaws that.
     async fn run_hook(&self, phase: &str, namespace: &str, hook: Hook) -> Option<HookFailure> {
+        let Some(mut directories) = hook.freezable.clone() else {
+            return self.run_command(phase, namespace, hook).await;
+        };
+        let held = self.directories_held().await.unwrap_or_default();
+        for held in held.into_iter().filter(|held| held.claim.namespace == namespace) {
+            if let Storage::Directory(directory) = held.storage {
+                directories.push(directory);
+            }
+        }
+        directories.push(self.backups.data_dir.clone());
+        // The command may run a second time.
+        let limit = 2 * (hook.timeout + RUNTIME_GRACE) + PERIOD;
+        let failure = |hook: Hook, cause: String, is_transient| HookFailure {
+            message: api::shorten(&format!("the {phase} hook of pod {} {cause}", hook.pod)),
+            hook,
+            is_transient,
+        };
+        let guard = match Guard::start(&Order::Thaw { directories, limit }).await {
+            Ok((guard, _)) => guard,
+            Err(error) => return Some(failure(hook, format!("did not run: {error:#}"), true)),
+        };
+        let result = Box::pin(self.run_command(phase, namespace, hook.clone())).await;
+        if matches!(guard.finish().await, Ok(Report::Thawed(true))) {
+            let cause = "froze a file system of the host, which was thawed; a backup needs no fsfreeze";
+            return Some(failure(hook, cause.to_owned(), false));
+        }
+        result
+    }
+
+    async fn run_command(&self, phase: &str, namespace: &str, hook: Hook) -> Option<HookFailure> {
         let mut result = self.exec_in(hook.container_id.clone(), &hook).await;
         if result
             .as_ref()

@@ -3,6 +3,7 @@
 mod checks;
 pub(crate) mod duty;
 mod exec;
+mod pause;
 mod peers;
 mod schedule;
 mod session;
@@ -36,6 +37,7 @@ use tokio_util::sync::CancellationToken;
 use self::state::State;
 use crate::api::{self, ClaimEvents};
 use crate::catalog::Source;
+use crate::holder::{self, Epoch, Writer};
 use crate::job::{Job, Report, Runner};
 use crate::orphans::Orphan;
 use crate::{BackupConfig, Schedule, Verification, notice, now_ms};
@@ -46,6 +48,16 @@ const PERIOD: Duration = Duration::from_secs(30);
 const REPUBLISH: Duration = Duration::from_secs(600);
 /// The annotations with the records and with the notice.
 const KEYS: [&str; 2] = [NODE_ANNOTATION, notice::ANNOTATION];
+
+/// The member's state that changes while backups run.
+pub trait Host: Send + Sync {
+    /// Returns the cluster's epoch.
+    fn epoch(&self) -> Epoch;
+    /// Returns the directories of a pod's cgroup in the freezer's hierarchy. Fails while the kubelet is down.
+    fn freezers(&self, pod_uid: &str) -> Result<Vec<PathBuf>>;
+    /// Makes the kubelet ignore the failures of the pod's probes that start before this time has passed.
+    fn excuse_probes(&self, pod_uid: &str, time: Duration);
+}
 
 /// The parts of a running member that backups use.
 #[non_exhaustive]
@@ -60,6 +72,8 @@ pub struct BackupSetup {
     pub reader: Client,
     /// The volumes on this machine.
     pub inventory: Inventory,
+    /// The kubelet and the membership.
+    pub host: Arc<dyn Host>,
     /// Sink for failures.
     pub warnings: Arc<Warnings>,
     /// Time between two checks of the schedule's repository; `None` for no checks.
@@ -74,6 +88,7 @@ impl BackupSetup {
         cluster: String,
         name: String,
         inventory: Inventory,
+        host: Arc<dyn Host>,
     ) -> Self {
         Self {
             cluster,
@@ -81,6 +96,7 @@ impl BackupSetup {
             client: client.into(),
             reader: reader.into(),
             inventory,
+            host,
             warnings: Arc::default(),
             check_interval: None,
         }
@@ -133,11 +149,11 @@ impl VolumeBackups {
     /// Serves backup sessions and runs the schedule until `stop`. `runtime` returns `None` while the kubelet is down.
     pub fn run(
         self: Arc<Self>,
-        node: impl Into<BackupSetup>,
+        node: BackupSetup,
         runtime: impl Fn() -> Option<Arc<dyn Runtime>> + Send + Sync + 'static,
         stop: CancellationToken,
     ) -> BoxFuture<'static, ()> {
-        Service::new(self, node.into(), exec::through(runtime), stop).run()
+        Service::new(self, node, exec::through(runtime), stop).run()
     }
 }
 
@@ -191,7 +207,11 @@ impl Service {
                 Box::pin(self.find_orphans()),
                 Box::pin(self.resume_post_hooks()),
             ];
-            tokio::join!(Box::pin(self.listen()), self.stop.run_until_cancelled(join_all(loops)));
+            tokio::join!(
+                Box::pin(self.listen()),
+                self.stop.run_until_cancelled(Box::pin(self.thaw_leftovers())),
+                self.stop.run_until_cancelled(join_all(loops))
+            );
         })
     }
 
@@ -201,7 +221,21 @@ impl Service {
 
     async fn run_job(&self, schedule: &Schedule, job: &Job) -> Result<Report> {
         let limit = self.backups.config.timeout;
-        self.runner.run(job, &schedule.repository, limit).await
+        let writer = self.as_writer().await?;
+        self.runner.run(job, &writer, &schedule.repository, limit).await
+    }
+
+    async fn as_writer(&self) -> Result<Writer> {
+        let data_dir = self.backups.data_dir.clone();
+        let records = self.backups.records().into_iter();
+        Ok(Writer {
+            cluster: self.node.cluster.clone(),
+            epoch: self.node.host.epoch(),
+            node: self.node.name.clone(),
+            made: records.filter_map(|record| Some(record.last?.id)).collect(),
+            namespace_bytes_max: self.backups.config.namespace_bytes_max,
+            site: tokio::task::spawn_blocking(move || holder::site(&data_dir)).await??,
+        })
     }
 
     /// Returns the lock of a namespace's sessions. Two claims can share a pod, whose hooks must not interleave.

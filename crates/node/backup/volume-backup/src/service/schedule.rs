@@ -6,7 +6,6 @@ use anyhow::Result;
 use engenho_admin::volumes::VolumeBackup;
 
 use super::duty::{Peer, scheduled_node};
-use super::session::INCONSISTENT;
 use super::state::FairQueue;
 use super::volumes::{Storage, holders};
 use super::{PERIOD, Service};
@@ -18,9 +17,8 @@ const PRUNE_INTERVAL_MS: u64 = 24 * 3_600_000;
 /// Delay after a prune that failed or found the repository in use.
 const PRUNE_RETRY_MS: u64 = 3_600_000;
 
-/// The beginning of a backup's warning of damage, and the end of one about a file that a pod was writing.
+/// The beginning of a backup's warning of damage.
 const DAMAGE: &str = "the repository has ";
-const CHANGED: &str = "changed while it was read";
 const UNATTENDED: &str = "no member with a backup schedule has a current copy of the volume: \
     set --volume-backup-repository on the node of its pods";
 
@@ -225,21 +223,6 @@ impl Service {
         let retention = report.retention.iter();
         let retention = retention.map(|reason| format!("expired volume backups are kept: {reason}"));
         self.node.warnings.set("volume backup retention", retention.collect());
-        let has_warning = |end: &str| report.warnings.iter().any(|warning| warning.ends_with(end));
-        // The session has recorded the Event if it knew the writer.
-        if has_warning(CHANGED)
-            && !has_warning(INCONSISTENT)
-            && self
-                .hooks(source, &self.node.name)
-                .await
-                .is_ok_and(|hooks| hooks.pre.is_empty())
-        {
-            let message = "Files changed while they were read, so a database in this backup may be unusable. \
-                Dump it in a pre hook, or use the class sized, which is backed up from a snapshot";
-            self.events(source)
-                .record("Warning", "BackupInconsistent", message)
-                .await;
-        }
     }
 
     async fn prune(&self, schedule: &Schedule) {

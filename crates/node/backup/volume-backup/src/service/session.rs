@@ -1,14 +1,13 @@
 //! The server of backup sessions: pre hooks, the client's transfer, post hooks, and the record of the result.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use engenho_admin::volumes::LastBackup;
+use engenho_restic::Pause;
 use foundation::task;
-use kube::ResourceExt;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
@@ -20,17 +19,15 @@ use super::volumes::{Held, Storage};
 use super::{PERIOD, Service};
 use crate::ClaimName;
 use crate::catalog::Source;
-use crate::hooks::{Hook, Hooks, writes_without_hook};
-use crate::protocol::{self, Data, Grant, LINE_BYTES_MAX, Outcome, QUEUE_DEADLINE, Request, SOCKET_NAME, Verdict};
+use crate::hooks::{Hook, Hooks};
+use crate::protocol::{
+    self, Answer, Data, Grant, LINE_BYTES_MAX, Progress, QUEUE_DEADLINE, Request, SOCKET_NAME, Verdict,
+};
 
 const SESSIONS_MAX: usize = 64;
 const BEGIN_DEADLINE: Duration = Duration::from_secs(30);
 /// Time for post hooks when the member stops. Unfinished ones run again at the next start.
 const STOP_DEADLINE: Duration = Duration::from_secs(3);
-/// The end of the warning that a pod could write to a directory while it was read.
-pub(super) const INCONSISTENT: &str = "so a database in this backup may be unusable. Stop the pod for the backup, dump \
-    the data in a pre hook (annotation pre.hook.backup.engenho.io/command), or move the claim to the class sized, which is \
-    backed up from a snapshot";
 
 pub(super) type Connection = BufReader<UnixStream>;
 
@@ -93,6 +90,7 @@ impl Service {
                 reply(Box::pin(self.session(&mut connection, claim, is_scheduled)).await)
             }
             Ok(Ok(Request::Expect(location))) => reply(Box::pin(self.expected(&location)).await),
+            Ok(Ok(Request::Writer)) => reply(Box::pin(self.as_writer()).await),
             Ok(Ok(Request::Use(identity))) => reply(Box::pin(self.unless_refused(self.remember(identity))).await),
             Ok(Ok(Request::Checked(findings))) => {
                 let is_own = self.is_scheduled_at(&findings.location);
@@ -138,8 +136,8 @@ impl Service {
         let (held, source) = self.find_own(&claim, is_scheduled).await?;
         self.run_post_hooks(&claim.namespace).await;
 
-        let (mut failures, mut writer) = (Vec::new(), None);
-        let transfer = Box::pin(self.transfer(connection, &held, source.clone(), &mut failures, &mut writer));
+        let mut failures = Vec::new();
+        let transfer = Box::pin(self.transfer(connection, &held, source.clone(), &mut failures));
         let transferred = self.stop.run_until_cancelled(transfer).await;
         failures.extend(self.run_post_hooks(&claim.namespace).await);
         if let Storage::Replica(volume) = &held.storage {
@@ -158,21 +156,17 @@ impl Service {
             }
         }
         let failure = match &result {
-            Ok(last) => {
+            Ok((last, paused)) => {
                 self.record(&source.volume, &claim.to_string(), Ok(last.clone())).await;
-                let message = format!(
+                let mut message = format!(
                     "Saved backup {:.8} of {}",
                     last.id,
                     engenho_host::text::bytes(last.bytes)
                 );
-                self.events(source).record("Normal", "BackupCompleted", &message).await;
-                if let Some(pod) = writer {
-                    let cause = format!("{pod} could write to the volume while it was read, {INCONSISTENT}");
-                    self.events(source)
-                        .record("Warning", "BackupInconsistent", &format!("Pod {cause}"))
-                        .await;
-                    verdict.warnings.push(format!("pod {cause}"));
+                if !paused.is_zero() {
+                    message.push_str(&format!("; its pods were paused for {} ms", paused.as_millis()));
                 }
+                self.events(source).record("Normal", "BackupCompleted", &message).await;
                 verdict.error.clone()
             }
             Err(error) => Some(format!("{error:#}")),
@@ -185,35 +179,28 @@ impl Service {
     }
 
     /// Runs the pre hooks and waits for the client's transfer. The caller runs the post hooks, whatever the result.
-    ///
-    /// `writer` receives the name of a pod that may have made the backup inconsistent.
+    /// Also returns the time for which pods were paused.
     async fn transfer(
         &self,
         connection: &mut Connection,
         held: &Held,
         mut source: Source,
         failures: &mut Vec<HookFailure>,
-        writer: &mut Option<String>,
-    ) -> Result<LastBackup> {
+    ) -> Result<(LastBackup, Duration)> {
         match &held.storage {
             Storage::Directory(directory) => {
                 let (inventory, volume) = (self.node.inventory.clone(), held.volume.clone());
                 let _restores_excluded = spawn_blocking(move || inventory.lock_for_backup(&volume)).await??;
                 source.generation = generation(directory).await?;
-                self.run_pre_hooks(&source, true, failures).await?;
-                let mut lacks_hooks = false;
-                let others = Box::pin(self.sharing_nodes(held)).await?;
-                for node in &others {
-                    lacks_hooks |= self
-                        .skip_hooks(&source, node, "is not in charge of the shared volume", failures)
-                        .await?;
+                let mut skipped = Vec::new();
+                for node in Box::pin(self.sharing_nodes(held)).await? {
+                    let cause = "is not in charge of the shared volume";
+                    skipped.extend(self.skip_hooks(&source, &node, cause, failures).await?);
                 }
-                *writer = Box::pin(self.writer(&held.claim, &others)).await?;
-                let last = self
-                    .grant(connection, &source, lacks_hooks, writer.is_some(), async {
-                        Ok(Data::Directory(directory.clone()))
-                    })
-                    .await?;
+                self.run_pre_hooks(&source, true, failures).await?;
+                failures.append(&mut skipped);
+                let data = std::future::ready(Ok(Data::Directory(directory.clone())));
+                let saved = Box::pin(self.grant(connection, held, &source, data)).await?;
                 // A volume that was being removed looks like one with few files.
                 let is_released = matches!(self.bound(held).await, Ok(None));
                 let is_same = generation(directory).await? == source.generation;
@@ -221,24 +208,21 @@ impl Service {
                     is_same && !is_released,
                     "the volume was deleted or replaced during the backup"
                 );
-                if writer.is_none() {
-                    // A pod may have started meanwhile. A failure to find out must not cost the backup.
-                    *writer = Box::pin(self.writer(&held.claim, &others)).await.unwrap_or_default();
-                }
-                Ok(last)
+                Ok(saved)
             }
             Storage::Replica(volume) => {
                 source.generation = volume.name().to_owned();
-                self.run_pre_hooks(&source, false, failures).await?;
-                self.take_snapshot(volume.name(), held.volume.clone()).await?;
-                failures.extend(self.run_post_hooks(&held.claim.namespace).await);
-                let mut lacks_hooks = false;
+                let mut skipped = Vec::new();
                 if let Some(node) = &volume.spec.attached_node
                     && *node != self.node.name
                 {
                     let cause = "has no replica in sync or no schedule";
-                    lacks_hooks = self.skip_hooks(&source, node, cause, failures).await?;
+                    skipped = self.skip_hooks(&source, node, cause, failures).await?;
                 }
+                self.run_pre_hooks(&source, false, failures).await?;
+                failures.append(&mut skipped);
+                self.take_snapshot(volume.name(), held.volume.clone()).await?;
+                failures.extend(self.run_post_hooks(&held.claim.namespace).await);
                 let image = async {
                     let path = self.snapshot_image(volume.name()).await?;
                     Ok(Data::Image {
@@ -246,56 +230,67 @@ impl Service {
                         fs_type: volume.spec.fs_type.clone(),
                     })
                 };
-                let last = self
-                    .grant(connection, &source, lacks_hooks, false, Box::pin(image))
-                    .await;
+                let saved = Box::pin(self.grant(connection, held, &source, Box::pin(image))).await;
                 if volume.allows_layers() && volume.spec.fs_type.is_some() {
                     self.check_snapshot(volume.name()).await?;
                 }
-                last
+                saved
             }
         }
     }
 
-    /// Returns a pod on this node or on `others` that can write to the claim, and has no pre hook.
-    async fn writer(&self, claim: &ClaimName, others: &BTreeSet<String>) -> Result<Option<String>> {
-        for node in std::iter::once(&self.node.name).chain(others) {
-            let pods = self.pods(&claim.namespace, node).await?;
-            if let Some(pod) = pods.iter().find(|pod| writes_without_hook(pod, &claim.name)) {
-                return Ok(Some(pod.name_any()));
-            }
-        }
-        Ok(None)
-    }
-
-    /// Hands the data to the client once it is ready, and waits for the outcome.
+    /// Hands the data to the client once it is ready, pauses the pods when it asks, and waits for the outcome.
     async fn grant(
         &self,
         connection: &mut Connection,
+        held: &Held,
         source: &Source,
-        lacks_hooks: bool,
-        has_writer: bool,
         data: impl Future<Output = Result<Data>>,
-    ) -> Result<LastBackup> {
+    ) -> Result<(LastBackup, Duration)> {
         let exchange = async {
             let data = tokio::select! {
                 data = data => data?,
                 _ = connection.fill_buf() => bail!("the backup was interrupted"),
             };
+            let pause_max = self.backups.config.pause_max;
+            let source = source.clone();
             connection
                 .write_all(&reply(Ok(Grant {
-                    source: source.clone(),
+                    source,
                     data,
-                    lacks_hooks,
-                    has_writer,
+                    pause_max,
                 }))?)
                 .await?;
-            receive::<Outcome>(connection).await
+            let mut paused = Duration::ZERO;
+            loop {
+                match receive(connection).await? {
+                    Progress::Pause => {
+                        let limit = pause_max.saturating_sub(paused);
+                        paused += Box::pin(self.serve_pause(connection, held, limit)).await?;
+                    }
+                    Progress::Resume => bail!("{}", protocol::UNDECODABLE),
+                    Progress::Done(outcome) => return Ok((outcome.map_err(anyhow::Error::msg)?, paused)),
+                }
+            }
         };
-        let Ok(outcome) = timeout(self.backups.config.timeout, exchange).await else {
+        let Ok(saved) = timeout(self.backups.config.timeout, exchange).await else {
             bail!("the backup timed out: raise the member's --volume-backup-timeout");
         };
-        outcome?.map_err(anyhow::Error::msg)
+        saved
+    }
+
+    /// Pauses the pods until the client's next message, its end, or the limit. Returns the length of the pause.
+    async fn serve_pause(&self, connection: &mut Connection, held: &Held, limit: Duration) -> Result<Duration> {
+        let paused = self.pause(held, limit).await?;
+        connection.write_all(&reply(Ok(Answer::Paused(paused.left)))?).await?;
+        let is_in_time = timeout(paused.left, connection.fill_buf()).await.is_ok();
+        let (course, length) = paused.end().await?;
+        let Progress::Resume = receive(connection).await? else {
+            bail!("the backup was interrupted");
+        };
+        let course = if is_in_time { course } else { Pause::Expired };
+        connection.write_all(&reply(Ok(Answer::Resumed(course)))?).await?;
+        Ok(length)
     }
 
     /// Returns the hooks of the claim's pods on a node.
@@ -309,43 +304,26 @@ impl Service {
         hooks
     }
 
-    /// Counts the hooks of the claim's pods on another node as failed. Returns whether a required pre hook is among them.
+    /// Counts the pre hooks of the claim's pods on another node as failed, so that a required one prevents the backup.
+    /// Returns the failures of their post hooks, which do not.
     async fn skip_hooks(
         &self,
         source: &Source,
         node: &str,
         cause: &str,
         failures: &mut Vec<HookFailure>,
-    ) -> Result<bool> {
+    ) -> Result<Vec<HookFailure>> {
         let Hooks { pre, post } = self.hooks(source, node).await?;
-        let is_required = pre.iter().any(|hook| hook.is_required);
-        failures.extend(
-            pre.into_iter()
-                .chain(post)
-                .map(|hook| HookFailure::remote(hook, node, cause)),
-        );
-        Ok(is_required)
-    }
-
-    /// Warns of each hook that could freeze the host from a script, which [`Hook::freezes`] cannot see.
-    async fn warn_of_privileged_hooks(&self, source: &Source, hooks: &[Hook]) -> Result<()> {
-        let claim = &source.claim;
-        let pods = self.pods(&claim.namespace, &self.node.name).await?;
-        for hook in hooks {
-            let pod = pods.iter().find(|pod| pod.metadata.uid.as_ref() == Some(&hook.pod_uid));
-            if pod.is_some_and(|pod| hook.can_freeze(pod)) {
-                let message = format!(
-                    "The pre hook of pod {} runs with CAP_SYS_ADMIN. If it calls fsfreeze on this local-path volume, it \
-                     freezes the host's file system: remove that call, or move the claim to the class sized",
-                    hook.pod
-                );
-                tracing::warn!(%claim, pod = hook.pod, "running a backup hook that is able to freeze the host's file system");
-                self.events(source)
-                    .record("Warning", "BackupHookPrivileged", &message)
-                    .await;
-            }
+        let failure = |hook| HookFailure::remote(hook, node, cause);
+        failures.extend(pre.into_iter().map(failure));
+        if let Some(failure) = failures.iter().find(|failure| failure.hook.is_required) {
+            bail!(
+                "{}: move the pod to node {}, or set the hook's on-error to Continue",
+                failure.message,
+                self.node.name
+            );
         }
-        Ok(())
+        Ok(post.into_iter().map(failure).collect())
     }
 
     /// Saves the post hooks, and then runs the pre hooks.
@@ -369,9 +347,6 @@ impl Service {
             let refused = post.extract_if(.., |hook| is_refused(hook) && !will_freeze(&hook.pod));
             failures.extend(refused.map(HookFailure::freezing));
             require_success(failures)?;
-        }
-        if is_directory && !pre.is_empty() {
-            Box::pin(self.warn_of_privileged_hooks(source, &pre)).await?;
         }
         if !post.is_empty() {
             ensure!(

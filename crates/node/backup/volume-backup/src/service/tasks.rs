@@ -115,7 +115,7 @@ impl Service {
         let mut step = Step {
             access,
             work,
-            cluster: self.node.cluster.clone(),
+            writer: self.as_writer().await?,
             data_dir: data_dir.clone(),
             chosen: None,
         };

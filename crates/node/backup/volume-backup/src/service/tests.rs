@@ -9,16 +9,27 @@ use tokio::task::JoinHandle;
 
 use super::session::{Connection, receive};
 use super::*;
-use crate::protocol::{self, Grant, Outcome, Request, Verdict};
+use crate::protocol::{self, Answer, Grant, Outcome, Progress, Request, Verdict};
 
 /// The commands that have run. The command `false` fails.
 type Commands = Arc<Mutex<Vec<String>>>;
 
-/// A pre hook whose container is privileged. Its service lists each Event among the commands.
-const PRIVILEGED: &str = "script";
+/// A member in its first epoch, whose pods have no cgroups.
+struct Idle;
 
-/// Returns a service with one volume, whose pod has the hooks `pre` and `thaw`. An empty `pre` is no hook, and
-/// lists Events as [`PRIVILEGED`] does.
+impl Host for Idle {
+    fn epoch(&self) -> Epoch {
+        Epoch::default()
+    }
+
+    fn freezers(&self, _: &str) -> Result<Vec<PathBuf>> {
+        Ok(Vec::new())
+    }
+
+    fn excuse_probes(&self, _: &str, _: Duration) {}
+}
+
+/// Returns a service with one volume, whose pod has the hooks `pre` and `thaw`.
 fn service(dir: &Path, pre: &str, commands: &Commands) -> Arc<Service> {
     service_with(dir, pre, commands, &json!({}))
 }
@@ -34,9 +45,7 @@ fn service_with(dir: &Path, pre: &str, commands: &Commands, annotations: &serde_
         "pre.hook.backup.velero.io/command": pre,
         "post.hook.backup.velero.io/command": "thaw",
     })));
-    let is_privileged = pre == PRIVILEGED;
-    pod["spec"]["containers"][0]["securityContext"] = json!({"privileged": is_privileged});
-    let (events, lists_events) = (Arc::clone(commands), is_privileged || pre.is_empty());
+    pod["spec"]["nodeName"] = "n2".into();
     let on_node = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["n1"]}]});
     let metadata = json!({"name": "pvc-u", "annotations": annotations});
     let volume = json!({"metadata": metadata, "status": {"phase": "Bound"}, "spec": {
@@ -44,9 +53,6 @@ fn service_with(dir: &Path, pre: &str, commands: &Commands, annotations: &serde_
         "accessModes": ["ReadWriteOnce"], "nodeAffinity": {"required": {"nodeSelectorTerms": [on_node]}},
     }});
     let server = tower::service_fn(move |request: http::Request<kube::client::Body>| {
-        if lists_events && request.uri().path().ends_with("/events") {
-            events.lock().push("Event".to_owned());
-        }
         let body = match request.uri().path().rsplit('/').next() {
             Some("pvc-u") => volume.clone(),
             Some("pods") => json!({"apiVersion": "v1", "kind": "PodList", "metadata": {}, "items": [pod]}),
@@ -58,7 +64,14 @@ fn service_with(dir: &Path, pre: &str, commands: &Commands, annotations: &serde_
     });
     let client = kube::Client::new(server, "default");
     let inventory = Inventory::new(&dir.join("kubelet"), &records);
-    let node = BackupSetup::new(client.clone(), client, "c".into(), "n1".into(), inventory);
+    let node = BackupSetup::new(
+        client.clone(),
+        client,
+        "c".into(),
+        "n1".into(),
+        inventory,
+        Arc::new(Idle),
+    );
     let commands = Arc::clone(commands);
     let exec: exec::Exec = Box::new(move |_, command: Vec<String>, _| {
         let exit_code = i32::from(command == ["false"]);
@@ -72,6 +85,8 @@ fn service_with(dir: &Path, pre: &str, commands: &Commands, annotations: &serde_
     let config = BackupConfig {
         schedule: None,
         timeout: Duration::from_secs(600),
+        pause_max: Duration::from_secs(600),
+        namespace_bytes_max: None,
     };
     Service::new(
         Arc::new(VolumeBackups::new(dir, config)),
@@ -167,22 +182,6 @@ async fn backup_between_hooks_counts_only_if_its_volume_remains() {
 }
 
 #[tokio::test]
-async fn backup_of_a_directory_with_a_writer_warns_unless_it_has_a_pre_hook() {
-    for (pre, expected) in [("", &["thaw", "Event", "Event"][..]), ("dump", &["dump", "thaw"][..])] {
-        let (dir, commands) = (tempfile::tempdir().unwrap(), Commands::default());
-        let (mut client, _, grant) = begin(service(dir.path(), pre, &commands)).await;
-        assert_eq!(grant.unwrap().has_writer, pre.is_empty());
-        let outcome: Outcome = Ok(LastBackup::default());
-        client.write_all(&protocol::encode(&outcome).unwrap()).await.unwrap();
-        let verdict: Result<Verdict, String> = receive(&mut client).await.unwrap();
-        let Verdict { warnings, error } = verdict.unwrap();
-        assert_eq!((warnings.len(), error), (usize::from(pre.is_empty()), None));
-        assert!(warnings.iter().all(|text| text.starts_with("pod db could write")));
-        assert_eq!(*commands.lock(), expected);
-    }
-}
-
-#[tokio::test]
 async fn post_hook_runs_after_a_failed_pre_hook_or_a_killed_client() {
     for (pre, reason) in [("false", "pre hook of pod db"), ("freeze", "interrupted")] {
         let (dir, commands) = (tempfile::tempdir().unwrap(), Commands::default());
@@ -265,8 +264,35 @@ async fn volume_of_an_unfinished_import_is_left_out_of_the_schedule() {
 }
 
 #[tokio::test]
-async fn privileged_hook_on_a_local_path_volume_is_warned_of_before_it_runs() {
-    let (dir, commands) = (tempfile::tempdir().unwrap(), Commands::default());
-    let (_client, _, grant) = begin(service(dir.path(), PRIVILEGED, &commands)).await;
-    assert_eq!(*commands.lock(), ["Event", PRIVILEGED], "{grant:?}");
+async fn pause_is_granted_and_ended_within_a_session() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut client, _, _) = begin(service(dir.path(), "dump", &Commands::default())).await;
+    let mut answers = Vec::new();
+    for progress in [
+        Progress::Pause,
+        Progress::Resume,
+        Progress::Done(Ok(LastBackup::default())),
+    ] {
+        client.write_all(&protocol::encode(&progress).unwrap()).await.unwrap();
+        answers.push(receive::<Result<Answer, String>>(&mut client).await.unwrap().unwrap());
+    }
+    assert!(matches!(
+        answers[..],
+        [
+            Answer::Paused(_),
+            Answer::Resumed(engenho_restic::Pause::Held),
+            Answer::Done(_)
+        ]
+    ));
+}
+
+#[tokio::test]
+async fn required_pre_hook_on_another_node_prevents_the_backup() {
+    let dir = tempfile::tempdir().unwrap();
+    let commands = Commands::default();
+    let shared = json!({"engenho.io/local-path-shared": "true"});
+    let (_client, _, grant) = begin(service_with(dir.path(), "dump", &commands, &shared)).await;
+    let refusal = grant.unwrap_err();
+    assert!(refusal.contains("cannot run, because its node n2"), "{refusal}");
+    assert!(commands.lock().is_empty());
 }

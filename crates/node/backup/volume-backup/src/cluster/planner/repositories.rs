@@ -164,11 +164,11 @@ fn finish_check(view: &View, repository: &mut Repository, node: String, outcome:
     let reference = repository.reference();
     let status = &mut repository.status.own;
     status.attempted_at = Some(time(view.now_ms));
+    if status.id.is_empty() {
+        status.id = outcome.repository_id;
+    }
     status.error = match outcome.findings {
         Some(findings) => {
-            if status.id.is_empty() {
-                status.id = outcome.repository_id;
-            }
             if let Some(damage) = &findings.damage {
                 plan.warn(reference, "BackupDamaged", damage.clone());
             }
