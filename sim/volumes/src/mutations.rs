@@ -192,6 +192,11 @@ const MUTATIONS: &[(&str, Invariant, &str)] = &[
         Reads,
         "a device continues although its unflushed writes are lost",
     ),
+    (
+        "no-salvage",
+        Scrub,
+        "a region that is damaged on every copy is given up",
+    ),
     ("scrub-no-repair", Scrub, "a scrub ignores a wrong copy"),
     ("skip-flush", Durability, "a replica answers a flush without syncing"),
     (

@@ -44,6 +44,7 @@ impl World {
             16 => self.failed_sync_drill()?,
             17..19 if self.rng.bool() => self.survivor_drill()?,
             17..19 => self.lone_reboot_drill()?,
+            19 if self.rng.bool() => self.salvage_drill()?,
             // It may leave damage behind that cannot be repaired.
             _ => return self.scrub_drill(),
         }
@@ -389,6 +390,31 @@ impl World {
         disk.image().marked.insert(0);
         disk.image().doubtful.insert(0);
         disk.image().cached[0] ^= 1 << 30;
+        self.verify()
+    }
+
+    /// Every copy has a bad block in one region, but no block is bad on all. A write may meet the repair.
+    fn salvage_drill(&mut self) -> Checked {
+        self.submit(self.primary(), Kind::Write, 0..8);
+        self.verify()?;
+        let copies = self.good_copies();
+        if copies.len() == 1 {
+            return Ok(());
+        }
+        for (index, node) in copies.iter().enumerate() {
+            self.nodes[*node].disk.image().corrupt.insert(index % 2);
+        }
+        self.control.edit().wish.scrub = self.now_ms;
+        let delay_ms = self.rng.u64(0..1_000);
+        self.pause(delay_ms)?;
+        if self.rng.bool() {
+            self.submit(self.primary(), Kind::Write, 0..1);
+        }
+        self.settle()?;
+        for node in copies {
+            let is_repaired = self.nodes[node].disk.image().corrupt.is_empty();
+            ensure!(is_repaired, Scrub, "{} is still damaged after the scrub", NAMES[node]);
+        }
         self.verify()
     }
 

@@ -81,6 +81,7 @@ impl World {
         }
         let tuning = Tuning {
             region_bytes: REGION_BYTES,
+            block_bytes: crate::disk::BLOCK_BYTES,
             absent_ms: rng.u64(300..1_500),
             silent_ms: 2_000,
             ping_ms: 1_000,

@@ -1,5 +1,7 @@
 //! The replicas of volumes of the provisioner `engenho.io/volume`, and an operator's requests about them.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde::{Deserialize, Serialize};
 
 /// The state of one volume.
@@ -34,12 +36,21 @@ pub struct VolumeRow {
     pub scrub_ms: Option<u64>,
     /// Regions for which that scrub found no good copy.
     pub unrepaired_regions: u64,
+    /// Regions of snapshots that the last scrub repaired, by node.
+    pub repaired_snapshot_regions: BTreeMap<String, u64>,
+    /// IDs of the snapshots in which the last scrub left a bad block.
+    pub damaged_snapshots: BTreeSet<String>,
 }
 
 impl VolumeRow {
     /// Returns the claim, or else the volume's name.
     pub fn title(&self) -> &str {
         self.claim.as_deref().unwrap_or(&self.name)
+    }
+
+    /// Returns whether this is data that its claim no longer has, because that was deleted or reverted.
+    pub fn is_former(&self) -> bool {
+        self.is_deleted() || self.state == "Kept"
     }
 
     /// Returns whether at most snapshots will remain.

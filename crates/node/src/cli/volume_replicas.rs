@@ -15,7 +15,7 @@ pub enum ReplicaCommand {
         #[command(flatten)]
         output: OutputFlag,
     },
-    /// Verify all copies of a volume, and repair damage from a good copy
+    /// Verify all copies of a volume and its snapshots, and repair damage from a good copy
     #[command(after_help = "Examples:\n  engenho volume scrub shop/data")]
     Scrub {
         /// Claim as NAMESPACE/NAME, or name of the volume

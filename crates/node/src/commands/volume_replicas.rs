@@ -23,15 +23,14 @@ pub async fn run(command: ReplicaCommand, target: &Target) -> Result<(), Command
             output,
         } => {
             let row = find(&rows, &name)?;
-            (output, details(row), vec![row.clone()])
+            (output, details(row, &rows), vec![row.clone()])
         }
         ReplicaCommand::Scrub { volume, output } => {
             let row = find(&rows, &volume)?;
             let volume = row.name.clone();
             let words = format!(
-                "requested a scrub; `engenho volume status {}` shows its result{}",
-                clean(&volume),
-                unchecked_snapshots(row)
+                "requested a scrub; `engenho volume status {}` shows its result",
+                clean(&volume)
             );
             (
                 output,
@@ -208,15 +207,32 @@ fn completeness(copy: &CopyRow) -> &'static str {
     }
 }
 
-/// Returns the clause that limits a scrub's result to the live data, or nothing if the volume has no snapshots.
-fn unchecked_snapshots(row: &VolumeRow) -> String {
-    match row.snapshots {
-        0 => String::new(),
-        count => format!("; {} not checked", plural(count, "snapshot")),
+/// Returns the result of the last scrub. After a revert, the claim's snapshots belong to its former volumes.
+fn scrub_result(row: &VolumeRow, rows: &[VolumeRow]) -> String {
+    let has_its_snapshots = |other: &&VolumeRow| {
+        !row.is_former() && row.claim.is_some() && other.claim == row.claim && other.is_former() && other.snapshots > 0
+    };
+    let all = Vec::from_iter(rows.iter().filter(has_its_snapshots).chain([row]));
+    if all.iter().any(|one| one.scrubbing) {
+        return "in progress".to_owned();
     }
+    let Some(at) = row.scrub_ms else {
+        return "never".to_owned();
+    };
+    let regions = plural(row.unrepaired_regions as usize, "region");
+    let mut result = format!("{}, {regions} left damaged", rfc3339(at));
+    let repaired: u64 = all.iter().flat_map(|one| one.repaired_snapshot_regions.values()).sum();
+    if repaired > 0 {
+        result += &format!("; {} of snapshots repaired", plural(repaired as usize, "region"));
+    }
+    let damaged: usize = all.iter().map(|one| one.damaged_snapshots.len()).sum();
+    if damaged > 0 {
+        result += &format!("; {} left damaged", plural(damaged, "snapshot"));
+    }
+    result
 }
 
-fn details(row: &VolumeRow) -> String {
+fn details(row: &VolumeRow, rows: &[VolumeRow]) -> String {
     let word = |holds| if holds { "yes" } else { "no" }.to_owned();
     let cells = |copy: &CopyRow| {
         vec![
@@ -228,16 +244,7 @@ fn details(row: &VolumeRow) -> String {
             copy.repaired_regions.to_string(),
         ]
     };
-    let scrub = match row.scrub_ms {
-        _ if row.scrubbing => "in progress".to_owned(),
-        Some(at) => format!(
-            "{}, {} left damaged{}",
-            rfc3339(at),
-            plural(row.unrepaired_regions as usize, "region"),
-            unchecked_snapshots(row)
-        ),
-        None => "never".to_owned(),
-    };
+    let scrub = scrub_result(row, rows);
     let state = format!("{}: {}", row.state, row.message);
     format!(
         "Volume  {}\nClaim   {}\nState   {}\nScrub   {scrub}\n\n{}",
@@ -292,19 +299,24 @@ mod tests {
             ..VolumeRow::default()
         };
         assert!(recovery_question(&row, "a").ends_with("good. The copy on b does not report, and may be newer."));
-        assert_eq!(details(&row).matches("7 or more").count(), 1);
+        assert_eq!(details(&row, &[]).matches("7 or more").count(), 1);
     }
 
     #[test]
-    fn scrub_result_counts_the_snapshots_that_it_skips() {
-        for (snapshots, end) in [(0, "left damaged\n"), (2, "left damaged; 2 snapshots not checked\n")] {
-            let row = VolumeRow {
-                snapshots,
-                scrub_ms: Some(1),
-                ..VolumeRow::default()
-            };
-            assert!(details(&row).contains(end), "{}", details(&row));
-        }
+    fn scrub_result_includes_the_snapshots_from_before_a_revert() {
+        let row = |state: &str| VolumeRow {
+            state: state.into(),
+            claim: Some("shop/db".into()),
+            snapshots: 1,
+            scrub_ms: Some(1),
+            ..VolumeRow::default()
+        };
+        let mut rows = [row("Healthy"), row("Kept")];
+        assert!(scrub_result(&rows[0], &rows).ends_with(", 0 regions left damaged"));
+        rows[1].damaged_snapshots.insert("s".into());
+        assert!(scrub_result(&rows[0], &rows).ends_with("; 1 snapshot left damaged"));
+        rows[1].scrubbing = true;
+        assert_eq!(scrub_result(&rows[0], &rows), "in progress");
     }
 
     #[test]

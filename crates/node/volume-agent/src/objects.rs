@@ -40,6 +40,7 @@ fn options_of(volume: &Volume) -> VolumeOptions {
     options.allows_layers = volume.allows_layers();
     // An earlier release would take the device of a backup for a volume's.
     options.has_file_system = volume.allows_layers() && volume.spec.fs_type.is_some();
+    options.is_kept = volume.is_kept();
     options
 }
 

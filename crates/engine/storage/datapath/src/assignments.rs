@@ -163,6 +163,8 @@ mod tests {
     fn options_keep_their_encoding() {
         let fixture = r#"{"version":1,"record":{},"options":{"allowsLayers":true,"hasFileSystem":true}}"#;
         FORMAT.assert_fixture::<Stored<serde_json::Value>>(fixture);
+        let kept = r#"{"version":1,"record":{},"options":{"allowsLayers":true,"hasFileSystem":true,"isKept":true}}"#;
+        FORMAT.assert_fixture::<Stored<serde_json::Value>>(kept);
     }
 
     #[test]

@@ -68,6 +68,9 @@ pub struct VolumeOptions {
     pub allows_layers: bool,
     /// Whether the volume has a file system, so that a [view](crate::Client::take_view) can be a block device.
     pub has_file_system: bool,
+    /// Whether only a deleted claim keeps the volume, so that it needs no thread or open file while it has no work.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_kept: bool,
 }
 
 /// The identity of a running helper.

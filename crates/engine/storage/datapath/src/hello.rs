@@ -1,8 +1,11 @@
-//! The first exchange on a link: the primary names the volume, and the replica's node admits it or gives a reason.
+//! The first exchange on a link: the dialler names the volume, and the other node admits it or gives a reason.
 
 use bytes::Bytes;
 use engenho_peer_link::Link;
 
+/// Follows the volume's name on a link for the repair of a snapshot. No volume can have such a name, so an earlier
+/// release refuses the link.
+pub(crate) const REPAIR_SUFFIX: &str = "/repair";
 const ADMITTED: &[u8] = b"ok";
 const REASON_BYTES_MAX: usize = 200;
 
@@ -38,7 +41,7 @@ pub(crate) fn admit(link: &Link) {
 
 /// Refuses the link, without revealing whether the volume is here.
 pub(crate) fn refuse(mut link: Link) {
-    let reason = Bytes::from_static(b"its record does not name this node as the primary");
+    let reason = Bytes::from_static(b"its record does not name this node as the primary, or as a snapshot's holder");
     if link.sender.send(reason, Bytes::new()).is_ok() {
         // Closing the link first would drop the reason.
         let _ = link.receiver.recv();

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use engenho_blockdev::{Frontend, FuseLoop, Keeper};
@@ -13,6 +14,8 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::assignments::Assignments;
 use crate::control::Config;
+use crate::registry::Registry;
+use crate::volume::Volume;
 
 pub(crate) struct Host {
     pub config: Config,
@@ -25,6 +28,8 @@ pub(crate) struct Host {
     pub revision: Revision,
     /// The number of volumes that share the node's rate for resyncs and scrubs.
     pub copying: AtomicU64,
+    /// Set once the stored volumes have started.
+    pub registry: OnceLock<Weak<Registry>>,
 }
 
 impl Host {
@@ -47,8 +52,14 @@ impl Host {
                 changed: Condvar::new(),
             },
             copying: AtomicU64::new(0),
+            registry: OnceLock::new(),
             config,
         })
+    }
+
+    /// Returns a volume of this node, such as the source of a clone.
+    pub fn volume(&self, name: &str) -> Option<Arc<Volume>> {
+        self.registry.get()?.upgrade()?.get(name).ok()
     }
 }
 

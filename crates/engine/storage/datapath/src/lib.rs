@@ -11,7 +11,10 @@
 //! | Timer | One for a volume | Drives the primary's timeouts, resyncs and scrubs |
 //! | Link | Two at each end, for a volume's remote replica | Read and write the connection |
 //! | Lease | One, and two at each end for a peer | Renew and grant leases, and stop the pods of an expired one |
+//! | Scrub | One for a running scrub of a volume's snapshots | Verifies them, and repairs them from other nodes |
 //! | Control | One for a request | Answers the member |
+//!
+//! A volume that only a deleted claim or snapshots keep has no thread while it has no work.
 
 mod assignments;
 mod client;

@@ -96,6 +96,7 @@ fn serve(keeper: Keeper, run_dir: &Path, listener: &UnixListener) -> io::Result<
     let host = Arc::new(Host::new(config, keeper.clone(), run_dir)?);
     let _only_process = lock(&host.config.state).map_err(about(&host.config.state))?;
     let registry = Arc::new(Registry::resume(host.clone())?);
+    host.registry.get_or_init(|| Arc::downgrade(&registry));
     let server = Arc::new(Server {
         peers: Mutex::new(listen(&host, &registry)),
         asked_at: Mutex::new(Instant::now()),
@@ -132,13 +133,23 @@ fn lock(state: &Path) -> io::Result<File> {
 fn listen(host: &Host, registry: &Arc<Registry>) -> Result<Listener, engenho_peer_link::Error> {
     let bind = |address| {
         let (known, served) = (registry.clone(), registry.clone());
-        let is_known = move |key: &PublicKey| known.all().iter().any(|volume| volume.admits(key));
-        let serve = move |mut link: Link| match hello::requested(&mut link).as_deref() {
-            Some(leases::HELLO) => leases::serve(link, &served),
-            name => match name.map(|name| served.get(name)) {
-                Some(Ok(volume)) => volume.serve_link(link),
-                _ => hello::refuse(link),
-            },
+        let is_known = move |key: &PublicKey| {
+            let volumes = known.all();
+            volumes
+                .iter()
+                .any(|volume| volume.admits(key) || volume.admits_repair(key))
+        };
+        let serve = move |mut link: Link| {
+            let requested = hello::requested(&mut link).unwrap_or_default();
+            if requested == leases::HELLO {
+                return leases::serve(link, &served);
+            }
+            let repaired = requested.strip_suffix(hello::REPAIR_SUFFIX);
+            match served.get(repaired.unwrap_or(&requested)) {
+                Ok(volume) if repaired.is_some() => volume.serve_repair(link),
+                Ok(volume) => volume.serve_link(link),
+                Err(_) => hello::refuse(link),
+            }
         };
         Listener::bind(address, &host.identity, &host.links, is_known, serve)
     };
@@ -176,6 +187,12 @@ impl Server {
             {
                 *self.peers.lock() = Ok(listener);
                 self.host.revision.advance();
+            }
+            for volume in self.registry.all() {
+                if self.host.store.is_disturbed(&volume.name) {
+                    // After a failure, it is still disturbed.
+                    let _ = volume.keep_running();
+                }
             }
             if self.asked_at.lock().elapsed() >= UNUSED_MAX {
                 self.registry.if_unused(|| self.exit());

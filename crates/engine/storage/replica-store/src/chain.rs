@@ -405,7 +405,7 @@ impl Chain {
             if extents_of(range, layer.entry.size_bytes).any(|extent| layer.extents.contains(extent)) {
                 let image = layer.image(&self.layers_directory(), Access::Write)?;
                 image.mend(range, data)?;
-                image.data.sync()?;
+                image.sync()?;
             }
         }
         Ok(())
@@ -451,21 +451,54 @@ impl Chain {
         Ok(regions)
     }
 
-    /// Reads extents of a layer's content without verifying them. Those beyond its size are left out.
-    pub fn read(&self, index: usize, extents: impl Iterator<Item = u64>) -> Result<Vec<Blocks>> {
+    /// Returns the extents in which a layer may differ from the next newer snapshot, or `None` if there is none.
+    pub fn own_extents(&self, index: usize) -> Option<Regions> {
+        let is_snapshot = |layer: &Layer| matches!(layer.entry.role, Role::Snapshot { .. });
+        let between = self.layers[index + 1..].iter().position(is_snapshot)?;
+        let mut extents = Regions::default();
+        self.layers[index..=index + between]
+            .iter()
+            .for_each(|layer| extents.merge(&layer.extents));
+        Some(extents)
+    }
+
+    /// Calls `visit` for extents of a layer's content, with the image that has each. Those beyond its size are left out.
+    pub fn visit(
+        &self,
+        index: usize,
+        extents: impl Iterator<Item = u64>,
+        access: Access,
+        mut visit: impl FnMut(&Image, Range<u64>) -> Result<()>,
+    ) -> Result<()> {
         self.base.data.check_in_place()?;
-        let (layers, size_bytes) = (self.layers_directory(), self.size_bytes(index));
-        let (mut images, mut found) = (BTreeMap::new(), Vec::new());
+        let layers = self.layers_directory();
+        let size_bytes = self.size_bytes(index);
+        let mut writable = None;
+        if access != Access::Read {
+            let base = writable.insert(Image::open_whole(&self.directory, self.base.size_bytes, access)?);
+            base.stale = self.base.stale.clone();
+        }
+        let mut images = BTreeMap::new();
         for extent in extents.filter(|extent| extent * EXTENT_BYTES < size_bytes) {
             let image = match self.layers[index..].iter().find(|layer| layer.extents.contains(extent)) {
-                None => &self.base,
+                None => writable.as_ref().unwrap_or(&self.base),
                 Some(layer) => match images.entry(layer.entry.number) {
                     Occupied(entry) => &*entry.into_mut(),
-                    Vacant(entry) => &*entry.insert(layer.image(&layers, Access::Read)?),
+                    Vacant(entry) => &*entry.insert(layer.image(&layers, access)?),
                 },
             };
-            found.push(image.load(bytes_of(extent, size_bytes))?);
+            visit(image, bytes_of(extent, size_bytes))?;
         }
+        Ok(())
+    }
+
+    /// Reads extents of a layer's content with their checksums, so that a corrupt block stays known to be corrupt.
+    pub fn read(&self, index: usize, extents: impl Iterator<Item = u64>) -> Result<Vec<Blocks>> {
+        let mut found = Vec::new();
+        self.visit(index, extents, Access::Read, |image, range| {
+            found.push(image.load(range)?);
+            Ok(())
+        })?;
         Ok(found)
     }
 }

@@ -1,21 +1,18 @@
 //! The chains of one volume: that of its replica, and those that outlived an earlier replica.
 //!
-//! A clone reads them on its own thread. It holds the lock for each read, and the volume holds it while it preserves
-//! extents, so an extent that the clone reads from the image cannot change meanwhile.
+//! A clone or a scrub reads them on its own thread. It holds the lock for each read or repair, and the volume holds it
+//! while it preserves extents, so an extent that a snapshot shares with the image cannot change meanwhile.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use engenho_replication::{REGION_BYTES, Regions, SnapshotReport};
+use engenho_replication::SnapshotReport;
 
+use crate::budget::namespace_of;
 use crate::budget::plan::{Holding, Need, next_to_yield};
-use crate::budget::{Lifetime, admit, namespace_of};
 use crate::chain::{Chain, Loss};
-use crate::data_file::Access;
 use crate::error::{Context, Error, Result};
-use crate::extent::{EXTENT_BYTES, extents_of};
-use crate::image::Image;
 use crate::layout::{self, LAYERS, REPLICA, RETIRED, SNAPSHOTS};
 
 #[derive(Debug)]
@@ -32,12 +29,62 @@ pub(crate) struct SharedChains(Arc<Mutex<Chains>>);
 
 /// The chains that are in use, by the directory of their volume.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Registry(Arc<Mutex<BTreeMap<PathBuf, Weak<Mutex<Chains>>>>>);
+pub(crate) struct Registry {
+    open: Arc<Mutex<BTreeMap<PathBuf, Weak<Mutex<Chains>>>>>,
+    suspended: Arc<Mutex<BTreeMap<PathBuf, Suspended>>>,
+}
+
+/// The snapshots of a volume that has closed its files, and that must still give way on a full disk.
+#[derive(Debug, Clone)]
+enum Suspended {
+    /// The space that each chain can give up, by its directory.
+    Closed(Vec<(PathBuf, u64)>),
+    /// The chains were opened to give up a snapshot. They stay open until the volume has noted the loss.
+    Disturbed { _chains: SharedChains },
+}
 
 impl Registry {
+    fn suspended(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Suspended>> {
+        self.suspended.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Remembers what the chains of a volume can give up, before the volume closes them.
+    pub fn suspend(&self, directory: &Path, chains: &SharedChains) {
+        let yieldable = |chain: &mut Chain| (chain.directory.clone(), chain.yieldable_bytes());
+        let mut held = Vec::from_iter(chains.lock().all().map(yieldable));
+        held.retain(|(_, bytes)| *bytes > 0);
+        if !held.is_empty() {
+            self.suspended().insert(directory.into(), Suspended::Closed(held));
+        }
+    }
+
+    /// Ends [`Self::suspend`], and returns the chains.
+    pub fn resume(&self, directory: &Path) -> SharedChains {
+        let chains = self.of(directory);
+        self.suspended().remove(directory);
+        chains
+    }
+
+    pub fn is_disturbed(&self, directory: &Path) -> bool {
+        matches!(self.suspended().get(directory), Some(Suspended::Disturbed { .. }))
+    }
+
+    /// Returns the open chains of a volume that is about to lose a snapshot.
+    fn disturb(&self, directory: &Path) -> Result<SharedChains> {
+        let chains = self.of(directory);
+        let was_suspended = self.suspended().get_mut(directory).map(|suspended| {
+            let _chains = chains.clone();
+            *suspended = Suspended::Disturbed { _chains };
+        });
+        if was_suspended.is_some() {
+            chains.lock().discover()?;
+        }
+        Ok(chains)
+    }
+
     /// Does no I/O.
     pub fn of(&self, directory: &Path) -> SharedChains {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|_, chains| chains.strong_count() > 0);
         let chains = all.get(directory).and_then(Weak::upgrade).unwrap_or_else(|| {
             Arc::new(Mutex::new(Chains {
@@ -64,8 +111,18 @@ impl Registry {
 
     /// Gives up one snapshot, and returns its space.
     fn yield_snapshot(&self, need: &Need, needed_bytes: u64) -> Option<u64> {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut all = self.open.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let (mut holdings, mut places) = (Vec::new(), Vec::new());
+        let suspended = self.suspended().clone();
+        for (volume, suspended) in suspended {
+            let Suspended::Closed(held) = suspended else { continue };
+            all.remove(&volume);
+            for (directory, bytes) in held {
+                let namespace = namespace_of(&volume);
+                holdings.push(Holding { namespace, bytes });
+                places.push((volume.clone(), directory));
+            }
+        }
         for (volume, chains) in &all {
             let Some(chains) = chains.upgrade().map(SharedChains) else {
                 continue;
@@ -75,11 +132,12 @@ impl Registry {
                 if bytes > 0 {
                     let namespace = namespace_of(volume);
                     holdings.push(Holding { namespace, bytes });
-                    places.push((chains.clone(), chain.directory.clone()));
+                    places.push((volume.clone(), chain.directory.clone()));
                 }
             }
         }
-        let (chains, directory) = &places[next_to_yield(&holdings, need, needed_bytes)?];
+        let (volume, directory) = &places[next_to_yield(&holdings, need, needed_bytes)?];
+        let chains = self.disturb(volume).ok()?;
         let mut chains = chains.lock();
         let chain = chains.all().find(|chain| chain.directory == *directory);
         chain.map_or(Some(0), |chain| chain.yield_oldest().ok())
@@ -181,42 +239,10 @@ impl SharedChains {
     }
 
     /// Runs an operation on a snapshot, which may have been deleted or given up since the last one.
-    fn with_snapshot<T>(&self, id: &str, operation: impl FnOnce(&Chain, usize) -> Result<T>) -> Result<T> {
+    pub fn with_snapshot<T>(&self, id: &str, operation: impl FnOnce(&Chain, usize) -> Result<T>) -> Result<T> {
         let mut chains = self.lock();
         let missing = Error::NotFound(chains.directory.join(SNAPSHOTS).join(id));
         let (chain, index) = chains.find(id).ok_or(missing)?;
         operation(chain, index)
-    }
-
-    /// Copies a snapshot of at most `size_bytes_max` into a new image in `directory`.
-    pub fn copy(&self, id: &str, directory: &Path, size_bytes_max: u64) -> Result<Image> {
-        self.lock().discover()?;
-        let size_bytes = self.with_snapshot(id, |chain, index| Ok(chain.size_bytes(index)))?;
-        if size_bytes > size_bytes_max {
-            return Err(Error::Size(size_bytes_max));
-        }
-        let mut image = Image::open(directory, size_bytes, Access::Create)?;
-        let regions = self.with_snapshot(id, |chain, index| {
-            let base = &chain.base;
-            if base.data.length()? != size_bytes
-                || !image.data.reflink(&base.data)?
-                || !image.sums.reflink(&base.sums)?
-            {
-                return chain.allocated(index);
-            }
-            let mut regions: Regions = base.stale.clone();
-            let changed = chain.changed_since(index);
-            regions.extend(changed.iter().map(|extent| extent * EXTENT_BYTES / REGION_BYTES));
-            Ok(regions)
-        })?;
-        image.extend(size_bytes)?;
-        for region in regions.iter() {
-            admit(&image.data, REGION_BYTES, Lifetime::Temporary)?;
-            let extents = extents_of(&image.region(region), size_bytes);
-            for blocks in self.with_snapshot(id, |chain, index| chain.read(index, extents))? {
-                image.store(&blocks)?;
-            }
-        }
-        Ok(image)
     }
 }

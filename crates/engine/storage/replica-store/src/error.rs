@@ -15,6 +15,17 @@ pub enum Error {
     Full,
     #[error("the block at byte {offset} of {path} does not match its checksum; check the host's disk")]
     Corrupt { path: PathBuf, offset: u64 },
+    #[error(
+        "the block at byte {offset} of snapshot {snapshot} is damaged, and no node has a good copy; use another \
+         snapshot, or restore a backup"
+    )]
+    NoGoodCopy { snapshot: String, offset: u64 },
+    #[error("the block at byte {offset} of snapshot {snapshot} is damaged, and its repair is waiting: {reason}")]
+    Unrepaired {
+        snapshot: String,
+        offset: u64,
+        reason: String,
+    },
     #[error("{path} is damaged: {reason}")]
     Damaged { path: PathBuf, reason: &'static str },
     #[error("{path} has the format version {version}, which this release cannot read; upgrade engenho")]
@@ -68,7 +79,7 @@ impl From<Error> for DiskError {
         match error {
             Error::Full => Self::Full,
             Error::Corrupt { .. } => Self::Corrupt,
-            Error::Damaged { .. } => Self::Damaged(error.to_string()),
+            Error::Damaged { .. } | Error::NoGoodCopy { .. } => Self::Damaged(error.to_string()),
             other => Self::Io(other.to_string()),
         }
     }

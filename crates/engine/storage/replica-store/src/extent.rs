@@ -9,6 +9,9 @@ use crate::image::{BLOCK_BYTES, Image, SUM_BYTES, checksum, checksums, regions_o
 /// It is part of the stored format, and divides a region.
 pub(crate) const EXTENT_BYTES: u64 = 64 << 10;
 
+/// The checksum that marks a block of zeros as the stand-in for an unreadable one.
+const UNREADABLE: [u8; SUM_BYTES as usize] = [0xff; SUM_BYTES as usize];
+
 /// Returns the extents that a range of bytes touches below `size_bytes`.
 pub(crate) fn extents_of(range: &Range<u64>, size_bytes: u64) -> Range<u64> {
     let end = range.end.min(size_bytes);
@@ -30,6 +33,18 @@ pub(crate) struct Blocks {
     pub range: Range<u64>,
     pub data: Vec<u8>,
     pub sums: Vec<u8>,
+}
+
+impl Blocks {
+    /// Returns the offsets of the blocks that do not match their checksums.
+    pub fn damaged(&self) -> impl Iterator<Item = u64> {
+        let blocks = self.data.chunks(BLOCK_BYTES as usize);
+        let offsets = self.range.clone().step_by(BLOCK_BYTES as usize);
+        offsets
+            .zip(blocks.zip(self.sums.chunks(SUM_BYTES as usize)))
+            .filter(|(_, (block, sum))| checksum(block) != **sum)
+            .map(|(offset, _)| offset)
+    }
 }
 
 /// The result of [`Image::mend`].
@@ -72,13 +87,38 @@ impl Image {
                     sums.extend(block.sums);
                 }
                 Err(error) if error.is_medium_error() => {
+                    // With its stored checksum, a later repair can tell that it has the block's content.
+                    let stored = self.sums.read(sums_of(&(offset..offset + BLOCK_BYTES))).ok();
+                    let is_exact = !regions_of(&range).any(|region| self.stale.contains(region));
                     data.extend(ZEROS);
-                    sums.extend([0xff; SUM_BYTES as usize]);
+                    sums.extend(stored.filter(|_| is_exact).unwrap_or_else(|| UNREADABLE.into()));
                 }
                 Err(error) => return Err(error),
             }
         }
         Ok(Blocks { range, data, sums })
+    }
+
+    /// [`Self::salvage`] in which a block of a stale region is corrupt unless it matches its stored checksum.
+    pub fn salvage_with_stored_sums(&self, range: Range<u64>) -> Result<Blocks> {
+        let mut blocks = self.salvage(range.clone())?;
+        if regions_of(&range).any(|region| self.stale.contains(region)) {
+            let stored = self.sums.read(sums_of(&range))?;
+            let pairs = blocks.sums.chunks_mut(SUM_BYTES as usize);
+            for (sum, stored) in pairs.zip(stored.chunks(SUM_BYTES as usize)) {
+                if *sum != UNREADABLE {
+                    sum.copy_from_slice(stored);
+                }
+            }
+        }
+        Ok(blocks)
+    }
+
+    /// Overwrites one block and its checksum.
+    pub fn put_block(&self, offset: u64, block: &[u8]) -> Result<()> {
+        self.data.write(offset, block)?;
+        self.sums
+            .write(sums_of(&(offset..offset + BLOCK_BYTES)).start, &checksum(block))
     }
 
     /// Writes blocks with their checksums, and with holes for zeros.
@@ -98,7 +138,8 @@ impl Image {
         Ok(bytes)
     }
 
-    /// Repairs the unreadable blocks for which `data` has the content that their checksums describe.
+    /// Repairs the unreadable blocks for which `data` has the content that their checksums describe, and the
+    /// checksums of those that have that content.
     pub fn mend(&self, range: &Range<u64>, data: &[u8]) -> Result<Mended> {
         let part_of = |part: &Range<u64>| &data[(part.start - range.start) as usize..(part.end - range.start) as usize];
         let mut mended = Mended::default();
@@ -110,8 +151,13 @@ impl Image {
                 for block in part.start.div_ceil(BLOCK_BYTES)..part.end / BLOCK_BYTES {
                     let block = block * BLOCK_BYTES..(block + 1) * BLOCK_BYTES;
                     let is_original = |sum: Vec<u8>| sum == checksum(part_of(&block));
-                    if self.read(block.clone()).is_err() && self.sums.read(sums_of(&block)).is_ok_and(is_original) {
-                        self.data.write(block.start, part_of(&block))?;
+                    // Lost data reads as zeros, so zeros do not show that only the checksum is wrong.
+                    let is_same = |found: Vec<u8>| found == part_of(&block) && !is_zero(&found);
+                    if self.read(block.clone()).is_err()
+                        && (self.sums.read(sums_of(&block)).is_ok_and(is_original)
+                            || self.data.read(block.clone()).is_ok_and(is_same))
+                    {
+                        self.put_block(block.start, part_of(&block))?;
                     }
                 }
                 mended.was_damaged = true;

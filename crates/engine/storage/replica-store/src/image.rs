@@ -13,7 +13,7 @@ use crate::error::{Error, Result};
 use crate::layout::{CHECKSUMS, IMAGE};
 use crate::writeback::Writeback;
 
-pub(crate) const BLOCK_BYTES: u64 = 4096;
+pub(crate) const BLOCK_BYTES: u64 = engenho_replication::BLOCK_BYTES;
 pub(crate) const SUM_BYTES: u64 = 4;
 const CRC_OF_ZEROS: u32 = 0x98f9_4189;
 
@@ -207,6 +207,14 @@ impl Image {
         Ok(Bytes::from(data).slice((range.start - blocks.start) as usize..(range.end - blocks.start) as usize))
     }
 
+    /// Drops a range from the page cache, so that the next read of it reaches the medium.
+    pub fn evict(&self, range: &Range<u64>) {
+        // Only whole folios are evicted, and one can be larger than a region.
+        const FOLIO_BYTES_MAX: u64 = 2 << 20;
+        self.data
+            .evict(range.start / FOLIO_BYTES_MAX * FOLIO_BYTES_MAX..range.end.next_multiple_of(FOLIO_BYTES_MAX));
+    }
+
     /// Returns true if a stale region does not match its checksums.
     pub fn is_doubtful(&self, region: u64) -> Result<bool> {
         let blocks = self.region(region);
@@ -327,14 +335,6 @@ impl Image {
 
     /// Copies a region with its stored checksums, so that the copy of a corrupt block is known to be corrupt.
     pub fn copy_region(&mut self, source: &Self, region: u64) -> Result<()> {
-        let blocks = self.region(region);
-        let data = source.data.read(blocks.clone())?;
-        let sums = if source.stale.contains(region) {
-            checksums(&data)
-        } else {
-            source.sums.read(sums_of(&blocks))?
-        };
-        self.write_runs(blocks.start, &data)?;
-        self.sums.write(sums_of(&blocks).start, &sums)
+        self.store(&source.salvage(self.region(region))?)
     }
 }

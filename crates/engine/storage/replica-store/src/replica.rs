@@ -182,12 +182,8 @@ impl Replica {
 
     /// Reads past the page cache. An unreadable sector counts as corrupt, because overwriting it repairs it.
     pub fn read_from_medium(&self, range: Range<u64>) -> Result<Bytes> {
-        // Only whole folios are evicted, and one can be larger than a region.
-        const FOLIO_BYTES_MAX: u64 = 2 << 20;
         self.image.data.check_in_place()?;
-        self.image
-            .data
-            .evict(range.start / FOLIO_BYTES_MAX * FOLIO_BYTES_MAX..range.end.next_multiple_of(FOLIO_BYTES_MAX));
+        self.image.evict(&range);
         let read = self.image.read(range.clone());
         self.image.data.evict(range.clone());
         match read {

@@ -16,6 +16,7 @@ use crate::image::{Image, check_size};
 use crate::label::Label;
 use crate::layout::{self, IMAGE, IMPORTS, Lock, REPLICA, RESTORE, SNAPSHOTS, Staging};
 use crate::metadata::Metadata;
+use crate::reader::SnapshotReader;
 use crate::replica::Failure;
 use crate::snapshot;
 use crate::space::{Headroom, Space};
@@ -88,6 +89,22 @@ impl Store {
         VolumeDisk::open(&self.root, volume, self.chains.clone())
     }
 
+    /// Opens a finished snapshot, whether or not its volume is open.
+    pub fn snapshot(&self, volume: &str, id: &str) -> Result<SnapshotReader> {
+        let directory = layout::child(&self.root, volume)?;
+        SnapshotReader::open(&directory, self.chains.of(&directory), volume, id)
+    }
+
+    /// Returns whether a [suspended](VolumeDisk::suspend) volume has had to give up a snapshot. Open it to learn which.
+    pub fn is_disturbed(&self, volume: &str) -> bool {
+        self.chains.is_disturbed(&self.root.join(volume))
+    }
+
+    /// Forgets that a volume is suspended, so that its snapshots are left alone like those of any closed volume.
+    pub fn release(&self, volume: &str) {
+        self.chains.resume(&self.root.join(volume));
+    }
+
     /// Returns whether the image of a volume's replica exists.
     pub fn has_image(&self, volume: &str) -> Result<bool> {
         layout::exists(&layout::child(&self.root, volume)?.join(REPLICA).join(IMAGE))
@@ -113,7 +130,7 @@ impl Store {
         Account::of(&self.root, self.space()?)
     }
 
-    /// Gives up snapshots of the open volumes until they have freed `bytes` for the host. Returns false, and gives up
+    /// Gives up snapshots of the open and suspended volumes until they have freed `bytes` for the host. Returns false, and gives up
     /// none, if all of them together take less.
     pub fn reclaim(&self, bytes: u64) -> Result<bool> {
         let available_bytes = || self.headroom().map(|headroom| headroom.available_bytes);

@@ -7,6 +7,7 @@ mod full_disk;
 mod layer_crashes;
 mod layers;
 mod mark_ahead;
+mod repairs;
 mod scattered;
 mod snapshots;
 
@@ -67,20 +68,22 @@ impl Host {
             .unwrap();
     }
 
-    fn clone_of(&self, snapshot: &str, size_bytes: u64) -> VolumeDisk {
+    fn try_clone(&self, snapshot: &str, size_bytes: u64) -> Result<VolumeDisk, DiskError> {
         let mut clone = self.store.open("clone").unwrap();
         clone.remove().unwrap();
-        clone
-            .create(
-                size_bytes,
-                Some(&Seed {
-                    volume: "v".into(),
-                    snapshot: snapshot.into(),
-                }),
-                b"clone",
-            )
-            .unwrap();
-        clone
+        clone.create(size_bytes, Some(&seed(snapshot)), b"clone")?;
+        Ok(clone)
+    }
+
+    fn clone_of(&self, snapshot: &str, size_bytes: u64) -> VolumeDisk {
+        self.try_clone(snapshot, size_bytes).unwrap()
+    }
+}
+
+fn seed(snapshot: &str) -> Seed {
+    Seed {
+        volume: "v".into(),
+        snapshot: snapshot.into(),
     }
 }
 

@@ -3,21 +3,23 @@
 mod copy_on_write;
 pub(crate) mod flush;
 mod room;
+mod seed;
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use engenho_replication::{Disk, DiskError, IO_BYTES_MAX, Regions, Seed, SnapshotReport};
 
 use crate::chains::{Registry, SharedChains};
 use crate::data_file::Access;
-use crate::error::{Context, Error, Result, optional};
+use crate::error::{Error, Result, optional};
 use crate::image::{Content, Image, check_size, regions_of};
 use crate::layer::Role;
-use crate::layout::{self, CHECKSUMS, IMAGE, IMPORTS, Lock, REPLICA, SCRATCH, SNAPSHOTS, Staging};
+use crate::layout::{self, IMAGE, Lock, REPLICA, SCRATCH, SNAPSHOTS, Staging};
 use crate::metadata::Metadata;
+use crate::reader::{NoPeers, Repairer};
 use crate::replica::{Failure, Replica};
 use crate::snapshot::{self, ImageCopy};
 use crate::view::View;
@@ -31,18 +33,42 @@ struct Job {
     cut: Option<u64>,
     /// The regions of an export that are yet to be verified, because its reader ignores the checksums.
     unverified: Regions,
+    /// While an export has bad blocks, the end of its wait for their repair.
+    waits_until: Option<Instant>,
+    /// The regions with those blocks.
+    damaged: Regions,
 }
 
 impl Job {
-    fn step(&mut self, source: &Image) -> Result<bool> {
+    fn is_waiting(&self) -> bool {
+        self.unverified.is_empty() && self.waits_until.is_some_and(|until| Instant::now() < until)
+    }
+
+    /// Returns false once the copy is complete. Adds the regions in which it finds bad blocks to `damage`.
+    fn step(&mut self, source: &Image, repair_wait: Duration, damage: &mut Regions) -> Result<bool> {
         if self.copy.step(source)? {
             return Ok(true);
         }
+        let image = &self.copy.image;
         let Some(region) = self.unverified.iter().next() else {
-            return Ok(false);
+            let mut overdue = self.damaged.iter();
+            return overdue
+                .try_for_each(|region| image.read(image.region(region)).map(drop))
+                .map(|()| false);
         };
         self.unverified.remove(region);
-        self.copy.image.read(self.copy.image.region(region)).map(|_| true)
+        match image.read(image.region(region)) {
+            Ok(_) if self.damaged.contains(region) => self.damaged.remove(region),
+            Ok(_) => return Ok(true),
+            Err(Error::Corrupt { .. }) if self.damaged.contains(region) => return Ok(true),
+            Err(Error::Corrupt { .. }) => {
+                self.damaged.insert(region);
+                damage.insert(region);
+            }
+            Err(error) => return Err(error),
+        }
+        self.waits_until = (!self.damaged.is_empty()).then(|| Instant::now() + repair_wait);
+        Ok(true)
     }
 }
 
@@ -67,6 +93,10 @@ pub struct VolumeDisk {
     has_changed: bool,
     /// See [`Self::take_damage`].
     damage: Regions,
+    repair_wait: Duration,
+    repairer: Box<dyn Repairer>,
+    /// The region at which the last copy of a seed failed.
+    bad_seed_region: Option<u64>,
     snapshot_problem: Option<String>,
     lost_snapshots: Vec<(String, String)>,
     merge_problem: Option<String>,
@@ -86,7 +116,7 @@ impl VolumeDisk {
         let mut disk = Self {
             root: root.into(),
             failure: Failure::new(directory.join(REPLICA))?,
-            chains: registry.of(&directory),
+            chains: registry.resume(&directory),
             registry,
             directory,
             replica: None,
@@ -98,6 +128,9 @@ impl VolumeDisk {
             is_merge_paused: false,
             has_changed: false,
             damage: Regions::default(),
+            repair_wait: Duration::ZERO,
+            repairer: Box::new(NoPeers),
+            bad_seed_region: None,
             snapshot_problem: None,
             lost_snapshots: Vec::new(),
             merge_problem: None,
@@ -112,23 +145,20 @@ impl VolumeDisk {
     /// Returns true while [`Self::work`] should be called.
     pub fn has_work(&self) -> bool {
         self.has_news
-            || !self.jobs.is_empty()
+            || self.jobs.iter().any(|job| !job.is_waiting())
             || self.replica.as_ref().is_some_and(Replica::has_work)
             || self.has_merge_work()
     }
 
     /// Copies, merges or checksums a little. Returns true if a copy finished or failed since the last call.
     pub fn work(&mut self) -> bool {
-        match (&self.replica, self.jobs.first_mut()) {
-            (Some(replica), Some(job)) => match job.step(&replica.image) {
-                Ok(true) => {}
-                outcome => {
-                    if let Err(Error::Corrupt { offset, .. }) = outcome {
-                        self.damage.extend(regions_of(&(offset..offset + 1)));
-                    }
-                    self.end_job(0, outcome.map(drop).map_err(|error| error.to_string()));
+        match (&self.replica, self.jobs.iter().position(|job| !job.is_waiting())) {
+            (Some(replica), Some(index)) => {
+                match self.jobs[index].step(&replica.image, self.repair_wait, &mut self.damage) {
+                    Ok(true) => {}
+                    outcome => self.end_job(index, outcome.map(drop).map_err(|error| error.to_string())),
                 }
-            },
+            }
             (Some(replica), None) if replica.has_work() => {
                 // A failure leaves a region marked, which is safe.
                 let _ = self.with_replica(Replica::work);
@@ -139,6 +169,25 @@ impl VolumeDisk {
             _ => self.merge(),
         }
         std::mem::take(&mut self.has_news)
+    }
+
+    /// Sets the time for which an export waits for each repair of its [damage](Self::take_damage), before it fails.
+    pub fn wait_for_repairs(&mut self, wait: Duration) {
+        self.repair_wait = wait;
+    }
+
+    /// Returns true if closing the files loses nothing, and leaves no work undone.
+    pub fn is_idle(&self) -> bool {
+        !self.has_work()
+            && !self.is_merge_paused
+            && self.jobs.is_empty()
+            && self.exports.is_empty()
+            && self.views.is_empty()
+    }
+
+    /// Closes all files. Unlike after a drop, the snapshots still give way on a full disk.
+    pub fn suspend(self) {
+        self.registry.suspend(&self.directory, &self.chains);
     }
 
     /// Announces a read without waiting for it, so that the disk can work on several at once.
@@ -260,6 +309,8 @@ impl VolumeDisk {
                 copy: ImageCopy::start(&replica.image, directory)?,
                 cut,
                 unverified,
+                waits_until: None,
+                damaged: Regions::default(),
             })
         })?;
         self.jobs.push(job);
@@ -294,7 +345,7 @@ impl VolumeDisk {
     fn change(&mut self, offset: u64, length: u64, content: Content) -> Result<()> {
         let range = self.with_replica(|replica| replica.image.range(offset, length))?;
         self.has_changed = true;
-        if self.has_dependents() {
+        if self.has_dependents() || (matches!(content, Content::Sparse(_)) && !self.jobs.is_empty()) {
             self.with_replica(|replica| replica.check_marked(&range))?;
             let changed = match content {
                 // A resync or repair brings a whole region. Most of it is usually here already.
@@ -320,47 +371,6 @@ impl VolumeDisk {
                 written => return written,
             }
         }
-    }
-
-    /// Puts the content of a seed into a new directory. Returns the import that it shares its files with, if any.
-    fn copy_seed(&self, seed: &Seed, directory: PathBuf, size_bytes: u64) -> Result<(Image, Staging, Option<PathBuf>)> {
-        let is_import = seed.volume.is_empty() || self.root.join(&seed.volume) == self.directory;
-        let source = if is_import {
-            layout::child(&self.root.join(IMPORTS), &seed.snapshot)?
-        } else {
-            let volume = layout::child(&self.root, &seed.volume)?;
-            let full_copy = layout::child(&volume.join(SNAPSHOTS), &seed.snapshot)?;
-            if !layout::exists(&full_copy)? {
-                let staging = Staging::new(directory)?;
-                let image = self
-                    .registry
-                    .of(&volume)
-                    .copy(&seed.snapshot, staging.path(), size_bytes)?;
-                return Ok((image, staging, None));
-            }
-            full_copy
-        };
-        let (image, _) = snapshot::open(&source)?;
-        if image.size_bytes > size_bytes {
-            return Err(Error::Size(size_bytes));
-        }
-        let status = std::fs::metadata(image.sums.path()).context("stat", &source)?;
-        if is_import && status.nlink() > 1 {
-            // A replica took it over, and its process died before it could delete the import.
-            return Err(Error::NotFound(source));
-        }
-        let fits = image.data.headroom()?.admits_copy(image.data.used_bytes()?);
-        if is_import && (!fits || self.root.join(&seed.snapshot) == self.directory) {
-            let staging = Staging::new(directory.clone())?;
-            let link = |name| std::fs::hard_link(source.join(name), staging.path().join(name));
-            if link(IMAGE).and_then(|()| link(CHECKSUMS)).is_ok() {
-                let image = Image::open_whole(staging.path(), image.size_bytes, Access::Write)?;
-                return Ok((image, staging, Some(source)));
-            }
-        }
-        let mut copy = ImageCopy::start(&image, directory)?;
-        while copy.step(&image)? {}
-        Ok((copy.image, copy.staging, None))
     }
 
     fn create_replica(&mut self, seed: Option<&Seed>, metadata: &Metadata) -> Result<()> {

@@ -14,7 +14,7 @@ pub enum DiskError {
     Corrupt,
     #[error("{0}")]
     Io(String),
-    /// The image can never be opened again.
+    /// The image can never be opened again, or its seed has a block without a good copy.
     #[error("{0}")]
     Damaged(String),
 }
@@ -29,6 +29,7 @@ pub trait Disk {
     /// Replaces the metadata. It takes up to 2 KiB, and 14 bytes more for each 64 regions that another replica missed.
     fn save(&mut self, metadata: &[u8]) -> Result<(), DiskError>;
     /// Creates the image with its metadata and no marks. It holds the local snapshot `seed`, if any, and then zeros.
+    /// Every block of the seed is verified.
     fn create(&mut self, size_bytes: u64, seed: Option<&Seed>, metadata: &[u8]) -> Result<(), DiskError>;
     /// Deletes the image, if any, even a damaged one. Finished snapshots stay.
     fn remove(&mut self) -> Result<(), DiskError>;

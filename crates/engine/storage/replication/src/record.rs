@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::SnapshotVerdict;
+
 /// The authoritative state of a volume. The default is the record of a volume that was never planned.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -53,6 +55,9 @@ pub struct Record {
     /// The result of the last finished scrub.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scrubbed: Option<Verdict>,
+    /// The latest scrub of the snapshots.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub snapshot_scrub: Option<SnapshotScrub>,
 }
 
 /// A node that has lost the attachment.
@@ -169,6 +174,18 @@ pub struct Verdict {
     pub unrepaired: u64,
 }
 
+/// A scrub of the snapshots. Each holder scrubs its own copies, so it needs neither a primary nor a replica.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct SnapshotScrub {
+    /// The number of the request.
+    pub scrub: u64,
+    /// The holders that have yet to finish it.
+    pub pending: BTreeSet<String>,
+    /// Each holder's last result.
+    pub verdicts: BTreeMap<String, SnapshotVerdict>,
+}
+
 impl Record {
     /// Returns true if a node that holds `held` may act on this record. It must store the record durably first.
     pub fn supersedes(&self, held: &Record) -> bool {
@@ -235,6 +252,12 @@ impl Record {
     pub fn has_lost_snapshot(&self) -> bool {
         let mut snapshots = self.snapshots.values();
         snapshots.any(|snapshot| snapshot.state == SnapshotState::Ready && snapshot.holders.is_empty())
+    }
+
+    /// Returns the number of the scrub that the node has yet to carry out on its snapshots.
+    pub fn pending_snapshot_scrub(&self, node: &str) -> Option<u64> {
+        let scrub = self.snapshot_scrub.as_ref()?;
+        scrub.pending.contains(node).then_some(scrub.scrub)
     }
 
     pub(crate) fn awaits_snapshot(&self, id: &str) -> bool {

@@ -21,10 +21,13 @@ pub struct Report {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub confirmed: Option<(u64, u64)>,
     pub snapshots: Vec<SnapshotReport>,
+    /// The result of the node's last scrub of its snapshots. The driver sets it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub snapshot_scrub: Option<SnapshotVerdict>,
     /// The reason why the node could not carry out the record. A missing replica or snapshot then proves nothing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
-    /// Whether the image exists but can never be opened.
+    /// Whether the image exists but can never be opened, or cannot be created because its seed has no good copy.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub damaged: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -67,6 +70,18 @@ pub struct SnapshotReport {
     pub size_bytes: u64,
     /// Whether the copy is durable, and outlives the replica.
     pub finished: bool,
+}
+
+/// The damage that a scrub found in one node's snapshots.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct SnapshotVerdict {
+    /// The number of the scrub.
+    pub scrub: u64,
+    /// The number of regions that were repaired from another node.
+    pub repaired: u64,
+    /// The snapshots that still have a bad block.
+    pub damaged: BTreeSet<String>,
 }
 
 /// The primary's view of the write set.

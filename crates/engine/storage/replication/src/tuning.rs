@@ -2,6 +2,8 @@
 
 /// The unit of bitmaps, digests and copies. It is part of the stored format and of the wire format.
 pub const REGION_BYTES: u64 = 1 << 20;
+/// The unit of checksums. It is part of the stored format.
+pub const BLOCK_BYTES: u64 = 4096;
 /// The largest volume. Its bitmaps fit into one message.
 pub const VOLUME_BYTES_MAX: u64 = 16 << 40;
 /// The largest read or write.
@@ -14,6 +16,8 @@ pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
 pub struct Tuning {
     /// [`REGION_BYTES`], except in tests.
     pub region_bytes: u64,
+    /// [`BLOCK_BYTES`], except in tests.
+    pub block_bytes: u64,
     /// The time for which a replica may be disconnected before the primary asks to drop it.
     pub absent_ms: u64,
     /// The time for which a connected replica may owe an answer without progress before the primary asks to drop it.
@@ -34,6 +38,7 @@ impl Default for Tuning {
     fn default() -> Self {
         Self {
             region_bytes: REGION_BYTES,
+            block_bytes: BLOCK_BYTES,
             absent_ms: 5_000,
             silent_ms: 15_000,
             ping_ms: 3_000,

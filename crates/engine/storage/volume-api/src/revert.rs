@@ -45,3 +45,8 @@ impl VolumeRevert {
         [Self::SUCCEEDED, Self::FAILED].contains(&self.status.phase.as_str())
     }
 }
+
+impl crate::Volume {
+    /// Annotation of a Volume whose revert is committed. Until it is removed, the claim may have no PersistentVolume.
+    pub const REPLACED_ANNOTATION: &str = "storage.engenho.io/replaced";
+}

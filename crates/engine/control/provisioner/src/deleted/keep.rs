@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use engenho_controller_runtime::{ControlError, Kind, controller_of, times};
 use engenho_volume_api::local_path::shared_node;
@@ -9,7 +10,7 @@ use engenho_volume_api::{ClaimRef, DeletedClaim, REPLACED_DATA, TOPOLOGY_KEY, ha
 use engenho_volumes::storage::{
     PROVISIONED_BY, annotate, annotation, claim_ref, name, remove_annotation, uid, volume_class, volume_name,
 };
-use foundation::disposal;
+use foundation::disposal::{self, Consent, Copies, Custody, Verdict};
 use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use parking_lot::Mutex;
@@ -138,11 +139,15 @@ pub(crate) fn period_ms(cluster: &Cluster, volume: &PersistentVolume) -> u64 {
     configured_period_ms(cluster, volume)
 }
 
-/// Returns the period for data that an undeletion or a revert replaces. It is kept even where deleted claims are not.
+/// Returns the period for data that an undeletion or a revert replaces. The period of deleted claims is no consent
+/// to the loss of that data, so it can only make this one longer.
 pub(crate) fn replaced_period_ms(cluster: &Cluster, volume: &PersistentVolume) -> u64 {
-    match configured_period_ms(cluster, volume) {
-        0 => DeletedClaim::PERIOD_MS_DEFAULT,
-        period_ms => period_ms,
+    let configured_ms = configured_period_ms(cluster, volume);
+    let custody = Custody::Kept(Duration::from_millis(configured_ms));
+    match disposal::decide(Copies::Last, custody, Consent::Implied) {
+        Verdict::Destroy => configured_ms,
+        Verdict::Keep(longer) => configured_ms + longer.as_millis() as u64,
+        Verdict::Refuse => configured_ms.max(DeletedClaim::PERIOD_MS_DEFAULT),
     }
 }
 

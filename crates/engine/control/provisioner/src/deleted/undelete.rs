@@ -234,8 +234,9 @@ fn check_replacement(
     }
     let mut next = (*bound).clone();
     annotate(&mut next.metadata, PROTECT, "true");
-    let period = format!("{}ms", keep::replaced_period_ms(cluster, &bound));
-    if keep::configured_period_ms(cluster, &bound) == 0 {
+    let period_ms = keep::replaced_period_ms(cluster, &bound);
+    if keep::configured_period_ms(cluster, &bound) < period_ms {
+        let period = format!("{period_ms}ms");
         annotate(&mut next.metadata, DeletedClaim::PERIOD_ANNOTATION, &period);
     }
     if directory_of(&bound).is_some() {

@@ -53,12 +53,18 @@ fn interrupted(new: &Volume) -> Stop {
     ))
 }
 
-fn damaged(request: &Request, new: &Volume) -> Stop {
+fn damaged(request: &Request) -> Stop {
     Stop::Refused(format!(
-        "the snapshot {} is damaged on node {}, so the claim keeps its data; restore the snapshot into a new claim whose \
-         pod runs on another node that has it, or use a backup",
-        request.spec.snapshot_name, new.spec.first_node
+        "the snapshot {} is damaged, and no node has a good copy, so the claim keeps its data; use another snapshot, or \
+         restore a backup",
+        request.spec.snapshot_name
     ))
+}
+
+/// Returns whether a node has found a block of the snapshot for which no node has a good copy.
+fn has_damaged_seed(new: &Volume) -> bool {
+    let mut reports = new.status.nodes.values().filter_map(|status| status.report.as_ref());
+    !new.is_populated() && reports.any(|report| report.damaged)
 }
 
 impl Reverts {
@@ -188,10 +194,11 @@ impl Reverts {
                 .to_owned()
                 .into());
         }
-        // The copy has the damaged blocks of its snapshot, and is scrubbed as soon as it is whole.
-        let verdict = new.spec.record.as_ref().and_then(|record| record.scrubbed.as_ref());
-        if verdict.is_some_and(|verdict| verdict.unrepaired > 0) {
-            return Err(damaged(request, &new));
+        // While a node of an earlier release may have made the copy, it is scrubbed as soon as it is whole.
+        let record = new.spec.record.as_ref();
+        let verdict = record.and_then(|record| record.scrubbed.as_ref());
+        if has_damaged_seed(&new) || verdict.is_some_and(|verdict| verdict.unrepaired > 0) {
+            return Err(damaged(request));
         }
         // The claim must not end with fewer copies than it has.
         let copies = limits::copies_of(&old);
@@ -201,7 +208,7 @@ impl Reverts {
         if !is_complete {
             return Ok((COPYING, new.status.message.clone()));
         }
-        if verdict.is_none() {
+        if verdict.is_none() && record.is_some_and(|record| record.scrub > 0) {
             return Ok((COPYING, "verifying the copy".to_owned()));
         }
         if let Some(node) = &old.spec.attached_node {

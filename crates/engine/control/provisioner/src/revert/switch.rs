@@ -12,7 +12,7 @@ use crate::cluster::{Cluster, named};
 use crate::deleted::keep;
 
 /// Annotation of the old Volume with its [`Journal`].
-const REPLACED: &str = "storage.engenho.io/replaced";
+const REPLACED: &str = Volume::REPLACED_ANNOTATION;
 const PROTECTION: &str = "kubernetes.io/pv-protection";
 
 #[derive(Serialize, Deserialize)]

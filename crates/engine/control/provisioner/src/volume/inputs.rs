@@ -3,6 +3,7 @@
 use engenho_replication::{NodeFacts, Peer, Record, Seed, Wish};
 use engenho_volume_api::Volume;
 use engenho_volumes::storage::is_terminating;
+use revoada_core::format::CUSTODY;
 
 use crate::cached::CachedVolume;
 use crate::cluster::{Cluster, persistent_volumes_of};
@@ -15,8 +16,8 @@ const ZONE: &str = "topology.kubernetes.io/zone";
 
 /// Returns the time of the last periodic scrub, or 0. Periods count from the creation, which spreads the scrubs.
 ///
-/// A clone is also scrubbed at once, because it has the damaged blocks of its source.
-fn periodic_scrub_ms(volume: &Volume, now_ms: u64) -> u64 {
+/// Unless `is_copy_verified`, a clone is also scrubbed at once, because it may have the damaged blocks of its source.
+fn periodic_scrub_ms(volume: &Volume, now_ms: u64, is_copy_verified: bool) -> u64 {
     let created = volume.metadata.creation_timestamp.as_ref();
     let created_ms = created.map_or(now_ms, |time| time.0.as_millisecond().unsigned_abs());
     let is_clone = volume
@@ -25,7 +26,7 @@ fn periodic_scrub_ms(volume: &Volume, now_ms: u64) -> u64 {
         .as_ref()
         .is_some_and(|source| source.volume.is_some());
     match now_ms.saturating_sub(created_ms) / SCRUB_INTERVAL_MS {
-        0 if is_clone && created.is_some() => created_ms,
+        0 if is_clone && !is_copy_verified && created.is_some() => created_ms,
         0 => 0,
         periods => created_ms + periods * SCRUB_INTERVAL_MS,
     }
@@ -52,6 +53,10 @@ pub(super) fn wish(cluster: &Cluster, volume: &Volume, record: &Record, renewal_
                 .clone(),
         ),
     });
+    // A node of an earlier release copies a seed without verifying it, and drops unknown fields from other reports.
+    let are_nodes_current = cluster.context.deps.members.format_level() >= CUSTODY;
+    let periodic_ms = periodic_scrub_ms(volume, cluster.context.now_unix_ms(), are_nodes_current);
+    let scrub = periodic_ms.max(spec.scrub_ms.unwrap_or(0));
     Wish {
         size_bytes: spec.size_bytes,
         replicas: spec.replicas.into(),
@@ -68,7 +73,8 @@ pub(super) fn wish(cluster: &Cluster, volume: &Volume, record: &Record, renewal_
             || is_terminating(&volume.metadata)
                 && spec.attached_node.is_none()
                 && persistent_volumes_of(&cluster.cache, volume.name()).is_empty(),
-        scrub: periodic_scrub_ms(volume, cluster.context.now_unix_ms()).max(spec.scrub_ms.unwrap_or(0)),
+        scrub,
+        snapshot_scrub: if are_nodes_current { scrub } else { 0 },
         decision: spec.decision.clone(),
     }
 }

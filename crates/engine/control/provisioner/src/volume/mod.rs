@@ -150,7 +150,12 @@ impl Volumes {
     fn notify(&self, volume: &CachedVolume, (kind, reason, message): summary::Notice) {
         // The copy of a revert is not the claim's volume yet, and the VolumeRevert reports on it.
         let is_own = annotation(&volume.metadata, crate::revert::REPLACES).is_none();
-        let claim = volume.spec.claim.as_ref().filter(|_| is_own);
+        // That copy gets its replicas one after the other.
+        if !is_own && reason == summary::DEGRADED {
+            return;
+        }
+        // After a revert, the claim's former data is no longer its own either.
+        let claim = volume.spec.claim.as_ref().filter(|_| is_own && !volume.is_kept());
         match claim.and_then(|claim| self.cluster.claim(claim)) {
             Some(claim) => self.cluster.event(&*claim, kind, reason, message),
             None => self.cluster.event(volume, kind, reason, message),
@@ -206,6 +211,7 @@ impl Volumes {
             cluster.objects.replace(&next).await?;
             summary::of_scrub(&record, &plan.record)
                 .into_iter()
+                .chain(summary::of_snapshot_scrub(&record, &plan.record))
                 .chain(discarded.map(|decision| summary::of_discarded_decision(&decision.node)))
                 .for_each(|notice| self.notify(&next, notice));
             return Ok(Requeue::OnChange);

@@ -7,6 +7,8 @@ use engenho_volumes::storage::is_terminating;
 
 use crate::liveness::Presence;
 
+pub(super) const DEGRADED: &str = "VolumeDegraded";
+
 /// An Event's type, reason and message.
 pub(super) type Notice = (EventKind, &'static str, String);
 
@@ -109,7 +111,7 @@ pub(super) fn of_status(before: &VolumeStatus, now: &VolumeStatus) -> Option<Not
     };
     match (before.state.as_str(), now.state.as_str()) {
         (_, "Creating") if !now.message.is_empty() => Some((Warning, "ProvisioningFailed", now.message.clone())),
-        (_, "Degraded") => Some((Warning, "VolumeDegraded", message)),
+        (_, "Degraded") => Some((Warning, DEGRADED, message)),
         (_, "Unavailable") => Some((Warning, "VolumeUnavailable", message)),
         ("Degraded" | "Unavailable", "Healthy") => Some((Normal, "VolumeHealthy", message)),
         // The last copy stays in sync on a full disk, while its writes fail.
@@ -137,6 +139,35 @@ pub(super) fn of_scrub(before: &Record, now: &Record) -> Vec<Notice> {
     repaired
         .chain((verdict.unrepaired > 0).then_some((Warning, "VolumeCorrupt", lost)))
         .collect()
+}
+
+/// Returns the Events for the damage in snapshots that a new record is the first to show.
+pub(super) fn of_snapshot_scrub(before: &Record, now: &Record) -> Vec<Notice> {
+    let mut notices = Vec::new();
+    for (node, verdict) in now.snapshot_scrub.iter().flat_map(|scrub| &scrub.verdicts) {
+        let earlier = before
+            .snapshot_scrub
+            .as_ref()
+            .and_then(|scrub| scrub.verdicts.get(node));
+        if earlier.is_some_and(|earlier| earlier.scrub == verdict.scrub) {
+            continue;
+        }
+        if verdict.repaired > 0 {
+            let message = format!(
+                "The snapshots on node {node} were wrong in {} regions, and were repaired; check that node's disk",
+                verdict.repaired
+            );
+            notices.push((Warning, "VolumeRepaired", message));
+        }
+        for id in &verdict.damaged {
+            let message = format!(
+                "The snapshot {id} has a bad block on node {node}, and no node that is up has a good copy; scrub the \
+                 volume again when all are up, or delete the snapshot"
+            );
+            notices.push((Warning, "VolumeSnapshotCorrupt", message));
+        }
+    }
+    notices
 }
 
 /// Returns the Event for an operator's choice of a copy that could not be applied.

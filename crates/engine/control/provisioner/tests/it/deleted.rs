@@ -316,6 +316,8 @@ async fn revert_keeps_the_claim_its_snapshots_and_its_former_data() {
     }
     cluster.remove(PODS, "p?gracePeriodSeconds=0").await;
 
+    let minute = json!({"metadata": {"annotations": {DeletedClaim::PERIOD_ANNOTATION: "1m"}}});
+    cluster.patch(PVS, &old, minute).await;
     // A finalizer holds the switch, during which the request is deleted and the leader changes.
     cluster
         .patch(PVS, &old, json!({"metadata": {"finalizers": ["a.test/hold"]}}))
@@ -335,7 +337,11 @@ async fn revert_keeps_the_claim_its_snapshots_and_its_former_data() {
         .await;
     assert_eq!(new.spec.source.unwrap().volume.unwrap(), old);
     assert_eq!(new.status.in_sync, "2/2");
+    cluster.pass(120).await;
     assert_eq!(cluster.deleted().await[0].name(), old);
+    assert_eq!(cluster.deleted().await[0].status.state, "Kept");
+    let events = cluster.list("/api/v1/events").await;
+    assert!(events.iter().all(|event| event["reason"] != "ClaimLost"), "{events:?}");
 
     cluster.remove(DELETED, &old).await;
     assert_eq!(cluster.volume(&old).await.status.state, "SnapshotsOnly");
@@ -343,21 +349,17 @@ async fn revert_keeps_the_claim_its_snapshots_and_its_former_data() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn revert_waits_for_the_scrub_of_its_copy_and_fails_on_damage() {
+async fn revert_and_clone_fail_on_a_block_without_a_good_copy() {
     for class in ["sized", "replicated"] {
         let mut cluster = Cluster::keeping().await;
         let old = cluster.claim("c", class, json!({})).await.unwrap();
         cluster.snapshot(SNAPSHOTS, "monday", "c").await;
-        cluster.unrepaired = None;
-        assert_eq!(cluster.revert("back", "c").await["message"], "verifying the copy");
-        cluster.unrepaired = Some(1);
-        cluster.run().await;
-        assert_eq!(cluster.get(REVERTS, "back").await["status"]["phase"], "Failed");
+        cluster.are_snapshots_damaged = true;
+        assert_eq!(cluster.revert("back", "c").await["phase"], "Failed");
         cluster.assert_event("c", "the snapshot monday is damaged").await;
-        let events = cluster.list("/api/v1/events").await;
-        let damaged = events.iter().filter(|event| event["reason"] == "VolumeCorrupt");
-        let kinds = Vec::from_iter(damaged.map(|event| &event["involvedObject"]["kind"]));
-        assert_eq!(kinds, ["Volume"], "the claim's own data is intact");
+        let source = json!({"dataSource": {"kind": "PersistentVolumeClaim", "name": "c"}});
+        assert_eq!(cluster.claim("clone", class, source).await, None);
+        cluster.assert_event("clone", "no node has a good copy").await;
         assert_eq!(cluster.bound(CLAIMS, "c").await["spec"]["csi"]["volumeHandle"], old);
     }
 }

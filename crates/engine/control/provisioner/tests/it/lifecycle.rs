@@ -114,8 +114,6 @@ async fn clone_is_never_formatted_and_needs_a_bound_source() {
         .volume(&cluster.claim("clone", "replicated", from("c")).await.unwrap())
         .await;
     assert!(!clone.may_format());
-    let is_scrubbed = |volume: &Volume| volume.spec.record.as_ref().unwrap().scrub > 0;
-    assert!(is_scrubbed(&clone) && !is_scrubbed(&cluster.volume(&source).await));
     assert_eq!(clone.spec.source.unwrap().volume.unwrap(), source);
     assert!(cluster.volume(&source).await.spec.record.unwrap().snapshots.is_empty());
     cluster.claim("unbound", "sized", json!({"volumeName": source})).await;

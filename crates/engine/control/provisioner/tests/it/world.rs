@@ -27,12 +27,21 @@ pub struct Cluster {
     is_machine_down: bool,
     /// The size of images that grew after the restored cluster snapshot was taken.
     pub grown_bytes: u64,
-    /// The number of regions that a scrub leaves damaged, or `None` if scrubs do not finish.
-    pub unrepaired: Option<u64>,
+    /// Whether every snapshot has a block without a good copy.
+    pub are_snapshots_damaged: bool,
     has_snapshotter: bool,
 }
 
-fn report(record: &Record, node: &str, hears_primary: bool, unrepaired: Option<u64>) -> Report {
+fn report(record: &Record, node: &str, hears_primary: bool, are_snapshots_damaged: bool) -> Report {
+    if are_snapshots_damaged && record.seed.is_some() {
+        return Report {
+            revision: record.revision,
+            incarnation: record.incarnation.clone(),
+            problem: Some("no node has a good copy".to_owned()),
+            damaged: true,
+            ..Report::default()
+        };
+    }
     let placed = record
         .replicas
         .get(node)
@@ -69,11 +78,10 @@ fn report(record: &Record, node: &str, hears_primary: bool, unrepaired: Option<u
             epoch: record.epoch,
             serving: true,
             answering: record.write_set().map(str::to_owned).collect(),
-            verdict: unrepaired.map_or_else(Verdict::default, |unrepaired| Verdict {
+            verdict: Verdict {
                 scrub: record.scrub,
-                unrepaired,
                 ..Verdict::default()
-            }),
+            },
             ..PrimaryReport::default()
         }),
         ..Report::default()
@@ -141,7 +149,7 @@ impl Cluster {
             down: "",
             is_machine_down: false,
             grown_bytes: 0,
-            unrepaired: Some(0),
+            are_snapshots_damaged: false,
             has_snapshotter,
         }
     }
@@ -193,7 +201,7 @@ impl Cluster {
                 let is_heard = !(self.is_machine_down && record.is_primary(self.down));
                 for node in record.nodes.keys().filter(|node| *node != self.down) {
                     volume.status.nodes.entry(node.clone()).or_default().report =
-                        Some(report(&record, node, is_heard, self.unrepaired));
+                        Some(report(&record, node, is_heard, self.are_snapshots_damaged));
                 }
                 let (code, answer) = self
                     .world

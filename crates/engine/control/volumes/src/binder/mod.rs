@@ -16,7 +16,9 @@ pub(crate) use bind::reference;
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::{ControlError, ControllerContext, Key, Reconciler, Requeue, TypedClient, Watches};
+use engenho_volume_api::{GROUP, Volume};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 
@@ -24,7 +26,7 @@ use self::volume_index::{VolumeIndex, is_free, is_waiting};
 use crate::events::DedupRecorder;
 use crate::step;
 use crate::storage::{
-    claim_class, claim_ref, default_class, is_default, name, referred, uid, volume_class, volume_name,
+    claim_class, claim_phase, claim_ref, default_class, is_default, name, referred, uid, volume_class, volume_name,
     waits_for_consumer,
 };
 use crate::users::{ClaimUsers, claims, is_terminated};
@@ -64,6 +66,9 @@ impl Binder {
         let chosen = volume_name(&claim);
         cache.check_readable::<PersistentVolume>(&Key::new("", chosen))?;
         let named = (!chosen.is_empty()).then(|| cache.get::<PersistentVolume>(&Key::new("", chosen)));
+        if matches!(named, Some(None)) && claim_phase(&claim) == "Bound" && self.is_being_reverted(&claim)? {
+            return Ok(());
+        }
         let reserved = if chosen.is_empty() {
             let best = |volumes: &[_]| matching::best(&claim, volumes, is_delayed).cloned();
             self.volume_index.reserve(&claim, cache, best)
@@ -85,6 +90,16 @@ impl Binder {
         let now = self.context.now_unix_ms();
         let steps = plan::claim(&claim, &view, now);
         step::run(steps, &self.objects, &self.recorder, now).await
+    }
+
+    /// Returns whether a revert is replacing the claim's PersistentVolume. The new one triggers the next reconcile.
+    fn is_being_reverted(&self, claim: &PersistentVolumeClaim) -> Result<bool, ControlError> {
+        let prefix = storage_key::resource(GROUP, "volumes");
+        let mark = Volume::REPLACED_ANNOTATION;
+        let volumes = self.objects.client().listing(&prefix, |_| true)?;
+        Ok(volumes.objects.iter().any(|volume| {
+            !volume["metadata"]["annotations"][mark].is_null() && volume["spec"]["claim"]["uid"] == uid(&claim.metadata)
+        }))
     }
 
     fn waiting_pods(&self, claim: &Key) -> Vec<String> {

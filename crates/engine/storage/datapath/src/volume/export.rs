@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use engenho_blockdev::{Device, Fault, Op, Request};
@@ -19,9 +18,6 @@ use crate::host::{Host, random};
 
 /// The start of the name of a view's device. No volume can have such a name.
 const DEVICE_PREFIX: &str = "_view-";
-/// The longest wait of a read for the repair of a bad block from another replica.
-const REPAIR_WAIT_MAX: Duration = Duration::from_secs(15);
-const REPAIR_POLL: Duration = Duration::from_millis(100);
 
 /// The devices of a volume's views by their ID.
 pub(super) type Devices = BTreeMap<String, Device>;
@@ -111,19 +107,16 @@ impl Volume {
     }
 
     /// The kernel repeats a failed read, so only the first one of a region waits for its repair.
-    fn serve_view(&self, id: &str, requests: Vec<Request>, unrepaired: &mut Regions) {
+    fn serve_view(self: &Arc<Self>, id: &str, requests: Vec<Request>, unrepaired: &mut Regions) {
         for Request { op, reply } in requests {
-            let deadline = Instant::now() + REPAIR_WAIT_MAX;
             let (mut result, damage) = self.run_on_view(id, &op);
             if !damage.without(unrepaired).is_empty() {
                 self.statistics.lock().checksum_errors += 1;
-                self.report_damage(damage.clone());
-                let is_repairable = || self.record().in_sync().count() > 1 && !self.is_retired();
-                while result.is_err() && is_repairable() && Instant::now() < deadline {
-                    std::thread::sleep(REPAIR_POLL);
+                let is_repaired = self.await_repair(&damage, || {
                     result = self.run_on_view(id, &op).0;
-                }
-                if result.is_err() {
+                    result.is_ok()
+                });
+                if !is_repaired {
                     unrepaired.merge(&damage);
                 }
             }

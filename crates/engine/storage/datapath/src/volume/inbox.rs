@@ -115,6 +115,16 @@ impl Inbox {
         self.emptied.notify_all();
     }
 
+    /// Empties a closed queue, and opens it again. Its last reader must have ended.
+    pub fn reopen(&self) {
+        *self.state.lock() = State::default();
+    }
+
+    pub fn is_empty(&self) -> bool {
+        let state = self.state.lock();
+        !state.next.apply && state.next.jobs.is_empty()
+    }
+
     /// Waits until there is work, the queue is closed, or the deadline has passed.
     pub fn await_work(&self, deadline: Option<Instant>) {
         let is_idle = |state: &mut State| !state.closed && !state.next.apply && state.next.jobs.is_empty();

@@ -29,7 +29,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const HANDOVER_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Debug, thiserror::Error)]
-enum DialError {
+pub(super) enum DialError {
     #[error("the node has not published a valid key and address")]
     Unpublished,
     #[error("the record has changed")]
@@ -124,7 +124,7 @@ impl Volume {
         let remote = || {
             record
                 .write_set()
-                .filter(|node| node != own && record.is_primary(own) && !self.is_retired())
+                .filter(|node| node != own && record.is_primary(own) && !self.is_retired() && !self.is_suspended())
         };
         let wanted = || remote().filter_map(|node| record.nodes.get_key_value(node));
         driver.outgoing.retain(|node, link| {
@@ -249,6 +249,10 @@ impl Volume {
             .is_some_and(|(_, admitted)| admitted == key.to_string())
     }
 
+    pub(super) fn has_caller(&self) -> bool {
+        self.incoming.lock().caller.is_some()
+    }
+
     /// Closes a link that the record no longer admits, and reports whether the primary is linked.
     pub(super) fn review_incoming(&self) {
         let mut incoming = self.incoming.lock();
@@ -268,22 +272,25 @@ impl Volume {
                 .is_none_or(|since| since.elapsed() < UNREAD_MAX)
         };
         let is_linked = primary.is_some()
+            && !self.is_suspended()
             && (incoming.caller.as_deref().is_some_and(is_read) || Instant::now() < incoming.grace_until);
         self.publish(&mut incoming.is_linked, is_linked);
     }
 
     /// Passes the requests of an accepted link to the replica, until the link ends.
-    pub fn serve_link(&self, mut link: Link) {
+    pub fn serve_link(self: &Arc<Self>, mut link: Link) {
         let Some(caller) = self.admit(&link) else {
             return hello::refuse(link);
         };
+        // The caller keeps the volume from being suspended again.
+        let is_running = self.keep_running().is_ok();
         hello::admit(&link);
         let send_progress = || {
             if caller.unanswered.load(Relaxed) == 0 {
                 self.send(&caller.sender, (Response::PROGRESS.encode(), Bytes::new()));
             }
         };
-        while self.inbox.await_room() {
+        while is_running && self.inbox.await_room() {
             *caller.unread_since.lock() = None;
             let Ok(message) = self.receive(&mut link.receiver, &send_progress) else {
                 break;

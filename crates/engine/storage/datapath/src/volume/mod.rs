@@ -8,7 +8,9 @@ mod inbox;
 mod lease;
 mod links;
 mod primary;
+mod repair;
 mod replica;
+mod suspend;
 
 use std::io;
 use std::sync::Arc;
@@ -30,8 +32,8 @@ pub(crate) struct Volume {
     host: Arc<Host>,
     /// Held while the device is created, grown or removed.
     device_turn: Mutex<()>,
-    /// Held while the assignment on disk changes.
-    assignment_turn: Mutex<()>,
+    /// Held while the assignment on disk changes, and while the volume is suspended or resumed.
+    assignment_turn: Mutex<suspend::Threads>,
     views: Mutex<export::Devices>,
     /// `None` until the store is open, and after the volume is retired.
     replica: Mutex<Option<replica::Machine>>,
@@ -45,9 +47,11 @@ pub(crate) struct Volume {
     record: Mutex<Arc<Record>>,
     options: Mutex<VolumeOptions>,
     replica_status: Mutex<replica::ReplicaStatus>,
+    scrub: Mutex<repair::Scrub>,
     statistics: Mutex<Statistics>,
     /// Whether no small write has followed the last flush yet.
     is_flushed: AtomicBool,
+    suspended: AtomicBool,
     retired: AtomicBool,
 }
 
@@ -75,14 +79,14 @@ impl Volume {
             record: Mutex::default(),
             options: Mutex::default(),
             replica_status: Mutex::default(),
+            scrub: Mutex::default(),
             statistics: Mutex::default(),
             is_flushed: AtomicBool::new(false),
+            suspended: AtomicBool::new(false),
             retired: AtomicBool::new(false),
         });
-        let started = volume.spawn("volume replica", |volume| volume.run_replica());
-        started
-            .and_then(|()| volume.spawn("volume timer", Self::run_timer))
-            .inspect_err(|_| volume.end_threads())?;
+        let started = volume.start_threads(&mut volume.assignment_turn.lock());
+        started.inspect_err(|_| volume.end_threads())?;
         if let Some(device) = device {
             volume.serve_device(device).map_err(io::Error::other)?;
         }
@@ -102,8 +106,9 @@ impl Volume {
 
     /// Stores and applies a record. An older one is ignored: the report then shows the planner that it was rewound.
     pub fn assign(self: &Arc<Self>, record: Record) -> Response<()> {
-        let _turn = self.turn(&self.assignment_turn)?;
+        let mut threads = self.turn(&self.assignment_turn)?;
         if record.supersedes(&self.record()) {
+            self.resume(&mut threads)?;
             self.host
                 .assignments
                 .save(&self.name, &record, self.options())
@@ -114,13 +119,14 @@ impl Volume {
     }
 
     /// Stores and applies the options, beside the record.
-    pub fn configure(&self, options: VolumeOptions) -> Response<()> {
-        let _turn = self.turn(&self.assignment_turn)?;
+    pub fn configure(self: &Arc<Self>, options: VolumeOptions) -> Response<()> {
+        let mut threads = self.turn(&self.assignment_turn)?;
         let record = self.record();
         if record.revision == 0 {
             return Err(Refusal::NotReady.because(format!("volume {} has no record yet", self.name)));
         }
         if options != self.options() {
+            self.resume(&mut threads)?;
             let saved = self.host.assignments.save(&self.name, &record, options);
             saved.map_err(failed_to("store the volume's options"))?;
             *self.options.lock() = options;
@@ -148,11 +154,16 @@ impl Volume {
         let driver = self.primary.lock();
         let hears_primary = self.incoming.lock().is_linked;
         let lease = self.leases.lock().status;
+        let snapshot_scrub = match &*self.scrub.lock() {
+            repair::Scrub::Finished(verdict) => Some(verdict.clone()),
+            _ => None,
+        };
         VolumeStatus {
             report: replica.report.map(|report| Report {
                 primary: driver.machine.report(),
                 hears_primary,
                 fenced: lease.fenced,
+                snapshot_scrub,
                 ..report
             }),
             device: driver.device.clone(),
@@ -179,6 +190,7 @@ impl Volume {
             .map_err(failed_to("remove the volume's record"))?;
         self.end_threads();
         replica::close(&mut replica);
+        self.host.store.release(&self.name);
         Ok(())
     }
 

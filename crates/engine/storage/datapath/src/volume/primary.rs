@@ -55,6 +55,15 @@ impl Driver {
         })
     }
 
+    /// Replaces the machine of a volume without a device by that of a new process.
+    pub fn renew(&mut self, node: &str) -> io::Result<()> {
+        *self = Self {
+            last_id: self.last_id,
+            ..Self::new(node, None)?
+        };
+        Ok(())
+    }
+
     /// Returns a new number for a request or a dialler.
     pub fn next_id(&mut self) -> u64 {
         self.last_id += 1;
@@ -88,6 +97,10 @@ impl Volume {
         let mut guard = self.primary.lock();
         let driver = &mut *guard;
         input(driver);
+        // The machine keeps its last report. It would take the closed links for silent replicas.
+        if self.is_suspended() {
+            return false;
+        }
         let now = Instant::now();
         let outputs = driver.machine.poll((now - driver.started).as_millis() as u64);
         let device = driver.machine.device();
@@ -148,7 +161,8 @@ impl Volume {
 
     pub(super) fn run_timer(self: &Arc<Self>) {
         let mut is_counted = false;
-        while !self.is_retired() {
+        while !self.is_retired() && !self.try_suspend() {
+            self.review_snapshot_scrub();
             self.host.frontend.unblock(&self.name, BLOCKED_MAX);
             self.review_incoming();
             self.drive(|driver| {

@@ -11,6 +11,7 @@ use parking_lot::MutexGuard;
 
 use super::Volume;
 use super::inbox::Job;
+use super::repair::{Peers, REPAIR_WAIT_MAX};
 use crate::host::random;
 
 pub(super) type Machine = Replica<VolumeDisk>;
@@ -38,6 +39,16 @@ pub(super) fn close(replica: &mut Option<Machine>) {
     }
 }
 
+/// [`close`] for a volume whose snapshots must still give way on a full disk.
+pub(super) fn suspend(replica: &mut Option<Machine>) {
+    if let Some(machine) = replica.take() {
+        let mut disk = machine.into_disk();
+        let _ = disk.flush();
+        disk.clear_spare_marks();
+        disk.suspend();
+    }
+}
+
 impl Volume {
     pub(super) fn run_replica(&self) {
         let (mut retry_at, mut work_at, mut review_at) = (None, None, None);
@@ -46,7 +57,7 @@ impl Volume {
             self.inbox
                 .await_work([retry_at, work_at, review_at].into_iter().flatten().min());
             let mut replica = self.replica.lock();
-            if self.is_retired() {
+            if self.is_retired() || self.is_suspended() {
                 return;
             }
             if replica.take_if(|machine| self.is_deleted(machine)).is_some() {
@@ -63,6 +74,8 @@ impl Volume {
             };
             let mut batch = self.inbox.take();
             machine.disk_mut().allow_layers(self.options().allows_layers);
+            let repair_wait = self.has_other_copy().then_some(REPAIR_WAIT_MAX);
+            machine.disk_mut().wait_for_repairs(repair_wait.unwrap_or_default());
             if is_due(review_at) {
                 machine.disk_mut().review();
                 review_at = None;
@@ -92,10 +105,18 @@ impl Volume {
 
     /// Returns whether the record must be applied again. Missing data may be on a disk that is not mounted yet.
     fn needs_retry(&self, report: &Report) -> bool {
-        let record = self.record();
-        report.problem.is_some()
-            || (report.replica.is_none() && record.state_of(&self.host.config.node).is_some())
-            || record.has_lost_snapshot()
+        self.lacks_replica_or_fails(report) || self.record().has_lost_snapshot()
+    }
+
+    fn lacks_replica_or_fails(&self, report: &Report) -> bool {
+        let is_placed = self.record().state_of(&self.host.config.node).is_some();
+        report.problem.is_some() || (report.replica.is_none() && is_placed)
+    }
+
+    /// Returns whether the replica has carried out the record, and has no background work.
+    pub(super) fn is_at_rest(&self, machine: &Machine) -> bool {
+        let report = machine.report();
+        report.revision == self.record().revision && !self.lacks_replica_or_fails(&report) && machine.disk().is_idle()
     }
 
     /// Returns whether the open image was deleted by hand, and the volume has gone on without it.
@@ -110,7 +131,8 @@ impl Volume {
         Ok(match replica {
             Some(machine) => machine,
             None => {
-                let disk = host.store.open(&self.name).map_err(io::Error::other)?;
+                let mut disk = host.store.open(&self.name).map_err(io::Error::other)?;
+                disk.repair_seeds_with(Box::new(Peers::new(host)));
                 replica.insert(Replica::new(
                     disk,
                     &host.config.node,

@@ -14,6 +14,7 @@ mod lifecycle;
 mod os;
 mod power_cuts;
 mod pressure;
+mod repairs;
 mod slow_link;
 mod workload;
 

@@ -140,7 +140,7 @@ fn repair_of_the_replica_repairs_its_snapshots_and_views() {
         disk.read_view("backup", 3 * MIB, 8192),
         Err(Error::Corrupt { .. })
     ));
-    assert_eq!(host.clone_of("a", 4 * MIB).read(3 * MIB, 8192), Err(DiskError::Corrupt));
+    assert!(matches!(host.try_clone("a", 4 * MIB), Err(DiskError::Damaged(_))));
     assert_eq!(disk.take_damage(), Regions::from_iter([3]));
 
     // A write beside one of two damaged blocks preserves it as it is.

@@ -47,30 +47,15 @@ fn failing_snapshot_does_not_fail_the_volume() {
 }
 
 #[test]
-fn corruption_is_visible_in_clones_and_fails_exports() {
+fn corruption_fails_clones_and_exports() {
     let (host, mut disk) = Host::with_volume(MIB);
     put(&mut disk, 0, b"data").unwrap();
     host.overwrite("replica/image", 0, b"!");
     disk.take_snapshot("s", 1).unwrap();
     disk.take_export("s").unwrap();
     finish(&mut disk);
-    assert_eq!(host.clone_of("s", MIB).read(0, 4), Err(DiskError::Corrupt));
+    assert!(matches!(host.try_clone("s", MIB), Err(DiskError::Damaged(_))));
     assert!(disk.export("s").unwrap_err().to_string().contains("checksum"));
-}
-
-#[test]
-fn damage_to_data_that_only_a_snapshot_has_fails_reads_of_its_clones() {
-    for (has_layers, file) in [(false, "snapshots/s/image"), (true, "replica/layers/1/image")] {
-        let (host, mut disk) = Host::with_volume(MIB);
-        disk.allow_layers(has_layers);
-        put(&mut disk, 0, b"old").unwrap();
-        disk.take_snapshot("s", 1).unwrap();
-        put(&mut disk, 0, b"new").unwrap();
-        finish(&mut disk);
-        host.overwrite(file, 0, b"!");
-        assert_eq!(disk.read_verified(0, 3).unwrap(), "new");
-        assert_eq!(host.clone_of("s", MIB).read(0, 3), Err(DiskError::Corrupt), "{file}");
-    }
 }
 
 #[test]

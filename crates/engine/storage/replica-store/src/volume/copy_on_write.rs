@@ -55,6 +55,7 @@ impl VolumeDisk {
         let has_layers = |chain: &mut Chain| !chain.is_empty() || !chain.losses.is_empty();
         self.has_spare_marks()
             || self.is_merge_paused
+            || !self.jobs.is_empty()
             || self.views.values().any(Result::is_ok)
             || self.chains.lock().all().any(has_layers)
     }
@@ -167,6 +168,11 @@ impl VolumeDisk {
             // After a failure, the copy's block stays known to be corrupt.
             for view in self.views.values().flatten() {
                 let _ = view.image.mend(range, data);
+            }
+            for job in &mut self.jobs {
+                let _ = job.copy.image.mend(range, data);
+                job.unverified
+                    .extend(regions_of(range).filter(|region| job.damaged.contains(*region)));
             }
             if let Some(chain) = &self.chains.lock().live {
                 let _ = chain.mend(range, data);

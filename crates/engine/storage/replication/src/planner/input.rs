@@ -28,6 +28,8 @@ pub struct Wish {
     pub deleted: bool,
     /// A higher number, such as the current time, starts a scrub.
     pub scrub: u64,
+    /// The same for the snapshots. It must stay zero while a node of an earlier release could get the record.
+    pub snapshot_scrub: u64,
     pub decision: Option<Decision>,
 }
 

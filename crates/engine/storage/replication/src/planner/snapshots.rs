@@ -1,4 +1,6 @@
-//! The life cycle of snapshots in the record.
+//! The life cycle of snapshots in the record, and their scrubs.
+
+use std::collections::BTreeSet;
 
 use super::Planner;
 use crate::{Phase, Snapshot, SnapshotState};
@@ -37,6 +39,38 @@ impl Planner<'_> {
                 self.next.snapshots.insert(id.clone(), new);
             }
         }
+        self.plan_snapshot_scrub();
+    }
+
+    /// Asks the present holders for a new scrub, and stores their results, which a restart of a node would lose.
+    fn plan_snapshot_scrub(&mut self) {
+        let mut scrub = self.old.snapshot_scrub.clone().unwrap_or_default();
+        let holds = |node: &String, id: &String| {
+            let snapshot = self.next.snapshots.get(id);
+            snapshot.is_some_and(|snapshot| snapshot.state == SnapshotState::Ready && snapshot.holders.contains(node))
+        };
+        let is_holder = |node: &&String| self.exists(node) && self.next.snapshots.keys().any(|id| holds(node, id));
+        let holders: BTreeSet<String> = self.old.nodes.keys().filter(is_holder).cloned().collect();
+        if self.wish.snapshot_scrub > scrub.scrub {
+            scrub.scrub = self.wish.snapshot_scrub;
+            scrub.pending.clone_from(&holders);
+        }
+        for node in scrub.pending.clone() {
+            let verdict = self
+                .reports
+                .get(&node)
+                .and_then(|report| report.snapshot_scrub.as_ref());
+            if let Some(verdict) = verdict.filter(|verdict| verdict.scrub == scrub.scrub) {
+                scrub.pending.remove(&node);
+                scrub.verdicts.insert(node, verdict.clone());
+            }
+        }
+        scrub.pending.retain(|node| holders.contains(node));
+        scrub.verdicts.retain(|node, verdict| {
+            verdict.damaged.retain(|id| holds(node, id));
+            holders.contains(node)
+        });
+        self.next.snapshot_scrub = Some(scrub).filter(|scrub| scrub.scrub > 0);
     }
 
     /// The first finished copy defines the snapshot. A copy from another barrier is never used.

@@ -227,6 +227,38 @@ fn snapshot_is_lost_until_its_last_holder_rejoins() {
 }
 
 #[test]
+fn snapshots_of_a_deleted_volume_are_scrubbed_and_the_result_lasts() {
+    let mut volume = Volume::active();
+    volume.report("c").snapshots = vec![crate::SnapshotReport {
+        id: "s".to_owned(),
+        cut: 7,
+        size_bytes: 4096,
+        finished: true,
+    }];
+    volume.wish.snapshots.insert("s".to_owned());
+    volume.plan();
+    volume.wish.deleted = true;
+    assert_eq!(volume.plan().record.snapshot_scrub, None);
+
+    volume.wish.snapshot_scrub = 5;
+    volume.plan();
+    assert_eq!(volume.record.pending_snapshot_scrub("a"), None);
+    for (scrub, pending) in [(4, Some(5)), (5, None)] {
+        volume.report("c").snapshot_scrub = Some(crate::SnapshotVerdict {
+            scrub,
+            repaired: 0,
+            damaged: ["s".to_owned()].into(),
+        });
+        assert_eq!(volume.plan().record.pending_snapshot_scrub("c"), pending);
+    }
+    volume.report("c").snapshot_scrub = None;
+    let scrub = volume.plan().record.snapshot_scrub.unwrap();
+    assert!(scrub.pending.is_empty() && scrub.verdicts["c"].damaged.contains("s"));
+    volume.wish.snapshots.clear();
+    assert!(volume.plan().record.snapshot_scrub.unwrap().verdicts.is_empty());
+}
+
+#[test]
 fn snapshot_that_a_node_already_has_is_never_pending() {
     let mut volume = Volume::active();
     volume.report("c").snapshots = vec![crate::SnapshotReport {

@@ -38,6 +38,11 @@ impl Checkpoints {
         }
     }
 
+    /// Returns true if no region is marked.
+    pub fn is_clean(&self) -> bool {
+        self.clean
+    }
+
     pub fn interrupt(&mut self) {
         self.flushing = None;
         self.request();

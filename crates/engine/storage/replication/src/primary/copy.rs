@@ -3,17 +3,20 @@
 //! Each job asks for a region's digests, fetches the right copy, and replaces the others. The digests have the same
 //! place among the writes on every connection. Writes to the region wait only while it is fetched.
 
+mod salvage;
+
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::device::DeviceFailure;
+use super::device::{DeviceFailure, DeviceState};
 use super::{Primary, Purpose, Stage};
 use crate::metadata::Stamp;
 use crate::wire::{Command, Reply};
 use crate::{Regions, Verdict};
+use salvage::Salvage;
 
 /// Jobs in flight while I/O waits for them.
 const RECONCILE_JOBS_MAX: usize = 4;
@@ -38,6 +41,8 @@ pub(super) struct Job {
     members: Vec<usize>,
     /// The time at which the right copy was requested.
     fetch_ms: u64,
+    /// Set while the region is assembled from several copies.
+    salvage: Option<Salvage>,
 }
 
 /// One member's view of a region.
@@ -136,6 +141,12 @@ impl Copies {
         self.surveying = false;
     }
 
+    fn unlock(&mut self, region: u64) {
+        if let Some(lock) = self.locked.iter().position(|locked| *locked == region) {
+            self.locked.swap_remove(lock);
+        }
+    }
+
     fn resyncs_of(&mut self, job: &Job) -> impl Iterator<Item = &mut Resync> {
         self.resyncs
             .iter_mut()
@@ -176,6 +187,22 @@ impl Primary {
             .values()
             .map(|resync| resync.left.len() + resync.unreadable.len());
         regions.sum::<u64>() * self.tuning.region_bytes
+    }
+
+    /// Returns true if nothing is lost by dropping this state machine: it has no device, and no work on any replica.
+    pub fn is_idle(&self) -> bool {
+        let copies = &self.copies;
+        let is_copying = !copies.resyncs.is_empty() || !copies.suspect.is_empty() || copies.running_scrub.is_some();
+        let is_recorded = self.record.scrub <= self.record.scrubbed.as_ref().map_or(0, |verdict| verdict.scrub);
+        let is_settled = self.stage == Stage::Serving
+            && self.record.served == self.record.epoch
+            && self.report().is_some_and(|report| report.faults.is_empty())
+            && self.calls.is_empty()
+            && self.checkpoints.is_clean()
+            && is_recorded
+            && !is_copying;
+        let has_device = matches!(self.device, DeviceState::Attaching | DeviceState::Ready { .. });
+        !has_device && (is_settled || !self.record.is_primary(&self.node))
     }
 
     /// Changes the rate of resyncs and scrubs, so that a node's volumes can share one limit.
@@ -352,7 +379,11 @@ impl Primary {
             });
         }
         let Some(first) = sources.first() else {
-            return self.give_up(&job);
+            // While they are reconciled, the copies need not have the same content.
+            if reconciling || self.select(|member| member.complete).len() < 2 || mutated!("no-salvage") {
+                return self.give_up(&job);
+            }
+            return self.start_salvage(job);
         };
         self.copies
             .resyncs_of(&job)
@@ -397,17 +428,23 @@ impl Primary {
         }
     }
 
-    pub(super) fn fetched(&mut self, job: Job, data: Option<Bytes>) {
-        let region = job.region;
-        if let Some(lock) = self.copies.locked.iter().position(|locked| *locked == region) {
-            self.copies.locked.swap_remove(lock);
+    pub(super) fn fetched(&mut self, mut job: Job, data: Option<Bytes>, replies: &[(usize, Reply)]) {
+        if let Some(salvage) = job.salvage.take() {
+            return self.continue_salvage(job, salvage, replies);
         }
+        let region = job.region;
+        self.copies.unlock(region);
         let Some(data) = data else {
             if self.stage == Stage::Reconciling {
                 self.copies.unequal.insert(region);
             }
             return self.copies.put_back(&job);
         };
+        self.replace(job, data);
+    }
+
+    fn replace(&mut self, job: Job, data: Bytes) {
+        let region = job.region;
         self.checkpoints.note_written(region..region + 1);
         self.call(
             job.members.clone(),

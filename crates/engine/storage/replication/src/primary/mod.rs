@@ -441,7 +441,7 @@ impl Primary {
             Purpose::CheckpointFlush => self.finish_checkpoint(),
             Purpose::Survey => self.surveyed(&replies),
             Purpose::Digest(job) => self.compare(job, &replies),
-            Purpose::Fetch(job) => self.fetched(job, data),
+            Purpose::Fetch(job) => self.fetched(job, data, &replies),
             Purpose::Replace(job) => self.replaced(&job),
             Purpose::Join => self.joined(last),
             Purpose::Snapshot(id) => drop(self.snapshot_at_ms.insert(id, self.now_ms + self.tuning.retry_ms)),

@@ -64,6 +64,8 @@ impl<D: Disk> Replica<D> {
         let loaded = self.load();
         self.damaged = matches!(loaded, Err(DiskError::Damaged(_)));
         let result = self.prune_snapshots().and_then(|()| self.place(loaded));
+        let is_seeding = self.record.state_of(&self.node) == Some(ReplicaState::Seeding);
+        self.damaged |= is_seeding && self.image.is_none() && matches!(result, Err(DiskError::Damaged(_)));
         let result = result.and_then(|()| self.review_fallback());
         self.problem = result.err().map(|error| error.to_string());
     }
@@ -114,6 +116,11 @@ impl<D: Disk> Replica<D> {
     /// Returns the disk, for work that leaves the image's content unchanged.
     pub fn disk_mut(&mut self) -> &mut D {
         &mut self.disk
+    }
+
+    /// Ends the state machine, and returns its disk.
+    pub fn into_disk(self) -> D {
+        self.disk
     }
 
     fn own_image(&self) -> Option<&Image> {

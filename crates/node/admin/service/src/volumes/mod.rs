@@ -156,8 +156,12 @@ impl AdminService {
         };
         let changes = match &request {
             VolumeRequest::Scrub { volume } => {
-                let volume = find(volume)?;
-                vec![(volume, plan::scrub(volume, self.member.clock().unix_ms()))]
+                let scrubbed = plan::scrubbed_with(&volumes, volume);
+                if scrubbed.is_empty() {
+                    find(volume)?;
+                }
+                let now_ms = self.member.clock().unix_ms();
+                Vec::from_iter(scrubbed.into_iter().map(|volume| (volume, plan::scrub(volume, now_ms))))
             }
             VolumeRequest::Recover { volume, node, epoch } => {
                 let volume = find(volume)?;

@@ -19,6 +19,17 @@ type Alive = BTreeSet<String>;
 pub fn row(volume: &Volume, alive: &Alive) -> VolumeRow {
     let (spec, record) = (&volume.spec, volume.spec.record.clone().unwrap_or_default());
     let verdict = record.scrubbed.clone().unwrap_or_default();
+    let snapshots = record.snapshot_scrub.clone().unwrap_or_default();
+    let requested = spec.scrub_ms.unwrap_or(0).max(record.scrub);
+    // A holder that is down scrubs its snapshots when it returns.
+    let is_scrubbing_snapshots = snapshots.pending.iter().any(|node| alive.contains(node));
+    let repairs = snapshots.verdicts.iter().filter(|(_, verdict)| verdict.repaired > 0);
+    let damaged = snapshots.verdicts.values().flat_map(|verdict| &verdict.damaged);
+    let last_scrub = if volume.is_deleted() {
+        snapshots.scrub
+    } else {
+        verdict.scrub
+    };
     let copy = |node: &String| {
         let report = volume.status.nodes.get(node).and_then(|status| status.report.as_ref());
         let replica = report.and_then(|report| report.replica.as_ref());
@@ -52,23 +63,48 @@ pub fn row(volume: &Volume, alive: &Alive) -> VolumeRow {
         nodes: record.nodes.keys().cloned().collect(),
         copies: record.nodes.keys().filter_map(copy).collect(),
         snapshots: spec.snapshots.len(),
-        scrubbing: !volume.is_deleted() && spec.scrub_ms.unwrap_or(0).max(record.scrub) > verdict.scrub,
-        scrub_ms: Some(verdict.scrub).filter(|at| *at > 0),
-        unrepaired_regions: verdict.unrepaired,
+        scrubbing: is_scrubbing_snapshots || (!volume.is_deleted() && requested > verdict.scrub),
+        scrub_ms: Some(last_scrub).filter(|at| *at > 0),
+        unrepaired_regions: if volume.is_deleted() { 0 } else { verdict.unrepaired },
+        repaired_snapshot_regions: repairs
+            .map(|(node, verdict)| (node.clone(), verdict.repaired))
+            .collect(),
+        damaged_snapshots: damaged.cloned().collect(),
     }
 }
 
 /// Returns the warnings for `engenho status`, the worst first.
 pub fn warnings(rows: &[VolumeRow]) -> Vec<String> {
     let mut found = Vec::new();
-    for row in rows.iter().filter(|row| !row.is_deleted()) {
+    for row in rows {
         let mut warn = |rank: u8, text: String| found.push((rank, format!("volume {} {text}", row.title())));
+        if let Some(first) = row.damaged_snapshots.first() {
+            let count = row.damaged_snapshots.len();
+            warn(
+                2,
+                format!(
+                    "has damaged snapshots ({count}), first {}/{first}; scrub it again when all nodes are up, or \
+                     delete them",
+                    row.name
+                ),
+            );
+        }
+        for node in row.repaired_snapshot_regions.keys() {
+            warn(
+                3,
+                format!("had a damaged snapshot on {node}, which was repaired; check that disk"),
+            );
+        }
+        if row.is_deleted() {
+            continue;
+        }
         match row.state.as_str() {
             "Unavailable" => warn(0, format!("is unavailable: {}", row.message)),
             "Degraded" => warn(2, format!("is degraded: {}", row.message)),
             _ => {}
         }
-        if row.unrepaired_regions > 0 {
+        // The damage may have been the reason for a revert, and the claim no longer has it.
+        if row.unrepaired_regions > 0 && !row.is_former() {
             warn(1, "has damage that no copy can repair; restore a backup".to_owned());
         }
         for copy in row.copies.iter().filter(|copy| copy.repaired_regions > 0) {
@@ -238,9 +274,30 @@ pub fn check_removal(
     refuse(node, &at_stake(&(alive - departing)), &advice)
 }
 
+/// Returns the named volume if it has data, and the former volumes of its claim that still have snapshots.
+pub fn scrubbed_with<'a>(volumes: &'a [Volume], name: &str) -> Vec<&'a Volume> {
+    let claim_of = |volume: &'a Volume| volume.spec.claim.as_ref().map(|claim| (&claim.namespace, &claim.name));
+    let Some(named) = volumes.iter().find(|volume| volume.name() == name) else {
+        return Vec::new();
+    };
+    let is_former = |volume: &Volume| volume.is_deleted() || volume.is_kept();
+    let claim = claim_of(named).filter(|_| !is_former(named));
+    let is_scrubbed = |volume: &&'a Volume| {
+        let has_snapshots = !volume.spec.snapshots.is_empty();
+        if volume.name() == name {
+            return has_snapshots || !volume.is_deleted();
+        }
+        has_snapshots && is_former(volume) && claim.is_some() && claim_of(volume) == claim
+    };
+    volumes.iter().filter(is_scrubbed).collect()
+}
+
 pub fn scrub(volume: &Volume, now_ms: u64) -> Value {
     // Only a higher number starts a scrub, and the leader's clock may be ahead.
-    let last = volume.spec.record.as_ref().map_or(0, |record| record.scrub);
+    let last = volume.spec.record.as_ref().map_or(0, |record| {
+        let of_snapshots = record.snapshot_scrub.as_ref().map_or(0, |snapshots| snapshots.scrub);
+        record.scrub.max(of_snapshots)
+    });
     json!({"scrubMs": now_ms.max(last.saturating_add(1))})
 }
 
@@ -484,6 +541,30 @@ mod tests {
             old["status"]["nodes"]["a"]["report"]["primary"] = primary;
             recover(&serde_json::from_value(old.clone()).unwrap(), "a", 7, &up).unwrap();
         }
+    }
+
+    #[test]
+    fn former_data_of_a_claim_is_scrubbed_with_it_and_raises_no_alarm() {
+        let volume = |name: &str, claim: &str, is_kept: bool| -> Volume {
+            let annotations = is_kept.then(|| json!({Volume::KEPT_ANNOTATION: "true"}));
+            let record = json!({"phase": "Active", "scrubbed": {"unrepaired": 1}});
+            serde_json::from_value(json!({
+                "metadata": {"name": name, "annotations": annotations},
+                "spec": {"claim": {"name": claim}, "snapshots": {"s": {}}, "record": record},
+                "status": {"state": if is_kept { "Kept" } else { "Healthy" }},
+            }))
+            .unwrap()
+        };
+        let all = [
+            volume("new", "c", false),
+            volume("old", "c", true),
+            volume("other", "d", true),
+        ];
+        let names = |name| Vec::from_iter(scrubbed_with(&all, name).into_iter().map(Volume::name));
+        assert_eq!(names("new"), ["new", "old"]);
+        assert_eq!(names("old"), ["old"]);
+        let counts = all.each_ref().map(|volume| warnings(&[row(volume, &alive("a"))]).len());
+        assert_eq!(counts, [1, 0, 0]);
     }
 
     #[test]
