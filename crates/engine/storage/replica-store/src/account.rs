@@ -4,7 +4,7 @@ use std::path::Path;
 
 use crate::error::Result;
 use crate::label::Label;
-use crate::layout::{self, IMPORTS, LAYERS, REPLICA, RESTORE, SCRATCH, SNAPSHOTS};
+use crate::layout::{self, IMAGE, IMPORTS, LAYERS, REPLICA, RESTORE, SCRATCH, SNAPSHOTS};
 use crate::space::Space;
 
 /// The use of the disk that holds a store. Extents that reflinks share count for each file.
@@ -24,6 +24,8 @@ pub struct Account {
 pub struct Usage {
     pub volume: String,
     pub label: Option<Label>,
+    /// The size to which the replica may grow.
+    pub size_bytes: u64,
     /// The replica.
     pub data_bytes: u64,
     /// The snapshots, and the fallback of a resync.
@@ -41,6 +43,11 @@ impl Usage {
         Ok(Self {
             volume,
             label: Label::read(&directory).ok().flatten(),
+            size_bytes: directory
+                .join(REPLICA)
+                .join(IMAGE)
+                .metadata()
+                .map_or(0, |image| image.len()),
             data_bytes: layout::used_bytes(&directory.join(REPLICA)).saturating_sub(layer_bytes),
             snapshot_bytes: layer_bytes + copies.iter().map(|copy| layout::used_bytes(copy)).sum::<u64>(),
             temporary_bytes: layout::used_bytes(&directory.join(SCRATCH)),

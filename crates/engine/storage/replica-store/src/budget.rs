@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use foundation::Wait;
 
+use self::plan::Holding;
 use crate::btrfs;
 use crate::data_file::DataFile;
 use crate::error::Result;
@@ -51,6 +52,15 @@ pub(crate) fn namespace_of(directory: &Path) -> String {
     namespace
         .filter(|namespace| !namespace.is_empty())
         .unwrap_or_else(|| directory.display().to_string())
+}
+
+/// Describes the `bytes` that the snapshots of a volume's image in `directory` can give up.
+pub(crate) fn holding(volume: &Path, directory: &Path, bytes: u64) -> Holding {
+    Holding {
+        namespace: namespace_of(volume),
+        bytes,
+        size_bytes: directory.join(layout::IMAGE).metadata().map_or(0, |image| image.len()),
+    }
 }
 
 /// Waits a moment until freed space shows, because the next snapshot would otherwise go too.

@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use engenho_replication::SnapshotReport;
 
-use crate::budget::namespace_of;
-use crate::budget::plan::{Holding, Need, next_to_yield};
+use crate::budget::plan::{Need, next_to_yield};
+use crate::budget::{Lifetime, admit, holding};
 use crate::chain::{Chain, Loss};
 use crate::error::{Context, Error, Result};
 use crate::layout::{self, LAYERS, REPLICA, RETIRED, SNAPSHOTS};
@@ -130,8 +130,7 @@ impl Registry {
             for chain in chains.lock().all().filter(|chain| chain.is_in_place()) {
                 let bytes = chain.yieldable_bytes();
                 if bytes > 0 {
-                    let namespace = namespace_of(volume);
-                    holdings.push(Holding { namespace, bytes });
+                    holdings.push(holding(volume, &chain.directory, bytes));
                     places.push((volume.clone(), chain.directory.clone()));
                 }
             }

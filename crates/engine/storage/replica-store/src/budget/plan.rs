@@ -1,7 +1,8 @@
 //! The order in which snapshots give up their space.
 //!
-//! A namespace loses snapshots to another one only while its own take the most space. Within a namespace, the volume
-//! whose snapshots take the most goes first.
+//! Snapshots that take no more than the size of their volumes never give way to another namespace's copies, and are
+//! the last to give way to data. Among the others, the namespace whose snapshots take the most space goes first.
+//! Within a namespace, the volume whose snapshots take the most does.
 
 use std::collections::BTreeMap;
 
@@ -10,6 +11,16 @@ use std::collections::BTreeMap;
 pub(crate) struct Holding {
     pub namespace: String,
     pub bytes: u64,
+    /// The size of the image.
+    pub size_bytes: u64,
+}
+
+/// The snapshots of one namespace.
+#[derive(Debug, Clone, Copy, Default)]
+struct Total {
+    bytes: u64,
+    /// The space of one overwrite of each volume, with its checksums.
+    share_bytes: u64,
 }
 
 /// The purpose for which space is missing.
@@ -25,22 +36,28 @@ pub(crate) enum Need {
 
 /// Returns the holding that gives up its oldest snapshot next, or `None` if all that may would not free enough.
 pub(crate) fn next_to_yield(holdings: &[Holding], need: &Need, needed_bytes: u64) -> Option<usize> {
-    let mut totals: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut totals: BTreeMap<&str, Total> = BTreeMap::new();
     for holding in holdings {
-        *totals.entry(&holding.namespace).or_default() += holding.bytes;
+        let total = totals.entry(&holding.namespace).or_default();
+        total.bytes += holding.bytes;
+        total.share_bytes += holding.size_bytes + holding.size_bytes / 16;
     }
     let (own, held_bytes) = match need {
         Need::Data => (None, 0),
         Need::Copy { namespace, held_bytes } => (Some(namespace.as_str()), *held_bytes),
         Need::NewSnapshot { namespace } => (Some(namespace.as_str()), 0),
     };
-    let own_bytes = own.and_then(|own| totals.get(own)).copied().unwrap_or(0);
-    let surplus = totals
-        .values()
-        .map(|bytes| bytes.saturating_sub(own_bytes + held_bytes));
+    let own_bytes = own.and_then(|own| totals.get(own)).map_or(0, |total| total.bytes);
+    let surplus = |total: &Total| match need {
+        Need::Data => total.bytes,
+        _ => total
+            .bytes
+            .saturating_sub(total.share_bytes.max(own_bytes + held_bytes)),
+    };
     let needed_bytes = needed_bytes.max(1);
-    let namespace = if surplus.sum::<u64>() >= needed_bytes {
-        *totals.iter().max_by_key(|(_, bytes)| **bytes)?.0
+    let namespace = if totals.values().map(surplus).sum::<u64>() >= needed_bytes {
+        let rank = |total: &Total| (surplus(total) > 0, total.bytes > total.share_bytes, total.bytes);
+        *totals.iter().max_by_key(|(_, total)| rank(total))?.0
     } else if matches!(need, Need::Copy { .. }) && own_bytes >= needed_bytes {
         own?
     } else {
@@ -61,6 +78,7 @@ mod tests {
         Holding {
             namespace: namespace.into(),
             bytes,
+            size_bytes: 0,
         }
     }
 
@@ -98,6 +116,20 @@ mod tests {
             let chosen = next_to_yield(&holdings, &need, needed_bytes);
             assert_eq!(chosen, expected, "{need:?} of {needed_bytes} bytes");
         }
+    }
+
+    #[test]
+    fn snapshots_within_the_size_of_their_volume_yield_only_to_data_and_last() {
+        let shop = Holding {
+            size_bytes: 100,
+            ..holding(("shop", 100))
+        };
+        let holdings = [shop, holding(("hog", 20))];
+        assert_eq!(next_to_yield(&holdings, &new_snapshot("hog"), 1), None);
+        assert_eq!(next_to_yield(&holdings, &copy("hog", 0), 1), Some(1));
+        assert_eq!(next_to_yield(&holdings, &copy("third", 0), 21), None);
+        assert_eq!(next_to_yield(&holdings, &Need::Data, 1), Some(1));
+        assert_eq!(next_to_yield(&holdings[..1], &Need::Data, 1), Some(0));
     }
 
     proptest! {
