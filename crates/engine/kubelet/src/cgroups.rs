@@ -140,6 +140,15 @@ impl Cgroups {
         }
     }
 
+    /// Returns the process IDs of each container in a pod's cgroup, without those of the sandbox with this ID.
+    pub fn container_processes(&self, name: &str, sandbox: Option<&str>) -> Vec<Vec<i32>> {
+        let folders = ["pids", "memory", "cpu"].map(|controller| self.folder(controller, name));
+        let pod = folders.iter().find(|folder| folder.is_dir());
+        let mut containers = pod.map(|pod| children(pod)).unwrap_or_default();
+        containers.retain(|folder| sandbox.is_none_or(|id| !folder.to_string_lossy().contains(id)));
+        Vec::from_iter(containers.iter().map(|folder| processes(folder)))
+    }
+
     fn write(&self, name: &str, setting: &Setting) -> io::Result<()> {
         let file = self.folder(setting.controller, name).join(&setting.file);
         if !file.exists() {
@@ -246,12 +255,24 @@ fn systemd(call: &[&str]) -> io::Result<()> {
     )))
 }
 
+/// Returns the child cgroups. A cgroup that has been removed has none.
+fn children(folder: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+    let folders = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+    Vec::from_iter(folders.map(|entry| entry.path()))
+}
+
+/// Returns the processes of a cgroup and its descendants. Those of another PID namespace are listed as 0, and left out.
+fn processes(folder: &Path) -> Vec<i32> {
+    let listed = std::fs::read_to_string(folder.join("cgroup.procs")).unwrap_or_default();
+    let own = listed.lines().filter_map(|line| line.parse::<i32>().ok());
+    let below = children(folder).into_iter().flat_map(|child| processes(&child));
+    Vec::from_iter(own.filter(|pid| *pid > 0).chain(below))
+}
+
 fn remove(folder: &Path) -> io::Result<()> {
-    // systemd may have removed the directory already.
-    for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
-        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            remove(&entry.path())?;
-        }
+    for child in children(folder) {
+        remove(&child)?;
     }
     let processes = std::fs::read_to_string(folder.join("cgroup.procs")).unwrap_or_default();
     for process in processes.lines().filter_map(|line| Pid::from_raw(line.parse().ok()?)) {

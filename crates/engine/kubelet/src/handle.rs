@@ -1,6 +1,6 @@
 //! Public handle of a running kubelet: its pods, containers, logs, stats and Node status.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::cgroups::Cgroups;
 use crate::clock;
+use crate::disk_state::{DiskCharges, full_claim_message};
 use crate::eviction::shared_disk::{DiskShare, SharedDisk};
 use crate::metrics::Metrics;
 use crate::mirror_pods::MirrorPods;
@@ -89,6 +90,29 @@ impl KubeletHandle {
     /// Ignores the failures of a pod's probes that start before `time` has passed, because the pod is paused.
     pub fn excuse_probes(&self, uid: &str, time: Duration) {
         self.excuses.set(uid, time);
+    }
+
+    /// Returns the owners of the space on the disk of `path`, or `None` until they are known. Blocks.
+    pub fn disk_charges(&self, path: &Path) -> Option<DiskCharges> {
+        let state = &self.shared_disk.state;
+        state.has_measured().then(|| state.charges(path).unwrap_or_default())
+    }
+
+    /// Describes the claims whose pods may not write, and the emptyDirs that are kept after a failover. Blocks.
+    pub fn disk_warnings(&self) -> Vec<String> {
+        let claims = self.volumes.claim_directories().unwrap_or_default().into_iter();
+        let full = claims.filter(|claim| claim.is_full && !claim.is_deleted);
+        let full = full.map(|claim| full_claim_message(&format!("{}/{}", claim.namespace, claim.claim), &claim.volume));
+        let kept = self.volumes.kept_empty_dirs().into_iter().map(|kept| {
+            format!(
+                "the emptyDirs of the pod {}/{}, which was moved off this node, are kept for a day in {}: copy what \
+                 you need, or remove that directory",
+                kept.namespace,
+                kept.pod,
+                kept.path.display()
+            )
+        });
+        Vec::from_iter(full.chain(kept))
     }
 
     /// Returns the name of the Node.

@@ -25,6 +25,7 @@ use crate::dra::{Dra, DraOptions};
 use crate::events::{Kind, Recorder};
 use crate::eviction::EvictionManager;
 use crate::eviction::shared_disk::SharedDisk;
+use crate::eviction::space::SpaceGuard;
 use crate::handle::{KubeletHandle, ServerDeps};
 use crate::housekeeping::Housekeeping;
 use crate::images::gc::ImageGc;
@@ -218,6 +219,7 @@ impl Components {
         Ok(Self {
             shared_disk: Arc::new(SharedDisk {
                 store: options.volume_store,
+                state: Arc::default(),
                 dir: dir.clone(),
                 stats: stats.clone(),
                 image_gc,
@@ -304,6 +306,7 @@ impl Components {
                 devices: self.devices.clone(),
                 dra: self.dra.clone(),
                 volumes: self.volumes.clone(),
+                disks: self.shared_disk.state.clone(),
                 pods_dir: self.dir.join("pods"),
                 log_links: self.log_links.clone(),
             },
@@ -510,6 +513,11 @@ impl Components {
             metrics: self.metrics.clone(),
             thresholds: self.tuning.eviction.clone(),
         };
+        let space_guard = SpaceGuard {
+            eviction: eviction.clone(),
+            volumes: self.volumes.clone(),
+            cgroups: self.cgroups.clone(),
+        };
         let log_rotator = LogRotator {
             runtime: self.runtime.clone(),
             pod_cache: self.pod_cache.clone(),
@@ -560,6 +568,7 @@ impl Components {
         self.restarting("kubelet PLEG", pleg, Pleg::run);
         self.restarting("kubelet node status updater", node_status, NodeStatusUpdater::run);
         self.restarting("kubelet eviction manager", eviction, EvictionManager::run);
+        self.restarting("kubelet space guard", space_guard, SpaceGuard::run);
         self.restarting("kubelet log rotator", log_rotator, LogRotator::run);
         self.restarting("kubelet housekeeping", housekeeping, Housekeeping::run);
     }

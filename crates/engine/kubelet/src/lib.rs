@@ -14,7 +14,7 @@
 //! | module | job |
 //! |---|---|
 //! | `kubelet` | builds the components and starts their loops |
-//! | `eviction`, `shutdown` | eviction manager; graceful node shutdown |
+//! | `eviction`, `shutdown` | eviction manager and space guard; graceful node shutdown |
 //! | `images` | image pulls, registry credentials, image GC |
 //! | `logs` | log rotation, termination messages |
 //! | `devices`, `dra` | device plugins; dynamic resource allocation |
@@ -36,6 +36,7 @@ mod compat;
 mod config;
 mod devices;
 mod disk;
+mod disk_state;
 mod dra;
 mod events;
 mod eviction;
@@ -84,7 +85,8 @@ pub use compat::{
 };
 pub use config::{ConfigError, KubeletConfig};
 pub use devices::DeviceCount;
-pub use eviction::shared_disk::{DiskShare, VolumeStore};
+pub use disk_state::DiskCharges;
+pub use eviction::shared_disk::{DiskShare, VolumeImage, VolumeStore};
 pub use eviction::{Signal, SoftThreshold, ThresholdValue, Thresholds};
 pub use handle::KubeletHandle;
 pub use images::ImageStoreLookup;

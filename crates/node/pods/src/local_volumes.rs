@@ -19,6 +19,8 @@ use super::{KubeletDeps, KubeletSlot};
 
 /// Interval of the search for the uninstallers of other distributions.
 const GUARD_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval of the update of the warnings about disk space.
+const SPACE_INTERVAL: Duration = Duration::from_secs(5);
 /// Longest wait of the reclaimer for the list of kept directories.
 const MARKING_MAX: Duration = Duration::from_secs(60);
 
@@ -47,6 +49,11 @@ pub(super) fn start(deps: &KubeletDeps, client: Client, node: Client, stop: Canc
         stop.clone(),
     );
     deps.member.run(task::critical("uninstaller guard", guard));
+    let space = report_space(Arc::clone(&deps.slot), Arc::clone(&deps.warnings));
+    let space = stop.clone().run_until_cancelled_owned(space);
+    deps.member.run(task::critical("disk space reporter", async move {
+        space.await;
+    }));
     let marked = CancellationToken::new();
     let keeper = Box::pin(crate::deleted_claims::run(deps.clone(), node, marked.clone()));
     let ended = stop.clone();
@@ -70,6 +77,17 @@ pub(super) fn start(deps: &KubeletDeps, client: Client, node: Client, stop: Canc
         }
     }));
     Ok(())
+}
+
+/// Keeps the kubelet's warnings about disk space up to date, until the future is dropped.
+async fn report_space(slot: Arc<KubeletSlot>, warnings: Arc<Warnings>) {
+    loop {
+        if let Some(kubelet) = slot.get().map(|handles| handles.kubelet) {
+            let found = engenho_sync::run_blocking(move || kubelet.disk_warnings()).await;
+            warnings.set("disk space", found.unwrap_or_default());
+        }
+        tokio::time::sleep(SPACE_INTERVAL).await;
+    }
 }
 
 /// Returns the hostPaths of a pod that may hold data.

@@ -7,9 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use engenho_engine::kubelet::VolumeStore;
+use engenho_engine::kubelet::{VolumeImage, VolumeStore};
 use engenho_engine::network::WIREGUARD_INTERFACE;
+use engenho_engine::volumes::local_path::Inventory;
 use engenho_host::addresses;
+use engenho_replica_store::Store;
 use engenho_volume_agent::{Agent, AgentSetup, DRIVER, Directories, FORMAT_LEVEL, Host, KubeletShare};
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::Node;
@@ -79,11 +81,11 @@ impl Host for KubeletDeps {
 }
 
 /// This node's volumes, as the kubelet sees them. It works before the agent runs.
-pub(crate) struct LocalStore(Directories);
+pub(crate) struct LocalStore(Directories, Inventory);
 
 impl LocalStore {
     pub(crate) fn of(deps: &KubeletDeps) -> Self {
-        Self(Directories::of(&deps.paths))
+        Self(Directories::of(&deps.paths), crate::volume_inventory(&deps.paths))
     }
 }
 
@@ -95,6 +97,19 @@ impl VolumeStore for LocalStore {
 
     async fn used_bytes(&self) -> u64 {
         self.0.used_bytes().await
+    }
+
+    fn images(&self) -> Vec<VolumeImage> {
+        let account = Store::new(&self.0.store).account();
+        let volumes = account.map(|account| account.volumes).unwrap_or_default();
+        Vec::from_iter(volumes.iter().map(|usage| VolumeImage {
+            promised_bytes: if self.1.is_kept(&usage.volume) {
+                0
+            } else {
+                usage.size_bytes
+            },
+            used_bytes: usage.data_bytes,
+        }))
     }
 
     async fn reclaim(&self, bytes: u64) -> bool {

@@ -42,6 +42,11 @@ impl Layout {
         self.root.join("plugins/engenho.io~local-path")
     }
 
+    /// Returns the directory with the emptyDirs of pods that failover has deleted.
+    pub fn kept_empty_dirs(&self) -> PathBuf {
+        self.root.join("kept-empty-dirs")
+    }
+
     pub fn csi(&self) -> PathBuf {
         self.root.join("plugins/kubernetes.io/csi")
     }

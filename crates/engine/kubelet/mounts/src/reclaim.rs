@@ -23,6 +23,7 @@ use crate::files::{Change, change};
 use crate::layout::Layout;
 use crate::local_path::records::{Record, Records, discover, is_absent};
 use crate::local_path::set_up::missing_data;
+use crate::local_path::space::request_of;
 use crate::local_path::{KEPT, claim_of, directory_of, has_delete_policy, moved_to, remove_data};
 use crate::mountinfo::{self, Mount};
 use crate::mounting::{GROUP_MAY_ENTER, make_dir};
@@ -71,6 +72,7 @@ fn decide(record: &Record, volume: &State<PersistentVolume>, is_gone: bool, now:
                 && !is_superseded(volume, record),
             missed_unix_s: None,
             claim: claim_of(volume).or_else(|| record.claim.clone()),
+            request_bytes: request_of(volume),
             ..record.clone()
         },
     };

@@ -16,7 +16,9 @@ use crate::csi::watch_plugins;
 use crate::error::{SetUpError, VolumeFailure};
 use crate::fstab::{self, Needs};
 use crate::inner::Inner;
-use crate::layout::{Layout, is_component};
+use crate::kept_empty_dirs::{self, KeptEmptyDirs};
+use crate::layout::{EMPTY_DIR, Layout, is_component};
+use crate::local_path::{ClaimDirectory, space};
 use crate::options::VolumesSetup;
 use crate::plan::Kind;
 use crate::plugins::PluginHandler;
@@ -28,7 +30,7 @@ use crate::{VolumeError, pods, refresh, stats, teardown};
 
 /// Mode of the kubelet root and its direct children, as upstream creates them.
 const DIR_MODE: u32 = 0o750;
-/// Interval between sweeps for staged CSI volumes that no pod uses.
+/// Interval between sweeps for staged CSI volumes that no pod uses, and for kept emptyDirs whose day is over.
 const SWEEP_EVERY: std::time::Duration = std::time::Duration::from_secs(300);
 
 /// The node's volume manager. Clones share the same state.
@@ -85,11 +87,21 @@ impl Volumes {
         };
         let sweeps = async {
             let mut every = tokio::time::interval(SWEEP_EVERY);
+            let mut last = tokio::time::Instant::now();
             loop {
                 tokio::select! {
                     () = stop.cancelled() => return,
                     _ = every.tick() => inner.csi.sweep().await,
                 }
+                let elapsed = last.elapsed();
+                last += elapsed;
+                let layout = inner.layout.clone();
+                let expire = move || {
+                    kept_empty_dirs::expire(&layout, elapsed);
+                    Ok(())
+                };
+                // It logs its own failures.
+                let _ = blocking(expire).await;
             }
         };
         tokio::join!(drivers, sweeps);
@@ -242,6 +254,48 @@ impl Volumes {
             Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
             Err(_) => Err(VolumeError::Stopped),
         }
+    }
+
+    /// Moves a stopped pod's disk-backed emptyDirs out of the reach of [`Volumes::tear_down`], and keeps them for a day.
+    /// Returns their new directory, or `None` if they have no files.
+    ///
+    /// # Errors
+    /// They cannot be moved, and are still in place.
+    pub async fn keep_empty_dirs(&self, pod: Arc<Pod>) -> Result<Option<PathBuf>, VolumeError> {
+        let layout = self.inner.layout.clone();
+        blocking(move || kept_empty_dirs::keep(&layout, &pod)).await
+    }
+
+    /// Lists the kept emptyDirs. Blocks.
+    pub fn kept_empty_dirs(&self) -> Vec<KeptEmptyDirs> {
+        kept_empty_dirs::list(&self.inner.layout)
+    }
+
+    /// Returns the directories that a pod can fill below its own: those of its emptyDirs and termination messages.
+    pub fn writable_dirs(&self, pod_uid: &str) -> [PathBuf; 2] {
+        let pod = self.inner.layout.pod(pod_uid);
+        [pod.volumes().join(EMPTY_DIR), pod.dir.join("containers")]
+    }
+
+    /// Lists the directories of the local-path volumes on this node's own disks. Blocks.
+    ///
+    /// # Errors
+    /// The mount table cannot be read.
+    pub fn claim_directories(&self) -> Result<Vec<ClaimDirectory>, VolumeError> {
+        space::directories(&self.inner.local_paths)
+    }
+
+    /// Records whether the pods of a local-path volume may not write. It outlasts a restart. Blocks.
+    ///
+    /// # Errors
+    /// The mark cannot be written or removed.
+    pub fn set_full(&self, volume: &str, is_full: bool) -> Result<(), VolumeError> {
+        space::set_full(&self.inner.local_paths, volume, is_full)
+    }
+
+    /// Returns the last value of [`Volumes::set_full`]. Blocks.
+    pub fn is_full(&self, volume: &str) -> bool {
+        self.inner.local_paths.full_file(volume).exists()
     }
 
     /// Returns the UIDs of the pods to which a CSI volume is published. It does not access the volume.

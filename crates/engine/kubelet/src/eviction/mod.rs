@@ -1,10 +1,11 @@
 //! Eviction manager: node-pressure eviction for memory, disk and PIDs, and eviction of pods over their ephemeral
-//! storage limits.
+//! storage limits. [`space`] acts before the disk is under pressure.
 
 mod limits;
 mod plan;
 mod rank;
 pub(crate) mod shared_disk;
+pub(crate) mod space;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -117,7 +118,8 @@ impl EvictionManager {
                     continue;
                 }
             }
-            last_eviction = self.evict_first(&summary, &active, threshold);
+            let is_shared = signal.is_disk() && !self.shared_disk.charges().await.is_empty();
+            last_eviction = self.evict_first(&summary, &active, threshold, is_shared);
         }
     }
 
@@ -128,9 +130,17 @@ impl EvictionManager {
         views
     }
 
+    /// The space guard's reservation counts as free. So does the excess of a stopped claim: no eviction frees it, no
+    /// snapshot must pay for it, and disk pressure would keep out the pod that deletes its files.
     async fn met_thresholds(&self) -> Vec<MetThreshold> {
-        let stats = self.stats.node_stats().await;
-        self.thresholds.met(&observations(&stats))
+        let mut observed = observations(&self.stats.node_stats().await);
+        observed.retain(|signal, _| !signal.is_disk() || self.shared_disk.state.has_measured());
+        for (signal, charges) in self.shared_disk.charges().await {
+            if let Some(seen) = observed.get_mut(&signal) {
+                seen.available += charges.reservation_bytes + charges.stopped_bytes;
+            }
+        }
+        self.thresholds.met(&observed)
     }
 
     /// Has unused images and then snapshots make room on a disk with volumes, and updates `met`. Returns true if
@@ -199,18 +209,19 @@ impl EvictionManager {
         is_any
     }
 
-    /// Evicts the highest-ranked candidate. Returns its UID and the time of the eviction.
+    /// Evicts the highest-ranked candidate. Returns its UID and the time of the eviction. On a disk that
+    /// `is_shared` with claims, a pod that takes little of it is no candidate.
     fn evict_first(
         &self,
         summary: &Summary,
         active: &[Arc<PodView>],
         threshold: MetThreshold,
+        is_shared: bool,
     ) -> Option<(String, u64)> {
         let signal = threshold.signal;
-        let first = rank::first(
-            candidates(summary, active.iter().filter(|view| !view.is_terminating)),
-            signal,
-        )?;
+        let mut candidates = candidates(summary, active.iter().filter(|view| !view.is_terminating));
+        candidates.retain(|candidate| !is_shared || candidate.adds_to(signal, threshold.value));
+        let first = rank::first(candidates, signal)?;
         let view = active
             .iter()
             .find(|view| view.pod.metadata.uid.as_ref() == Some(&first.uid))?;

@@ -49,6 +49,14 @@ impl Usage {
 }
 
 impl Candidate {
+    /// Returns whether the pod takes enough of a disk for its eviction to matter at this threshold.
+    pub fn adds_to(&self, signal: Signal, threshold: u64) -> bool {
+        match signal {
+            Signal::NodefsInodesFree | Signal::ImagefsInodesFree => self.inodes > (threshold / 8).min(10_000),
+            _ => self.disk.excess() > i128::from((threshold / 8).min(256 << 20)),
+        }
+    }
+
     /// Builds a candidate from a pod and its stats, if any.
     pub fn new(pod: &Pod, stats: Option<&PodStats>) -> Self {
         let requested = requests(pod);
@@ -176,6 +184,22 @@ mod tests {
             order.push(next.uid);
         }
         assert_eq!(order, ["greedier", "greedy", "important", "modest"]);
+    }
+
+    #[test]
+    fn pod_within_its_request_or_with_few_files_adds_nothing() {
+        let adds = |used, requested, inodes, signal| {
+            let disk = Usage { used, requested };
+            let pod = Candidate {
+                disk,
+                inodes,
+                ..Candidate::default()
+            };
+            pod.adds_to(signal, 800)
+        };
+        assert!(adds(101, 0, 0, Signal::NodefsAvailable) && adds(0, 0, 101, Signal::NodefsInodesFree));
+        assert!(!adds(100, 0, 999, Signal::NodefsAvailable) && !adds(999, 999, 0, Signal::NodefsAvailable));
+        assert!(!adds(999, 0, 100, Signal::NodefsInodesFree));
     }
 
     #[test]

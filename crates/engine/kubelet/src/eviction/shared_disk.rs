@@ -5,12 +5,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::plan::{Signal, Thresholds};
+use crate::disk_state::{DiskCharges, DiskState};
 use crate::images::gc::ImageGc;
 use crate::stats::StatsProvider;
 use crate::{blocking, disk};
 
 /// The longest wait for the volumes, whose disk may hang. Evictions for memory wait meanwhile.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
+
+/// The image of a sized volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct VolumeImage {
+    /// The size to which it may grow; 0 if its claim is deleted.
+    pub promised_bytes: u64,
+    /// The space that it takes, without its snapshots.
+    pub used_bytes: u64,
+}
 
 /// Storage of volumes that may share a disk with the kubelet.
 #[async_trait::async_trait]
@@ -19,6 +29,8 @@ pub trait VolumeStore: Send + Sync {
     fn directory(&self) -> PathBuf;
     /// Returns the space that it takes.
     async fn used_bytes(&self) -> u64;
+    /// Returns its images. Blocks.
+    fn images(&self) -> Vec<VolumeImage>;
     /// Frees at least `bytes` by giving up snapshots. Returns false if it cannot.
     async fn reclaim(&self, bytes: u64) -> bool;
 }
@@ -69,6 +81,7 @@ pub(super) struct SharedUsage {
 /// The kubelet's view of the volumes' disk.
 pub(crate) struct SharedDisk {
     pub store: Option<Arc<dyn VolumeStore>>,
+    pub state: Arc<DiskState>,
     /// The kubelet's root directory.
     pub dir: PathBuf,
     pub stats: Arc<StatsProvider>,
@@ -108,6 +121,26 @@ impl SharedDisk {
         if self.place().await.is_some_and(|place| place.has_images) {
             self.image_gc.make_room(bytes).await;
         }
+    }
+
+    /// Returns the space guard's charges on the disks of the kubelet, by their signal.
+    pub(super) async fn charges(&self) -> Vec<(Signal, DiskCharges)> {
+        let lookup = async {
+            let places = [
+                (Signal::NodefsAvailable, Some(self.dir.clone())),
+                (Signal::ImagefsAvailable, self.stats.images_dir().await),
+            ];
+            let state = self.state.clone();
+            let turn = self.lookup.clone().lock_owned().await;
+            let find = move || {
+                let _turn = turn;
+                let of_place = |(signal, dir): (Signal, Option<PathBuf>)| Some((signal, state.charges(&dir?)?));
+                Vec::from_iter(places.into_iter().filter_map(of_place))
+            };
+            blocking::run("disk charges lookup", find).await
+        };
+        let found = tokio::time::timeout(ANSWER_MAX, lookup).await;
+        found.ok().flatten().unwrap_or_default()
     }
 
     /// Returns `None` unless volumes take space on a disk of the kubelet.

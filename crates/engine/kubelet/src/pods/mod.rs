@@ -10,6 +10,7 @@ mod containers;
 mod deadline;
 mod deps;
 mod env_files;
+mod failover;
 mod gpus;
 mod kill;
 mod oversized;
@@ -304,6 +305,9 @@ impl PodWorkers {
             self.deps.status.pod_cache.mark_removed(uid);
             worker.updates.send_modify(|update| {
                 update.is_removed = true;
+                if last.is_none() && !is_static(&update.pod) && update.pod.metadata.deletion_timestamp.is_none() {
+                    failover::mark_vanished(Arc::make_mut(&mut update.pod));
+                }
                 update.pod = last.unwrap_or_else(|| update.pod.clone());
                 if !is_static(&update.pod) {
                     end_grace_period(Arc::make_mut(&mut update.pod));

@@ -16,7 +16,7 @@ use engenho_podspec::{
     referenced, sub_paths,
 };
 use foundation::input;
-use k8s_openapi::api::core::v1::{ImageVolumeSource, LifecycleHandler, Pod, Secret};
+use k8s_openapi::api::core::v1::{Container, ImageVolumeSource, LifecycleHandler, Pod, Secret};
 
 use super::containers::PodContainer;
 use super::runtime_status::RuntimeStatus;
@@ -24,6 +24,7 @@ use super::{env_files, format_pod, gpus};
 use crate::api_objects::ApiObjects;
 use crate::blocking;
 use crate::devices::DeviceManager;
+use crate::disk_state::{self, DiskState};
 use crate::dra::Dra;
 use crate::events::{Kind, Recorder};
 use crate::images::{ImageManager, ImageRequest, LocalImage};
@@ -31,6 +32,8 @@ use crate::node_state::NodeState;
 use crate::prober::Target;
 use crate::{devices, hooks, logs};
 
+/// Container annotation for which the embedded runtime sets a file size limit of zero.
+const NO_FILE_WRITES: &str = "engenho.io/no-file-writes";
 /// The node's hosts file.
 const HOSTS: &str = "/etc/hosts";
 
@@ -83,6 +86,7 @@ pub(crate) struct ContainerStarter {
     pub devices: Arc<DeviceManager>,
     pub dra: Arc<Dra>,
     pub volumes: Volumes,
+    pub disks: Arc<DiskState>,
     /// The directory that has one subdirectory per pod UID.
     pub pods_dir: PathBuf,
     /// Directory of the container log symlinks.
@@ -144,6 +148,9 @@ impl ContainerStarter {
 
     async fn build_config(&self, input: ConfigInput<'_>) -> Result<v1::ContainerConfig, StartError> {
         let (pod, container) = (input.context.pod, &*input.spec.container);
+        if let Some(message) = self.disks.delay_of(pod) {
+            return Err(StartError::new(disk_state::REASON, message));
+        }
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let objects = self.objects.env_sources(namespace, uid, &referenced(container)).await;
@@ -208,6 +215,7 @@ impl ContainerStarter {
         };
         let created = tokio::task::spawn_blocking(move || files.create()).await;
         let created = created.map_err(StartError::config)?.map_err(StartError::config)?;
+        self.disks.wake();
         context.restart_count = created.attempt;
         context.hosts_file = created.hosts;
         if container
@@ -217,7 +225,12 @@ impl ContainerStarter {
         {
             context.termination_file = Some(created.termination_message);
         }
-        let config = container_config(&context, &variables).map_err(StartError::config)?;
+        let mut config = container_config(&context, &variables).map_err(StartError::config)?;
+        if let Some(message) = self.full_claim(pod, container, input.volumes).await {
+            config.annotations.insert(NO_FILE_WRITES.to_owned(), String::new());
+            self.recorder
+                .container(pod, &input.spec.path, Kind::Warning, disk_state::REASON, message);
+        }
         if self.has_gpu_handler(pod).await
             && let Some(message) = gpus::unallocated(&config, &sources.granted)
         {
@@ -225,6 +238,30 @@ impl ContainerStarter {
                 .container(pod, &input.spec.path, Kind::Warning, "UnallocatedGPUs", message);
         }
         Ok(config)
+    }
+
+    /// Describes a claim that the container mounts for writing, and whose writers the space guard has stopped.
+    async fn full_claim(&self, pod: &Pod, container: &Container, mounted: Option<&PodVolumes>) -> Option<String> {
+        let mut writable = Vec::new();
+        for mount in container.volume_mounts.iter().flatten() {
+            let host = mounted?.volumes.get(&mount.name);
+            let host = host.filter(|host| !host.is_read_only && mount.read_only != Some(true));
+            let mut sources = pod.spec.as_ref()?.volumes.iter().flatten();
+            let source = sources.find(|source| source.name == mount.name)?;
+            let claim = match &source.persistent_volume_claim {
+                Some(claim) => claim.claim_name.clone(),
+                None if source.ephemeral.is_some() => format!("{}-{}", pod.metadata.name.as_ref()?, source.name),
+                None => continue,
+            };
+            writable.extend(host.map(|host| (claim, host.spec_name.clone())));
+        }
+        if writable.is_empty() {
+            return None;
+        }
+        let volumes = self.volumes.clone();
+        let find = move || writable.into_iter().find(|(_, volume)| volumes.is_full(volume));
+        let (claim, volume) = blocking::run("full claim lookup", find).await??;
+        Some(disk_state::full_claim_message(&claim, &volume))
     }
 
     async fn has_gpu_handler(&self, pod: &Pod) -> bool {
@@ -263,6 +300,8 @@ impl ContainerStarter {
         };
         self.recorder
             .container(pod, &spec.path, Kind::Normal, "Started", message);
+        // Its writable layer can be found only now.
+        self.disks.wake();
         self.link_log(pod, name, &id, log).await;
         Ok(id)
     }

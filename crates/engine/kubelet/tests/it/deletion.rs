@@ -208,3 +208,37 @@ async fn changed_static_pod_starts_after_the_earlier_one_has_stopped() {
     assert_eq!(fixture.stops("old").len(), 1);
     kubelet.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn empty_dir_is_kept_after_a_failover_but_not_after_a_deletion() {
+    let Some(fixture) = Fixture::new() else { return };
+    let kubelet = fixture.start();
+    for name in ["moved", "deleted"] {
+        let container = json!({"name": name, "image": "a", "volumeMounts": [{"name": "work", "mountPath": "/work"}]});
+        let volumes = json!([{"name": "work", "emptyDir": {}}]);
+        let spec = json!({"containers": [container], "volumes": volumes});
+        fixture.api.put("pods", pod(name, spec));
+        until("the pod is ready", || fixture.is_ready(name)).await;
+        let key = format!("default/{name}");
+        let stored = fixture.api.get("pods", &key).unwrap();
+        let dir = fixture
+            .path("kubelet/pods")
+            .join(stored["metadata"]["uid"].as_str().unwrap());
+        std::fs::write(dir.join("volumes/kubernetes.io~empty-dir/work/frame"), name).unwrap();
+        if name == "moved" {
+            let condition = json!({"type": "DisruptionTarget", "status": "True", "reason": "MachineDown"});
+            fixture.api.change("pods", &key, |pod| {
+                pod["status"]["conditions"].as_array_mut().unwrap().push(condition);
+            });
+        }
+        fixture.delete(name, 1);
+        until("the pod is cleaned up", || !dir.exists()).await;
+    }
+    let kept = std::fs::read_dir(fixture.path("kubelet/kept-empty-dirs")).unwrap();
+    let kept = Vec::from_iter(kept.map(|entry| entry.unwrap().path()));
+    let read = |dir: &std::path::PathBuf| std::fs::read_to_string(dir.join("work/frame")).unwrap();
+    assert_eq!(Vec::from_iter(kept.iter().map(read)), ["moved"]);
+    let warnings = kubelet.handle().disk_warnings();
+    assert!(warnings[0].contains(kept[0].to_str().unwrap()), "{warnings:?}");
+    kubelet.stop().await;
+}

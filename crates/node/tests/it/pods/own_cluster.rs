@@ -22,6 +22,13 @@ fn full_disk_evicts_the_writer_and_the_member_survives() {
 }
 
 #[test]
+fn claim_over_its_request_is_stopped_and_can_be_emptied() {
+    on_hosts(&WITH_SMALL_DISK, Some(1), async |world: &mut World| {
+        with_deadline(pressure::claim(world)).await
+    });
+}
+
+#[test]
 fn pods_and_logs_survive_a_killed_member() {
     on_hosts(&ONE_HOST, Some(1), async |world: &mut World| {
         with_deadline(restart::daemon(world)).await

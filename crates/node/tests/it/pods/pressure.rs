@@ -127,3 +127,61 @@ pub async fn disk(world: &World) -> anyhow::Result<()> {
     ensure!(session.shell("small", "echo here").await? == "here\n");
     session.ok("delete pod fills small --wait=false").await.map(drop)
 }
+
+/// Returns a claim of the class `small-disk`, and an idle pod that mounts it.
+fn with_claim(name: &str, size: &str) -> [Value; 2] {
+    let claim = json!({
+        "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name},
+        "spec": {
+            "storageClassName": "small-disk", "accessModes": ["ReadWriteOnce"],
+            "resources": {"requests": {"storage": size}},
+        },
+    });
+    let mut pod = on_host(name, "exec sleep 1000");
+    pod["spec"]["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": name}}]);
+    [claim, pod]
+}
+
+/// A claim that outgrows its request leaves its neighbour's promise free, and can delete its way back.
+pub async fn claim(world: &World) -> anyhow::Result<()> {
+    let session = world.session();
+    let class = json!({
+        "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "small-disk"},
+        "provisioner": "engenho.io/local-path", "volumeBindingMode": "WaitForFirstConsumer",
+        "parameters": {"nodePath": world.cluster.member(HOST)?.data_dir().join("claims")},
+    });
+    session.apply(&[class]).await?;
+    for (name, size) in [("neighbour", "200Mi"), ("hog", "1Mi")] {
+        session.apply(&with_claim(name, size)).await?;
+        session.ready(&format!("app={name}"), 1).await?;
+    }
+    let write = |file: &str, mib: u32| format!("dd if=/dev/zero of=/data/{file} bs=1M count={mib}");
+    session.shell("hog", &write("beyond", 20)).await?;
+    // tmpfs has no preallocation, so the pace must leave a busy machine the time to react.
+    let endless = "while dd if=/dev/zero bs=1M count=10 >>/data/log; do sleep 0.1; done";
+    ensure!(
+        session.shell("hog", endless).await.is_err(),
+        "the writer was not killed"
+    );
+    eventually("the writer runs again, and says why it was killed", SOON, async || {
+        let container = session.pod("hog").await?["status"]["containerStatuses"][0].take();
+        let message = container["lastState"]["terminated"]["message"].as_str();
+        ensure!(
+            message.is_some_and(|message| message.contains("delete files")),
+            "{container}"
+        );
+        session.shell("hog", "ls /data/log").await
+    })
+    .await?;
+    ensure!(
+        session.shell("hog", &write("more", 1)).await.is_err(),
+        "it can still write"
+    );
+    session.shell("neighbour", &write("rows", 190)).await?;
+    session.shell("hog", "rm /data/log").await?;
+    eventually("the claim can be written again", SOON, async || {
+        session.shell("hog", &write("more", 1)).await
+    })
+    .await?;
+    session.ok("delete pod hog neighbour --wait=false").await.map(drop)
+}

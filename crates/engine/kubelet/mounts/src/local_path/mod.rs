@@ -7,6 +7,7 @@ mod relocate;
 mod restore;
 pub(crate) mod set_up;
 mod shared;
+pub(crate) mod space;
 mod staging;
 mod users;
 
@@ -16,6 +17,7 @@ pub use lock::VolumeLock;
 pub use relocate::{MOVED_TO, is_on, recreate_volume, saved_volume};
 pub(crate) use relocate::{hostnames, moved_to};
 pub use restore::{PROVISIONERS, Placement, Restore, Restorer, Target};
+pub use space::ClaimDirectory;
 pub use users::{container_mounts, container_of};
 
 use std::path::Path;

@@ -39,6 +39,9 @@ pub(crate) struct Record {
     /// The host that the PV had been moved to when this node last used or restored the directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moved_to: Option<String>,
+    /// The space that is promised to the claim.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request_bytes: Option<u64>,
 }
 
 impl Record {
@@ -84,6 +87,11 @@ impl Records {
         self.dir.join(format!("{name}.hold"))
     }
 
+    /// Returns the file that exists while a volume's pods may not write.
+    pub fn full_file(&self, name: &str) -> PathBuf {
+        self.dir.join(format!("{name}.full"))
+    }
+
     /// Returns the file that exists while the cluster keeps a volume for a deleted claim.
     pub fn kept_file(&self, name: &str) -> PathBuf {
         self.dir.join(format!("{name}{KEPT_SUFFIX}"))
@@ -124,6 +132,7 @@ impl Records {
     pub fn purge(&self, name: &str) -> Result<(), VolumeError> {
         self.end_restore(name);
         let _ = fs::remove_file(self.lock_file(name));
+        let _ = fs::remove_file(self.full_file(name));
         self.remove(name)
     }
 

@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 
 use super::lock::{NEW_CLAIM, require_no_restore};
 use super::records::{Record, Records, is_absent};
+use super::space::request_of;
 use super::{claim_of, has_delete_policy, moved_to};
 use crate::VolumeError;
 use crate::layout::{LOCAL, PodLayout};
@@ -38,6 +39,8 @@ pub(crate) struct LocalPath {
     pub takes_fs_group: bool,
     /// The host that a restore moved the PV to.
     pub moved_to: Option<String>,
+    /// The space that is promised to the claim.
+    pub request_bytes: Option<u64>,
 }
 
 impl LocalPath {
@@ -49,6 +52,7 @@ impl LocalPath {
             is_deleted: has_delete_policy(volume),
             claim: claim_of(volume),
             moved_to: moved_to(volume).cloned(),
+            request_bytes: request_of(volume),
             is_new: is_new(volume, pod),
             is_local,
             takes_fs_group: is_local || !annotations.is_some_and(|all| all.contains_key(IMPORTED)),
@@ -94,6 +98,7 @@ impl LocalPath {
             missed_unix_s: None,
             claim: self.claim.clone(),
             moved_to: self.moved_to.clone(),
+            request_bytes: self.request_bytes,
             mount: points.filter(|point| resolved.starts_with(point)).max(),
         };
         if records.get(name).as_ref() == Some(&record) {

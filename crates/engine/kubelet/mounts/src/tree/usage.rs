@@ -24,6 +24,18 @@ pub(crate) struct Usage {
 /// # Errors
 /// A system call failed.
 pub(crate) fn of(path: &Path) -> Result<Usage, VolumeError> {
+    count(path, &mut || true)
+}
+
+/// Returns the disk space that a directory takes. It calls `proceed` for each entry, and ends if that returns false.
+///
+/// # Errors
+/// A system call failed, or `proceed` has ended the walk.
+pub fn measure(path: &Path, proceed: &mut dyn FnMut() -> bool) -> Result<u64, VolumeError> {
+    Ok(count(path, proceed)?.bytes)
+}
+
+fn count(path: &Path, proceed: &mut dyn FnMut() -> bool) -> Result<Usage, VolumeError> {
     let mut linked = HashSet::new();
     let mut usage = Usage::default();
     let counted = (|| {
@@ -37,7 +49,7 @@ pub(crate) fn of(path: &Path) -> Result<Usage, VolumeError> {
                 usage.bytes += u64::try_from(stat.st_blocks).unwrap_or(0) * BLOCK_BYTES;
                 usage.inodes += 1;
             }
-            Ok(())
+            if proceed() { Ok(()) } else { Err(Errno::CANCELED) }
         };
         walk(root.as_fd(), &mut count, &mut |error| match error {
             // The mount of another user's FUSE daemon, or one whose server is gone, must not hide the rest.

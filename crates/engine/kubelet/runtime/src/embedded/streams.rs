@@ -26,7 +26,7 @@ use crate::client::Connection;
 use crate::namespaces;
 use crate::os;
 use crate::protocol::{Request, Response};
-use crate::spec::{Launch, ProcessUser};
+use crate::spec::{FILE_SIZE_LIMIT, Launch, ProcessUser};
 
 /// Maximum ExecSync output kept per stream, in bytes. The rest is read and discarded.
 const OUTPUT_BYTES_MAX: usize = 16 << 20;
@@ -66,8 +66,9 @@ impl Embedded {
         let terminal = streams.is_none();
         let (persistent, dir) = (container.dirs.persistent.clone(), self.exec_dir(&container.sandbox));
         let written = dir.clone();
+        let pid = container.pid();
         blocking(move || {
-            write_process(&persistent, &written, command, terminal)
+            write_process(&persistent, &written, command, terminal, pid)
                 .map_err(error_context("failed to prepare the exec process"))
         })
         .await?;
@@ -349,11 +350,15 @@ fn write_process(
     dir: &std::path::Path,
     command: Vec<String>,
     terminal: bool,
+    pid: Option<i32>,
 ) -> io::Result<()> {
     let config: serde_json::Value =
         serde_json::from_slice(&input::read(container.join("config.json"), input::FILE_BYTES_MAX)?)?;
     let mut process = config["process"].clone();
     process["terminal"] = terminal.into();
+    if let Some(limits) = process["rlimits"].as_array_mut() {
+        limits.retain(|limit| limit["type"] != FILE_SIZE_LIMIT || !pid.is_some_and(may_write_files));
+    }
     let mut launch = Launch::decode(input::read(container.join("launch"), input::FILE_BYTES_MAX)?.as_slice())
         .map_err(io::Error::other)?;
     if let Some(guest) = &mut launch.guest {
@@ -378,6 +383,13 @@ fn write_process(
     fs::create_dir_all(dir)?;
     fs::write(dir.join("process.json"), process.to_string())?;
     fs::write(dir.join("launch"), launch.encode_to_vec())
+}
+
+/// Returns true if a process has no file size limit of zero. The kubelet lifts that limit while a container runs.
+fn may_write_files(pid: i32) -> bool {
+    let limits = fs::read_to_string(format!("/proc/{pid}/limits")).unwrap_or_default();
+    let values = limits.lines().find_map(|line| line.strip_prefix("Max file size"));
+    values.is_some_and(|values| values.split_whitespace().next() != Some("0"))
 }
 
 /// Parses the `user` of an OCI process spec.

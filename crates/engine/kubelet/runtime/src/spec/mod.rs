@@ -92,6 +92,10 @@ impl Host {
     }
 }
 
+/// Container annotation with which the kubelet asks for a file size limit of zero, because a claim has filled its disk.
+const NO_FILE_WRITES: &str = "engenho.io/no-file-writes";
+pub(crate) const FILE_SIZE_LIMIT: &str = "RLIMIT_FSIZE";
+
 /// Soft `RLIMIT_NOFILE` of containers. Programs that close every possible descriptor would take minutes with typical
 /// server limits.
 const OPEN_FILES: u64 = 1024;
@@ -411,6 +415,13 @@ fn process(input: &Input<'_>, security: &v1::LinuxContainerSecurityContext) -> V
         "oomScoreAdj": oom_score_adj,
         "rlimits": [{ "type": "RLIMIT_NOFILE", "soft": OPEN_FILES.min(open_files), "hard": open_files }],
     });
+    if input.config.annotations.contains_key(NO_FILE_WRITES)
+        && let Some(limits) = process["rlimits"].as_array_mut()
+    {
+        // The hard limit stays, so that the kubelet can lift the soft one without CAP_SYS_RESOURCE.
+        let hard = rustix::process::getrlimit(rustix::process::Resource::Fsize).maximum;
+        limits.push(json!({ "type": FILE_SIZE_LIMIT, "soft": 0, "hard": hard.unwrap_or(u64::MAX) }));
+    }
     if let Some(profile) = input.apparmor_profile {
         process["apparmorProfile"] = json!(profile);
     }

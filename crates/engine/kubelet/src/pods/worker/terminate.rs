@@ -7,10 +7,10 @@ use engenho_podspec::{AdmissionError, log_directory};
 
 use super::{Next, PodWorker};
 use crate::clock;
-use crate::pods::containers;
 use crate::pods::kill::KillRequest;
 use crate::pods::plan::{ContainerIndex, KillReason, Termination};
 use crate::pods::state::InterruptOn;
+use crate::pods::{containers, failover};
 
 /// Delay after the cleanup of a removed pod failed, in milliseconds.
 const CLEANUP_RETRY_MS: u64 = 5_000;
@@ -113,10 +113,19 @@ impl PodWorker {
     pub(super) async fn release(&mut self) {
         self.save_deletion().await;
         let (deps, uid) = (self.deps.clone(), self.uid.clone());
-        match self
-            .interruptible(InterruptOn::ShorterGrace, deps.cleanup.release(&uid))
-            .await
-        {
+        let pod = self.inbox.peek_update().pod;
+        let releasing = async {
+            if failover::is_failed_over(&pod) {
+                let kept = deps.volumes.keep_empty_dirs(pod.clone()).await;
+                if let Some(path) = kept.map_err(|error| error.to_string())? {
+                    let node = deps.node.name();
+                    let message = format!("The pod's emptyDirs are kept for a day in {} on {node}", path.display());
+                    deps.recorder.warning(&pod, "EmptyDirKept", message);
+                }
+            }
+            deps.cleanup.release(&uid).await
+        };
+        match self.interruptible(InterruptOn::ShorterGrace, releasing).await {
             Some(Ok(())) => {
                 self.termination.mark_released();
                 self.volumes.set_unmounted();

@@ -1,0 +1,144 @@
+//! The findings of the space guard, for the pod workers, the eviction manager and the kubelet's handle.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use k8s_openapi::api::core::v1::Pod;
+use parking_lot::{Condvar, Mutex};
+
+use crate::disk;
+
+/// Reason of the Events and of the waiting state of a pod that has filled a disk.
+pub(crate) const REASON: &str = "DiskSpaceExceeded";
+/// Time for which the successors of a pod that has filled a disk wait. It is upstream's duration of disk pressure.
+const DELAY: Duration = Duration::from_secs(300);
+
+/// The owners of one disk's space, at its last measurement.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DiskCharges {
+    /// The free space at that time, with the reservation.
+    pub free_bytes: u64,
+    /// The preallocated space that the kubelet gives back as the disk fills. It is up to date.
+    pub reservation_bytes: u64,
+    /// The space of local-path directories, emptyDirs and container layers. Deleted claims are not included.
+    pub by_namespace: BTreeMap<String, u64>,
+    /// The space by which the claims whose writes are stopped exceed their share.
+    pub stopped_bytes: u64,
+}
+
+/// Returns the explanation for a claim whose pods may not write.
+pub(crate) fn full_claim_message(claim: &str, volume: &str) -> String {
+    format!(
+        "the claim {claim} has outgrown its share of the node's disk, and the space that is left is promised to \
+         others, so containers that mount it cannot write files: delete files in it, free other space on that disk, \
+         or have an administrator raise spec.capacity.storage of the PersistentVolume {volume}"
+    )
+}
+
+/// State that the space guard shares.
+#[derive(Default)]
+pub(crate) struct DiskState {
+    /// By a directory on the disk.
+    charges: Mutex<BTreeMap<PathBuf, DiskCharges>>,
+    /// The start of each delay, by the UID of a controller.
+    delays: Mutex<BTreeMap<String, Instant>>,
+    has_measured: AtomicBool,
+    has_news: Mutex<bool>,
+    woken: Condvar,
+}
+
+fn controller_of(pod: &Pod) -> Option<&str> {
+    let mut owners = pod.metadata.owner_references.iter().flatten();
+    let controller = owners.find(|owner| owner.controller == Some(true))?;
+    Some(&controller.uid)
+}
+
+impl DiskState {
+    /// Makes the guard look for new pods and claims.
+    pub fn wake(&self) {
+        *self.has_news.lock() = true;
+        self.woken.notify_all();
+    }
+
+    /// Blocks for at most `limit`. Returns true after [`Self::wake`].
+    pub fn wait(&self, limit: Duration) -> bool {
+        let mut has_news = self.has_news.lock();
+        if !*has_news {
+            self.woken.wait_for(&mut has_news, limit);
+        }
+        std::mem::take(&mut *has_news)
+    }
+
+    /// Returns true once the guard has measured all disks. Until then, nobody knows who has filled one.
+    pub fn has_measured(&self) -> bool {
+        self.has_measured.load(Ordering::Acquire)
+    }
+
+    pub fn mark_measured(&self) {
+        self.has_measured.store(true, Ordering::Release);
+    }
+
+    pub fn set_charges(&self, directory: &Path, charges: DiskCharges) {
+        self.charges.lock().insert(directory.to_owned(), charges);
+    }
+
+    pub fn set_reservation(&self, directory: &Path, bytes: u64) {
+        if let Some(charges) = self.charges.lock().get_mut(directory) {
+            charges.reservation_bytes = bytes;
+        }
+    }
+
+    pub fn forget_disk(&self, directory: &Path) {
+        self.charges.lock().remove(directory);
+    }
+
+    /// Returns the charges of the disk that holds `path`, if it is guarded. Blocks.
+    pub fn charges(&self, path: &Path) -> Option<DiskCharges> {
+        let all = self.charges.lock().clone();
+        let mut all = all.into_iter();
+        Some(all.find(|(directory, _)| disk::is_shared(directory, path))?.1)
+    }
+
+    /// Keeps the containers of the pod's controller from starting for a while.
+    pub fn delay_successors(&self, pod: &Pod) {
+        let mut delays = self.delays.lock();
+        delays.retain(|_, since| since.elapsed() < DELAY);
+        delays.extend(controller_of(pod).map(|uid| (uid.to_owned(), Instant::now())));
+    }
+
+    /// Returns the reason that the pod's containers must wait.
+    pub fn delay_of(&self, pod: &Pod) -> Option<String> {
+        let since = *self.delays.lock().get(controller_of(pod)?)?;
+        (since.elapsed() < DELAY).then(|| {
+            format!(
+                "a pod of the same controller has filled this node's disk, so this one waits for up to {} minutes: \
+                 make it write less, or request ephemeral-storage for it",
+                DELAY.as_secs() / 60
+            )
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_pods_of_the_same_controller_are_delayed() {
+        let pod = |uid: &str, controller: bool| -> Pod {
+            let owner =
+                serde_json::json!({"apiVersion": "v1", "kind": "K", "name": "n", "uid": uid, "controller": controller});
+            serde_json::from_value(serde_json::json!({"metadata": {"ownerReferences": [owner]}})).unwrap()
+        };
+        let state = DiskState::default();
+        state.delay_successors(&pod("a", true));
+        state.delay_successors(&Pod::default());
+        let pods = [pod("a", true), pod("b", true), pod("a", false), Pod::default()];
+        assert_eq!(
+            pods.map(|pod| state.delay_of(&pod).is_some()),
+            [true, false, false, false]
+        );
+    }
+}
