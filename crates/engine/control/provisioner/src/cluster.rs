@@ -21,7 +21,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::cached::{Cached, CachedVolume};
 use crate::deleted::keep::RecentClaims;
-use crate::deleted::plan::frees_space;
+use crate::deleted::plan::{frees_space, gives_way};
 use crate::liveness::{Liveness, Presence};
 
 /// Source of Events, and field manager.
@@ -275,24 +275,35 @@ impl Cluster {
         let replaced = own
             .as_ref()
             .and_then(|own| annotation(&own.metadata, crate::revert::REPLACES));
-        self.offers(except, replaced)
+        self.offers(except, replaced, None)
+    }
+
+    /// Returns the nodes as a new or growing claim of `namespace` sees them. The data that other namespaces have
+    /// deleted within a day keeps its space.
+    pub fn storage_nodes_for_claim(&self, namespace: &str) -> StorageNodes {
+        self.offers("", None, Some(namespace))
     }
 
     /// Returns the nodes as the Volume will see them that a revert creates in place of `old`.
     pub fn storage_nodes_for_copy_of(&self, old: &str) -> StorageNodes {
-        self.offers(old, Some(old))
+        self.offers(old, Some(old), None)
     }
 
     /// The Volume `replaced` no longer grows, but its data stays.
-    fn offers(&self, except: &str, replaced: Option<&str>) -> StorageNodes {
+    fn offers(&self, except: &str, replaced: Option<&str>, namespace: Option<&str>) -> StorageNodes {
         let all = self.cache.all::<CachedVolume>();
         let own = self.volume(except);
         let former = replaced.and_then(|name| self.volume(name));
         let former = former.filter(|former| !former.is_kept());
         let deleted = self.cache.all::<Cached<DeletedClaim>>();
+        let now_ms = self.context.now_unix_ms();
+        let stays = |one: &DeletedClaim| {
+            let is_own = namespace.is_none_or(|namespace| namespace == one.spec.claim.namespace);
+            one.spec.protected || !(one.is_erasing() || gives_way(one, is_own, now_ms))
+        };
         // Kept data takes no space from other kept data.
         let is_free = |one: &&Arc<Cached<DeletedClaim>>| {
-            !one.spec.protected
+            !stays(one)
                 && own.as_ref().is_none_or(|own| !own.is_kept())
                 && self.volume(one.name()).is_none_or(|volume| frees_space(&volume))
         };
@@ -309,7 +320,7 @@ impl Cluster {
         }
         let mut promised: BTreeMap<&str, u64> = BTreeMap::new();
         for volume in all.iter().filter(|volume| volume.is_kept() && volume.name() != except) {
-            let Some(one) = self.deleted_claim(volume.name()).filter(|one| one.spec.protected) else {
+            let Some(one) = self.deleted_claim(volume.name()).filter(|one| stays(one)) else {
                 continue;
             };
             for node in volume.replica_nodes() {

@@ -67,7 +67,9 @@ impl PersistentVolumes {
     /// Returns the size that satisfies a claim, if every replica has room for it.
     fn grown_size(&self, claim: &PersistentVolumeClaim, volume: &Volume) -> Result<u64, String> {
         let size = Parameters::size_for(requested_bytes(claim), None).map_err(|error| error.to_string())?;
-        let (growth, nodes) = (size.saturating_sub(volume.spec.size_bytes), self.0.storage_nodes(""));
+        let growth = size.saturating_sub(volume.spec.size_bytes);
+        let namespace = claim.metadata.namespace.as_deref().unwrap_or_default();
+        let nodes = self.0.storage_nodes_for_claim(namespace);
         let is_short = |node: &&str| nodes.get(*node).is_some_and(|node| node.available_bytes < growth);
         match volume.replica_nodes().into_iter().find(is_short) {
             Some(node) => Err(format!(

@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
-use engenho_engine::kubelet::{Signal, Thresholds};
+use engenho_engine::kubelet::{DiskCharges, Signal, Thresholds};
 use engenho_engine::volumes::local_path::{Inventory, VolumeState, used_bytes};
 use engenho_replica_store::Store;
 use engenho_volume_api::{DeletedClaim, KeptCopy};
 use tokio_util::sync::CancellationToken;
 
-use super::plan::{self, Disk};
+use super::plan::{self, Disk, LiveData};
 
 /// Time for which the size of an image is remembered. It changes with a resync, or when a snapshot is deleted.
 const IMAGE_SIZE_AGE_MAX: Duration = Duration::from_secs(30);
@@ -38,6 +38,8 @@ pub(super) struct Keeper {
     last_erased: Option<Instant>,
     /// Cancelled once the inventory knows which directories are kept.
     marked: CancellationToken,
+    /// The claims whose data stayed at the last pass, although its disk is nearly full.
+    pub spared: Vec<String>,
 }
 
 fn device_of(path: &Path) -> Option<u64> {
@@ -66,6 +68,7 @@ impl Keeper {
             sizes: BTreeMap::new(),
             last_erased: None,
             marked,
+            spared: Vec::new(),
         }
     }
 
@@ -102,7 +105,12 @@ impl Keeper {
 
     /// Returns the report on each entry. `shared` names the kept directories that all nodes see. Another node may be in
     /// charge of them, but they are no orphans here either.
-    pub fn pass(&mut self, own: &[Arc<DeletedClaim>], shared: &[String]) -> Vec<KeptCopy> {
+    pub fn pass(
+        &mut self,
+        own: &[Arc<DeletedClaim>],
+        shared: &[String],
+        charges_of: &dyn Fn(&Path) -> Option<DiskCharges>,
+    ) -> Vec<KeptCopy> {
         let mut names = BTreeSet::from_iter(own.iter().map(|deleted| deleted.name()));
         names.extend(shared.iter().map(String::as_str));
         if let Err(error) = self.inventory.set_kept(&names) {
@@ -148,12 +156,35 @@ impl Keeper {
         if self.last_erased.is_some_and(|at| at.elapsed() < SETTLING) {
             return copies;
         }
-        for (path, indexes) in by_device.into_values() {
-            let Some(disk) = read_disk(&path, &self.thresholds) else {
+        self.spared.clear();
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        for (device, (path, indexes)) in by_device {
+            let Some(mut disk) = read_disk(&path, &self.thresholds) else {
                 continue;
             };
+            let Some(charges) = charges_of(&path) else {
+                continue;
+            };
+            disk.available_bytes += charges.reservation_bytes;
             let entries = Vec::from_iter(indexes.iter().map(|&index| (&*own[index], copies[index].used_bytes)));
-            for chosen in plan::choose(disk, &entries) {
+            if plan::choose(disk, &entries).is_empty() {
+                continue;
+            }
+            let mut live = LiveData {
+                by_namespace: charges.by_namespace,
+                free_bytes: charges.free_bytes,
+            };
+            if images_device == Some(device) {
+                for usage in volumes.iter().filter(|usage| !names.contains(usage.volume.as_str())) {
+                    let namespace = usage.label.as_ref().map(|label| label.namespace.clone());
+                    let bytes = usage.data_bytes + usage.snapshot_bytes + usage.temporary_bytes;
+                    *live.by_namespace.entry(namespace.unwrap_or_default()).or_default() += bytes;
+                }
+            }
+            let choice = plan::give_way(disk, &live, &entries, now);
+            self.spared
+                .extend(choice.spared.iter().map(|index| entries[*index].0.title()));
+            for chosen in choice.yielding {
                 copies[indexes[chosen]].must_yield = true;
             }
         }
@@ -189,13 +220,15 @@ mod tests {
             )
             .unwrap();
             let deleted = json!({"metadata": {"name": "pvc-kept"}, "spec": {"path": path}, "status": {"state": state}});
-            keeper.pass(&[Arc::new(from_value(deleted).unwrap())], &[]).remove(0)
+            keeper
+                .pass(&[Arc::new(from_value(deleted).unwrap())], &[], &|_| None)
+                .remove(0)
         };
         assert!(pass("Kept", Some(1)).used_bytes > 0 && inventory.is_kept("pvc-kept"));
         assert!(marked.is_cancelled());
         assert!(pass("Erasing", None).is_present && path.exists());
         assert!(pass("Erasing", Some(1)).is_absent && !path.exists());
-        keeper.pass(&[], &["pvc-shared".to_owned()]);
+        keeper.pass(&[], &["pvc-shared".to_owned()], &|_| None);
         assert!(!inventory.is_kept("pvc-kept") && inventory.is_kept("pvc-shared"));
     }
 }

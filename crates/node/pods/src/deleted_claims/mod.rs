@@ -85,8 +85,15 @@ async fn tend(deps: &KubeletDeps, api: &Api<DeletedClaim>, known: &Known, marked
         if let Some((own, shared)) = own {
             let keeper = keeper.clone();
             let entries = own.clone();
-            let copies = engenho_sync::run_blocking(move || keeper.lock().pass(&entries, &shared)).await;
-            for (deleted, copy) in own.iter().zip(copies.unwrap_or_default()) {
+            let kubelet = deps.slot.get().map(|handles| handles.kubelet);
+            let pass = move || {
+                let mut keeper = keeper.lock();
+                let copies = keeper.pass(&entries, &shared, &|path| kubelet.as_ref()?.disk_charges(path));
+                (copies, warnings::of_spared(&keeper.spared))
+            };
+            let (copies, spared) = engenho_sync::run_blocking(pass).await.unwrap_or_default();
+            deps.warnings.set("kept data of other namespaces", spared);
+            for (deleted, copy) in own.iter().zip(copies) {
                 Box::pin(report(api, &deps.name, deleted, copy)).await;
             }
             if !own.is_empty() {

@@ -1,6 +1,10 @@
 //! The kept data that gives way when a disk fills.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
 use engenho_volume_api::DeletedClaim;
+use foundation::disposal::{self, Consent, Copies, Custody, Verdict};
 
 const GIB: u64 = 1 << 30;
 /// Maximum number of deleted claims that one file system keeps, beside protected ones.
@@ -28,11 +32,87 @@ impl Disk {
         let percent = self.total_bytes / 100;
         let threshold_bytes = self.threshold_bytes.max(5 * percent);
         let early_bytes = threshold_bytes.saturating_add((10 * percent).min(8 * GIB));
-        let latest_bytes = threshold_bytes.max((10 * percent).min(4 * GIB));
-        early_bytes
-            .max(GIB.min(self.total_bytes / 2))
-            .min(latest_bytes.saturating_add(kept_bytes.saturating_mul(LEAD_FACTOR)))
+        early_bytes.max(GIB.min(self.total_bytes / 2)).min(
+            self.floor_bytes()
+                .saturating_add(kept_bytes.saturating_mul(LEAD_FACTOR)),
+        )
     }
+
+    /// Returns the free space below which pods are evicted or snapshots are given up. The kubelet stops the writers
+    /// that exceed their request before it is reached.
+    fn floor_bytes(self) -> u64 {
+        let percent = self.total_bytes / 100;
+        self.threshold_bytes.max(5 * percent).max((10 * percent).min(4 * GIB))
+    }
+}
+
+/// The data on a disk that is not deleted.
+#[derive(Debug, Clone, Default)]
+pub(super) struct LiveData {
+    pub by_namespace: BTreeMap<String, u64>,
+    /// The free space when that was measured, if it was earlier than the reading of the disk.
+    pub free_bytes: u64,
+}
+
+/// The result of [`give_way`], as indexes of entries.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Choice {
+    pub yielding: BTreeSet<usize>,
+    /// Those that stay although the disk is nearly full.
+    pub spared: Vec<usize>,
+}
+
+/// Decides which of one disk's entries go, at the Unix time `now`.
+///
+/// By deleting a claim, a namespace gives up the data for its own needs and those of the host. It has not agreed to
+/// lose it to another namespace.
+pub(super) fn give_way(disk: Disk, live: &LiveData, entries: &[(&DeletedClaim, u64)], now: Duration) -> Choice {
+    let needed = choose(disk, entries);
+    let mut choice = Choice::default();
+    if needed.is_empty() {
+        return choice;
+    }
+    let namespaces = BTreeSet::from_iter(entries.iter().map(|(entry, _)| entry.spec.claim.namespace.as_str()));
+    let mut own_needs = BTreeSet::new();
+    for namespace in namespaces {
+        own_needs.extend(own_need(disk, live, entries, namespace));
+    }
+    for index in needed.into_iter().chain(own_needs.iter().copied()) {
+        let age = now.saturating_sub(Duration::from_millis(entries[index].0.spec.deleted_ms));
+        let consent = match own_needs.contains(&index) {
+            true => Consent::Named,
+            false => Consent::Implied,
+        };
+        if disposal::decide(Copies::Last, Custody::Kept(age), consent) == Verdict::Destroy {
+            choice.yielding.insert(index);
+        } else if disk.available_bytes < disk.floor_bytes().saturating_mul(2) {
+            choice.spared.push(index);
+        }
+    }
+    choice
+}
+
+/// Returns the entries of a namespace that would have to go if it had the disk to itself. On a disk that is down to
+/// its floor, the namespace with the most live data counts as the cause.
+fn own_need(mut disk: Disk, live: &LiveData, entries: &[(&DeletedClaim, u64)], namespace: &str) -> Vec<usize> {
+    let is_own = |entry: &DeletedClaim| entry.spec.claim.namespace == namespace;
+    let own_bytes = live.by_namespace.get(namespace).copied().unwrap_or(0);
+    let others = || live.by_namespace.iter().filter(|(name, _)| *name != namespace);
+    let is_largest = others().all(|(_, bytes)| *bytes <= own_bytes);
+    if !is_largest {
+        disk.available_inodes = disk.total_inodes;
+    }
+    disk.available_bytes = disk.available_bytes.max(live.free_bytes);
+    if !is_largest || own_bytes == 0 || disk.available_bytes >= disk.floor_bytes() {
+        let kept = entries.iter().filter(|(entry, _)| !is_own(entry));
+        let foreign = others().map(|(_, bytes)| *bytes).chain(kept.map(|(_, bytes)| *bytes));
+        disk.available_bytes = foreign.fold(disk.available_bytes, u64::saturating_add);
+    }
+    let sizes = entries.iter();
+    let sizes = Vec::from_iter(sizes.map(|&(entry, bytes)| (entry, if is_own(entry) { bytes } else { 0 })));
+    let mut chosen = choose(disk, &sizes);
+    chosen.retain(|index| is_own(entries[*index].0));
+    chosen
 }
 
 /// The data of one deleted claim.
@@ -122,6 +202,34 @@ mod tests {
         assert_eq!(must_yield(disk(5, 50), &small), [true]);
         let busy = [kept(false), kept(false), kept(true)];
         assert_eq!(must_yield(disk(10, 9), &busy), [true, false, false]);
+    }
+
+    #[test]
+    fn data_gives_way_to_another_namespace_only_after_a_day() {
+        let spec = serde_json::json!({"claim": {"namespace": "shop"}});
+        let deleted: DeletedClaim = serde_json::from_value(serde_json::json!({"metadata": {}, "spec": spec})).unwrap();
+        // The free space, the live data of `shop` and of another namespace, and the age.
+        let outcome = |available_gib: u64, own_gib: u64, other_gib: u64, hours: u64| {
+            let disk = Disk {
+                total_bytes: 100 * GIB,
+                available_bytes: available_gib * GIB,
+                ..Disk::default()
+            };
+            let live = LiveData {
+                by_namespace: [("shop".to_owned(), own_gib * GIB), ("hog".to_owned(), other_gib * GIB)].into(),
+                free_bytes: 0,
+            };
+            let choice = give_way(disk, &live, &[(&deleted, 10 * GIB)], Duration::from_secs(hours * 3600));
+            (choice.yielding.len(), choice.spared.len())
+        };
+        assert_eq!(outcome(50, 0, 40, 30), (0, 0));
+        assert_eq!(outcome(12, 0, 78, 1), (0, 0));
+        assert_eq!(outcome(7, 50, 33, 1), (0, 1));
+        assert_eq!(outcome(2, 10, 78, 23), (0, 1));
+        assert_eq!(outcome(12, 0, 78, 24), (1, 0));
+        assert_eq!(outcome(7, 83, 0, 1), (1, 0), "its own writes");
+        assert_eq!(outcome(7, 0, 0, 1), (1, 0), "the host's files");
+        assert_eq!(outcome(2, 50, 38, 1), (1, 0), "its own promised writes");
     }
 
     #[test]

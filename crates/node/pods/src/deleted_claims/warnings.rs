@@ -26,6 +26,18 @@ pub(super) fn of<'a>(all: impl Iterator<Item = &'a DeletedClaim>) -> Vec<String>
     warnings
 }
 
+/// Returns the warning about the claims whose data stays on a nearly full disk.
+pub(super) fn of_spared(claims: &[String]) -> Vec<String> {
+    let Some(first) = claims.first() else {
+        return Vec::new();
+    };
+    vec![format!(
+        "a disk is nearly full, and the data of {} deleted claims, such as {first}, does not give way to other \
+         namespaces in its first day: run `engenho volume erase {first}` if it is not needed",
+        claims.len()
+    )]
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::{from_value, json};

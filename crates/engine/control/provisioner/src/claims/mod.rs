@@ -21,12 +21,15 @@ pub(crate) use self::plan::{SHARED_ON_ONE_NODE, check_source, first_node, is_sha
 use self::source::DataSource;
 pub(crate) use self::source::bound_snapshot;
 use crate::cached::{Cached, CachedVolume};
-use crate::cluster::{Cluster, named};
+use crate::cluster::{Cluster, StorageNodes, named};
 
 /// Interval at which a pending claim is tried again. Changes that it waits for also trigger that.
 const RETRY: Duration = Duration::from_secs(300);
 /// The same for a claim that waits for the format level, which has no notification.
 const LEVEL_RETRY: Duration = Duration::from_secs(5);
+
+const KEPT_FOR_OTHERS: &str = "deleted claims of other namespaces keep that space for up to a day: wait, or have an \
+                               administrator run `engenho volume erase`";
 
 pub(crate) struct Claims(pub Arc<Cluster>);
 
@@ -115,16 +118,25 @@ impl Claims {
         // Before the claim has a pod, so that its author learns of a mistake at once.
         let mut spec = plan::spec(claim, class)?;
         let selected = annotation(&claim.metadata, SELECTED_NODE);
+        let namespace = claim.metadata.namespace.as_deref().unwrap_or_default();
+        let place = |selected: Option<&str>, nodes: &StorageNodes| {
+            plan::first_node(&spec, selected, &[], nodes).map_err(|reason| {
+                match plan::first_node(&spec, selected, &[], &cluster.storage_nodes("")) {
+                    Ok(_) => format!("{reason}; {KEPT_FOR_OTHERS}"),
+                    Err(_) => reason,
+                }
+            })
+        };
         if selected.is_none() && waits_for_consumer(class) {
-            plan::first_node(&spec, None, &[], &cluster.storage_nodes(""))?;
+            place(None, &cluster.storage_nodes_for_claim(namespace))?;
             return Ok(());
         }
         if !annotation(&claim.metadata, STORAGE_PROVISIONER).is_some_and(is_ours) {
             return Ok(());
         }
         // Before the source is resolved, so that a clone without room takes no snapshot.
-        let nodes = cluster.storage_nodes("");
-        if let Err(reason) = plan::first_node(&spec, selected, &[], &nodes) {
+        let nodes = cluster.storage_nodes_for_claim(namespace);
+        if let Err(reason) = place(selected, &nodes) {
             if selected.is_some() {
                 // Removing the annotation makes the scheduler select a node again.
                 let mut claim = claim.clone();

@@ -45,6 +45,10 @@ pub(crate) struct DeletedClaims {
     protections: Countdowns,
 }
 
+fn expires_ms(deleted: &Deleted) -> u64 {
+    times::parse(&deleted.spec.expires).unwrap_or(u64::MAX)
+}
+
 fn all_keys(cache: &Cache) -> Vec<Key> {
     Vec::from_iter(cache.all::<Deleted>().iter().map(|deleted| named(deleted.name())))
 }
@@ -81,6 +85,15 @@ impl DeletedClaims {
             expiries: Countdowns::default(),
             protections: Countdowns::default(),
         }
+    }
+
+    fn left(&self, countdowns: &Countdowns, deleted: &Deleted, end_ms: u64) -> Duration {
+        let start_ms = deleted.spec.deleted_ms;
+        countdowns.left(deleted.name(), Period { start_ms, end_ms }, self.cluster.context.now_unix_ms())
+    }
+
+    fn until_expiry(&self, deleted: &Deleted) -> Duration {
+        self.left(&self.expiries, deleted, expires_ms(deleted))
     }
 
     /// Takes charge of the directory of a deleted PersistentVolume, which its node has left in place.
@@ -153,10 +166,13 @@ impl DeletedClaims {
         let all = Vec::from_iter(all.iter().map(|deleted| &deleted.0));
         let volumes = Vec::from_iter(volumes.iter().map(|volume| &volume.0));
         let offers = cluster.storage_nodes("");
+        // The countdown does not follow a clock that jumps forward.
+        let left_ms = u64::try_from(self.until_expiry(deleted).as_millis()).unwrap_or(u64::MAX);
+        let now_ms = expires_ms(deleted).saturating_sub(left_ms);
         let is_needed = |node: &&String| {
             let offer = offers.get(*node).filter(|offer| offer.is_usable());
             offer.is_some_and(|offer| {
-                plan::in_the_way(node, offer.storage.capacity_bytes, &volumes, &all).contains(&deleted.name())
+                plan::in_the_way(node, offer.storage.capacity_bytes, &volumes, &all, now_ms).contains(&deleted.name())
             })
         };
         let node = nodes.iter().find(is_needed)?;
@@ -232,22 +248,13 @@ impl DeletedClaims {
                 return cluster.objects.replace(&next).await.map(|_| Requeue::OnChange);
             }
         }
-        let left_of = |countdowns: &Countdowns, end_ms| {
-            let start_ms = deleted.spec.deleted_ms;
-            countdowns.left(
-                deleted.name(),
-                Period { start_ms, end_ms },
-                cluster.context.now_unix_ms(),
-            )
-        };
         let protected_ms = deleted.spec.deleted_ms.saturating_add(PROTECTION_MS);
-        if deleted.spec.protected && left_of(&self.protections, protected_ms).is_zero() {
+        if deleted.spec.protected && self.left(&self.protections, deleted, protected_ms).is_zero() {
             let mut next = deleted.clone();
             next.spec.protected = false;
             return cluster.objects.replace(&next).await.map(|_| Requeue::OnChange);
         }
-        let expires_ms = times::parse(&deleted.spec.expires).unwrap_or(u64::MAX);
-        let left = left_of(&self.expiries, expires_ms);
+        let left = self.until_expiry(deleted);
         let end = if is_terminating(&deleted.metadata) {
             Some((Normal, "an administrator has asked for that".to_owned()))
         } else if is_gone {

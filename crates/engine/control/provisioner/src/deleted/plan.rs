@@ -1,8 +1,26 @@
 //! The choice of the kept images that give way to the claims of a node.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use engenho_volume_api::{DeletedClaim, Volume};
+use foundation::disposal::{self, Consent, Copies, Custody, Verdict};
+
+/// Returns whether kept data may be erased for a claim. By deleting a claim, a namespace gives up the data for its own
+/// claims, and not for those of others.
+pub(crate) fn gives_way(deleted: &DeletedClaim, is_own_claim: bool, now_ms: u64) -> bool {
+    let age = Duration::from_millis(now_ms.saturating_sub(deleted.spec.deleted_ms));
+    let consent = if is_own_claim { Consent::Named } else { Consent::Implied };
+    disposal::decide(Copies::Last, Custody::Kept(age), consent) == Verdict::Destroy
+}
+
+/// Returns whether a volume is of the namespace of kept data, and may have been admitted into that data's space.
+fn is_successor(volume: &Volume, deleted: &DeletedClaim) -> bool {
+    let claim = volume.spec.claim.as_ref();
+    let created = volume.metadata.creation_timestamp.as_ref();
+    claim.is_some_and(|claim| claim.namespace == deleted.spec.claim.namespace)
+        && created.is_none_or(|created| created.0.as_second().unsigned_abs() >= deleted.spec.deleted_ms / 1000)
+}
 
 /// Returns whether erasing the data frees its space. Snapshots that outlive their claim still need most of the image.
 pub(crate) fn frees_space(volume: &Volume) -> bool {
@@ -20,6 +38,7 @@ pub(super) fn in_the_way<'a>(
     capacity_bytes: u64,
     volumes: &[&Volume],
     deleted: &[&'a DeletedClaim],
+    now_ms: u64,
 ) -> Vec<&'a str> {
     let names = BTreeSet::from_iter(deleted.iter().map(|one| one.name()));
     let mut kept = deleted.to_vec();
@@ -42,7 +61,8 @@ pub(super) fn in_the_way<'a>(
     let mut chosen = Vec::new();
     let sizes = Vec::from_iter(kept.iter().map(|one| (*one, used_bytes(one))));
     for one in DeletedClaim::yield_order(&sizes).into_iter().map(|index| kept[index]) {
-        if needed_bytes > capacity_bytes && used_bytes(one) > 0 {
+        let has_successor = || volumes.iter().filter(counts).any(|volume| is_successor(volume, one));
+        if needed_bytes > capacity_bytes && used_bytes(one) > 0 && gives_way(one, has_successor(), now_ms) {
             needed_bytes = needed_bytes.saturating_sub(used_bytes(one));
             chosen.push(one.name());
         }
@@ -71,19 +91,23 @@ mod tests {
         ] {
             let spec = json!({"sizeBytes": size_bytes, "claim": {"name": claim}, "record": {"replicas": {"n1": {}}}});
             let live: Volume = from_value(json!({"metadata": {"name": "v"}, "spec": spec})).unwrap();
-            assert_eq!(in_the_way("n1", 100, &[&live], &deleted.each_ref()), expected);
-            assert!(in_the_way("n2", 1, &[&live], &deleted.each_ref()).is_empty());
+            assert_eq!(in_the_way("n1", 100, &[&live], &deleted.each_ref(), 0), expected);
+            assert!(in_the_way("n2", 1, &[&live], &deleted.each_ref(), 0).is_empty());
         }
     }
 
     #[test]
-    fn namespace_that_keeps_the_most_gives_way_first() {
+    fn namespace_that_keeps_the_most_gives_way_first_but_only_after_a_day() {
         let deleted =
             [("a", "shop", 1), ("b", "hog", 2), ("c", "hog", 3)].map(|(name, namespace, at)| -> DeletedClaim {
                 let spec = json!({"claim": {"namespace": namespace}, "nodes": ["n1"], "deletedMs": at});
                 let status = json!({"nodes": {"n1": {"usedBytes": 30}}});
                 from_value(json!({"metadata": {"name": name}, "spec": spec, "status": status})).unwrap()
             });
-        assert_eq!(in_the_way("n1", 80, &[], &deleted.each_ref()), ["b"]);
+        assert_eq!(in_the_way("n1", 80, &[], &deleted.each_ref(), 25 * 3_600_000), ["b"]);
+        let spec =
+            json!({"sizeBytes": 50, "claim": {"namespace": "shop", "name": "new"}, "record": {"replicas": {"n1": {}}}});
+        let live: Volume = from_value(json!({"metadata": {"name": "v"}, "spec": spec})).unwrap();
+        assert_eq!(in_the_way("n1", 80, &[&live], &deleted.each_ref(), 3_600_000), ["a"]);
     }
 }
