@@ -22,18 +22,29 @@ pub struct Mutation {
     pub cases: &'static [(&'static str, u64)],
 }
 
-static ON: OnceLock<&'static Mutation> = OnceLock::new();
+/// The mutations that only `sim-model --mutations` must catch.
+const MODEL_MUTATIONS: [&str; 3] = [
+    // A phase is applied to the transition in flight, whichever one it was proposed for.
+    "ignore-transition-id",
+    // A promotion is recorded before Raft has made it.
+    "record-early",
+    // The model's Raft replaces voters without joint consensus.
+    "skip-joint",
+];
+
+static ON: OnceLock<&'static str> = OnceLock::new();
 
 /// Permanently enables a mutation for the whole process. Returns false if the name is unknown or a mutation is already
 /// enabled.
 pub fn set(name: &str) -> bool {
-    let known = MUTATIONS.iter().find(|mutation| mutation.name == name);
-    known.is_some_and(|mutation| ON.set(mutation).is_ok())
+    let mut names = MUTATIONS.iter().map(|mutation| mutation.name).chain(MODEL_MUTATIONS);
+    let known = names.find(|known| *known == name);
+    known.is_some_and(|known| ON.set(known).is_ok())
 }
 
 /// Returns true if the named mutation is enabled.
 pub fn is(name: &str) -> bool {
-    ON.get().is_some_and(|on| on.name == name)
+    ON.get().is_some_and(|on| *on == name)
 }
 
 #[cfg(test)]

@@ -505,6 +505,11 @@ impl MeshState {
     }
 
     fn advance(&mut self, stamp: CommandContext, id: u64, phase: Phase) -> Result<MeshOutcome, MeshRefusal> {
+        #[cfg(feature = "mutations")]
+        let id = match &self.in_flight {
+            Some(transition) if sim_mutation::is("ignore-transition-id") => transition.id,
+            _ => id,
+        };
         let Some(transition) = self.in_flight.as_ref().filter(|transition| transition.id == id) else {
             // A retry after the first response was lost.
             return match self.ended.iter().find(|transition| transition.id == id) {

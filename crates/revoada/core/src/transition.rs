@@ -253,6 +253,10 @@ fn promote(
     if !raft.learners.contains(&spec.member) || !caught_up(progress, policy) {
         return learn(transition, raft, progress, clock, policy);
     }
+    #[cfg(feature = "mutations")]
+    if sim_mutation::is("record-early") {
+        return Step::Advance(Phase::Committed);
+    }
     match transition.phase {
         Phase::Joint => {}
         // A standby is already caught up, so no log entry is spent on the `CaughtUp` phase.
