@@ -31,6 +31,7 @@ use self::pace::{Pacer, suspect_after_ms};
 use self::signed::Slot;
 use crate::membership::MembershipView;
 use crate::raft::state_snapshot::StateHash;
+use crate::watermark::Watermark;
 
 #[allow(deprecated)]
 pub use crate::compat::{Everyone, Heard, Pulse, Twin};
@@ -108,7 +109,7 @@ pub struct Announcement {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct HeartbeatPayload {
-    /// Index of the last applied entry; zero without a replica.
+    /// Index of the last applied entry; zero without a replica. For a copy, the index of its last entry.
     pub applied: u64,
     /// The leader that the member follows.
     pub leader: Option<MemberId>,
@@ -142,6 +143,15 @@ pub struct HeartbeatPayload {
     pub recovered_ms: Option<u64>,
     /// True if the member lost its replica and may not vote yet.
     pub rebuilding: bool,
+    /// True if that is because its files may be an old copy.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub copied: bool,
+    /// The watermark of the member's open replica.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub watermark: Option<Watermark>,
+    /// The peers whose watermark has decreased, each with the highest that this member has seen.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub rolled_back: Vec<(MemberId, Watermark)>,
     /// The survivor whose recovery this member refused.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refused_recovery: Option<MemberId>,
@@ -170,6 +180,7 @@ impl HeartbeatPayload {
             term: 0,
             recovered_ms: None,
             refused_recovery: None,
+            rolled_back: Vec::new(),
             ..self
         }
     }

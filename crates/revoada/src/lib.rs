@@ -13,6 +13,7 @@ pub mod quic;
 mod raft;
 mod rpc;
 pub mod superseded;
+mod watermark;
 
 #[cfg(test)]
 #[path = "../tests/it/main.rs"]
@@ -24,7 +25,7 @@ pub use gossip::{Announcement, HeartbeatPayload, PeerState, PeerStates};
 pub use member::{
     AdminError, Alarm, ApplicationFactory, CallHandler, ConsensusHandle, JoinDialer, JoinError, JoinParams, Joined,
     MEMBER_FILE, Member, MemberOptions, MemberTrust, RaftState, RaftStats, RecoverError, ReplicaPhase, RequestedName,
-    Start, StartError, Status, join,
+    Start, StartError, Status, join, mark_copied,
 };
 pub use membership::{MembershipView, Version};
 pub use raft::inspect;
@@ -32,3 +33,4 @@ pub use raft::replica::ReplicaError;
 pub use raft::state_snapshot::StateHash;
 pub use raft::timing::Timing;
 pub use rpc::{JoinPeer, PeerStream, RpcError};
+pub use watermark::Watermark;

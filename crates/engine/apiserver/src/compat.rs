@@ -27,11 +27,6 @@ pub mod door {
     pub use crate::listener::*;
 }
 
-#[deprecated(since = "0.2.0", note = "renamed to `stale_read`")]
-pub mod behind {
-    pub use crate::stale_read::{allow_stale as take_stale, allows_stale as takes_stale, take_behind};
-}
-
 #[deprecated(since = "0.2.0", note = "renamed to `retry`")]
 pub mod repeat {
     pub use crate::retry::*;

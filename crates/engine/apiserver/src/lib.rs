@@ -74,7 +74,7 @@ pub use base::{object, projection};
 pub use bootstrap::{bootstrap, bootstrap_node_controller, roles};
 #[allow(deprecated)]
 pub use compat::{
-    Door, DoorDeps, DoorMetrics, DoorOptions, FilesError, SealError, SealPolicy, Sealer, behind, door, repeat, seal,
+    Door, DoorDeps, DoorMetrics, DoorOptions, FilesError, SealError, SealPolicy, Sealer, door, repeat, seal,
 };
 pub use context::heartbeat::{Heartbeat, Heartbeats, NoHeartbeats};
 pub use context::observers::Observers;

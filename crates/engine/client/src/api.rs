@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::client::{Client, Payload};
-use crate::collection::{Collection, Selector};
+use crate::collection::{Collection, Consistency, Selector};
 use crate::error::{Error, Result};
 use crate::informer::{Subscription, Watch};
 
@@ -81,6 +81,7 @@ impl Client {
             client: self.clone(),
             path,
             manager: None,
+            consistency: Consistency::Current,
         }
     }
 }
@@ -111,6 +112,15 @@ impl<T> Api<T> {
         self
     }
 
+    /// Lets gets and lists return a replica's last known state while there is no quorum. Without this, they fail then.
+    ///
+    /// It is for what must go on without a quorum, such as the start of a pod. Never destroy data on such a read.
+    #[must_use]
+    pub fn or_stale(mut self) -> Self {
+        self.collection.consistency = Consistency::OrStale;
+        self
+    }
+
     /// Returns the path of an object, for [`Client::request`].
     pub fn path(&self, name: &str) -> Result<String> {
         self.collection.object(name)
@@ -132,16 +142,6 @@ impl<T> Api<T> {
     /// Lists objects. Fails if one cannot be decoded, so that the caller does not take it for absent.
     pub async fn list(&self, selector: &Selector) -> Result<Vec<T>> {
         read_all(&self.collection.list(selector, &[]).await?.items, self.decode)
-    }
-
-    /// Like [`list_metadata`](Self::list_metadata), but fails on a stale read, so that it can confirm an absence.
-    /// Unlike etcd, a replica without a quorum answers from its local copy.
-    pub async fn list_current(&self, selector: &Selector) -> Result<Vec<ObjectMeta>> {
-        let page = self.collection.list(selector, &[]).await?;
-        if page.is_stale {
-            return Err(Error::Stale);
-        }
-        read_all(&page.items, engenho_typed::metadata)
     }
 
     /// Lists objects, and decodes only their metadata.

@@ -68,7 +68,7 @@ impl WatchGroup {
 
 /// An API client with one identity. Clones are cheap, and share their informers.
 ///
-/// Requests have no timeout and are not retried. Only a watch needs a Tokio runtime.
+/// Requests have no timeout and are not retried. Only a watch and a read that may be stale need a Tokio runtime.
 #[derive(Clone)]
 pub struct Client {
     transport: Arc<Transport>,

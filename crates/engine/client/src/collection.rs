@@ -1,8 +1,10 @@
 //! Untyped requests for one resource: paths, selectors and lists.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http::{HeaderValue, Method, Request, header};
+use http::{HeaderValue, Method, header};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, ListMeta};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
@@ -13,8 +15,10 @@ use crate::error::{Error, Result};
 
 const METADATA_LIST: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
 const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b':');
-/// Text in the `Warning` header of a response from a replica that could not confirm that it is current.
+/// Text in the `Warning` header with which engenho 0.4.0 answers a consistent read from its local copy.
 const STALE_READ: &str = "stale read:";
+/// Time after which a read that may be stale stops waiting for an election.
+const CURRENT_WAIT: Duration = Duration::from_secs(5);
 
 /// The field and label selectors of a list or a watch.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -61,7 +65,7 @@ impl Selector {
 pub(crate) struct Page {
     pub metadata: ListMeta,
     pub items: Vec<Bytes>,
-    /// The replica warned that it may be behind.
+    /// The replica may be behind.
     pub is_stale: bool,
 }
 
@@ -72,6 +76,16 @@ pub(crate) struct Collection {
     pub path: String,
     /// The field manager of writes. The default follows from the user agent.
     pub manager: Option<String>,
+    pub consistency: Consistency,
+}
+
+/// The state that a read accepts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Consistency {
+    /// Only the current one. The read fails without a quorum.
+    Current,
+    /// The current one, or a replica's last known state if that is unavailable.
+    OrStale,
 }
 
 impl Collection {
@@ -105,7 +119,38 @@ impl Collection {
     }
 
     pub fn get(&self, name: &str) -> BoxFuture<'_, Result<Bytes>> {
-        self.request(Method::GET, self.object(name), None)
+        let path = self.object(name);
+        Box::pin(async move { Ok(self.read(path?, None).await?.0) })
+    }
+
+    /// Sends a consistent read, and repeats it with `resourceVersion=0` if it is unavailable and that is allowed. Returns
+    /// the body, and whether it may be stale.
+    async fn read(&self, path: String, accept: Option<&'static str>) -> Result<(Bytes, bool)> {
+        let request = |path: &str| {
+            let mut request = build(Method::GET, path, None)?;
+            let accept = accept.map(|media| (header::ACCEPT, HeaderValue::from_static(media)));
+            request.headers_mut().extend(accept);
+            Ok::<_, Error>(request)
+        };
+        let may_be_stale = self.consistency == Consistency::OrStale;
+        let current = self.client.exchange(request(&path)?);
+        let response = match may_be_stale {
+            true => tokio::time::timeout(CURRENT_WAIT, current).await.ok(),
+            false => Some(current.await),
+        };
+        let is_unavailable = |response: &Result<_>| response.as_ref().is_err_and(|error| error.code() == Some(503));
+        let Some(response) = response.filter(|response| !may_be_stale || !is_unavailable(response)) else {
+            let separator = if path.contains('?') { '&' } else { '?' };
+            let request = request(&format!("{path}{separator}resourceVersion=0"))?;
+            return Ok((self.client.exchange(request).await?.into_body(), true));
+        };
+        let response = response?;
+        let mut warnings = response.headers().get_all(header::WARNING).iter();
+        let is_stale = warnings.any(|warning| String::from_utf8_lossy(warning.as_bytes()).contains(STALE_READ));
+        if is_stale && !may_be_stale {
+            return Err(Error::Stale);
+        }
+        Ok((response.into_body(), is_stale))
     }
 
     pub fn delete(&self, name: &str, options: &DeleteOptions) -> BoxFuture<'_, Result<Bytes>> {
@@ -141,19 +186,16 @@ impl Collection {
     pub async fn metadata_page(&self, limit: u32, token: &str) -> Result<(Vec<Bytes>, Option<String>)> {
         let limit = limit.to_string();
         let parameters = [("limit", limit.as_str()), ("continue", token)];
-        let mut request = build(Method::GET, &self.query(&Selector::all(), &parameters), None)?;
-        request
-            .headers_mut()
-            .insert(header::ACCEPT, HeaderValue::from_static(METADATA_LIST));
-        let page = self.read_page(Ok(request)).await?;
+        let path = self.query(&Selector::all(), &parameters);
+        let page = self.read_page(path, Some(METADATA_LIST)).await?;
         Ok((page.items, page.metadata.continue_.filter(|next| !next.is_empty())))
     }
 
     pub fn list(&self, selector: &Selector, parameters: &[(&str, &str)]) -> BoxFuture<'_, Result<Page>> {
-        self.read_page(build(Method::GET, &self.query(selector, parameters), None))
+        self.read_page(self.query(selector, parameters), None)
     }
 
-    fn read_page(&self, request: Result<Request<Bytes>>) -> BoxFuture<'_, Result<Page>> {
+    fn read_page(&self, path: String, accept: Option<&'static str>) -> BoxFuture<'_, Result<Page>> {
         #[derive(Deserialize)]
         struct List<'a> {
             #[serde(default)]
@@ -163,14 +205,13 @@ impl Collection {
             items: Option<Vec<&'a RawValue>>,
         }
         Box::pin(async move {
-            let (head, body) = self.client.exchange(request?).await?.into_parts();
+            let (body, is_stale) = self.read(path, accept).await?;
             let list: List<'_> = serde_json::from_slice(&body).map_err(Error::Decode)?;
             let items = list.items.into_iter().flatten();
-            let mut warnings = head.headers.get_all(header::WARNING).iter();
             Ok(Page {
                 metadata: list.metadata,
                 items: items.map(|item| body.slice_ref(item.get().as_bytes())).collect(),
-                is_stale: warnings.any(|warning| String::from_utf8_lossy(warning.as_bytes()).contains(STALE_READ)),
+                is_stale,
             })
         })
     }

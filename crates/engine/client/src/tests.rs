@@ -196,19 +196,36 @@ async fn pages_follow_their_continue_tokens() {
 #[tokio::test]
 async fn list_fails_unless_it_is_complete() {
     let answering = |body: Value| {
-        let response = move |_| {
-            let response = status(200).header("warning", "299 - \"stale read: no quorum\"");
-            std::future::ready(response.body(Full::new(Bytes::from(body.to_string()))))
-        };
+        let response = move |_| std::future::ready(status(200).body(Full::new(Bytes::from(body.to_string()))));
         Client::new(response).all::<ConfigMap>()
     };
     let all = Selector::all();
     let good = answering(page(&[object("a", 1)], 1, ""));
     assert_eq!(good.list(&all).await.unwrap().len(), 1);
-    assert!(matches!(good.list_current(&all).await, Err(Error::Stale)));
     assert!(answering(json!({"items": null})).list(&all).await.unwrap().is_empty());
     for body in [json!({}), page(&[undecodable("a", 1)], 1, "")] {
         assert!(matches!(answering(body).list(&all).await, Err(Error::Decode(_))));
+    }
+}
+
+#[tokio::test]
+async fn stale_state_is_read_only_on_request() {
+    // The answers to a consistent read: without a quorum, the same from engenho 0.4.0, and another failure.
+    for (code, is_served) in [(503, true), (200, true), (500, false)] {
+        let client = Client::new(move |request: http::Request<Bytes>| {
+            let is_any = request.uri().query() == Some("resourceVersion=0");
+            let body = match request.uri().path().ends_with("/a") {
+                true => object("a", 1),
+                false => page(&[object("a", 1)], 1, ""),
+            };
+            let response = status(if is_any { 200 } else { code }).header("warning", "299 - \"stale read: no quorum\"");
+            std::future::ready(response.body(Full::new(Bytes::from(body.to_string()))))
+        });
+        let maps = client.all::<ConfigMap>();
+        assert!(maps.get_opt("a").await.is_err() && maps.list(&Selector::all()).await.is_err());
+        let maps = maps.or_stale();
+        assert_eq!(maps.get("a").await.is_ok(), is_served, "{code}");
+        assert_eq!(maps.list(&Selector::all()).await.is_ok(), is_served, "{code}");
     }
 }
 
@@ -289,8 +306,10 @@ async fn older_list_is_accepted_only_from_a_quorum() {
     assert_eq!(next(&mut maps).await, "ApiError: too old: Expired");
     let _behind = server.list(&[], 5).await;
     assert_eq!(next(&mut maps).await, "the list is a stale read");
-    let stale = status(200).header("warning", "299 - \"stale read: no quorum\"");
-    server.call().await.answer(stale, page(&[], 5, ""));
+    server.call().await.answer(status(503), json!({}));
+    let stale = server.call().await;
+    assert_eq!(stale.uri(), "/api/v1/configmaps?limit=500&resourceVersion=0");
+    stale.answer(status(200), page(&[], 5, ""));
     assert_eq!(next(&mut maps).await, "the list is a stale read");
 
     server.call().await.answer(status(200), page(&[object("b", 4)], 6, "t"));
@@ -409,7 +428,7 @@ async fn undecodable_successor_does_not_keep_a_deleted_object() {
 async fn current_list_has_undecodable_objects() {
     let list = page(&[undecodable("a", 1)], 1, "").to_string();
     let client = Client::new(move |_| std::future::ready(status(200).body(Full::new(Bytes::from(list.clone())))));
-    let found = client.all::<ConfigMap>().list_current(&Selector::all()).await.unwrap();
+    let found = client.all::<ConfigMap>().list_metadata(&Selector::all()).await.unwrap();
     assert_eq!(found[0].name.as_deref(), Some("a"));
 }
 

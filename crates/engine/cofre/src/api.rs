@@ -154,7 +154,7 @@ impl Handler for SecretReferences {
             ));
         }
         // The kubelet may have seen a change on a replica that is ahead. Without a quorum, the local state serves.
-        server.storage().prepare_read(None).await?;
+        let _ = server.storage().linearize().await;
         let stored = server.storage().get(&storage_key::namespaced(
             storage_key::SECRETS,
             &info.namespace,

@@ -105,7 +105,7 @@ impl ApiObjects {
 
     /// Reads a Node from the API server, bypassing the watch. Returns `None` if that fails.
     pub async fn live_node(&self, name: &str) -> Option<Node> {
-        let nodes = self.client.all::<Node>();
+        let nodes = self.client.all::<Node>().or_stale();
         tokio::time::timeout(LIVE_NODE_TIMEOUT, nodes.get(name))
             .await
             .ok()?
@@ -186,7 +186,7 @@ impl<K: Kind> FallbackCache<K> {
 
     /// `namespace` is empty for a cluster-scoped kind.
     async fn read(&self, client: &Client, namespace: &str, name: &str) -> Result<Option<Arc<K>>, ReadError> {
-        let api = client.namespaced::<K>(namespace);
+        let api = client.namespaced::<K>(namespace).or_stale();
         let key = (namespace.to_owned(), name.to_owned());
         let problem = match tokio::time::timeout(READ_TIMEOUT, api.get_opt(name)).await {
             Ok(Ok(Some(object))) => {

@@ -5,6 +5,9 @@ import { collectionUrl } from "./kinds.js";
 
 const LIST_TIMEOUT_MS = 20_000;
 
+/** The latest read got a replica's last known state, because the current one was unavailable. */
+let isStale = false;
+
 export class ApiError extends Error {
   /**
    * @param {string} message
@@ -34,15 +37,28 @@ export function takeToken() {
 }
 
 /**
+ * Sends a request. Without a quorum, a read of objects asks for the last known state, and the event `stalechange` says so.
  * @param {string} path
  * @param {AbortSignal} signal
  * @param {{accept?: string, body?: string}} options
  */
 export async function request(path, signal, { accept = "application/json", body } = {}) {
   const headers = { accept, authorization: `Bearer ${sessionStorage.getItem("token")}` };
-  const response = await fetch(path, { method: body ? "POST" : "GET", headers, body, signal }).catch((cause) => {
+  /** @param {string} url */
+  const send = (url) => fetch(url, { method: body ? "POST" : "GET", headers, body, signal }).catch((cause) => {
     throw new Error(cause.name === "TimeoutError" ? "The cluster did not answer in time." : "`engenho ui` does not answer. Is it still running?", { cause });
   });
+  let response = await send(path);
+  if (!body && /^\/apis?\//.test(path) && !/resourceVersion=|\/proxy\/|\/log\?/.test(path)) {
+    const wasStale = isStale;
+    if (response.status === 503) {
+      response = await send(`${path}${path.includes("?") ? "&" : "?"}resourceVersion=0`);
+      isStale ||= response.ok;
+    } else if (response.ok) {
+      isStale = false;
+    }
+    if (isStale !== wasStale) dispatchEvent(new CustomEvent("stalechange", { detail: isStale }));
+  }
   if (!response.ok) throw new ApiError((await response.json().catch(() => ({}))).message ?? `${path}: ${response.statusText}`, response.status);
   return response;
 }

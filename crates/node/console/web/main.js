@@ -5,7 +5,7 @@ import { applications } from "./applications.js";
 import { backups } from "./backups.js";
 import { chain } from "./chain.js";
 import { compliance } from "./compliance.js";
-import { h, update } from "./dom.js";
+import { h, notice, update } from "./dom.js";
 import { images } from "./images.js";
 import { fullName, KINDS } from "./kinds.js";
 import { members } from "./members.js";
@@ -36,6 +36,7 @@ const VIEWS = {
 takeToken();
 startSampling();
 const trouble = banner();
+const staleness = h("div", { role: "status" });
 const nav = h("nav", { "aria-label": "Views" });
 const main = h("main", { class: "stack" });
 const heading = h("h1", { tabindex: -1 });
@@ -56,7 +57,11 @@ function show() {
   main.replaceChildren(heading, ...(kind ? objectPage(current.signal, kind, object, path[3]) : VIEWS[name](current.signal, path)));
 }
 
-document.body.append(h("header", {}, h("strong", {}, h("img", { src: "icon.svg", alt: "", width: 22 }), "engenho"), nav), trouble, main);
+document.body.append(h("header", {}, h("strong", {}, h("img", { src: "icon.svg", alt: "", width: 22 }), "engenho"), nav), trouble, staleness, main);
+addEventListener("stalechange", (event) => {
+  const isStale = /** @type {CustomEvent<boolean>} */ (event).detail;
+  update(staleness, isStale ? [notice("warn", "This is the last known state, which may be out of date.")] : []);
+});
 for (const event of ["hashchange", "namespacechange"]) {
   addEventListener(event, () => {
     show();

@@ -79,7 +79,7 @@ function current() {
 /** Starts the scan, and returns the banner. It is empty while there is no problem. */
 export function banner() {
   const element = h("aside", { "aria-label": "Problems" });
-  // The members have their own loop, because lists hang without a quorum.
+  // The members have their own loop, because lists are slow while a quorum is being lost.
   for (const sources of [SOURCES.slice(0, 1), SOURCES.slice(1)]) repeat(forever, 500, () => scanDue(sources));
   addEventListener("namespacechange", () => SOURCES.forEach((source) => (source.dueMs = 0)));
   repeat(forever, 500, async () => {

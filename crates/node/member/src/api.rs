@@ -21,7 +21,7 @@ use engenho_apiserver::authorizer::AuthorizerChain;
 use engenho_apiserver::body;
 use engenho_apiserver::outbound::Outbound;
 use engenho_apiserver::retry::take_unclear;
-use engenho_apiserver::stale_read::{allow_stale, take_behind};
+use engenho_apiserver::stale_read::take_behind;
 use engenho_apiserver::{
     ApiServer, Attempt, Body, Deps, Observers, RemoteApi, RemoteError, Status, StoreQuota, TokenAuthenticator,
     VersionInfo, passes_through,
@@ -77,7 +77,7 @@ const NO_REPLICA: HeaderName = HeaderName::from_static("x-engenho-no-replica");
 /// times as much memory as the store.
 pub const QUOTA_MEMORY_DIVISOR: u64 = 8;
 
-/// A replica that has had no leader for this long serves its local data, marked as stale.
+/// A replica that has had no leader for this long serves its local data to reads with `resourceVersion=0`.
 const STALE_AFTER: Duration = Duration::from_secs(3);
 
 /// Factory of the store. Opens a new store each time the replica opens, and holds the current one.
@@ -609,7 +609,7 @@ enum ForwardOutcome {
     /// The request was certainly not processed.
     Refused(RemoteError),
     /// The replica declined a read because its data may be stale.
-    Behind,
+    Behind(Response<Body>),
     /// No response arrived; the request may have been applied.
     Broken(RemoteError),
 }
@@ -632,7 +632,7 @@ impl MeshApi {
             }
             Ok(mut response) => {
                 if take_behind(response.headers_mut()) {
-                    ForwardOutcome::Behind
+                    ForwardOutcome::Behind(response)
                 } else if take_unclear(response.headers_mut()) {
                     ForwardOutcome::Indeterminate(response)
                 } else {
@@ -647,23 +647,15 @@ impl MeshApi {
     async fn send_read(&self, outgoing: &BufferedRequest) -> Result<Response<Body>, RemoteError> {
         let (reason, missing) = self.unavailable_reason();
         let mut last = RemoteError::NoReplica { reason, missing };
-        let mut behind = Vec::new();
+        let mut declined = None;
         for peer in self.candidates() {
             match self.send_to(peer, outgoing.request(None)).await {
                 ForwardOutcome::Answered(response) | ForwardOutcome::Indeterminate(response) => return Ok(response),
                 ForwardOutcome::Refused(error) | ForwardOutcome::Broken(error) => last = error,
-                ForwardOutcome::Behind => behind.push(peer),
+                ForwardOutcome::Behind(response) => declined = Some(response),
             }
         }
-        // No replica could serve a linearizable read, so accept a response that is marked as stale.
-        for peer in behind {
-            let mut request = outgoing.request(None);
-            allow_stale(request.headers_mut());
-            if let ForwardOutcome::Answered(response) = self.send_to(peer, request).await {
-                return Ok(response);
-            }
-        }
-        Err(last)
+        declined.ok_or(last)
     }
 
     /// Forwards a write with idempotent retry. All attempts share one range of request numbers, so the replicas apply
@@ -692,7 +684,7 @@ impl MeshApi {
                         last = error;
                         continue;
                     }
-                    ForwardOutcome::Behind => {
+                    ForwardOutcome::Behind(_) => {
                         last = RemoteError::Unreachable {
                             member: member_name(&self.member, &peer),
                             reason: "the member's replica is not up to date".into(),

@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use super::{now_ms, print_json, unencodable};
 use crate::cli::{Output, StatusArgs};
 use crate::output::{
-    CommandError, NO_QUORUM, changes, link_changes, print, print_screen, quorum_warning, rfc3339, status_json,
-    status_table_with,
+    CommandError, LAST_KNOWN, NO_QUORUM, changes, link_changes, print, print_screen, quorum_warning, rfc3339,
+    status_json, status_table_with,
 };
 
 /// Polling interval of `--watch`.
@@ -103,7 +103,9 @@ fn as_json(reply: &StatusReply) -> Result<Value, CommandError> {
     let mut value = status_json(&reply.status).map_err(|error| unencodable(&error))?;
     if let Some(warnings) = value["warnings"].as_array_mut() {
         warnings.extend(quorum_warning(&with_health(reply).cluster).map(Value::from));
-        warnings.extend((!reply.status.cluster.quorum).then(|| NO_QUORUM.into()));
+        if !reply.status.cluster.quorum {
+            warnings.extend([NO_QUORUM, LAST_KNOWN].map(Value::from));
+        }
     }
     if let Some(kubernetes) = &reply.kubernetes {
         value["kubernetes"] = json!(kubernetes);
@@ -146,7 +148,7 @@ mod tests {
             as_json(&reply).unwrap()["warnings"].take()
         };
         assert_eq!(warnings("alive", true), json!(["other"]));
-        assert_eq!(warnings("alive", false), json!(["other", NO_QUORUM]));
+        assert_eq!(warnings("alive", false), json!(["other", NO_QUORUM, LAST_KNOWN]));
         let degraded = warnings("dead", true);
         assert_eq!(degraded[0], "other");
         assert!(degraded[1].as_str().unwrap().starts_with("writes stop if another"));

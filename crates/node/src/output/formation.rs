@@ -19,6 +19,9 @@ pub(super) fn summary(cluster: &Status) -> String {
 
 pub(crate) const NO_QUORUM: &str = "no quorum, so writes fail";
 
+/// Marks the status of a member without a quorum.
+pub(crate) const LAST_KNOWN: &str = "this is the last known state, which may be out of date";
+
 /// Returns a warning if failed voters have left a quorum that the next failure ends.
 pub(crate) fn quorum_warning(cluster: &Status) -> Option<String> {
     let voters = Vec::from_iter(cluster.members.iter().filter(|it| it.role.votes()));

@@ -125,6 +125,7 @@ pub fn status_table_with(
             false => describe_missing(status),
         };
         lines.push(head("Problem", &format!("{}; {missing}", formation::NO_QUORUM)));
+        lines.push(head("Warning", formation::LAST_KNOWN));
     }
     for controller in &status.controllers {
         for stuck in &controller.stuck {
@@ -490,6 +491,7 @@ n3    0303030303  worker          alive  https://127.0.0.1:6443  no     -    -  
         let text = status_table(&status, false, 0);
         assert!(text.contains("Leader      unknown, quorum no\n"));
         assert!(text.contains("Problem     no quorum, so writes fail; unreachable: n2; unable to store writes: n3\n"));
+        assert!(text.contains("Warning     this is the last known state"));
         assert!(text.contains("Problem     this member is halted: split  brain\n"));
     }
 

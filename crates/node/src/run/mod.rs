@@ -6,6 +6,7 @@ mod calls;
 pub(crate) mod components;
 pub mod config;
 mod consensus_threads;
+mod copy_guard;
 pub mod etcd;
 mod exit;
 mod fixed_settings;

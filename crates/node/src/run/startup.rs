@@ -9,12 +9,13 @@ use engenho_engine::peers::Socket;
 use engenho_host::address_book::read_book;
 use engenho_host::addresses::MemberAddresses;
 use engenho_host::announcer::Announcer;
+use engenho_host::copied::Stamp;
 use engenho_host::data_dir::DataDir;
 use engenho_host::failure::refused;
 use engenho_host::machine_info::cache_bytes;
 use engenho_host::paths::Paths;
 use engenho_host::warnings::Warnings;
-use engenho_host::{addresses, copied, identity, listen};
+use engenho_host::{addresses, identity, listen};
 use engenho_images::ImageThreads;
 use engenho_member::api::Stores;
 use engenho_member::keys::KeyStore;
@@ -43,7 +44,7 @@ use super::halt::HaltGuard;
 use super::host::{HostMonitor, Listeners};
 use super::reload::ConfigSource;
 use super::serve::{Sockets, serve};
-use super::{COMMIT, ExitReason, VERSION, announce, bootstrap, fixed_settings, ip_family, rendezvous};
+use super::{COMMIT, ExitReason, VERSION, announce, bootstrap, copy_guard, fixed_settings, ip_family, rendezvous};
 use crate::cli::{EffectiveConfig, ignored, join_secret};
 use crate::container::{self, LAST_WAIT_MAX};
 use crate::output::progress::Progress;
@@ -140,8 +141,11 @@ pub async fn run(
     let calls = startup.call_handler(&key_store);
     let options = startup.member_options(announcement.clone(), &stores, &calls, &mesh);
     let warnings = Arc::new(Warnings::with_control_keys(keys::of_control_members()));
-    let copy = copied::warning(data_dir.path()).filter(|_| is_resuming);
-    warnings.set("copied data directory", Vec::from_iter(copy));
+    if is_resuming {
+        copy_guard::check(&data_dir, &trust.membership_view(), &warnings)?;
+    } else {
+        Stamp::of(data_dir.path()).renew();
+    }
     progress.step("starting consensus");
     let start = Member::start(
         options,
@@ -154,7 +158,11 @@ pub async fn run(
     let _halt_guard = HaltGuard::install(&member, stop.clone()).context("failed to start the halt watchdog")?;
     // This is the only place that sets it.
     let _ = calls.member.set(member.clone());
-    copied::stamp(data_dir.path());
+    let guard = copy_guard::watch(member.clone(), data_dir.path().to_owned(), Arc::clone(&warnings));
+    let guard = member.stop_token().run_until_cancelled_owned(guard);
+    member.supervise("copy detection", async move {
+        guard.await;
+    });
     let settings = Settings::new(at_start, &member, &stores, &key_store, &warnings);
     Box::pin(startup.prepare_cluster(&member, &trust, founding, &settings)).await?;
     if is_resuming {
@@ -478,7 +486,7 @@ impl Startup<'_> {
         if let Err(error) = file::replace(&self.data_dir.join(ADDRESS_BOOK), book.as_bytes(), file::PRIVATE) {
             tracing::warn!(%error, "failed to save peer addresses");
         }
-        copied::stamp(self.data_dir.path());
+        copy_guard::finish(self.data_dir);
         let stopping = async {
             if ends_container {
                 member.close(LAST_WAIT_MAX).await;

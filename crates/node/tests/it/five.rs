@@ -92,7 +92,7 @@ fn five_voters_survive_two_failures_and_recover_from_three() {
     });
 }
 
-/// Without a quorum, writes fail and name the missing voters, stale reads still work, and commands exit with code 3.
+/// Without a quorum, writes fail and name the missing voters, only stale reads work, and commands exit with code 3.
 async fn no_writes_without_a_majority(
     survivor: &engenho_harness::MemberProcess,
     lost: &[String; 3],
@@ -119,6 +119,7 @@ async fn no_writes_without_a_majority(
         .await?
         .want(503)?;
     ensure!(missing(&again.text()) == 3, "{}", again.text());
+    api.get(&config_maps("")).await?.want(503)?;
     let stale = format!("{}?resourceVersion=0", config_maps(""));
     api.get(&stale).await?.want(200)?;
     survivor

@@ -116,7 +116,8 @@ pub(crate) async fn update(
     let is_conflict = |error: &anyhow::Error| error.downcast_ref().is_some_and(Error::is_conflict);
     loop {
         tries += 1;
-        let mut volume = get(agent, name)
+        // Without a quorum, a volume can still be staged if its status is already right.
+        let mut volume = request(api(agent).or_stale().get_opt(name))
             .await?
             .with_context(|| format!("the Volume {name} does not exist"))?;
         let before = volume.status.nodes.get(node).cloned().unwrap_or_default();

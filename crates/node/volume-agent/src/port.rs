@@ -76,8 +76,8 @@ pub(crate) fn release(agent: &Agent) {
 async fn choose(agent: &Agent, preferred: SocketAddr) -> Result<u16> {
     let options = &agent.options;
     let here = Selector::fields(&format!("spec.nodeName={}", options.node));
-    let pods = objects::request(options.client.all::<Pod>().list(&here)).await?;
-    let services = objects::request(options.client.all::<Service>().list(&Selector::all())).await?;
+    let pods = objects::request(options.client.all::<Pod>().or_stale().list(&here)).await?;
+    let services = objects::request(options.client.all::<Service>().or_stale().list(&Selector::all())).await?;
     let port = first_free(preferred, &forwarded(&pods, &services));
     let (state, path) = (options.directories.state.clone(), path(agent));
     let save = move || {

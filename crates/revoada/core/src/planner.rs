@@ -88,7 +88,18 @@ pub fn preempt_with_links(view: &View, links: &Links, policy: &Policy) -> Option
     }
     let planner = Planner::new(view, links, policy);
     if demotes {
-        if !planner.has_quorum() || planner.is_safe(&spec.target_voters(&view.raft.voters)) {
+        let after = spec.target_voters(&view.raft.voters);
+        // An earlier leader may have proposed this for other voters. A witness never leads, so nobody would be left to.
+        if after
+            .iter()
+            .all(|id| view.members.get(id).is_none_or(|member| member.witness))
+        {
+            return Some(Step::Abort {
+                reason: "only a witness would be left to vote".to_owned(),
+                undo: None,
+            });
+        }
+        if !planner.has_quorum() || planner.is_safe(&after) {
             return None;
         }
         // The demotion would wait for the dead voters to return, and block their replacement meanwhile.

@@ -92,7 +92,17 @@ impl Shared {
                 .iter()
                 .filter(|(_, peer_state)| peer_state.liveness.is_alive())
         };
-        for (id, _) in live().filter(|(_, peer_state)| peer_state.heartbeat.rebuilding) {
+        for (id, peer_state) in live().filter(|(_, peer_state)| peer_state.heartbeat.rebuilding) {
+            if peer_state.heartbeat.copied {
+                let message = format!(
+                    "{} started from a copy of its data directory, which may lack acknowledged writes, and does not vote \
+                     until a quorum of the other voters rebuilds it: start those; if there are none, or they are lost or \
+                     copies too, run `engenho recover` on a voter or standby",
+                    name(id)
+                );
+                alarms.push(Alarm::new("ReplicaRebuilding", message));
+                continue;
+            }
             let loss = self.loss().filter(|_| *id == self.me);
             let cause = loss.map_or_else(String::new, |loss| format!(" ({})", loss.reason));
             let message = format!(

@@ -6,8 +6,8 @@
 //! | `Opening` | `Ready` | The replica has caught up with a leader |
 //! | `Opening`, `Ready` | The same | Raft restarts on the same log |
 //! | `Opening`, `Ready` | `Closed` | Demotion, a new epoch, a full disk, a recovery or shutdown |
-//! | Any | `Lost` | The log is missing or damaged, or the state has diverged |
-//! | `Lost` | `Closed` | An empty log is in place for the rebuild |
+//! | Any | `Lost` | The log is missing, damaged or a copy, or the state has diverged |
+//! | `Lost` | `Closed` | An empty log is in place for the rebuild, or a recovery starts from the copy |
 //! | `Lost` | `Opening` | A replica of a later epoch opens |
 //!
 //! A recovery and a full disk are not states, because each lasts through several: a recovery closes and opens the replica
@@ -28,6 +28,16 @@ pub(crate) struct ReplicaLoss {
     pub(super) epoch: u64,
     pub(super) reason: String,
     pub(super) since: Instant,
+    pub(super) remains: Remains,
+}
+
+/// What is left of a lost replica.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Remains {
+    /// Nothing that can be used.
+    Nothing,
+    /// A whole log, which may be an old copy. The cluster can be recovered from it.
+    Copy { last_index: u64 },
 }
 
 /// The state of the replica. `R` is another type than [`Replica`] only in tests.
@@ -228,6 +238,7 @@ mod tests {
             epoch,
             reason: "the log is missing".to_owned(),
             since: Instant::now(),
+            remains: Remains::Nothing,
         }
     }
 

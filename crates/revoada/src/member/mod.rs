@@ -7,6 +7,7 @@ mod advertised;
 mod alarms;
 mod authorize;
 mod contact;
+mod copy;
 mod departure;
 mod disk_full;
 mod disk_probe;
@@ -65,6 +66,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use admin::AdminError;
 pub use alarms::Alarm;
+pub use copy::mark_copied;
 pub use departure::Departure;
 pub use file::MEMBER_FILE;
 pub use health_alarms::HealthStatus;
@@ -214,6 +216,7 @@ pub(crate) struct Shared {
     requests: requests::Requests,
     contact: contact::Contact,
     advertised: advertised::Advertised,
+    watermarks: copy::StoredWatermarks,
     faults: faults::Faults,
     health: health::Health,
     tasks: tasks::Tasks,

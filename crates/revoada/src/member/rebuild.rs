@@ -11,12 +11,13 @@ use revoada_core::view::is_majority;
 use tokio::time::Instant;
 
 use super::Shared;
-use super::lifecycle::{LifecycleGuard, ReplicaLoss};
+use super::lifecycle::{LifecycleGuard, Remains, ReplicaLoss};
 use crate::raft::codec;
 use crate::raft::log_store::LogIdentity;
 use crate::raft::replica::ReplicaError;
 use crate::raft::state_machine::Reply;
 use crate::raft::storage::Storage;
+use crate::watermark::Watermark;
 
 /// File that identifies the log that this member last used. It is outside `raft/`, so it survives the loss of that
 /// directory.
@@ -43,6 +44,14 @@ impl Shared {
         self.loss().is_some() || self.running().is_some_and(|replica| !replica.may_vote())
     }
 
+    /// Returns the last index of a log that stays closed because it may be an old copy.
+    pub(super) fn copied_index(&self) -> Option<u64> {
+        match self.loss()?.remains {
+            Remains::Copy { last_index } => Some(last_index),
+            Remains::Nothing => None,
+        }
+    }
+
     /// Returns whether the other voters can commit without this member.
     pub(super) fn has_rebuild_source(&self) -> bool {
         let membership = self.trust.membership_view();
@@ -63,6 +72,7 @@ impl Shared {
             epoch,
             reason: reason.to_owned(),
             since: Instant::now(),
+            remains: Remains::Nothing,
         })
     }
 
@@ -131,6 +141,23 @@ pub(super) async fn open_checked(
         storage.close().await?;
         return Err(shared.lose(guard, epoch, format!("the Raft log {} {fault}", log.display())));
     }
+    if !shared.is_recovering() && super::copy::is_marked(shared)? {
+        let remains = storage
+            .last_index()
+            .map_or(Remains::Nothing, |last_index| Remains::Copy { last_index });
+        shared.options.application.close();
+        storage.close().await?;
+        let reason = "the data directory may be an old copy".to_owned();
+        tracing::error!("{reason}; this replica will not vote until it is rebuilt from its peers or recovered");
+        // Even the only voter waits: its view of the voters is as old as its log.
+        guard.mark_lost(ReplicaLoss {
+            epoch,
+            reason: reason.clone(),
+            since: Instant::now(),
+            remains,
+        });
+        return Err(ReplicaError::Lost(reason));
+    }
     let id = identity.map_or_else(|| new_id(shared), |identity| identity.id);
     if identity.is_none() {
         storage.set_identity(LogIdentity::new(shared.me, id, 0)).await?;
@@ -169,6 +196,10 @@ pub(super) async fn attempt(shared: &Arc<Shared>, loss: &ReplicaLoss) -> Result<
         return Ok(());
     };
     let guard = shared.lifecycle.lock().await;
+    // A recovery from the copy may have committed the barrier.
+    if shared.is_recovering() || shared.loss().is_none_or(|current| current.epoch != loss.epoch) {
+        return Ok(());
+    }
     let (disk, dir, id) = (&shared.options.disk, shared.replica_dir(loss.epoch), new_id(shared));
     // Write the marker first, so that a crash at any later step leaves a log that does not match it.
     write_marker(shared, loss.epoch, id)?;
@@ -185,6 +216,15 @@ pub(super) async fn attempt(shared: &Arc<Shared>, loss: &ReplicaLoss) -> Result<
     let mut storage = open_storage(shared, &dir).await?;
     storage.begin_at_term(term).await?;
     storage.set_identity(LogIdentity::new(shared.me, id, index)).await?;
+    // The replica votes only with the barrier, which is above every watermark that peers have seen.
+    let watermark = Watermark {
+        epoch: loss.epoch,
+        index,
+        ..shared.watermark().unwrap_or_default()
+    };
+    let raised = super::copy::raise(shared, watermark, &[]).await;
+    raised.map_err(ReplicaError::io("writing the watermarks", &shared.options.dir))?;
+    super::copy::clear_mark(shared)?;
     let waited_ms = loss.since.elapsed().as_millis() as u64;
     tracing::warn!(waited_ms, votes_from = index, "rebuilding the replica from its peers");
     guard.clear_loss();

@@ -66,7 +66,13 @@ impl Member {
     /// cluster has a quorum.
     pub fn recovery_plan(&self, force: bool) -> Result<(Vec<MemberId>, Vec<MemberId>), RecoverError> {
         let shared = &self.shared;
-        let replica = shared.running().ok_or(RecoverError::NoReplica)?;
+        let (mine, last_index) = match shared.running().map(|replica| replica.status()) {
+            Some(status) => (status.applied_index(), status.last_log_index.unwrap_or(0)),
+            None => shared
+                .copied_index()
+                .map(|index| (index, index))
+                .ok_or(RecoverError::NoReplica)?,
+        };
         if shared.is_restricted_witness() {
             return Err(RecoverError::Witness);
         }
@@ -86,7 +92,6 @@ impl Member {
                 .get(id)
                 .is_some_and(|peer_state| peer_state.heartbeat.rebuilding)
         };
-        let mine = replica.status().applied_index();
         // A witness that is ahead and cannot hand over its entries neither votes for this member nor leads.
         let is_stuck = |id: &MemberId| {
             let is_ahead = peer_states
@@ -108,6 +113,12 @@ impl Member {
                 .iter()
                 .filter(|(id, peer_state)| **id != shared.me && peer_state.liveness.is_alive())
             {
+                // A copy reports its whole log, and not only the applied part.
+                let mine = if peer_state.heartbeat.copied {
+                    last_index.max(mine)
+                } else {
+                    mine
+                };
                 if peer_state.heartbeat.applied > mine {
                     let name = membership
                         .chain()
@@ -198,6 +209,7 @@ async fn steps(shared: &Arc<Shared>, intent: RecoveryIntent) -> Result<u64, Reco
     // The lock prevents other tasks from opening or closing the replica.
     let guard = shared.lifecycle.lock().await;
     close_locked(shared, &guard, None).await;
+    guard.clear_loss();
     let disk = &shared.options.disk;
     let io = |path: &Path| {
         let path = path.to_path_buf();
@@ -237,6 +249,7 @@ async fn steps(shared: &Arc<Shared>, intent: RecoveryIntent) -> Result<u64, Reco
         .trust
         .save()
         .map_err(|error| RecoverError::Refused(error.to_string()))?;
+    super::copy::clear_mark(shared)?;
     disk.remove(&path).map_err(io(&path))?;
     disk.sync_dir(&shared.options.dir).map_err(io(&shared.options.dir))?;
     Ok(epoch)

@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::advertised::Advertised;
 use super::authorize::Call;
 use super::contact::Contact;
+use super::copy::StoredWatermarks;
 use super::departure::REJOIN;
 use super::faults::Faults;
 use super::health::Health;
@@ -27,7 +28,7 @@ use super::tasks::Tasks;
 use super::trust::EpochClaim;
 use super::{Departure, Member, MemberOptions, MemberTrust, Shared, Start, StartError};
 use crate::gossip::{self, DuplicateProcess, Gossip, HeartbeatPayload};
-use crate::raft::replica::{Replica, ReplicaError};
+use crate::raft::replica::{History, Replica, ReplicaError};
 use crate::raft::service::RaftService;
 use crate::raft::signed::{LogSuffix, Signer};
 use crate::raft::storage::Storage;
@@ -90,6 +91,7 @@ pub(super) async fn start(
         requests: Requests::new(me, boot),
         contact: Contact::default(),
         advertised: Advertised::new(&options),
+        watermarks: StoredWatermarks::load(&options),
         faults: Faults::default(),
         health: Health::default(),
         tasks: Tasks::on_current_runtime(),
@@ -149,6 +151,7 @@ pub(super) async fn start(
     shared.spawn("witness entries", super::witness::run(Arc::clone(&shared)));
     shared.spawn("fork detection", super::fork::run(Arc::clone(&shared)));
     shared.spawn("disk probe", super::disk_probe::run(Arc::clone(&shared)));
+    shared.spawn("watermarks", super::copy::run(Arc::clone(&shared)));
     shared.spawn("erasure", super::erase::run(Arc::clone(&shared)));
     Ok(Member { shared })
 }
@@ -332,12 +335,18 @@ impl Shared {
             epoch: membership.version().epoch,
             recovered_ms: membership.last_recovery().map(|block| block.proposed_ms),
             rebuilding: self.is_rebuilding(),
+            rolled_back: self.rolled_back_peers(),
             refused_recovery: self.trust.guard.refused(),
             ..HeartbeatPayload::default()
         };
+        if let Some(last_index) = self.copied_index() {
+            heartbeat.copied = true;
+            heartbeat.applied = last_index;
+        }
         if let Some(replica) = self.running() {
             let status = replica.status();
             heartbeat.replica = true;
+            heartbeat.watermark = self.watermark();
             heartbeat.sealed_head = membership
                 .state()
                 .seals()
@@ -470,13 +479,17 @@ pub(super) async fn start_locked(
 ) -> Result<Arc<Replica>, ReplicaError> {
     let membership = shared.trust.membership_view();
     let recovery = membership.last_recovery().filter(|block| block.epoch == epoch);
-    let (rpc, recovered_ms) = (shared.rpc.clone(), recovery.map(|block| block.proposed_ms));
+    let history = History {
+        epoch,
+        recovered_ms: recovery.map(|block| block.proposed_ms),
+        watermarks: Arc::clone(&shared.watermarks.current),
+    };
     let (timing, deadlines) = (shared.options.timing, shared.deadlines.clone());
     let signer = Signer {
         key: shared.options.key.clone(),
         membership: shared.trust.watch(),
     };
-    let start = Replica::start(signer, storage, rpc, timing, deadlines, epoch, recovered_ms);
+    let start = Replica::start(signer, storage, shared.rpc.clone(), timing, deadlines, history);
     let replica = Arc::new(shared.on_own_runtime(start).await?);
     // Give the new replica the usual time to hear from a leader.
     shared.contact.reset_silence();

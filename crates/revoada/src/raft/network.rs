@@ -27,6 +27,7 @@ use super::codec;
 use super::gate::{Closing, Gate};
 use super::heartbeat::{Heartbeats, REUSABLE_KEY};
 use super::read_index::ReadLease;
+use super::replica::History;
 use super::signed::Signer;
 use super::snapshot_transfer::SnapshotOffer;
 use super::timing::{Deadlines, Timing};
@@ -34,6 +35,7 @@ use super::types::{TypeConfig, Vote};
 use super::v1::{self, Versioned as _};
 use super::validate::{ImplausibleResponse, ResponseValidator, SentAppend};
 use crate::rpc::{RpcClient, RpcError, call, from_status, pb};
+use crate::watermark::Watermarks;
 
 type C = TypeConfig;
 
@@ -54,6 +56,9 @@ pub(super) const EPOCH_KEY: &str = "engenho-epoch";
 /// snapshot, which have the same epoch number.
 pub(super) const RECOVERED_KEY: &str = "engenho-recovered-ms";
 
+/// Metadata key of a vote or pre-vote request: a [`crate::watermark::Candidacy`].
+pub(super) const CANDIDACY_KEY: &str = "engenho-candidacy-bin";
+
 /// openraft's network factory, which creates one client per peer.
 #[derive(Clone)]
 pub struct Network {
@@ -64,6 +69,7 @@ pub struct Network {
     pub(super) epoch: u64,
     /// See [`RECOVERED_KEY`].
     pub(super) recovered_ms: Option<u64>,
+    pub(super) watermarks: Arc<Mutex<Watermarks>>,
     /// Revoked before leadership is transferred.
     pub(super) lease: Arc<ReadLease>,
     pub(super) deadlines: Deadlines,
@@ -72,12 +78,11 @@ pub struct Network {
 
 impl Network {
     /// Creates a factory for one epoch, whose clients call through `rpc` and read snapshots from `snapshots`.
-    pub fn new(
+    pub(super) fn new(
         rpc: RpcClient,
         snapshots: SnapshotStore,
         signer: Signer,
-        epoch: u64,
-        recovered_ms: Option<u64>,
+        history: History,
         timing: Timing,
         deadlines: Deadlines,
     ) -> Self {
@@ -86,8 +91,9 @@ impl Network {
             snapshots,
             signer: Arc::new(signer),
             answers: Arc::default(),
-            epoch,
-            recovered_ms,
+            epoch: history.epoch,
+            recovered_ms: history.recovered_ms,
+            watermarks: history.watermarks,
             lease: Arc::new(ReadLease::new(timing)),
             deadlines,
             gate: Gate::default(),
@@ -101,6 +107,15 @@ impl Network {
         if let Some(recovered_ms) = self.recovered_ms {
             request.metadata_mut().insert(RECOVERED_KEY, recovered_ms.into());
         }
+        request
+    }
+
+    /// Returns a vote or pre-vote request for `voter`.
+    fn vote_request(&self, voter: &MemberId, rpc: &VoteRequest<C>) -> tonic::Request<pb::Envelope> {
+        let mut request = self.with_epoch(v1::envelope(rpc));
+        let candidacy = codec::encode(&self.watermarks.lock().candidacy(voter));
+        let value = tonic::metadata::MetadataValue::from_bytes(&candidacy);
+        request.metadata_mut().insert_bin(CANDIDACY_KEY, value);
         request
     }
 
@@ -349,7 +364,7 @@ impl RaftNetworkV2<C> for PeerNetwork {
         let reply = call(
             self.peer,
             self.deadline(&option),
-            client.vote(self.network.with_epoch(v1::envelope(&rpc))),
+            client.vote(self.network.vote_request(&self.peer, &rpc)),
         )
         .await
         .map_err(rpc_error)?;
@@ -365,7 +380,7 @@ impl RaftNetworkV2<C> for PeerNetwork {
         let reply = call(
             self.peer,
             self.deadline(&option),
-            client.pre_vote(self.network.with_epoch(v1::envelope(&rpc))),
+            client.pre_vote(self.network.vote_request(&self.peer, &rpc)),
         )
         .await
         .map_err(rpc_error)?;

@@ -25,6 +25,7 @@ use super::storage::Storage;
 use super::timing::{Deadlines, Timing};
 use super::types::{RaftMetrics, TypeConfig};
 use crate::rpc::RpcClient;
+use crate::watermark::Watermarks;
 
 /// Timeout for Raft to stop, or to report its state after a start.
 const CORE_DEADLINE: Duration = Duration::from_secs(5);
@@ -101,6 +102,16 @@ impl ReplicaError {
     }
 }
 
+/// What a replica tells its peers about the history that it belongs to.
+pub(crate) struct History {
+    /// The recovery epoch.
+    pub epoch: u64,
+    /// The start time of the epoch, after a recovery.
+    pub recovered_ms: Option<u64>,
+    /// The member's stored watermarks.
+    pub watermarks: Arc<parking_lot::Mutex<Watermarks>>,
+}
+
 /// One open replica. Dropping it does not stop it; call [`Replica::close`].
 pub struct Replica {
     /// The openraft handle. Calls that reach its core must pass [`Replica::gate`].
@@ -121,20 +132,20 @@ pub struct Replica {
 
 impl Replica {
     /// Starts Raft on opened storage.
-    pub async fn start(
+    pub(crate) async fn start(
         signer: Signer,
         storage: Storage,
         rpc: RpcClient,
         timing: Timing,
         deadlines: Deadlines,
-        epoch: u64,
-        recovered_ms: Option<u64>,
+        history: History,
     ) -> Result<Self, ReplicaError> {
         let votes_from = storage.identity()?.map_or(0, |identity| identity.votes_from);
         let Storage { store, machine, .. } = storage;
         let snapshots = machine.snapshots().clone();
         let me = signer.key.member_id();
-        let network = Network::new(rpc, snapshots, signer, epoch, recovered_ms, timing, deadlines);
+        let epoch = history.epoch;
+        let network = Network::new(rpc, snapshots, signer, history, timing, deadlines);
         Self::start_core(me, store, machine, network, timing, epoch, votes_from).await
     }
 

@@ -9,7 +9,7 @@ use revoada_core::MemberId;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::error_text::describe;
-use super::network::{self, EPOCH_KEY, RECOVERED_KEY};
+use super::network::{self, CANDIDACY_KEY, EPOCH_KEY, RECOVERED_KEY};
 use super::replica::Replica;
 use super::snapshot_transfer::{self, SnapshotFetch, SnapshotOffer};
 use super::state_machine::{StoredMeta, with_stored_meta};
@@ -75,7 +75,16 @@ impl<S: ReplicaSource> RaftService<S> {
     /// Returns the replica if it may take part in an election.
     fn voting<T>(&self, request: &Request<T>) -> Result<Arc<Replica>, Status> {
         let replica = Some(with_space(self.running(request)?)?).filter(|replica| replica.may_vote());
-        replica.ok_or_else(|| Status::unavailable("this replica is being rebuilt"))
+        let replica = replica.ok_or_else(|| Status::unavailable("this replica is being rebuilt"))?;
+        // engenho 0.4.0 sends no watermarks.
+        let sent = request.metadata().get_bin(CANDIDACY_KEY);
+        let candidacy = sent.and_then(|value| super::codec::decode("candidacy", &value.to_bytes().ok()?).ok());
+        let candidate = caller(request)?;
+        let watermarks = replica.network.watermarks.lock().clone();
+        match watermarks.allow_vote(&candidate, candidacy.unwrap_or_default(), replica.epoch) {
+            true => Ok(replica),
+            false => Err(Status::unavailable("this replica or the caller's was rolled back")),
+        }
     }
 
     async fn for_leader<T>(&self, request: &Request<T>) -> Result<Arc<Replica>, Status> {

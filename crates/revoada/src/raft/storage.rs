@@ -84,6 +84,11 @@ impl Storage {
         self.store.is_blank()
     }
 
+    /// Returns the index of the last entry.
+    pub fn last_index(&self) -> Option<u64> {
+        self.store.last_index()
+    }
+
     /// Returns the log's identity. Logs of engenho 0.1.0 have none.
     pub fn identity(&self) -> Result<Option<LogIdentity>, ReplicaError> {
         self.store

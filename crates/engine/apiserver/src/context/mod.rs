@@ -34,7 +34,7 @@ use crate::protocol::negotiate::Output;
 use crate::protocol::request::RequestInfo;
 use crate::protocol::status::{BODY_BYTES_MAX, GroupResource, Status};
 use crate::protocol::{respond, stale_read};
-use crate::storage::{Freshness, Storage};
+use crate::storage::Storage;
 
 /// Timeout for reading a request body.
 const BODY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
@@ -252,21 +252,28 @@ impl Context {
         linearized.map_err(|error| self.storage().read_status(&error))
     }
 
-    /// Waits until the local replica is fresh enough for a read at `revision`. Otherwise marks the response as stale,
-    /// or fails so that another replica serves the read.
+    /// Waits until the local replica is fresh enough for a read at `revision` (`None`: linearizable; 0: any). A
+    /// linearizable read that fails here is tried on the other replicas.
     pub async fn prepare_read(&self, revision: Option<u64>) -> Result<(), Status> {
-        match self.storage().prepare_read(revision).await? {
-            Freshness::Fresh => {}
-            Freshness::Stale(text) => *self.stale.lock() = Some(text),
-            Freshness::Unconfirmed(text) if stale_read::allows_stale(&self.headers) => *self.stale.lock() = Some(text),
-            Freshness::Unconfirmed(_) => {
+        let storage = self.storage();
+        match revision {
+            Some(0) => *self.stale.lock() = storage.stale_warning(),
+            Some(revision) => storage.reach(revision).await?,
+            None => storage.linearize_patiently().await.map_err(|error| {
                 self.behind.store(true, Ordering::Relaxed);
-                return Err(Status::unavailable(
-                    "timed out waiting for this replica to catch up with the leader",
-                ));
-            }
+                // With `Retry-After`, kubectl would repeat the request ten times before it shows the reason.
+                storage.read_status(&error).retry_after(0)
+            })?,
         }
         Ok(())
+    }
+
+    /// Tries to linearize, and otherwise marks the response as stale and returns the reason. It is only for requests
+    /// that must work without a quorum, and have no resourceVersion to say so.
+    pub(crate) async fn linearize_or_stale(&self) -> Option<Status> {
+        let failure = self.linearize().await.err()?;
+        *self.stale.lock() = Some("stale read: this replica may be behind".to_owned());
+        Some(failure)
     }
 
     /// Clones the parts of the context that a stream needs after its handler has returned.

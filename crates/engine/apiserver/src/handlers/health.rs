@@ -23,7 +23,7 @@ enum Probe {
     Serving,
     /// The cluster has a quorum.
     Quorum,
-    /// The local replica is readable. A replica without quorum is still live: it serves stale reads, and a restart
+    /// The local replica is readable. A replica without quorum is still live: it serves reads with `resourceVersion=0`, and a restart
     /// would not help.
     Replica,
     /// The server is not draining.

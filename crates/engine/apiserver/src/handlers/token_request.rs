@@ -31,7 +31,12 @@ pub(crate) async fn create(context: &Context) -> Result<Response<Body>, Status> 
     let mut request = body_of(context, GROUP, "v1", KIND).await?;
     ensure_namespace(context, &mut request)?;
     default(&mut request);
-    context.prepare_read(None).await?;
+    // A kubelet must start its pods without a quorum. Anyone else may have lost the right to a token meanwhile.
+    if engenho_authz::node_name(&context.identity).is_some() {
+        context.linearize_or_stale().await;
+    } else {
+        context.prepare_read(None).await?;
+    }
     let at = context.now();
     let mut request = with_managed_fields(context, request, &options.manager, &at);
     let name = context.info.path_name.as_str();

@@ -6,9 +6,10 @@ use http::{Method, Request, Response};
 use super::authenticate::Requester;
 use super::forward;
 use crate::authorizer::Identity;
+use crate::handlers::proxy::passes_through;
 use crate::protocol::body::{self, Body};
 use crate::protocol::identity::{self, Peer};
-use crate::protocol::stale_read::{allow_stale, take_behind};
+use crate::protocol::stale_read::take_behind;
 use crate::protocol::status::Status;
 use crate::router::{RemoteError, Router, Target};
 use crate::server::ApiServer;
@@ -46,8 +47,7 @@ pub(super) async fn dispatch(router: &dyn Router, mut request: Request<Body>, re
     }
 }
 
-/// Serves a request locally. If the local replica is behind, a read is forwarded to the other replicas, and is served
-/// locally as a stale read only if that fails.
+/// Serves a request locally. If the local replica is behind, a read is forwarded to the other replicas.
 async fn serve_locally(
     router: &dyn Router,
     api: ApiServer,
@@ -55,35 +55,29 @@ async fn serve_locally(
     requester: Requester,
 ) -> Response<Body> {
     let peer = request.extensions().get::<Peer>().copied();
-    let read = (request.method() == Method::GET).then(|| (request.uri().clone(), request.headers().clone()));
+    // A stream cannot be repeated, because the first attempt has taken its connection.
+    let is_repeatable = request.method() == Method::GET && !passes_through(&request);
+    let read = is_repeatable.then(|| (request.uri().clone(), request.headers().clone()));
     requester.to_extensions(&mut request);
     let mut response = api.handle(request).await;
     let gave_back = take_behind(response.headers_mut());
     let Some((uri, headers)) = read.filter(|_| gave_back) else {
         return response;
     };
+    let Some(others) = router.others() else {
+        return response;
+    };
     let mut again = Request::new(body::empty());
     *again.uri_mut() = uri;
     *again.headers_mut() = headers;
-    if let Some(others) = router.others() {
-        let mut sent = Request::new(body::empty());
-        *sent.uri_mut() = again.uri().clone();
-        *sent.headers_mut() = again.headers().clone();
-        requester.to_headers(&mut sent);
-        if let Some(peer) = peer {
-            peer.to_headers(sent.headers_mut());
-        }
-        match others.send(sent).await {
-            Ok(response) => return response,
-            Err(error) => tracing::debug!(%error, "failed to forward read to another replica; allowing a stale read"),
-        }
-    }
-    allow_stale(again.headers_mut());
-    requester.to_extensions(&mut again);
+    requester.to_headers(&mut again);
     if let Some(peer) = peer {
-        again.extensions_mut().insert(peer);
+        peer.to_headers(again.headers_mut());
     }
-    api.handle(again).await
+    others.send(again).await.unwrap_or_else(|error| {
+        tracing::debug!(%error, "failed to forward read to another replica");
+        response
+    })
 }
 
 /// Converts a forwarding error to a Status. A write that may have been executed gets a 504, everything else a 503.

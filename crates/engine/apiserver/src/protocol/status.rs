@@ -381,7 +381,7 @@ impl Status {
             missing.join(", ")
         };
         let message = format!(
-            "the cluster has no quorum: {reason}; missing voters: {names}. Reads may be served from a stale replica, and writes are rejected until a majority of the voters is available"
+            "the cluster has no quorum: {reason}; missing voters: {names}. Until a majority of the voters is available, only reads with resourceVersion=0 are served, from the last known state"
         );
         let cause = |name: &String| Cause {
             reason: "VoterMissing".into(),

@@ -35,6 +35,10 @@ use crate::storage::retry::{SlotError, Slots};
 /// Maximum time that a read waits for a future resourceVersion (upstream's limit).
 const FUTURE_REVISION_WAIT: Duration = Duration::from_secs(3);
 
+/// Time for which a read on one replica waits for an election.
+const ELECTION_WAIT: Duration = Duration::from_secs(7);
+const ELECTION_POLL: Duration = Duration::from_millis(50);
+
 /// Returns the display name of a member.
 pub type MemberName = Arc<dyn Fn(&MemberId) -> String + Send + Sync>;
 
@@ -45,18 +49,6 @@ pub struct Stored {
     pub bytes: Bytes,
     /// Revision of the object's last write.
     pub revision: u64,
-}
-
-/// Consistency of a read from the local replica.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Freshness {
-    /// The replica is as fresh as requested.
-    Fresh,
-    /// The replica may be stale because the cluster has no quorum. Holds the warning for the client.
-    Stale(String),
-    /// The replica may be stale while others are not, because the read index timed out. Holds the warning for the
-    /// client.
-    Unconfirmed(String),
 }
 
 /// Preconditions and writes on other keys, which are committed in one transaction with an object.
@@ -276,40 +268,35 @@ impl Storage {
         Status::read(error, |id| (self.member_name)(id))
     }
 
-    /// Waits until the local replica is fresh enough for a read at `revision` (`None`: linearizable; 0: any). Without
-    /// quorum the read proceeds as a stale read. The caller decides about [`Freshness::Unconfirmed`].
-    pub async fn prepare_read(&self, revision: Option<u64>) -> Result<Freshness, Status> {
-        match revision {
-            Some(0) => {
-                let status = self.client.consensus.status();
-                Ok(if status.quorum {
-                    Freshness::Fresh
-                } else {
-                    let names = status
-                        .missing
-                        .iter()
-                        .map(|id| (self.member_name)(id))
-                        .collect::<Vec<_>>();
-                    Freshness::Stale(stale_text(&names))
-                })
+    /// Returns the warning for a read of whatever the local replica has, if there is no quorum.
+    pub(crate) fn stale_warning(&self) -> Option<String> {
+        let status = self.client.consensus.status();
+        let names = status.missing.iter().map(|id| (self.member_name)(id));
+        (!status.quorum).then(|| stale_text(&Vec::from_iter(names)))
+    }
+
+    /// Waits until the local replica has reached a revision that a client asks for.
+    pub(crate) async fn reach(&self, revision: u64) -> Result<(), Status> {
+        match self.client.store.wait_revision(revision, FUTURE_REVISION_WAIT).await {
+            true => Ok(()),
+            false => Err(Status::too_large_revision(revision, self.client.store.revision())),
+        }
+    }
+
+    /// Like [`Storage::linearize`], but outlasts a slow election: it tries again while a majority is alive and has no
+    /// leader.
+    pub(crate) async fn linearize_patiently(&self) -> Result<(), ReadError> {
+        let deadline = tokio::time::Instant::now() + ELECTION_WAIT;
+        loop {
+            let before = self.client.consensus.status().leader;
+            let result = self.linearize().await;
+            let now = self.client.consensus.status();
+            let is_electing = now.leader != before || now.leader.is_none_or(|leader| now.missing.contains(&leader));
+            let is_timeout = matches!(result, Err(ReadError::Timeout { .. }));
+            if !is_timeout || !is_electing || tokio::time::Instant::now() >= deadline {
+                return result;
             }
-            Some(revision) => {
-                if self.client.store.wait_revision(revision, FUTURE_REVISION_WAIT).await {
-                    Ok(Freshness::Fresh)
-                } else {
-                    Err(Status::too_large_revision(revision, self.client.store.revision()))
-                }
-            }
-            None => match self.linearize().await {
-                Ok(()) => Ok(Freshness::Fresh),
-                Err(ReadError::NoQuorum { missing, .. }) => {
-                    let names = missing.iter().map(|id| (self.member_name)(id)).collect::<Vec<_>>();
-                    Ok(Freshness::Stale(stale_text(&names)))
-                }
-                Err(ReadError::Timeout { .. }) => Ok(Freshness::Unconfirmed(
-                    "stale read: this replica may be behind the others".into(),
-                )),
-            },
+            tokio::time::sleep(ELECTION_POLL).await;
         }
     }
 

@@ -31,9 +31,14 @@ async fn without_quorum_writes_name_missing_voters_and_reads_are_stale() {
     );
     assert_eq!(status["details"]["causes"][0]["field"], "web-2");
 
-    let response = w
-        .send(request("GET", &format!("{CMS}/a"), "application/json", None))
-        .await;
+    for path in ["/a", "/absent", "", "?limit=1", "?watch=true"] {
+        let read = request("GET", &format!("{CMS}{path}"), "application/json", None);
+        let response = w.send(read).await;
+        assert_eq!(response.status(), 503, "{path}");
+        assert!(!response.headers().contains_key("retry-after"), "{path}");
+    }
+    let any = format!("{CMS}/a?resourceVersion=0");
+    let response = w.send(request("GET", &any, "application/json", None)).await;
     assert_eq!(response.status(), 200);
     let warning = response.headers()["warning"].to_str().expect("text");
     assert!(warning.starts_with("299 engenho \"stale read:"), "{warning}");
@@ -48,7 +53,7 @@ async fn without_quorum_writes_name_missing_voters_and_reads_are_stale() {
 }
 
 #[tokio::test]
-async fn logs_without_quorum_have_a_warning() {
+async fn only_logs_reach_a_pod_without_quorum() {
     let w = World::new().await;
     let base = "/api/v1/namespaces/default";
     w.call(
@@ -67,6 +72,18 @@ async fn logs_without_quorum_have_a_warning() {
         .await;
     assert_eq!(response.status(), 204);
     assert!(response.headers()["warning"].to_str().unwrap().contains("stale read"));
+    for method in ["GET", "POST"] {
+        for subresource in [
+            "exec?command=ls&stdout=true",
+            "attach?stdout=true",
+            "portforward",
+            "proxy/",
+        ] {
+            let (code, status) = w.call(method, &format!("{base}/pods/p/{subresource}"), None).await;
+            assert_eq!(code, 503, "{method} {subresource}: {status}");
+            assert_eq!(status["details"]["causes"][0]["reason"], "VoterMissing");
+        }
+    }
 }
 
 #[tokio::test]

@@ -303,7 +303,7 @@ async fn invalid_tls_missing_replica_and_large_body_are_rejected() {
     assert!(long.starts_with("HTTP/1.1 413"), "{}", &long[..long.len().min(200)]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn read_on_a_lagging_replica_is_forwarded() {
     let w = World::new().await;
     let (listener, authority) = listener(Arc::new(Local(w.api.clone(), Some(Arc::new(OtherReplica)))));
@@ -334,10 +334,9 @@ async fn read_on_a_lagging_replica_is_forwarded() {
     let (code, warning, body) = send_request("GET", "/api/v1/namespaces/default?pretty=1").await;
     assert_eq!((code, warning), (200, None));
     assert_eq!(body, "root reads /api/v1/namespaces/default?pretty=1");
-    // If no other replica is available, the local one serves a stale read with a warning.
+    // If no other replica is available, the read fails. The header that asked 0.4.0 for a stale read changes nothing.
     let (code, warning, body) = send_request("GET", "/api/v1/namespaces/lost").await;
-    assert_eq!(code, 404, "{body}");
-    assert!(warning.is_some_and(|text| text.contains("stale read")));
+    assert_eq!((code, warning), (503, None), "{body}");
     let eviction = send_request("POST", "/api/v1/namespaces/default/pods/a/portforward").await;
     assert_eq!(eviction.0, 503, "{eviction:?}");
 }

@@ -21,7 +21,7 @@ use self::cache::{Cache, Delivery, Snapshot};
 pub use self::panics::skip_on_panic;
 use self::reflector::Reflector;
 use crate::api::Decode;
-use crate::collection::{Collection, Selector};
+use crate::collection::{Collection, Consistency, Selector};
 use crate::error::Error;
 
 /// A decoded object of the informer's type.
@@ -56,7 +56,7 @@ impl Watch {
         }
     }
 
-    /// Begins with a consistent list in pages, which is a stale read only while there is no quorum.
+    /// Begins with a consistent list in pages, or with a replica's last known state while there is no quorum.
     ///
     /// A streaming list may come from a replica that is behind at any time, so a shared informer that began with one
     /// lists again.
@@ -217,6 +217,7 @@ impl Subscriber {
         let is_paged = watch.is_paged;
         let collection = Collection {
             client: client.clone(),
+            consistency: Consistency::OrStale,
             ..collection.clone()
         };
         let informer = if watch.is_cached {

@@ -59,7 +59,7 @@ enum Change {
 #[derive(Clone, Copy, PartialEq)]
 enum Origin {
     Stream,
-    /// Without a quorum, the server marks the pages as stale, and they are not confirmed.
+    /// Pages that were read without a quorum are not confirmed.
     Pages {
         is_confirmed: bool,
     },

@@ -48,13 +48,19 @@ pub(crate) async fn look_up(
 async fn look_up_one(client: &Client, pod: &Pod, volume: &Volume, name: &str) -> Result<BoundClaim, String> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let processing = |error: String| format!("error processing PVC {namespace}/{name}: {error}");
-    let claim = with_timeout(client.namespaced::<PersistentVolumeClaim>(namespace).get(name)).await;
+    let claim = with_timeout(
+        client
+            .namespaced::<PersistentVolumeClaim>(namespace)
+            .or_stale()
+            .get(name),
+    )
+    .await;
     let claim = claim.map_err(|error| processing(format!("failed to fetch PVC from API server: {error}")))?;
     let bound = bound_volume(&claim).map_err(|error| processing(error.to_owned()))?;
     if volume.ephemeral.is_some() {
         is_own(pod, &claim)?;
     }
-    let found = with_timeout(client.all::<PersistentVolume>().get(bound)).await;
+    let found = with_timeout(client.all::<PersistentVolume>().or_stale().get(bound)).await;
     let found = found.map_err(|error| processing(format!("failed to fetch PV {bound} from API server: {error}")))?;
     is_for(&found, &claim).map_err(processing)?;
     Ok(BoundClaim {

@@ -257,7 +257,7 @@ impl Dra {
     }
 
     async fn fetch(&self, key: &ClaimKey) -> Result<ResourceClaim, DraError> {
-        let api = self.client.namespaced::<ResourceClaim>(&key.namespace);
+        let api = self.client.namespaced::<ResourceClaim>(&key.namespace).or_stale();
         let error = match tokio::time::timeout(API_TIMEOUT, api.get(&key.name)).await {
             Ok(Ok(claim)) => return Ok(claim),
             Ok(Err(Error::Api(status))) => status.message.clone(),

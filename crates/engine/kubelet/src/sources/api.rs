@@ -76,8 +76,7 @@ impl ApiSource {
             return;
         }
         loop {
-            // Unlike etcd, a replica without a quorum responds from its local copy. That is an error here.
-            match self.client.all::<Pod>().list_current(selector).await {
+            match self.client.all::<Pod>().list_metadata(selector).await {
                 Ok(pods) => {
                     listed.extend(pods.into_iter().filter_map(|metadata| metadata.uid));
                     return;

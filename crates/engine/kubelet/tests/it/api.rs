@@ -69,7 +69,7 @@ impl Api {
         self.state.lock().unlisted = Some(key.to_owned());
     }
 
-    /// Responds to the next pod lists as a replica without a quorum does.
+    /// Responds to the next pod lists as a replica of engenho 0.4.0 without a quorum does.
     pub fn serve_stale_lists(&self, count: usize) {
         self.state.lock().stale_lists = count;
     }

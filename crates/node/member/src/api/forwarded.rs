@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use engenho_apiserver::identity::authenticated;
-use engenho_apiserver::stale_read::{allow_stale, allows_stale};
 use engenho_apiserver::{
     Attempt, BearerToken, Body, Identity, Peer, ServeOptions, Status, identity_from_headers, roles, serve_stream,
 };
@@ -90,8 +89,6 @@ fn unpack(request: &mut Request<Body>, peer: MemberId) -> Result<(), Status> {
     if let Some(from) = Peer::from_headers(request.headers()) {
         request.extensions_mut().insert(from);
     }
-    // Read this first: extracting the identity removes all forwarding headers.
-    let stale = allows_stale(request.headers());
     if let Some(identity) = identity_from_headers(request.headers_mut()) {
         request.extensions_mut().insert(identity);
     } else if let Some(token) = BearerToken::take(request.headers_mut()) {
@@ -100,9 +97,6 @@ fn unpack(request: &mut Request<Body>, peer: MemberId) -> Result<(), Status> {
     } else {
         // A forwarded request must carry an identity or a token.
         return Err(Status::unauthorized());
-    }
-    if stale {
-        allow_stale(request.headers_mut());
     }
     Ok(())
 }
@@ -198,13 +192,10 @@ mod tests {
         let mut request = Request::new(body::empty());
         identity_to_headers(&ann, request.headers_mut());
         Peer([10, 0, 0, 1].into()).to_headers(request.headers_mut());
-        allow_stale(request.headers_mut());
         unpack(&mut request, PEER).expect("a request");
         assert_eq!(request.extensions().get::<Identity>(), Some(&ann));
         assert_eq!(request.extensions().get::<Peer>(), Some(&Peer([10, 0, 0, 1].into())));
-        // Without this header, a read would fail whenever no replica can confirm that it is up to date.
-        assert!(allows_stale(request.headers()));
-        assert_eq!(request.headers().len(), 1);
+        assert!(request.headers().is_empty());
     }
 
     #[test]

@@ -150,12 +150,14 @@ fn litewitness_cosigns_and_refuses_a_fork() {
 fn conflicting_sealed_blocks_raise_an_alarm_with_the_proof() {
     side_by_side(async || {
         let mut cluster = Cluster::start(binary(), 2).await?;
-        with_files(&mut cluster, "mkdir copy; cp -a n1 n2 copy").await?;
+        with_files(&mut cluster, "mkdir copy; cp -a n1 n2 copy; rm copy/*/copy-stamp").await?;
         append_block(&cluster, "none", "1").await?;
         with_files(&mut cluster, "mkdir first; mv n1 n2 first; mv copy/* .").await?;
         append_block(&cluster, "none", "auto").await?;
         cluster.stop_all(READY).await?;
-        Shell(cluster.root().to_owned()).run("rm -r n1; mv first/n1 .").await?;
+        // Only members that do not notice the copies can meet with two histories.
+        let script = "rm -r n1; mv first/n1 .; rm -f n?/raft/watermarks";
+        Shell(cluster.root().to_owned()).run(script).await?;
         cluster.members.iter_mut().try_for_each(MemberProcess::up)?;
         let proof = |member: &MemberProcess| member.data_dir().join("chain-fork.json");
         let member = eventually("a member has the proof", SETTLED, async || {

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use engenho_harness::{Cluster, MemberProcess};
+use engenho_harness::{Cluster, MemberProcess, eventually};
 
 use super::{cli_json, populate, start, verify};
 use crate::support::{READY, binary, config_maps, create, side_by_side};
@@ -156,6 +156,76 @@ fn start_from_a_copy_of_the_data_directory_is_reported() {
     });
 }
 
+/// Waits until a member's status names `count` members that do not vote because they are copies.
+async fn until_copies(member: &MemberProcess, count: usize) -> anyhow::Result<()> {
+    eventually("the alarms name the copies", READY, async || {
+        let status = member.cli(&["status"]).await?.stdout;
+        ensure!(status.matches("started from a copy").count() == count, "{status}");
+        Ok(())
+    })
+    .await
+}
+
+#[test]
+fn copied_voter_waits_for_the_others_or_a_recovery() {
+    side_by_side(async || {
+        let mut cluster = Cluster::start(binary(), 3).await?;
+        let copy = cluster.root().join("copy");
+        let restore = |member: &MemberProcess| {
+            fs::remove_dir_all(member.data_dir())?;
+            anyhow::Ok(fs::rename(&copy, member.data_dir())?)
+        };
+        cluster.members[1].stop(READY).await?;
+        copy_dir(cluster.members[1].data_dir(), &copy)?;
+        start(&mut cluster.members[1]).await?;
+        cluster.settled(READY).await?;
+        cluster.members[2].stop(READY).await?;
+        create(&cluster.members[0].api()?, "kept").await?;
+        for member in &mut cluster.members[..2] {
+            member.kill().await?;
+        }
+        restore(&cluster.members[1])?;
+        cluster.members[2].up()?;
+        // The second start finds a stamp of its own.
+        for _ in 0..2 {
+            cluster.members[1].kill().await?;
+            cluster.members[1].up()?;
+            until_copies(&cluster.members[1], 1).await?;
+        }
+        cluster.members[2].ready(READY).await?;
+        cluster.members[2].api()?.get(&config_maps("kept")).await?.want(503)?;
+        start(&mut cluster.members[0]).await?;
+        until_copies(&cluster.members[1], 0).await?;
+        cluster.members[1].ready(READY).await?;
+        cluster.members[1].api()?.get(&config_maps("kept")).await?.want(200)?;
+
+        // The whole cluster moves to new disks. The last write is missing on the first member.
+        cluster.members[0].stop(READY).await?;
+        create(&cluster.members[1].api()?, "last").await?;
+        for member in &mut cluster.members[1..] {
+            member.kill().await?;
+        }
+        for member in &mut cluster.members {
+            copy_dir(member.data_dir(), &copy)?;
+            restore(member)?;
+            member.up()?;
+        }
+        for member in &cluster.members {
+            until_copies(member, 3).await?;
+        }
+        cluster.members[0].cli(&["recover", "--yes"]).await?.refused(1)?;
+        if cluster.members[1].cli(&["recover", "--yes"]).await?.ok().is_err() {
+            cluster.members[2].cli(&["recover", "--yes"]).await?.ok()?;
+        }
+        cluster.settled(READY).await?;
+        for member in &mut cluster.members {
+            member.ready(READY).await?;
+            member.api()?.get(&config_maps("last")).await?.want(200)?;
+        }
+        cluster.finish().await
+    });
+}
+
 #[test]
 fn damaged_log_is_salvaged_up_to_the_damage() {
     side_by_side(async || {
@@ -202,7 +272,7 @@ fn damaged_log_is_salvaged_up_to_the_damage() {
 }
 
 #[test]
-fn member_keeps_the_writes_that_voters_from_old_copies_have_lost() {
+fn member_keeps_the_writes_that_undetected_copies_have_lost() {
     side_by_side(async || {
         let mut cluster = Cluster::start(binary(), 3).await?;
         let root = cluster.root().to_owned();
@@ -232,7 +302,13 @@ fn member_keeps_the_writes_that_voters_from_old_copies_have_lost() {
         for member in cluster.members.iter_mut().filter(|member| member.name != leader) {
             fs::remove_dir_all(member.data_dir())?;
             copy_dir(&copy(member), member.data_dir())?;
-            member.up()?;
+            fs::remove_file(member.data_dir().join("copy-stamp"))?;
+        }
+        for member in &mut cluster.members {
+            let _ = fs::remove_file(member.data_dir().join("raft/watermarks"));
+            if member.name != leader {
+                member.up()?;
+            }
         }
         for member in cluster.members.iter_mut().filter(|member| member.name != leader) {
             member.ready(READY).await?;

@@ -501,6 +501,32 @@ fn dead_voter_replacement_preempts_a_slow_learner() {
 }
 
 #[test]
+fn demotion_that_leaves_only_a_witness_is_aborted() {
+    for (roles, is_aborted) in [
+        (&[Voter, Role::Witness][..], true),
+        (&[Voter, Role::Witness, Voter], false),
+    ] {
+        let mut view = view(roles);
+        view.in_flight = Some(Transition {
+            id: 1,
+            spec: TransitionSpec {
+                member: id(1),
+                from: Voter,
+                to: Worker,
+                replaces: None,
+                reason: "".into(),
+            },
+            phase: Phase::Proposed,
+            since_ms: 0,
+            phase_since_ms: 0,
+            block: None,
+        });
+        let step = preempt(&view, &Policy::default());
+        assert_eq!(matches!(step, Some(Step::Abort { .. })), is_aborted, "{step:?}");
+    }
+}
+
+#[test]
 fn dead_voter_replacement_preempts_an_unsafe_demotion() {
     let mut view = view(&[Voter, Voter, Voter, Worker]);
     view.formation = Formation {

@@ -63,10 +63,7 @@ pub(crate) async fn handle(context: &Context, subresource: &Subresource) -> Resu
         return Err(Status::bad_request("dryRun is not supported"));
     }
     admission::connect(context, subresource, &path_below(info)).await?;
-    // Without quorum, use the local state: reaching a pod matters most during an outage.
-    if let Err(status) = context.linearize().await {
-        tracing::debug!(%status, "linearizable read failed; resolving proxy backend from local replica");
-    }
+    context.prepare_read(None).await?;
     let backend = locate(context).await?;
     let permit = server.watches.clone().try_acquire_owned();
     let permit = permit.map_err(|_| Status::too_many_requests())?;

@@ -28,18 +28,17 @@ pub(crate) async fn handle(context: &Context, subresource: &Subresource) -> Resu
     } else {
         authorize_create(context).await?;
     }
-    // As upstream, look the pod up before admission. Without quorum, use the local state: logs matter most during an
-    // outage.
-    let known = context.linearize().await;
+    // As upstream, look the pod up before admission. Logs matter most during an outage, and change nothing.
+    let unconfirmed = if is_log {
+        context.linearize_or_stale().await
+    } else {
+        context.prepare_read(None).await?;
+        None
+    };
     let Some(stored) = context.storage().get(&context.key(&info.path_name))? else {
         // The pod may exist on a fresher replica, so do not report a 404.
-        known?;
-        return Err(context.not_found(&info.path_name));
+        return Err(unconfirmed.unwrap_or_else(|| context.not_found(&info.path_name)));
     };
-    if let Err(status) = known {
-        tracing::debug!(%status, "linearizable read failed; locating pod from local replica");
-        context.warn("stale read: this replica cannot confirm that it knows the pod's current state");
-    }
     let pod: Value = parse_stored(&stored.bytes)?;
     if subresource.connect {
         admission::connect(context, subresource, "").await?;

@@ -179,7 +179,7 @@ impl Csi {
         stop: &CancellationToken,
     ) -> Result<BTreeMap<String, String>, VolumeError> {
         let name = names::unique(&volume.driver, &volume.handle);
-        let attachments = self.client.all::<VolumeAttachment>();
+        let attachments = self.client.all::<VolumeAttachment>().or_stale();
         let attachment = names::attachment(&volume.driver, &volume.handle, &self.node_name);
         let attached = async {
             self.in_use.is_reported(&name).await;
@@ -300,7 +300,7 @@ impl Csi {
         let Some((namespace, name)) = reference else {
             return Ok(BTreeMap::new());
         };
-        let secret = with_timeout(self.client.namespaced::<Secret>(namespace).get(name)).await;
+        let secret = with_timeout(self.client.namespaced::<Secret>(namespace).or_stale().get(name)).await;
         let refused = |error| VolumeError::Api(format!("fetching {field} {namespace}/{name} failed: {error}"));
         let secret = crate::secret_references::resolve_values(&self.client, secret.map_err(refused)?.into()).await;
         let data = secret.map_err(refused)?.data.clone().unwrap_or_default().into_iter();

@@ -90,7 +90,7 @@ impl CsiNodePublisher {
 
     /// Applies [`node_patch`]. Conflicts are usual while the node starts.
     async fn change_node(&self, driver: &str, info: Option<&NodeGetInfoResponse>) -> Result<(), VolumeError> {
-        let nodes = self.client.all::<Node>();
+        let nodes = self.client.all::<Node>().or_stale();
         let mut tries = 0;
         loop {
             tries += 1;
@@ -111,7 +111,7 @@ impl CsiNodePublisher {
     }
 
     async fn change(&self, mut change: impl FnMut(&mut Vec<CSINodeDriver>) -> bool) -> Result<(), VolumeError> {
-        let objects = self.client.all::<CSINode>();
+        let objects = self.client.all::<CSINode>().or_stale();
         let mut tries = 0;
         loop {
             tries += 1;

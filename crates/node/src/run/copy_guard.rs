@@ -1,0 +1,68 @@
+//! The reaction to a data directory that is a copy, at the start and while the member runs.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use engenho_host::copied::Stamp;
+use engenho_host::data_dir::DataDir;
+use engenho_host::warnings::Warnings;
+use revoada::{Member, MembershipView};
+use revoada_core::consensus::Consensus as _;
+
+/// Interval of the check for a VM that was resumed from a snapshot, and of the stamp's renewal after writes.
+const INTERVAL: Duration = Duration::from_secs(5);
+
+/// Keeps the replica in a copied data directory closed.
+pub(super) fn check(data_dir: &DataDir, view: &MembershipView, warnings: &Warnings) -> Result<()> {
+    let stamp = Stamp::of(data_dir.path());
+    if stamp.is_copy() && !goes_on_alone(view, warnings) {
+        let marked = revoada::mark_copied(&*data_dir.disk(), data_dir.path());
+        marked.with_context(|| format!("failed to mark {} as a copy", data_dir.path().display()))?;
+    }
+    stamp.renew();
+    Ok(())
+}
+
+/// Returns true, and tells the user, if no other member could have a later state.
+fn goes_on_alone(view: &MembershipView, warnings: &Warnings) -> bool {
+    let is_alone = view.members().len() == 1;
+    if is_alone {
+        let text = "this member started from a copy of its data directory, so the cluster has the state of that copy \
+                    (a restart clears this warning)";
+        warnings.set("copied data directory", vec![text.to_owned()]);
+    }
+    is_alone
+}
+
+/// Repeats the check, and renews the stamp after writes. Never returns.
+pub(super) async fn watch(member: Member, data_dir: PathBuf, warnings: Arc<Warnings>) {
+    let mut stamped = None;
+    loop {
+        member.tick(INTERVAL).await;
+        let dir = data_dir.clone();
+        let read = move || {
+            let stamp = Stamp::of(&dir);
+            (stamp.is_copy(), stamp)
+        };
+        let Ok((is_copy, stamp)) = tokio::task::spawn_blocking(read).await else {
+            continue;
+        };
+        if is_copy && !goes_on_alone(&member.membership_view(), &warnings) && member.mark_copied().await.is_err() {
+            continue;
+        }
+        let applied = Some(member.consensus().status().applied);
+        if std::mem::replace(&mut stamped, applied) != applied || is_copy {
+            let _ = tokio::task::spawn_blocking(move || stamp.renew()).await;
+        }
+    }
+}
+
+/// Renews the stamp when the member stops, unless the next start must still find it a copy.
+pub(super) fn finish(data_dir: &DataDir) {
+    let stamp = Stamp::of(data_dir.path());
+    if !stamp.is_copy() {
+        stamp.renew();
+    }
+}
