@@ -4,8 +4,9 @@
 
 mod explore;
 pub mod roles;
+pub mod volumes;
 
 pub use explore::{Bounds, Bug, Report, Suite, Violation, explore};
 
 /// All suites.
-pub const SUITES: &[Suite] = &[roles::SUITE];
+pub const SUITES: &[Suite] = &[roles::SUITE, volumes::SUITE];
