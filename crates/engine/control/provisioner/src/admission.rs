@@ -1,7 +1,7 @@
 //! Admission of Volumes: only the leader writes a record, and a node writes only its own report.
 //!
 //! The plugin also sees new claims, cordons and evictions, for the warnings and the drain guard, and the other objects
-//! that `deleted::admission`, `snapshot_admission` and `stale_claim` check.
+//! that `deleted::admission`, `switch::admission`, `snapshot_admission` and `stale_claim` check.
 
 use async_trait::async_trait;
 use engenho_apimachinery::storage_key;
@@ -13,7 +13,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::claims::{SHARED_ON_ONE_NODE, is_shared_mode};
-use crate::{deleted, drain, snapshot_admission, stale_claim};
+use crate::{deleted, drain, snapshot_admission, stale_claim, switch};
 
 /// User of the leader's privileged client.
 pub(crate) const CONTROLLER: &str = "system:engenho:control";
@@ -49,13 +49,17 @@ impl Admitter for Admission {
         match &*write.resource().plural {
             "pods" => drain::admission::check_eviction(write, object)?,
             "nodes" => drain::admission::guard_cordon(write, object).await?,
-            "persistentvolumeclaims" => warn_of_shared_claim(write, object)?,
+            "persistentvolumeclaims" => {
+                switch::admission::reserve_name(write, object)?;
+                warn_of_shared_claim(write, object)?;
+            }
             "persistentvolumes" => {
                 stale_claim::check(write, object).await?;
                 deleted::admission::warn_of_period(write, object);
             }
             "namespaces" | "storageclasses" => deleted::admission::warn_of_period(write, object),
             "deletedclaims" => deleted::admission::validate(write, object).await?,
+            "volumeswitches" => switch::admission::validate(write, object).await?,
             "volumereverts" => snapshot_admission::check_level(write, object, self.0())?,
             "snapshotschedules" => {
                 snapshot_admission::check_level(write, object, self.0())?;

@@ -9,6 +9,7 @@
 //! | `persistent_volumes` | applies the reclaim policy, and reports expansion and replica nodes |
 //! | `deleted` | keeps, brings back and erases the data of deleted claims |
 //! | `revert` | reverts a claim to a snapshot |
+//! | `switch` | finishes or undoes the replacement of a claim's volume |
 //! | `failover` | force-deletes the pods of a dead machine |
 //! | `rollout` | moves a Deployment whose node cannot take the next pod of a rollout |
 //! | `drain` | keeps a pod for `kubectl drain` to wait for on each node with a last good copy |
@@ -28,6 +29,7 @@ mod revert;
 mod rollout;
 mod snapshot_admission;
 mod stale_claim;
+mod switch;
 mod volume;
 
 #[cfg(test)]
@@ -55,6 +57,7 @@ pub fn add(manager: &mut Manager, incarnation: impl Fn() -> Option<String> + Sen
     // Its event handlers must see a deleted claim before the claim's volume is reclaimed.
     manager.add_reconciler(deleted::DeletedClaims::new(cluster.clone()));
     manager.add_reconciler(revert::Reverts(cluster.clone()));
+    manager.add_reconciler(switch::Switches::new(cluster.clone()));
     manager.add_reconciler(persistent_volumes::PersistentVolumes(cluster.clone()));
     manager.add_reconciler(rollout::Rollouts::new(cluster.clone()));
     manager.add_reconciler(drain::Guards(cluster.clone()));

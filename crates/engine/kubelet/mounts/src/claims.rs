@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use engenho_client::Client;
+use engenho_volume_api::VolumeSwitch;
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Volume};
 
@@ -63,6 +64,9 @@ async fn look_up_one(client: &Client, pod: &Pod, volume: &Volume, name: &str) ->
     let found = with_timeout(client.all::<PersistentVolume>().or_stale().get(bound)).await;
     let found = found.map_err(|error| processing(format!("failed to fetch PV {bound} from API server: {error}")))?;
     is_for(&found, &claim).map_err(processing)?;
+    if VolumeSwitch::holds(&found) {
+        return Err(processing("PVC is being moved to another volume".to_owned()));
+    }
     Ok(BoundClaim {
         claim: Arc::new(claim),
         volume: Arc::new(found),

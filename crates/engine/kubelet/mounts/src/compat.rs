@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use engenho_apimachinery::quantity::amounts::Amounts;
 use futures_util::future::BoxFuture;
-use k8s_openapi::api::core::v1::{PersistentVolume, Secret};
+use k8s_openapi::api::core::v1::Secret;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -43,17 +43,6 @@ impl From<kube::Error> for VolumeError {
 #[allow(missing_docs, clippy::missing_errors_doc)]
 pub async fn resolve(client: &kube::Client, secret: Arc<Secret>) -> Result<Arc<Secret>, VolumeError> {
     secret_references::resolve_values(&client.clone().into(), secret).await
-}
-
-#[deprecated(since = "0.3.0", note = "use `recreate_volume`")]
-#[allow(missing_docs, clippy::missing_errors_doc)]
-pub async fn replace_volume(
-    api: &kube::Api<PersistentVolume>,
-    old: &PersistentVolume,
-    new: &PersistentVolume,
-    journal: PathBuf,
-) -> Result<(), VolumeError> {
-    local_path::recreate_volume(&api.clone().into_client().into(), old, new, journal).await
 }
 
 #[deprecated(since = "0.3.0", note = "use `run_reclaimer`")]

@@ -44,6 +44,7 @@ pub mod reserve;
 pub mod secret_references;
 mod stats;
 mod sub_path;
+pub mod switch;
 mod teardown;
 #[cfg(feature = "testing")]
 pub mod testing;

@@ -39,7 +39,9 @@ pub use planner::obstacle::{Causes, Obstacle};
 pub use planner::plan;
 pub use primary::device::{DeviceFailure, DeviceState, IoError};
 pub use primary::{Output, Primary};
-pub use record::{Fencing, Peer, Phase, Placement, Record, ReplicaState, Seed, Snapshot, SnapshotScrub, SnapshotState, Verdict};
+pub use record::{
+    Fencing, Peer, Phase, Placement, Record, ReplicaState, Seed, Snapshot, SnapshotScrub, SnapshotState, Verdict,
+};
 pub use regions::Regions;
 pub use repair::{RegionCopy, RepairRequest, RepairResponse};
 pub use replica::Replica;

@@ -131,6 +131,38 @@
     message: {type: string, description: "The progress, the result or the cause of a failure."}
 
 - group: storage.engenho.io
+  kind: VolumeSwitch
+  plural: volumeswitches
+  scope: Cluster
+  description: The replacement of the PersistentVolume of this name, which the leader finishes or undoes. Deleting it cancels a copy.
+  columns:
+    - {name: Namespace, type: string, jsonPath: .spec.claim.namespace}
+    - {name: Claim, type: string, jsonPath: .spec.claim.name}
+    - {name: Operation, type: string, jsonPath: .spec.operation}
+    - {name: Phase, type: string, jsonPath: .status.phase}
+    - {name: Message, type: string, jsonPath: .status.message, priority: 1}
+  spec:
+    type: object
+    description: The part that the commands of engenho write.
+    properties:
+      operation: {type: string, enum: [Move, Rebind], description: A move keeps pods from the old volume and gives it up at the end.}
+      claim:
+        type: object
+        description: The claim.
+        properties: {namespace: {type: string}, name: {type: string}, uid: {type: string}}
+      replaces: {type: string, description: The UID of the PersistentVolume to replace.}
+      node: {type: string, description: The node on which a move copies the data.}
+      renewals: {type: integer, format: int64, minimum: 0, description: A counter that shows that the command is alive.}
+      copy: {type: object, x-kubernetes-preserve-unknown-fields: true, description: The copy to delete if the switch is undone.}
+      commit: {type: object, x-kubernetes-preserve-unknown-fields: true, description: The new and the former objects. It is set once the new data is complete.}
+  status:
+    phase: {type: string, description: "Pending, Copying, Switching, Finishing, RollingBack, Cancelling, Succeeded or Undone."}
+    message: {type: string, description: "The cause of a wait, or a note on the result."}
+    isRefused: {type: boolean, description: True while the API server refuses the next object.}
+    cause: {type: string, description: The reason to undo the switch.}
+    incarnation: {type: string, description: Identifies the cluster between two restores or recoveries.}
+
+- group: storage.engenho.io
   kind: SnapshotSchedule
   plural: snapshotschedules
   scope: Namespaced

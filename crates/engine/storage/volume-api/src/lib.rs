@@ -20,6 +20,7 @@ mod object;
 mod persistent_volume;
 mod revert;
 mod snapshot;
+mod switch;
 mod volume;
 
 pub use class::{ParameterError, Parameters, SIZE_BYTES_MAX};
@@ -31,6 +32,7 @@ pub use persistent_volume::{
 };
 pub use revert::{RevertSpec, RevertStatus, VolumeRevert};
 pub use snapshot::{SnapshotHandle, SnapshotRequest, SnapshotState};
+pub use switch::{SavedBinding, SwitchCommit, SwitchOperation, SwitchPhase, SwitchSpec, SwitchStatus, VolumeSwitch};
 pub use volume::{ClaimRef, NodeStatus, Source, Volume, VolumeSpec, VolumeStatus};
 
 /// The provisioner name in StorageClasses.
@@ -41,8 +43,8 @@ pub const DRIVER: &str = "volume.engenho.io";
 pub const GROUP: &str = "storage.engenho.io";
 /// API path of the collection of Volumes.
 pub const PATH: &str = "/apis/storage.engenho.io/v1alpha1/volumes";
-/// The definitions of [`Volume`], [`DeletedClaim`], [`VolumeRevert`] and SnapshotSchedule, as bundled kinds
-/// of the API server.
+/// The definitions of [`Volume`], [`DeletedClaim`], [`VolumeRevert`], [`VolumeSwitch`] and SnapshotSchedule, as
+/// bundled kinds of the API server.
 pub const KINDS: &str = include_str!("kinds.yaml");
 /// Format level from which Volumes may exist.
 pub const FORMAT_LEVEL: u32 = 5;

@@ -272,6 +272,7 @@ impl AdminService {
                 self.node_warnings(),
                 self.store_size_warnings(),
                 volumes::warnings(&self.stored_rows()),
+                self.switch_warnings(),
                 self.snapshot_warnings(),
             ]
             .concat(),

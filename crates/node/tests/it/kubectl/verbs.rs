@@ -134,6 +134,8 @@ async fn every_kind_is_there(
     let mut tried: BTreeSet<&str> = objects.iter().map(|object| object.kind.as_str()).collect();
     // Only the leader creates these.
     tried.insert("DeletedClaim");
+    // The leader undoes and deletes one that no command renews.
+    tried.insert("VolumeSwitch");
     let missing: Vec<_> = kinds.difference(&tried).collect();
     ensure!(
         missing.is_empty() && kinds.len() > 50,

@@ -139,6 +139,20 @@ pub(crate) fn period_ms(cluster: &Cluster, volume: &PersistentVolume) -> u64 {
     configured_period_ms(cluster, volume)
 }
 
+/// Marks a PersistentVolume so that its data is kept for a day after its claim, even where deleted claims are not.
+pub(crate) fn protect(cluster: &Cluster, volume: &mut PersistentVolume) {
+    let mut marks = vec![(PROTECT, "true".to_owned())];
+    let period_ms = replaced_period_ms(cluster, volume);
+    if configured_period_ms(cluster, volume) < period_ms {
+        marks.push((DeletedClaim::PERIOD_ANNOTATION, format!("{period_ms}ms")));
+    }
+    if directory_of(volume).is_some() {
+        marks.push((MARK, "true".to_owned()));
+    }
+    let annotations = volume.metadata.annotations.get_or_insert_default();
+    annotations.extend(marks.into_iter().map(|(key, value)| (key.to_owned(), value)));
+}
+
 /// Returns the period for data that an undeletion or a revert replaces. The period of deleted claims is no consent
 /// to the loss of that data, so it can only make this one longer.
 pub(crate) fn replaced_period_ms(cluster: &Cluster, volume: &PersistentVolume) -> u64 {

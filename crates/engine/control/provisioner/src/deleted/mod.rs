@@ -89,7 +89,11 @@ impl DeletedClaims {
 
     fn left(&self, countdowns: &Countdowns, deleted: &Deleted, end_ms: u64) -> Duration {
         let start_ms = deleted.spec.deleted_ms;
-        countdowns.left(deleted.name(), Period { start_ms, end_ms }, self.cluster.context.now_unix_ms())
+        countdowns.left(
+            deleted.name(),
+            Period { start_ms, end_ms },
+            self.cluster.context.now_unix_ms(),
+        )
     }
 
     fn until_expiry(&self, deleted: &Deleted) -> Duration {

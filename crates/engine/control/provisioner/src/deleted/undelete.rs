@@ -16,7 +16,7 @@ use k8s_openapi::api::core::v1::{Namespace, ObjectReference, PersistentVolume, P
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::json;
 
-use super::keep::{self, MARK, PROTECT, directory_of, policy};
+use super::keep::{self, PROTECT, directory_of, policy};
 use super::{Deleted, report, snapshots};
 use crate::claims::Stop;
 use crate::cluster::{Cluster, claim_of_volume, named};
@@ -233,15 +233,7 @@ fn check_replacement(
         )));
     }
     let mut next = (*bound).clone();
-    annotate(&mut next.metadata, PROTECT, "true");
-    let period_ms = keep::replaced_period_ms(cluster, &bound);
-    if keep::configured_period_ms(cluster, &bound) < period_ms {
-        let period = format!("{period_ms}ms");
-        annotate(&mut next.metadata, DeletedClaim::PERIOD_ANNOTATION, &period);
-    }
-    if directory_of(&bound).is_some() {
-        annotate(&mut next.metadata, MARK, "true");
-    }
+    keep::protect(cluster, &mut next);
     Ok((next != *bound).then_some(next))
 }
 

@@ -92,6 +92,9 @@ impl Reverts {
                 "pod {pod} uses the claim {key}; stop its pods first"
             )));
         }
+        if crate::switch::holds(cluster, &volume) {
+            return Err(Stop::Refused(format!("the claim {key} is being moved")));
+        }
         match &persistent_volumes_of(&cluster.cache, volume.name())[..] {
             [bound]
                 if !is_terminating(&bound.metadata) && !is_terminating(&volume.metadata) && !is_replaced(&volume) =>

@@ -1,8 +1,8 @@
 //! Replacement of a claim's PersistentVolume, whose volume handle is immutable. The journal is in the old Volume.
 
 use engenho_controller_runtime::ControlError;
-use engenho_volume_api::{FINALIZER, Volume, handle_of};
-use engenho_volumes::storage::{annotate, annotation, is_terminating, name, remove_annotation};
+use engenho_volume_api::{Volume, handle_of};
+use engenho_volumes::storage::{annotate, annotation, name, remove_annotation};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -13,7 +13,6 @@ use crate::deleted::keep;
 
 /// Annotation of the old Volume with its [`Journal`].
 const REPLACED: &str = Volume::REPLACED_ANNOTATION;
-const PROTECTION: &str = "kubernetes.io/pv-protection";
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -75,17 +74,5 @@ pub(super) async fn proceed(cluster: &Cluster, old: &CachedVolume, new: &Volume)
         remove_annotation(&mut next.metadata, REPLACED);
         return cluster.objects.replace(&next).await.map(drop);
     }
-    // Without this policy, the deletion would be a request to delete the data.
-    let mut next = (*live).clone();
-    next.spec.get_or_insert_default().persistent_volume_reclaim_policy = Some("Retain".to_owned());
-    if is_terminating(&live.metadata) {
-        let finalizers = next.metadata.finalizers.get_or_insert_default();
-        finalizers.retain(|finalizer| finalizer != PROTECTION && finalizer != FINALIZER);
-    } else if next == *live {
-        return cluster.delete(&*live).await;
-    }
-    if next != *live {
-        cluster.objects.replace(&next).await?;
-    }
-    Ok(())
+    crate::switch::remove_volume(cluster, &live).await
 }

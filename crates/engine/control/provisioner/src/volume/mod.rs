@@ -131,6 +131,7 @@ impl Volumes {
         let reason = match offers.get(node) {
             _ if volume.is_deleted() => "it was deleted",
             _ if crate::revert::is_replaced(volume) => "its claim is being reverted to a snapshot",
+            _ if crate::switch::holds(&self.cluster, volume) => "its claim is being moved",
             None => "the node does not support these volumes",
             Some(offer) if matches!(offer.presence, Presence::DiskFaulty(_)) => "the node has a faulty disk",
             Some(offer) if offer.presence != Presence::Up => "the node is down",

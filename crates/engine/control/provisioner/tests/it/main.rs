@@ -1,6 +1,7 @@
 //! Tests against an in-process API server, in paused time. They play the scheduler, the nodes and the users.
 
 mod admission;
+mod crashes;
 mod deleted;
 mod drain;
 mod failover;

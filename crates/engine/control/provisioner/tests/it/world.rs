@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_apiserver::extension::Extensions;
+use engenho_apiserver::extension::{Admitter, Extensions};
 use engenho_controller_runtime::testing::{Term, World, member};
 use engenho_replication::{
     PrimaryReport, Record, ReplicaReport, ReplicaState, Report, SnapshotReport, SnapshotState, Verdict,
@@ -91,7 +91,7 @@ fn report(record: &Record, node: &str, hears_primary: bool, are_snapshots_damage
 impl Cluster {
     /// Creates a cluster whose controllers do not run yet.
     pub async fn stopped(format_level: u32) -> Self {
-        let cluster = Box::pin(Self::build(format_level, false)).await;
+        let cluster = Box::pin(Self::build(format_level, false, None)).await;
         let off = json!({"metadata": {"annotations": {DeletedClaim::PERIOD_ANNOTATION: null}}});
         cluster.world.send("PATCH", "/api/v1/namespaces/kube-system", off).await;
         cluster
@@ -99,22 +99,30 @@ impl Cluster {
 
     /// Starts a new cluster, which keeps deleted claims, with the snapshot controllers.
     pub async fn keeping() -> Self {
-        let mut cluster = Box::pin(Self::build(DeletedClaim::FORMAT_LEVEL, true)).await;
+        let mut cluster = Box::pin(Self::build(DeletedClaim::FORMAT_LEVEL, true, None)).await;
         cluster.restart().await;
         cluster
     }
 
-    async fn build(format_level: u32, has_snapshotter: bool) -> Self {
+    /// Like [`Self::keeping`], with a further admission plugin.
+    pub async fn with_plugin(plugin: Arc<dyn Admitter>) -> Self {
+        let mut cluster = Box::pin(Self::build(DeletedClaim::FORMAT_LEVEL, true, Some(plugin))).await;
+        cluster.restart().await;
+        cluster
+    }
+
+    async fn build(format_level: u32, has_snapshotter: bool, plugin: Option<Arc<dyn Admitter>>) -> Self {
         let snapshots = if has_snapshotter {
             engenho_snapshotter::KINDS
         } else {
             include_str!("snapshots.yaml")
         };
-        let extensions = Extensions {
+        let mut extensions = Extensions {
             kinds: vec![KINDS, snapshots],
             admitters: vec![Arc::new(engenho_provisioner::Admission(Box::new(move || format_level)))],
             ..Extensions::default()
         };
+        extensions.admitters.extend(plugin);
         let world = World::with_extensions((1..=3).map(|number| member(number, Role::Voter)).collect(), extensions);
         engenho_apiserver::bootstrap(&world.api, None).await.unwrap();
         world
@@ -160,18 +168,22 @@ impl Cluster {
         cluster
     }
 
-    /// Starts the controllers afresh, as after an election.
-    pub async fn restart(&mut self) {
+    pub async fn end_term(&mut self) {
         if let Some(term) = self.term.take() {
             term.stop().await;
         }
+    }
+
+    /// Starts the controllers afresh, as after an election.
+    pub async fn restart(&mut self) {
+        self.end_term().await;
         let (incarnation, has_snapshotter) = (self.incarnation, self.has_snapshotter);
         self.term = Some(self.world.run(1, move |manager| {
             engenho_volumes::add_binding(manager);
             if has_snapshotter {
                 engenho_snapshotter::add(manager);
             }
-            engenho_provisioner::add(manager, move || Some(incarnation.to_owned()));
+            crate::add(manager, move || Some(incarnation.to_owned()));
         }));
         self.settle().await;
     }

@@ -24,8 +24,6 @@ use std::path::Path;
 
 use k8s_openapi::api::core::v1::PersistentVolume;
 
-#[allow(deprecated)]
-pub use crate::compat::replace_volume;
 use crate::plan::is_own_directory;
 
 /// Parent directory of the volumes of a StorageClass without the parameter `nodePath`.

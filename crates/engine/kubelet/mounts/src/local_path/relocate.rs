@@ -1,28 +1,24 @@
 //! Re-creation of a PersistentVolume on another node, because its node affinity is immutable.
 //!
-//! The old PV is saved on disk first, so that an interrupted move can resume. It is deleted with the policy `Retain`, so
-//! that no node takes that as a request to remove data. The claim is not written.
+//! The leader replaces the PV. Releases up to 0.4.0 did so in the command, with a journal on disk that is still read.
 
 use std::path::{Path, PathBuf};
 
-use engenho_client::{Client, DeleteOptions, Patch, Preconditions};
+use engenho_client::Client;
 use engenho_versioned::Format;
 use k8s_openapi::api::core::v1::{
     Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume, VolumeNodeAffinity,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 use super::set_up::{CREATED, DIRECTORY};
 use crate::VolumeError;
-use crate::api::with_timeout;
 use crate::blocking::blocking;
 
 pub(super) const HOSTNAME: &str = "kubernetes.io/hostname";
 /// PV annotation with the host name that a restore moved the volume to.
 pub const MOVED_TO: &str = "engenho.io/local-path-moved-to";
-const PROTECTION: &str = "kubernetes.io/pv-protection";
 const FORMAT: Format = Format { version: 1 };
 
 #[derive(Serialize, Deserialize)]
@@ -87,7 +83,7 @@ pub(super) fn successor(old: &PersistentVolume, hostname: &str) -> PersistentVol
     }
 }
 
-/// Returns the original of the PV `live`, if an interrupted [`recreate_volume`] has changed or deleted it.
+/// Returns the original of the PV `live`, if an interrupted command of an earlier release has changed or deleted it.
 ///
 /// # Errors
 /// The journal is unreadable, damaged or of another version.
@@ -105,63 +101,25 @@ fn read_journal(path: &Path) -> Result<Option<Box<PersistentVolume>>, engenho_ve
         .map(|journal| Box::new(journal.persistent_volume)))
 }
 
-/// Deletes the PV `old` if it still exists, without releasing its data, and creates `new` under the same name.
+/// Has the leader replace the PV `old`, if it still exists, with `new` of the same name. No data is released.
 ///
-/// Until `new` exists, the file `journal` holds `old` for [`saved_volume`].
+/// `journal` is the file of [`saved_volume`], which is then removed.
 ///
 /// # Errors
-/// A request or system call failed, or `old` has a finalizer that `new` lacks, other than that of the protection
-/// controller.
+/// A request or system call failed, or the replacement was undone or has not ended in time.
 pub async fn recreate_volume(
     client: &Client,
     old: &PersistentVolume,
     new: &PersistentVolume,
     journal: PathBuf,
 ) -> Result<(), VolumeError> {
-    let path = journal.clone();
-    let saved = Box::new(Journal {
-        persistent_volume: old.clone(),
-    });
-    blocking(move || Ok(FORMAT.write(&path, &saved)?)).await?;
-    let api = client.all::<PersistentVolume>();
-    let name = old.metadata.name.as_deref().unwrap_or_default();
-    // The UID is immutable, so each write fails on a PV that another machine has created meanwhile.
-    let uid = &old.metadata.uid;
-    if with_timeout(api.get_opt(name)).await?.is_some() {
-        let retain = json!({"metadata": {"uid": uid}, "spec": {"persistentVolumeReclaimPolicy": "Retain"}});
-        with_timeout(api.patch(name, Patch::Merge(&retain))).await?;
-        let only = DeleteOptions {
-            preconditions: Some(Preconditions {
-                uid: uid.clone(),
-                // Controllers write the PV in response to its new policy.
-                resource_version: None,
-            }),
-            ..DeleteOptions::default()
-        };
-        with_timeout(api.delete(name, &only)).await?;
-    }
-    let left = with_timeout(api.get_opt(name)).await?;
-    if let Some(mut finalizers) = left.map(|left| left.metadata.finalizers.unwrap_or_default()) {
-        let of_new = new.metadata.finalizers.as_deref().unwrap_or_default();
-        finalizers.retain(|finalizer| finalizer != PROTECTION && !of_new.contains(finalizer));
-        let release = json!({"metadata": {"uid": uid, "finalizers": finalizers}});
-        let released = with_timeout(api.patch(name, Patch::Merge(&release))).await.map(drop);
-        // A controller may have removed the last finalizer meanwhile.
-        if with_timeout(api.get_opt(name)).await?.is_some() {
-            released?;
-            let other = finalizers.join(", ");
-            return Err(VolumeError::Invalid(format!(
-                "PersistentVolume {name} has the finalizer {other}: repeat the restore when it is gone"
-            )));
-        }
-    }
-    with_timeout(api.create(new)).await?;
+    Box::pin(crate::switch::rebind(client, Some(old), new)).await?;
     blocking(move || Ok(engenho_versioned::remove(&journal)?)).await
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::Value;
+    use serde_json::{Value, json};
 
     use super::*;
 

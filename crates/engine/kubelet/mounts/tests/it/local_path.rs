@@ -80,6 +80,22 @@ impl Fixture {
         Restorer::on_node(self.inventory(), self.api.client().into(), "n1")
     }
 
+    /// Plays the leader for the VolumeSwitch of a volume.
+    async fn lead_switch(&self, number: u8) {
+        let path = format!("/apis/storage.engenho.io/v1alpha1/volumeswitches/{}", name(number));
+        let enter = |phase: &str| {
+            let mut switch = self.api.get(&path).unwrap();
+            switch["status"]["phase"] = phase.into();
+            self.api.put(&path, switch);
+        };
+        let new = || self.api.get(&path).unwrap()["spec"]["commit"]["new"]["persistentVolume"].take();
+        until("the switch", || self.api.get(&path).is_some()).await;
+        enter("Copying");
+        until("its commit", || !new().is_null()).await;
+        self.api.put(&api_path(number), new());
+        enter("Succeeded");
+    }
+
     async fn until_warnings(&self, count: usize) -> Vec<String> {
         until("the warnings", || self.warnings.borrow().len() == count).await;
         self.warnings.borrow().clone()
@@ -277,6 +293,22 @@ fn restore_replaces_data_only_if_told_and_unused() {
 }
 
 #[test]
+fn pod_waits_while_its_volume_is_moved() {
+    isolated(async {
+        let world = Fixture::new();
+        let pod = Box::new(world.provision(63, "Delete", "pending"));
+        let free = world.api.get(&api_path(63)).unwrap();
+        let mut held = free.clone();
+        held["metadata"]["annotations"]["storage.engenho.io/moving"] = "true".into();
+        world.api.put(&api_path(63), held);
+        world.volumes.set_up(&pod).await.expect_err("it is held");
+        world.api.put(&api_path(63), free);
+        world.volumes.set_up(&pod).await.unwrap();
+        world.end().await;
+    });
+}
+
+#[test]
 fn interrupted_restore_moves_a_volume_off_a_lost_node() {
     isolated(async {
         let world = Fixture::new();
@@ -293,7 +325,9 @@ fn interrupted_restore_moves_a_volume_off_a_lost_node() {
             }
             let restore = restorer.begin("ns", &claim, false).await.unwrap();
             fs::write(restore.staging().join("file"), "restored").unwrap();
-            restore.commit().await.unwrap();
+            tokio::join!(Box::pin(restore.commit()), world.lead_switch(number))
+                .0
+                .unwrap();
             let volume = world.api.get(&api_path(number)).unwrap();
             assert_eq!(volume["spec"]["persistentVolumeReclaimPolicy"], "Delete");
             assert!(volume["spec"]["nodeAffinity"].to_string().contains(r#"["n1"]"#));

@@ -4,6 +4,7 @@ mod empty;
 mod plan;
 mod removal;
 mod snapshots;
+mod switches;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

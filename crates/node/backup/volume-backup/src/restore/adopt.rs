@@ -210,12 +210,12 @@ impl LocalNode {
             volume
         };
         let bound = Box::new(successor(&binding, &new));
-        let policy = Box::pin(self.bind_adopted(&binding, bound, &former)).await?;
+        Box::pin(self.bind_adopted(&binding, bound, &former)).await?;
         notes.extend(Box::pin(self.end_import(lock, None)).await?);
         if let Some(lost) = replaced {
             notes.extend(Box::pin(self.retire(&lost)).await?);
         }
-        self.conclude(&binding, name, &policy, notes).await
+        Ok(self.conclude(&binding, name, notes).await)
     }
 
     /// Fails if an orphan is damaged, which the import's new checksums would hide. Returns a note on any doubt.
@@ -365,7 +365,7 @@ impl LocalNode {
             notes.extend(self.set_aside(&binding, &volume, path, &node)?);
         }
         // Pods wait while the directory is missing, and a repeated command finds the orphan until it is renamed.
-        let policy = Box::pin(self.bind_adopted(&binding, new.clone(), &former)).await?;
+        Box::pin(self.bind_adopted(&binding, new.clone(), &former)).await?;
         if target != orphan.path {
             foundation::file::rename(&orphan.path, &target).context("failed to rename the directory")?;
         }
@@ -374,7 +374,7 @@ impl LocalNode {
             self.inventory.unregister(name)?;
         }
         drop(locks);
-        self.conclude(&binding, name, &policy, notes).await
+        Ok(self.conclude(&binding, name, notes).await)
     }
 
     /// Fails unless the claim's present directories may give way to the orphan. Returns notes on those kept.
@@ -426,24 +426,24 @@ impl LocalNode {
         )))
     }
 
-    /// Binds the claim, and returns the reclaim policy for [`Self::conclude`]. A retained volume stays one.
+    /// Binds the claim. A retained volume stays one.
     async fn bind_adopted(
         &self,
         binding: &Binding,
-        new: Box<PersistentVolume>,
+        mut new: Box<PersistentVolume>,
         former: &[PersistentVolume],
-    ) -> Result<String> {
-        let policy = Box::pin(self.bind_retained(binding, new)).await;
-        let policy = policy.context("failed to bind the claim: repeat the command")?;
-        Ok(if former.is_empty() { policy } else { "Retain".to_owned() })
+    ) -> Result<()> {
+        if !former.is_empty() {
+            new.spec.get_or_insert_default().persistent_volume_reclaim_policy = Some("Retain".to_owned());
+        }
+        let bound = Box::pin(self.bind(binding, new)).await;
+        bound.context("failed to bind the claim: repeat the command")
     }
 
-    async fn conclude(&self, binding: &Binding, orphan: &str, policy: &str, notes: Vec<String>) -> Result<Rebound> {
-        let confirmed = Box::pin(self.confirm(binding, policy)).await;
-        confirmed.context("the claim's PersistentVolume has the data, but its reclaim policy is still Retain")?;
+    async fn conclude(&self, binding: &Binding, orphan: &str, notes: Vec<String>) -> Rebound {
         let message = format!("Adopted the data of {orphan} on node {}", self.node);
         self.record_event(binding, "VolumeAdopted", &message).await;
-        Ok(binding.rebound(binding.volume_name().unwrap_or_default(), true, notes))
+        binding.rebound(binding.volume_name().unwrap_or_default(), true, notes)
     }
 }
 

@@ -9,7 +9,7 @@ use engenho_client::{DeleteOptions, Selector};
 use engenho_replica_store::Entry;
 use engenho_versioned::Format;
 use engenho_volume_agent::missing_disk;
-use engenho_volume_api::{Source, Volume, handle_of};
+use engenho_volume_api::{Source, Volume, VolumeSwitch, handle_of};
 use foundation::Wait;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use serde::{Deserialize, Serialize};
@@ -21,7 +21,7 @@ use crate::{api, orphans};
 const PENDING: &str = "pending.json";
 const BINDING: &str = "binding.json";
 const FORMAT: Format = Format { version: 1 };
-const WORK: &str = "work";
+pub(super) const WORK: &str = "work";
 /// The first replica gets this time, and that of a copy at [`BYTES_PER_SECOND_MIN`].
 const SEED_SECONDS: u64 = 180;
 const BYTES_PER_SECOND_MIN: u64 = 5 << 20;
@@ -70,6 +70,14 @@ pub(super) struct ImportLock {
     file: File,
 }
 
+impl ImportLock {
+    /// Returns `None` if another process has the lock.
+    pub fn take(directory: PathBuf) -> Result<Option<Self>> {
+        let file = File::create(directory.join("lock"))?;
+        Ok(file.try_lock().is_ok().then(|| Self { directory, file }))
+    }
+}
+
 impl Drop for ImportLock {
     fn drop(&mut self) {
         // Closing is not enough while a forked child has the descriptor.
@@ -85,13 +93,11 @@ impl LocalNode {
         if let Some(missing) = blocking(move || missing_disk(&directories)).await? {
             return Err(engenho_host::failure::refused(missing.to_string()));
         }
-        let directory = self.store.restore_directory()?;
-        let file = File::create(directory.join("lock"))?;
-        ensure!(
-            file.try_lock().is_ok(),
-            "another restore, adoption or move is running on this machine: wait for it to finish"
-        );
-        let lock = ImportLock { directory, file };
+        let lock = ImportLock::take(self.store.restore_directory()?)?
+            .context("another restore, adoption or move is running on this machine: wait for it to finish")?;
+        if let Err(error) = Box::pin(super::scratch::remove(&lock, &self.directories)).await {
+            tracing::warn!(error = %format!("{error:#}"), "failed to remove the leftovers of a move");
+        }
         self.clean_up(&lock).await?;
         if let Some(reason) = Box::pin(self.end_import(&lock, spare)).await? {
             tracing::warn!(reason, "failed to remove the leftovers of a restore");
@@ -187,6 +193,19 @@ impl LocalNode {
         let Some(unsettled) = FORMAT.read::<Unsettled>(&journal)? else {
             return Ok(None);
         };
+        // Either Volume may be without its PersistentVolume while the leader replaces that.
+        let is_switching = |switch: &VolumeSwitch| {
+            let committed = switch.spec.commit.as_ref().map(|commit| &commit.new.persistent_volume);
+            let mut volumes = committed.into_iter().chain(&switch.spec.copy);
+            !switch.has_ended() && volumes.any(|volume| volume["spec"]["csi"]["volumeHandle"] == unsettled.volume)
+        };
+        if engenho_mounts::switch::list(&self.client)
+            .await?
+            .iter()
+            .any(is_switching)
+        {
+            return Ok(None);
+        }
         let new = self.volume(&unsettled.volume).await?;
         let mut kept = None;
         if self.is_referred_to(&unsettled.volume).await? || new.is_some_and(|new| new.spec.claim.is_some()) {

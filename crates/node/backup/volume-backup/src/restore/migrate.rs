@@ -1,8 +1,7 @@
 //! Move of a claim to another StorageClass, or to another number of replicas.
 //!
-//! The data is copied and compared while no pod uses it. A claim's class is immutable, so for another class the claim
-//! is then deleted and created again. A journal has the old claim meanwhile, and the old PersistentVolume has the
-//! policy `Retain` until the new claim is bound.
+//! The command only copies and compares the data. A VolumeSwitch records the move from before that: the leader keeps
+//! pods from the old volume, replaces the objects once the copy is committed, and otherwise undoes the move.
 
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
@@ -11,24 +10,26 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use engenho_client::{Patch, Selector};
-use engenho_mounts::local_path::{DEFAULT_ROOT, VolumeLock, directory_of, is_on};
-use engenho_versioned::Format;
+use engenho_mounts::local_path::{VolumeLock, directory_of, is_on};
+use engenho_mounts::switch::{self, Switch};
 use engenho_volume_api::local_path::{CONFIG_MAP, CONFIG_NAMESPACES, Config, Root};
-use engenho_volume_api::{Parameters, Volume, VolumeSpec, record_former_claims};
+use engenho_volume_api::{
+    ClaimRef, Parameters, SavedBinding, SwitchCommit, SwitchOperation, SwitchPhase, SwitchSpec, Volume, VolumeSpec,
+    record_former_claims,
+};
 use foundation::{Wait, mountinfo};
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::filesystem::{self, Layout, if_found};
 use super::image::{new_spec, parse_bytes, successor};
-use super::import::{ImportLock, Plan, RELEASE_DEADLINE, Replaced};
+use super::import::{ImportLock, Plan, RELEASE_DEADLINE};
 use super::populate::{refuse_overlap, retention};
-use super::rebind::{directory_volume, only, wait_for};
+use super::rebind::{directory_volume, wait_for};
+use super::scratch::{self, EXPORT, Scratch};
 use super::{
     Binding, Kind, LocalNode, Rebound, blocking, has_ended, new_volume_name, reclaim_policy, refusal, unchanged,
 };
@@ -37,10 +38,6 @@ use crate::mount::MountedImage;
 use crate::protocol::Data;
 use crate::{ClaimName, api, fstab, tree};
 
-const JOURNAL: &str = "move.json";
-const FORMAT: Format = Format { version: 1 };
-/// ID of the temporary snapshot from which an image is copied.
-const EXPORT: &str = "move";
 const EXPORT_DEADLINE: Duration = Duration::from_secs(24 * 3600);
 /// Prefixes of the annotations that describe a claim's binding.
 const BINDING_ANNOTATIONS: [&str; 3] = [
@@ -61,19 +58,12 @@ pub struct Destination {
     pub size: Option<String>,
 }
 
-/// The journal of a move to another class, from before the old claim is deleted until the new one is bound.
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Journal {
-    name: ClaimName,
-    #[serde(with = "engenho_typed::embedded")]
-    claim: PersistentVolumeClaim,
-    #[serde(with = "engenho_typed::embedded")]
-    persistent_volume: PersistentVolume,
-    /// Name of the new PersistentVolume.
-    successor: String,
-    /// Its reclaim policy.
-    policy: String,
+/// The state of the claim at the start of its move.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Claim {
+    Live,
+    /// An interrupted move of an earlier release has deleted it.
+    Deleted,
 }
 
 /// The data to move.
@@ -84,6 +74,22 @@ enum Origin {
         volume: Box<Volume>,
         changed_ns: Option<u64>,
     },
+}
+
+impl Origin {
+    fn volume_name(&self) -> Option<String> {
+        match self {
+            Self::Directory { .. } => None,
+            Self::Image { volume, .. } => Some(volume.name().to_owned()),
+        }
+    }
+}
+
+/// The place of the copy.
+enum Place {
+    /// A directory in this parent directory.
+    Directory(PathBuf),
+    Image(Box<Volume>),
 }
 
 impl LocalNode {
@@ -100,38 +106,8 @@ impl LocalNode {
             "invalid size: use a quantity such as 10Gi"
         );
         let lock = Box::pin(self.lock_imports(None)).await?;
-        let path = lock.directory.join(JOURNAL);
-        let mut finished = None;
-        if let Some(journal) = FORMAT.read::<Box<Journal>>(&path)? {
-            let live = self.claim(&journal.name).await?;
-            let is_old = live.as_ref().is_some_and(|live| live.uid() == journal.claim.uid());
-            if is_old && live.iter().all(|live| live.metadata.deletion_timestamp.is_none()) {
-                self.restore_policy(&journal).await?;
-                engenho_versioned::remove(&path)?;
-            } else {
-                let is_new = |live: &PersistentVolumeClaim| {
-                    live.spec.as_ref().and_then(|spec| spec.volume_name.as_ref()) == Some(&journal.successor)
-                };
-                let name = &journal.name;
-                let old = journal.persistent_volume.name_any();
-                let give_up = format!(
-                    "or remove {} and run `engenho volume adopt` for the data of {old}",
-                    path.display()
-                );
-                ensure!(
-                    name == claim,
-                    "the move of {name} was interrupted: repeat it, {give_up}"
-                );
-                ensure!(
-                    is_old || live.as_deref().is_none_or(is_new),
-                    "{name} was created again during its move: delete the new claim and repeat the command, {give_up}"
-                );
-                if self.get::<PersistentVolume>(&journal.successor).await?.is_none() {
-                    return Box::pin(self.resume_move(&lock, *journal, to)).await;
-                }
-                finished = Some(Box::pin(self.finish_move(&lock, &journal)).await?);
-            }
-        }
+        let earlier = Box::pin(self.settle_earlier_move(claim)).await?;
+        let finished = Box::pin(self.settle_journal(&lock, claim, to)).await?.or(earlier);
         let object = self.claim(claim).await?;
         let object = object.with_context(|| format!("the claim {claim} does not exist: check its name"))?;
         let binding = self.binding(claim, object).await?;
@@ -149,7 +125,9 @@ impl LocalNode {
             .as_ref()
             .and_then(|spec| spec.storage_class_name.as_ref());
         match to.class.as_ref().filter(|class| Some(*class) != current) {
-            Some(class) => Box::pin(self.change_class(&lock, &binding, class, to, new_volume_name())).await,
+            Some(class) => {
+                Box::pin(self.change_class(&lock, (&binding, Claim::Live), class, to, &new_volume_name())).await
+            }
             None => {
                 let moved = Box::pin(self.change_replicas(&lock, &binding, to)).await?;
                 Ok(finished.filter(|_| !moved.changed).unwrap_or(moved))
@@ -157,19 +135,95 @@ impl LocalNode {
         }
     }
 
-    /// Copies the data again, for a claim that is already deleted.
-    async fn resume_move(&self, lock: &ImportLock, journal: Journal, to: &Destination) -> Result<Rebound> {
-        let name = &journal.name;
-        let class = to.class.as_ref();
-        let class =
-            class.with_context(|| format!("the move of {name} was interrupted: repeat it with --storage-class"))?;
-        let binding = Binding {
-            name: journal.name,
-            claim: Box::new(journal.claim),
-            volume: Some(Box::new(journal.persistent_volume)),
-            class: None,
+    /// Waits for the leader to end a move of the claim whose command is gone. Returns its result if it succeeds.
+    async fn settle_earlier_move(&self, claim: &ClaimName) -> Result<Option<Rebound>> {
+        let mut all = switch::list(&self.client).await?.into_iter();
+        let Some(earlier) = all.find(|one| one.is_moving(&claim.namespace, &claim.name)) else {
+            return Ok(None);
         };
-        Box::pin(self.change_class(lock, &binding, class, to, journal.successor)).await
+        let is_copying = matches!(earlier.status.phase, SwitchPhase::Pending | SwitchPhase::Copying);
+        let Some(commit) = &earlier.spec.commit else {
+            // On this machine, the lock shows that its command has ended.
+            if is_copying && earlier.spec.node != self.node {
+                return Err(refusal("move", claim, &earlier.summary()));
+            }
+            Switch::existing(&self.client, earlier).cancel().await?;
+            return Ok(None);
+        };
+        let volume = commit.new.persistent_volume["metadata"]["name"].as_str();
+        let volume = volume.unwrap_or_default().to_owned();
+        let ended = Switch::existing(&self.client, earlier).end().await?;
+        let succeeded = ended.filter(|ended| ended.status.phase == SwitchPhase::Succeeded);
+        Ok(succeeded.map(|ended| Rebound {
+            claim: claim.clone(),
+            volume,
+            changed: true,
+            notes: Vec::from_iter(Some(ended.status.message).filter(|note| !note.is_empty())),
+        }))
+    }
+
+    /// Records the move, and waits until no pod can write to the old volume.
+    pub(super) async fn begin_move(&self, old: &Binding, state: Claim) -> Result<Switch> {
+        let volume = old.volume.as_deref().context("the claim has no PersistentVolume")?;
+        let spec = SwitchSpec {
+            operation: SwitchOperation::Move,
+            claim: ClaimRef {
+                namespace: old.name.namespace.clone(),
+                name: old.name.name.clone(),
+                uid: old.claim.uid().filter(|_| state == Claim::Live).unwrap_or_default(),
+            },
+            replaces: volume.uid().unwrap_or_default(),
+            node: self.node.clone(),
+            ..SwitchSpec::default()
+        };
+        Ok(Switch::begin(&self.client, &volume.name_any(), spec).await?)
+    }
+
+    /// Runs `copy` under a VolumeSwitch, and commits its result. Returns the leader's note.
+    async fn run_move(
+        &self,
+        lock: &ImportLock,
+        (old, state): (&Binding, Claim),
+        (origin, scratch): (Origin, Scratch),
+        copy: impl AsyncFnOnce(&Switch, &Origin) -> Result<SwitchCommit>,
+    ) -> Result<Option<String>> {
+        scratch.record(lock)?;
+        let switch = Box::pin(self.begin_move(old, state)).await?;
+        let copied = switch.renewing(Box::pin(copy(&switch, &origin))).await;
+        drop(origin);
+        let result = match copied {
+            Ok(commit) => Box::pin(switch.commit(&commit)).await.map_err(anyhow::Error::from),
+            Err(error) => {
+                // The leader also cancels it when its lease ends.
+                let _ = switch.cancel().await;
+                Err(error)
+            }
+        };
+        let removed = async {
+            scratch::remove(lock, &self.directories).await?;
+            self.end_import(lock, None).await
+        };
+        if let Err(error) = Box::pin(removed).await {
+            tracing::warn!(error = %format!("{error:#}"), "failed to remove the leftovers of a move");
+        }
+        Ok(Some(result?).filter(|note| !note.is_empty()))
+    }
+
+    /// Returns the claim and its PersistentVolume as they are after the copy, with any new labels or reclaim policy.
+    async fn read_again(&self, old: &Binding, state: Claim) -> Result<Binding> {
+        let name = &old.name;
+        if state == Claim::Deleted {
+            return Ok(Binding {
+                name: name.clone(),
+                claim: old.claim.clone(),
+                volume: old.volume.clone(),
+                class: None,
+            });
+        }
+        let now = self.claim(name).await?;
+        let now = now.filter(|now| now.uid() == old.claim.uid() && now.spec == old.claim.spec);
+        let now = now.with_context(|| format!("{name} has changed during the copy: repeat the command"))?;
+        self.binding(name, now).await
     }
 
     async fn change_replicas(&self, lock: &ImportLock, binding: &Binding, to: &Destination) -> Result<Rebound> {
@@ -199,40 +253,30 @@ impl LocalNode {
             return Ok(binding.rebound(name, true, Vec::from_iter(note)));
         }
         self.check_storage().await?;
-        let origin = Box::pin(self.open_origin(binding, false)).await?;
+        let origin = Box::pin(self.open_origin(binding)).await?;
         let spec = VolumeSpec {
             replicas,
             size_bytes: old.spec.size_bytes,
             ..new_spec(binding, Some(&old), &self.node)?
         };
         let mut new = Box::new(Volume::new(&new_volume_name(), spec));
-        let replaced = match &origin {
-            Origin::Directory { .. } => None,
-            Origin::Image { volume, changed_ns } => Some(Replaced {
-                volume: volume.name().to_owned(),
-                may_have_data: true,
-                changed_ns: *changed_ns,
-            }),
+        let scratch = Scratch {
+            staging: None,
+            exported: origin.volume_name(),
+            imported: Some(new.name().to_owned()),
         };
-        Box::pin(self.copy_to_image(lock, &origin, &mut new, replaced)).await?;
-        let switched = async {
-            self.check_unchanged(binding, &origin, false).await?;
-            self.check_image("move", binding, true).await.map(drop)
+        let copy = async |switch: &Switch, origin: &Origin| {
+            switch.declare_copy(&successor(binding, &new)).await?;
+            Box::pin(self.copy_to_image(lock, origin, &mut new)).await?;
+            self.check_unchanged(claim, origin).await?;
+            let former = self.read_again(binding, Claim::Live).await?;
+            Ok(SwitchCommit {
+                new: SavedBinding::new(&successor(&former, &new), None),
+                former: former.volume.as_deref().map(|volume| SavedBinding::new(volume, None)),
+            })
         };
-        if let Err(error) = Box::pin(switched).await {
-            Box::pin(self.end_import(lock, None)).await?;
-            return Err(error);
-        }
-        let bound = Box::pin(self.bind(binding, Box::new(successor(binding, &new)))).await;
-        bound.context("failed to bind the claim: repeat the command")?;
-        if let Some(kept) = Box::pin(self.end_import(lock, None)).await? {
-            bail!("the claim has the new volume, but {kept}: stop its pods, and run `engenho volume adopt` to go back");
-        }
-        let policy = binding.volume.as_deref().and_then(reclaim_policy).unwrap_or("Retain");
-        Box::pin(self.confirm(binding, policy)).await?;
-        let message = format!("Moved to a volume with {replicas} replicas on node {}", self.node);
-        self.record_event(binding, "VolumeMoved", &message).await;
-        Ok(binding.rebound(name, true, Vec::from_iter(note)))
+        let kept = Box::pin(self.run_move(lock, (binding, Claim::Live), (origin, scratch), copy)).await?;
+        Ok(binding.rebound(name, true, Vec::from_iter(kept.into_iter().chain(note))))
     }
 
     async fn local_path_config(&self) -> Result<Option<Config>> {
@@ -245,13 +289,13 @@ impl LocalNode {
     }
 
     /// `name` is that of the new PersistentVolume.
-    async fn change_class(
+    pub(super) async fn change_class(
         &self,
         lock: &ImportLock,
-        old: &Binding,
+        (old, state): (&Binding, Claim),
         class: &str,
         to: &Destination,
-        name: String,
+        name: &str,
     ) -> Result<Rebound> {
         let found = self.get::<StorageClass>(class).await?;
         let found = found
@@ -259,7 +303,7 @@ impl LocalNode {
             .with_context(|| {
                 format!("the StorageClass {class:?} is missing or has no built-in provisioner: see `kubectl get sc`")
             })?;
-        let mut new = Binding {
+        let new = Binding {
             name: old.name.clone(),
             claim: Box::new(next_claim(&old.claim, class, to.size.as_deref())),
             volume: None,
@@ -274,7 +318,7 @@ impl LocalNode {
             let root = directory_root(&new, to, config.as_ref(), (&self.node, &seed))?;
             let volumes = self.client.all::<PersistentVolume>();
             let volumes = api::call("list the PersistentVolumes", volumes.list(&Selector::all())).await?;
-            refuse_overlap(&root.join(&name), &volumes)?;
+            refuse_overlap(&root.join(name), &volumes)?;
             // Even an imported directory, in which other volumes may lie, cannot contain its own copy.
             ensure!(
                 directory_of(old_volume).is_none_or(|old| !root.starts_with(old)),
@@ -287,139 +331,65 @@ impl LocalNode {
             self.check_storage().await?;
             None
         };
-        let origin = Box::pin(self.open_origin(old, true)).await?;
-        let mut volume = None;
-        if let Some(root) = &root {
-            Box::pin(self.copy_to_directory(&origin, staging(root, old_volume))).await?;
-        } else {
-            let spec = image_spec(&new, &origin, to, &name, &self.node)?;
-            let created = volume.insert(Box::new(Volume::new(&new_volume_name(), spec)));
-            Box::pin(self.copy_to_image(lock, &origin, created, None)).await?;
-        }
-        // An administrator's wish to keep the data outlasts the class.
-        let of_class = new.class.as_ref().and_then(|class| class.reclaim_policy.as_deref());
-        let policy = reclaim_policy(old_volume)
-            .filter(|policy| *policy == "Retain")
-            .or(of_class.filter(|_| retained.is_none()));
-        let journal = Box::new(Journal {
-            name: old.name.clone(),
-            claim: (*old.claim).clone(),
-            persistent_volume: old_volume.clone(),
-            successor: name.clone(),
-            policy: policy.unwrap_or("Retain").to_owned(),
-        });
-        if let Err(error) = Box::pin(self.check_unchanged(old, &origin, true)).await {
-            Box::pin(self.end_import(lock, None)).await?;
-            if let Some(root) = &root {
-                if_found(fs::remove_dir_all(staging(root, old_volume)))?;
+        let origin = Box::pin(self.open_origin(old)).await?;
+        let mut scratch = Scratch {
+            staging: root.as_deref().map(|root| staging(root, old_volume)),
+            exported: origin.volume_name(),
+            imported: None,
+        };
+        let mut place = match root {
+            Some(root) => Place::Directory(root),
+            None => {
+                let spec = image_spec(&new, &origin, to, name, &self.node)?;
+                let id = scratch.imported.insert(new_volume_name());
+                Place::Image(Box::new(Volume::new(id, spec)))
             }
-            return Err(error);
-        }
-        FORMAT.write(&lock.directory.join(JOURNAL), &journal)?;
-        let switch = async {
-            self.set_policy(old_volume, "Retain").await?;
-            self.delete_claim(&journal).await?;
-            self.reserve(&mut new, &name).await?;
-            self.check_unchanged(old, &origin, true).await?;
-            let bound = match (&mut volume, &root) {
-                (Some(volume), _) => {
-                    volume.spec.claim = new_spec(&new, None, &self.node)?.claim;
-                    let mut bound = Box::new(successor(&new, volume));
-                    carry_over(old_volume, &mut bound);
-                    bound
+        };
+        let is_replicated = matches!(&place, Place::Image(volume) if volume.spec.replicas > 1);
+        let of_class = new.class.as_ref().and_then(|class| class.reclaim_policy.as_deref());
+        let of_class = of_class.filter(|_| retained.is_none());
+        let copy = async |switch: &Switch, origin: &Origin| {
+            let mut bound = match &mut place {
+                Place::Image(volume) => {
+                    switch.declare_copy(&successor(&new, volume)).await?;
+                    Box::pin(self.copy_to_image(lock, origin, volume)).await?;
+                    Box::new(successor(&new, volume))
                 }
-                (None, root) => {
-                    let path = root.as_deref().unwrap_or(Path::new(DEFAULT_ROOT)).join(&name);
+                Place::Directory(root) => {
+                    let staged = staging(root, old_volume);
+                    Box::pin(self.copy_to_directory(origin, staged.clone())).await?;
+                    let path = root.join(name);
                     let is_local = wants_local_type(&new, old_volume);
-                    let mut bound = directory_volume(&new, &name, &path, &*self.own_node().await?, is_local)?;
-                    carry_over(old_volume, &mut bound);
+                    let bound = directory_volume(&new, name, &path, &*self.own_node().await?, is_local)?;
+                    switch.declare_copy(&bound).await?;
+                    foundation::file::rename(&staged.join(STAGED), &path)
+                        .context("failed to rename the new directory")?;
+                    self.inventory.register(&bound)?;
                     bound
                 }
             };
-            self.bind_retained(&new, bound).await?;
-            drop(origin);
-            Box::pin(self.finish_move(lock, &journal)).await
+            self.check_unchanged(&old.name, origin).await?;
+            let former = self.read_again(old, state).await?;
+            let former_volume = former.volume.as_deref().context("the PersistentVolume was deleted")?;
+            carry_over(former_volume, &mut bound);
+            // An administrator's wish to keep the data outlasts the class.
+            let policy = reclaim_policy(former_volume).filter(|policy| *policy == "Retain");
+            let policy = policy.or(of_class).unwrap_or("Retain");
+            bound.spec.get_or_insert_default().persistent_volume_reclaim_policy = Some(policy.to_owned());
+            let claim = next_claim(&former.claim, class, to.size.as_deref());
+            Ok(SwitchCommit {
+                new: SavedBinding::new(&bound, Some(&claim)),
+                former: Some(SavedBinding::new(former_volume, Some(&unbound(&former.claim)))),
+            })
         };
-        let mut moved = Box::pin(switch).await.map_err(|error| {
-            anyhow::anyhow!("failed to switch the claim, whose old data is kept ({error:#}): repeat the command")
-        })?;
-        if volume.is_some_and(|volume| volume.spec.replicas > 1) {
-            moved.notes.push(MORE_REPLICAS.to_owned());
-        }
-        moved.notes.extend(retained);
-        Ok(moved)
+        let kept = Box::pin(self.run_move(lock, (old, state), (origin, scratch), copy)).await?;
+        let more = is_replicated.then(|| MORE_REPLICAS.to_owned());
+        let notes = Vec::from_iter([kept, more, retained].into_iter().flatten());
+        Ok(old.rebound(name, true, notes))
     }
 
-    /// Deletes the old claim, or the unbound one of an interrupted move.
-    async fn delete_claim(&self, journal: &Journal) -> Result<()> {
-        let name = &journal.name;
-        let Some(live) = self.claim(name).await? else {
-            return Ok(());
-        };
-        let volume_name = live.spec.as_ref().and_then(|spec| spec.volume_name.as_ref());
-        ensure!(
-            live.uid() == journal.claim.uid() || volume_name == Some(&journal.successor),
-            "{name} was created again meanwhile"
-        );
-        api::call(
-            "delete the claim",
-            self.claims(name).delete(&name.name, &only(live.uid())),
-        )
-        .await?;
-        let gone = wait_for(format!("the deletion of {name}")).until(async || {
-            let now = self.claim(name).await?;
-            ensure!(
-                now.is_none_or(|now| now.uid() != live.uid()),
-                "a pod or a finalizer holds it"
-            );
-            Ok(())
-        });
-        Ok(gone.await?)
-    }
-
-    /// Takes the steps that follow the creation of the new PersistentVolume.
-    async fn finish_move(&self, lock: &ImportLock, journal: &Journal) -> Result<Rebound> {
-        let claim = self.claim(&journal.name).await?.with_context(|| {
-            format!(
-                "the new claim was deleted: remove {}, and run `engenho volume adopt`",
-                lock.directory.join(JOURNAL).display()
-            )
-        })?;
-        let binding = self.binding(&journal.name, claim).await?;
-        if let Some(volume) = &binding.volume
-            && let Some(path) = directory_of(volume)
-        {
-            if !path.try_exists()? {
-                let staged = staging(path.parent().unwrap_or(path), &journal.persistent_volume);
-                foundation::file::rename(&staged.join(STAGED), path).context("failed to rename the new directory")?;
-                let _ = fs::remove_dir(staged);
-            }
-            self.inventory.register(volume)?;
-        }
-        Box::pin(self.end_import(lock, None)).await?;
-        Box::pin(self.confirm(&binding, &journal.policy)).await?;
-        // With the policy Delete, this deletes the old data.
-        self.restore_policy(journal).await?;
-        engenho_versioned::remove(&lock.directory.join(JOURNAL))?;
-        let old = &journal.persistent_volume;
-        let kept = (reclaim_policy(old) != Some("Delete")).then(|| {
-            format!(
-                "PersistentVolume {} keeps the old data, by its reclaim policy",
-                old.name_any()
-            )
-        });
-        let message = format!("Moved from PersistentVolume {} on node {}", old.name_any(), self.node);
-        self.record_event(&binding, "VolumeMoved", &message).await;
-        Ok(binding.rebound(&journal.successor, true, Vec::from_iter(kept)))
-    }
-
-    async fn restore_policy(&self, journal: &Journal) -> Result<()> {
-        let old = &journal.persistent_volume;
-        self.set_policy(old, reclaim_policy(old).unwrap_or("Retain")).await
-    }
-
-    /// Refuses a claim that pods refer to. Those that have ended count if the claim is to be deleted, which they delay.
-    async fn check_pods(&self, binding: &Binding, will_delete: bool) -> Result<()> {
+    /// Refuses a claim that pods need.
+    async fn check_pods(&self, binding: &Binding) -> Result<()> {
         let claim = &binding.name;
         // The pods of a claim that is already deleted wait for the new one.
         if self
@@ -430,7 +400,7 @@ impl LocalNode {
             return Ok(());
         }
         let mut pods = self.pods_of(claim).await?;
-        pods.retain(|pod| will_delete || !has_ended(pod));
+        pods.retain(|pod| !has_ended(pod));
         if pods.is_empty() {
             return Ok(());
         }
@@ -457,10 +427,10 @@ impl LocalNode {
     }
 
     /// Checks that this machine has the claim's current data, and that nobody writes to it.
-    async fn open_origin(&self, binding: &Binding, will_delete: bool) -> Result<Origin> {
+    async fn open_origin(&self, binding: &Binding) -> Result<Origin> {
         let claim = &binding.name;
         self.await_deleted_pods(claim).await;
-        self.check_pods(binding, will_delete).await?;
+        self.check_pods(binding).await?;
         if let Some(volume) = &binding.volume
             && let Some(path) = directory_of(volume)
         {
@@ -516,17 +486,15 @@ impl LocalNode {
         Ok(Origin::Image { volume, changed_ns })
     }
 
-    /// Fails if a pod uses the claim, or has written to it since the copy began.
-    async fn check_unchanged(&self, binding: &Binding, origin: &Origin, will_delete: bool) -> Result<()> {
-        self.check_pods(binding, will_delete).await?;
+    /// Fails if this node's replica has fallen behind, or was written since it was opened.
+    async fn check_unchanged(&self, claim: &ClaimName, origin: &Origin) -> Result<()> {
         if let Origin::Image { volume, changed_ns } = origin {
             let is_idle = self.volume(volume.name()).await?.is_some_and(|now| {
                 now.in_sync_nodes().contains(&self.node.as_str()) && !now.status.nodes.values().any(|node| node.in_use)
             });
             ensure!(
                 is_idle && self.changed_ns(volume.name()).await? == *changed_ns,
-                "{} was used during the copy: repeat the command",
-                binding.name
+                "{claim} was used during the copy: repeat the command"
             );
         }
         Ok(())
@@ -558,13 +526,7 @@ impl LocalNode {
         dropped.context("failed to delete the temporary snapshot: repeat the command")
     }
 
-    async fn copy_to_image(
-        &self,
-        lock: &ImportLock,
-        origin: &Origin,
-        new: &mut Volume,
-        replaced: Option<Replaced>,
-    ) -> Result<()> {
+    async fn copy_to_image(&self, lock: &ImportLock, origin: &Origin, new: &mut Volume) -> Result<()> {
         let bytes = match origin {
             Origin::Directory { path, .. } => {
                 let path = path.clone();
@@ -583,7 +545,7 @@ impl LocalNode {
             let plan = Plan {
                 build: Box::new(move |work| build_image(&data, &spec, work)),
                 bytes,
-                replaced,
+                replaced: None,
                 adopted: None,
             };
             Box::pin(self.import(lock, new, plan, async { Ok(()) })).await
@@ -617,37 +579,38 @@ impl LocalNode {
 
 const MORE_REPLICAS: &str = "the other replicas are being built: `engenho volume status` shows when they are in sync";
 /// The new volume's directory inside [`staging`].
-const STAGED: &str = "data";
+pub(super) const STAGED: &str = "data";
 
 /// Returns the private directory in which the data of `old` is copied to the parent directory `root`.
-fn staging(root: &Path, old: &PersistentVolume) -> PathBuf {
+pub(super) fn staging(root: &Path, old: &PersistentVolume) -> PathBuf {
     root.join(format!(".{}.move", old.uid().unwrap_or_default()))
+}
+
+/// Returns a claim without the marks of its binding.
+fn unbound(old: &PersistentVolumeClaim) -> PersistentVolumeClaim {
+    let mut claim = old.clone();
+    let annotations = claim.annotations_mut();
+    annotations.retain(|key, _| !BINDING_ANNOTATIONS.iter().any(|prefix| key.starts_with(prefix)));
+    claim.metadata.uid = None;
+    let spec = claim.spec.get_or_insert_default();
+    spec.volume_name = None;
+    spec.data_source = None;
+    spec.data_source_ref = None;
+    claim
 }
 
 /// Returns the claim that replaces `old`.
 fn next_claim(old: &PersistentVolumeClaim, class: &str, size: Option<&str>) -> PersistentVolumeClaim {
-    let mut annotations = old.annotations().clone();
-    annotations.retain(|key, _| !BINDING_ANNOTATIONS.iter().any(|prefix| key.starts_with(prefix)));
-    let mut spec = old.spec.clone().unwrap_or_default();
+    let mut claim = unbound(old);
+    let spec = claim.spec.get_or_insert_default();
     spec.storage_class_name = Some(class.to_owned());
-    (spec.volume_name, spec.selector, spec.volume_attributes_class_name) = (None, None, None);
-    (spec.data_source, spec.data_source_ref) = (None, None);
+    spec.selector = None;
+    spec.volume_attributes_class_name = None;
     if let Some(size) = size {
         let requests = spec.resources.get_or_insert_default().requests.get_or_insert_default();
         requests.insert("storage".to_owned(), Quantity(size.to_owned()));
     }
-    PersistentVolumeClaim {
-        metadata: ObjectMeta {
-            namespace: old.metadata.namespace.clone(),
-            name: old.metadata.name.clone(),
-            labels: old.metadata.labels.clone(),
-            annotations: Some(annotations),
-            owner_references: old.metadata.owner_references.clone(),
-            ..ObjectMeta::default()
-        },
-        spec: Some(spec),
-        status: None,
-    }
+    claim
 }
 
 /// Keeps the volume's backups, and an administrator's choice to leave it out of scheduled ones.
@@ -750,14 +713,4 @@ fn build_image(data: &Data, spec: &VolumeSpec, work: &Path) -> Result<PathBuf> {
         tree::compare(files, &copy.root()).context("the copy differs from the original")
     })?;
     Ok(image)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn journal_of_version_1_is_read_in_full() {
-        FORMAT.assert_fixture::<Journal>(include_str!("../../fixtures/move-1.json"));
-    }
 }

@@ -9,9 +9,11 @@ mod import;
 mod kept;
 mod lost;
 mod migrate;
+mod move_journal;
 mod newer;
 pub(crate) mod populate;
 mod rebind;
+pub(crate) mod scratch;
 #[cfg(test)]
 mod tests;
 

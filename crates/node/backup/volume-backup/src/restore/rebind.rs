@@ -1,10 +1,10 @@
-//! Replacement of a claim's PersistentVolume. It takes several requests, so the old one is first saved in a journal.
+//! Replacement of a claim's PersistentVolume. The leader carries it out.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use engenho_client::{DeleteOptions, Kind as _, Patch, Preconditions};
 use engenho_mounts::local_path::{ADOPTED, PROVISIONERS, directory_of, recreate_volume, saved_volume};
 use engenho_volume_api::local_path::{SHARED, SHARED_NODE};
@@ -43,13 +43,10 @@ impl LocalNode {
         Ok(self.store.restore_directory()?.join(format!("replaced-{uid}.json")))
     }
 
-    /// Creates or replaces the claim's PersistentVolume.
+    /// Has the leader create or replace the claim's PersistentVolume, and waits until it is bound.
     pub(super) async fn bind(&self, binding: &Binding, new: Box<PersistentVolume>) -> Result<()> {
         let Some(old) = &binding.volume else {
-            let volumes = self.client.all::<PersistentVolume>();
-            return api::call("create the PersistentVolume", volumes.create(&new))
-                .await
-                .map(drop);
+            return Ok(Box::pin(engenho_mounts::switch::rebind(&self.client, None, &new)).await?);
         };
         // A restore of a local-path volume looks for its journal there.
         let journal = match directory_of(old) {
@@ -59,7 +56,7 @@ impl LocalNode {
         Ok(Box::pin(recreate_volume(&self.client, old, &new, journal)).await?)
     }
 
-    /// Gives a binding the PersistentVolume that an interrupted [`Self::bind`] has changed or deleted.
+    /// Gives a binding the PersistentVolume that an interrupted command of an earlier release has changed or deleted.
     pub(super) async fn resume(&self, binding: &mut Binding) -> Result<()> {
         let Some(name) = binding.volume_name().filter(|name| is_subdomain(name)) else {
             return Ok(());
@@ -87,44 +84,6 @@ impl LocalNode {
             let patch = json!({"metadata": {"uid": binding.claim.uid()}, "spec": {"volumeName": volume}});
             let patched = claims.patch(&binding.name.name, Patch::Merge(&patch));
             *binding.claim = api::call("update the claim", patched).await?;
-        }
-        Ok(())
-    }
-
-    /// Binds a claim to existing data. The reclaim policy is `Retain` until [`Self::confirm`], because a binder that
-    /// has yet to see the claim would release the volume. Returns the policy of `new`.
-    pub(super) async fn bind_retained(&self, binding: &Binding, mut new: Box<PersistentVolume>) -> Result<String> {
-        let spec = new.spec.get_or_insert_default();
-        let policy = spec.persistent_volume_reclaim_policy.replace("Retain".to_owned());
-        self.bind(binding, new).await?;
-        Ok(policy.unwrap_or_else(|| "Retain".to_owned()))
-    }
-
-    /// Waits until the claim and its PersistentVolume are bound, and then sets the reclaim policy.
-    pub(super) async fn confirm(&self, binding: &Binding, policy: &str) -> Result<()> {
-        let name = binding.volume_name().unwrap_or_default();
-        let bound = wait_for(format!("{} to be bound", binding.name)).until(async || {
-            let claim = self.claim(&binding.name).await?.context("the claim is gone")?;
-            let volume = self.get::<PersistentVolume>(name).await?;
-            let volume = volume.context("its PersistentVolume is gone")?;
-            let phases = [
-                claim.status.as_ref().and_then(|status| status.phase.as_deref()),
-                volume.status.as_ref().and_then(|status| status.phase.as_deref()),
-            ];
-            ensure!(phases == [Some("Bound"); 2], "see the claim's Events");
-            Ok(volume)
-        });
-        self.set_policy(&*bound.await?, policy).await
-    }
-
-    /// Sets the reclaim policy of exactly this PersistentVolume, if it still exists.
-    pub(super) async fn set_policy(&self, volume: &PersistentVolume, policy: &str) -> Result<()> {
-        let name = volume.name_any();
-        let live = self.get::<PersistentVolume>(&name).await?;
-        if live.is_some_and(|live| live.uid() == volume.uid() && reclaim_policy(&live) != Some(policy)) {
-            let patch = json!({"metadata": {"uid": volume.uid()}, "spec": {"persistentVolumeReclaimPolicy": policy}});
-            let volumes = self.client.all::<PersistentVolume>();
-            api::call("set the reclaim policy", volumes.patch(&name, Patch::Merge(&patch))).await?;
         }
         Ok(())
     }
@@ -199,25 +158,19 @@ mod tests {
     /// An API server with at most one PersistentVolume. It fails requests for other kinds.
     struct Server {
         volume: Option<Box<PersistentVolume>>,
-        may_create: bool,
     }
 
     fn recovery(home: &Path) -> (LocalNode, Arc<Mutex<Server>>) {
         let volume = from_value(FIXTURE.parse::<Value>().unwrap()["persistentVolume"].take()).unwrap();
-        let server = Arc::new(Mutex::new(Server {
-            volume,
-            may_create: false,
-        }));
+        let server = Arc::new(Mutex::new(Server { volume }));
         let shared = Arc::clone(&server);
         let service = tower::service_fn(move |request: http::Request<Body>| {
-            let mut server = shared.lock();
+            let server = shared.lock();
             let failure = |code: u16, reason| (code, json!({"status": "Failure", "code": code, "reason": reason}));
             let (code, body) = match (request.method().as_str(), request.uri().path().rsplit('/').next()) {
                 (_, Some("v")) if server.volume.is_none() => failure(404, "NotFound"),
-                ("DELETE", Some("v")) => (200, json!(server.volume.take())),
                 (_, Some("v")) => (200, json!(server.volume)),
                 ("GET", Some("persistentvolumes")) => (200, json!({"metadata": {}, "items": server.volume.as_slice()})),
-                ("POST", _) if server.may_create => (201, json!({})),
                 _ => failure(500, "InternalError"),
             };
             let response = http::Response::builder()
@@ -231,7 +184,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn interrupted_replacement_resumes_with_the_old_settings() {
+    async fn journal_of_an_earlier_release_resumes_with_the_old_settings() {
         let home = tempfile::tempdir().unwrap();
         let (recovery, server) = recovery(home.path());
         let binding = async || {
@@ -239,23 +192,15 @@ mod tests {
             recovery.binding(&"shop/data".parse().unwrap(), claim).await.unwrap()
         };
         let first = binding().await;
-        recovery.bind(&first, Box::default()).await.unwrap_err();
-        assert_eq!(server.lock().volume, None);
-        let journal = std::fs::read_to_string(recovery.journal(&first).unwrap()).unwrap();
-        assert_eq!(journal.parse::<Value>().unwrap(), FIXTURE.parse::<Value>().unwrap());
+        std::fs::write(recovery.journal(&first).unwrap(), FIXTURE).unwrap();
+        server.lock().volume = None;
+        assert!(first.volume.is_some());
         assert_eq!(binding().await.volume, first.volume);
 
         let mut other = first.volume.clone().unwrap();
         other.metadata.uid = Some("restored-elsewhere".into());
         server.lock().volume = Some(other.clone());
         assert_eq!(binding().await.volume, Some(other));
-
-        *server.lock() = Server {
-            volume: None,
-            may_create: true,
-        };
-        recovery.bind(&binding().await, Box::default()).await.unwrap();
-        assert!(!recovery.journal(&first).unwrap().exists());
     }
 
     #[tokio::test]

@@ -1,4 +1,6 @@
 //! Adoptions and moves of directories against an API in memory, which is interrupted at each write in turn.
+//!
+//! Its leader acts at once. The crash simulation of engenho-provisioner has the real one.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -13,6 +15,7 @@ use super::*;
 
 const CLAIM: &str = "/api/v1/namespaces/shop/persistentvolumeclaims/data";
 const VOLUMES: &str = "/api/v1/persistentvolumes";
+const SWITCHES: &str = "/apis/storage.engenho.io/v1alpha1/volumeswitches";
 
 /// Objects by their paths.
 #[derive(Default)]
@@ -37,7 +40,11 @@ impl Server {
             return Err(500);
         }
         let reply = match method {
-            "GET" if ["/nodes", "/pods", "volumes"].iter().any(|end| path.ends_with(end)) => {
+            "GET"
+                if ["/nodes", "/pods", "volumes", "switches"]
+                    .iter()
+                    .any(|end| path.ends_with(end)) =>
+            {
                 let items = self.objects.iter().filter(|(key, _)| key.starts_with(path));
                 return Ok(json!({"metadata": {}, "items": Vec::from_iter(items.map(|(_, object)| object))}));
             }
@@ -54,8 +61,17 @@ impl Server {
                 merge(object, body);
                 object.clone()
             }
-            _ => self.objects.remove(path).ok_or(404u16)?,
+            _ => {
+                let removed = self.objects.remove(path).ok_or(404u16)?;
+                if removed["status"]["phase"] == "Copying"
+                    && let Some(copy) = removed["spec"]["copy"]["spec"]["hostPath"]["path"].as_str()
+                {
+                    let _ = fs::remove_dir_all(copy);
+                }
+                removed
+            }
         };
+        self.lead();
         self.bind();
         self.writes_left = self.writes_left.map(|left| left - 1);
         if self.writes_left == Some(0) {
@@ -65,10 +81,39 @@ impl Server {
         }
     }
 
+    /// Accepts each new VolumeSwitch, and carries out each committed one.
+    fn lead(&mut self) {
+        let mut committed = Vec::new();
+        for (_, switch) in self.objects.iter_mut().filter(|(key, _)| key.starts_with(SWITCHES)) {
+            let new = switch["spec"]["commit"]["new"].clone();
+            if new.is_null() {
+                switch["status"]["phase"] = "Copying".into();
+            } else if switch["status"]["phase"] == "Copying" {
+                switch["status"]["phase"] = "Succeeded".into();
+                committed.push(new);
+            }
+        }
+        for mut new in committed {
+            let mut volume = new["persistentVolume"].take();
+            let name = volume["metadata"]["name"].as_str().unwrap().to_owned();
+            if new["claim"].is_object() {
+                new["claim"]["metadata"]["uid"] = new_volume_name().into();
+                new["claim"]["spec"]["volumeName"] = name.clone().into();
+                self.objects.insert(CLAIM.to_owned(), new["claim"].take());
+            }
+            volume["metadata"]["uid"] = new_volume_name().into();
+            volume["spec"]["claimRef"]["uid"] = self.objects[CLAIM]["metadata"]["uid"].clone();
+            self.objects.insert(format!("{VOLUMES}/{name}"), volume);
+        }
+    }
+
     /// Sets the phases, and deletes the data of released volumes whose policy is Delete.
     fn bind(&mut self) {
         let uid = self.objects.get(CLAIM).map(|claim| claim["metadata"]["uid"].clone());
         self.objects.retain(|key, object| {
+            if key.starts_with(SWITCHES) {
+                return true;
+            }
             let is_released = key.starts_with(VOLUMES) && uid.as_ref() != Some(&object["spec"]["claimRef"]["uid"]);
             object["status"] = json!({"phase": if is_released { "Released" } else { "Bound" }});
             let is_deleted = is_released && object["spec"]["persistentVolumeReclaimPolicy"] == "Delete";
@@ -167,8 +212,13 @@ impl World {
     /// Runs a command until it is interrupted, and then again. Returns false if it needed no more than `writes`.
     async fn interrupt(&self, writes: usize, command: impl AsyncFn() -> Result<Rebound>) -> bool {
         self.server.lock().writes_left = Some(writes);
-        let is_interrupted = command().await.is_err();
+        let _ = command().await;
+        let is_interrupted = self.server.lock().writes_left == Some(0);
         self.server.lock().writes_left = None;
+        // The lease of a switch ends, unless the next move ends it sooner.
+        let is_kept =
+            |key: &String, object: &mut Value| !key.starts_with(SWITCHES) || object["spec"]["operation"] == "Move";
+        self.server.lock().objects.retain(is_kept);
         if is_interrupted {
             let repeated = command().await;
             assert!(
@@ -187,7 +237,7 @@ fn second_class() -> Destination {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn adoption_keeps_both_directories_wherever_it_is_interrupted() {
     for writes in 1.. {
         let world = Box::pin(World::new()).await;
@@ -203,12 +253,12 @@ async fn adoption_keeps_both_directories_wherever_it_is_interrupted() {
             .unwrap();
         assert_eq!(world.rows(), "pvc-now");
         if !is_interrupted {
-            return assert!(writes > 4);
+            return assert!(writes > 3);
         }
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn move_leaves_one_copy_wherever_it_is_interrupted() {
     for writes in 1.. {
         let world = Box::pin(World::new()).await;
@@ -237,8 +287,49 @@ async fn move_leaves_one_copy_wherever_it_is_interrupted() {
             "{writes}"
         );
         if !is_interrupted {
-            return assert!(writes > 6);
+            return assert!(writes > 4);
         }
+    }
+}
+
+#[tokio::test]
+async fn move_that_an_earlier_release_left_without_a_claim_is_named_and_finished() {
+    for has_new_objects in [false, true] {
+        let world = Box::pin(World::new()).await;
+        let old_key = format!("{VOLUMES}/pvc-now");
+        let mut journal: Value = include_str!("../../fixtures/move-1.json").parse().unwrap();
+        let new_path = world.home.path().join("second/pvc-new");
+        {
+            let objects = &mut world.server.lock().objects;
+            journal["claim"] = objects.remove(CLAIM).unwrap();
+            journal["persistentVolume"] = objects[&old_key].clone();
+            objects.get_mut(&old_key).unwrap()["spec"]["persistentVolumeReclaimPolicy"] = "Retain".into();
+            if has_new_objects {
+                let mut claim = journal["claim"].clone();
+                merge(
+                    &mut claim,
+                    json!({"metadata": {"uid": "new"}, "spec": {"volumeName": "pvc-new", "storageClassName": "second"}}),
+                );
+                let mut volume = objects[&old_key].clone();
+                let spec = json!({"hostPath": {"path": new_path}, "claimRef": {"uid": "new"}});
+                merge(&mut volume, json!({"metadata": {"name": "pvc-new"}, "spec": spec}));
+                objects.extend([(CLAIM.to_owned(), claim), (format!("{VOLUMES}/pvc-new"), volume)]);
+                let uid = journal["persistentVolume"]["metadata"]["uid"].as_str().unwrap();
+                let staged = new_path.with_file_name(format!(".{uid}.move/data"));
+                fs::create_dir_all(&staged).unwrap();
+                fs::write(staged.join("rows"), "pvc-now").unwrap();
+            }
+        }
+        let warning = async || move_journal::warning(&world.local.lock_imports(None).await.unwrap()).unwrap();
+        let directory = world.local.store.restore_directory().unwrap();
+        fs::write(directory.join(move_journal::FILE), journal.to_string()).unwrap();
+        assert!(warning().await.unwrap().contains("volume move shop/data"));
+        let moved = Box::pin(world.local.move_claim(&world.claim, &second_class())).await;
+        assert!(moved.unwrap().changed);
+        assert_eq!((world.directory(), world.rows()), (new_path, "pvc-now".to_owned()));
+        let volume = world.server.lock().objects[&format!("{VOLUMES}/pvc-new")].clone();
+        assert_eq!(volume["spec"]["persistentVolumeReclaimPolicy"], "Delete");
+        assert_eq!(warning().await, None);
     }
 }
 

@@ -199,12 +199,16 @@ impl Service {
             for handle in self.with_state(|state| state.snapshots.clone()) {
                 self.stop.run_until_cancelled(self.drop_snapshot(&handle)).await;
             }
-            let loops: [BoxFuture<'_, ()>; 6] = [
+            let loops: [BoxFuture<'_, ()>; _] = [
                 Box::pin(self.run_schedule()),
                 Box::pin(self.run_checks()),
                 Box::pin(self.run_tasks()),
                 Box::pin(self.publish()),
                 Box::pin(self.find_orphans()),
+                Box::pin(crate::restore::scratch::sweep(
+                    &self.backups.data_dir,
+                    &self.node.warnings,
+                )),
                 Box::pin(self.resume_post_hooks()),
             ];
             tokio::join!(

@@ -30,17 +30,39 @@ struct Cluster {
     sent: Value,
     nodes: Vec<Value>,
     pods: Vec<Value>,
+    switch: Option<Value>,
     refuses_creates: bool,
 }
 
 impl Cluster {
-    fn serve(&mut self, method: &str, body: Value) -> (u16, Value) {
-        let failure = |code: u16, reason| (code, json!({"status": "Failure", "code": code, "reason": reason}));
+    /// Plays the leader, which accepts a VolumeSwitch at once and ends it with its commit.
+    fn serve_switch(&mut self, method: &str, mut body: Value) -> Option<Value> {
+        match method {
+            "POST" => {
+                body["status"]["phase"] = "Copying".into();
+                self.switch = Some(body);
+            }
+            "PATCH" if self.refuses_creates => self.switch.as_mut()?["status"]["phase"] = "Undone".into(),
+            "PATCH" => {
+                self.volume = Some(body["spec"]["commit"]["new"]["persistentVolume"].take());
+                self.switch.as_mut()?["status"]["phase"] = "Succeeded".into();
+            }
+            "DELETE" => return self.switch.take(),
+            _ => {}
+        }
+        self.switch.clone()
+    }
+
+    fn serve(&mut self, method: &str, path: &str, body: Value) -> (u16, Value) {
+        let not_found = (404, json!({"status": "Failure", "code": 404, "reason": "NotFound"}));
+        if path.contains("/volumeswitches") {
+            return self
+                .serve_switch(method, body)
+                .map_or(not_found, |switch| (200, switch));
+        }
         match (method, &mut self.volume) {
-            ("POST", _) if self.refuses_creates => failure(403, "Forbidden"),
             ("POST", volume) => (201, volume.insert(body).clone()),
-            (_, None) => failure(404, "NotFound"),
-            ("DELETE", volume) => (200, json!(volume.take())),
+            (_, None) => not_found,
             (_, Some(volume)) => {
                 if let Some(record) = body["metadata"]["annotations"].get(ANNOTATION) {
                     volume["metadata"]["annotations"][ANNOTATION] = record.clone();
@@ -73,7 +95,7 @@ fn client(cluster: &Arc<Mutex<Cluster>>) -> kube::Client {
         let (cluster, (head, body)) = (cluster.clone(), request.into_parts());
         async move {
             let body = serde_json::from_slice(&body.collect_bytes().await.unwrap()).unwrap_or_default();
-            let (code, body) = cluster.lock().serve(head.method.as_str(), body);
+            let (code, body) = cluster.lock().serve(head.method.as_str(), head.uri.path(), body);
             Ok::<_, Infallible>(
                 http::Response::builder()
                     .status(code)
