@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use engenho_replication::SnapshotReport;
 
+use crate::budget::holding;
 use crate::budget::plan::{Need, next_to_yield};
-use crate::budget::{Lifetime, admit, holding};
 use crate::chain::{Chain, Loss};
 use crate::error::{Context, Error, Result};
 use crate::layout::{self, LAYERS, REPLICA, RETIRED, SNAPSHOTS};
@@ -118,8 +118,7 @@ impl Registry {
             let Suspended::Closed(held) = suspended else { continue };
             all.remove(&volume);
             for (directory, bytes) in held {
-                let namespace = namespace_of(&volume);
-                holdings.push(Holding { namespace, bytes });
+                holdings.push(holding(&volume, &directory, bytes));
                 places.push((volume.clone(), directory));
             }
         }

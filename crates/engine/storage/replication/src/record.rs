@@ -175,7 +175,7 @@ pub struct Verdict {
 }
 
 /// A scrub of the snapshots. Each holder scrubs its own copies, so it needs neither a primary nor a replica.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct SnapshotScrub {
     /// The number of the request.

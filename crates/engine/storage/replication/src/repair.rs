@@ -16,7 +16,7 @@ pub struct RepairRequest {
 }
 
 /// One copy of a region, with the blocks that must not be used.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RegionCopy {
     pub data: Bytes,
     /// The numbers of the unverified blocks, counted from the start of the region.

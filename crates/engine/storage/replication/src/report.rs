@@ -73,7 +73,7 @@ pub struct SnapshotReport {
 }
 
 /// The damage that a scrub found in one node's snapshots.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct SnapshotVerdict {
     /// The number of the scrub.

@@ -42,7 +42,7 @@ fn set(cgroup: &Path, is_frozen: bool) -> io::Result<()> {
 
 /// Returns whether a file of the cgroup has one of these lines, or the cgroup is gone.
 fn has_line(cgroup: &Path, name: &str, wanted: &[&str]) -> io::Result<bool> {
-    let content = foundation::input::read(&cgroup.join(name), FILE_BYTES_MAX);
+    let content = foundation::input::read(cgroup.join(name), FILE_BYTES_MAX);
     let found = content.map(|text| {
         String::from_utf8_lossy(&text)
             .lines()

@@ -12,6 +12,7 @@ use crate::primary::{Primary, Purpose};
 use crate::wire::{Command, Reply};
 
 /// The progress of one region.
+#[derive(Clone, Hash)]
 pub(super) struct Salvage {
     /// The content up to the next range.
     data: Vec<u8>,
@@ -21,6 +22,7 @@ pub(super) struct Salvage {
     ranges: Vec<Range<u64>>,
 }
 
+#[derive(Clone, Hash)]
 enum Step {
     Read(Range<u64>),
     Done(Bytes),
