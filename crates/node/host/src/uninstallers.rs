@@ -16,8 +16,7 @@ pub const SAFE_COMMAND: &str = "engenho import uninstall-source";
 
 const KUBELET: &str = "/var/lib/kubelet";
 const PROGRAM_DIRS: [&str; 5] = ["usr/local/bin", "usr/bin", "opt/bin", "opt/rke2/bin", "snap/bin"];
-/// Scripts that unmount everything in `/var/lib/kubelet/pods`, and then delete each mount point recursively. They get no
-/// guard, because they are the only way to stop the source's pods.
+/// Scripts that unmount everything in `/var/lib/kubelet/pods`, and then delete each mount point recursively.
 const KILLALL_SCRIPTS: [&str; 2] = ["k3s-killall.sh", "rke2-killall.sh"];
 const K3S_UNINSTALL: &str = "k3s-uninstall.sh";
 const K0S_RESET: &str = "k0s reset";
@@ -187,33 +186,50 @@ impl Uninstaller {
         self.reaches(kubelet) || (self.kind.command == K0S_RESET && kubelet.ends_with("kubelet"))
     }
 
-    /// Adds or removes a line that makes the script refuse to run while the file `mark` exists. Returns whether the
-    /// uninstaller now has that line, which only a shell script can. Blocking.
-    pub fn set_guard(&self, mark: &Path, is_wanted: bool) -> io::Result<bool> {
-        let mark = std::path::absolute(mark)?;
-        let Some(mark) = mark.to_str().filter(|_| self.kind.sign.is_none()) else {
-            return Ok(false);
-        };
-        let path = file::resolve(&self.program)?;
-        let script = input::read_to_string(&path, input::MIB)?;
-        let is_shell =
-            |first: &str| first.starts_with("#!") && first.split(['/', ' ']).any(|word| ["sh", "bash"].contains(&word));
-        let Some((first, rest)) = script.split_once('\n').filter(|(first, _)| is_shell(first)) else {
-            return Ok(false);
-        };
-        // Later releases find the line by its text. Only root can see the mark: k3s's script runs itself again with
-        // sudo, and RKE2's refuses other users. The line precedes the traps with which both delete themselves.
-        let line = format!(
-            "if [ -e '{}' ]; then echo 'This would delete volumes of engenho: run `sudo {SAFE_COMMAND}`' >&2; exit 1; fi\n",
-            mark.replace('\'', r"'\''")
-        );
-        let changed = match (rest.contains(&line), is_wanted) {
-            (false, true) => format!("{first}\n{line}{rest}"),
-            (true, false) => script.replace(&line, ""),
-            _ => return Ok(is_wanted),
-        };
-        file::replace(&path, changed, path.metadata()?.permissions().mode() & 0o777)?;
-        Ok(is_wanted)
+    /// Like [`set_line`], which only a script can have.
+    fn set_guard(&self, mark: &Path, is_wanted: bool) -> io::Result<bool> {
+        match self.kind.sign {
+            None => set_line(&self.program, mark, &format!("run `sudo {SAFE_COMMAND}`"), is_wanted),
+            Some(_) => Ok(false),
+        }
+    }
+}
+
+/// Adds or removes a line that makes a shell script refuse to run while the file `mark` exists. Returns whether the
+/// program now has that line.
+fn set_line(program: &Path, mark: &Path, remedy: &str, is_wanted: bool) -> io::Result<bool> {
+    let mark = std::path::absolute(mark)?;
+    let Some(mark) = mark.to_str() else {
+        return Ok(false);
+    };
+    let path = file::resolve(program)?;
+    let script = input::read_to_string(&path, input::MIB)?;
+    let is_shell =
+        |first: &str| first.starts_with("#!") && first.split(['/', ' ']).any(|word| ["sh", "bash"].contains(&word));
+    let Some((first, rest)) = script.split_once('\n').filter(|(first, _)| is_shell(first)) else {
+        return Ok(false);
+    };
+    // Later releases find the line by its text. Only root can see the mark: k3s's script runs itself again with
+    // sudo, and RKE2's refuses other users. The line precedes the traps with which both delete themselves.
+    let line = format!(
+        "if [ -e '{}' ]; then echo 'This would delete volumes of engenho: {remedy}' >&2; exit 1; fi\n",
+        mark.replace('\'', r"'\''")
+    );
+    let changed = match (rest.contains(&line), is_wanted) {
+        (false, true) => format!("{first}\n{line}{rest}"),
+        (true, false) => script.replace(&line, ""),
+        _ => return Ok(is_wanted),
+    };
+    file::replace(&path, changed, path.metadata()?.permissions().mode() & 0o777)?;
+    Ok(is_wanted)
+}
+
+/// Describes the result of [`set_line`] in a warning.
+fn guard_state(result: io::Result<bool>) -> String {
+    match result {
+        Ok(true) => ", so engenho has added a line that stops it".to_owned(),
+        Ok(false) => String::new(),
+        Err(error) => format!(", and engenho failed to guard it ({error})"),
     }
 }
 
@@ -249,18 +265,20 @@ impl MemberData {
         };
         Some((harm, "run"))
     }
+}
 
-    fn killall_warning(&self, root: &Path) -> Option<String> {
-        self.kubelet.as_ref().filter(|dir| dir.starts_with(KUBELET))?;
-        let is_installed = |name: &&str| PROGRAM_DIRS.iter().any(|dir| root.join(dir).join(name).is_file());
-        let scripts = Vec::from_iter(KILLALL_SCRIPTS.into_iter().filter(is_installed)).join(" and ");
-        (!scripts.is_empty()).then(|| {
-            format!(
-                "{scripts} would unmount the volumes of running pods, and can delete their data: stop the member and \
-                 run `engenho reset` first"
-            )
+/// Like [`guard`], for the scripts that stop the source's pods.
+fn guard_killall(root: &Path, mark: &Path, data: &MemberData) -> Vec<String> {
+    let is_harmful = data.kubelet.as_ref().is_some_and(|dir| dir.starts_with(KUBELET));
+    let warning = |(name, script): (String, PathBuf)| {
+        let remedy = "stop the member and run `engenho reset` first";
+        let state = guard_state(set_line(&script, mark, remedy, is_harmful && mark.exists()));
+        is_harmful.then(|| {
+            format!("{name} would unmount the volumes of running pods, and can delete their data{state}: {remedy}")
         })
-    }
+    };
+    let scripts = programs(root, &|name| KILLALL_SCRIPTS.contains(&name));
+    scripts.into_iter().filter_map(warning).collect()
 }
 
 /// Guards the uninstallers at `root` that endanger a member's data, and returns a warning for each. `mark` is a file that
@@ -268,11 +286,7 @@ impl MemberData {
 pub fn guard(root: &Path, mark: &Path, data: &MemberData) -> Vec<String> {
     let warning = |uninstaller: Uninstaller| {
         let harm = data.harm(&uninstaller);
-        let state = match uninstaller.set_guard(mark, harm.is_some() && mark.exists()) {
-            Ok(true) => ", so engenho has added a line that stops it".to_owned(),
-            Ok(false) => String::new(),
-            Err(error) => format!(", and engenho failed to guard it ({error})"),
-        };
+        let state = guard_state(uninstaller.set_guard(mark, harm.is_some() && mark.exists()));
         harm.map(|(harm, first)| {
             format!(
                 "{} would delete {harm}{state}: {first} `{SAFE_COMMAND}` on this machine instead",
@@ -297,7 +311,7 @@ pub fn guard(root: &Path, mark: &Path, data: &MemberData) -> Vec<String> {
         .into_iter()
         .filter_map(warning)
         .chain(other)
-        .chain(data.killall_warning(root))
+        .chain(guard_killall(root, mark, data))
         .collect()
 }
 
@@ -377,12 +391,20 @@ mod tests {
     }
 
     #[test]
-    fn killall_script_is_reported_while_pods_use_the_standard_directory() {
+    fn killall_script_refuses_to_run_while_pods_use_the_standard_directory() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path();
         let script = put(root, "usr/local/bin/k3s-killall.sh");
         let warnings = |data| guard(root, &put(root, "mark"), &data);
         assert!(warnings(pods_in(KUBELET))[0].starts_with("k3s-killall.sh would unmount"));
+        assert!(
+            !std::process::Command::new("sh")
+                .arg(&script)
+                .output()
+                .unwrap()
+                .status
+                .success()
+        );
         assert_eq!(warnings(pods_in(root.join("kubelet"))), [""; 0]);
         assert_eq!(warnings(MemberData::default()), [""; 0]);
         assert_eq!(fs::read_to_string(script).unwrap(), SCRIPT);

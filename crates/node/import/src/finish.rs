@@ -112,6 +112,9 @@ impl<'a> Finish<'a> {
     pub fn run(&self) -> LocalBoxFuture<'_, anyhow::Result<Progress>> {
         Box::pin(async move {
             refuse_blockers(self.findings.iter())?;
+            if self.target.import()?.phase < Phase::Finishing {
+                engenho_import_volumes::take_over(&self.target.member).await?;
+            }
             self.target.client.finish(self.force).await.map_err(failure)
         })
     }

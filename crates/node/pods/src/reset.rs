@@ -9,7 +9,7 @@ use engenho_engine::cri::{Client, Runtime as _};
 use engenho_engine::dns::StandIn;
 use engenho_engine::{kubelet, network, podspec, proxy, runtime, volumes};
 use engenho_host::paths::Paths;
-use engenho_host::uninstallers::Uninstaller;
+use engenho_host::uninstallers::{self, MemberData};
 use engenho_volume_agent::{Directories, Reset};
 use foundation::input;
 use futures_util::future::LocalBoxFuture;
@@ -90,10 +90,8 @@ pub fn reset(data_dir: &Path, keep_images: bool) -> LocalBoxFuture<'_, Result<()
         let saved = volume_inventory(&paths).save();
         saved.context("failed to save the records of local-path volumes")?;
         remove_dirs(&paths, &dirs)?;
-        for uninstaller in Uninstaller::find(Path::new("/")) {
-            // A guard that stays has no effect once the file is gone.
-            let _ = uninstaller.set_guard(&paths.external_components, false);
-        }
+        // Without data, this removes the guards. One that stays has no effect once the file is gone.
+        uninstallers::guard(Path::new("/"), &paths.external_components, &MemberData::default());
         ignore_not_found(std::fs::remove_file(&paths.external_components))
             .with_context(|| failed_to_remove(&paths.external_components))
     })

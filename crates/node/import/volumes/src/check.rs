@@ -11,7 +11,8 @@ use crate::copy::has_entries;
 use crate::member::{Imported, Member};
 use crate::placement::path_of;
 use crate::plan::uninstaller_warning;
-use crate::record::{Method, State, name};
+use crate::record::{Method, Record, State, name};
+use crate::takeover;
 
 pub(crate) const MISSING: &str = "volume-missing";
 
@@ -35,11 +36,14 @@ pub fn check(member: &Member) -> BoxFuture<'_, Result<Vec<Finding>>> {
                 findings.push(Finding::new(Severity::Blocker, MISSING, problem, remedy));
                 continue;
             }
-            let is_in_place = volume.record.method == Method::Adopt || volume.record.state.is_ready();
+            // The finish takes these over.
+            let is_near = member.holds(&volume) && awaits_exchange(&volume.record);
+            let is_in_place = volume.record.method == Method::Adopt || volume.record.state.is_ready() || is_near;
             if member.holds(&volume) && is_in_place {
                 findings.extend(inspect(member, &volume));
             }
-            if !member.holds(&volume) || (volume.record.method == Method::Copy && volume.record.state != State::Empty) {
+            let is_copy = volume.record.method == Method::Copy && !is_near;
+            if !member.holds(&volume) || (is_copy && volume.record.state != State::Empty) {
                 findings.extend(recorded(&volume));
             }
             let warning = uninstaller_warning(&volume.record);
@@ -86,9 +90,20 @@ fn host_paths(pod: &serde_json::Value) -> impl Iterator<Item = PathBuf> {
         .filter(|path| engenho_host::uninstallers::may_hold_data(path))
 }
 
+/// Returns whether a volume of this machine is yet to be taken over without a copy.
+pub(crate) fn awaits_exchange(record: &Record) -> bool {
+    record.is_takeover() && !record.state.is_ready() && takeover::needs_no_copy(record)
+}
+
 /// Examines a volume's directory on this machine.
 pub(crate) fn inspect(member: &Member, volume: &Imported) -> Option<Finding> {
-    let (title, path) = (volume.title(), volume.record.directory());
+    let (title, record) = (volume.title(), &volume.record);
+    let is_outstanding = awaits_exchange(record) && !takeover::is_taken(record);
+    let path = if is_outstanding {
+        &record.origin.path
+    } else {
+        record.directory()
+    };
     let subject = format!("the directory {} of {title}", path.display());
     let has_data = match has_entries(path) {
         Ok(has_data) => has_data,
@@ -106,7 +121,9 @@ pub(crate) fn inspect(member: &Member, volume: &Imported) -> Option<Finding> {
         }
     };
     // The kubelet records the volume at the latest for its first pod.
-    let _ = volume.typed().map(|typed| member.inventory.register(&typed));
+    if !is_outstanding {
+        let _ = volume.typed().map(|typed| member.inventory.register(&typed));
+    }
     if let Some(pid) = container_of(path) {
         let problem = format!("{subject} is mounted in the container of process {pid}");
         let remedy = "stop the source's pods, as with k3s-killall.sh, because they outlive its service";
@@ -137,7 +154,7 @@ fn recorded(volume: &Imported) -> Option<Finding> {
         "stop its workload in the source, then run `engenho import volumes` on {}",
         record.node
     );
-    let (severity, code, problem) = match (record.state, record.method) {
+    let (severity, code, problem) = match (record.state, record.chosen_method()) {
         (State::Ready, _) => return None,
         (State::Empty, _) => return Some(empty_warning(volume)),
         (State::Missing, _) => {
@@ -150,7 +167,7 @@ fn recorded(volume: &Imported) -> Option<Finding> {
             "volume-copied-in-use",
             format!("the copy of {title} lacks whatever its pod has written since {time}"),
         ),
-        (_, Method::Adopt) => (
+        (_, Method::Adopt) if record.method == Method::Adopt || record.state == State::Busy => (
             Severity::Blocker,
             "volume-in-use",
             format!("the source may still use the directory of {title}"),
@@ -159,6 +176,11 @@ fn recorded(volume: &Imported) -> Option<Finding> {
             Severity::Blocker,
             "volume-incomplete",
             format!("{title} was still in use during its copy at {time}"),
+        ),
+        (State::Pending, Method::Adopt) => (
+            Severity::Blocker,
+            "volume-incomplete",
+            format!("the directory of {title} is not taken over yet"),
         ),
         (State::Pending, _) => (
             Severity::Blocker,

@@ -17,6 +17,7 @@ mod placement;
 mod plan;
 mod record;
 mod survey;
+mod takeover;
 #[cfg(test)]
 mod tests;
 mod transfer;
@@ -28,7 +29,7 @@ pub use member::Member;
 pub use moving::move_adopted;
 pub use plan::{Volumes, prepare_export};
 pub use survey::survey;
-pub use transfer::{Outcome, Pass, Stage, transfer};
+pub use transfer::{Outcome, Pass, Stage, take_over, transfer};
 
 /// A receiver of progress messages, one line each.
 pub type Progress<'a> = &'a (dyn Fn(&str) + Sync);

@@ -163,9 +163,9 @@ impl Facts {
         let has_roamed = earlier.is_some_and(|(record, _)| {
             !holder.name.is_empty() && !record.origin.node.is_empty() && record.origin.node != holder.name
         });
-        let kept = earlier.filter(|(record, _)| !has_roamed || record.method == Method::Copy);
+        let kept = earlier.filter(|(record, _)| !has_roamed || record.chosen_method() == Method::Copy);
         let known = requested
-            .or(kept.map(|(record, node)| (record.method, node)))
+            .or(kept.map(|(record, node)| (record.chosen_method(), node)))
             .or(twin.map(|node| (Method::Adopt, node)));
         let guessed = self.guess(volume, &holder, path).filter(|_| known.is_none());
         // Pods that select a node by name must find their volumes there.

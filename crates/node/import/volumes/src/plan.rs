@@ -74,12 +74,16 @@ impl Volumes {
         }
         let (nodes, finding) = match self.facts.place(volume, &path) {
             Placement::Directory {
-                record,
+                mut record,
                 node,
                 is_guess,
                 has_roamed,
             } => {
-                findings(&record, is_guess, self.overlapping.contains(name(volume)))
+                let overlaps = self.overlapping.contains(name(volume));
+                if record.method == Method::Adopt && !overlaps && can_source_delete(volume, &path) {
+                    (record.method, record.is_moving) = (Method::Copy, true);
+                }
+                findings(&record, is_guess, overlaps)
                     .into_iter()
                     .chain(has_roamed.then(|| roaming_warning(&record)))
                     .for_each(add);
@@ -88,6 +92,7 @@ impl Volumes {
                 apply(volume, &record);
                 return Some(match record.method {
                     Method::Adopt => ("volume-adopted", "adopted in place, with the policy Retain"),
+                    Method::Copy if record.is_takeover() => ("volume-adopted", "taken over, with the policy Retain"),
                     Method::Copy => (
                         "volume-copied",
                         "copied into a local-path volume, with the policy Retain",
@@ -139,6 +144,12 @@ impl Volumes {
         add(finding);
         Some(("volume-kept", "left on its machines, with the policy Retain"))
     }
+}
+
+/// Returns whether the source's uninstaller, or the deletion of its claim there, would erase a volume's directory.
+fn can_source_delete(volume: &Value, path: &Path) -> bool {
+    let is_provisioned = volume["metadata"]["annotations"][PROVISIONED_BY].is_string();
+    engenho_host::uninstallers::deleter_of(path).is_some() || (is_provisioned && volume["spec"][POLICY] == "Delete")
 }
 
 /// Reports a volume whose immutable fields now differ from those in the user's file.
@@ -206,7 +217,15 @@ fn findings(record: &Record, is_guess: bool, overlaps: bool) -> Vec<Finding> {
             Severity::Note,
             "volume-adopted",
             format!("volumes of node {old} are adopted in place on {new}, so both clusters have the same directories"),
-            "stop the source before you finish, and delete no claim or namespace there, which would delete the data",
+            "stop the source before you finish",
+        ),
+        Method::Copy if record.is_takeover() => Finding::new(
+            Severity::Note,
+            "volume-adopted",
+            format!(
+                "volumes of node {old} that the source could delete are taken over on {new}, and leave symbolic links"
+            ),
+            format!("stop the source, then run `engenho import volumes` on {new}"),
         ),
         Method::Copy => Finding::new(
             Severity::Note,

@@ -63,7 +63,8 @@ pub(crate) struct Record {
     pub destination: PathBuf,
     /// The fingerprint of the copy that this import has put at the destination. Nothing else there is ever replaced.
     pub fingerprint: Option<String>,
-    /// True once a move has begun, and has found the destination free.
+    /// For an adopted volume, true once a move has begun, and has found the destination free. For a copy, true if the
+    /// directory itself is to become the destination.
     pub is_moving: bool,
     /// The `--volumes-from` of the latest pass.
     pub route: Option<String>,
@@ -103,6 +104,17 @@ impl Record {
     pub fn has_placement_of(&self, other: &Self) -> bool {
         (&self.origin, &self.node, self.method, &self.destination)
             == (&other.origin, &other.node, other.method, &other.destination)
+            && self.is_takeover() == other.is_takeover()
+    }
+
+    /// Returns whether the directory is adopted, and leaves the source's directories in the last pass.
+    pub fn is_takeover(&self) -> bool {
+        self.method == Method::Copy && self.is_moving
+    }
+
+    /// Returns the method of the placement, for which a takeover is an adoption.
+    pub fn chosen_method(&self) -> Method {
+        if self.is_takeover() { Method::Adopt } else { self.method }
     }
 
     /// Returns the directory that pods use.

@@ -4,19 +4,19 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
-use anyhow::{Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use engenho_host::escape::clean;
 use engenho_host::text::bytes;
 use engenho_import_plan::Severity;
 use futures_util::future::BoxFuture;
 use serde::Serialize;
 
-use crate::Progress;
-use crate::check::{MISSING, empty_warning, inspect};
+use crate::check::{MISSING, awaits_exchange, empty_warning, inspect};
 use crate::copy::{Meter, Source, Staging, has_entries, local_directory};
 use crate::flags::{Route, TransferFlags, Transport, usage};
 use crate::member::{Imported, Member};
 use crate::record::{Method, State, claim, is_called};
+use crate::{Progress, takeover};
 
 const LAST_PASS: &str = "stop its workload in the source, then run `engenho import volumes`";
 
@@ -187,6 +187,9 @@ pub fn transfer<'a>(member: &'a Member, pass: &'a Pass, progress: Progress<'a>) 
                 )),
                 (false, _) => Ok(format!("{LAST_PASS} on {}", record.node)),
                 (true, Method::Adopt) => adopt(member, pass.stage, &mut volume).await,
+                (true, Method::Copy) if record.is_takeover() && takeover::needs_no_copy(record) => {
+                    Box::pin(take(member, pass, &mut volume, &mut meter)).await
+                }
                 (true, Method::Copy) => match ambiguous.get(volume.name()) {
                     Some(found) => Err(anyhow!(
                         "{} could be the directory of another volume: pass --volumes-from {}=DIR",
@@ -202,6 +205,33 @@ pub fn transfer<'a>(member: &'a Member, pass: &'a Pass, progress: Progress<'a>) 
     })
 }
 
+/// Takes over those of this machine's volumes that are left for the finish. A missing directory is skipped.
+pub fn take_over(member: &Member) -> BoxFuture<'_, Result<()>> {
+    Box::pin(async move {
+        let pass = Pass {
+            stage: Stage::Last,
+            flags: TransferFlags::default(),
+            only: Vec::new(),
+            kubeconfig: None,
+            context: None,
+        };
+        for mut volume in member.imported().await? {
+            if member.holds(&volume) && awaits_exchange(&volume.record) && volume.record.origin.path.exists() {
+                let title = volume.title();
+                let taken = Box::pin(take(
+                    member,
+                    &pass,
+                    &mut volume,
+                    &mut Meter::new(title.clone(), &|_| {}),
+                ))
+                .await;
+                taken.with_context(|| format!("failed to take over the directory of {title}"))?;
+            }
+        }
+        Ok(())
+    })
+}
+
 /// Stores the routes of other members' volumes for their passes. A directory means nothing on another machine.
 async fn share_routes(member: &Member, pass: &Pass, volumes: &mut [Imported]) -> Result<()> {
     for volume in volumes {
@@ -209,12 +239,20 @@ async fn share_routes(member: &Member, pass: &Pass, volumes: &mut [Imported]) ->
             .route(volume)
             .filter(|route| !matches!(route.transport, Transport::Directory(_)));
         let (route, record) = (route.map(|route| route.to_string()), &volume.record);
-        if !member.holds(volume) && record.method == Method::Copy && route.is_some() && route != record.route {
+        if !member.holds(volume) && record.chosen_method() == Method::Copy && route.is_some() && route != record.route {
             volume.record.route = route;
             member.save(volume, State::Pending).await?;
         }
     }
     Ok(())
+}
+
+async fn take(member: &Member, pass: &Pass, volume: &mut Imported, meter: &mut Meter<'_>) -> Result<String> {
+    let is_blocked = inspect(member, volume).is_some_and(|finding| finding.severity == Severity::Blocker);
+    if pass.stage != Stage::Early && !is_blocked && !takeover::take(member, volume)? {
+        return copy(member, pass, volume, meter).await;
+    }
+    adopt(member, pass.stage, volume).await
 }
 
 async fn adopt(member: &Member, stage: Stage, volume: &mut Imported) -> Result<String> {
@@ -225,12 +263,17 @@ async fn adopt(member: &Member, stage: Stage, volume: &mut Imported) -> Result<S
         Some(finding) if finding.severity == Severity::Blocker => State::Busy,
         Some(_) => State::Empty,
     };
-    if stage == Stage::Last {
+    if stage != Stage::Early {
         member.save(volume, state).await?;
     }
     match finding {
-        Some(finding) if stage == Stage::Last && !state.is_ready() => bail!("{}: {}", finding.problem, finding.remedy),
+        Some(finding) if stage != Stage::Early && !state.is_ready() => bail!("{}: {}", finding.problem, finding.remedy),
         Some(finding) if state != State::Busy => Ok(format!("{}: {}", finding.problem, finding.remedy)),
+        _ if volume.record.is_takeover() && stage == Stage::Early => Ok(format!("not taken over yet: {LAST_PASS}")),
+        _ if volume.record.is_takeover() => Ok(format!(
+            "taken over, and now in {}",
+            volume.record.destination.display()
+        )),
         _ => Ok(format!("adopted in place at {}", volume.record.directory().display())),
     }
 }

@@ -165,23 +165,23 @@ async fn move_waits_for_pods_and_resumes() {
             .import(&format!("--volume-root {}", root.display()))
             .await
             .unwrap();
-        let run = async |stage| crate::move_adopted(&world.member, &pass(stage, ""), &|_| {}).await;
+        let run = async |stage| world.move_out(stage).await;
         let snapshot = world.target.lock().volume.clone();
         run(Stage::Last).await.unwrap_err();
         world.target.lock().pods.push(pod_on("n1"));
-        assert_fails(&run(Stage::Finished).await.unwrap()[0], "pod db-0");
+        assert_fails(&run(Stage::Finished).await.unwrap(), "pod db-0");
         world.target.lock().pods.clear();
         world.target.lock().refuses_creates = true;
-        assert_fails(&run(Stage::Finished).await.unwrap()[0], "not replaced");
+        assert_fails(&run(Stage::Finished).await.unwrap(), "not replaced");
         world.target.lock().refuses_creates = false;
-        assert!(!run(Stage::Finished).await.unwrap()[0].is_failure);
+        assert!(!run(Stage::Finished).await.unwrap().is_failure);
         assert!(world.has_path(&root.join("pvc-1")));
         assert_eq!(fs::read(root.join("pvc-1/rows")).unwrap(), b"one");
         assert!(!world.data.exists());
         assert_eq!(world.data.with_added_extension("moved").exists(), !is_same_disk);
         fs::write(root.join("pvc-1/rows"), "newer").unwrap();
         world.target.lock().volume = snapshot;
-        assert!(!run(Stage::Finished).await.unwrap()[0].is_failure && world.has_path(&root.join("pvc-1")));
+        assert!(!run(Stage::Finished).await.unwrap().is_failure && world.has_path(&root.join("pvc-1")));
         assert_eq!(fs::read(root.join("pvc-1/rows")).unwrap(), b"newer");
     }
 }
@@ -217,7 +217,7 @@ async fn directory_that_fits_two_volumes_must_be_named() {
     let world = World::new("other");
     world.import("").await.unwrap();
     let other = json!(world.target.lock().volume).to_string();
-    let other = other.replace("/storage/", "/elsewhere/").replace("\"db\"", "\"web\"");
+    let other = other.replace("/volumes/", "/elsewhere/").replace("\"db\"", "\"web\"");
     let other = other.replace("pvc-1", "pvc-2").replace("pvc-2_", "pvc-1_");
     world.target.lock().other_volume = serde_json::from_str(&other).unwrap();
     sh(world.dir.path(), "cp -a it*/storage mount");
@@ -331,13 +331,8 @@ async fn move_reports_an_unfinished_copy_and_retains_a_released_volume() {
     if is_skipped() {
         return;
     }
-    let (world, pass) = (World::new("m1"), pass(Stage::Finished, ""));
-    let run = async || {
-        crate::move_adopted(&world.member, &pass, &|_| {})
-            .await
-            .unwrap()
-            .remove(0)
-    };
+    let world = World::new("m1");
+    let run = async || world.move_out(Stage::Finished).await.unwrap();
     world.import("--copy-volumes").await.unwrap();
     assert_fails(&run().await, "only the source");
     world.import("--same-machine old=n1").await.unwrap();

@@ -2,6 +2,7 @@
 
 mod copies;
 mod placement;
+mod takeover;
 mod tree;
 
 use std::convert::Infallible;
@@ -135,7 +136,7 @@ fn pass(stage: Stage, flags: &str) -> Pass {
     }
 }
 
-/// A source whose node `old` has a k3s volume, and a target with this machine `n1` and the machine `n2`.
+/// A source whose node `old` has a volume, and a target with this machine `n1` and the machine `n2`.
 struct World {
     source: Arc<Mutex<Cluster>>,
     target: Arc<Mutex<Cluster>>,
@@ -148,8 +149,13 @@ struct World {
 
 impl World {
     fn new(machine_id: &str) -> Self {
+        Self::below(machine_id, "volumes")
+    }
+
+    /// k3s provisions in the `folder` `storage`.
+    fn below(machine_id: &str, folder: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let data = dir.path().join("it's [a] $disk/storage/pvc-1_shop_db");
+        let data = dir.path().join(format!("it's [a] $disk/{folder}/pvc-1_shop_db"));
         std::fs::create_dir_all(&data).unwrap();
         std::fs::write(data.join("rows"), "one").unwrap();
         let volume = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "pvc-1", "uid": "u"}, "spec": {
@@ -219,6 +225,14 @@ impl World {
             .await
             .unwrap()
             .remove(0)
+    }
+
+    async fn move_out(&self, stage: Stage) -> Result<Outcome> {
+        let pass = Pass {
+            only: vec!["pvc-1".into()],
+            ..pass(stage, "")
+        };
+        Ok(crate::move_adopted(&self.member, &pass, &|_| {}).await?.remove(0))
     }
 
     async fn reports(&self, code: &str) -> bool {

@@ -7,7 +7,7 @@ use super::*;
 #[tokio::test]
 async fn volume_is_adopted_only_on_its_own_machine() {
     for (machine_id, flags, host, is_adopted, code) in [
-        ("m1", "", "n1", true, "volume-uninstaller"),
+        ("m1", "", "n1", true, "volume-adopted"),
         ("m2", "", "n2", true, "volume-adopted"),
         // The path exists here, which does not outweigh a machine ID.
         ("other", "", "n1", false, "volume-copied"),
@@ -154,8 +154,7 @@ async fn volume_that_was_restored_elsewhere_is_not_moved_here() {
     let world = World::new("m1");
     world.import("").await.unwrap();
     world.target.lock().volume.as_mut().unwrap()["metadata"]["annotations"][MOVED_TO] = "n2".into();
-    let outcomes = crate::move_adopted(&world.member, &pass(Stage::Finished, ""), &|_| {}).await;
-    assert!(outcomes.unwrap()[0].message.contains("on n2") && world.data.exists());
+    assert!(world.move_out(Stage::Finished).await.unwrap().message.contains("on n2") && world.data.exists());
 }
 
 #[tokio::test]
