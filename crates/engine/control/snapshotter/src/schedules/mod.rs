@@ -173,9 +173,11 @@ impl Schedules {
                 .cache
                 .get::<Snapshot>(&Key::new(&claim.namespace, &usual))
                 .is_some();
-            snapshot.metadata.name = Some(match newest.map(|newest| name(&newest.metadata)) {
+            // One from the future is named after the first time that the jump ahead passed, which is due again now.
+            let is_past = |newest: &Snapshot| requested_ms(newest) <= now_ms + PENDING_MS_MAX;
+            snapshot.metadata.name = Some(match newest.map(|newest| (name(&newest.metadata), is_past(newest))) {
                 // A repeated attempt finds the same snapshot.
-                Some(newest) if newest.starts_with(&usual) => newest.to_owned(),
+                Some((newest, true)) if newest.starts_with(&usual) => newest.to_owned(),
                 // The clock was set back, and passes this time again.
                 Some(_) if is_taken => format!("{usual}-{number}"),
                 _ => usual,
