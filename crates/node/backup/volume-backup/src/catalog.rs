@@ -40,7 +40,7 @@ pub struct Source {
     pub claim_uid: String,
     /// The data's identity: the UID of the claim with which it began, before any restore, move or undeletion. Older
     /// releases have recorded none.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub line: String,
     /// Name of the PersistentVolume.
     pub volume: String,

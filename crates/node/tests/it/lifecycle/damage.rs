@@ -187,11 +187,11 @@ fn copied_voter_waits_for_the_others_or_a_recovery() {
         restore(&cluster.members[1])?;
         cluster.members[2].up()?;
         // The second start finds a stamp of its own.
-        for _ in 0..2 {
-            cluster.members[1].kill().await?;
-            cluster.members[1].up()?;
-            until_copies(&cluster.members[1], 1).await?;
-        }
+        cluster.members[1].up()?;
+        until_copies(&cluster.members[1], 1).await?;
+        cluster.members[1].kill().await?;
+        cluster.members[1].up()?;
+        until_copies(&cluster.members[1], 1).await?;
         cluster.members[2].ready(READY).await?;
         cluster.members[2].api()?.get(&config_maps("kept")).await?.want(503)?;
         start(&mut cluster.members[0]).await?;

@@ -368,7 +368,6 @@ async fn registry_is_authoritative_for_a_moved_tag() {
 async fn collected_image_can_be_pulled_again_and_leaves_no_files() {
     let world = World::new(2, BYTES).await;
     world.pull(0).await;
-    world.close_registry();
     let all = GcPolicy {
         bytes_max: Some(0),
         age_min: Duration::ZERO,
@@ -384,7 +383,10 @@ async fn collected_image_can_be_pulled_again_and_leaves_no_files() {
             .len()
     };
     for machine in [1, 0, 1, 0] {
+        world.close_registry();
         world.pull(machine).await;
+        // Without the registry, a copy from another member might be the last.
+        world.registry.fail(Faults::default());
         assert_eq!(collect(1 - machine).await, 1);
     }
     let layer = world.layer(0);

@@ -18,14 +18,14 @@ struct World {
     completed: u64,
 }
 
-fn answer(is_source: bool, Request { id, command }: Request) -> Response {
+fn answer(is_source: bool, stamp: (u64, u64), Request { id, command }: Request) -> Response {
     let mut all = Regions::default();
     all.extend(0..REGIONS);
     let reply = match command {
         Command::Open(_) => Reply::Opened(Box::new(Opened {
             intact: true,
             complete: is_source,
-            stamp: (1, 1),
+            stamp,
             confirmed: (0, 0),
             applied: 0,
             joined: 0,
@@ -82,7 +82,10 @@ impl World {
         assert!(self.now_ms < REPLACE_MS * REGIONS * 2, "the resync does not end");
         for output in self.primary.poll(self.now_ms) {
             match output {
-                Output::Send { to, request } if to == "a" => self.primary.receive("a", answer(true, request)),
+                Output::Send { to, request } if to == "a" => {
+                    let stamp = self.primary.history.stamp.max((1, 1));
+                    self.primary.receive("a", answer(true, stamp, request));
+                }
                 Output::Send { request, .. } => self.link.push_back(request),
                 Output::Done { result: Ok(_), .. } => self.completed += 1,
                 other => panic!("{other:?}"),
@@ -98,7 +101,7 @@ impl World {
             self.primary.receive("b", Response::PROGRESS);
         } else if let Some(request) = self.link.pop_front() {
             self.sent_ms = 0;
-            self.primary.receive("b", answer(false, request));
+            self.primary.receive("b", answer(false, (1, 1), request));
         }
         self.tick();
         assert_eq!(self.primary.faults.get("b"), None);
