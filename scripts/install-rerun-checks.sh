@@ -68,7 +68,7 @@ dpkg --install 2.deb >out
 [ ! -e /usr/bin/engenho.outgoing ]
 "$new" uninstall --data --yes >out
 dpkg --purge engenho >out
-echo "ok: the previous release's install and package are refused at format level 6"
+echo "ok: the previous release's install and package are refused at a newer format level"
 
 start_peer
 "$new" ticket --data-dir peer >out
