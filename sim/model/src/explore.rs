@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 use std::hash::Hash;
 
-use stateright::{Checker, Expectation, HasDiscoveries, Model};
+use stateright::{Checker, Expectation, HasDiscoveries, Model, Property};
 
 /// The size of the worlds to check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,6 +22,15 @@ pub struct Suite {
     pub check: fn(Bounds, Option<&'static str>) -> Vec<Report>,
     /// The bugs that the suite must find.
     pub bugs: &'static [Bug],
+}
+
+impl Suite {
+    /// With a planted bug, keeps only the property that must catch it, so that no other ends the search first.
+    pub(crate) fn narrow<M: Model>(&self, properties: &mut Vec<Property<M>>, bug: Option<&str>) {
+        if let Some(bug) = self.bugs.iter().find(|known| Some(known.name) == bug) {
+            properties.retain(|property| property.name == bug.caught_by);
+        }
+    }
 }
 
 /// A planted bug.

@@ -134,11 +134,7 @@ fn check(bounds: Bounds, bug: Option<&'static str>) -> Vec<Report> {
     for case in cases {
         let roles = Roles {
             case,
-            only: SUITE
-                .bugs
-                .iter()
-                .find(|known| Some(known.name) == bug)
-                .map(|bug| bug.caught_by),
+            bug,
             settling: Mutex::default(),
         };
         let report = explore(&case.describe(), roles);
@@ -153,8 +149,7 @@ fn check(bounds: Bounds, bug: Option<&'static str>) -> Vec<Report> {
 
 struct Roles {
     case: Case,
-    /// The one property to check, so that a planted bug is not caught by another first.
-    only: Option<&'static str>,
+    bug: Option<&'static str>,
     /// Hashes of the states from which the fair schedule is known to end well.
     settling: Mutex<HashSet<u64>>,
 }
@@ -279,7 +274,7 @@ impl Model for Roles {
                 world.delayed.is_some()
             }),
         ];
-        properties.retain(|property| self.only.is_none_or(|only| only == property.name));
+        SUITE.narrow(&mut properties, self.bug);
         properties
     }
 }

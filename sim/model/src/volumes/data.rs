@@ -10,7 +10,7 @@ use stateright::{Model, Property};
 
 use super::machine::{History, Machine};
 use super::shared::Shared;
-use super::{NAMES, NO_LOST_WRITE, ONE_WRITER, PROGRESS, cluster, enable, index_of, plan_fully};
+use super::{NAMES, NO_LOST_WRITE, ONE_WRITER, PROGRESS, SUITE, cluster, enable, index_of, plan_fully};
 
 /// The planner's longest delay before a resync.
 const BACKOFF_MS: u64 = 300_000;
@@ -270,7 +270,7 @@ impl State {
             }
             Action::RollBack(node) => {
                 self.rolled_back = Some(node);
-                self.machines[node].roll_back(&start.expect("the first state").machines[node]);
+                self.machines[node].roll_back(&start.expect("the first state").machines[node], &self.record);
                 self.reappear(node);
             }
             Action::PowerOn(node) => {
@@ -407,7 +407,7 @@ impl Model for Data {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        vec![
+        let mut properties = vec![
             Property::always(ONE_WRITER, |_, state: &State| !state.history.has_two_writers),
             Property::always(NO_LOST_WRITE, |_, state: &State| state.keeps_writes()),
             Property::always(PROGRESS, |model: &Self, state: &State| {
@@ -418,6 +418,8 @@ impl Model for Data {
                 let before = &model.start.history;
                 state.history.devices > before.devices && state.history.acknowledged > before.acknowledged
             }),
-        ]
+        ];
+        SUITE.narrow(&mut properties, self.bug);
+        properties
     }
 }

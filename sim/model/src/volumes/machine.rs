@@ -111,10 +111,12 @@ impl Machine {
         self.restart();
     }
 
-    /// Boots from the disk of an earlier state of this machine.
-    pub fn roll_back(&mut self, earlier: &Self) {
+    /// Boots from the disk of an earlier state of this machine. If that was the only copy, nothing on the disk can
+    /// reveal the rollback, so the machine gets the `current` record first.
+    pub fn roll_back(&mut self, earlier: &Self, current: &Shared<Record>) {
         *self.replica.disk_mut() = earlier.replica.disk().clone();
-        self.record = earlier.record.clone();
+        let was_alone = earlier.record.in_sync().count() == 1;
+        self.record = if was_alone { current } else { &earlier.record }.clone();
         self.reboot();
     }
 

@@ -76,26 +76,24 @@ pub fn check(bounds: Bounds, bug: Option<&'static str>) -> Vec<Report> {
         let case = format!("data: {nodes} nodes, {start:?}, {budget:?}");
         explore(&case, Data::new(nodes, start, budget, bug))
     };
-    if let Ok(text) = std::env::var("FENCE") {
-        let n: Vec<u8> = text.split(',').map(|n| n.parse().unwrap()).collect();
-        return vec![match n[..] {
-            [a, s, b, c, d, e, f] => data(a.into(), [Start::Healthy, Start::Stale][s as usize], [b, c, d, e, f]),
-            [a, b, c, d] => leases(
-                [Copies::Two, Copies::Three, Copies::Joining][a as usize],
-                b as u64 * 1000,
-                c.into(),
-                d,
-            ),
-            _ => panic!(),
-        }];
-    }
     let small: [&dyn Fn() -> Report; 4] = [
         &|| leases(Copies::Two, 7_000, 4, 1),
         &|| leases(Copies::Three, 7_000, 3, 0),
         &|| leases(Copies::Joining, 7_000, 4, 0),
         &|| data(2, Start::Healthy, [1, 1, 0, 0, 0]),
     ];
-    let larger: [&dyn Fn() -> Report; 1] = [&|| data(3, Start::Healthy, [1, 1, 0, 0, 0])];
+    let larger: [&dyn Fn() -> Report; 10] = [
+        &|| data(2, Start::Healthy, [1, 1, 1, 0, 0]),
+        &|| data(2, Start::Stale, [1, 1, 0, 0, 0]),
+        &|| data(2, Start::Stale, [1, 0, 1, 0, 0]),
+        &|| data(2, Start::Healthy, [1, 0, 2, 0, 0]),
+        &|| data(2, Start::Healthy, [1, 0, 1, 1, 1]),
+        &|| data(2, Start::Healthy, [2, 1, 0, 0, 1]),
+        &|| data(3, Start::Healthy, [1, 1, 0, 0, 0]),
+        &|| leases(Copies::Two, 7_000, 5, 2),
+        &|| leases(Copies::Three, 7_000, 4, 1),
+        &|| leases(Copies::Joining, 7_000, 5, 1),
+    ];
     let larger = larger.into_iter().filter(|_| matches!(bounds, Bounds::Full));
     let mut reports = Vec::<Report>::new();
     for case in small.into_iter().chain(larger) {
