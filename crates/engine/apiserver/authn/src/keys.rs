@@ -3,7 +3,7 @@
 use std::fmt;
 
 use data_encoding::BASE64URL_NOPAD;
-use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
+use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header};
 use ring::digest::{SHA256, digest};
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _, RsaKeyPair};
@@ -14,6 +14,7 @@ use x509_parser::public_key::RSAPublicKey;
 use zeroize::Zeroizing;
 
 use crate::jose;
+use crate::jws::Jws;
 use crate::key_files::{self, Key};
 
 /// Maximum number of verification keys.
@@ -322,31 +323,17 @@ impl TokenKeys {
     /// Verifies the signature and returns the claims, or upstream's error message. Returns `None` if the token is not a
     /// JWT.
     pub(crate) fn verify(&self, token: &str) -> Option<Result<Map<String, Value>, &'static str>> {
-        let header = jsonwebtoken::decode_header(token).ok()?;
-        let named = header.kid.as_deref().filter(|id| !id.is_empty());
-        let mut candidates = self
-            .public
-            .iter()
-            .filter(|key| named.is_none_or(|id| id == key.id))
-            .peekable();
+        let token = Jws::parse(token)?;
+        let mut candidates = self.public.iter().filter(|key| token.fits(&key.id)).peekable();
         if candidates.peek().is_none() {
             return Some(Err("invalid signature, no keys found"));
         }
-        for key in candidates {
-            let mut validation = Validation::new(key.algorithm);
-            // The caller checks times and audiences, because this crate has no clock.
-            validation.required_spec_claims.clear();
-            validation.validate_exp = false;
-            validation.validate_aud = false;
-            let decoding = if key.is_rsa() {
-                DecodingKey::from_rsa_der(&key.bits)
-            } else {
-                DecodingKey::from_ec_der(&key.bits)
-            };
-            let decoded = jsonwebtoken::decode::<Map<String, Value>>(token, &decoding, &validation);
-            if let Ok(decoded) = decoded {
-                return Some(Ok(decoded.claims));
-            }
+        let decoding = |key: &PublicKey| match key.is_rsa() {
+            true => DecodingKey::from_rsa_der(&key.bits),
+            false => DecodingKey::from_ec_der(&key.bits),
+        };
+        if candidates.any(|key| token.is_signed_by(&decoding(key))) {
+            return Some(Ok(token.into_claims()));
         }
         Some(Err("go-jose/go-jose: error in cryptographic primitive"))
     }

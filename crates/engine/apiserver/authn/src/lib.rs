@@ -9,7 +9,9 @@
 //! - [`structured`]: OIDC/JWT authenticators from an AuthenticationConfiguration.
 
 pub mod bootstrap;
+mod es512;
 mod jose;
+mod jws;
 mod key_files;
 mod keys;
 pub mod legacy;

@@ -7,7 +7,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use engenho_authn::Accepted;
-use engenho_authn::structured::{Jwks, JwtAuthenticator, KeyMissing};
+use engenho_authn::structured::{Jwks, JwtAuthenticator, KeyMissing, Provider};
+use foundation::task;
 use http::{Request, StatusCode, header};
 use parking_lot::Mutex;
 use revoada_core::env::Clock;
@@ -55,22 +56,31 @@ struct KeyCache {
 /// Authenticates the ID tokens of one OIDC provider.
 pub struct OidcTokens {
     authenticator: JwtAuthenticator,
+    source: Arc<KeySource>,
+    /// Held during a fetch of the JWKS.
+    fetching: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// Fetches and caches a provider's JWKS.
+struct KeySource {
+    provider: Provider,
     outbound: Arc<dyn Outbound>,
     clock: Arc<dyn Clock>,
     cache: Mutex<KeyCache>,
-    /// Held during a fetch of the JWKS.
-    fetching: tokio::sync::Mutex<()>,
 }
 
 impl OidcTokens {
     /// Creates an authenticator that reaches the provider through `outbound`.
     pub fn new(authenticator: JwtAuthenticator, outbound: Arc<dyn Outbound>, clock: Arc<dyn Clock>) -> Self {
         Self {
+            source: Arc::new(KeySource {
+                provider: authenticator.provider.clone(),
+                outbound,
+                clock,
+                cache: Mutex::default(),
+            }),
             authenticator,
-            outbound,
-            clock,
-            cache: Mutex::default(),
-            fetching: tokio::sync::Mutex::default(),
+            fetching: Arc::default(),
         }
     }
 
@@ -81,15 +91,15 @@ impl OidcTokens {
     /// The provider's URLs or CA are new, and its JWKS cannot be fetched.
     pub async fn take_over(&self, previous: &[Arc<Self>]) -> Result<(), IssuerError> {
         if let Some(same) = previous.iter().find(|other| other.key_source() == self.key_source()) {
-            let keys = same.cache.lock().keys.clone();
-            self.cache.lock().keys = keys;
+            let keys = same.source.cache.lock().keys.clone();
+            self.source.cache.lock().keys = keys;
             return Ok(());
         }
-        let fetched = tokio::time::timeout(CHECK_TIMEOUT, Box::pin(self.fetch())).await;
+        let fetched = tokio::time::timeout(CHECK_TIMEOUT, Box::pin(self.source.fetch())).await;
         let fetched = fetched.unwrap_or_else(|_| Err(format!("no response within {CHECK_TIMEOUT:?}")));
         let issuer = self.authenticator.provider.url.clone();
         let found = fetched.map_err(|reason| IssuerError { issuer, reason })?;
-        self.record(Ok(found));
+        self.source.record(Ok(found));
         Ok(())
     }
 
@@ -103,26 +113,34 @@ impl OidcTokens {
         )
     }
 
-    /// Returns the provider's JWKS. `force` requests a refresh because a key ID is missing. Only one fetch runs at a
+    /// Returns the provider's JWKS. `force` requests a refresh because no key verifies a token. Only one fetch runs at a
     /// time, and other callers wait for it only if the cached keys are of no use to them.
     async fn keys(&self, force: bool) -> Option<Arc<Jwks>> {
-        let (keys, wanted) = self.cache(force);
+        let (keys, wanted) = self.source.cache(force);
         if !wanted {
             return keys;
         }
-        let _fetching = match self.fetching.try_lock() {
+        let fetching = match Arc::clone(&self.fetching).try_lock_owned() {
             Ok(fetching) => fetching,
             Err(_) if keys.is_some() && !force => return keys,
-            Err(_) => self.fetching.lock().await,
+            Err(_) => Arc::clone(&self.fetching).lock_owned().await,
         };
         // Another request may have refreshed the keys meanwhile.
-        let (keys, wanted) = self.cache(force);
+        let (keys, wanted) = self.source.cache(force);
         if !wanted {
             return keys;
         }
-        self.record(self.fetch().await)
+        // The fetch outlives its request, so that a client that hangs up can neither cancel it nor pass the rate limit.
+        let source = Arc::clone(&self.source);
+        let fetch = task::isolated("JWKS fetch", async move {
+            let _fetching = fetching;
+            source.record(source.fetch().await)
+        });
+        fetch.spawn().await.unwrap_or(keys)
     }
+}
 
+impl KeySource {
     /// Records the result of a fetch, and returns the JWKS in effect.
     fn record(&self, found: Result<(Jwks, String), String>) -> Option<Arc<Jwks>> {
         let mut cache = self.cache.lock();
@@ -135,7 +153,7 @@ impl OidcTokens {
             }
             Err(error) => {
                 cache.failed_ms = Some(self.clock.unix_ms());
-                let provider = &self.authenticator.provider.url;
+                let provider = &self.provider.url;
                 tracing::warn!(provider, error, "failed to fetch JWKS of OIDC provider");
             }
         }
@@ -155,7 +173,7 @@ impl OidcTokens {
 
     /// Returns the JWKS and its hash.
     async fn fetch(&self) -> Result<(Jwks, String), String> {
-        let provider = &self.authenticator.provider;
+        let provider = &self.provider;
         let body = self.get(&provider.configuration_url()).await?;
         let body: Value = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
         if body["issuer"] != provider.url.as_str() {
@@ -173,7 +191,7 @@ impl OidcTokens {
     }
 
     async fn get(&self, url: &str) -> Result<Bytes, String> {
-        let roots = match &self.authenticator.provider.certificate_authority {
+        let roots = match &self.provider.certificate_authority {
             Some(pem) => Roots::Bundle(Bytes::from(pem.clone())),
             None => Roots::System,
         };
@@ -211,7 +229,7 @@ impl TokenAuthenticator for OidcTokens {
             let Some(keys) = self.keys(force).await else {
                 return Err(invalid("oidc: authenticator not initialized"));
             };
-            let now_s = (self.clock.unix_ms() / 1000).cast_signed();
+            let now_s = (self.source.clock.unix_ms() / 1000).cast_signed();
             match self.authenticator.authenticate(token, &keys, now_s) {
                 Ok(Ok(accepted)) => return Ok(accepted),
                 Ok(Err(reason)) => return Err(invalid(&reason)),
@@ -224,7 +242,7 @@ impl TokenAuthenticator for OidcTokens {
     }
 
     fn jwks_fetches(&self) -> Vec<JwksFetches> {
-        let cache = self.cache.lock();
+        let cache = self.source.cache.lock();
         vec![JwksFetches {
             issuer: self.authenticator.provider.url.clone(),
             success: cache.hash.clone().map(|hash| (cache.fetched_ms, hash)),

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use engenho_apiserver::body::full;
 use engenho_apiserver::outbound::Https;
@@ -10,6 +11,8 @@ use engenho_authn::TokenKeys;
 use engenho_authn::structured::AuthenticationConfig;
 use engenho_features::Features;
 use engenho_store::StoreClient;
+use foundation::Wait;
+use futures_util::FutureExt as _;
 use http::Response;
 use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
@@ -43,6 +46,13 @@ fn reason(result: Result<engenho_authn::Accepted, TokenError>) -> String {
 
 /// Starts an OIDC provider that serves these keys and counts its requests.
 async fn provider(served: Arc<Mutex<TokenKeys>>, counted: Arc<AtomicUsize>) -> TlsServer {
+    provider_of(move || served.lock().jwks(), counted).await
+}
+
+async fn provider_of(
+    jwks: impl Fn() -> String + Clone + Send + Sync + 'static,
+    counted: Arc<AtomicUsize>,
+) -> TlsServer {
     TlsServer::start(&["127.0.0.1"], move |request| {
         counted.fetch_add(1, Ordering::SeqCst);
         let host = request.headers()["host"].to_str().expect("text").to_owned();
@@ -51,7 +61,7 @@ async fn provider(served: Arc<Mutex<TokenKeys>>, counted: Arc<AtomicUsize>) -> T
             "/.well-known/openid-configuration" => {
                 json!({"issuer": url, "jwks_uri": format!("{url}/keys")}).to_string()
             }
-            "/keys" => served.lock().jwks(),
+            "/keys" => jwks(),
             _ => String::new(),
         };
         async move { Response::new(full(response)) }
@@ -144,6 +154,31 @@ async fn jwks_is_cached_and_refetched_after_key_rotation() {
         let series = String::from_utf8_lossy(&bytes).matches("jwt_issuer_hash=").count();
         assert_eq!(series, if is_new { 3 } else { 0 }, "success, failure and the key set");
     }
+}
+
+#[tokio::test]
+async fn key_replaced_under_its_id_is_fetched_once_although_clients_hang_up() {
+    let [old, new] = [(); 2].map(|()| TokenKeys::generate().expect("keys"));
+    let served = Arc::new(Mutex::new(old.jwks().replace(old.signing_id(), new.signing_id())));
+    let (fetched, jwks) = (Arc::new(AtomicUsize::new(0)), served.clone());
+    let server = provider_of(move || jwks.lock().clone(), fetched.clone()).await;
+    let (url, clock) = (format!("https://127.0.0.1:{}", server.port), clock());
+    let tokens = authenticator(&url, &server.ca_pem, clock.clone());
+    let claims = json!({"iss": url, "aud": "web", "sub": "jane", "exp": NOW_S + 600});
+    let token = new.sign(&claims).expect("a token");
+    for _ in 0..3 {
+        assert!(reason(tokens.authenticate(&token, &[]).await).contains("failed to verify signature"));
+    }
+    assert_eq!(fetched.load(Ordering::SeqCst), 2, "one discovery and one JWKS");
+
+    *served.lock() = new.jwks();
+    clock.0.fetch_add(10_000, Ordering::SeqCst);
+    assert!(tokens.authenticate(&token, &[]).now_or_never().is_none());
+    let is_fetched = || fetched.load(Ordering::SeqCst) == 4;
+    let waiting = Wait::new("the fetch of the cancelled request", Duration::from_secs(60));
+    waiting.until_true(is_fetched).await.expect("a fetch");
+    tokens.authenticate(&token, &[]).await.expect("accepted");
+    assert!(is_fetched());
 }
 
 fn issue(issuer: &str) -> String {

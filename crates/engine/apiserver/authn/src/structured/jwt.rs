@@ -4,9 +4,10 @@ use engenho_apimachinery::quote::go_quoted_list;
 use engenho_apimachinery::time;
 use serde_json::{Map, Value};
 
-use super::jwks::{Jwks, Verified};
+use super::jwks::Jwks;
 use super::mapping::Claims;
 use crate::TOKEN_BYTES_MAX;
+use crate::jws::Jws;
 use crate::keys::unverified;
 use crate::verdict::Accepted;
 
@@ -36,7 +37,7 @@ impl Provider {
     }
 }
 
-/// The token's key ID is not in the JWKS. The provider may have rotated its keys.
+/// No key in the JWKS verifies the token. The provider may have a new key, also under an old key ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeyMissing;
 
@@ -59,14 +60,16 @@ impl JwtAuthenticator {
     /// Authenticates a token. The inner error is upstream's rejection message.
     pub fn authenticate(&self, token: &str, keys: &Jwks, now_s: i64) -> Result<Result<Accepted, String>, KeyMissing> {
         let refused = |reason: String| Ok(Err(format!("oidc: verify token: {reason}")));
-        let claims = match keys.verify(token) {
-            Some(Verified::Yes(claims)) => claims,
-            Some(Verified::NoKey) => return Err(KeyMissing),
-            Some(Verified::No) => {
-                return refused("failed to verify signature: failed to verify id token signature".to_owned());
-            }
-            None => return refused("oidc: malformed jwt".to_owned()),
+        let Some(token) = Jws::parse(token) else {
+            return refused("oidc: malformed jwt".to_owned());
         };
+        if !token.is_supported() {
+            return refused("failed to verify signature: failed to verify id token signature".to_owned());
+        }
+        if !keys.verifies(&token) {
+            return Err(KeyMissing);
+        }
+        let claims = token.into_claims();
         if let Err(reason) = self.check(&claims, now_s) {
             return refused(reason);
         }

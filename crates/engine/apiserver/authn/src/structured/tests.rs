@@ -1,9 +1,13 @@
 //! Tests of AuthenticationConfiguration and its JWT authenticators.
 
+use data_encoding::BASE64URL_NOPAD;
+use ring::rand::SystemRandom;
+use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair};
 use serde_json::{Value, json};
 
 use super::*;
 use crate::TokenKeys;
+use crate::jws::Jws;
 
 const NOW: i64 = 1_700_000_000;
 const URL: &str = "https://idp.example";
@@ -168,11 +172,76 @@ fn wrong_audience_issuer_or_time_is_rejected() {
 }
 
 #[test]
+fn header_fields_and_algorithms_are_judged_as_upstream() {
+    let (random, curve) = (SystemRandom::new(), &ECDSA_P256_SHA256_FIXED_SIGNING);
+    let pkcs8 = EcdsaKeyPair::generate_pkcs8(curve, &random).unwrap();
+    let pair = EcdsaKeyPair::from_pkcs8(curve, pkcs8.as_ref(), &random).unwrap();
+    let mut set: Value = serde_json::from_str(&TokenKeys::from_pkcs8(pkcs8.as_ref()).unwrap().jwks()).unwrap();
+    set["keys"][0]["kid"] = json!("main");
+    set["keys"][0]["alg"] = json!("ECDSA");
+    let set = Jwks::parse(set.to_string().as_bytes()).unwrap();
+    let (authenticator, payload) = (one(PLAIN), claims(|_| {}).to_string());
+    for (header, expected) in [
+        (
+            r#"{"alg":"ES256","kid":"main","ver":1,"ext":{"a":[true]},"typ":7}"#,
+            Ok(true),
+        ),
+        (r#"{"alg":"ES256","kid":null,"crit":["b64"],"b64":true}"#, Ok(true)),
+        (r#"{"alg":"ES256","kid":"","crit":["b64"],"b64":false}"#, Ok(true)),
+        (r#"{"alg":"ES256","crit":["ver"],"ver":"1"}"#, Ok(false)),
+        (r#"{"alg":"ES256","kid":1}"#, Ok(false)),
+        (r#"{"alg":"none","alg":"ES256"}"#, Ok(false)),
+        (r#"{"alg":"none"}"#, Ok(false)),
+        (r#"{"alg":"HS256"}"#, Ok(false)),
+        (r#"{"alg":"ES256","kid":"other"}"#, Err(KeyMissing)),
+        (r#"{"alg":"ES512","kid":"main"}"#, Err(KeyMissing)),
+        (r#"{"alg":"RS256","kid":"main"}"#, Err(KeyMissing)),
+    ] {
+        let [protected, encoded] = [header, payload.as_str()].map(|text| BASE64URL_NOPAD.encode(text.as_bytes()));
+        let signed = if header.contains("false") { &payload } else { &encoded };
+        let signature = pair.sign(&random, format!("{protected}.{signed}").as_bytes()).unwrap();
+        let token = format!("{protected}.{encoded}.{}", BASE64URL_NOPAD.encode(signature.as_ref()));
+        let verdict = authenticator.authenticate(&token, &set, NOW);
+        assert_eq!(verdict.map(|verdict| verdict.is_ok()), expected, "{header}");
+    }
+}
+
+#[test]
+fn es512_accepts_only_the_signature_of_openssl() {
+    const MESSAGE: &str = "eyJhbGciOiJFUzUxMiJ9.e30";
+    const X: &str = "ASGcmiUt8KFP9fgvuSuYTrcOGfaaGAaupA713bJopJYRmZf-G9eIKpMsImooSz3YiOX08iPalW9EvtMRW93MRH1x";
+    const Y: &str = "ATiLeqybr_DNehmGj9FAXe135Qh2wmRu1uPAmwCe2bX4yfvpHgM1cy43hymZuPrrfHLqi7a7kVCGapJ7f8yAvRLi";
+    const R: &str = "AYoNcq2kDohbqA8LMcQxrY4JLLHLB2GSYuY25hKv8zdkjnz1TcGRuJk4LDw_PaZ_n2aucS_TqtNYMI2WJItliisj";
+    const S: &str = "AXOtD0HLFjGnSxt_JUmQBtlCUi1dVoNJrNEZQH0PMr8eEmdp2yUgpkHK2k44575pkqF8Mlrcj_mZfZWwnEJHxFTS";
+    let verifies = |y: &str, message: &str, r: &str, s: &str| {
+        let set = json!({"keys": [{"kty": "EC", "crv": "P-521", "alg": "ES512", "x": X, "y": y}]});
+        let set = Jwks::parse(set.to_string().as_bytes()).unwrap();
+        set.verifies(&Jws::parse(&format!("{message}.{r}{s}")).unwrap())
+    };
+    assert!(verifies(Y, MESSAGE, R, S));
+    assert!(!verifies(X, MESSAGE, R, S), "the point is not on the curve");
+    assert!(!verifies(Y, &MESSAGE.replace(".e30", ".eyB9"), R, S));
+    let (zero, too_large, too_long) = ("A".repeat(88), "_".repeat(88), format!("{S}AAAA"));
+    for (r, s) in [
+        (S, R),
+        (R, ""),
+        ("", ""),
+        (R, zero.as_str()),
+        (zero.as_str(), S),
+        (zero.as_str(), zero.as_str()),
+        (too_large.as_str(), S),
+        (R, too_long.as_str()),
+    ] {
+        assert!(!verifies(Y, MESSAGE, r, s), "{r} {s}");
+    }
+}
+
+#[test]
 fn symmetric_keys_are_rejected() {
     let text = br#"{"keys":[{"kty":"oct","k":"AAAA","alg":"HS256","kid":"a"},{"kty":"zzz"},{"kty":"EC"}]}"#;
     let set = Jwks::parse(text).expect("a key set");
-    let header = data_encoding::BASE64URL_NOPAD.encode(br#"{"alg":"HS256","kid":"a"}"#);
-    let payload = data_encoding::BASE64URL_NOPAD.encode(claims(|_| {}).to_string().as_bytes());
+    let header = BASE64URL_NOPAD.encode(br#"{"alg":"HS256","kid":"a"}"#);
+    let payload = BASE64URL_NOPAD.encode(claims(|_| {}).to_string().as_bytes());
     let token = format!("{header}.{payload}.AAAA");
     assert!(matches!(one(PLAIN).authenticate(&token, &set, NOW), Ok(Err(_))));
     assert!(Jwks::parse(b"[]").is_err());
