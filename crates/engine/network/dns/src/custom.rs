@@ -14,7 +14,7 @@ const DOMAINS_MAX: usize = 256;
 /// Settings for names outside the cluster domain.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Custom {
-    /// Servers by domain. The root holds `upstreamNameservers`.
+    /// Servers by domain. The root holds `upstreamNameservers`. A domain whose servers are invalid has none, and fails.
     pub forwarders: BTreeMap<Name, Vec<SocketAddr>>,
     hosts: HostTable,
 }
@@ -31,7 +31,7 @@ impl Custom {
             let read = match key.as_str() {
                 "upstreamNameservers" => custom.read_upstreams(text),
                 "stubDomains" => custom.read_stubs(text),
-                "hosts" => text.lines().try_for_each(|line| custom.read_host(line)),
+                "hosts" => custom.read_hosts(text),
                 _ => Err("unknown key; use upstreamNameservers, stubDomains or hosts".to_owned()),
             };
             errors.extend(read.err().map(|error| format!("{key}: {error}")));
@@ -39,24 +39,45 @@ impl Custom {
         (custom, errors)
     }
 
-    fn read_upstreams(&mut self, json: &str) -> Result<(), String> {
-        let texts: Vec<String> = serde_json::from_str(json).map_err(|error| format!("not a JSON list: {error}"))?;
-        if !texts.is_empty() {
-            self.forwarders.insert(Name::root(), servers(&texts)?);
+    fn forward(&mut self, domain: Name, servers: Result<Vec<SocketAddr>, String>) -> Result<(), String> {
+        let is_failing = self.forwarders.get(&domain).is_some_and(Vec::is_empty);
+        if !is_failing {
+            self.forwarders.insert(domain, servers.clone().unwrap_or_default());
         }
-        Ok(())
+        servers.map(drop)
+    }
+
+    fn read_upstreams(&mut self, json: &str) -> Result<(), String> {
+        let texts = serde_json::from_str::<Vec<String>>(json).map_err(|error| format!("not a JSON list: {error}"));
+        match texts.and_then(|texts| servers(&texts)) {
+            Ok(none) if none.is_empty() => Ok(()),
+            found => self.forward(Name::root(), found),
+        }
     }
 
     fn read_stubs(&mut self, json: &str) -> Result<(), String> {
-        let stubs: BTreeMap<String, Vec<String>> =
-            serde_json::from_str(json).map_err(|error| format!("not a JSON object of lists: {error}"))?;
-        if stubs.len() > DOMAINS_MAX {
-            return Err(format!("more than {DOMAINS_MAX} domains"));
-        }
+        let stubs = match serde_json::from_str::<BTreeMap<String, Vec<String>>>(json) {
+            Ok(stubs) if stubs.len() <= DOMAINS_MAX => stubs,
+            Ok(_) => return self.forward(Name::root(), Err(format!("more than {DOMAINS_MAX} domains"))),
+            Err(error) => return self.forward(Name::root(), Err(format!("not a JSON object of lists: {error}"))),
+        };
+        let mut result = Ok(());
         for (domain, texts) in &stubs {
-            self.forwarders.insert(name(domain)?, servers(texts)?);
+            result = result.and(match name(domain) {
+                Ok(domain) => self.forward(domain, servers(texts)),
+                Err(error) => self.forward(Name::root(), Err(error)),
+            });
         }
-        Ok(())
+        result
+    }
+
+    /// Reads every valid line, and returns the first error.
+    fn read_hosts(&mut self, text: &str) -> Result<(), String> {
+        let mut result = Ok(());
+        for line in text.lines() {
+            result = result.and(self.read_host(line));
+        }
+        result
     }
 
     /// Reads a line of hosts(5).

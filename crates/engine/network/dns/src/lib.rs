@@ -9,6 +9,7 @@
 
 mod answer;
 mod compat;
+mod connector;
 mod corefile;
 mod custom;
 mod reply;
@@ -72,7 +73,8 @@ pub struct DnsSetup {
     /// Client that watches Services, EndpointSlices and Namespaces in the whole cluster. Without it the zone stays as
     /// loaded from `memory`.
     pub client: Option<Client>,
-    /// Zone snapshot file: loaded at startup if it exists, and rewritten when the zone changes.
+    /// Zone snapshot file: loaded at startup if it exists, and rewritten when the zone changes. With it, no name is
+    /// forwarded until the settings are known, from the files beside it or from `client`.
     pub memory: Option<PathBuf>,
     /// The cluster domain, such as `cluster.local`.
     pub domain: String,
@@ -85,7 +87,7 @@ pub struct DnsSetup {
     pub resolv_conf: PathBuf,
     /// The correction of EndpointSlices while no controller can update them.
     pub slice_amendment: Receiver<SliceAmendment>,
-    /// Receives the warnings about settings and forwarding loops. By default they are logged.
+    /// Receives the warnings about settings, forwarding loops and TLS. By default they are logged.
     pub warn: Warn,
     /// The client that writes Events about settings, and the name of its node.
     pub events: Option<(Client, String)>,
@@ -202,7 +204,11 @@ impl Dns {
             if let Some(snapshot) = options.memory.as_deref().and_then(snapshot::load) {
                 zone.restore(snapshot);
             }
-            let (corefile, _) = corefile::load(&zone.domain, &[], &BTreeMap::new(), &BTreeMap::new());
+            let (mut corefile, _) = corefile::load(&zone.domain, &[], &BTreeMap::new(), &BTreeMap::new());
+            if options.memory.is_some() {
+                // The settings may keep names from the host's resolvers, and a reboot clears their file.
+                corefile.close();
+            }
             let shared = Arc::new(Shared {
                 zone: RwLock::new(zone),
                 changed: Notify::new(),
@@ -211,8 +217,8 @@ impl Dns {
                 warn: options.warn.clone(),
                 counters,
             });
-            if let Some(path) = &options.memory {
-                snapshot::load_settings(path).apply(&shared, None);
+            if let Some(settings) = options.memory.as_deref().and_then(snapshot::load_settings) {
+                settings.apply(&shared, None);
             }
             let mut server = Server::new(Handler::new(shared.clone()));
             let mut listeners = Vec::new();
@@ -289,7 +295,7 @@ async fn run(
         tokio::join!(
             join_all(conversations),
             upstream::follow(&shared.upstream, upstreams, &resolv_conf, &addresses),
-            Box::pin(shared.upstream.report_loops(&shared.warn)),
+            Box::pin(shared.upstream.report_faults(&shared.warn)),
         )
     };
     tokio::select! {

@@ -23,7 +23,13 @@ pub(crate) struct Resolution<'a> {
 impl Resolution<'_> {
     pub async fn resolve(&self, asked: &Name, kind: RecordType, depth: usize) -> Reply {
         let (zone, server) = self.routing.corefile.server(asked);
-        let Some(query) = server.rewrite(asked, kind).filter(|_| depth <= DEPTH_MAX) else {
+        let is_closed = {
+            let records = self.shared.zone.read();
+            server.fails(asked, kind, &records.domain, || {
+                records.answer(asked, kind, 0) != Answer::Forward
+            })
+        };
+        let Some(query) = server.rewrite(asked, kind).filter(|_| !is_closed && depth <= DEPTH_MAX) else {
             return Reply::code(ResponseCode::ServFail);
         };
         let mut reply = self.serve(zone, server, &query.name, query.kind, depth).await;

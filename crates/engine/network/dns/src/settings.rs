@@ -12,13 +12,14 @@ use k8s_openapi::jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch::Sender;
 
-use crate::corefile::{self, COREDNS, COREDNS_CUSTOM, Data, HostTable, Problem};
+use crate::corefile::{self, COREDNS, COREDNS_CUSTOM, Data, Effect, HostTable, Problem};
 use crate::custom::Custom;
 use crate::zone::key;
 use crate::{Shared, snapshot};
 
 const NAMESPACE: &str = "kube-system";
 const KUBE_DNS: &str = "kube-dns";
+const MAPS: [&str; 3] = [KUBE_DNS, COREDNS, COREDNS_CUSTOM];
 /// With this annotation, the pods of the Service `kube-dns` only relay to this server.
 const DNS_PODS: &str = "engenho.io/dns-pods";
 /// Maximum number of problems that are reported.
@@ -50,7 +51,7 @@ impl Settings {
         let invalid = Custom::parse(&self.kube_dns).1.into_iter().map(|error| Problem {
             map: KUBE_DNS,
             text: format!("key {error}"),
-            is_malformed: true,
+            effect: Effect::Malformed,
         });
         invalid.chain(self.corefile(shared).1).collect()
     }
@@ -100,8 +101,10 @@ pub(crate) async fn follow(
     memory: Option<&Path>,
     reporter: Option<&(Client, String)>,
 ) {
+    let saved = memory.map_or(Some(Settings::default()), snapshot::load_settings);
+    let is_known = saved.is_some();
     let observed = Sender::new(Observed {
-        settings: memory.map(snapshot::load_settings).unwrap_or_default(),
+        settings: saved.unwrap_or_default(),
         ..Observed::default()
     });
     let update = |change: &dyn Fn(&mut Observed)| {
@@ -134,12 +137,10 @@ pub(crate) async fn follow(
         update(&|observed| observed.is_replaced = Some(!found.is_empty()));
     });
     tokio::join!(
-        Box::pin(futures_util::future::join_all(
-            [KUBE_DNS, COREDNS, COREDNS_CUSTOM].map(map)
-        )),
+        Box::pin(futures_util::future::join_all(MAPS.map(map))),
         Box::pin(nodes),
         Box::pin(services),
-        Box::pin(apply_changes(&observed, shared, memory, reporter)),
+        Box::pin(apply_changes(&observed, is_known, shared, memory, reporter)),
     );
 }
 
@@ -191,8 +192,10 @@ async fn track<K: Kind, V: Clone + PartialEq>(
     }
 }
 
+/// `is_known` is false if no settings are in force yet. They then wait until every ConfigMap is listed.
 async fn apply_changes(
     observed: &Sender<Observed>,
+    mut is_known: bool,
     shared: &Shared,
     memory: Option<&Path>,
     reporter: Option<&(Client, String)>,
@@ -206,16 +209,20 @@ async fn apply_changes(
             uids,
             is_replaced,
         } = changes.borrow_and_update().clone();
+        if !is_known && uids.len() < MAPS.len() {
+            continue;
+        }
         let mut problems = settings.problems(shared);
         // As CoreDNS does on a reload, so that a typo takes no name away.
-        for problem in problems.iter().filter(|problem| problem.is_malformed) {
+        for problem in problems.iter().filter(|problem| problem.effect == Effect::Malformed) {
             let before = in_force.map_mut(problem.map);
-            if problem.map == KUBE_DNS || !before.is_empty() {
+            if !before.is_empty() {
                 settings.map_mut(problem.map).clone_from(before);
             }
         }
-        if settings != in_force {
-            settings.apply(shared, Some(&in_force));
+        if !is_known || settings != in_force {
+            settings.apply(shared, is_known.then_some(&in_force));
+            is_known = true;
             in_force = settings;
             if let Some(path) = memory {
                 snapshot::save_settings(path, in_force.clone()).await;
@@ -234,10 +241,12 @@ async fn apply_changes(
 }
 
 fn message(problem: &Problem) -> String {
-    match problem.is_malformed {
-        true => format!("{problem}; cluster DNS keeps the previous version of this ConfigMap, if it had one"),
-        false => format!("{problem}; cluster DNS runs without this setting: change it, or install CoreDNS"),
-    }
+    let effect = match problem.effect {
+        Effect::Ignored => "runs without this setting: change it, or install CoreDNS",
+        Effect::Closed => "fails the queries that this setting is for: change it, or install CoreDNS",
+        Effect::Malformed => "keeps the previous version of this ConfigMap, or else fails the names that it may be for",
+    };
+    format!("{problem}; cluster DNS {effect}")
 }
 
 async fn record_event(client: &Client, node: &str, problem: &Problem, uid: Option<String>) {

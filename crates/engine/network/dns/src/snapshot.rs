@@ -26,12 +26,12 @@ pub(crate) fn load(path: &Path) -> Option<ZoneSnapshot> {
         .ok()
 }
 
-/// Returns the settings that [`save_settings`] wrote last.
-pub(crate) fn load_settings(path: &Path) -> Settings {
+/// Returns the settings that [`save_settings`] wrote last, if any.
+pub(crate) fn load_settings(path: &Path) -> Option<Settings> {
     let read = |extension| input::read(path.with_extension(extension), BYTES_MAX).unwrap_or_default();
-    let mut settings: Settings = serde_json::from_slice(&read(COREDNS_EXTENSION)).unwrap_or_default();
+    let mut settings: Settings = serde_json::from_slice(&read(COREDNS_EXTENSION)).ok()?;
     settings.kube_dns = serde_json::from_slice(&read(KUBE_DNS_EXTENSION)).unwrap_or_default();
-    settings
+    Some(settings)
 }
 
 /// Writes the settings next to the zone snapshot.
@@ -70,7 +70,7 @@ pub(crate) async fn save_on_change(path: &Path, shared: &Shared) {
     }
 }
 
-/// The file is not synced: it is only a cache, and a reboot clears its directory.
+/// The file is not synced: it is only a cache, and a reboot clears its directory. The settings can hold a TLS key.
 fn write(path: &Path, snapshot: &impl serde::Serialize) -> io::Result<()> {
-    file::replace_volatile(path, serde_json::to_vec(snapshot)?, file::PUBLIC)
+    file::replace_volatile(path, serde_json::to_vec(snapshot)?, file::PRIVATE)
 }

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use foundation::ordered::Order;
-use hickory_server::net::runtime::TokioRuntimeProvider;
 use hickory_server::net::{DnsError, NetError};
 use hickory_server::proto::op::{Message, Query, ResponseCode};
 use hickory_server::proto::rr::rdata::TXT;
@@ -15,11 +14,12 @@ use hickory_server::proto::rr::{Name, RData, Record, RecordType};
 use hickory_server::resolver::config::{
     ConnectionConfig, NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts,
 };
-use hickory_server::resolver::{Resolver, ResponseCache, TokioResolver, TtlConfig};
+use hickory_server::resolver::{Resolver, ResponseCache, TtlConfig};
 use parking_lot::RwLock;
 use tokio::sync::{Notify, Semaphore};
 
 use crate::Warn;
+use crate::connector::Connector;
 use crate::corefile::{Corefile, Forward, Target};
 use crate::custom::Custom;
 use crate::reply::Reply;
@@ -47,7 +47,7 @@ const RESOLV_CONF_BYTES_MAX: u64 = 64 * 1024;
 
 pub(crate) struct Upstream {
     /// The resolver of the host's servers.
-    resolver: RwLock<Option<TokioResolver>>,
+    resolver: RwLock<Option<Resolver<Connector>>>,
     routing: RwLock<Arc<Routing>>,
     /// This server's own addresses, which it never forwards to.
     own: Vec<IpAddr>,
@@ -67,11 +67,12 @@ pub(crate) struct Routing {
 
 struct Forwarder {
     /// One for all servers, or one for each if their order matters.
-    resolvers: Vec<TokioResolver>,
+    resolvers: Vec<Resolver<Connector>>,
+    connector: Connector,
     cache: ResponseCache,
     /// This forward's share of the queries in flight, so that a server that hangs blocks no other.
     in_flight: Semaphore,
-    /// True if a query has failed since the last check for a loop, or that check found one.
+    /// True if a query has failed since the last check for a fault, or that check found one.
     is_suspect: AtomicBool,
 }
 
@@ -102,8 +103,11 @@ impl Routing {
                 Target::Host | Target::Itself => &[],
             };
             let groups = servers.chunks(if forward.is_sequential { 1 } else { usize::MAX });
+            let connector = Connector::new(forward.tls.as_ref());
+            let is_tcp_only = forward.is_tcp_only || forward.tls.is_some();
             Forwarder {
-                resolvers: Vec::from_iter(groups.filter_map(|group| resolver(group, forward.is_tcp_only))),
+                resolvers: Vec::from_iter(groups.filter_map(|group| resolver(group, is_tcp_only, connector.clone()))),
+                connector,
                 cache,
                 in_flight: Semaphore::new((IN_FLIGHT_MAX * weight(forward) / total).max(IN_FLIGHT_MIN) as usize),
                 is_suspect: AtomicBool::new(false),
@@ -135,7 +139,7 @@ impl Upstream {
         Arc::clone(&self.routing.read())
     }
 
-    fn resolvers(&self, routing: &Routing, index: usize) -> Vec<TokioResolver> {
+    fn resolvers(&self, routing: &Routing, index: usize) -> Vec<Resolver<Connector>> {
         match routing.corefile.forwards[index].target {
             Target::Host => Vec::from_iter(self.resolver.read().clone()),
             _ => routing.forwarders[index].resolvers.clone(),
@@ -168,7 +172,7 @@ impl Upstream {
 
     /// Replaces the host's servers. The caches are kept.
     fn set(&self, servers: &[SocketAddr]) {
-        *self.resolver.write() = resolver(servers, false);
+        *self.resolver.write() = resolver(servers, false, Connector::default());
     }
 
     /// Applies the ConfigMaps, and empties the caches.
@@ -177,7 +181,7 @@ impl Upstream {
         *self.routing.write() = routing;
     }
 
-    /// Answers the query of [`Self::report_loops`], which may come back to any node.
+    /// Answers the query of [`Self::report_faults`], which may come back to any node.
     pub(crate) fn answer_loop_check(&self, name: &Name, kind: RecordType) -> Option<Reply> {
         let label = self.loop_label.as_bytes();
         if kind != RecordType::TXT || !name.iter().next()?.eq_ignore_ascii_case(label) {
@@ -192,8 +196,9 @@ impl Upstream {
         text.ok().map(RData::TXT)
     }
 
-    /// Warns of servers that pass queries back to cluster DNS. Only those that fail are checked. Never returns.
-    pub(crate) async fn report_loops(&self, warn: &Warn) {
+    /// Warns of servers that pass queries back to cluster DNS, or to which TLS fails. Only those that fail queries are
+    /// checked. Never returns.
+    pub(crate) async fn report_faults(&self, warn: &Warn) {
         let mut warnings = Vec::new();
         loop {
             warn("DNS forwarding", warnings.clone());
@@ -204,9 +209,11 @@ impl Upstream {
             warnings.clear();
             let routing = self.routing();
             for (index, forwarder) in routing.forwarders.iter().enumerate() {
-                if forwarder.is_suspect.swap(false, Ordering::Relaxed) && self.is_loop(&routing, index).await {
+                if forwarder.is_suspect.swap(false, Ordering::Relaxed)
+                    && let Some(warning) = self.fault(&routing, index).await
+                {
                     forwarder.is_suspect.store(true, Ordering::Relaxed);
-                    warnings.push(loop_warning(&routing.corefile.forwards[index]));
+                    warnings.push(warning);
                 }
             }
             if warnings.is_empty() {
@@ -216,14 +223,26 @@ impl Upstream {
         }
     }
 
-    async fn is_loop(&self, routing: &Routing, index: usize) -> bool {
+    /// Sends a query through a forward, and returns the warning about its servers, if any.
+    async fn fault(&self, routing: &Routing, index: usize) -> Option<String> {
+        let forward = &routing.corefile.forwards[index];
         // A second label, because LAN resolvers keep plain names to themselves.
         let name = Name::from_ascii(format!("{}.check", self.loop_label));
-        let name = name.and_then(|name| name.append_domain(&routing.corefile.forwards[index].zone));
-        let Ok(name) = name else { return false };
-        let answer = lookup(&self.resolvers(routing, index), &name, RecordType::TXT).await;
-        let mark = self.loop_mark();
-        answer.is_ok_and(|message| message.answers.iter().any(|record| Some(&record.data) == mark.as_ref()))
+        let name = name.and_then(|name| name.append_domain(&forward.zone)).ok()?;
+        match lookup(&self.resolvers(routing, index), &name, RecordType::TXT).await {
+            Ok(message) => {
+                let mark = self.loop_mark()?;
+                let is_loop = message.answers.iter().any(|record| record.data == mark);
+                is_loop.then(|| loop_warning(forward))
+            }
+            Err(NetError::Dns(_)) => None,
+            Err(_) => Some(format!(
+                "failed to connect over TLS to the DNS server {}, so the names of the zone {} do not resolve; check the \
+                 server, and the options tls and tls_servername",
+                routing.forwarders[index].connector.fault()?,
+                forward.zone
+            )),
+        }
     }
 }
 
@@ -240,7 +259,7 @@ fn loop_warning(forward: &Forward) -> String {
 }
 
 /// Asks the resolvers in turn, until one answers.
-async fn lookup(resolvers: &[TokioResolver], name: &Name, kind: RecordType) -> Result<Message, NetError> {
+async fn lookup(resolvers: &[Resolver<Connector>], name: &Name, kind: RecordType) -> Result<Message, NetError> {
     let mut answer = Err(NetError::NoConnections);
     for resolver in resolvers {
         let timeout = ANSWER_TIMEOUT / resolvers.len() as u32;
@@ -255,14 +274,14 @@ async fn lookup(resolvers: &[TokioResolver], name: &Name, kind: RecordType) -> R
     answer
 }
 
-fn resolver(servers: &[SocketAddr], is_tcp_only: bool) -> Option<TokioResolver> {
+fn resolver(servers: &[SocketAddr], is_tcp_only: bool, connector: Connector) -> Option<Resolver<Connector>> {
     let servers = servers.iter().map(|server| {
         let (mut udp, mut tcp) = (ConnectionConfig::udp(), ConnectionConfig::tcp());
         (udp.port, tcp.port) = (server.port(), server.port());
         NameServerConfig::new(server.ip(), true, if is_tcp_only { vec![tcp] } else { vec![udp, tcp] })
     });
     let config = ResolverConfig::from_name_servers(servers.collect());
-    let builder = Resolver::builder_with_config(config, TokioRuntimeProvider::default());
+    let builder = Resolver::builder_with_config(config, connector);
     let built = builder.with_options(options()).build();
     built
         .inspect_err(|error| tracing::error!(%error, "failed to create the upstream DNS resolver"))
@@ -273,6 +292,8 @@ fn options() -> ResolverOpts {
     let mut options = ResolverOpts::default();
     options.timeout = ATTEMPT_TIMEOUT;
     options.attempts = 1;
+    // The queries in flight can all share one connection.
+    options.max_active_requests = IN_FLIGHT_MAX as usize;
     options.try_tcp_on_error = true;
     options.use_hosts_file = ResolveHosts::Never;
     // The response cache is outside the resolver, so that it survives a change of servers.

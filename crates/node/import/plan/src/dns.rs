@@ -20,7 +20,7 @@ const GITOPS_MARKS: &str =
     "kustomize.toolkit.fluxcd.io/name argocd.argoproj.io/tracking-id argocd.argoproj.io/instance";
 
 /// Cluster DNS's check of a cluster's domain, and the data of its ConfigMaps `coredns` and `coredns-custom`. It returns
-/// the settings that it would leave out, and whether the Corefile changes its answers.
+/// the settings that it cannot apply, and whether the Corefile changes its answers.
 pub type DnsCheck = fn(&str, &BTreeMap<String, String>, &BTreeMap<String, String>) -> (Vec<String>, bool);
 
 impl Survey {
@@ -184,7 +184,7 @@ pub fn report(survey: &Survey, edit: &mut Edit<'_>) {
             for problem in dns.problems.iter().filter(|problem| problem.starts_with(&start)) {
                 edit.warn(
                     "dns-settings",
-                    &format!("the built-in DNS server leaves out a setting: {problem}"),
+                    &format!("the built-in DNS server cannot apply a setting, which can fail queries: {problem}"),
                     "change the setting, or install CoreDNS",
                 );
             }

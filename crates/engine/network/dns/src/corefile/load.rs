@@ -6,6 +6,7 @@ use std::net::IpAddr;
 
 use hickory_server::proto::rr::Name;
 
+use super::closure::{Closure, is_reverse};
 use super::forward::Forward;
 use super::hosts::Hosts;
 use super::rewrite::Rewrite;
@@ -46,8 +47,17 @@ pub(crate) struct Problem {
     /// The name of its ConfigMap.
     pub map: &'static str,
     pub text: String,
-    /// True if a key could not be read at all.
-    pub is_malformed: bool,
+    pub effect: Effect,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Effect {
+    /// CoreDNS would not use the setting either, or it restricts no query.
+    Ignored,
+    /// The queries that the setting is for fail.
+    Closed,
+    /// A key could not be read at all, so that it can be for any name outside the cluster.
+    Malformed,
 }
 
 impl fmt::Display for Problem {
@@ -68,6 +78,8 @@ struct Loader<'a> {
     used: BTreeSet<&'a str>,
     count: usize,
     has_root: bool,
+    /// The zones of the server blocks that cannot be applied.
+    closed: Vec<Name>,
     corefile: Corefile,
     problems: Vec<Problem>,
 }
@@ -82,6 +94,7 @@ pub(crate) fn load(domain: &Name, own: &[IpAddr], coredns: &Data, custom: &Data)
         used: BTreeSet::new(),
         count: 0,
         has_root: false,
+        closed: Vec::new(),
         corefile: Corefile {
             servers: vec![Server::default()],
             zones: BTreeMap::new(),
@@ -96,20 +109,38 @@ pub(crate) fn load(domain: &Name, own: &[IpAddr], coredns: &Data, custom: &Data)
     let blocks = blocks.or_else(|| loader.parse(origin, &built_in(domain)));
     for (origin, block) in loader.expand(origin, blocks.unwrap_or_default()) {
         if let Err(error) = loader.add_server(origin, &block) {
-            loader.report(origin, &block, &error);
+            let zones = zones_of(&block);
+            loader.report(origin, &block, &error, !zones.is_empty());
+            loader.closed.extend(zones);
         }
     }
+    loader.close_zones();
     for (key, text) in custom {
         if !loader.used.contains(key.as_str()) && !syntax::parse(text).is_ok_and(|lines| lines.is_empty()) {
             loader.problems.push(Problem {
                 map: COREDNS_CUSTOM,
                 text: format!("key {key}: the Corefile does not import it"),
-                is_malformed: false,
+                effect: Effect::Ignored,
             });
         }
     }
     loader.corefile.servers[0].has_kubernetes = true;
     (loader.corefile, loader.problems)
+}
+
+/// Returns the zones whose queries on port 53 a block could be for.
+fn zones_of(block: &Directive) -> Vec<Name> {
+    if block.block.is_none() {
+        return vec![Name::root()];
+    }
+    let zones = |word: &str| match Zones::parse(&[word], &Zones::default()) {
+        Ok(zones) => zones.0,
+        // Another port or protocol, or the definition of a snippet.
+        Err(_) if word.contains(':') && !word.ends_with(":53") || word.starts_with('(') => Vec::new(),
+        Err(_) => vec![Name::root()],
+    };
+    let words = block.words.iter().flat_map(|word| word.split_terminator(','));
+    words.flat_map(zones).collect()
 }
 
 /// Counts a directive with those in its block. Host entries are cheap, and do not count.
@@ -124,18 +155,41 @@ impl<'a> Loader<'a> {
             self.problems.push(Problem {
                 map,
                 text: format!("key {key}, {error}"),
-                is_malformed: true,
+                effect: Effect::Malformed,
             });
         };
         syntax::parse(text).inspect_err(report).ok()
     }
 
-    fn report(&mut self, (map, key): Origin<'_>, directive: &Directive, error: &str) {
+    fn report(&mut self, (map, key): Origin<'_>, directive: &Directive, error: &str, is_closed: bool) {
         self.problems.push(Problem {
             map,
             text: format!("key {key}, line {}: {}: {error}", directive.line, directive.words[0]),
-            is_malformed: false,
+            effect: if is_closed { Effect::Closed } else { Effect::Ignored },
         });
+    }
+
+    fn malformed_count(&self) -> usize {
+        let is_malformed = |problem: &&Problem| problem.effect == Effect::Malformed;
+        self.problems.iter().filter(is_malformed).count()
+    }
+
+    /// Fails the zones of the blocks that cannot be applied, also if another block has the same zone.
+    fn close_zones(&mut self) {
+        if self.malformed_count() > 0 {
+            self.corefile.close();
+        }
+        let Corefile { servers, zones, .. } = &mut self.corefile;
+        for zone in std::mem::take(&mut self.closed) {
+            let index = match zone.is_root() {
+                true => 0,
+                false => *zones.entry(zone.clone()).or_insert_with(|| {
+                    servers.push(Server::default());
+                    servers.len() - 1
+                }),
+            };
+            servers[index].closures.push(Closure::of_zones(Zones(vec![zone])));
+        }
     }
 
     /// Returns the directives of a key, unless they would exceed the limit.
@@ -149,7 +203,7 @@ impl<'a> Loader<'a> {
                     "key {}: it is beyond the limit of {DIRECTIVES_MAX} directives",
                     origin.1
                 ),
-                is_malformed: true,
+                effect: Effect::Malformed,
             });
             return None;
         }
@@ -189,7 +243,11 @@ impl<'a> Loader<'a> {
             .clone()
             .ok_or("expected a server block, as in `ZONE { ... }`")?;
         let zones = Zones::parse(&block.words(), &Zones::everything())?;
+        let malformed = self.malformed_count();
         let directives = self.expand(origin, directives);
+        if self.malformed_count() > malformed {
+            self.closed.extend(zones.0.iter().cloned());
+        }
         // Without these, the block would answer clients that it is not meant for.
         let is_selective = |directive: &&Directive| ["view", "bind"].contains(&directive.words[0].as_str());
         let mut own = block.options().iter().filter(|_| !zones.has(&Name::root()));
@@ -203,7 +261,8 @@ impl<'a> Loader<'a> {
         let mut server = Server::default();
         for (origin, directive) in directives {
             if let Err(error) = self.add_plugin(&mut server, &zones, origin, &directive) {
-                self.report(origin, &directive, &error);
+                let is_closed = self.close(&mut server, &zones, &directive);
+                self.report(origin, &directive, &error, is_closed);
             }
         }
         for index in &server.forwards {
@@ -221,6 +280,25 @@ impl<'a> Loader<'a> {
         Ok(())
     }
 
+    /// Fails the queries of a directive that cannot be applied. Returns false if it has none.
+    fn close(&mut self, server: &mut Server, zones: &Zones, directive: &Directive) -> bool {
+        match directive.words[0].as_str() {
+            // The root block has the address of cluster DNS, whatever it says.
+            "bind" if zones.has(&Name::root()) => return false,
+            "forward" => self.add_forward(server, Forward::failing(directive)),
+            _ => match Closure::of_directive(directive, zones, self.domain) {
+                closure if closure.is_empty() => return false,
+                closure => server.closures.push(closure),
+            },
+        }
+        true
+    }
+
+    fn add_forward(&mut self, server: &mut Server, forward: Forward) {
+        server.forwards.push(self.corefile.forwards.len());
+        self.corefile.forwards.push(forward);
+    }
+
     fn add_plugin(
         &mut self,
         server: &mut Server,
@@ -236,7 +314,9 @@ impl<'a> Loader<'a> {
                 let (hosts, errors) = Hosts::parse(directive, file, zones)?;
                 server.hosts.push(hosts);
                 if let Some(error) = errors.first() {
-                    self.report(origin, directive, &format!("{error} ({} such entries)", errors.len()));
+                    // CoreDNS skips these entries too.
+                    let error = format!("{error} ({} such entries)", errors.len());
+                    self.report(origin, directive, &error, false);
                 }
             }
             ["kubernetes", served @ ..] => {
@@ -244,9 +324,9 @@ impl<'a> Loader<'a> {
                 self.check_kubernetes(&Zones::parse(served, zones)?, directive)?;
             }
             ["forward", ..] => {
-                let forward = Forward::parse(directive, self.own)?;
-                server.forwards.push(self.corefile.forwards.len());
-                self.corefile.forwards.push(forward);
+                let own = self.own;
+                let forward = Forward::parse(directive, own, &mut |path| self.file(path).map(str::to_owned))?;
+                self.add_forward(server, forward);
             }
             ["cache", arguments @ ..] => server.ttl_max = arguments.first().and_then(|ttl| ttl.parse().ok()),
             [plugin, ..] if HARMLESS.split(' ').any(|known| known == *plugin) => {}
@@ -256,29 +336,32 @@ impl<'a> Loader<'a> {
     }
 
     /// Returns the content that a file has in CoreDNS's pod.
-    fn hosts_file(&mut self, path: &str) -> Result<&'a str, String> {
+    fn file(&mut self, path: &str) -> Result<&'a str, String> {
         let (coredns, custom) = (self.coredns, self.custom);
         let key = path.strip_prefix("/etc/coredns/");
-        if let Some(key) = key.and_then(|key| key.strip_prefix("custom/")) {
-            let found = custom.get_key_value(key);
-            self.used.extend(found.map(|(key, _)| key.as_str()));
-            return Ok(found.map_or("", |(_, text)| text.as_str()));
-        }
-        match key.and_then(|key| coredns.get(key)) {
-            Some(text) => Ok(text),
-            // CoreDNS's manual has a relative file that does not exist, and people copy that.
-            None if key == Some("NodeHosts") || ["/etc/hosts", "/dev/null"].contains(&path) || !path.contains('/') => {
-                Ok("")
-            }
-            None => Err(format!("the file {path} is in neither ConfigMap")),
+        let found = match key.and_then(|key| key.strip_prefix("custom/")) {
+            Some(key) => custom.get_key_value(key).map(|(key, text)| {
+                self.used.insert(key);
+                text
+            }),
+            None => key.and_then(|key| coredns.get(key)),
+        };
+        let missing = || format!("the file {path} is in neither ConfigMap");
+        found.map(String::as_str).ok_or_else(missing)
+    }
+
+    fn hosts_file(&mut self, path: &str) -> Result<&'a str, String> {
+        // CoreDNS's manual has a relative file that does not exist, and people copy that.
+        let may_lack = ["/etc/coredns/NodeHosts", "/etc/hosts", "/dev/null"].contains(&path)
+            || path.starts_with("/etc/coredns/custom/")
+            || !path.contains('/');
+        match self.file(path) {
+            Err(_) if may_lack => Ok(""),
+            found => found,
         }
     }
 
     fn check_kubernetes(&self, served: &Zones, directive: &Directive) -> Result<(), String> {
-        let is_reverse = |zone: &Name| {
-            let text = zone.to_ascii();
-            text.ends_with("in-addr.arpa.") || text.ends_with("ip6.arpa.")
-        };
         if let Some(zone) = served.0.iter().find(|zone| *zone != self.domain && !is_reverse(zone)) {
             return Err(format!("{zone} is not the cluster domain"));
         }

@@ -1,8 +1,10 @@
 //! CoreDNS's configuration, from the ConfigMaps `coredns` and `coredns-custom` in kube-system. Pure.
 //!
 //! A query goes to the server block with the longest zone. Its plugins run in CoreDNS's fixed order, whatever their
-//! order in the text: `rewrite`, `template`, `hosts`, `kubernetes`, `forward`.
+//! order in the text: `rewrite`, `template`, `hosts`, `kubernetes`, `forward`. A directive that cannot be applied fails
+//! the queries that it is for.
 
+mod closure;
 mod forward;
 mod hosts;
 mod load;
@@ -11,6 +13,7 @@ mod syntax;
 mod template;
 #[cfg(test)]
 mod tests;
+mod tls;
 mod words;
 
 use std::collections::BTreeMap;
@@ -20,7 +23,8 @@ use hickory_server::proto::rr::{Name, RecordType};
 
 pub(crate) use self::forward::{Forward, Target, server};
 pub(crate) use self::hosts::{HostTable, host_line};
-pub(crate) use self::load::{COREDNS, COREDNS_CUSTOM, Problem, load};
+pub(crate) use self::load::{COREDNS, COREDNS_CUSTOM, Effect, Problem, load};
+pub(crate) use self::tls::Tls;
 pub(crate) use self::words::name;
 use crate::reply::Reply;
 
@@ -30,6 +34,7 @@ pub(crate) type Data = BTreeMap<String, String>;
 /// A server block.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Server {
+    closures: Vec<closure::Closure>,
     rewrites: Vec<rewrite::Rewrite>,
     templates: Vec<template::Template>,
     hosts: Vec<hosts::Hosts>,
@@ -66,15 +71,25 @@ impl Corefile {
         indexes.find(|index| self.forwards[*index].matches(name))
     }
 
-    /// Adds a forward before those of the root block. One for the root zone also stands in for the host's resolvers.
+    /// Adds a forward before those of the root block. One for the root zone also stands in for the host's resolvers,
+    /// but follows the forwards that encrypt or fail their names.
     pub fn prefer(&mut self, forward: Forward) {
         for other in &mut self.forwards {
             if forward.zone.is_root() && other.target == Target::Host {
                 other.target = forward.target.clone();
             }
         }
-        self.servers[0].forwards.insert(0, self.forwards.len());
+        let root = &mut self.servers[0].forwards;
+        let is_kept = |index: &usize| forward.zone.is_root() && self.forwards[*index].is_exclusive();
+        let position = root.iter().rposition(is_kept).map_or(0, |at| at + 1);
+        root.insert(position, self.forwards.len());
         self.forwards.push(forward);
+    }
+
+    /// Fails every name that is not the cluster's, unless another block than the root's has it.
+    pub fn close(&mut self) {
+        let closure = closure::Closure::of_zones(words::Zones::everything());
+        self.servers[0].closures.push(closure);
     }
 
     /// Returns whether it only serves the cluster's names, and forwards the others to the host's resolvers.
@@ -89,6 +104,12 @@ impl Corefile {
 }
 
 impl Server {
+    /// Returns whether a query must fail. `is_own` tells whether the records of the cluster `domain` answer it.
+    pub fn fails(&self, name: &Name, kind: RecordType, domain: &Name, is_own: impl Fn() -> bool) -> bool {
+        let mut closures = self.closures.iter();
+        closures.any(|closure| closure.has(name, kind, domain, &is_own))
+    }
+
     /// Applies `rewrite`. Returns `None` if the result is not a name.
     pub fn rewrite(&self, name: &Name, kind: RecordType) -> Option<rewrite::Rewritten> {
         rewrite::apply(&self.rewrites, name, kind)
@@ -111,7 +132,7 @@ impl Server {
 
 /// Checks the data of the ConfigMaps `coredns` and `coredns-custom` of a cluster with this domain.
 ///
-/// Returns the settings that cluster DNS would leave out, each with its ConfigMap, key and line, and whether the
+/// Returns the settings that cluster DNS cannot apply, each with its ConfigMap, key and line, and whether the
 /// Corefile gives other answers than cluster DNS does without it.
 pub fn review_coredns(
     domain: &str,

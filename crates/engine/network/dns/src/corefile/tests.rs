@@ -51,6 +51,16 @@ fn setup() -> DnsSetup {
 /// Checks lines of `NAME TYPE = RESPONSE`. The cluster has the Service web.default and the Node n1. The host's resolver
 /// answers 198.51.100.1, and the server 192.0.2.N of the settings answers 198.51.100.N.
 async fn check(coredns: &[(&str, &str)], custom: &[(&str, &str)], kube_dns: &[(&str, &str)], expected: &str) {
+    assert_eq!(answer(coredns, custom, kube_dns, expected).await, []);
+}
+
+/// [`check`] for settings with problems, which it returns.
+async fn answer(
+    coredns: &[(&str, &str)],
+    custom: &[(&str, &str)],
+    kube_dns: &[(&str, &str)],
+    expected: &str,
+) -> Vec<Problem> {
     let host = upstream(1).await;
     let dns = Dns::start(setup()).await.unwrap();
     let shared = &*dns.shared;
@@ -72,11 +82,11 @@ async fn check(coredns: &[(&str, &str)], custom: &[(&str, &str)], kube_dns: &[(&
         .add([192, 0, 2, 11].into(), name("n1").unwrap(), true);
     let (domain, own) = (name("cluster.local").unwrap(), [[10, 96, 0, 10].into()]);
     let (mut corefile, problems) = load(&domain, &own, &data(coredns), &data(custom));
-    assert_eq!(problems, []);
     for forward in &mut corefile.forwards {
         let server = match &forward.target {
             Target::Host => host,
             Target::Itself => continue,
+            Target::Servers(servers) if servers.is_empty() => continue,
             Target::Servers(servers) => match servers[0] {
                 SocketAddr::V4(server) => upstream(server.ip().octets()[3]).await,
                 SocketAddr::V6(_) => unreachable!(),
@@ -101,8 +111,9 @@ async fn check(coredns: &[(&str, &str)], custom: &[(&str, &str)], kube_dns: &[(&
             true => format!("{:?}", reply.code),
             false => Vec::from_iter(records).join(", "),
         };
-        assert_eq!(actual, expected, "{question}");
+        assert_eq!(actual, expected, "{question} with {custom:?} {kube_dns:?}");
     }
+    problems
 }
 
 #[tokio::test]
@@ -312,7 +323,7 @@ fn kubernetes_options_that_would_change_answers_are_reported() {
 }
 
 #[test]
-fn each_setting_that_is_left_out_is_reported() {
+fn each_setting_that_cannot_be_applied_is_reported() {
     for (key, text, expected) in [
         (
             "a.override",
@@ -321,9 +332,22 @@ fn each_setting_that_is_left_out_is_reported() {
         ),
         (
             "a.override",
-            "forward . tls://192.0.2.1",
-            "tls://192.0.2.1 is not supported",
+            "forward . https://192.0.2.1",
+            "https://192.0.2.1 is not supported",
         ),
+        ("a.override", "forward . tls://192.0.2.1 192.0.2.2", "in plain text"),
+        (
+            "a.override",
+            "forward . 192.0.2.1 {\ntls_servername a\n}",
+            "in plain text",
+        ),
+        ("a.override", "forward . tls://127.0.0.1", "in CoreDNS's pod"),
+        (
+            "a.override",
+            "forward . tls://192.0.2.1 {\ntls /ca.pem\n}",
+            "is in neither",
+        ),
+        ("a.override", "forward . tls://192.0.2.1%a/b", "is not a server name"),
         (
             "a.override",
             "forward . 192.0.2.1 {\nnext NXDOMAIN\n}",
@@ -372,6 +396,87 @@ fn each_setting_that_is_left_out_is_reported() {
             "{expected}: {problems:?}"
         );
     }
+}
+
+#[tokio::test]
+async fn setting_that_cannot_be_applied_fails_its_queries() {
+    const QUERIES: [(&str, &str, &str); 5] = [
+        ("web", "web.default.svc.cluster.local", "10.96.0.7"),
+        ("pod", "10-0-0-1.absent.pod.cluster.local", ""),
+        ("a", "x.a.example", "198.51.100.1"),
+        ("b", "x.b.example", "198.51.100.1"),
+        ("lan", "x.lan", "198.51.100.2"),
+    ];
+    for (key, text, failing) in [
+        ("a.override", "acl {\nblock net 10.0.0.0/8\n}", "web pod a b"),
+        ("a.override", "acl a.example {\nblock type A\nallow\n}", "a"),
+        ("a.override", "acl {\nfilter type AAAA net 10.0.0.0/8\n}", ""),
+        ("a.override", "acl {\nfilter type AAAA\nblock type *\n}", "web pod a b"),
+        ("a.override", "forward . https://192.0.2.1", "a b"),
+        ("a.override", "forward . grpc://192.0.2.1 {\nexcept a.example\n}", "b"),
+        ("a.override", "forward a.example tls://192.0.2.1 192.0.2.1", "a"),
+        ("a.override", "file /db a.example", "a"),
+        ("a.override", "hosts /mnt/hosts b.example", "b"),
+        ("a.override", "hosts {\nnas 192.0.2.1\nfallthrough\n}", ""),
+        ("a.override", "template IN A a.example {\nother\n}", "a"),
+        ("a.override", "template IN TXT {\nother\n}", ""),
+        ("a.override", "rewrite name regex ( a", "a b"),
+        ("a.override", "kubernetes cluster.local {\npods verified\n}", "pod"),
+        ("a.override", "kubernetes cluster.local {\nnamespaces a\n}", "web pod"),
+        ("a.override", "kubernetes cluster.local {\nttl 0\n}", ""),
+        ("a.override", "bind 0.0.0.0", ""),
+        ("a.override", "forward . tls://192.0.2.1 {", "a b"),
+        ("a.server", "a.example {", "a b"),
+        ("a.server", "a.example {\nview x {\n}\n}", "a"),
+        ("a.server", "lan {\nview x {\n}\n}", "lan"),
+        ("a.server", "a.example {\nacl\nforward . 192.0.2.3\n}", "a"),
+        ("a.server", ".:53 {\nforward . tls://192.0.2.1\n}", "a b"),
+        ("a.server", ".:5353 {\n}", ""),
+    ] {
+        let line = |(label, name, address): (&str, &str, &str)| match failing.split(' ').any(|it| it == label) {
+            true => format!("{name} A = ServFail\n"),
+            false if address.is_empty() => format!("{name} A = NXDomain\n"),
+            false => format!("{name} A = {name}. {address}\n"),
+        };
+        let custom = [(key, text), ("lan.server", "lan {\nforward . 192.0.2.2\n}")];
+        let problems = answer(&[], &custom, &[], &QUERIES.map(line).concat()).await;
+        assert_eq!(problems.len(), 1, "{text}");
+    }
+}
+
+#[tokio::test]
+async fn invalid_servers_of_kube_dns_fail_their_names() {
+    let expected = "x.a.example A = ServFail\nb.example A = b.example. 198.51.100.1";
+    check(&[], &[], &[("stubDomains", r#"{"a.example": ["ns"]}"#)], expected).await;
+    for invalid in [("upstreamNameservers", r#"["tls://192.0.2.1"]"#), ("stubDomains", "{")] {
+        check(&[], &[], &[invalid], "b.example A = ServFail").await;
+    }
+}
+
+#[test]
+fn tls_servers_get_their_names_and_outrank_the_default_forwarders() {
+    let text = "forward . tls://192.0.2.1 tls://192.0.2.2%b.example:54 tls://[2001:db8::1%c.example]:55 {
+        tls_servername a.example
+    }";
+    let custom = data(&[("a.override", text)]);
+    let (mut corefile, problems) = load(&name("cluster.local").unwrap(), &[], &Data::new(), &custom);
+    assert_eq!(problems, []);
+    let plain = Target::Servers(vec![server("192.0.2.9").unwrap()]);
+    corefile.prefer(Forward::new(Name::root(), plain));
+    let index = corefile.forward(&corefile.servers[0], &name("x.example").unwrap());
+    let servers = &corefile.forwards[index.unwrap()].tls.as_ref().unwrap().servers;
+    assert_eq!(
+        Vec::from_iter(
+            servers
+                .iter()
+                .map(|(server, name)| format!("{server} {}", name.to_str()))
+        ),
+        [
+            "192.0.2.1:853 a.example",
+            "192.0.2.2:54 b.example",
+            "[2001:db8::1]:55 c.example"
+        ]
+    );
 }
 
 #[tokio::test]

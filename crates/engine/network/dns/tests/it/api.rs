@@ -1,4 +1,4 @@
-//! Fake API server that serves streaming-list watches of Namespaces, Services and EndpointSlices.
+//! Fake API server that serves lists and streaming-list watches.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -46,6 +46,7 @@ impl Api {
     pub fn put(&self, resource: &'static str, mut object: Value) {
         let (version, kind) = match resource {
             "services" => ("v1", "Service"),
+            "configmaps" => ("v1", "ConfigMap"),
             "namespaces" => ("v1", "Namespace"),
             _ => ("discovery.k8s.io/v1", "EndpointSlice"),
         };
@@ -93,6 +94,9 @@ impl Api {
                     json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "code": 503, "message": "away"});
                 Box::pin(stream::iter([frame(status.to_string())]))
             }
+            false if !request.uri().to_string().contains("watch=") => {
+                Box::pin(stream::iter([frame(self.list(&resource).to_string())]))
+            }
             false => Box::pin(self.clone().events(resource)),
         };
         let mut response = Response::new(StreamBody::new(frames));
@@ -100,6 +104,13 @@ impl Api {
             *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
         }
         response
+    }
+
+    fn list(&self, resource: &str) -> Value {
+        let state = self.state.lock().unwrap();
+        let there = state.objects.iter().filter(|((own, _), _)| *own == resource);
+        let items = Vec::from_iter(there.map(|(_, object)| object));
+        json!({"metadata": {"resourceVersion": state.events.len().to_string()}, "items": items})
     }
 
     /// Streams the existing objects, a bookmark, and then changes.

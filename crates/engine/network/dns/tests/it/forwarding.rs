@@ -5,11 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use engenho_dns::{Dns, DnsSetup};
 use hickory_server::proto::op::{Message, MessageType, ResponseCode};
 use hickory_server::proto::rr::rdata::A;
 use hickory_server::proto::rr::{RData, Record, RecordType};
 use serde_json::json;
 use tokio::net::UdpSocket;
+use tokio_util::sync::CancellationToken;
 
 use crate::it::api::Api;
 use crate::it::client::{Server, text, wait};
@@ -77,6 +79,28 @@ async fn unresponsive_or_missing_upstream_gives_servfail() {
     assert_eq!(server.dns.counters().read().forward_failures, 1);
     let nobody = Server::start(&Api::new(), Vec::new(), "/nowhere".into()).await;
     assert_eq!(text(&nobody.ask("known.example. A").await), "ServFail");
+}
+
+#[tokio::test]
+async fn no_name_is_forwarded_before_the_settings_are_known() {
+    let (api, dir, stop) = (Api::new(), tempfile::tempdir().unwrap(), CancellationToken::new());
+    let data = json!({"a.override": "acl private.example {\nblock\n}"});
+    let metadata = json!({"name": "coredns-custom", "namespace": "kube-system"});
+    api.put("configmaps", json!({"metadata": metadata, "data": data}));
+    api.away(true);
+    let (upstream, asked) = resolver("127.0.0.1:0".parse().unwrap(), [192, 0, 2, 7]).await.unwrap();
+    let mut setup = DnsSetup::new("cluster.local", vec!["127.0.0.1:0".parse().unwrap()], stop.clone());
+    setup.client = Some(api.client().into());
+    setup.upstreams = vec![upstream];
+    setup.memory = Some(dir.path().join("names.json"));
+    let dns = Dns::start(setup).await.unwrap();
+    let address = dns.addresses()[0];
+    let server = Server { dns, address, stop };
+    assert_eq!(text(&server.ask("private.example. A").await), "ServFail");
+    api.away(false);
+    server.until("known.example. A", "192.0.2.7").await;
+    assert_eq!(text(&server.ask("private.example. A").await), "ServFail");
+    assert_eq!(asked.load(Ordering::SeqCst), 1);
 }
 
 /// A host's resolvers change when it moves to another network.

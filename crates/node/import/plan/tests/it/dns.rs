@@ -32,7 +32,7 @@ fn edited_corefile_is_copied_and_an_unsupported_one_keeps_coredns() {
         "192.0.2.1",
         "",
     );
-    kubeadm(KEPT, "tls://192.0.2.1", "");
+    kubeadm(KEPT, "grpc://192.0.2.1", "");
 }
 
 #[test]
