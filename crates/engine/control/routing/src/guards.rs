@@ -93,10 +93,15 @@ const PROXY_PARTS: &[&str] = &[
     "firewall",
     "httpallow",
     "httppolicy",
+    "limitconn",
+    "limitreq",
+    "limitrpm",
+    "limitrps",
     "module",
     "plugin",
     "policies",
     "prefixlists",
+    "ratelimit",
     "responder",
     "routeacl",
     "routerrule",
@@ -197,7 +202,8 @@ mod tests {
             ingress.pomerium.io/policy ingress.pomerium.io/allowed_domains ingress.pomerium.io/allow_any_authenticated_user=true
             ingress.pomerium.io/allow_public_unauthenticated_access=false caddy.ingress.kubernetes.io/snippet
             haproxy.router.openshift.io/ip_whitelist k8s.ngrok.com/traffic-policy proxy.example/basicAuth
-            proxy.example/disable-auth=false",
+            proxy.example/disable-auth=false haproxy.org/rate-limit-requests nginx.org/limit-req-rate
+            haproxy-ingress.github.io/limit-rps",
             true,
         );
     }

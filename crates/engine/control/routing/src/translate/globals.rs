@@ -24,7 +24,8 @@ pub const GLOBAL_AUTH: &str = "ConfigMap kube-system/engenho-gateway, key global
 /// The keys that are defaults for the annotation of the same name.
 const DEFAULTS: &str = "allowlist-source-range whitelist-source-range denylist-source-range ssl-redirect \
     force-ssl-redirect proxy-body-size proxy-connect-timeout proxy-read-timeout proxy-send-timeout proxy-cookie-domain \
-    proxy-cookie-path proxy-redirect-from proxy-redirect-to";
+    proxy-cookie-path proxy-redirect-from proxy-redirect-to proxy-next-upstream proxy-next-upstream-tries \
+    proxy-next-upstream-timeout";
 /// The keys that follow `global-auth-`.
 const AUTH_KEYS: &str =
     "url method signin signin-redirect-param response-headers request-redirect snippet always-set-cookie";
@@ -54,6 +55,7 @@ pub struct Globals {
     pub request_headers: Vec<(String, Template)>,
     pub response_headers: HeaderChanges,
     pub limit_status: Option<u16>,
+    pub retries_non_idempotent: bool,
     pub allows_cross_namespace: bool,
     pub refuses_external: bool,
     /// The routers and proxies that forward to the cluster.
@@ -136,6 +138,7 @@ impl Globals {
 
     fn read_others(&mut self, reader: &mut Reader<'_>, cluster: &dyn Cluster) {
         self.allows_cross_namespace = reader.flag("allow-cross-namespace-resources") == Some(true);
+        self.retries_non_idempotent = reader.flag("retry-non-idempotent") == Some(true);
         self.refuses_external = match reader.has("disable-svc-external-name") {
             true => reader.flag("disable-svc-external-name") != Some(false),
             false => cluster.is_hardened(),

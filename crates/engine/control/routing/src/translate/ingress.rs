@@ -373,7 +373,7 @@ impl<'a> Translation<'a> {
     /// Passthrough runs no filters, so it would bypass access control.
     fn may_pass_through(&mut self, settings: &Settings) -> bool {
         if settings.is_guarded() {
-            let message = "ssl-passthrough cannot be combined with source ranges or authentication, and has no effect";
+            let message = "ssl-passthrough cannot be combined with source ranges, authentication or rate limits, and has no effect";
             self.warn(Problem::new("UnsupportedAnnotation", message));
         }
         !settings.is_guarded() && settings.refusals.is_empty()

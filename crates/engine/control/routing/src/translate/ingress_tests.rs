@@ -211,6 +211,44 @@ fn cookie_follows_the_path_and_an_invalid_size_is_ignored() {
 }
 
 #[test]
+fn next_upstream_takes_annotations_then_settings_and_is_off_if_invalid() {
+    let read = |settings: Pairs<'_>, annotations: Pairs<'_>| {
+        let plan = serve(&mut world_with(settings), "/", annotations);
+        let options = route(&plan, SITE).rules[0].options.clone().unwrap_or_default();
+        (options.next_upstream, reasons(&plan, "a", "s").len())
+    };
+    let (name, tries) = ("proxy-next-upstream", "proxy-next-upstream-tries");
+    let (next, _) = read(
+        &[(name, "off"), (tries, "5"), ("retry-non-idempotent", "true")],
+        &[(name, "timeout  http_503"), ("proxy-next-upstream-timeout", "2")],
+    );
+    let expected = json!({
+        "onError": false, "onTimeout": true, "onInvalidHeader": false, "codes": [503], "nonIdempotent": true,
+        "tries": 5, "timeoutMs": 2_000,
+    });
+    assert_eq!(json!(next), expected);
+    for (annotations, expected) in [
+        (&[][..], (3, 0)),
+        (&[(name, "error off"), (tries, "5")][..], (1, 0)),
+        (&[(name, "of")][..], (1, 1)),
+        (&[(tries, "once")][..], (1, 1)),
+    ] {
+        let (next, warnings) = read(&[], annotations);
+        assert_eq!((next.tries, warnings), expected, "{annotations:?}");
+    }
+    assert_eq!(read(&[(name, "off")], &[]).0.tries, 1);
+}
+
+#[test]
+fn rate_limit_also_guards_passthrough_and_invalid_paths() {
+    let mut world = world_with(&[]);
+    let limited = [("limit-rps", "5"), ("ssl-passthrough", "true"), ("use-regex", "true")];
+    let plan = serve(&mut world, "/", &limited);
+    assert_eq!(&*route(&plan, SITE).attachments[1].listener, ingress::HTTPS_LISTENER);
+    assert!(is_blocked(route(&serve(&mut world, "/a(?!b)", &limited), SITE)));
+}
+
+#[test]
 fn basic_auth_also_guards_canaries_passthrough_and_invalid_paths() {
     let mut world = world_with(&[]);
     let login = [

@@ -183,6 +183,15 @@ fn an_ingress_whose_protection_cannot_be_kept_is_not_served() {
         ("auth-uri", "http://auth"),
         ("proxy-ssl-verify", "on"),
         ("allowlist-source-range", "10.0.0.0/33"),
+        ("allowlist-source-range", ""),
+        ("limit-rps", "10r/s"),
+        ("limit-rpm", "-1"),
+        ("limit-connections", "many"),
+        ("limit-burst-multiplier", "1.5"),
+        ("limit-allowlist", "office"),
+        ("limit-rsp", "10"),
+        ("global-rate-limit", "10"),
+        ("auth-tls-verify-depth", "deep"),
         ("upstream-vhost", "a\r\nx: y"),
     ] {
         let plan = plan(&[ingress(Some("engenho"), &[annotation])]);

@@ -100,6 +100,9 @@ pub struct ClientCertificate {
     pub error_page: Option<Template>,
     /// True if the backend gets the certificate in `ssl-client-cert`.
     pub is_passed_on: bool,
+    /// Maximum number of intermediate CAs between the certificate and a trusted CA.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub depth_max: Option<usize>,
 }
 
 /// Limits for each client address. All rules with one route name count together, and each data plane for itself.

@@ -26,7 +26,7 @@ pub use self::frontend::{
     Transport, VALIDATION_LISTENER, is_validation_path, owner_listener,
 };
 pub use self::guard::{BasicAuth, ClientCertificate, ClientLimits, ForwardAuth, Guards};
-pub use self::options::{Edge, ErrorPages, External, ProxyOptions};
+pub use self::options::{Edge, ErrorPages, External, NextUpstream, ProxyOptions};
 pub use self::password::{HashError, HashScheme};
 pub use self::pattern::{Pattern, PatternError};
 pub use self::route::{

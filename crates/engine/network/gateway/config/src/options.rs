@@ -44,6 +44,49 @@ pub struct ProxyOptions {
     /// Custom error pages.
     #[serde(skip_serializing_if = "is_default")]
     pub error_pages: Option<ErrorPages>,
+    /// The failures after which a request is sent again.
+    #[serde(skip_serializing_if = "is_default")]
+    pub next_upstream: NextUpstream,
+}
+
+/// The conditions for sending a request again that a backend may have received, as nginx's `proxy_next_upstream`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+#[non_exhaustive]
+pub struct NextUpstream {
+    /// The connection fails or falls silent before the response.
+    pub on_error: bool,
+    /// The response does not begin in time.
+    pub on_timeout: bool,
+    /// The head of the response is malformed.
+    pub on_invalid_header: bool,
+    /// The response has one of these status codes.
+    pub codes: Vec<u16>,
+    /// True to also repeat a request whose method is not idempotent.
+    pub non_idempotent: bool,
+    /// Maximum number of times that a request is sent; 0 for the data plane's limit.
+    pub tries: u32,
+    /// Time from the first attempt after which no other begins; 0 for no limit.
+    pub timeout_ms: u64,
+}
+
+impl NextUpstream {
+    /// The conditions of a rule without its own.
+    pub const DEFAULT: Self = Self {
+        on_error: true,
+        on_timeout: false,
+        on_invalid_header: false,
+        codes: Vec::new(),
+        non_idempotent: false,
+        tries: 3,
+        timeout_ms: 0,
+    };
+}
+
+impl Default for NextUpstream {
+    fn default() -> Self {
+        Self::DEFAULT
+    }
 }
 
 /// A backend whose response to `GET /` replaces errors. It gets `X-Code`, `X-Format` and `X-Original-URI`.

@@ -84,7 +84,8 @@ async fn avoided_endpoint_gets_requests_only_as_the_last_one() {
 #[tokio::test]
 async fn any_request_or_connection_passes_an_endpoint_that_does_not_accept() {
     for mode in ["http", "tcp"] {
-        let site = Site::start(mode, Value::Null, json!({"timeouts": {"connectMs": 3_600_000}})).await;
+        let rule = json!({"timeouts": {"connectMs": 3_600_000}, "options": {"nextUpstream": {"tries": 1}}});
+        let site = Site::start(mode, Value::Null, rule).await;
         let other = site.other_backend().await;
         silence(&other);
         site.set_endpoints(&[other.local_addr().unwrap(), site.endpoint]);
@@ -118,6 +119,63 @@ async fn only_idempotent_requests_move_from_a_dead_endpoint() {
         case("POST", "", 502),
         case("POST", "sent", 502)
     );
+}
+
+#[tokio::test]
+async fn request_is_sent_again_only_as_next_upstream_says() {
+    const BUSY: &str = "HTTP/1.1 503 Busy\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
+    // The backend hangs up after its response. Without one, it keeps the gateway waiting.
+    let (close, garbage, busy, hang) = (Some(""), Some("nonsense\r\n\r\n"), Some(BUSY), None);
+    for (conditions, method, body, response, status, sends) in [
+        (json!({}), "DELETE", "", close, 502, 3),
+        (json!({}), "POST", "", close, 502, 1),
+        (json!({}), "GET", "", garbage, 502, 1),
+        (json!({}), "PUT", "x", garbage, 502, 1),
+        (json!({}), "GET", "", busy, 503, 1),
+        (json!({}), "GET", "", hang, 504, 1),
+        (json!({"tries": 1}), "DELETE", "", close, 502, 1),
+        (json!({"tries": 2}), "PUT", "x", close, 502, 2),
+        (json!({"tries": 0}), "GET", "", close, 502, 10),
+        (json!({"onError": false}), "DELETE", "", close, 502, 1),
+        (json!({"onInvalidHeader": true}), "GET", "", garbage, 502, 3),
+        (json!({"onTimeout": true, "tries": 2}), "GET", "", hang, 504, 2),
+        (json!({"codes": [503]}), "GET", "", busy, 503, 3),
+        (json!({"codes": [503]}), "POST", "x", busy, 503, 1),
+        (
+            json!({"codes": [503], "nonIdempotent": true}),
+            "POST",
+            "x",
+            busy,
+            503,
+            3,
+        ),
+    ] {
+        let timeouts = json!({"idleMs": if response.is_some() { 60_000 } else { 500 }});
+        let site = Site::with(json!({"options": {"nextUpstream": conditions}, "timeouts": timeouts})).await;
+        let (backend, mut client) = (site.other_backend().await, site.connect().await);
+        let head = format!("Host: a\r\nConnection: close\r\nContent-Length: {}", body.len());
+        let request = format!("{method} / HTTP/1.1\r\n{head}\r\n\r\n{body}");
+        client.write_all(request.as_bytes()).await.unwrap();
+        let mut received = Vec::new();
+        let serving = async {
+            loop {
+                let (mut server, _) = backend.accept().await.unwrap();
+                read_head(&mut server).await;
+                server.read_exact(&mut vec![0; body.len()]).await.unwrap();
+                if let Some(response) = response {
+                    server.write_all(response.as_bytes()).await.unwrap();
+                    server.shutdown().await.unwrap();
+                }
+                received.push(server);
+            }
+        };
+        tokio::select! {
+            biased;
+            () = serving => unreachable!(),
+            answer = rest(client) => expect(answer, status, &[]),
+        }
+        assert_eq!(received.len(), sends, "{conditions} {method} {response:?}");
+    }
 }
 
 #[tokio::test]

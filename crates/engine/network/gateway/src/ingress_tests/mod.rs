@@ -364,3 +364,29 @@ async fn client_certificate_is_checked_for_its_host() {
         );
     }
 }
+
+#[tokio::test]
+async fn client_certificate_may_have_only_so_many_intermediate_cas() {
+    let authority = |name: &str| {
+        let mut params = rcgen::CertificateParams::default();
+        params.distinguished_name.push(rcgen::DnType::CommonName, name);
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        params
+    };
+    let [root_key, middle_key, key] = [(); 3].map(|()| rcgen::KeyPair::generate().unwrap());
+    let root = rcgen::CertifiedIssuer::self_signed(authority("root"), root_key).unwrap();
+    let middle = rcgen::CertifiedIssuer::signed_by(authority("middle"), middle_key, &root).unwrap();
+    let leaf = rcgen::CertificateParams::default().signed_by(&key, &middle).unwrap();
+    let identity = Certificate::parse(&KeyPair {
+        chain_pem: [leaf.pem(), middle.pem(), root.pem()].concat(),
+        key_pem: key.serialize_pem(),
+    });
+    for (depth, status) in [(None, 200), (Some(1), 200), (Some(0), 400)] {
+        let rule = json!({"guards": {"clientCertificate": {"caPem": root.pem(), "depthMax": depth}}});
+        let site = Site::start("https", json!({"clientCertificateHosts": ["a"]}), rule).await;
+        let config = BackendVerifier::unverified().p521_config(identity.as_ref(), false);
+        let connector = TlsConnector::from(Arc::new(config.unwrap()));
+        let handshake = connector.connect(ServerName::try_from("a").unwrap(), site.connect().await);
+        expect(exchange(Box::new(handshake.await.unwrap()), "/", "").await, status, &[]);
+    }
+}

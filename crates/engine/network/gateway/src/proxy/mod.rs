@@ -6,6 +6,7 @@ mod direct;
 mod exchange;
 mod headers;
 pub mod pool;
+mod repeats;
 mod reply;
 pub mod route;
 mod targets;

@@ -1,12 +1,13 @@
 //! Sends a request to a backend, with timeouts and retries.
 
+use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use engenho_gateway_config::{Retry, Timeouts};
+use engenho_gateway_config::{NextUpstream, Retry, Timeouts};
 use http::header::{CONTENT_LENGTH, EXPECT, HOST, TRANSFER_ENCODING, UPGRADE};
 use http::uri::{Authority, Scheme};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, Version};
@@ -18,9 +19,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::body::{Download, Progress, Upload};
 use super::headers;
 use super::pool::{Dialer, Lease, Pool, Sender};
+use super::repeats::{Ending, Repeats};
 use super::reply::Refusal;
 use crate::attempts::Attempts;
-use crate::limits::ENDPOINTS_MAX;
 use crate::liveness::CHECK_INTERVAL;
 use crate::tables::backend::Backend;
 use crate::tables::external::{External, Fault, Resolved};
@@ -42,6 +43,7 @@ pub struct Call<'a> {
     pub dialer: Dialer,
     pub timeouts: Timeouts,
     pub retry: Option<&'a Retry>,
+    pub next_upstream: &'a NextUpstream,
     /// The affinity id of the endpoint to try first.
     pub preferred: Option<String>,
     /// The endpoint of the last attempt.
@@ -56,24 +58,21 @@ struct Attempt {
     is_kept: bool,
     /// True if it needs a new connection.
     is_fresh: bool,
-    /// True if the request will be repeated should its connection fail.
-    is_repeatable: bool,
 }
 
 /// A failed attempt.
 struct Failure {
     refusal: Refusal,
-    /// True if none of the request was sent.
-    is_unsent: bool,
+    ending: Ending,
     /// True if a connection from the pool was closed before any response.
     was_stale: bool,
 }
 
 impl Failure {
-    fn of_connection(error: &dyn std::error::Error, is_unsent: bool, was_stale: bool) -> Self {
+    fn of_connection(error: &dyn std::error::Error, ending: Ending, was_stale: bool) -> Self {
         Self {
             refusal: Refusal::new(StatusCode::BAD_GATEWAY, "the connection to the backend failed").because(error),
-            is_unsent,
+            ending,
             was_stale,
         }
     }
@@ -82,8 +81,11 @@ impl Failure {
 impl From<Refusal> for Failure {
     fn from(refusal: Refusal) -> Self {
         Self {
+            ending: match refusal.status() {
+                StatusCode::GATEWAY_TIMEOUT => Ending::Timeout,
+                _ => Ending::Error,
+            },
             refusal,
-            is_unsent: false,
             was_stale: false,
         }
     }
@@ -108,13 +110,14 @@ fn earliest(one: Option<Instant>, other: Option<Instant>) -> Option<Instant> {
 impl Call<'_> {
     /// Sends a request whose target is in origin form, and may leave it empty.
     ///
-    /// Any request tries further endpoints if it could not be sent. An idempotent one whose body is in memory is also
-    /// repeated if its connection fails or falls silent. The rule's retry policy applies to all other failures.
+    /// Any request tries further endpoints if it could not be sent. One whose body is in memory is also repeated as
+    /// `next_upstream` says. The rule's retry policy applies to all other failures.
     pub async fn send(&mut self, request: &mut Request<Upload>) -> Result<Response<Download>, Refusal> {
         let end = deadline(self.timeouts.request_ms);
         self.set_protocol(request)?;
         let progress = request.body().progress();
-        let permit = progress.as_ref().and_then(|_| permit_to_keep(request));
+        let is_worth_keeping = progress.is_some() && Repeats::new(self.next_upstream, request.method()).may_resend();
+        let permit = is_worth_keeping.then(|| permit_to_keep(request)).flatten();
         if permit.is_some() || self.retry.is_some() && progress.is_some() {
             let buffering = Box::pin(request.body_mut().buffer(RETRY_BODY_BYTES_MAX));
             self.wait(buffering, end, progress.as_deref(), None)
@@ -144,46 +147,40 @@ impl Call<'_> {
         let mut attempts = Attempts::new(backend, self.preferred.as_deref(), &self.pool.avoided)
             .ok_or_else(|| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "the backend has no ready endpoints"))?;
         let mut endpoint = attempts.first();
-        let (mut retries, mut repeats, mut is_fresh) = (
-            self.retry.map_or(0, |retry| retry.attempts.min(RETRIES_MAX)),
-            ENDPOINTS_MAX - 1,
-            false,
-        );
+        let mut retries = self.retry.map_or(0, |retry| retry.attempts.min(RETRIES_MAX));
+        let mut repeats = Repeats::new(self.next_upstream, request.method());
+        let mut is_fresh = false;
         loop {
-            let is_idempotent = request.method().is_idempotent();
-            let is_kept = (retries > 0 || is_idempotent) && request.body().is_in_memory();
+            let is_kept = (retries > 0 || repeats.may_resend()) && request.body().is_in_memory();
             let mut attempt = Attempt {
                 endpoint,
                 end: earliest(end, deadline(self.timeouts.attempt_ms)),
                 is_kept,
                 is_fresh,
-                is_repeatable: is_kept && is_idempotent && repeats > 0,
             };
             let is_repeat = {
-                let result = self.attempt(request, &mut attempt, &mut attempts, &progress).await;
+                let result = self
+                    .attempt(request, &mut attempt, &mut attempts, &repeats, &progress)
+                    .await;
                 self.endpoint = Some(attempt.endpoint);
-                let has_time = end.is_none_or(|end| Instant::now() < end);
-                let is_retried = is_kept && has_time && retries > 0;
+                let ending = match &result {
+                    Ok((response, _)) => Ending::Status(response.status()),
+                    Err(failure) => failure.ending,
+                };
+                let is_possible = (is_kept || ending == Ending::Unsent) && end.is_none_or(|end| Instant::now() < end);
+                let is_repeat = is_possible && repeats.take(ending);
+                let is_retried = is_possible && retries > 0;
                 let is_listed =
                     |status: StatusCode| self.retry.is_some_and(|retry| retry.codes.contains(&status.as_u16()));
                 match result {
-                    Ok((response, _)) if is_retried && is_listed(response.status()) => false,
+                    Ok((response, _)) if is_repeat || is_retried && is_listed(response.status()) => {}
                     Ok((response, lease)) => return Ok(download(response, lease, attempt.end)),
-                    Err(failure) if failure.is_unsent && has_time && (repeats > 0 || retries > 0) => {
-                        is_fresh |= failure.was_stale;
-                        repeats > 0
-                    }
-                    Err(failure) if attempt.is_repeatable && failure.refusal.status() == StatusCode::BAD_GATEWAY => {
-                        is_fresh |= failure.was_stale;
-                        true
-                    }
-                    Err(_) if is_retried => false,
+                    Err(failure) if is_repeat || is_retried => is_fresh |= failure.was_stale,
                     Err(failure) => return Err(client_fault(progress.as_deref()).unwrap_or(failure.refusal)),
                 }
+                is_repeat
             };
-            if is_repeat {
-                repeats -= 1;
-            } else {
+            if !is_repeat {
                 retries -= 1;
                 let backoff = Duration::from_millis(self.retry.map_or(0, |retry| retry.backoff_ms));
                 sleep(end.map_or(backoff, |end| {
@@ -227,6 +224,7 @@ impl Call<'_> {
         request: &mut Request<Upload>,
         attempt: &mut Attempt,
         attempts: &mut Attempts<'_>,
+        repeats: &Repeats<'_>,
         progress: &Option<Arc<Progress>>,
     ) -> Result<(Response<Option<Incoming>>, Lease), Failure> {
         let is_http2 = self.dialer.http2;
@@ -235,14 +233,15 @@ impl Call<'_> {
             let leasing = pin!(self.lease(attempts, attempt.endpoint, is_direct, attempt.is_fresh));
             let (endpoint, leased) = self.wait(leasing, attempt.end, progress.as_deref(), None).await?;
             attempt.endpoint = endpoint;
-            leased.map_err(|error| Failure::of_connection(&error, true, false))?
+            leased.map_err(|error| Failure::of_connection(&error, Ending::Unsent, false))?
         };
         lease.upload.clone_from(progress);
         let response = {
             // A shared connection stays open, and could deliver a write after its repetition and after later writes.
-            let may_leave = attempt.is_repeatable && (!is_http2 || request.method().is_safe());
+            let may_leave =
+                attempt.is_kept && repeats.allows(Ending::Error) && (!is_http2 || request.method().is_safe());
             let leaves = || {
-                let leaves = attempts.should_leave(attempt.endpoint, &lease.link);
+                let leaves = attempts.should_leave(attempt.endpoint, &lease.link) && repeats.allows(Ending::Error);
                 if leaves && !is_http2 {
                     lease.link.abort();
                 }
@@ -262,7 +261,7 @@ impl Call<'_> {
         endpoint: SocketAddr,
         is_direct: bool,
         is_fresh: bool,
-    ) -> (SocketAddr, std::io::Result<Lease>) {
+    ) -> (SocketAddr, io::Result<Lease>) {
         if !is_fresh && let Some(lease) = self.pool.reuse(&self.dialer, endpoint, is_direct).await {
             return (endpoint, Ok(lease));
         }
@@ -335,7 +334,10 @@ async fn exchange(
         Sender::Direct(connection) => {
             return match connection.send(request).await {
                 Ok(response) => Ok(response.map(|()| None)),
-                Err(error) => Err(Failure::of_connection(&error, false, is_reused)),
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                    Err(Failure::of_connection(&error, Ending::InvalidHeader, is_reused))
+                }
+                Err(error) => Err(Failure::of_connection(&error, Ending::Error, is_reused)),
             };
         }
     };
@@ -343,14 +345,20 @@ async fn exchange(
         Ok(response) => Ok(response.map(Some)),
         Err(mut error) => {
             let is_unsent = error.take_message().map(|unsent| *request = unsent).is_some();
-            Err(Failure::of_connection(&error.into_error(), is_unsent, is_reused))
+            let error = error.into_error();
+            let ending = match (is_unsent, error.is_parse()) {
+                (true, _) => Ending::Unsent,
+                (false, true) => Ending::InvalidHeader,
+                (false, false) => Ending::Error,
+            };
+            Err(Failure::of_connection(&error, ending, is_reused))
         }
     }
 }
 
-/// Returns a permit to keep the body of an idempotent request in memory, if its declared length is small.
+/// Returns a permit to keep the body of a request in memory, if its declared length is small.
 fn permit_to_keep(request: &Request<Upload>) -> Option<SemaphorePermit<'static>> {
-    if !request.method().is_idempotent() || request.headers().contains_key(EXPECT) {
+    if request.headers().contains_key(EXPECT) {
         return None;
     }
     let length: usize = request.headers().get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()?;

@@ -41,6 +41,7 @@ pub struct CertificateCheck {
     pub allows_any_ca: bool,
     pub error_page: Option<Template>,
     pub is_passed_on: bool,
+    pub depth_max: usize,
 }
 
 impl Guards {
@@ -101,6 +102,7 @@ impl CertificateCheck {
             allows_any_ca: check.allows_any_ca,
             error_page: check.error_page.clone(),
             is_passed_on: check.is_passed_on,
+            depth_max: check.depth_max.unwrap_or(usize::MAX),
         })
     }
 }

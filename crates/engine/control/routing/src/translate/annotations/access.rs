@@ -38,7 +38,7 @@ pub fn read(reader: &mut Reader<'_>, references: &References<'_>, constants: &Co
     settings.backends.extend(backend.flatten());
     let mut guards = Guards {
         client_certificate: client_certificate(reader, references, constants),
-        limits: reader.tolerant(|reader| limits(reader, globals.limit_status)),
+        limits: limits(reader, globals.limit_status),
         basic: basic(reader, references),
         forward,
         ..Guards::default()
@@ -210,6 +210,7 @@ fn client_certificate(
     });
     let error_page = reader.read("auth-tls-error-page", |text| constants.template(text));
     let is_passed_on = reader.flag("auth-tls-pass-certificate-to-upstream").unwrap_or(false);
+    let depth_max = reader.number("auth-tls-verify-depth");
     if !reader.has("auth-tls-secret") && (subject_pattern.is_some() || mode.is_some_and(|mode| mode != "off")) {
         reader.refuse("auth-tls-secret", "it is missing: name a Secret with ca.crt");
     }
@@ -230,6 +231,7 @@ fn client_certificate(
             subject_pattern,
             error_page,
             is_passed_on,
+            depth_max,
         })
     });
     check.filter(|_| mode != Some("off"))

@@ -16,7 +16,15 @@ pub enum Support {
 use Support::{Ignored, Only, Refused, Yes};
 
 /// Prefixes of the names that restrict access, also when misspelt.
-const GUARDS: [&str; 4] = ["auth-", "modsecurity-", "enable-owasp-", "proxy-ssl-"];
+const GUARDS: [&str; 7] = [
+    "auth-",
+    "modsecurity-",
+    "enable-owasp-",
+    "proxy-ssl-",
+    "limit-",
+    "rate-limit",
+    "global-rate-limit",
+];
 
 /// Names separated by spaces, their support, and a note.
 #[rustfmt::skip]
@@ -32,15 +40,17 @@ pub const ANNOTATIONS: &[(&str, Support, &str)] = &[
     ("auth-request-redirect auth-proxy-set-headers auth-always-set-cookie enable-global-auth", Yes, ""),
     ("auth-snippet", Yes, "Any directive but `proxy_set_header` is refused"),
     ("auth-tls-secret auth-tls-verify-client auth-tls-match-cn", Yes, "Set them on every Ingress of the host"),
-    ("auth-tls-error-page auth-tls-pass-certificate-to-upstream", Yes, ""),
+    ("auth-tls-verify-depth auth-tls-error-page auth-tls-pass-certificate-to-upstream", Yes, ""),
     ("limit-rps limit-rpm limit-connections limit-burst-multiplier", Yes, "Each member counts for itself"),
     ("limit-allowlist limit-whitelist", Yes, ""),
     ("backend-protocol", Yes, "`AUTO_HTTP` means HTTP, and `FCGI` is refused"),
-    ("ssl-passthrough", Yes, "Not together with source ranges or authentication"),
+    ("ssl-passthrough", Yes, "Not together with source ranges, authentication or rate limits"),
     ("proxy-ssl-verify proxy-ssl-secret proxy-ssl-name", Yes, "For verification; no client certificate is sent"),
     ("upstream-vhost upstream-hash-by x-forwarded-prefix custom-headers", Yes, ""),
     ("default-backend custom-http-errors disable-proxy-intercept-errors", Yes, "Error pages need `default-backend`"),
     ("proxy-body-size proxy-connect-timeout proxy-read-timeout proxy-send-timeout", Yes, ""),
+    ("proxy-next-upstream proxy-next-upstream-tries proxy-next-upstream-timeout", Yes,
+        "The defaults are `error`, 3 and 0. At most 10 tries"),
     ("proxy-redirect-from proxy-redirect-to proxy-cookie-domain proxy-cookie-path", Yes, "No regular expressions"),
     ("enable-cors cors-allow-origin cors-allow-methods cors-allow-headers", Yes, ""),
     ("cors-allow-credentials cors-expose-headers cors-max-age", Yes, ""),
@@ -60,16 +70,17 @@ pub const ANNOTATIONS: &[(&str, Support, &str)] = &[
     ("client-body-buffer-size proxy-max-temp-file-size", Ignored, "Bodies are streamed"),
     ("auth-cache-key auth-cache-duration", Ignored, "The server is asked for every request"),
     ("auth-keepalive auth-keepalive-requests auth-keepalive-timeout auth-keepalive-share-vars", Ignored, ""),
-    ("auth-tls-verify-depth proxy-ssl-verify-depth", Ignored, "Limit the path length in the CA's certificate"),
+    ("proxy-ssl-verify-depth", Ignored, "Limit the path length in the CA's certificate"),
     ("ssl-ciphers ssl-prefer-server-ciphers proxy-ssl-ciphers proxy-ssl-protocols proxy-ssl-server-name", Ignored, ""),
-    ("proxy-next-upstream proxy-next-upstream-tries proxy-next-upstream-timeout", Ignored,
-        "Idempotent requests are always repeated if their connection fails. For more, use an HTTPRoute's `retry`"),
     ("mirror-target mirror-host mirror-request-body", Ignored, "Use an HTTPRoute's `RequestMirror`"),
     ("load-balance upstream-hash-by-subset-size session-cookie-change-on-failure", Ignored, ""),
-    ("limit-rate limit-rate-after connection-proxy-header fastcgi-index fastcgi-params-configmap", Ignored, ""),
+    ("limit-rate limit-rate-after", Ignored, ""),
+    ("limit-req-status-code limit-conn-status-code", Ignored, "Set `limit-req-status-code` in the ConfigMap"),
+    ("connection-proxy-header fastcgi-index fastcgi-params-configmap", Ignored, ""),
     ("enable-access-log opentelemetry-operation-name opentelemetry-trust-incoming-span", Ignored, ""),
     ("configuration-snippet server-snippet stream-snippet modsecurity-snippet", Refused, ""),
     ("enable-modsecurity enable-owasp-core-rules modsecurity-transaction-id", Refused, "Unless `false`"),
+    ("global-rate-limit global-rate-limit-window global-rate-limit-key", Refused, "Use `limit-rps` or `limit-rpm`"),
 ];
 
 /// Returns the warning, or else the refusal, for an annotation that nothing has read.

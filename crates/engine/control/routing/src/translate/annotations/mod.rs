@@ -7,6 +7,7 @@ mod access;
 mod canary;
 pub mod catalog;
 mod login;
+mod next_upstream;
 mod proxy;
 mod url;
 
@@ -64,7 +65,7 @@ impl Settings {
 
     /// Returns whether some clients are kept out.
     pub fn is_guarded(&self) -> bool {
-        self.has_ranges() || self.rule.filters.contains(&Filter::GUARDED)
+        self.has_ranges() || self.rule.guards.is_some()
     }
 
     /// Returns whether every request gets a redirect.
@@ -132,13 +133,17 @@ pub fn read(annotations: &BTreeMap<String, String>, constants: &Constants, refer
     let globals = &references.context.globals;
     let mut reader = Reader::new(present(annotations, PREFIX), "InvalidAnnotation", PREFIX);
     reader.refusals.extend(globals.refusal.clone());
-    // A chart that lacks a value must not publish the site without its login.
-    for name in ["auth-url", "auth-type", "auth-tls-secret"] {
+    // A chart that lacks a value must not publish the site without its login or allowlist.
+    let has_allowlist = access::ALLOWLISTS.iter().any(|name| reader.has(name));
+    let allowlists = access::ALLOWLISTS.into_iter().filter(|_| !has_allowlist);
+    for name in ["auth-url", "auth-type", "auth-tls-secret"]
+        .into_iter()
+        .chain(allowlists)
+    {
         if !reader.has(name) && annotations.contains_key(&format!("{PREFIX}{name}")) {
             reader.refuse(name, "it is empty: set or remove it");
         }
     }
-    let has_allowlist = access::ALLOWLISTS.iter().any(|name| reader.has(name));
     for (name, value) in &globals.defaults {
         if !(has_allowlist && access::ALLOWLISTS.contains(name)) {
             reader.left.entry(*name).or_insert(value.as_str());

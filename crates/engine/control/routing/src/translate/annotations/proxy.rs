@@ -4,7 +4,7 @@ use engenho_gateway_config::{
     Affinity, Cors, ErrorPages, Filter, HeaderChanges, PathRewrite, ProxyOptions, Redirect, Rule, Template,
 };
 
-use super::{Settings, Url};
+use super::{Settings, Url, next_upstream};
 use crate::translate::backends::Verification;
 use crate::translate::reader::{Constants, Reader, header_value, items};
 use crate::translate::references::References;
@@ -41,6 +41,7 @@ pub fn read(reader: &mut Reader<'_>, references: &References<'_>, constants: &Co
         rule.affinity = affinity(reader, &mut options);
         replacements(reader, constants, &mut options);
     });
+    options.next_upstream = next_upstream::read(reader, references.context.globals.retries_non_idempotent);
     reader.tolerant(|reader| error_pages(reader, references, constants, settings, &mut options));
     settings.rule.options = (options != ProxyOptions::default()).then(|| Box::new(options));
 }

@@ -182,7 +182,8 @@ impl Decoder {
     /// Takes the end of the stream. Fails if that truncates the response.
     pub fn close(&mut self) -> io::Result<()> {
         if self.expected != Expected::UntilClose {
-            return Err(invalid("connection closed before message completed"));
+            let text = "connection closed before message completed";
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, text));
         }
         self.expected = Expected::Length(0);
         Ok(())

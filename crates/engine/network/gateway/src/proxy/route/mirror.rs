@@ -11,6 +11,7 @@ use tokio::sync::Semaphore;
 use super::backend::Destination;
 use crate::proxy::Client;
 use crate::proxy::body::Upload;
+use crate::proxy::repeats;
 use crate::proxy::upstream::{self, Call};
 
 /// Time for a mirrored request.
@@ -38,6 +39,7 @@ pub fn send(client: &Client, destination: Destination, request: &mut Request<Upl
                 ..Timeouts::default()
             },
             retry: None,
+            next_upstream: &repeats::DEFAULT,
             preferred: None,
             endpoint: None,
         };

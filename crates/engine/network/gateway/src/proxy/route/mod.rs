@@ -234,6 +234,10 @@ async fn forward(
         dialer: outbound.destination.dialer.clone(),
         timeouts: rule.timeouts,
         retry: rule.retry.as_deref(),
+        next_upstream: rule
+            .options
+            .as_ref()
+            .map_or(&super::repeats::DEFAULT, |options| &options.next_upstream),
         preferred: match sticky {
             Some(sticky) => affinity::preferred(sticky, outbound.request.headers()),
             None => outbound.preferred.take(),

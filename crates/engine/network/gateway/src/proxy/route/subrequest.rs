@@ -9,6 +9,7 @@ use super::backend::Destination;
 use super::variables::Variables;
 use crate::proxy::Client;
 use crate::proxy::body::{Download, Upload};
+use crate::proxy::repeats;
 use crate::proxy::reply::Refusal;
 use crate::proxy::upstream::Call;
 
@@ -45,6 +46,7 @@ pub async fn send(client: &Client, destination: Destination, head: Parts) -> Res
         dialer: destination.dialer,
         timeouts: Timeouts::default(),
         retry: None,
+        next_upstream: &repeats::DEFAULT,
         preferred: None,
         endpoint: None,
     };

@@ -41,6 +41,8 @@ impl Presented {
     /// Returns `None` without a certificate.
     fn is_valid(&self, check: &CertificateCheck) -> Option<bool> {
         let ((leaf, others), mut checked) = (self.chain.split_first()?, self.checked.lock());
+        // Clients send their chain in order, so a path within the limit has only the first of it.
+        let others = &others[..others.len().min(check.depth_max)];
         let is_valid = match *checked {
             Some((id, is_valid)) if id == check.id => is_valid,
             _ => check.verifier.verify_client_cert(leaf, others, UnixTime::now()).is_ok(),
