@@ -182,7 +182,10 @@ async fn pods_of_an_unhealthy_member_serve_until_they_are_replaced_within_their_
     )
     .await;
     sleep(A_WHILE).await;
-    assert_eq!(active(&world, "n3").await.len(), 1);
+    let spared = active(&world, "n3").await;
+    assert_eq!(spared.len(), 1);
+    // Its budget has refused the eviction, which this condition must precede.
+    assert_eq!(condition(&spared[0], "engenho.io/Failover")["status"], "True");
     set_ready(&world, "n1", 2).await;
     wait_for_pods(&world, "n3", 0).await;
     world.settled(&term).await;

@@ -3,16 +3,22 @@
 use k8s_openapi::api::core::v1::{Pod, PodCondition};
 
 const DISRUPTION: &str = "DisruptionTarget";
-/// The reasons of disruptions that do not follow from a fault of the node. Any other, also an unknown one, does.
-const DELIBERATE: [&str; 3] = ["EvictionByEvictionAPI", "PreemptionByScheduler", "TerminationByKubelet"];
+/// The condition that pod failover sets before it evicts a pod.
+const FAILOVER: &str = "engenho.io/Failover";
 
 /// Returns whether a pod was ended because its node seemed to have failed.
 pub(super) fn is_failed_over(pod: &Pod) -> bool {
-    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|condition| {
-        let reason = condition.reason.as_deref().unwrap_or_default();
-        condition.type_ == DISRUPTION && condition.status == "True" && !DELIBERATE.contains(&reason)
-    })
+    let reason_of = |kind: &str| {
+        let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        let condition = conditions.find(|condition| condition.type_ == kind && condition.status == "True")?;
+        Some(condition.reason.as_deref().unwrap_or_default())
+    };
+    match reason_of(DISRUPTION) {
+        None | Some("PreemptionByScheduler" | "TerminationByKubelet") => false,
+        Some("EvictionByEvictionAPI") => reason_of(FAILOVER).is_some(),
+        // An unknown reason may follow from a fault too.
+        Some(_) => true,
+    }
 }
 
 /// Marks the local copy of a pod that was removed while the kubelet was not watching. Nobody can tell who removed it.
@@ -45,6 +51,12 @@ mod tests {
             let pod = serde_json::from_value(serde_json::json!({"status": {"conditions": [condition]}})).unwrap();
             assert_eq!(is_failed_over(&pod), expected, "{status} {reason}");
         }
+        let conditions = serde_json::json!([
+            {"type": FAILOVER, "status": "True"},
+            {"type": DISRUPTION, "status": "True", "reason": "EvictionByEvictionAPI"},
+        ]);
+        let evicted = serde_json::from_value(serde_json::json!({"status": {"conditions": conditions}})).unwrap();
+        assert!(is_failed_over(&evicted));
         let mut pod = Pod::default();
         assert!(!is_failed_over(&pod));
         mark_vanished(&mut pod);

@@ -38,6 +38,8 @@ const BUDGET_REFUSED: &str = "its PodDisruptionBudget does not allow that";
 
 /// The built-in CSI driver. It attaches a volume to one node, whatever the claim's access mode.
 const ONE_NODE_DRIVER: &str = "volume.engenho.io";
+/// The condition that precedes an eviction. Without it, the kubelet takes that for a drain, and deletes the emptyDirs.
+const FAILOVER: &str = "engenho.io/Failover";
 
 /// The scheduler, as pod failover uses it.
 pub trait Placer: Send + Sync + 'static {
@@ -308,6 +310,10 @@ impl PodFailover {
         let message = format!("Pod failover: Node {} {}", node_of(pod), fault.predicate());
         let mut condition = disruption(fault.reason(), &message);
         condition.last_transition_time = Some(times::typed(self.context.now_unix_ms()));
+        self.set_condition(pod, json!(condition)).await
+    }
+
+    async fn set_condition(&self, pod: &Pod, condition: serde_json::Value) -> Result<(), ControlError> {
         let patch = json!({"metadata": {"uid": pod.metadata.uid}, "status": {"conditions": [condition]}});
         match self.objects.strategic::<Pod>(&Key::of(pod), "status", &patch).await {
             Err(error) if !error.is_not_found() => Err(error),
@@ -317,6 +323,11 @@ impl PodFailover {
 
     /// Evicts a pod. Returns false if its budget does not allow that.
     async fn evict(&self, pod: &Pod, fault: Fault) -> Result<bool, ControlError> {
+        let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        if !conditions.any(|condition| condition.type_ == FAILOVER) {
+            let condition = json!({"type": FAILOVER, "status": "True", "reason": fault.reason()});
+            self.set_condition(pod, condition).await?;
+        }
         let eviction = json!({
             "apiVersion": "policy/v1",
             "kind": "Eviction",
