@@ -107,7 +107,7 @@ fn saved_claim(cluster: &Cluster, volume: &PersistentVolume) -> (ClaimRef, Optio
     (reference, claim)
 }
 
-/// Returns the configured period of a volume, whatever the format level. A mistyped value keeps the data.
+/// Returns the configured period of a volume, whatever the format level. An absent or mistyped value keeps the data.
 pub(crate) fn configured_period_ms(cluster: &Cluster, volume: &PersistentVolume) -> u64 {
     let class = cluster.cache.get::<StorageClass>(&named(volume_class(volume)));
     let namespace = cluster.cache.get::<Namespace>(&named(NAMESPACE));
@@ -118,9 +118,8 @@ pub(crate) fn configured_period_ms(cluster: &Cluster, volume: &PersistentVolume)
     ];
     let mut places = places.into_iter().flatten();
     let text = places.find_map(|metadata| annotation(metadata, DeletedClaim::PERIOD_ANNOTATION));
-    text.map_or(0, |text| {
-        DeletedClaim::parse_period(text).unwrap_or(DeletedClaim::PERIOD_MS_DEFAULT)
-    })
+    let period_ms = text.and_then(DeletedClaim::parse_period);
+    period_ms.unwrap_or(DeletedClaim::PERIOD_MS_DEFAULT)
 }
 
 /// A pod also owns the claim of a StatefulSet that is scaled down, but that has the pod's name at its end.

@@ -92,7 +92,7 @@ impl Cluster {
     /// Creates a cluster whose controllers do not run yet.
     pub async fn stopped(format_level: u32) -> Self {
         let cluster = Box::pin(Self::build(format_level, false, None)).await;
-        let off = json!({"metadata": {"annotations": {DeletedClaim::PERIOD_ANNOTATION: null}}});
+        let off = json!({"metadata": {"annotations": {DeletedClaim::PERIOD_ANNOTATION: "false"}}});
         cluster.world.send("PATCH", "/api/v1/namespaces/kube-system", off).await;
         cluster
     }

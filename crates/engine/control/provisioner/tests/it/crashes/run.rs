@@ -148,7 +148,7 @@ impl Run {
         let operation = self.schedule.operation;
         if operation.is_move() {
             // Nothing then makes up for an early release of the old volume.
-            let off = json!({"metadata": {"annotations": {DeletedClaim::PERIOD_ANNOTATION: null}}});
+            let off = json!({"metadata": {"annotations": {DeletedClaim::PERIOD_ANNOTATION: "false"}}});
             self.send("PATCH", "/api/v1/namespaces/kube-system", off).await;
         }
         if operation == Operation::MoveDirectory {
