@@ -91,7 +91,7 @@ impl SnapshotSaver for Snapshots {
         Box::pin(async move {
             let path = self.new_path(Series::name_before_upgrade)?;
             let passphrase = self.passphrases().await?.first().clone();
-            self.save(path.clone(), passphrase).await.map(|_| Some(path))
+            self.save_current(path.clone(), passphrase).await.map(|_| Some(path))
         })
     }
 }
@@ -135,8 +135,17 @@ impl Snapshots {
         self.stores.current().is_some() && self.key_store.keys().is_some()
     }
 
-    /// Saves a snapshot to the absolute `path`.
+    /// Saves a snapshot to the absolute `path`, also without a quorum. Its manifest says which.
     pub fn save(&self, path: PathBuf, passphrase: Passphrase) -> BoxFuture<'_, Result<Manifest>> {
+        self.write(path, passphrase, false)
+    }
+
+    /// Saves a snapshot with every acknowledged write, or none. Old state under a new date would pass for the newest.
+    fn save_current(&self, path: PathBuf, passphrase: Passphrase) -> BoxFuture<'_, Result<Manifest>> {
+        self.write(path, passphrase, true)
+    }
+
+    fn write(&self, path: PathBuf, passphrase: Passphrase, needs_quorum: bool) -> BoxFuture<'_, Result<Manifest>> {
         Box::pin(async move {
             let _one_at_a_time = self.saving.lock().await;
             let exported = self.member.export_state().await;
@@ -154,6 +163,13 @@ impl Snapshots {
                     names.join(", ")
                 )));
             };
+            if needs_quorum && !confirmed {
+                return Err(refused(
+                    "this member reaches no quorum, so its state may be old: restore the quorum, or save that state \
+                     with `engenho snapshot save`"
+                        .to_owned(),
+                ));
+            }
             let (data_dir, key, target) = (self.data_dir.clone(), self.member.key().clone(), path.clone());
             let save = move || {
                 let source = Source {
@@ -232,7 +248,7 @@ impl Snapshots {
         let path = self.new_path(Series::name)?;
         let passphrases = self.passphrases().await?;
         let passphrase = passphrases.first().clone();
-        self.save(path.clone(), passphrase.clone()).await?;
+        self.save_current(path.clone(), passphrase.clone()).await?;
         *self.latest.lock() = Some(path.clone());
         *self.verdict.lock() = SnapshotFile::at(path.clone()).map(|file| Verdict {
             file,

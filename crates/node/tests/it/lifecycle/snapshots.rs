@@ -278,6 +278,39 @@ fn scheduled_snapshots_are_pruned_and_a_stopped_member_can_be_saved() {
 }
 
 #[test]
+fn member_without_a_quorum_saves_no_scheduled_snapshot() {
+    side_by_side(async || {
+        let mut cluster = Cluster::empty(binary())?;
+        cluster.add(&["--snapshot-interval", "3s"]).await?;
+        for _ in 0..2 {
+            cluster.add(&[]).await?;
+        }
+        cluster.settled(SETTLED).await?;
+        for member in &mut cluster.members[1..] {
+            member.kill().await?;
+        }
+        eventually("the schedule fails", READY, async || {
+            let status = cluster.members[0].cli(&["status", "-o", "json"]).await?;
+            let status: serde_json::Value = serde_json::from_str(&status.stdout)?;
+            let error = status["snapshot"]["error"].as_str().unwrap_or_default();
+            ensure!(error.contains("reaches no quorum"), "{status}");
+            Ok(())
+        })
+        .await?;
+        for member in &mut cluster.members[1..] {
+            member.up()?;
+        }
+        let earlier = snapshot_paths(&cluster.members[0]).await?;
+        eventually("the schedule goes on", READY, async || {
+            ensure!(snapshot_paths(&cluster.members[0]).await? != earlier, "{earlier:?}");
+            Ok(())
+        })
+        .await?;
+        cluster.finish().await
+    });
+}
+
+#[test]
 fn rotation_without_a_snapshot_gets_one_at_the_next_start() {
     side_by_side(async || {
         let mut cluster = Cluster::empty(binary())?;
