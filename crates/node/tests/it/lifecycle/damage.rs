@@ -213,7 +213,7 @@ fn copied_voter_waits_for_the_others_or_a_recovery() {
         for member in &cluster.members {
             until_copies(member, 3).await?;
         }
-        cluster.members[0].cli(&["recover", "--yes"]).await?.refused(1)?;
+        cluster.members[0].cli(&["recover", "--yes"]).await?.refused(4)?;
         if cluster.members[1].cli(&["recover", "--yes"]).await?.ok().is_err() {
             cluster.members[2].cli(&["recover", "--yes"]).await?.ok()?;
         }
