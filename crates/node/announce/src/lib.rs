@@ -102,6 +102,9 @@ pub struct TrafficReport {
     pub api_vip: Option<IpAddr>,
     /// The virtual IP at which the member can serve the API with a valid certificate.
     pub serves_api_at: Option<IpAddr>,
+    /// The API's virtual IP, once this member of a restored or recovered cluster has taken it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub took_api_at: Option<IpAddr>,
     /// The gateway sockets that the member failed to open, with the reason.
     pub socket_errors: Vec<(String, String)>,
     /// Set if the member runs pods.

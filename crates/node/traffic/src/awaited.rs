@@ -15,6 +15,10 @@ const TAKEN_WITHIN: Duration = Duration::from_secs(5);
 pub(crate) struct Awaited(BTreeMap<IpAddr, Option<Instant>>);
 
 impl Awaited {
+    pub(crate) fn is_taken(&self, address: &IpAddr) -> bool {
+        self.0.get(address) == Some(&None)
+    }
+
     pub(crate) fn warnings(&mut self, desired: &DesiredState) -> Vec<String> {
         let wanted = desired.restored_epoch.and(desired.addresses.as_deref());
         let wanted = wanted.unwrap_or_default();
@@ -23,12 +27,13 @@ impl Awaited {
         let mut warnings = Vec::new();
         for address in wanted {
             let since = self.0.entry(*address).or_insert_with(|| Some(Instant::now()));
-            if since.is_none_or(|since| since.elapsed() < TAKEN_WITHIN) {
+            let Some(waited) = since.map(|since| since.elapsed()) else {
                 continue;
-            }
+            };
             let own = own.get_or_insert_with(|| engenho_gateway::host_addresses().unwrap_or_default());
             match own.contains(address) {
                 true => *since = None,
+                false if waited < TAKEN_WITHIN => {}
                 false => warnings.push(format!(
                     "this restored cluster does not take the virtual IP {address}, because another host answers for it: \
                      stop the original cluster and run `engenho reset` on its machines, or choose another address"
@@ -36,5 +41,29 @@ impl Awaited {
             }
         }
         warnings
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn address_is_taken_only_once_the_host_has_it() {
+        let addresses = [Ipv4Addr::LOCALHOST.into(), [203, 0, 113, 77].into()];
+        let mut desired = DesiredState {
+            addresses: Some(addresses.to_vec()),
+            restored_epoch: Some([7; 6]),
+            ..DesiredState::default()
+        };
+        let mut awaited = Awaited::default();
+        assert!(awaited.warnings(&desired).is_empty());
+        assert_eq!(addresses.map(|address| awaited.is_taken(&address)), [true, false]);
+        tokio::time::advance(TAKEN_WITHIN).await;
+        assert!(matches!(&awaited.warnings(&desired)[..], [text] if text.contains("203.0.113.77")));
+        desired.addresses = Some(Vec::new());
+        assert!(awaited.warnings(&desired).is_empty() && !awaited.is_taken(&addresses[0]));
     }
 }

@@ -364,6 +364,7 @@ impl Follower {
             self.addresses.subscribe(),
         );
         let mut awaited = Awaited::default();
+        let mut reported = None;
         loop {
             let desired = self.desired_state(addresses.borrow_and_update().clone());
             let applied = speaker.apply(&desired);
@@ -372,6 +373,10 @@ impl Follower {
                 Err(error) => vec![format!("failed to hold the virtual IPs: {error}")],
             };
             self.deps.warnings.set("virtual IPs", warnings);
+            let taken = self.api_vip.borrow().filter(|address| awaited.is_taken(address));
+            if std::mem::replace(&mut reported, taken) != taken {
+                self.report(|report| report.took_api_at = taken);
+            }
             tokio::select! {
                 _ = addresses.changed() => {}
                 () = sleep(Duration::from_millis(HEARTBEAT_INTERVAL_MS)), if applied.unwrap_or(true) => {}

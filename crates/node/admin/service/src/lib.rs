@@ -236,6 +236,8 @@ impl AdminService {
         cluster
             .alarms
             .extend(backups.map(|(kind, message)| revoada::Alarm::new(kind, message)));
+        // Controllers cannot start without a quorum, and a restart would not help.
+        let idle_leader = idle_leader.filter(|_| cluster.quorum);
         let missing = if cluster.quorum {
             Vec::new()
         } else {
@@ -344,7 +346,7 @@ impl AdminService {
             .issue_ticket_for(class, expires_ms, request.uses, &access::reason())
             .await
             .map_err(|error| self.admin_failure(error))?;
-        if let Some(vip) = (self.api_vip)() {
+        if let Some(vip) = self.own_api_vip() {
             ticket
                 .addresses
                 .truncate(revoada_core::ticket::TICKET_ADDRESSES_MAX - 1);
@@ -489,7 +491,7 @@ impl AdminService {
         };
         let server = request
             .server
-            .or_else(|| Some(format!("https://{}", (self.api_vip)()?.api)));
+            .or_else(|| Some(format!("https://{}", self.own_api_vip()?.api)));
         let issuing = self.certificates.kubeconfig(&self.member, server, &subject);
         let kubeconfig = match tokio::time::timeout(Duration::from_secs(10), issuing).await {
             Ok(kubeconfig) => kubeconfig.map_err(|error| failed(format!("{error:#}")))?,

@@ -1,4 +1,4 @@
-//! Warnings of `engenho status` about virtual IPs that are outside the members' networks.
+//! Virtual IPs that may not lead to this cluster: those outside the members' networks, and those of its original.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -10,7 +10,7 @@ use ipnet::IpNet;
 use revoada_core::Class;
 use serde_json::Value;
 
-use crate::AdminService;
+use crate::{AdminService, ApiVip};
 
 /// The start of the warning about the API's address, by which commands that hand out the address find it.
 pub const API_VIP_WARNING: &str = "--api-vip ";
@@ -35,6 +35,25 @@ impl<'a> Setting<'a> {
 }
 
 impl AdminService {
+    /// Returns the API's virtual IP, unless this cluster is restored and has not taken it. It may then lead to the
+    /// original, which accepts the same certificates.
+    pub(crate) fn own_api_vip(&self) -> Option<ApiVip> {
+        let vip = (self.api_vip)()?;
+        let view = self.member.membership_view();
+        let Some(recovery) = view.last_recovery() else {
+            return Some(vip);
+        };
+        let peers = self.member.watch_peer_states().borrow().clone();
+        let mut of_epoch = peers
+            .values()
+            .filter(|peer| peer.liveness.is_alive() && peer.heartbeat.recovered_ms == Some(recovery.proposed_ms));
+        let is_taken = of_epoch.any(|peer| {
+            let report = NodeAnnouncement::of(&peer.announcement).traffic;
+            report.is_some_and(|report| report.took_api_at == Some(vip.api.ip()))
+        });
+        is_taken.then_some(vip)
+    }
+
     pub(crate) fn virtual_ip_warnings(&self) -> Vec<String> {
         let (view, peers) = (
             self.member.membership_view(),
@@ -59,11 +78,19 @@ impl AdminService {
         let stored: Option<Value> = stored.and_then(|stored| serde_json::from_slice(&stored.value).ok());
         let stored = |key: &str| stored.as_ref()?["data"][key].as_str();
         let followed = (self.api_vip)().map(|vip| vip.api.ip().to_string());
-        warnings(
+        let mut all = warnings(
             Setting::of(stored(API_VIP_KEY).or(followed.as_deref()), &api_vips),
             Setting::of(stored(POOL_KEY), &pools),
             &Vec::from_iter(networks),
-        )
+        );
+        let not_taken = followed.filter(|_| self.own_api_vip().is_none());
+        all.extend(not_taken.map(|address| {
+            format!(
+                "{API_VIP_WARNING}{address} may lead to the original of this restored or recovered cluster, so new \
+                 kubeconfigs and tickets have this member's address until the cluster has taken it"
+            )
+        }));
+        all
     }
 }
 
