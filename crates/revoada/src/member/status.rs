@@ -275,7 +275,7 @@ impl Member {
             (consensus.leader, consensus.quorum)
         } else {
             let leader = shared.leader_hint();
-            let is_lost = shared.running().is_some() && shared.quorum_lost().is_some();
+            let is_lost = shared.quorum_lost().is_some();
             (
                 leader,
                 leader.is_some() && !is_lost && shared.voters_that_block_writes().is_none(),

@@ -144,6 +144,7 @@ async fn recovery_from_quorum_loss_fences_the_old_voters() {
         !status.quorum && status.members.iter().filter(|member| member.state == "dead").count() == 2
     })
     .await;
+    wait(&worker, "the worker notices it too", |status| !status.quorum).await;
     let refused = survivor.member.consensus().status();
     assert_eq!(refused.missing.len(), 2);
     assert!(matches!(
