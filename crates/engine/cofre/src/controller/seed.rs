@@ -25,6 +25,16 @@ const ROTATED_AT: &str = "cofre.engenho.io/rotated-at";
 /// Annotation of a Secret with the generating sources that it was resolved with, separated by commas.
 pub const GENERATORS: &str = "cofre.engenho.io/generators";
 
+/// Returns the start of the current period. A rotation that is more than a period ahead was dated by a wrong clock, and
+/// would hold up the next one for as long as that clock was ahead.
+fn period_start_ms(rotated_ms: u64, period: Option<Duration>, now_ms: u64) -> u64 {
+    let ahead = Duration::from_millis(rotated_ms.saturating_sub(now_ms));
+    match period {
+        Some(period) if ahead > period => now_ms,
+        _ => rotated_ms,
+    }
+}
+
 /// Returns the sources whose generated values a Secret has had, and still refers to.
 pub fn used_by(secret: &Secret) -> BTreeSet<String> {
     let recorded = annotation(&secret.metadata, GENERATORS);
@@ -84,13 +94,18 @@ impl Cofre {
                     .creation_timestamp
                     .as_ref()
                     .map_or(0, engenho_controller_runtime::times::unix_ms);
-                let rotated_ms = time::parse(annotation(&seed.metadata, ROTATED_AT)).unwrap_or(created_ms);
+                let recorded_ms = time::parse(annotation(&seed.metadata, ROTATED_AT)).unwrap_or(created_ms);
+                let rotated_ms = period_start_ms(recorded_ms, period, now_ms);
                 let due_in = period
                     .map(|period| period.saturating_sub(Duration::from_millis(now_ms.saturating_sub(rotated_ms))));
                 let handled = seed.metadata.annotations.as_ref().and_then(|all| all.get(ROTATE));
                 let is_requested =
                     generator.may_rotate() && !request.is_empty() && handled.is_some_and(|handled| handled != request);
                 if !is_requested && due_in != Some(Duration::ZERO) {
+                    if rotated_ms != recorded_ms {
+                        let patch = json!({"metadata": {"annotations": {ROTATED_AT: time::seconds(rotated_ms)}}});
+                        self.objects.merge::<Secret>(&key, "", &patch).await?;
+                    }
                     // A seed that was restored from its data alone is not rotated for an old request.
                     if handled.is_none() {
                         let patch = json!({"metadata": {"annotations": {ROTATE: request}}});
@@ -111,5 +126,18 @@ impl Cofre {
             due_in: period,
             is_missing: false,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn period_restarts_after_a_rotation_from_the_future() {
+        let period = Some(Duration::from_secs(10));
+        let starts = [1_000, 60_000, 60_001].map(|rotated_ms| period_start_ms(rotated_ms, period, 50_000));
+        assert_eq!(starts, [1_000, 60_000, 50_000]);
+        assert_eq!(period_start_ms(60_001, None, 50_000), 60_001);
     }
 }

@@ -565,6 +565,20 @@ async fn schedule_keeps_its_latest_snapshots_whatever_the_clock_does() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn time_that_a_jump_ahead_has_passed_gets_a_snapshot_when_it_comes() {
+    let cluster = Cluster::new().await;
+    cluster.schedule("0 * * * *").await;
+    let next = cluster.get(SCHEDULES, "often").await["status"]["nextScheduleTime"].take();
+    let due_ms = engenho_controller_runtime::times::parse(text(&next)).unwrap();
+    for (now_ms, expected) in [(due_ms + 86_400_000, 1), (due_ms - 1_000, 1), (due_ms, 2)] {
+        cluster.world.clock.0.store(now_ms, Ordering::SeqCst);
+        tokio::time::sleep(Duration::from_secs(61)).await;
+        cluster.finish().await;
+        assert_eq!(cluster.requests().await.len(), expected, "{now_ms}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn frequent_schedule_whose_snapshots_are_never_taken_is_not_ready() {
     let cluster = Cluster::new().await;
     cluster.schedule("@every 1m").await;

@@ -31,6 +31,28 @@ const IDLE_CHECK: Duration = Duration::from_secs(600);
 const RETRY: Duration = Duration::from_secs(2);
 const COMPACT_DEADLINE: Duration = Duration::from_secs(10);
 
+/// The moment at which the leader first saw a phase, on both clocks.
+#[derive(Clone, Copy)]
+struct Moment {
+    instant: Instant,
+    unix_ms: u64,
+}
+
+impl Moment {
+    fn now(unix_ms: u64) -> Self {
+        Self {
+            instant: Instant::now(),
+            unix_ms,
+        }
+    }
+
+    /// Returns the age of a phase that began at `since_ms`. It does not read the wall clock again, because a jump must
+    /// neither drop keys that clients still use, nor keep old ones valid.
+    fn age_of(self, since_ms: u64) -> Duration {
+        Duration::from_millis(self.unix_ms.saturating_sub(since_ms)) + self.instant.elapsed()
+    }
+}
+
 impl Rotator {
     pub(super) async fn lead(&self) {
         let mut leadership = self.member.watch_leadership();
@@ -51,14 +73,16 @@ impl Rotator {
 
     async fn lead_term(&self, term: u64) {
         let mut view = self.member.watch_membership_view();
-        let (mut seen, mut since, mut last_error) = (None, Instant::now(), String::new());
+        let mut seen = None;
+        let mut since = Moment::now(self.member.clock().unix_ms());
+        let mut last_error = String::new();
         loop {
             let rotations = view.borrow_and_update().state().rotations();
             if seen.replace(rotations.version) != Some(rotations.version) {
-                since = Instant::now();
+                since = Moment::now(self.member.clock().unix_ms());
             }
             let pause = match rotations.under_way() {
-                Some(rotation) => self.advance(&rotations, rotation, term, since.elapsed()).await,
+                Some(rotation) => self.advance(&rotations, rotation, term, since).await,
                 None => self.maintain(&rotations, term).await,
             };
             let pause = pause.unwrap_or_else(|error| {
@@ -76,13 +100,8 @@ impl Rotator {
     }
 
     /// Takes the next step if it is due. Returns the delay until the next check.
-    async fn advance(
-        &self,
-        rotations: &Rotations,
-        rotation: Rotation,
-        term: u64,
-        waited: Duration,
-    ) -> Result<Duration> {
+    async fn advance(&self, rotations: &Rotations, rotation: Rotation, term: u64, seen: Moment) -> Result<Duration> {
+        let waited = seen.instant.elapsed();
         let version = rotations.version;
         let is_lost = rotation.phase == Phase::Added && !self.has(&version) && waited > LOST_AFTER;
         if rotation.phase == Phase::Requested || is_lost {
@@ -101,9 +120,9 @@ impl Rotator {
         if reencrypts && !self.reencrypt(term).await? {
             return Ok(PAUSE);
         }
-        let due_ms = rotation.since_ms + u64::from(rotation.grace_s) * 1000;
-        let left = Duration::from_millis(due_ms.saturating_sub(self.member.clock().unix_ms()));
-        if rotation.grace_s > 0 && !left.is_zero() {
+        let grace = Duration::from_secs(rotation.grace_s.into());
+        let left = grace.saturating_sub(seen.age_of(rotation.since_ms));
+        if !left.is_zero() {
             return Ok(left.min(IDLE_CHECK));
         }
         if reencrypts {
@@ -196,6 +215,14 @@ fn renewal_grace_s(not_after_ms: u64, now_ms: u64) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn phase_ages_on_the_monotonic_clock_once_it_is_seen() {
+        let seen = Moment::now(100_000);
+        tokio::time::advance(Duration::from_secs(7)).await;
+        assert_eq!(seen.age_of(40_000).as_secs(), 67);
+        assert_eq!(seen.age_of(u64::MAX).as_secs(), 7, "a wrong clock has dated it");
+    }
 
     #[test]
     fn ca_is_renewed_in_its_last_year_with_grace_before_expiry() {

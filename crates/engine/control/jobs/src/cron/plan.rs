@@ -24,6 +24,8 @@ const MISSED_MAX: i64 = 100;
 const SCHEDULE_DELAY_MS: u64 = 100;
 /// A time that is further ahead is from a clock that was wrong. It exceeds the skew that members tolerate.
 const SKEW_MS_MAX: u64 = 6 * 60_000;
+/// Time for which a run stays due while the last one is dated in the future.
+const CATCH_UP_S: i64 = 60;
 
 /// Inputs of [`plan`].
 #[derive(Clone, Copy)]
@@ -80,15 +82,6 @@ pub(crate) fn plan(view: View<'_>) -> (Step, Vec<PlannedEvent>) {
     let spec = &view.cron.spec;
     let old = view.cron.status.clone().unwrap_or_default();
     let mut status = old.clone();
-    // Upstream would start no Job until the clock has reached that time again.
-    let begin = old
-        .last_schedule_time
-        .as_ref()
-        .or(view.cron.metadata.creation_timestamp.as_ref());
-    if begin.is_some_and(|begin| is_ahead(begin, view.now)) {
-        status.last_schedule_time = Some(times::typed(view.now));
-        return (Step::Write(status), events);
-    }
     status.last_successful_time.take_if(|time| is_ahead(time, view.now));
     let due = match view.cron.metadata.deletion_timestamp {
         None => due(view, spec, &mut events),
@@ -280,7 +273,12 @@ fn due(view: View<'_>, spec: &CronJobSpec, events: &mut Vec<PlannedEvent>) -> Du
         .as_ref()
         .and_then(|status| status.last_schedule_time.as_ref())
         .map(seconds);
-    let begin = last.unwrap_or(created);
+    let begin = match last.unwrap_or(created) {
+        // Upstream would start no Job until the clock has reached that time again. The status keeps it until the next
+        // run, because the present clock may be the wrong one, and its correction would then repeat a run.
+        begin if milliseconds(begin) > view.now.saturating_add(SKEW_MS_MAX) => now - CATCH_UP_S,
+        begin => begin,
+    };
     let Some(recent) = latest(&schedule, begin, now) else {
         let message = format!(
             "invalid schedule: {} : no scheduled time within five years",

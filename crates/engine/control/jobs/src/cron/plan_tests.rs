@@ -268,12 +268,14 @@ fn jobs_keep_fields_of_every_known_version() {
 }
 
 #[test]
-fn schedule_restarts_from_now_after_a_clock_that_was_ahead() {
-    let step = |last: &str| {
+fn schedule_follows_a_clock_that_is_set_back_and_keeps_its_record() {
+    let step = |last: &str, jobs: &[&str], now: &str| {
         let status = json!({"lastScheduleTime": times::text(minute(last))});
-        describe(json!({}), status, &[], "0:58")
+        describe(json!({}), status, jobs, now)
     };
-    assert_eq!(step("1:00"), "rest 62 min");
-    assert_eq!(step("9:00"), "write [] 58");
-    assert_eq!(step("0:58"), "rest 2 min");
+    let one = format!("c-{}", minute("1:00") / 60_000);
+    assert_eq!(step("1:00", &[], "0:58"), "rest 62 min");
+    assert_eq!(step("9:00", &[], "0:58"), "rest 2 min");
+    assert_eq!(step("9:00", &[], "1:00"), format!("create {one}"));
+    assert_eq!(step("9:00", &[&one], "1:00"), format!("write [{one}] 60"));
 }
