@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::{Condvar, Mutex};
+use tokio::sync::Notify;
 
 use crate::disk;
 
@@ -45,8 +46,10 @@ pub(crate) struct DiskState {
     /// The start of each delay, by the UID of a controller.
     delays: Mutex<BTreeMap<String, Instant>>,
     has_measured: AtomicBool,
-    has_news: Mutex<bool>,
+    /// The number of calls of [`Self::wake`].
+    wakeups: Mutex<u64>,
     woken: Condvar,
+    news: Notify,
 }
 
 fn controller_of(pod: &Pod) -> Option<&str> {
@@ -58,20 +61,27 @@ fn controller_of(pod: &Pod) -> Option<&str> {
 impl DiskState {
     /// Makes the guard look for new pods and claims.
     pub fn wake(&self) {
-        *self.has_news.lock() = true;
+        *self.wakeups.lock() += 1;
         self.woken.notify_all();
+        self.news.notify_one();
     }
 
-    /// Blocks for at most `limit`. Returns true after [`Self::wake`].
-    pub fn wait(&self, limit: Duration) -> bool {
-        let mut has_news = self.has_news.lock();
-        if !*has_news {
-            self.woken.wait_for(&mut has_news, limit);
+    /// Blocks for at most `limit`. Returns true after a [`Self::wake`] that the caller has not `seen`.
+    pub fn wait(&self, seen: &mut u64, limit: Duration) -> bool {
+        let mut wakeups = self.wakeups.lock();
+        if *wakeups == *seen {
+            self.woken.wait_for(&mut wakeups, limit);
         }
-        std::mem::take(&mut *has_news)
+        std::mem::replace(seen, *wakeups) != *wakeups
     }
 
-    /// Returns true once the guard has measured all disks. Until then, nobody knows who has filled one.
+    /// Waits for the next [`Self::wake`]. Only one task may do so.
+    pub async fn news(&self) {
+        self.news.notified().await;
+    }
+
+    /// Returns true once the guard has measured all disks, or has given up waiting for one. Until then, nobody knows
+    /// who has filled a disk.
     pub fn has_measured(&self) -> bool {
         self.has_measured.load(Ordering::Acquire)
     }

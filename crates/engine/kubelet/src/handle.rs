@@ -101,7 +101,7 @@ impl KubeletHandle {
     /// Describes the claims whose pods may not write, and the emptyDirs that are kept after a failover. Blocks.
     pub fn disk_warnings(&self) -> Vec<String> {
         let claims = self.volumes.claim_directories().unwrap_or_default().into_iter();
-        let full = claims.filter(|claim| claim.is_full && !claim.is_deleted);
+        let full = claims.filter(|claim| claim.is_full);
         let full = full.map(|claim| full_claim_message(&format!("{}/{}", claim.namespace, claim.claim), &claim.volume));
         let kept = self.volumes.kept_empty_dirs().into_iter().map(|kept| {
             format!(

@@ -19,7 +19,7 @@ pub struct ClaimDirectory {
     pub path: PathBuf,
     /// Namespace of the last claim; empty if it is not known.
     pub namespace: String,
-    /// Name of the last claim; empty if it is not known.
+    /// Name of its claim; empty if it has none. The name of a deleted claim may belong to another volume by now.
     pub claim: String,
     /// The capacity of the PersistentVolume, if it is known.
     pub request_bytes: Option<u64>,
@@ -51,12 +51,13 @@ pub(crate) fn directories(records: &Records) -> Result<Vec<ClaimDirectory>, Volu
         }
         let title = record.claim.unwrap_or_default();
         let (namespace, claim) = title.split_once('/').unwrap_or_default();
+        let is_bound = record.missed_unix_s.is_none() && record.request_bytes != Some(0);
         found.push(ClaimDirectory {
-            is_full: records.full_file(&volume).exists(),
+            is_full: is_bound && records.full_file(&volume).exists(),
             volume,
             path: record.path,
             namespace: namespace.to_owned(),
-            claim: claim.to_owned(),
+            claim: if is_bound { claim.to_owned() } else { String::new() },
             request_bytes: record.request_bytes,
             is_deleted: record.missed_unix_s.is_some(),
         });
@@ -73,5 +74,34 @@ pub(crate) fn set_full(records: &Records, volume: &str, is_full: bool) -> Result
     match fs::remove_file(&file) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(VolumeError::io("remove", &file)(error)),
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::records::Record;
+    use super::*;
+
+    #[test]
+    fn volume_of_a_deleted_claim_does_not_stop_its_namesake() {
+        let home = tempfile::tempdir().unwrap();
+        let records = Records {
+            dir: home.path().to_owned(),
+        };
+        for (volume, request_bytes, missed_unix_s) in [("bound", 5, None), ("gone", 5, Some(1)), ("released", 0, None)]
+        {
+            let record = Record {
+                path: home.path().join(volume),
+                claim: Some("shop/db".into()),
+                request_bytes: Some(request_bytes),
+                missed_unix_s,
+                ..Record::default()
+            };
+            records.save(volume, &record).unwrap();
+            set_full(&records, volume, true).unwrap();
+        }
+        let found = directories(&records).unwrap();
+        let found = Vec::from_iter(found.iter().map(|one| (one.claim.as_str(), one.is_full)));
+        assert_eq!(found, [("db", true), ("", false), ("", false)]);
     }
 }

@@ -8,8 +8,8 @@ mod usage;
 pub(crate) use ownership::{Ownership, Refusals, apply as apply_ownership};
 pub use prune::Protected;
 pub(crate) use remove::remove_tree;
-pub use usage::measure;
 pub(crate) use usage::of as usage_of;
+pub use usage::{Usage, measure};
 
 use std::ffi::CStr;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};

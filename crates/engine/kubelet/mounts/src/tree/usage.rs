@@ -14,8 +14,10 @@ const BLOCK_BYTES: u64 = 512;
 
 /// Used bytes and inodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Usage {
+pub struct Usage {
+    /// Bytes in allocated blocks.
     pub bytes: u64,
+    /// Number of files and directories.
     pub inodes: u64,
 }
 
@@ -24,18 +26,14 @@ pub(crate) struct Usage {
 /// # Errors
 /// A system call failed.
 pub(crate) fn of(path: &Path) -> Result<Usage, VolumeError> {
-    count(path, &mut || true)
+    measure(path, &mut || true)
 }
 
 /// Returns the disk space that a directory takes. It calls `proceed` for each entry, and ends if that returns false.
 ///
 /// # Errors
 /// A system call failed, or `proceed` has ended the walk.
-pub fn measure(path: &Path, proceed: &mut dyn FnMut() -> bool) -> Result<u64, VolumeError> {
-    Ok(count(path, proceed)?.bytes)
-}
-
-fn count(path: &Path, proceed: &mut dyn FnMut() -> bool) -> Result<Usage, VolumeError> {
+pub fn measure(path: &Path, proceed: &mut dyn FnMut() -> bool) -> Result<Usage, VolumeError> {
     let mut linked = HashSet::new();
     let mut usage = Usage::default();
     let counted = (|| {

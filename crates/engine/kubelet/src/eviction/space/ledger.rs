@@ -1,155 +1,320 @@
-//! The measured use of one disk, for each directory and writer.
+//! The measured use of one disk's directories.
+//!
+//! A small directory is walked at each measurement. A large one can take minutes, so it is walked on another thread,
+//! and only if the small ones do not explain a change of the free space. Its open files show its growth meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use super::watch::Watch;
+use engenho_mounts::{Usage, measure};
+use foundation::task::Thread;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// A directory whose walk takes longer is walked again only if the others do not explain a change of the free space.
-const QUICK_WALK: Duration = Duration::from_millis(50);
-/// The multiple of its duration for which such a walk is not repeated.
+/// The most entries of a small directory.
+const SMALL_ENTRIES_MAX: u64 = if cfg!(test) { 8 } else { 5000 };
+/// The most large directories that are walked at a time.
+const WALKS_MAX: usize = 4;
+/// The part of a walk's duration that earns no rest.
+const SHORT_WALK: Duration = Duration::from_secs(1);
+/// The multiple of the remainder for which the walk is not repeated.
 const REST_FACTOR: u32 = 3;
-/// Interval of the readings of the free space during a walk.
-const READING_INTERVAL: Duration = Duration::from_millis(10);
-
-#[derive(Debug, Clone, Copy)]
-struct Walk {
-    bytes: u64,
-    duration: Duration,
-    ended: Instant,
-}
+/// The multiple of its duration after which the walk of a stopped claim is repeated for any change.
+const REST_FACTOR_STOPPED: u32 = 10;
 
 /// A directory to measure.
+#[derive(Default)]
 pub(super) struct Directory {
     pub path: PathBuf,
     /// False if no pod writes to it, so that one walk is enough.
     pub may_change: bool,
+    /// True if it waits for its files to be deleted.
+    pub is_stopped: bool,
+    /// The bytes of its open files by inode, if it is large.
+    pub open_files: BTreeMap<u64, u64>,
+}
+
+/// The state of the disk at the start of a measurement.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Reading {
+    pub free: Usage,
+    /// The change that large directories can hide without harm.
+    pub tolerance: Usage,
+}
+
+/// A walk on another thread. It ends when this is dropped.
+struct Walk {
+    thread: JoinHandle<(Option<Usage>, Duration)>,
+    _stop: DropGuard,
+}
+
+#[derive(Default)]
+struct Large {
+    walk: Option<Walk>,
+    /// The sum of the free space and the small directories when the last walk began.
+    balance: Option<Usage>,
+    /// The end and the duration of the last walk.
+    last: Option<(Instant, Duration)>,
+    /// The bytes of each open file when it was first seen after that walk.
+    opened: BTreeMap<u64, u64>,
+    /// Their growth since.
+    growth_bytes: u64,
+}
+
+#[derive(Default)]
+struct Entry {
+    usage: Usage,
+    /// False until a walk has ended that began after the entry was made or invalidated.
+    is_current: bool,
+    /// True if a pod could write to it since the last walk began.
+    may_have_changed: bool,
+    large: Option<Large>,
 }
 
 #[derive(Default)]
 pub(super) struct Ledger {
-    walks: BTreeMap<PathBuf, Walk>,
-    /// The directories that pods could write to at the last measurement.
-    changing: BTreeSet<PathBuf>,
-    /// The sum of the free space and all directories when the slow ones were last walked.
-    balance_bytes: u64,
-    /// The use of each writer when the disk last had room; `None` before the first measurement.
-    baselines: Option<BTreeMap<String, u64>>,
+    entries: BTreeMap<PathBuf, Entry>,
+}
+
+pub(super) fn add(one: Usage, other: Usage) -> Usage {
+    Usage {
+        bytes: one.bytes.saturating_add(other.bytes),
+        inodes: one.inodes.saturating_add(other.inodes),
+    }
+}
+
+/// Returns `None` if the directory exists, but was not measured.
+fn walk(path: &Path, proceed: &mut dyn FnMut() -> bool) -> Option<Usage> {
+    let failed = |error| {
+        tracing::trace!(%error, "failed to measure disk usage");
+        (!path.exists()).then(Usage::default)
+    };
+    measure(path, proceed).map_or_else(failed, Some)
+}
+
+impl Large {
+    fn follow(&mut self, open_files: &BTreeMap<u64, u64>) {
+        self.opened.retain(|inode, _| open_files.contains_key(inode));
+        let growth = |(inode, bytes): (&u64, &u64)| bytes.saturating_sub(*self.opened.entry(*inode).or_insert(*bytes));
+        self.growth_bytes = open_files.iter().map(growth).sum();
+    }
+
+    fn is_due(&self, balance: Usage, tolerance: Usage, is_stopped: bool) -> bool {
+        let (Some(before), Some((ended, duration))) = (self.balance, self.last) else {
+            return true;
+        };
+        let is_unexplained = before.bytes.abs_diff(balance.bytes) > tolerance.bytes
+            || before.inodes.abs_diff(balance.inodes) > tolerance.inodes;
+        (is_unexplained && ended.elapsed() >= duration.saturating_sub(SHORT_WALK) * REST_FACTOR)
+            || (is_stopped && before != balance && ended.elapsed() >= duration * REST_FACTOR_STOPPED)
+    }
+
+    fn start(&mut self, path: PathBuf, balance: Usage) {
+        let stop = CancellationToken::new();
+        let guard = stop.clone().drop_guard();
+        let work = move || {
+            let began = Instant::now();
+            (walk(&path, &mut || !stop.is_cancelled()), began.elapsed())
+        };
+        match Thread::isolated("space walk").spawn(work) {
+            Ok(thread) => self.walk = Some(Walk { thread, _stop: guard }),
+            Err(error) => tracing::warn!(%error, "failed to start the measurement of a directory"),
+        }
+        self.balance = self.walk.as_ref().map(|_| balance);
+    }
+}
+
+impl Entry {
+    fn needs_walk(&self) -> bool {
+        self.may_have_changed || !self.is_current
+    }
+
+    fn walk_if_small(&mut self, directory: &Directory, proceed: &mut dyn FnMut() -> bool) {
+        let mut entries = 0;
+        let usage = walk(&directory.path, &mut || {
+            entries += 1;
+            entries <= SMALL_ENTRIES_MAX && proceed()
+        });
+        if entries > SMALL_ENTRIES_MAX {
+            self.large = Some(Large::default());
+            return;
+        }
+        self.usage = usage.unwrap_or(self.usage);
+        self.is_current = true;
+        self.may_have_changed = directory.may_change;
+    }
+
+    /// Takes the result of a walk that has ended.
+    fn collect(&mut self) {
+        let Some(large) = &mut self.large else { return };
+        let Some(walk) = large.walk.take_if(|walk| walk.thread.is_finished()) else {
+            return;
+        };
+        let (usage, duration) = walk.thread.join().unwrap_or_default();
+        large.last = Some((Instant::now(), duration));
+        large.opened.clear();
+        self.usage = usage.unwrap_or(self.usage);
+        self.is_current = true;
+        if usage.is_some_and(|usage| usage.inodes <= SMALL_ENTRIES_MAX / 2) {
+            self.large = None;
+        }
+    }
 }
 
 impl Ledger {
-    pub fn bytes(&self, path: &Path) -> u64 {
-        self.walks.get(path).map_or(0, |walk| walk.bytes)
-    }
-
-    /// Brings the sizes of the directories up to date, and forgets all others. It keeps `watch` reading meanwhile.
-    pub fn measure(&mut self, directories: &[Directory], watch: &mut Watch, is_stopped: &dyn Fn() -> bool) {
-        let free_bytes = watch.free_bytes;
-        let paths = BTreeSet::from_iter(directories.iter().map(|directory| &directory.path));
-        self.walks.retain(|path, _| paths.contains(path));
-        let before_bytes = self.total_bytes();
-        let mut slow = Vec::new();
-        let mut has_new = false;
-        for Directory { path, may_change } in directories {
-            match self.walks.get(path) {
-                Some(walk) if walk.duration > QUICK_WALK => slow.push((path, *walk)),
-                Some(_) if !may_change && !self.changing.contains(path) => {}
-                known => {
-                    has_new |= known.is_none();
-                    self.walk(path, watch, is_stopped);
-                }
-            }
-        }
-        let changing = directories.iter().filter(|directory| directory.may_change);
-        self.changing.extend(changing.map(|directory| directory.path.clone()));
-        // A quick directory that grows during its walk raises the balance, which must not delay its writer's stop.
-        let balance_bytes = free_bytes.saturating_add(self.total_bytes());
-        let has_grown = !has_new && self.total_bytes() > before_bytes + watch.disk.step_bytes();
-        let is_explained = balance_bytes.abs_diff(self.balance_bytes) < watch.disk.lead_bytes() / 2
-            || (has_grown && balance_bytes > self.balance_bytes);
-        if is_explained && !slow.is_empty() {
-            return;
-        }
-        let mut is_complete = true;
-        for (path, walk) in slow {
-            if !self.changing.contains(path) {
-                continue;
-            }
-            if walk.ended.elapsed() < walk.duration * REST_FACTOR {
-                is_complete = false;
-            } else {
-                self.walk(path, watch, is_stopped);
-            }
-        }
-        if is_complete {
-            self.balance_bytes = free_bytes.saturating_add(self.total_bytes());
-            let changing = directories.iter().filter(|directory| directory.may_change);
-            self.changing = BTreeSet::from_iter(changing.map(|directory| directory.path.clone()));
-        }
-    }
-
-    fn total_bytes(&self) -> u64 {
-        self.walks.values().map(|walk| walk.bytes).fold(0, u64::saturating_add)
-    }
-
-    fn walk(&mut self, path: &Path, watch: &mut Watch, is_stopped: &dyn Fn() -> bool) {
-        let began = Instant::now();
-        let mut read = began;
-        let measured = engenho_mounts::measure(path, &mut || {
-            if read.elapsed() < READING_INTERVAL {
-                return true;
-            }
-            watch.read();
-            read = Instant::now();
-            !is_stopped()
-        });
-        let bytes = measured.unwrap_or_else(|error| {
-            tracing::debug!(%error, "failed to measure disk usage");
-            if path.exists() { self.bytes(path) } else { 0 }
-        });
-        // On a busy machine, a single walk can be slow by chance.
-        let previous = self.walks.get(path).map_or(Duration::MAX, |walk| walk.duration * 2);
-        let walk = Walk {
-            bytes,
-            duration: began.elapsed().min(previous.max(QUICK_WALK / 8)),
-            ended: Instant::now(),
+    pub fn usage(&self, path: &Path) -> Usage {
+        let with_growth = |entry: &Entry| Usage {
+            bytes: entry.usage.bytes + entry.large.as_ref().map_or(0, |large| large.growth_bytes),
+            ..entry.usage
         };
-        self.walks.insert(path.to_owned(), walk);
+        self.entries.get(path).map(with_growth).unwrap_or_default()
     }
 
-    /// Returns the growth of a writer. One that appeared after the first measurement began empty.
-    pub fn growth_bytes(&self, writer: &str, used_bytes: u64) -> u64 {
-        let Some(baselines) = &self.baselines else { return 0 };
-        used_bytes.saturating_sub(baselines.get(writer).copied().unwrap_or(0))
+    pub fn is_large(&self, path: &Path) -> bool {
+        self.entries.get(path).is_some_and(|entry| entry.large.is_some())
     }
 
-    /// Records the use of all writers. Growth counts from it if `is_settled`, and otherwise from the lowest use.
-    pub fn record(&mut self, mut used: BTreeMap<String, u64>, is_settled: bool) {
-        if let Some(baselines) = self.baselines.as_ref().filter(|_| !is_settled) {
-            for (writer, bytes) in &mut used {
-                *bytes = baselines.get(writer).map_or(0, |baseline| (*bytes).min(*baseline));
+    /// Returns false while the use of a directory is not known.
+    pub fn is_current(&self, path: &Path) -> bool {
+        self.entries.get(path).is_none_or(|entry| entry.is_current)
+    }
+
+    pub fn is_complete(&self) -> bool {
+        self.entries.values().all(|entry| entry.is_current)
+    }
+
+    /// Makes the use of a directory unknown until it has been walked anew.
+    pub fn invalidate(&mut self, path: &Path) {
+        let Some(entry) = self.entries.get_mut(path) else {
+            return;
+        };
+        entry.is_current = false;
+        if let Some(large) = &mut entry.large {
+            large.walk = None;
+            large.balance = None;
+        }
+    }
+
+    fn walks(&self) -> impl Iterator<Item = &Walk> {
+        let entries = self.entries.values();
+        entries.filter_map(|entry| entry.large.as_ref()?.walk.as_ref())
+    }
+
+    pub fn is_walking(&self) -> bool {
+        self.walks().next().is_some()
+    }
+
+    /// Returns true if a walk has ended, whose result the next measurement takes.
+    pub fn has_result(&self) -> bool {
+        self.walks().any(|walk| walk.thread.is_finished())
+    }
+
+    /// Measures the small directories, starts the walks of large ones that are due, and forgets all others. It calls
+    /// `proceed` for each entry that it visits.
+    pub fn measure(&mut self, directories: &[Directory], reading: Reading, proceed: &mut dyn FnMut() -> bool) {
+        let paths = BTreeSet::from_iter(directories.iter().map(|directory| &directory.path));
+        self.entries.retain(|path, _| paths.contains(path));
+        for directory in directories {
+            let entry = self.entries.entry(directory.path.clone()).or_default();
+            entry.collect();
+            entry.may_have_changed |= directory.may_change;
+            if entry.large.is_none() && entry.needs_walk() {
+                entry.walk_if_small(directory, proceed);
             }
         }
-        self.baselines = Some(used);
+        let small = self.entries.values().filter(|entry| entry.large.is_none());
+        let balance = small.map(|entry| entry.usage).fold(reading.free, add);
+        let mut walks = self.walks().count();
+        for directory in directories {
+            let Some(entry) = self.entries.get_mut(&directory.path) else {
+                continue;
+            };
+            let may_start = entry.needs_walk() && walks < WALKS_MAX;
+            let Some(large) = &mut entry.large else { continue };
+            large.follow(&directory.open_files);
+            if may_start && large.walk.is_none() && large.is_due(balance, reading.tolerance, directory.is_stopped) {
+                large.start(directory.path.clone(), balance);
+                entry.may_have_changed = directory.may_change;
+                walks += 1;
+            }
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
+    /// A directory that is large in tests.
+    fn large(home: &Path) -> Directory {
+        for number in 0..20 {
+            fs::write(home.join(number.to_string()), "").unwrap();
+        }
+        Directory {
+            path: home.to_owned(),
+            may_change: true,
+            ..Directory::default()
+        }
+    }
+
+    fn measure_at(ledger: &mut Ledger, directory: &Directory, free_bytes: u64) {
+        let bytes = |bytes| Usage { bytes, inodes: 0 };
+        let reading = Reading {
+            free: bytes(free_bytes),
+            tolerance: bytes(10),
+        };
+        ledger.measure(std::slice::from_ref(directory), reading, &mut || true);
+    }
+
+    /// Returns the number of files once a walk has been started and has ended.
+    fn count_at(ledger: &mut Ledger, directory: &Directory, free_bytes: u64) -> u64 {
+        let began = Instant::now();
+        for is_walking in [true, false] {
+            while ledger.is_walking() != is_walking {
+                assert!(
+                    began.elapsed() < Duration::from_secs(30),
+                    "is_walking is not {is_walking}"
+                );
+                measure_at(ledger, directory, free_bytes);
+            }
+        }
+        ledger.usage(&directory.path).inodes - 1
+    }
+
     #[test]
-    fn growth_counts_from_the_last_time_that_the_disk_had_room() {
-        let mut ledger = Ledger::default();
-        let used = |bytes| BTreeMap::from([("old".to_owned(), bytes)]);
-        assert_eq!(ledger.growth_bytes("old", 50), 0, "it was there before the kubelet");
-        ledger.record(used(50), false);
-        ledger.record(used(60), false);
-        assert_eq!([ledger.growth_bytes("old", 70), ledger.growth_bytes("new", 7)], [20, 7]);
-        ledger.record(used(70), true);
-        assert_eq!(ledger.growth_bytes("old", 70), 0);
-        ledger.record(used(10), false);
-        assert_eq!(ledger.growth_bytes("old", 70), 60);
+    fn large_directory_is_walked_in_the_background_when_a_change_is_unexplained() {
+        let home = tempfile::tempdir().unwrap();
+        let (mut ledger, mut directory) = (Ledger::default(), large(home.path()));
+        measure_at(&mut ledger, &directory, 100);
+        assert!(ledger.is_walking() && !ledger.is_current(home.path()));
+        assert_eq!(count_at(&mut ledger, &directory, 100), 20);
+        fs::remove_file(home.path().join("0")).unwrap();
+        measure_at(&mut ledger, &directory, 110);
+        assert!(!ledger.is_walking() && ledger.is_complete());
+        assert_eq!(count_at(&mut ledger, &directory, 111), 19);
+
+        // A small deletion can bring a stopped claim back within its request.
+        directory.is_stopped = true;
+        fs::remove_file(home.path().join("1")).unwrap();
+        assert_eq!(count_at(&mut ledger, &directory, 112), 18);
+        ledger.invalidate(home.path());
+        assert!(!ledger.is_complete());
+        assert_eq!(count_at(&mut ledger, &directory, 112), 18);
+    }
+
+    #[test]
+    fn open_file_shows_growth_between_walks() {
+        let home = tempfile::tempdir().unwrap();
+        let (mut ledger, mut directory) = (Ledger::default(), large(home.path()));
+        count_at(&mut ledger, &directory, 100);
+        let walked_bytes = ledger.usage(home.path()).bytes;
+        for (file_bytes, growth_bytes) in [(500, 0), (800, 300)] {
+            directory.open_files.insert(7, file_bytes);
+            measure_at(&mut ledger, &directory, 100);
+            assert_eq!(ledger.usage(home.path()).bytes, walked_bytes + growth_bytes);
+        }
     }
 }

@@ -53,7 +53,7 @@ impl Disk {
     }
 
     /// Returns the ephemeral storage for which no pod is stopped.
-    fn allowance_bytes(self) -> u64 {
+    pub fn allowance_bytes(self) -> u64 {
         (self.total_bytes / 64).min(256 * MIB)
     }
 
@@ -107,6 +107,15 @@ pub(super) struct Division {
     level_bytes: u64,
     /// The free space that is kept for the accounts within their share.
     pub reserved_bytes: u64,
+    /// The part of it that is also kept from an account within its request.
+    reserved_bytes_min: u64,
+}
+
+/// Returns the indexes of those `candidates` that grew most. Each comes with its growth.
+pub(super) fn main_writers(mut candidates: Vec<(usize, u64)>, growth_min: u64) -> Vec<usize> {
+    let most = candidates.iter().map(|(_, growth)| *growth).max();
+    candidates.retain(|(_, growth)| *growth >= growth_min.max(most.unwrap_or(0) / 2));
+    Vec::from_iter(candidates.into_iter().map(|(index, _)| index))
 }
 
 fn sum(bytes: impl Iterator<Item = u64>) -> u64 {
@@ -141,19 +150,24 @@ impl Division {
                 .min(level_bytes)
                 .saturating_sub(account.used_bytes)
         };
-        let mut reserved_bytes = sum(accounts.iter().map(unfilled));
-        if level_bytes != u64::MAX {
-            reserved_bytes = reserved_bytes.min(disk.overcommitted_bytes_max());
-        }
+        let unfilled_bytes = sum(accounts.iter().map(unfilled));
+        let reserved_bytes_min = match level_bytes {
+            u64::MAX => unfilled_bytes,
+            _ => unfilled_bytes.min(disk.overcommitted_bytes_max()),
+        };
+        // One request beyond the disk must not void the promises that fit.
+        let fitting = accounts.iter().filter(|account| account.request_bytes <= level_bytes);
+        let reserved_bytes = sum(fitting.map(unfilled)).max(reserved_bytes_min);
         Self {
             disk,
             free_bytes,
             level_bytes,
             reserved_bytes,
+            reserved_bytes_min,
         }
     }
 
-    /// Returns the free space below which writers over their share are stopped.
+    /// Returns the free space below which writers over their request are stopped.
     pub fn line_bytes(&self) -> u64 {
         let bytes = self.disk.floor_bytes() + self.disk.lead_bytes();
         bytes.saturating_add(self.reserved_bytes)
@@ -178,16 +192,18 @@ impl Division {
         let free_bytes = self.free_bytes.saturating_sub(margin_bytes);
         let is_exhausted = free_bytes < self.disk.floor_bytes() + self.disk.lead_bytes() / 2;
         let is_unpromised = account.kind == Kind::Claim && account.request_bytes > self.level_bytes;
-        (free_bytes < self.line_bytes() && self.excess_bytes(account) > 0) || (is_exhausted && is_unpromised)
+        let mut line_bytes = self.line_bytes();
+        if account.used_bytes <= account.request_bytes {
+            line_bytes -= self.reserved_bytes - self.reserved_bytes_min;
+        }
+        (free_bytes < line_bytes && self.excess_bytes(account) > 0) || (is_exhausted && is_unpromised)
     }
 
     /// Returns the indexes of the accounts to stop: of those that may not grow, the ones that grew most.
     pub fn choose(&self, accounts: &[Account]) -> Vec<usize> {
-        let mut barred = Vec::from_iter((0..accounts.len()).filter(|index| self.is_barred(&accounts[*index], 0)));
-        let most_bytes = barred.iter().map(|index| accounts[*index].growth_bytes).max();
-        let least_bytes = GROWTH_BYTES_MIN.max(most_bytes.unwrap_or(0) / 2);
-        barred.retain(|index| accounts[*index].growth_bytes >= least_bytes);
-        barred
+        let barred = (0..accounts.len()).filter(|index| self.is_barred(&accounts[*index], 0));
+        let growths = barred.map(|index| (index, accounts[index].growth_bytes));
+        main_writers(Vec::from_iter(growths), GROWTH_BYTES_MIN)
     }
 
     /// Returns whether a stopped claim may write again.
@@ -273,6 +289,13 @@ mod tests {
     }
 
     #[test]
+    fn request_beyond_the_disk_does_not_void_a_promise_that_fits() {
+        let home = |hog_gib| [claim(1000, 1, 0), claim(30, 0, 0), claim(1, hog_gib, 5)];
+        assert!(stopped(&home(63)).is_empty());
+        assert_eq!(stopped(&home(64)), [2]);
+    }
+
+    #[test]
     fn last_space_is_only_for_requests_that_are_promised_in_full() {
         assert_eq!(stopped(&[claim(1000, 85, 0), claim(500, 6, 1), claim(10, 4, 4)]), [1]);
     }
@@ -304,7 +327,7 @@ mod tests {
                 prop_assert_eq!(!stopped.is_empty(), has_excess && free_gib < unfilled_gib + 6);
                 prop_assert!(stopped.iter().all(|index| sizes[*index].1 > sizes[*index].0));
             } else {
-                prop_assert!(stopped.is_empty() || free_gib < 10);
+                prop_assert!(stopped.iter().all(|index| sizes[*index].1 > sizes[*index].0) || free_gib < 10);
             }
             let preallocated_bytes = DISK.preallocation_bytes(free_gib * GIB, division.reserved_bytes);
             prop_assert!(preallocated_bytes == 0 || free_gib * GIB - preallocated_bytes >= 6 * GIB);

@@ -1,6 +1,6 @@
 //! The processes of a pod: the disk space that they hold, signals, and their file size limit. Everything here blocks.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -66,7 +66,7 @@ impl Processes {
             return Vec::new();
         };
         let mut seen = BTreeSet::new();
-        let mut inspect = |link: PathBuf| {
+        let inspect = |link: PathBuf| {
             // The link comes first, because a look at any other file could wait for a network file system.
             let path = fs::read_link(&link).ok()?;
             path.as_os_str().as_bytes().strip_suffix(b" (deleted)")?;
@@ -80,10 +80,24 @@ impl Processes {
                 bytes: file.blocks() * 512,
             })
         };
-        let links = self
+        Vec::from_iter(self.descriptors().filter_map(inspect))
+    }
+
+    /// Returns the bytes of the open files below a path in the containers, by inode. Deleted files are left out.
+    pub fn open_files(&self, mount: &Path) -> BTreeMap<u64, u64> {
+        let inspect = |link: PathBuf| {
+            fs::read_link(&link).ok().filter(|path| path.starts_with(mount))?;
+            let file = fs::metadata(&link).ok().filter(|file| file.nlink() > 0)?;
+            Some((file.ino(), file.blocks() * 512))
+        };
+        BTreeMap::from_iter(self.descriptors().filter_map(inspect))
+    }
+
+    fn descriptors(&self) -> impl Iterator<Item = PathBuf> {
+        let lists = self
             .all()
             .filter_map(|pid| fs::read_dir(format!("/proc/{pid}/fd")).ok());
-        Vec::from_iter(links.flatten().flatten().filter_map(|link| inspect(link.path())))
+        lists.flatten().flatten().map(|link| link.path())
     }
 
     pub fn signal(&self, signal: Signal) {
@@ -148,9 +162,10 @@ mod tests {
             let is_it = |file: &&DeletedFile| file.inode == inode && file.path.to_string_lossy().contains("/log");
             files.iter().filter(is_it).count()
         };
-        assert_eq!(count(), 0);
+        let named = || own.open_files(&home.path().canonicalize().unwrap()).len();
+        assert_eq!((count(), named()), (0, 1));
         fs::remove_file(&path).unwrap();
-        assert_eq!(count(), 1);
+        assert_eq!((count(), named()), (1, 0));
         drop(open);
         assert_eq!(count(), 0);
     }

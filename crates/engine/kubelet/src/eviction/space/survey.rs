@@ -35,7 +35,7 @@ impl PodWriter {
 
     /// Returns the paths at which the pod can write to a claim.
     pub fn mounts_of<'a>(&'a self, directory: &'a ClaimDirectory) -> impl Iterator<Item = &'a Path> {
-        let is_visible = !directory.is_deleted && self.namespace() == directory.namespace;
+        let is_visible = self.namespace() == directory.namespace;
         let own = self.claims.iter();
         let own = own.filter(move |(claim, _)| is_visible && *claim == directory.claim);
         own.map(|(_, path)| path.as_path())

@@ -4,15 +4,23 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_mounts::Usage;
+
+use super::inodes::Inodes;
+use super::ledger::Reading;
 use super::plan::{self, Disk, Division};
 use super::reservation::Reservation;
 use crate::disk;
 use crate::disk_state::DiskState;
 
+/// The bytes that take a fast writer as long as one new file.
+const BYTES_PER_FILE: u64 = 16 << 10;
+
 pub(super) struct Watch {
     /// A lasting directory on the disk.
     pub directory: PathBuf,
     pub disk: Disk,
+    pub inodes: Inodes,
     /// The free space at the last reading, with the reservation.
     pub free_bytes: u64,
     state: Arc<DiskState>,
@@ -21,6 +29,7 @@ pub(super) struct Watch {
     division: Option<Division>,
     /// The sum of all changes of the free space since then.
     moved_bytes: u64,
+    moved_inodes: u64,
     is_changing: bool,
 }
 
@@ -29,11 +38,13 @@ impl Watch {
         Self {
             directory,
             disk: Disk::default(),
+            inodes: Inodes::default(),
             free_bytes: 0,
             state,
             reservation: Reservation::default(),
             division: None,
             moved_bytes: 0,
+            moved_inodes: 0,
             is_changing: false,
         }
     }
@@ -56,7 +67,15 @@ impl Watch {
         let change_bytes = free_bytes.abs_diff(self.free_bytes);
         self.disk.total_bytes = space.capacity;
         self.free_bytes = free_bytes;
-        self.is_changing = change_bytes > self.disk.step_bytes() / 16;
+        let change_inodes = space.inodes_free.abs_diff(self.inodes.free);
+        self.inodes = Inodes {
+            total: space.inodes,
+            free: space.inodes_free,
+            bytes_each: space.capacity.checked_div(space.inodes).unwrap_or(0),
+            ..self.inodes
+        };
+        self.is_changing = change_bytes > self.disk.step_bytes() / 16 || change_inodes > self.inodes.step() / 16;
+        self.moved_inodes = self.moved_inodes.saturating_add(change_inodes);
         self.moved_bytes = self.moved_bytes.saturating_add(change_bytes);
         let wanted = |division: Division| self.disk.preallocation_bytes(free_bytes, division.reserved_bytes);
         let wanted_bytes = self.division.map_or(0, wanted);
@@ -67,9 +86,20 @@ impl Watch {
     }
 
     /// Records the start of a measurement.
-    pub fn begin_measurement(&mut self) {
+    pub fn begin_measurement(&mut self) -> Reading {
         self.read();
         self.moved_bytes = 0;
+        self.moved_inodes = 0;
+        Reading {
+            free: Usage {
+                bytes: self.free_bytes,
+                inodes: self.inodes.free,
+            },
+            tolerance: Usage {
+                bytes: (self.room_bytes() / 2).max(self.disk.step_bytes()),
+                inodes: (self.inodes.room() / 2).max(self.inodes.step()),
+            },
+        }
     }
 
     pub fn request_measurement(&mut self) {
@@ -92,13 +122,15 @@ impl Watch {
     /// the room shrinks, so that the growth of each writer is known when it is gone.
     pub fn needs_measurement(&self) -> bool {
         self.moved_bytes > self.room_bytes().max(self.disk.step_bytes())
+            || self.moved_inodes > self.inodes.room().max(self.inodes.step())
     }
 
     /// Returns the time until the next reading, if a pod can write to the disk.
     pub fn interval(&self) -> Option<Duration> {
         let visible_bytes = self.free_bytes.saturating_sub(self.reservation.bytes());
         let spare_bytes = visible_bytes.saturating_sub(self.disk.floor_bytes() + self.disk.lead_bytes());
-        let interval = plan::interval(self.room_bytes().min(spare_bytes), self.is_changing);
+        let file_bytes = self.inodes.room().saturating_mul(BYTES_PER_FILE);
+        let interval = plan::interval(self.room_bytes().min(spare_bytes).min(file_bytes), self.is_changing);
         self.division.map(|_| interval)
     }
 }
