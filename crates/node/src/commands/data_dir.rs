@@ -10,7 +10,6 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use engenho_backup::PASSPHRASE_USED_FILE;
 use engenho_engine::volumes::Protected;
 use engenho_host::paths::Paths;
 use foundation::disposal::{self, Consent, Copies, Custody, Verdict};
@@ -26,7 +25,7 @@ const SNAPSHOT_PREFIXES: [&str; 3] = ["auto.", "before-upgrade.", ".snapshot-"];
 const PASSPHRASE_PREFIX: &str = "snapshot.passphrase";
 const ARCHIVE_PREFIX: &str = "archive-";
 /// Directories with the member's state, which an archive takes.
-const STATE_DIRS: [&str; 14] = [
+const STATE_DIRS: [&str; 15] = [
     RAFT,
     "audit",
     "certs.d",
@@ -35,6 +34,7 @@ const STATE_DIRS: [&str; 14] = [
     "etcd",
     "gateway",
     "history",
+    "import-images.tmp",
     "kubelet",
     "log",
     SNAPSHOTS,
@@ -71,6 +71,7 @@ const STATE_FILES: &[&str] = &[
     "replica.id",
     "reserve",
     "restore-incomplete",
+    "volume-backup-ca.pem",
     "volume-backup.sock",
     "volume-backups.json",
 ];
@@ -119,14 +120,13 @@ pub(super) fn remove(data_dir: &Path, keep_images: bool) -> Result<Vec<PathBuf>>
 
 /// Removes the member's entries from a data directory or an archive. Returns the paths that stay.
 fn remove_own(dir: &Path, protected: &Protected, keep_images: bool) -> Result<Vec<PathBuf>> {
-    let keeps_passphrases = needs_passphrases(dir);
     let mut entries = entries(dir)?;
     // The marks go last, so that a retry still recognises the directory.
     entries.sort_by_key(|path| MARKS.contains(&name(path)));
     let mut kept = Vec::new();
     for path in entries {
         let name = name(&path);
-        let is_needed = (keeps_passphrases && name.starts_with(PASSPHRASE_PREFIX)) || (keep_images && name == IMAGES);
+        let is_needed = is_needed_passphrase(name) || (keep_images && name == IMAGES);
         let is_own_dir = STATE_DIRS.contains(&name) || MACHINE_DIRS.contains(&name) || has_own_prefix(name);
         if is_needed || !(is_own_dir || is_own_file(&path, protected)) {
             kept.push(path);
@@ -147,13 +147,11 @@ fn remove_own(dir: &Path, protected: &Protected, keep_images: bool) -> Result<Ve
     Ok(kept)
 }
 
-/// Returns whether the generated passphrases must stay. A snapshot that they open may be on a share, in a bucket or
-/// copied to another machine, and nothing shows that the user has a copy of them.
-fn needs_passphrases(data_dir: &Path) -> bool {
-    let signs = [PASSPHRASE_USED_FILE, SNAPSHOTS];
-    let is_used = signs.iter().any(|sign| data_dir.join(sign).symlink_metadata().is_ok());
-    let copies = if is_used { Copies::Last } else { Copies::Redundant };
-    disposal::decide(copies, Custody::Impossible, Consent::Implied) != Verdict::Destroy
+/// Returns whether a file has passphrases, which must stay. Any member may have saved a snapshot that they open on a
+/// share or in a bucket, and nothing shows that the user has a copy of them.
+fn is_needed_passphrase(name: &str) -> bool {
+    name.starts_with(PASSPHRASE_PREFIX)
+        && disposal::decide(Copies::Last, Custody::Impossible, Consent::Implied) != Verdict::Destroy
 }
 
 /// Removes the snapshots that the member saved by itself. Returns the paths that stay.
@@ -211,7 +209,7 @@ pub(super) fn describe_kept(kept: &[PathBuf]) -> String {
     }
     let lines: Vec<String> = kept.iter().map(|path| clean(&path.to_string_lossy())).collect();
     format!(
-        "\nkept these volumes, mounted file systems, imported images, passphrases of saved snapshots, and files that are not the member's:\n  {}",
+        "\nkept these volumes, mounted file systems, imported images, snapshot passphrases, and files that are not the member's:\n  {}",
         lines.join("\n  ")
     )
 }
@@ -312,7 +310,8 @@ mod tests {
             &data,
             &[
                 "lock",
-                "snapshot.passphrase",
+                "volume-backup-ca.pem",
+                "import-images.tmp/layout/a",
                 "member.key.copy",
                 "member.tmp",
                 "raft/a",
@@ -343,12 +342,12 @@ mod tests {
     }
 
     #[test]
-    fn passphrase_of_a_saved_snapshot_outlives_every_removal() {
+    fn passphrases_outlive_every_removal() {
         let dir = tempfile::tempdir().unwrap();
         let passphrases = [
             "snapshot.passphrase",
             "snapshot.passphrase.previous",
-            PASSPHRASE_USED_FILE,
+            "snapshot.passphrase.wrapped",
         ];
         create(dir.path(), &passphrases);
         for _ in 0..2 {

@@ -207,7 +207,8 @@ fn last_copy_of_a_needed_image_is_not_removed_without_force() {
         let left = Vec::from_iter(
             std::fs::read_dir(second.data_dir())?
                 .flatten()
-                .map(|entry| entry.path()),
+                .map(|entry| entry.path())
+                .filter(|path| !path.ends_with("snapshot.passphrase")),
         );
         ensure!(said.contains(NAME) && left == [store.clone()], "{said}");
         std::fs::write(lock, "")?;
